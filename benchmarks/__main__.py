@@ -46,6 +46,7 @@ BENCHMARKS = {
     "machine_data": machine_data.run,
     "series": series.run,
     "requests": requests.run,
+    "nodes": scale.run_small_requests,
     "agents": agents.run,
     "point_read": point_read.run,
     "single_insert": single_insert.run,

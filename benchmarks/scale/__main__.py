@@ -26,6 +26,9 @@ def main() -> None:
     parser.add_argument("--start-nodes", type=int, default=default.start_nodes, help="start: nodes started at once")
     parser.add_argument("--shards", type=int, default=default.shards, help="shards: their number on one node")
     parser.add_argument("--factor", type=float, default=default.factor, help="tpch: the scale factor")
+    parser.add_argument(
+        "--no-install", dest="is_installed", action="store_false", help="clusters, dashboard: run these sources"
+    )
     arguments = vars(parser.parse_args())
     parts = arguments.pop("parts")
     print_claims(run(parts, Options(**arguments)))

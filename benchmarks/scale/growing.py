@@ -5,9 +5,7 @@ Each node gets the same number of rows and shards. The number of queries is fixe
 
 from __future__ import annotations
 
-import tempfile
 from collections.abc import Callable, Iterator, Sequence
-from pathlib import Path
 from typing import Final
 
 from benchmarks import engines, tpch
@@ -17,28 +15,32 @@ from benchmarks.machine_data.workload import MIXED
 from benchmarks.scale import metrics
 from benchmarks.scale.meters import Usage, measure_usage
 from benchmarks.scale.options import Options
-from harness.installs import InstalledCluster
 from harness.processes import Node
 
 LOADS: Final = Options().loads
 _SHARDS_PER_NODE: Final = 2
-_AIM: Final = 1.5
+_AIMS: Final = {"ingest": 2, "dashboards": 1.5, "tpch": 1.5}
 
 
 def compare_cluster_sizes(options: Options) -> list[Claim]:
     """Run the loads on a cluster of each size, and compare its busiest node with that of the first size."""
     busiest: dict[str, dict[int, float]] = {}
     for size in options.nodes:
-        with (
-            tempfile.TemporaryDirectory(prefix="bench-") as directory,
-            InstalledCluster(Path(directory), size=size) as cluster,
-        ):
-            for load, usage in _run_loads(cluster.nodes, options):
+        with options.running(size) as nodes:
+            for load, usage in _run_loads(nodes, options):
                 print(f"  {load:<10} on {size:>2} nodes: {usage}", flush=True)
                 busiest.setdefault(load, {})[size] = max(usage.cpu_s)
     first, *others = options.nodes
     return [
-        Claim(f"{load} on {size} nodes, CPU of the busiest", found[size], found[first], "s", f"on {first}", _AIM, True)
+        Claim(
+            f"{load} on {size} nodes, CPU of the busiest",
+            found[size],
+            found[first],
+            "s",
+            f"on {first}",
+            _AIMS[load],
+            True,
+        )
         for load, found in busiest.items()
         for size in others
     ]

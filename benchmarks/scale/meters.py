@@ -11,20 +11,23 @@ import shutil
 import signal
 import subprocess
 import tempfile
+import time
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from benchmarks.machine_data.servers import cpu_seconds
 from harness.processes import Node
 
 _SAMPLES_PER_S: Final = 50
 #: With fewer samples, a share would be mostly chance.
 _SAMPLES_MIN: Final = 20
 #: One established socket in the output of ``ss -HOtinp``.
-_SOCKET: Final = re.compile(r":(?P<own>\d+) +\S+:(?P<peer>\d+) .*?pid=(?P<pid>\d+),.*? bytes_sent:(?P<sent>\d+)")
+_SOCKET: Final = re.compile(
+    r":(?P<own>\d+) +\S+:(?P<peer>\d+) .*?pid=(?P<pid>\d+),"
+    r".*? bytes_sent:(?P<sent>\d+).*? data_segs_out:(?P<segments>\d+)"
+)
 
 
 @dataclass(frozen=True)
@@ -33,43 +36,52 @@ class Usage:
 
     cpu_s: list[float]
     sent_bytes: list[int]
+    #: The TCP segments with data that it sent to other nodes. On loopback, a message of up to 64 KiB is one segment.
+    messages: list[int]
     lock_share: float | None
 
     def __str__(self) -> str:
         lock = "unknown" if self.lock_share is None else f"{self.lock_share:.0%}"
         return (
             f"CPU s: {' '.join(f'{seconds:.2f}' for seconds in self.cpu_s)}; "
-            f"MB sent to nodes: {' '.join(f'{sent / 1e6:.1f}' for sent in self.sent_bytes)}; under the lock: {lock}"
+            f"MB sent to nodes: {' '.join(f'{sent / 1e6:.1f}' for sent in self.sent_bytes)}; "
+            f"messages: {' '.join(map(str, self.messages))}; under the lock: {lock}"
         )
 
 
-def measure_usage(nodes: Sequence[Node], work: Callable[[], object]) -> Usage:
+def measure_usage(nodes: Sequence[Node], work: Callable[[], object], *, samples_lock: bool = True) -> Usage:
     """Do the work, and return what the nodes used meanwhile.
 
     The share under the lock compares two samplings of the first node: of the thread that holds the lock, and of all
     threads that run or wait for a processor. A crowded machine inflates both alike.
     """
     pids = [node.list_processes()[0].pid for node in nodes]
-    with _count_samples(pids[0], "--gil") as locked, _count_samples(pids[0]) as active:
-        cpu_before, sent_before = [cpu_seconds(node) for node in nodes], _read_sent_bytes(nodes)
+    with contextlib.ExitStack() as stack:
+        locked, active = (
+            stack.enter_context(_count_samples(pids[0], *options)) if samples_lock else []
+            for options in (["--gil"], [])
+        )
+        traffic_before, cpu_before = _read_traffic(nodes), list(map(_read_cpu_seconds, pids))
         work()
-        cpu_s = [cpu_seconds(node) - before for node, before in zip(nodes, cpu_before, strict=True)]
-        sent = _read_sent_bytes(nodes) - sent_before
+        cpu_s = [_read_cpu_seconds(pid) - before for pid, before in zip(pids, cpu_before, strict=True)]
+        traffic = _read_traffic(nodes) - traffic_before
     share = min(1.0, sum(locked) / sum(active)) if sum(active) >= _SAMPLES_MIN else None
-    return Usage(cpu_s, [sum(count for key, count in sent.items() if key[0] == pid) for pid in pids], share)
+    return Usage(cpu_s, [traffic[pid, "sent"] for pid in pids], [traffic[pid, "segments"] for pid in pids], share)
 
 
-def _read_sent_bytes(nodes: Sequence[Node]) -> Counter[tuple[int, int, int]]:
-    """Return the bytes sent so far on each connection between the nodes, by pid, own port and peer's port."""
+def _read_cpu_seconds(pid: int) -> float:
+    """Return the processor time of a process. Its clock (``clock_getcpuclockid``) is finer than the ticks in /proc."""
+    return time.clock_gettime(~pid << 3 | 2)
+
+
+def _read_traffic(nodes: Sequence[Node]) -> Counter[tuple[int, str]]:
+    """Return the bytes (``sent``) and the ``segments`` that each pid has sent on its connections to other nodes."""
     ports = {node.transport_port for node in nodes}
-    listing = subprocess.check_output(["ss", "-HOtinp", "state", "established"], text=True)
-    return Counter(
-        {
-            (int(found["pid"]), int(found["own"]), int(found["peer"])): int(found["sent"])
-            for found in _SOCKET.finditer(listing)
-            if ports & {int(found["own"]), int(found["peer"])}
-        }
-    )
+    traffic = Counter[tuple[int, str]]()
+    for found in _SOCKET.finditer(subprocess.check_output(["ss", "-HOtinp", "state", "established"], text=True)):
+        if ports & {int(found["own"]), int(found["peer"])}:
+            traffic.update({(int(found["pid"]), name): int(found[name]) for name in ("sent", "segments")})
+    return traffic
 
 
 @contextlib.contextmanager

@@ -2,10 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import contextlib
+import tempfile
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+from pathlib import Path
 
 from benchmarks.machine_data.workload import ROWS_PER_HOUR
+from harness.installs import InstalledCluster
+from harness.processes import Cluster, Node
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -21,3 +26,11 @@ class Options:
     start_nodes: int = 30
     shards: int = 10_000
     factor: float = 1
+    is_installed: bool = True
+
+    @contextlib.contextmanager
+    def running(self, size: int) -> Iterator[Sequence[Node]]:
+        """Run an empty cluster, and yield its nodes."""
+        kind = InstalledCluster if self.is_installed else Cluster
+        with tempfile.TemporaryDirectory(prefix="bench-") as directory, kind(Path(directory), size=size) as cluster:
+            yield cluster.nodes

@@ -12,10 +12,9 @@ from typing import Final
 from benchmarks import engines, exchange, growth, large_clusters, tpch
 from benchmarks.common import Claim, cratepy_node
 from benchmarks.machine_data.servers import cpu_seconds
-from benchmarks.machine_data.workload import QUERIES
 from benchmarks.scale import metrics
 from benchmarks.scale.growing import compare_cluster_sizes
-from benchmarks.scale.meters import measure_usage
+from benchmarks.scale.one_host import compare_one_host
 from benchmarks.scale.options import Options
 from cratepy import machine
 from harness.installs import InstalledCluster
@@ -33,6 +32,12 @@ def run(parts: Sequence[str] = (), options: Options | None = None) -> list[Claim
         print(f"— scale: {part}", flush=True)
         claims += PARTS[part](options or Options())
     return claims
+
+
+def run_small_requests(options: Options | None = None) -> list[Claim]:
+    """Measure only what small requests cost on several nodes: a query of one host, and ingest on twelve nodes."""
+    options = options or Options()
+    return compare_one_host(options) + compare_cluster_sizes(replace(options, nodes=(1, 12), loads=("ingest",)))
 
 
 def _measure_cores(options: Options) -> list[Claim]:
@@ -59,24 +64,6 @@ def _measure_cores(options: Options) -> list[Claim]:
 
 def _measure_exchanges(_: Options) -> list[Claim]:
     return [replace(claim, aim=0.45) for claim in exchange.run()]
-
-
-def _measure_dashboard(options: Options) -> list[Claim]:
-    """Compare the total processor time of a query about one host on three nodes and on one, over the same rows."""
-    query, rows, total_ms = QUERIES[0], 3 * options.rows, {}
-    for size in (1, 3):
-        with (
-            tempfile.TemporaryDirectory(prefix="bench-") as directory,
-            InstalledCluster(Path(directory), size=size) as cluster,
-        ):
-            metrics.prepare_ingest(cluster.nodes, rows, shards=6, connections=6)()
-            cluster.nodes[0].sql("OPTIMIZE TABLE cpu", timeout_s=600)
-            ask = metrics.prepare_dashboards(cluster.nodes, [query], rows=rows, count=options.queries)
-            ask()  # Repeated queries build the indexes of columns.
-            usage = measure_usage(cluster.nodes, ask)
-        print(f"  on {size} nodes: {usage}", flush=True)
-        total_ms[size] = sum(usage.cpu_s) / options.queries * 1000
-    return [Claim(f"{query.name}, CPU of three nodes", total_ms[3], total_ms[1], "ms", "one node", 1.3, True)]
 
 
 def _measure_spill(options: Options) -> list[Claim]:
@@ -107,7 +94,7 @@ def _measure_tpch(options: Options) -> list[Claim]:
 PARTS: Final[dict[str, Callable[[Options], list[Claim]]]] = {
     "cores": _measure_cores,
     "exchange": _measure_exchanges,
-    "dashboard": _measure_dashboard,
+    "dashboard": compare_one_host,
     "spill": _measure_spill,
     "start": _measure_start,
     "shards": _measure_shards,
