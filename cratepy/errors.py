@@ -513,6 +513,12 @@ class CardinalityViolation(CrateError):
     code, sqlstate, label = 4004, "21000", "UnsupportedFeatureException"
 
 
+class PromqlEvaluationError(CrateError):
+    """A valid PromQL expression cannot be evaluated on its data. The message is that of Prometheus."""
+
+    code, sqlstate, label = 4000, "22000", "PromqlEvaluationException"
+
+
 class CircuitBreaking(CrateError):
     """An operation would need more memory than its limit; the message names the limit and its size in bytes."""
 

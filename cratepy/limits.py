@@ -1318,6 +1318,15 @@ DECODED_FILES_MAX: Final = 1_024
 #: Larger batches are sent uncompressed, because the receiver decompresses on the event loop.
 COMPRESSED_BATCH_BYTES_MAX: Final = 2 * MIB
 
+# --- PromQL's functions ----------------------------------------------------------------------------------------------
+
+#: One round of work covers this many values at steps, so that its arrays stay in the processor's cache, and this many
+#: samples. A query can be stopped between rounds. A round has at least one whole series or one whole step.
+PROMQL_CHUNK_CELLS: Final = 32_768
+PROMQL_CHUNK_SAMPLES: Final = 262_144
+#: The series in one round. Their spans of time, laid end to end, must fit into 63 bits of milliseconds.
+PROMQL_CHUNK_SERIES: Final = 16_384
+
 # --- rollups ---------------------------------------------------------------------------------------------------------
 
 #: The separate spans of time in a set of changes. With more, the closest ones are joined.

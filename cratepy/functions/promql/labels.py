@@ -1,0 +1,133 @@
+"""Holds the label sets of many series as columns, and groups and orders them.
+
+As in Prometheus, a label with an empty value is the same as a missing label.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Collection, Mapping, Sequence
+from typing import Final
+
+import numpy as np
+import pyarrow as pa
+
+from cratepy.functions.promql.arrays import Indexes
+from cratepy.records import dataclass
+from cratepy.types import lazy_compute as pc
+
+NAME: Final = "__name__"
+#: The labels that describe a metric. An operation that changes the meaning of the values drops them.
+METRIC_LABELS: Final = frozenset({NAME, "__type__", "__unit__"})
+EMPTY: Final = pa.scalar("", pa.string())
+#: UTF-8 never has this byte, so label values that are joined by it cannot be confused.
+_SEPARATOR: Final = pa.scalar(b"\xff", pa.binary())
+_END: Final = pa.scalar("\0", pa.string())
+
+
+@dataclass(frozen=True, slots=True)
+class Labels:
+    """The label sets of ``count`` series. Each label has a column of strings without NULLs."""
+
+    count: int
+    columns: Mapping[str, pa.Array]
+
+    def column(self, name: str) -> pa.Array:
+        """Return the values of a label, which are all empty if no series has it."""
+        found = self.columns.get(name)
+        return pa.repeat(EMPTY, self.count) if found is None else found
+
+
+def from_columns(count: int, columns: Mapping[str, pa.Array | pa.ChunkedArray]) -> Labels:
+    """Build label sets from any Arrow arrays of strings, in which NULL means a missing label."""
+    plain = {}
+    for name, column in columns.items():
+        if column.null_count < count:
+            strings = column if column.type == pa.string() else column.cast(pa.string())
+            strings = strings.combine_chunks() if isinstance(strings, pa.ChunkedArray) else strings
+            plain[name] = strings.fill_null(EMPTY) if strings.null_count else strings
+    return Labels(count, plain)
+
+
+def from_dicts(sets: Sequence[Mapping[str, str]]) -> Labels:
+    """Build label sets from a dictionary for each series."""
+    names = sorted({name for one in sets for name in one})
+    return Labels(len(sets), {name: pa.array([one.get(name, "") for one in sets], pa.string()) for name in names})
+
+
+def to_dicts(labels: Labels) -> list[dict[str, str]]:
+    """Return a dictionary for each series, ordered by name and without the missing labels."""
+    names = sorted(labels.columns)
+    if not names:
+        return [{} for _ in range(labels.count)]
+    rows = zip(*(labels.columns[name].to_pylist() for name in names), strict=True)
+    return [{name: value for name, value in zip(names, row, strict=True) if value} for row in rows]
+
+
+def describe(labels: Labels, row: int) -> str:
+    """Return the labels of one series as Prometheus prints them in messages."""
+    (one,) = to_dicts(take(labels, np.array([row])))
+    return "{" + ", ".join(f"{name}={quote(value)}" for name, value in one.items()) + "}"
+
+
+def quote(text: str) -> str:
+    """Put a name or a value of a label in double quotes for a message."""
+    return json.dumps(text, ensure_ascii=False)
+
+
+def take(labels: Labels, rows: Indexes) -> Labels:
+    """Return the label sets of the given rows."""
+    indexes = pa.array(rows, pa.int64())
+    return Labels(len(rows), {name: column.take(indexes) for name, column in labels.columns.items()})
+
+
+def concat(parts: Sequence[Labels]) -> Labels:
+    """Return the label sets of all parts, one part after the other."""
+    if len(parts) == 1:
+        return parts[0]
+    names = sorted({name for part in parts for name in part.columns})
+    columns = {name: pa.concat_arrays([part.column(name) for part in parts]) for name in names}
+    return Labels(sum(part.count for part in parts), columns)
+
+
+def keep(labels: Labels, names: Collection[str]) -> Labels:
+    """Remove all labels but the named ones."""
+    return Labels(labels.count, {name: column for name, column in labels.columns.items() if name in names})
+
+
+def drop(labels: Labels, names: Collection[str]) -> Labels:
+    """Remove the named labels."""
+    return Labels(labels.count, {name: column for name, column in labels.columns.items() if name not in names})
+
+
+def with_column(labels: Labels, name: str, values: pa.Array) -> Labels:
+    """Add or replace one label."""
+    return Labels(labels.count, {**labels.columns, name: values})
+
+
+def group(labels: Labels) -> tuple[Indexes, Indexes]:
+    """Number the distinct label sets in the order of their first rows.
+
+    Returns the number of each row, and the first row of each number.
+    """
+    if labels.count <= 1 or not labels.columns:
+        return np.zeros(labels.count, np.int64), np.zeros(min(labels.count, 1), np.int64)
+    columns = [column.view(pa.binary()) for column in labels.columns.values()]
+    keys = columns[0] if len(columns) == 1 else pc.binary_join_element_wise(*columns, _SEPARATOR)
+    ids = keys.dictionary_encode().indices.to_numpy().astype(np.int64)
+    is_first = np.ones(labels.count, np.bool_)
+    np.greater(ids[1:], np.maximum.accumulate(ids)[:-1], out=is_first[1:])
+    return ids, is_first.nonzero()[0]
+
+
+def order(labels: Labels) -> Indexes:
+    """Return the rows in Prometheus' order, which compares the sorted names and values of the labels in turn."""
+    if labels.count <= 1 or not labels.columns:
+        return np.arange(labels.count)
+    pairs = []
+    for name in sorted(labels.columns):
+        column = labels.columns[name]
+        pair = pc.binary_join_element_wise(pa.scalar(name, pa.string()), column, EMPTY, _END)
+        pairs.append(pc.if_else(pc.equal(column, EMPTY), EMPTY, pair))
+    rows: Indexes = pc.array_sort_indices(pc.binary_join_element_wise(*pairs, EMPTY)).to_numpy().astype(np.int64)
+    return rows
