@@ -1336,6 +1336,8 @@ PROMQL_CHUNK_CELLS: Final = 32_768
 PROMQL_CHUNK_SAMPLES: Final = 262_144
 #: The series in one round. Their spans of time, laid end to end, must fit into 63 bits of milliseconds.
 PROMQL_CHUNK_SERIES: Final = 16_384
+#: The values of a label that label_replace or label_join makes, over all series.
+PROMQL_LABEL_BYTES_MAX: Final = 256 * MIB
 
 # --- rollups ---------------------------------------------------------------------------------------------------------
 

@@ -1,0 +1,102 @@
+"""Finds the samples of each series that lie in the range of each step, a chunk of series at a time.
+
+A range excludes its start and includes its end. Nothing here copies the samples of a range, so memory does not depend
+on how much the ranges overlap.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import numpy as np
+
+from cratepy import limits
+from cratepy.functions.promql.arrays import Floats, Indexes, to_offsets
+from cratepy.functions.promql.histograms import HistogramCells
+from cratepy.functions.promql.labels import Labels
+from cratepy.functions.promql.series import Context, Samples, Scalar, Steps
+from cratepy.records import dataclass
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Windows:
+    """The ranges over a chunk of series: the samples ``starts[i, j]:ends[i, j]`` are those of series i at step j.
+
+    There is at least one sample, so that any position can be read with ``take(mode="clip")``.
+    """
+
+    offsets: Indexes
+    times: Indexes
+    values: Floats
+    starts: Indexes
+    ends: Indexes
+    #: The end of the range of each step, and the time of the step itself, which differs under ``offset`` and ``@``.
+    end_times: Indexes
+    query_times: Indexes
+    range_ms: int
+    #: The function's scalar argument, if it has one.
+    argument: Scalar | None
+    context: Context
+
+
+def split_series(samples: Samples, step_count: int, context: Context) -> Iterator[tuple[slice, Samples]]:
+    """Yield the rows and the samples of chunks of series, without labels, and check the context before each."""
+    size = min(max(1, limits.PROMQL_CHUNK_CELLS // max(1, step_count)), limits.PROMQL_CHUNK_SERIES)
+    start, count, offsets = 0, samples.labels.count, samples.offsets
+    while start < count:
+        context.check()
+        fitting = int(offsets.searchsorted(offsets[start] + limits.PROMQL_CHUNK_SAMPLES, "right")) - 1
+        end = min(start + size, max(start + 1, fitting))
+        some = slice(offsets[start], offsets[end])
+        cells = samples.histograms and HistogramCells(samples.histograms.slots[some], samples.histograms.table)
+        own_offsets = offsets[start : end + 1] - offsets[start]
+        yield (
+            slice(start, end),
+            Samples(Labels(end - start, {}), own_offsets, samples.times[some], samples.values[some], cells),
+        )
+        start = end
+
+
+def find_ranges(samples: Samples, steps: Steps, range_ms: int) -> tuple[Indexes, Indexes]:
+    """Return where the range of each series at each step starts and ends in a chunk that has samples."""
+    if steps.step_ms and range_ms % steps.step_ms == 0 and (shift := range_ms // steps.step_ms) < steps.count:
+        edges = find_after(samples, Steps(steps.start_ms - range_ms, steps.step_ms, steps.count + shift).times)
+        return edges[:, : steps.count].copy(), edges[:, shift:].copy()
+    times = steps.times
+    edges = find_after(samples, np.concatenate([times - range_ms, times]))
+    return edges[:, : steps.count].copy(), edges[:, steps.count :].copy()
+
+
+def find_after(samples: Samples, edges: Indexes) -> Indexes:
+    """Return for each series and each time the position after its last sample at or before that time.
+
+    Most series are scraped at a regular interval, so the position is first computed from that interval and checked.
+    Only the wrong guesses are searched for, which costs ten times as much.
+    """
+    times, offsets = samples.times, samples.offsets
+    if len(offsets) == 2:
+        return times.searchsorted(edges, "right")[None, :]
+    starts, lengths = offsets[:-1, None], np.diff(offsets)[:, None]
+    first, last = times.take(starts, mode="clip"), times.take(starts + lengths - 1, mode="clip")
+    guesses = edges.astype(np.float64) - (first - 0.5)
+    guesses *= (lengths - 1) / np.maximum(last - first, 1)
+    guesses += starts
+    # A guess is the last sample at or before the edge, limited to those that have a successor.
+    found = guesses.astype(np.int64)
+    np.minimum(found, starts + lengths - 2, out=found)
+    np.maximum(found, starts, out=found)
+    is_before = times.take(found, mode="clip") > edges
+    found += 1
+    is_beyond = times.take(found, mode="clip") <= edges
+    is_early, is_late = first > edges, last <= edges
+    np.copyto(found, starts, where=is_early | (lengths == 0))
+    np.copyto(found, starts + lengths, where=is_late)
+    is_wrong = (is_before | is_beyond) & ~(is_early | is_late | (lengths == 0))
+    if is_wrong.any():
+        rows, columns = np.divmod(is_wrong.ravel().nonzero()[0], len(edges))
+        # With the series laid end to end in time, one search covers them all.
+        shifts = to_offsets(np.where(lengths > 0, last - first + 1, 0)[:, 0])[:-1] - first[:, 0]
+        line = np.repeat(shifts, lengths[:, 0])
+        line += times
+        found[rows, columns] = line.searchsorted(edges[columns] + shifts[rows], "right")
+    return found
