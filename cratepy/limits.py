@@ -486,6 +486,8 @@ UPDATE_BYTES: Final = 16 * MIB
 UPDATE_FIRST_ROWS: Final = 1024
 #: Batches up to this many rows are written on the event loop; larger ones on a worker thread.
 WRITE_INLINE_ROWS: Final = 16
+#: The same for the rows of one message from another node, which arrive complete.
+WRITE_REMOTE_INLINE_ROWS: Final = 250
 #: The warnings about converted values that one statement gives.
 WRITE_WARNINGS_MAX: Final = 20
 #: The largest batch, in bytes, that is written on the event loop.

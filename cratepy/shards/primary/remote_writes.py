@@ -86,7 +86,7 @@ class RemoteWrites:
         else:
             rows = decode_tuple_row(request.rows, self._schemas.decode(request.schema))
         write = _Write(request, _make_batch(request, request.ids, rows), self._remember(request.op_id))
-        if _are_small([write]) and self._write_nowait(write):
+        if self._may_inline([write]) and self._write_nowait(write):
             return write.outcome
         return self._write_in_task([write], write.outcome)
 
@@ -110,10 +110,21 @@ class RemoteWrites:
                 outcome = self._remember(one.op_id)
                 writes.append(_Write(one, batch, outcome))
             outcomes.append(outcome)
-        if _are_small(writes):
+        if self._may_inline(writes):
             writes = [write for write in writes if not self._write_nowait(write)]
         reply = _collect_replies(outcomes)
         return self._write_in_task(writes, reply) if writes else reply
+
+    def _may_inline(self, writes: Sequence[_Write]) -> bool:
+        """Return True if the writes together are so small that a worker thread would cost more than they do."""
+        rows = size = 0
+        for write in writes:
+            rows += len(write.batch.ids)
+            size += len(write.request.rows or b"")
+        if rows > limits.WRITE_REMOTE_INLINE_ROWS or size > limits.WRITE_INLINE_BYTES:
+            return False
+        # `PrimaryWriter.write_nowait` checks the capacity only now and then, which is enough only for very few rows.
+        return rows <= limits.WRITE_INLINE_ROWS or self._primary.has_capacity
 
     def _find_ready_primary(self, request: ShardWrite) -> Shard | None:
         """Return the primary for a first attempt if it can take the write without waiting for a cluster state."""
@@ -278,15 +289,6 @@ def _make_batch(request: ShardWrite, ids: Sequence[str], rows: pa.RecordBatch | 
         expected=request.expected,
         operation=request.op_id,
     )
-
-
-def _are_small(writes: Sequence[_Write]) -> bool:
-    """Return True if the writes together have so few rows and bytes that the event loop may apply them."""
-    rows = size = 0
-    for write in writes:
-        rows += len(write.batch.ids)
-        size += len(write.request.rows or b"")
-    return rows <= limits.WRITE_INLINE_ROWS and size <= limits.WRITE_INLINE_BYTES
 
 
 def _collect_replies(outcomes: Sequence[Future[ShardWritten]]) -> Future[NodeWritten]:

@@ -12,7 +12,7 @@ import trio
 import trio.testing
 
 from cratepy import limits
-from cratepy.errors import DiskFull, InternalError
+from cratepy.errors import DiskFull, InternalError, TooManyRequests
 from cratepy.model.plan.plans import ConflictAction
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.shards.primary.write_requests import WRITE, WRITE_BATCHES
@@ -21,6 +21,11 @@ from tests.execution.writes.fakes import Cluster, context, error_of, open_cluste
 
 #: Rows that are written on the event loop, on a thread, and with their ids in an array.
 _COUNTS = [12, 60, 900]
+
+
+@pytest.fixture(autouse=True)
+def _inline_fewer_rows(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "WRITE_REMOTE_INLINE_ROWS", 40)
 
 
 def _run(path: Path, check: Callable[[Cluster], Awaitable[None]]) -> None:
@@ -115,6 +120,17 @@ def test_the_error_of_one_shard_fails_only_its_rows(tmp_path: Path, monkeypatch:
         expected = sorted(int(key) for one in request.writes if one.shard != 0 for key in one.ids)
         assert [row[0] for row in sorted(cluster.rows())] == expected
 
+    _run(tmp_path, check)
+
+
+def test_a_full_write_buffer_refuses_rows_that_would_be_written_inline(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def check(cluster: Cluster) -> None:
+        cluster.nodes[1].store.buffered_bytes_max = -1
+        assert (type(await error_of(_insert(cluster, 30))), cluster.rows()) == (TooManyRequests, [])
+
+    monkeypatch.setattr(limits, "WRITE_BUFFER_WAIT_S", 0.01)
     _run(tmp_path, check)
 
 
