@@ -717,7 +717,7 @@ REPLICA_REPORT_RETRY_S: Final = 0.1
 #: The first and the longest delay between attempts to reach a replica.
 REPLICA_RETRY_FIRST_S: Final = 0.02
 REPLICA_RETRY_MAX_S: Final = 1.0
-#: The delay after which a replica is sent the global checkpoint when there are no new operations to carry it.
+#: The average delay after which a replica is sent the global checkpoint when no new operations carry it.
 REPLICA_NEWS_S: Final = 0.05
 #: Bytes of operations sent to a replica in one frame. A larger operation is sent alone.
 REPLICA_FRAME_BYTES: Final = 1 * MIB

@@ -185,7 +185,7 @@ class ReplicaLink:
                     continue
             # Usually the next operations carry the new global checkpoint, so no separate message is needed.
             has_update = self._is_sending or self._sent_checkpoint < self.group.global_checkpoint
-            with trio.move_on_after(limits.REPLICA_NEWS_S if has_update else math.inf) as pause:
+            with trio.move_on_at(_next_update_time() if has_update else math.inf) as pause:
                 await self._wakeup.wait()
             if pause.cancelled_caught and not self._is_sending and self._sent_checkpoint < self.group.global_checkpoint:
                 self._sent_checkpoint = await self._send(None)
@@ -356,6 +356,11 @@ class ReplicaLink:
             sent += len(data)
             if not data:
                 break
+
+
+def _next_update_time() -> float:
+    """Return when to send a checkpoint update. All links use the same ticks, so that their updates travel together."""
+    return round(trio.current_time() / limits.REPLICA_NEWS_S + 1) * limits.REPLICA_NEWS_S
 
 
 def _check_reply(reply: Reply) -> Reply:

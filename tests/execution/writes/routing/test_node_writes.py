@@ -127,7 +127,7 @@ def test_a_full_write_buffer_refuses_rows_that_would_be_written_inline(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def check(cluster: Cluster) -> None:
-        cluster.nodes[1].store.buffered_bytes_max = -1
+        monkeypatch.setattr(type(cluster.nodes[1].store), "buffered_bytes_max", -1)
         assert (type(await error_of(_insert(cluster, 30))), cluster.rows()) == (TooManyRequests, [])
 
     monkeypatch.setattr(limits, "WRITE_BUFFER_WAIT_S", 0.01)
