@@ -401,9 +401,20 @@ EXCHANGE_FILE_BYTES_MAX: Final = 64 * 1024 * MIB
 PHASE_VALUES_HERE_MAX: Final = 32
 #: A fragment that can touch at most this many rows is run in one go on a worker thread instead of as a stream.
 SMALL_FRAGMENT_ROWS_MAX: Final = 131_072
-#: Up to this many rows are grouped with NumPy, and up to the second number are sorted, faster than the engine starts.
+#: Up to this many rows are computed with NumPy, faster than the engine starts. Its joins return no more than that.
 ARRAY_EXECUTOR_ROWS_MAX: Final = 65_536
-ARRAY_EXECUTOR_SORTED_ROWS_MAX: Final = 8_192
+#: The most rows that a join or a gap filling of the array executor makes on the event loop.
+ARRAY_EXECUTOR_INLINE_ROWS_MAX: Final = 8_192
+#: It cannot be cancelled, so it computes at most this many values with NumPy, and the second number one by one.
+ARRAY_EXECUTOR_VALUES_MAX: Final = 8_388_608
+ARRAY_EXECUTOR_PYTHON_VALUES_MAX: Final = 4_096
+#: The strings or lists of one column that it copies or repeats. The engine accounts for larger ones.
+ARRAY_EXECUTOR_BYTES_MAX: Final = 8 * MIB
+#: The nodes of all expressions of a plan that it compiles, and the depth of one expression or of the operators.
+ARRAY_EXECUTOR_NODES_MAX: Final = 1_024
+ARRAY_EXECUTOR_DEPTH_MAX: Final = 32
+#: The compiled plans that it keeps.
+ARRAY_PROGRAMS_MAX: Final = 512
 
 #: Segments with fewer rows have no vector index and are searched by brute force.
 VECTOR_INDEX_ROWS_MIN: Final = 16_384

@@ -9,13 +9,14 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from cratepy.execution.engine.constants import fold
-from cratepy.execution.rows.array_groups import encode_buckets
+from cratepy.execution.rows.arrays.groups import compile_buckets
+from cratepy.execution.rows.arrays.vectors import from_array
 from cratepy.execution.scan.pruning import column_ranges
 from cratepy.functions.evaluate import evaluate_expression
 from cratepy.functions.time_buckets import TimeBucket, as_time_bucket
 from cratepy.model.plan.expressions import Call
 from cratepy.model.plan.plans import NO_STATEMENT
-from cratepy.types.arrow import from_arrow, to_arrow
+from cratepy.types.arrow import to_arrow
 from cratepy.types.temporal import MILLIS, TICKS_PER_DAY
 from tests.functions.partitions import CONTEXT, partitioned_scan
 from tests.sql.analyze.helpers import with_tables
@@ -76,12 +77,13 @@ def test_other_expressions_are_no_buckets(text: str) -> None:
 @given(bucket=st.sampled_from(BUCKETS), times=st.lists(TIMES, min_size=1, max_size=4))
 @settings(max_examples=200, deadline=None)
 def test_the_codes_of_a_bucket_stand_for_its_values(bucket: TimeBucket, times: list[int]) -> None:
-    codes = encode_buckets(bucket, to_arrow(times, bucket.column.type))
+    encode = compile_buckets(bucket)
+    codes = None if encode is None else encode(from_array(to_arrow(times, bucket.column.type)))
     if len(times) == 1:
         assert (codes is not None) == any(bucket is BUCKETS[index] for index in (0, 1, 2, 3, 4, 11))
     if codes is not None:
         wanted = [evaluate_expression(bucket.expression, {bucket.column.id: time}, NO_STATEMENT) for time in times]
-        assert from_arrow(codes.decode(), bucket.expression.type) == wanted
+        assert codes.values.take(codes.numbers).values.tolist() == wanted
 
 
 def test_a_bucket_bounds_the_blocks_of_its_column() -> None:

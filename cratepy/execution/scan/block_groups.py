@@ -23,16 +23,16 @@ import pyarrow as pa
 from cratepy import limits
 from cratepy.execution.batches import array_bytes, batch_of
 from cratepy.execution.rows.array_executor import needs_engine
-from cratepy.execution.rows.array_groups import (
-    GROUPED_KINDS,
+from cratepy.execution.rows.arrays.aggregates import find_reduction
+from cratepy.execution.rows.arrays.groups import (
     Groups,
-    aggregate_groups,
-    divide_by_counts,
-    encode_buckets,
-    encode_values,
+    KeyCodes,
+    compile_buckets,
+    drop_empty_groups,
+    encode_key,
     group_rows,
-    is_plain_aggregate,
 )
+from cratepy.execution.rows.arrays.vectors import NUMBER_KINDS, WHOLE_KINDS, Vector, from_array, to_array
 from cratepy.execution.rows.executor import NeedsEngine
 from cratepy.execution.scan.block_rows import BlockRows, row_count
 from cratepy.execution.scan.pre_execution import PreExecution
@@ -42,10 +42,11 @@ from cratepy.model.plan.relations import Aggregation, ExchangeInput, Filter, Ite
 from cratepy.model.plan.walk import expression_key, substitute
 from cratepy.model.settings.access_paths import Declined, pays
 from cratepy.storage.chunks.column_cache import take_rows
-from cratepy.storage.chunks.dictionary_codes import Codes
-from cratepy.types.arrow import arrow_schema
-from cratepy.types.data_types import BIGINT, DataType, TypeKind
+from cratepy.types.arrow import arrow_schema, arrow_type
+from cratepy.types.data_types import BIGINT, DOUBLE, DataType, TypeKind
 
+#: The kinds of keys, whose values are equal if their bytes are.
+_GROUPED_KINDS: Final = WHOLE_KINDS | {TypeKind.TEXT, TypeKind.BOOLEAN}
 #: The memory of an Arrow array as a Python object, beyond its buffers.
 _ARRAY_BYTES: Final = 512
 #: The group numbers of a whole block are computed and cached if this share of its rows is selected.
@@ -76,7 +77,7 @@ def find_obstacle(step: Aggregation, blocks: Sequence[BlockRows]) -> str:
     is_stored = not any(column.source.startswith("_") for column in blocks[0].columns)
     if not is_stored or not all(_is_plain_key(item.expression) for item in step.keys):
         return "a key is neither a stored column nor a time bucket of one length"
-    if not all(is_plain_aggregate(one) and _has_column_arguments(one) for one in _list_aggregates(step)):
+    if not all(map(_is_plain_aggregate, _list_aggregates(step))):
         return "an aggregate is not the count, min, max, sum or avg of a column"
     rows = sum([max(_weigh_rows(block), _BLOCK_COST_ROWS) for block in blocks])
     is_small = rows * (len(step.keys) + len(step.aggregates)) <= limits.BLOCK_GROUPS_VALUES_MAX
@@ -124,16 +125,23 @@ def _describe(items: Sequence[Item], block: BlockRows) -> bytes:
 
 def _group_block(step: Aggregation, block: BlockRows) -> tuple[list[pa.Array], int]:
     """Return the keys and the partial results of the groups of one block, and the memory that they take."""
-    groups = _narrow_groups(step, block) or _find_groups(step, block)
-    columns = [*groups.keys, *(part for one in _list_aggregates(step) for part in _aggregate(one, block, groups))]
+    groups, keys = _narrow_groups(step, block) or _find_groups(step, block)
+    with np.errstate(all="ignore"):
+        columns = [*keys, *(part for one in _list_aggregates(step) for part in _aggregate(one, block, groups))]
     return columns, sum(column.get_total_buffer_size() + _ARRAY_BYTES for column in columns)
 
 
-def _find_groups(step: Aggregation, block: BlockRows) -> Groups:
-    return group_rows([_encode_key(item.expression, block) for item in step.keys], block.row_count)
+def _find_groups(step: Aggregation, block: BlockRows) -> tuple[Groups, list[pa.Array]]:
+    """Return the groups of a block's rows, and their keys."""
+    return _group_by_codes(step, [_encode_key(item.expression, block) for item in step.keys], block.row_count)
 
 
-def _narrow_groups(step: Aggregation, block: BlockRows) -> Groups | None:
+def _group_by_codes(step: Aggregation, codes: Sequence[KeyCodes], rows: int) -> tuple[Groups, list[pa.Array]]:
+    groups, keys = group_rows(codes, rows)
+    return groups, [to_array(key, arrow_type(item.expression.type)) for key, item in zip(keys, step.keys, strict=True)]
+
+
+def _narrow_groups(step: Aggregation, block: BlockRows) -> tuple[Groups, list[pa.Array]] | None:
     """Return the groups of many selected rows of a block that is sorted by series, or None for any other rows.
 
     A range of time takes some rows of each series. Their cached group numbers are faster to pick than their keys.
@@ -149,22 +157,18 @@ def _narrow_groups(step: Aggregation, block: BlockRows) -> Groups | None:
     ) is None:
         return None
     numbers, keys = found
-    cells = numbers.take(block.positions).astype(np.intp)
-    sizes = np.bincount(cells, minlength=len(keys[0]))
-    (used,) = sizes.nonzero()
-    return Groups(cells, sizes, used, [take_rows(key, used) for key in keys])
+    groups, used = drop_empty_groups(numbers.take(block.positions).astype(np.intp), len(keys[0]))
+    return groups, [take_rows(key, used) for key in keys]
 
 
 def _number_groups(step: Aggregation, block: BlockRows) -> tuple[tuple[np.ndarray, list[pa.Array]] | None, int]:
     """Return the group number of each row of a block and the keys of the groups, and the memory that they take."""
     try:
-        groups = _find_groups(step, block)
+        groups, keys = _find_groups(step, block)
     except NeedsEngine:
         return None, _ARRAY_BYTES  # The rows that cause this may not be among the selected ones.
-    numbers = (np.cumsum(groups.sizes > 0) - 1).astype(np.uint16).take(groups.cells)
-    return (numbers, groups.keys), numbers.nbytes + sum(
-        key.get_total_buffer_size() + _ARRAY_BYTES for key in groups.keys
-    )
+    numbers = groups.numbers.astype(np.uint16)
+    return (numbers, keys), numbers.nbytes + sum(key.get_total_buffer_size() + _ARRAY_BYTES for key in keys)
 
 
 def _list_aggregates(step: Aggregation) -> list[Aggregate]:
@@ -173,18 +177,30 @@ def _list_aggregates(step: Aggregation) -> list[Aggregate]:
     return found
 
 
-def _has_column_arguments(aggregate: Aggregate) -> bool:
-    return all(isinstance(argument, Column) for argument in aggregate.arguments)
+def _is_plain_aggregate(aggregate: Aggregate) -> bool:
+    """Return True for a count, or the min, max, sum or avg of a column of numbers, without modifiers."""
+    match aggregate:
+        case Aggregate("count", () | (Column(),) as arguments, is_distinct=False, filter=None, order_by=()):
+            return find_reduction("count", [one.type for one in arguments], BIGINT) is not None
+        case Aggregate(function, (Column(type=kind),), is_distinct=False, filter=None, order_by=()):
+            if function in ("min", "max"):
+                return kind.kind in NUMBER_KINDS and kind.kind == aggregate.type.kind
+            return (
+                function in ("sum", "avg")
+                and (kind.is_integer or kind == DOUBLE)
+                and aggregate.type in (BIGINT, DOUBLE)
+            )
+    return False
 
 
 def _is_plain_key(key: Expression) -> bool:
     """Return True for a column of a type that is grouped by equal bytes, and for time buckets of one length."""
     if isinstance(key, Column):
-        return key.type.kind in GROUPED_KINDS
+        return key.type.kind in _GROUPED_KINDS
     return (bucket := as_time_bucket(key)) is not None and bucket.regular_ticks is not None
 
 
-def _encode_key(key: Expression, block: BlockRows) -> Codes:
+def _encode_key(key: Expression, block: BlockRows) -> KeyCodes:
     """Return the codes of a plain key for the rows of a block.
 
     Raise NeedsEngine if its time buckets have none, or if its strings may take too much memory to be copied.
@@ -195,10 +211,16 @@ def _encode_key(key: Expression, block: BlockRows) -> Codes:
             chunk = block.statistics(source)
             if chunk is None or max(chunk.size, chunk.raw_size) > limits.BLOCK_GROUPS_BYTES_MAX // 4:
                 raise NeedsEngine
-        return block.codes(source) or encode_values(block.column(source))
+        if (stored := block.codes(source)) is None:
+            return encode_key(from_array(block.column(source)))
+        values = (
+            stored.with_numbers(np.arange(stored.count)).decode() if stored.dictionary is None else stored.dictionary
+        )
+        return KeyCodes(stored.numbers, from_array(values))
     bucket = as_time_bucket(key)
     assert bucket is not None
-    if (codes := encode_buckets(bucket, block.column(block.source_of(bucket.column.id)))) is None:
+    encode, times = compile_buckets(bucket), block.column(block.source_of(bucket.column.id))
+    if encode is None or (codes := encode(from_array(times))) is None:
         raise NeedsEngine
     return codes
 
@@ -213,15 +235,35 @@ def _list_steps(aggregate: Aggregate) -> list[tuple[str, str, DataType]]:
 def _aggregate(aggregate: Aggregate, block: BlockRows, groups: Groups) -> list[pa.Array]:
     """Return the partial results of an aggregate for the groups of one block."""
     columns = (block.column(block.source_of(one.id)) for one in aggregate.arguments if isinstance(one, Column))
-    argument = next(columns, None)
-    return [aggregate_groups(function, kind, argument, groups) for function, _, kind in _list_steps(aggregate)]
+    arguments, types = [from_array(one) for one in columns], [one.type for one in aggregate.arguments]
+    if aggregate.function == "avg" and types != [DOUBLE]:
+        arguments, types = [Vector(arguments[0].values.astype(np.float64), arguments[0].is_valid)], [DOUBLE]
+    steps = _list_steps(aggregate)
+    return [to_array(_reduce(name, arguments, types, kind, groups), arrow_type(kind)) for name, _, kind in steps]
+
+
+def _reduce(
+    name: str, arguments: Sequence[Vector], types: Sequence[DataType], result: DataType, groups: Groups
+) -> Vector:
+    """Compute an aggregate of at most one argument for each group."""
+    if arguments and arguments[0].is_valid is not None:
+        (rows,) = arguments[0].is_valid.nonzero()
+        arguments, groups = [arguments[0].take(rows)], groups.take(rows)
+    reduce = find_reduction(name, types, result)
+    assert reduce is not None
+    return reduce(groups, *arguments)
 
 
 def _merge(step: Aggregation, columns: Sequence[pa.Array], rows: int) -> pa.RecordBatch:
     """Merge the groups of all blocks. ``columns`` are their keys, followed by the aggregates' partial results."""
-    groups = group_rows([encode_values(key) for key in columns[: len(step.keys)]], rows)
-    partial_results, arrays = iter(columns[len(step.keys) :]), list(groups.keys)
+    vectors = [from_array(column) for column in columns]
+    groups, arrays = _group_by_codes(step, [encode_key(key) for key in vectors[: len(step.keys)]], rows)
+    partial_results = iter(vectors[len(step.keys) :])
     for aggregate in _list_aggregates(step):
-        merged = [aggregate_groups(how, kind, next(partial_results), groups) for _, how, kind in _list_steps(aggregate)]
-        arrays.append(divide_by_counts(*merged) if aggregate.function == "avg" else merged[0])
-    return batch_of(arrow_schema(output_columns(step)), arrays, len(groups.used))
+        with np.errstate(all="ignore"):
+            total, *counts = (
+                _reduce(how, [next(partial_results)], [kind], kind, groups) for _, how, kind in _list_steps(aggregate)
+            )
+            total = Vector(total.values / counts[0].values, total.is_valid) if counts else total
+        arrays.append(to_array(total, arrow_type(aggregate.type)))
+    return batch_of(arrow_schema(output_columns(step)), arrays, len(groups.sizes))

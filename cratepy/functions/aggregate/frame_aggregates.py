@@ -71,14 +71,14 @@ def _aggregate_chunk(
     if function in BITWISE_AGGREGATES:
         merge, neutral = BITWISE_AGGREGATES[function]
         bits = np.where(is_present, to_numbers(arguments[0].cast(pa.int64())), neutral)
-        return pa.array(_fold(bits[None], merge, neutral, starts, ends, check)[0], mask=counts == 0)
+        return pa.array(fold_frames(bits[None], merge, neutral, starts, ends, check)[0], mask=counts == 0)
     values = np.stack([to_numbers(argument) for argument in arguments])
     if function in ("sum", "avg", "geometric_mean"):
         terms = np.log(values[0] + 0.0) if function == "geometric_mean" else values[0]
         sums = _sum(np.where(is_present, terms, -0.0), starts, ends, check)
         found = sums if function == "sum" else sums / counts if function == "avg" else np.exp(sums / counts)
         return pa.array(found, mask=counts == 0)
-    moments = _fold(
+    moments = fold_frames(
         _initial_moments(np.where(is_present, values, 0.0), is_present), _merge_moments, 0, starts, ends, check
     )
     if function == "corr":
@@ -90,7 +90,7 @@ def _aggregate_chunk(
     return pa.array(np.sqrt(found) if function.startswith("stddev") else found, mask=divisors < 1)
 
 
-def _fold(
+def fold_frames(
     table: States, merge: Merge, neutral: float, starts: np.ndarray, ends: np.ndarray, check: Callable[[], None]
 ) -> States:
     """Return the partial aggregate of each frame: the rows from ``starts[i]`` to ``ends[i]``, exclusive.
@@ -117,7 +117,7 @@ def _sum(terms: np.ndarray, starts: np.ndarray, ends: np.ndarray, check: Callabl
     check()
     is_wide = ends - starts > _SEQUENTIAL_ROWS_MAX
     sums = np.empty(len(starts))
-    sums[is_wide] = _fold(terms[None], np.add, -0.0, starts[is_wide], ends[is_wide], check)[0]
+    sums[is_wide] = fold_frames(terms[None], np.add, -0.0, starts[is_wide], ends[is_wide], check)[0]
     firsts, sizes = starts[~is_wide], (ends - starts)[~is_wide]
     narrow = np.full(len(firsts), -0.0)
     for step in range(int(sizes.max(initial=0))):

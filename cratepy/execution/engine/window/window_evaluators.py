@@ -52,7 +52,7 @@ def make_window_udf(
             case "first_value" | "last_value" | "nth_value":
                 return _pick(given, starts, ends, is_last=function == "last_value", ignores_nulls=ignores_nulls)
             case "ntile":
-                return _ntile(given[0], starts, ends)
+                return find_ntiles(given[0], starts, ends)
         return aggregate_frames(function, given, starts, ends, partial(status.wait, 0)).cast(result, safe=False)
 
     class Evaluator(WindowEvaluator):
@@ -87,38 +87,62 @@ def _frame_bounds(measures: list[np.ndarray], offsets: RowOffsets) -> tuple[np.n
 def _shift(arguments: list[Any], starts: np.ndarray, ends: np.ndarray, direction: int, *, ignores_nulls: bool) -> Any:
     """Compute lag or lead: the value at the given row offset, or the default if the partition has no such row."""
     values, offsets, *default = arguments
-    rows = np.arange(len(values))
-    steps = direction * to_numbers(offsets).astype(np.int64)
-    positions = rows + steps
-    if ignores_nulls:
-        known, known_before = _non_null_rows(values)
-        ranks = np.where(steps < 0, known_before[:-1], known_before[1:] - 1) + steps
-        positions = np.where(steps == 0, rows, np.where(ranks < 0, -1, known.take(ranks, mode="clip")))
-    is_found = (positions >= starts) & (positions < ends)
+    steps, counted = (
+        direction * to_numbers(offsets).astype(np.int64),
+        to_mask(values.is_valid()) if ignores_nulls else None,
+    )
+    positions, is_found = shift_positions(steps, starts, ends, counted)
     is_null = to_mask(offsets.is_null())
     if not default:
         return _take([values], positions, is_null | ~is_found)
-    return _take([values, *default], np.where(is_found, positions, len(rows) + rows), is_null)
+    return _take([values, *default], np.where(is_found, positions, len(values) + np.arange(len(values))), is_null)
+
+
+def shift_positions(
+    steps: np.ndarray, starts: np.ndarray, ends: np.ndarray, counted: np.ndarray | None
+) -> tuple[np.ndarray, np.ndarray]:
+    """Return the position that is ``steps`` rows after each row, and whether it lies between its start and end.
+
+    If ``counted`` is given, only the rows of that mask count as steps.
+    """
+    rows = np.arange(len(steps))
+    positions = rows + steps
+    if counted is not None:
+        known, known_before = _list_counted_rows(counted)
+        ranks = np.where(steps < 0, known_before[:-1], known_before[1:] - 1) + steps
+        positions = np.where(steps == 0, rows, np.where(ranks < 0, -1, known.take(ranks, mode="clip")))
+    return positions, (positions >= starts) & (positions < ends)
 
 
 def _pick(arguments: list[Any], starts: np.ndarray, ends: np.ndarray, *, is_last: bool, ignores_nulls: bool) -> Any:
     """Compute first_value, last_value or nth_value."""
     values, *number = arguments
-    known = np.arange(len(values))
-    if ignores_nulls:
-        known, known_before = _non_null_rows(values)
+    numbers = None if is_last else to_numbers(number[0]) if number else 1
+    positions, is_found = pick_positions(numbers, starts, ends, to_mask(values.is_valid()) if ignores_nulls else None)
+    return _take([values], positions, ~is_found)
+
+
+def pick_positions(
+    numbers: np.ndarray | int | None, starts: np.ndarray, ends: np.ndarray, counted: np.ndarray | None
+) -> tuple[np.ndarray, np.ndarray]:
+    """Return the position of the n-th row of each frame, or of its last if ``numbers`` is None, and whether it exists.
+
+    If ``counted`` is given, only the rows of that mask count.
+    """
+    known = np.arange(len(starts))
+    if counted is not None:
+        known, known_before = _list_counted_rows(counted)
         starts, ends = known_before[starts], known_before[ends]
-    ranks = ends - 1 if is_last else starts + to_numbers(number[0]) - 1 if number else starts
-    return _take([values], known.take(ranks, mode="clip"), (ranks < starts) | (ranks >= ends))
+    ranks = ends - 1 if numbers is None else starts + numbers - 1
+    return known.take(ranks, mode="clip"), (ranks >= starts) & (ranks < ends)
 
 
-def _non_null_rows(values: Any) -> tuple[np.ndarray, np.ndarray]:
-    """Return the positions of the non-NULL values, and how many of them come before each position.
+def _list_counted_rows(counted: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+    """Return the positions that a mask selects, and how many of them come before each position.
 
     Both arrays also have an entry for the position after the last row.
     """
-    is_known = to_mask(values.is_valid())
-    return np.append(np.flatnonzero(is_known), len(values)), np.append(0, is_known.cumsum())
+    return np.append(np.flatnonzero(counted), len(counted)), np.append(0, counted.cumsum())
 
 
 def _take(arrays: list[Any], positions: np.ndarray, is_null: np.ndarray) -> Any:
@@ -135,7 +159,7 @@ def _without_string_views(kind: Any) -> Any:
     return pa.string() if kind == pa.string_view() else kind
 
 
-def _ntile(counts: Any, starts: np.ndarray, ends: np.ndarray) -> Any:
+def find_ntiles(counts: Any, starts: np.ndarray, ends: np.ndarray) -> Any:
     """Return each row's ``ntile`` bucket number, from 1. Larger buckets come first, by at most one row.
 
     A partition's number of buckets is ``counts`` at its first row. If that is NULL, so are the results. Raise

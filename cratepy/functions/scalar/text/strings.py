@@ -418,7 +418,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         signatures=signatures("text,integer -> text", "text,integer,integer -> text", "text,text -> text"),
         row_of=_substring_row,
         sql=_substring_sql,
-        arrow=lambda _arguments, _result: regex_substring_kernel,
+        arrow=lambda arguments, _result: regex_substring_kernel if arguments[1].kind == TypeKind.TEXT else None,
         can_raise=_substring_can_raise,
     ),
     _declare("left", "text,integer -> text", _left, sql=_as_view("left({0}, {1})"), can_raise=False),

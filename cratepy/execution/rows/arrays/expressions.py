@@ -1,0 +1,372 @@
+"""Compiles an expression into a function from a batch to a vector.
+
+A call uses the first implementation that takes the batch: a NumPy operation, the function's Arrow kernel, or its row
+function. An operand that can fail is computed only for the rows that need it. Parameters and other constants are read
+when the function runs, so one compiled expression serves every execution of its plan.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Callable, Sequence
+from typing import Any, Final
+
+import numpy as np
+
+from cratepy import limits
+from cratepy.execution.batches import copied_bytes
+from cratepy.execution.engine.rendering.quantified import compares_like_python, membership_kernel
+from cratepy.execution.rows.arrays.operations import find_cast_operation, find_operation
+from cratepy.execution.rows.arrays.row_calls import ComputeRows, call_by_rows, find_kernel, find_row_function
+from cratepy.execution.rows.arrays.vectors import (
+    DTYPES,
+    Compute,
+    Vector,
+    VectorBatch,
+    both,
+    check_bytes,
+    choose,
+    from_array,
+    from_value,
+    to_array,
+)
+from cratepy.execution.rows.executor import NeedsEngine
+from cratepy.functions.can_raise import may_fail
+from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
+from cratepy.functions.registry import declaration_of, is_scalar
+from cratepy.functions.user_functions import USER_FUNCTION
+from cratepy.functions.volatility import is_volatile
+from cratepy.model.plan.expressions import (
+    BIND,
+    BOUND_OPERAND,
+    Branch,
+    Call,
+    Case,
+    Cast,
+    Column,
+    Expression,
+    InList,
+    Literal,
+    OuterColumn,
+    operands,
+)
+from cratepy.model.plan.plans import StatementContext
+from cratepy.model.plan.walk import (
+    child_expressions,
+    column_ids,
+    depth_of,
+    disjunction,
+    has_columns,
+    map_child_expressions,
+    subexpressions,
+)
+from cratepy.types.arrow import arrow_type
+from cratepy.types.data_types import BOOLEAN, TypeKind
+from cratepy.types.memory_checks import require_worker_thread
+from cratepy.types.value_sizes import value_bytes
+
+#: A compiled expression that only has to be right in the rows of a mask.
+ComputeSome = Callable[[VectorBatch, np.ndarray], Vector]
+
+#: The functions that decide which of their arguments are evaluated.
+_SPECIAL_FORMS: Final = frozenset({"op_and", "op_or", "coalesce", "if", BIND, "op_any_=", "op_all_<>"})
+#: The costly functions whose kernels take a time in proportion to their arguments and results.
+_LINEAR_KERNELS: Final = frozenset({"op_~", "op_~*", "_postgres_match", "regexp_replace", "_gap_buckets"})
+#: Any other function of numerics may work on thousands of digits, so that one of its rows counts as several.
+_CHEAP_ON_NUMERICS: Final = frozenset({"round", "trunc", "ceil", "floor", "abs", "op_+", "op_-", "op_/", "op_negate"})
+_NUMERIC_ROW_COST: Final = 8
+#: Bound operands become columns with ids below this one.
+_OPERAND_IDS: Final = -(2**60)
+#: An IN list of up to this many numbers is compared item by item.
+_COMPARED_ITEMS_MAX: Final = 4
+
+
+def check_expression(expression: Expression) -> None:
+    """Raise NeedsEngine if an operator's expression is too deep, or must not be evaluated twice or on this thread."""
+    if type(expression) is Column:
+        return
+    if is_volatile(expression) or depth_of(expression) > limits.ARRAY_EXECUTOR_DEPTH_MAX:
+        raise NeedsEngine
+    for node in subexpressions(expression):
+        if type(node) is OuterColumn:
+            raise NeedsEngine
+        if type(node) is Call and is_scalar(node.function) and node.function != BOUND_OPERAND:
+            declaration = declaration_of(node.function)
+            if declaration.library or (declaration.is_costly and node.function not in _LINEAR_KERNELS):
+                raise NeedsEngine
+
+
+def compile_expression(expression: Expression) -> Compute:
+    """Compile an expression that has passed :func:`check_expression`."""
+    if type(expression) is Column:
+        column_id = expression.id
+        return lambda batch: batch.columns[column_id]
+    if type(expression) is Literal:
+        value = from_value(expression.value, expression.type)
+        return lambda batch: value.repeat(batch.count)
+    if not has_columns(expression):
+        compute, kind = compile_constant(expression), expression.type
+        return lambda batch: from_value(compute(batch.run.context), kind).repeat(batch.count)
+    match expression:
+        case Case():
+            return _compile_case(expression.branches, expression.default)
+        case InList():
+            return _compile_in_list(expression)
+        case Call() if expression.function in _SPECIAL_FORMS:
+            return _compile_special_form(expression)
+        case Call() | Cast():
+            return _compile_call(expression)
+    raise NeedsEngine
+
+
+def compile_constant(expression: Expression) -> Callable[[StatementContext], Any]:
+    """Compile an expression without columns into a function that returns its SQL value."""
+    if has_columns(expression):
+        raise NeedsEngine
+    if type(expression) is Literal:
+        return lambda _: expression.value
+    if any(type(node) is Call and node.function in _LINEAR_KERNELS for node in subexpressions(expression)):
+        raise NeedsEngine  # Their row functions are costly.
+    has_fixed_size = expression.type.kind in DTYPES
+
+    def compute(context: StatementContext) -> Any:
+        value = evaluate_expression(expression, NO_COLUMNS, context)
+        if not has_fixed_size:
+            check_bytes(value_bytes(value))
+        return value
+
+    return compute
+
+
+def compile_condition(condition: Expression) -> Callable[[VectorBatch], np.ndarray]:
+    """Compile a condition into a function that returns a mask of the rows for which it is true."""
+    parts = operands(condition, "op_and")
+    first, rest = _compile_boolean(parts[0]), [compile_for_some_rows(_as_boolean(part)) for part in parts[1:]]
+
+    def test(batch: VectorBatch) -> np.ndarray:
+        passing = first(batch).true_mask()
+        for part in rest:
+            passing = passing & part(batch, passing).true_mask()
+        return passing
+
+    return test
+
+
+def _as_boolean(condition: Expression) -> Expression:
+    """Return a condition with the type boolean. The literal NULL has no type."""
+    return condition if condition.type.kind == TypeKind.BOOLEAN else Cast(condition, BOOLEAN)
+
+
+def _compile_boolean(condition: Expression) -> Compute:
+    return compile_expression(_as_boolean(condition))
+
+
+def compile_for_some_rows(expression: Expression) -> ComputeSome:
+    """Compile an expression that must not fail for the rows outside a mask."""
+    compute = compile_expression(expression)
+    if not may_fail(expression):
+        return lambda batch, _: compute(batch)
+    ids = sorted(column_ids(expression))
+
+    def compute_some(batch: VectorBatch, mask: np.ndarray) -> Vector:
+        if mask.all():
+            return compute(batch)
+        return compute(batch.narrow(ids).select(mask)).take_or_null(mask.cumsum() - 1, mask)
+
+    return compute_some
+
+
+# --- special forms ---------------------------------------------------------------------------------------------------
+
+
+def _compile_special_form(call: Call) -> Compute:
+    match call.function, call.arguments:
+        case "op_and" | "op_or", _:
+            return _compile_and_or(operands(call, call.function), stops_at=call.function == "op_or")
+        case "coalesce", arguments:
+            return _compile_coalesce(arguments)
+        case "if", (condition, value, *default):
+            return _compile_case([Branch(condition, value)], default[0] if default else Literal(None, call.type))
+        case "op_any_=" | "op_all_<>", (operand, array):
+            if has_columns(array) or array.type.element != operand.type or not compares_like_python(operand.type):
+                return _compile_call(call)
+            return _compile_membership(operand, compile_constant(array), is_all=call.function == "op_all_<>")
+    return _compile_bind(call)
+
+
+def _compile_and_or(parts: Sequence[Expression], *, stops_at: bool) -> Compute:
+    """Compile AND (``stops_at=False``) or OR (``stops_at=True``) in three-valued logic."""
+    computes = [compile_for_some_rows(_as_boolean(part)) for part in parts]
+
+    def compute(batch: VectorBatch) -> Vector:
+        is_open, are_known = np.ones(batch.count, bool), None
+        for part in computes:
+            found = part(batch, is_open)
+            goes_on = ~found.values if stops_at else found.values
+            is_open = is_open & (goes_on if found.is_valid is None else goes_on | ~found.is_valid)
+            are_known = both(are_known, found.is_valid)
+        return Vector(~is_open if stops_at else is_open, None if are_known is None else are_known | ~is_open)
+
+    return compute
+
+
+def require_same_type(expressions: Sequence[Expression]) -> None:
+    """Raise NeedsEngine unless the expressions have the same type in Arrow."""
+    if len({arrow_type(one.type) for one in expressions}) > 1:
+        raise NeedsEngine
+
+
+def _compile_case(branches: Sequence[Branch], default: Expression) -> Compute:
+    require_same_type([default, *(one.value for one in branches)])
+    pairs = [(compile_for_some_rows(_as_boolean(one.condition)), compile_for_some_rows(one.value)) for one in branches]
+    otherwise = compile_for_some_rows(default)
+
+    def compute(batch: VectorBatch) -> Vector:
+        is_open, chosen = np.ones(batch.count, bool), []
+        for condition, value in pairs:
+            mask = is_open & condition(batch, is_open).true_mask()
+            chosen.append((mask, value(batch, mask)))
+            is_open = is_open ^ mask
+        result = otherwise(batch, is_open)
+        for mask, values in chosen:
+            result = choose(mask, values, result)
+        return result
+
+    return compute
+
+
+def _compile_coalesce(arguments: Sequence[Expression]) -> Compute:
+    require_same_type(arguments)
+    first, rest = compile_expression(arguments[0]), [compile_for_some_rows(one) for one in arguments[1:]]
+
+    def compute(batch: VectorBatch) -> Vector:
+        result = first(batch)
+        for part in rest:
+            if result.is_valid is None or result.is_valid.all():
+                break
+            result = choose(result.is_valid, result, part(batch, ~result.is_valid))
+        return result
+
+    return compute
+
+
+def _compile_bind(call: Call) -> Compute:
+    """Compile a body whose operands are computed once, as additional columns."""
+    *given, body = call.arguments
+    first = min([_OPERAND_IDS, *column_ids(call)]) - len(given)
+
+    def replace_operands(node: Expression) -> Expression:
+        match node:
+            case Call(function, (Literal(index),)) if function == BOUND_OPERAND:
+                return Column(first + index, "", node.type)
+            case Call(function, (*inner, inner_body)) if function == BIND:
+                return Call(BIND, (*map(replace_operands, inner), inner_body), node.type)
+        return map_child_expressions(node, replace_operands)
+
+    computes, compute_body = [compile_expression(one) for one in given], compile_expression(replace_operands(body))
+
+    def compute(batch: VectorBatch) -> Vector:
+        bound = {column_id: one(batch) for column_id, one in enumerate(computes, first)}
+        return compute_body(VectorBatch(batch.columns | bound, batch.count, batch.run))
+
+    return compute
+
+
+def _compile_in_list(test: InList) -> Compute:
+    operand, items = test.operand, test.items
+    require_same_type([operand, *items])
+    is_short = len(items) <= _COMPARED_ITEMS_MAX
+    if compares_like_python(operand.type) and not any(map(has_columns, items)):
+        if not (items and is_short and operand.type.kind in DTYPES and type(operand) is Column):
+            constants = [compile_constant(item) for item in items]
+            return _compile_membership(operand, lambda context: [one(context) for one in constants], is_all=False)
+    if not (items and is_short) or type(operand) is not Column or any(map(may_fail, items)):
+        raise NeedsEngine
+    return compile_expression(disjunction([Call("op_=", (operand, item), BOOLEAN) for item in items]))
+
+
+def _compile_membership(
+    operand: Expression, list_values: Callable[[StatementContext], Any], *, is_all: bool
+) -> Compute:
+    """Compile ``operand = ANY (constants)``, or ``operand <> ALL (constants)``."""
+    compute_operand, kind = compile_expression(operand), arrow_type(operand.type)
+
+    def compute(batch: VectorBatch) -> Vector:
+        if (values := list_values(batch.run.context)) is None:
+            raise NeedsEngine
+        if len(values) > limits.ARRAY_EXECUTOR_INLINE_ROWS_MAX:
+            require_worker_thread()
+        operands = to_array(compute_operand(batch), kind)
+        check_bytes(copied_bytes(operands))
+        return from_array(membership_kernel(values, operand.type, is_all=is_all)(operands))
+
+    return compute
+
+
+# --- calls and casts -------------------------------------------------------------------------------------------------
+
+
+def _find_implementations(expression: Call | Cast) -> list[Callable[..., Vector | None]]:
+    """Return the implementations of a call or cast that take whole vectors, the fastest first."""
+    if isinstance(expression, Call):
+        name = expression.function
+        if name.startswith(USER_FUNCTION) or not is_scalar(name) or not declaration_of(name).is_immutable:
+            raise NeedsEngine
+    operation = find_operation(expression) if isinstance(expression, Call) else find_cast_operation(expression)
+    return [one for one in (operation, find_kernel(expression)) if one is not None]
+
+
+def _estimate_row_cost(expression: Call | Cast) -> int:
+    """Return the number of values that computing one row in Python counts as."""
+    if isinstance(expression, Cast):
+        return 1
+    if declaration_of(expression.function).is_costly:
+        return limits.ARRAY_EXECUTOR_PYTHON_VALUES_MAX + 1
+    is_slow = expression.type.kind == TypeKind.NUMERIC and expression.function not in _CHEAP_ON_NUMERICS
+    return _NUMERIC_ROW_COST if is_slow else 1
+
+
+def _compile_call(expression: Call | Cast) -> Compute:
+    """Compile a call or cast. Nested calls that only have row functions pass their values on without Arrow."""
+    if implementations := _find_implementations(expression):
+        inputs, by_rows, cost = (
+            [*child_expressions(expression)],
+            find_row_function(expression),
+            _estimate_row_cost(expression),
+        )
+    else:
+        inputs = []
+        by_rows, cost = _compile_rows(expression, inputs)
+    computes, types = [compile_expression(one) for one in inputs], [one.type for one in inputs]
+
+    def compute(batch: VectorBatch) -> Vector:
+        arguments = [one(batch) for one in computes]
+        for implementation in implementations:
+            if (found := implementation(*arguments)) is not None:
+                return found
+        return call_by_rows(by_rows, arguments, types, result=expression.type, cost=cost, run=batch.run)
+
+    return compute
+
+
+def _compile_rows(expression: Call | Cast, inputs: list[Expression]) -> tuple[ComputeRows, int]:
+    """Return a function that computes a call row by row, and the cost of a row.
+
+    The subexpressions whose values that function needs are appended to ``inputs``.
+    """
+    function = find_row_function(expression)
+    parts = [_compile_row_argument(one, inputs) for one in child_expressions(expression)]
+    cost = _estimate_row_cost(expression) + sum(cost for _, cost in parts)
+    return lambda lists, context: function([part(lists, context) for part, _ in parts], context), cost
+
+
+def _compile_row_argument(argument: Expression, inputs: list[Expression]) -> tuple[ComputeRows, int]:
+    if not has_columns(argument):
+        constant = compile_constant(argument)
+        return lambda _, context: itertools.repeat(constant(context)), 0
+    is_call = isinstance(argument, Cast) or (isinstance(argument, Call) and argument.function not in _SPECIAL_FORMS)
+    if is_call and isinstance(argument, Call | Cast) and not _find_implementations(argument):
+        return _compile_rows(argument, inputs)
+    index = len(inputs)
+    inputs.append(argument)
+    return lambda lists, _: lists[index], 0

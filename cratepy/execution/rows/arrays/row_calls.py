@@ -1,0 +1,126 @@
+"""Calls the Arrow kernels and row functions of the functions that have no NumPy operation."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any, Final
+
+import pyarrow as pa
+
+from cratepy.execution.batches import copied_bytes
+from cratepy.execution.engine.kernels import encode_values
+from cratepy.execution.rows.arrays.groups import encode_key, group_rows
+from cratepy.execution.rows.arrays.vectors import (
+    DTYPES,
+    WHOLE_KINDS,
+    Run,
+    Vector,
+    check_bytes,
+    from_array,
+    to_array,
+)
+from cratepy.functions.evaluate import row_function
+from cratepy.functions.kernel_utils import PartialResult
+from cratepy.functions.registry import declaration_of
+from cratepy.functions.scalar.cast_kernels import find_cast_kernel
+from cratepy.model.plan.expressions import Call, Cast
+from cratepy.model.plan.plans import StatementContext
+from cratepy.types.arrow import arrow_type, from_arrow
+from cratepy.types.casts import convert, try_convert
+from cratepy.types.data_types import DataType, TypeKind
+from cratepy.types.value_sizes import value_bytes
+
+#: Computes the SQL value of each row, given the SQL values of each input.
+ComputeRows = Callable[[Sequence[Iterable[Any]], StatementContext], Iterable[Any]]
+
+#: From this many rows on, a function of one column is called once for each distinct value.
+_REPEATING_ROWS_MIN: Final = 32
+_REPEATING_KINDS: Final = WHOLE_KINDS | {TypeKind.TEXT}
+
+
+def find_kernel(expression: Call | Cast) -> Callable[..., Vector | None] | None:
+    """Return the Arrow kernel of a call or cast as a function of vectors, or None if there is no kernel.
+
+    That function returns None if the kernel leaves a row to the row function.
+    """
+    if isinstance(expression, Cast):
+        types: tuple[DataType, ...] = (expression.argument.type,)
+        is_implicit = expression.is_implicit and not expression.is_try
+        kernel: Callable[..., Any] | None = find_cast_kernel(types[0], expression.type, is_implicit=is_implicit)
+    else:
+        types, declaration = tuple(one.type for one in expression.arguments), declaration_of(expression.function)
+        template = declaration.sql(types, expression.type) if callable(declaration.sql) else declaration.sql
+        # A kernel need not take the types for which the engine has a function of its own.
+        kernel = declaration.arrow(types, expression.type) if declaration.arrow and template is None else None
+    if kernel is None:
+        return None
+    kinds, result = [arrow_type(one) for one in types], arrow_type(expression.type)
+
+    def call(*arguments: Vector) -> Vector | None:
+        if not len(arguments[0].values):
+            return from_array(pa.nulls(0, result))
+        found = kernel(*map(_to_checked_array, arguments, kinds))
+        if isinstance(found, PartialResult):
+            found = None if found.needs_fallback.any() else found.values
+        if found is None:
+            return None
+        vector = from_array(found if found.type == result else found.cast(result))
+        if vector.dictionary is not None:
+            check_bytes(copied_bytes(vector.dictionary))
+        return vector
+
+    return call
+
+
+def _to_checked_array(vector: Vector, kind: pa.DataType) -> pa.Array:
+    """Return a vector in Arrow, for a function that may copy its values."""
+    array = to_array(vector, kind)
+    if vector.dictionary is not None:
+        check_bytes(copied_bytes(array))
+    return array
+
+
+def find_row_function(expression: Call | Cast) -> ComputeRows:
+    """Return a function that computes a call or cast row by row, from the values of its arguments."""
+    if isinstance(expression, Cast):
+        source, target, is_implicit = expression.argument.type, expression.type, expression.is_implicit
+        if expression.is_try:
+            return lambda inputs, _: (try_convert(value, source, target) for value in inputs[0])
+        return lambda inputs, _: (convert(value, source, target, is_implicit=is_implicit) for value in inputs[0])
+    declaration = declaration_of(expression.function)
+    compute = row_function(expression.function, tuple(one.type for one in expression.arguments), expression.type)
+
+    def compute_rows(inputs: Sequence[Iterable[Any]], context: StatementContext) -> Iterable[Any]:
+        leading, takes_null = (context,) if declaration.takes_context else (), declaration.takes_null
+        # A constant is an endless input.
+        return (
+            compute(*leading, *row) if takes_null or None not in row else None for row in zip(*inputs, strict=False)
+        )
+
+    return compute_rows
+
+
+def call_by_rows(
+    compute: ComputeRows, inputs: Sequence[Vector], types: Sequence[DataType], *, result: DataType, cost: int, run: Run
+) -> Vector:
+    """Compute a value for each row in Python. ``cost`` is the number of values that one row counts as."""
+    numbers = None
+    if len(inputs) == 1 and types[0].kind in _REPEATING_KINDS and len(inputs[0].values) >= _REPEATING_ROWS_MIN:
+        groups, inputs = group_rows([encode_key(inputs[0])], len(inputs[0].values))
+        numbers = groups.numbers
+    run.spend_in_python(cost * len(inputs[0].values))
+    lists = [
+        from_arrow(_to_checked_array(one, arrow_type(kind)), kind) for one, kind in zip(inputs, types, strict=True)
+    ]
+    computed = compute(lists, run.context)
+    vector = from_array(encode_values(list(computed) if result.kind in DTYPES else _collect(computed), result))
+    return vector if numbers is None else vector.take(numbers)
+
+
+def _collect(values: Iterable[Any]) -> list[Any]:
+    """Return values of variable size as a list. Raise NeedsEngine as soon as they are too large together."""
+    found, size = [], 0
+    for value in values:
+        found.append(value)
+        check_bytes(size := size + value_bytes(value))
+    return found
