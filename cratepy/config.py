@@ -107,6 +107,7 @@ class NodeConfig:
     auth_trust_http_default_user: str = "crate"
     #: Additional host names under which a browser is trusted. ``*`` in a name matches any text.
     auth_trust_http_allowed_hosts: tuple[str, ...] = ()
+    auth_trust_own_user_only: bool = False
     #: The ``gateway.*`` settings that were set, keyed by field of ``GatewayOptions``.
     gateway: Mapping[str, Any] = field(default_factory=dict)
     cluster_no_master_block: str = ""
@@ -638,6 +639,10 @@ _DECLARATIONS: Final = (
     _declare(
         "auth.trust.http_allowed_hosts", "auth_trust_http_allowed_hosts", _parse_list, None,
         "Further host names under which a browser without credentials is trusted. An asterisk matches any text.",
+    ),
+    _declare(
+        "auth.trust.own_user_only", "auth_trust_own_user_only", _parse_boolean, "false",
+        "Whether only programs of the system user who runs the node, on its machine, are trusted as clients and nodes.",
     ),
     _declare(
         "cluster.no_master_block", "cluster_no_master_block", _parse_no_master_block, None,

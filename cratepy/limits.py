@@ -1400,3 +1400,6 @@ LIBRARY_ERROR_BYTES_MAX: Final = 2 * KIB
 #: The rows of a result that a notebook or a prompt shows, and the characters of each value.
 LIBRARY_SHOWN_ROWS: Final = 20
 LIBRARY_SHOWN_CHARS: Final = 100
+#: The rows that a loop over a result converts to Python values at a time, and the default size of ``batches``.
+LIBRARY_ITERATED_ROWS: Final = 4_096
+LIBRARY_BATCH_ROWS: Final = 100_000

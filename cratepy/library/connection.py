@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import base64
 import contextlib
+import copy
 import http.client
 import json
 import os
@@ -47,6 +48,8 @@ class Reply(NamedTuple):
     headers: http.client.HTTPMessage
     body: bytes
     is_complete: bool
+    #: The Arrow stream of a streaming connection, which is still to be read. ``body`` is empty then.
+    unread: http.client.HTTPResponse | None = None
 
 
 class _Channel(NamedTuple):
@@ -97,6 +100,29 @@ class Connection:
         self._may_have_settings = False
         #: The socket that has served the session's last request.
         self._session_socket: socket.socket | None = None
+        self._is_streaming = False
+        self._is_waiting = False
+        #: The number of calls of :meth:`cancel`. A request is cancelled if it changes while the request runs.
+        self.cancellations = 0
+
+    def copy_for_streaming(self) -> Connection:
+        """Return a connection with a copy of the session, which leaves a successful Arrow response unread."""
+        with self.lock:
+            other = copy.copy(self)
+        other._channels, other._session_socket, other._is_streaming = {}, None, True
+        return other
+
+    def cancel(self) -> None:
+        """Make the request that another thread waits for, if any, end on the node and raise SqlError."""
+        self.cancellations += 1
+        if (self._is_waiting or self._is_streaming) and (open_socket := self._get_channel().http.sock) is not None:
+            with contextlib.suppress(OSError):
+                socket.socket.shutdown(open_socket, socket.SHUT_RDWR)  # That of TLS would change the reader's state.
+
+    def raise_if_cancelled(self, cancellations: int) -> None:
+        """Raise SqlError if :meth:`cancel` was called since :attr:`cancellations` had this value."""
+        if self.cancellations != cancellations:
+            raise SqlError("JobKilledException[The statement was cancelled]", 5005, "57014") from None
 
     @property
     def lock(self) -> threading.RLock:
@@ -189,23 +215,32 @@ class Connection:
 
     def _exchange(self, path: str, body: bytes | None, headers: Mapping[str, str]) -> Reply:
         """Send one request and read its response. Raises ConnectionFailed."""
-        connection = self._get_channel().http
+        connection, cancellations = self._get_channel().http, self.cancellations
+        self._is_waiting = True
         try:
             if body is None:
                 self._close_if_stale()
             connection.request("GET" if body is None else "POST", path, body, {**self._headers, **headers})
-            with connection.getresponse() as response:
+            self.raise_if_cancelled(cancellations)  # There may have been no socket to shut down yet.
+            response = connection.getresponse()
+            if self._is_streaming and response.status == 200 and response.headers.get_content_type() == ARROW:
+                return Reply(response.status, response.reason, response.headers, b"", False, response)
+            with response:
                 try:
                     return Reply(response.status, response.reason, response.headers, response.read(), True)
                 except http.client.IncompleteRead as error:
                     self.close()
+                    self.raise_if_cancelled(cancellations)
                     return Reply(response.status, response.reason, response.headers, error.partial, False)
         except (OSError, http.client.HTTPException) as error:
             self.close()
+            self.raise_if_cancelled(cancellations)
             raise ConnectionFailed(f"No answer from {self.url}: {error}") from error
         except BaseException:
             self.close()  # This cancels the statement, as after Ctrl-C.
             raise
+        finally:
+            self._is_waiting = False
 
 
 def _decode_error(reply: Reply) -> SqlError:

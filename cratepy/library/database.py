@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import atexit
+import contextlib
 import functools
 import itertools
 import json
 import os
 import re
 import ssl
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any, Final, Literal, Self
 from urllib.parse import quote, urlencode
@@ -19,17 +20,20 @@ import pyarrow as pa
 from cratepy import limits
 from cratepy.library.connection import ARROW, JSON, Connection, Reply
 from cratepy.library.directories import prepare_cluster
-from cratepy.library.exceptions import Error, SqlError, StartFailed
+from cratepy.library.exceptions import ConnectionFailed, Error, SqlError, StartFailed
 from cratepy.library.frames import encode_streams
 from cratepy.library.launcher import Cluster
-from cratepy.library.parameters import encode_statement
-from cratepy.library.results import Result, decode_reply
+from cratepy.library.parameters import Parameters, encode_statement
+from cratepy.library.results import Result, decode_batches, decode_reply
 
 #: The beginnings of the names of settings that would move a node away from where :func:`start` expects it.
 _RESERVED_SETTINGS: Final = (
     *("path.data", "node.name", "network.", "discovery.", "cluster.initial_master_nodes"),
     *("http.port", "psql.port", "psql.enabled", "transport.port", "transport.tcp.port", "ssl.http.enabled"),
 )
+#: A caller who gives one of these settings decides who is trusted.
+_LOGIN_SETTINGS: Final = ("auth.host_based.", "auth.trust.own_user_only")
+_LOOPBACK: Final = re.compile(r"localhost|127(?:\.\d+){3}|\[::1]")
 #: The number of a refused row in the error of an upload.
 _ROW_NUMBER: Final = re.compile(r"(?<=[:;] row )\d+(?=[:,])")
 
@@ -45,6 +49,8 @@ def start(
     if nodes is not None and (not isinstance(nodes, int) or not 1 <= nodes <= limits.LIBRARY_NODES_MAX):
         raise ValueError(f"nodes has to be a number from 1 to {limits.LIBRARY_NODES_MAX}, not {nodes!r}")
     given = tuple(_format_setting(name, value) for name, value in (settings or {}).items())
+    if not any(setting.startswith(_LOGIN_SETTINGS) for setting in given):
+        given += ("auth.trust.own_user_only=true",)
     try:
         cluster = prepare_cluster(None if path is None else Path(path).expanduser().absolute(), nodes, given)
         cluster.start(level="primaries")
@@ -88,6 +94,7 @@ class Database:
     def __init__(self, connection: Connection, *, cluster: Cluster | None = None, is_refreshing: bool = True) -> None:
         self._connection, self._cluster, self._is_refreshing = connection, cluster, is_refreshing
         self._is_closed = False
+        self._streams: list[Connection] = []
         self._owner_id = os.getpid()
         if cluster is not None:
             atexit.register(self.close)  # This also keeps the nodes running for a caller that keeps only the dsn.
@@ -109,11 +116,43 @@ class Database:
         user, schema = (quote(one, safe="") for one in (found[0][0], self._connection.schema or "doc"))
         return f"postgresql://{user}@{self._connection.host}:{found[0][1]}/{schema}"
 
-    def sql(self, statement: str, parameters: Sequence[Any] = ()) -> Result:
-        """Run one statement, with a value for each ``?`` or ``$n`` in it. Raises SqlError or ConnectionFailed."""
-        body, headers = encode_statement(statement, parameters), {"Content-Type": JSON, "Accept": ARROW}
-        path = "/_sql?refresh" if self._is_refreshing else "/_sql"
-        return decode_reply(self._send(path, body, headers, statement=statement))
+    def sql(self, statement: str, parameters: Parameters = ()) -> Result:
+        """Run one statement, with a list of values for ``?`` or ``$n``, or a dict for ``:name``.
+
+        Raises SqlError or ConnectionFailed.
+        """
+        return decode_reply(self._send_statement(self._connection, statement, parameters))
+
+    def batches(
+        self, statement: str, parameters: Parameters = (), *, rows: int = limits.LIBRARY_BATCH_ROWS
+    ) -> Iterator[Result]:
+        """Run a query when the iteration begins, and yield its result in parts of ``rows`` rows as they arrive.
+
+        It runs in a copy of the session, so other statements can run meanwhile. Closing the iterator ends the query.
+        """
+        if not isinstance(rows, int) or rows < 1:
+            raise ValueError(f"rows has to be a positive number, not {rows!r}")
+        with contextlib.closing(self._connection.copy_for_streaming()) as connection:
+            cancellations = connection.cancellations
+            self._streams.append(connection)
+            try:
+                reply = self._send_statement(connection, statement, parameters)
+                for result in decode_batches(reply.unread, rows) if reply.unread else [decode_reply(reply)]:
+                    connection.raise_if_cancelled(cancellations)
+                    yield result
+            except ConnectionFailed:
+                connection.raise_if_cancelled(cancellations)
+                raise
+            finally:
+                self._streams.remove(connection)
+
+    def cancel(self) -> None:
+        """Cancel the running statement, insert and iterators of :meth:`batches`, which raise SqlError.
+
+        Any thread may call this. The session stays usable, and rows that were already written stay.
+        """
+        for connection in (self._connection, *self._streams):
+            connection.cancel()
 
     def insert(self, table: str, data: object, *, on_conflict: Literal["skip", "merge"] | None = None) -> Result:
         """Insert rows into a table, which is created if it does not exist. Columns are matched by name.
@@ -125,12 +164,13 @@ class Database:
         """
         options = {"refresh": str(self._is_refreshing).lower()} | ({"on_conflict": on_conflict} if on_conflict else {})
         path = f"/_upload/{quote(table, safe='')}?{urlencode(options)}"
-        rowcount, sent, warnings = 0, 0, list[str]()
+        rowcount, sent, warnings, cancellations = 0, 0, list[str](), self._connection.cancellations
         streams = encode_streams(data, warnings)
         first = list(itertools.islice(streams, 1))  # This converts the data, for which other threads need not wait.
         with self._connection.lock:  # Another thread's SET must not send the remaining rows to another table.
             try:
                 for body, count in itertools.chain(first, streams):
+                    self._connection.raise_if_cancelled(cancellations)
                     try:
                         part = decode_reply(self._send(path, body, {"Content-Type": ARROW}))
                     except SqlError as error:
@@ -146,6 +186,8 @@ class Database:
     def close(self) -> None:
         """End the session, and stop the cluster if :func:`start` has started it in this process."""
         self._is_closed = True
+        for connection in tuple(self._streams):
+            connection.cancel()
         self._connection.close()
         if self._cluster is not None and self._owner_id == os.getpid():
             self._cluster.close()
@@ -160,12 +202,19 @@ class Database:
     def __repr__(self) -> str:
         return f"<cratepy.Database {self.url}{', closed' * self._is_closed}>"
 
-    def _send(
-        self, path: str, body: bytes | None = None, headers: Mapping[str, str] | None = None, *, statement: str = ""
-    ) -> Reply:
+    def _send(self, path: str, body: bytes | None = None, headers: Mapping[str, str] | None = None) -> Reply:
+        self._check_open()
+        return self._connection.send(path, body, headers)
+
+    def _send_statement(self, connection: Connection, statement: str, parameters: Parameters) -> Reply:
+        self._check_open()
+        body = encode_statement(statement, parameters, has_local_files=bool(_LOOPBACK.fullmatch(connection.host)))
+        path = "/_sql?refresh" if self._is_refreshing else "/_sql"
+        return connection.send(path, body, {"Content-Type": JSON, "Accept": ARROW}, statement=statement)
+
+    def _check_open(self) -> None:
         if self._is_closed:
             raise Error("The database is closed")
-        return self._connection.send(path, body, headers, statement=statement)
 
 
 def _renumber_rows(error: SqlError, rows_before: int) -> SqlError:

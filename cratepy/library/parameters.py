@@ -12,14 +12,24 @@ from typing import Any, Final
 
 import orjson
 
+from cratepy.library.statement_text import number_parameters, resolve_paths
+
+Parameters = Sequence[Any] | Mapping[str, Any]
 #: The names of the classes of pandas' missing values.
 MISSING_VALUE_CLASSES: Final = ("NAType", "NaTType")
 
 
-def encode_statement(statement: str, parameters: Sequence[Any]) -> bytes:
-    """Return the request body. Raises TypeError for a value that has no counterpart in SQL."""
-    if isinstance(parameters, str | bytes | Mapping):
-        raise TypeError("The parameters have to be a list or a tuple, with one value for each ? or $n")
+def encode_statement(statement: str, parameters: Parameters, *, has_local_files: bool = False) -> bytes:
+    """Return the request body. Raises TypeError for a value that has no counterpart in SQL.
+
+    With ``has_local_files``, the node sees this program's files, so relative paths are made absolute for it.
+    """
+    if isinstance(parameters, str | bytes):
+        raise TypeError("The parameters have to be a list or a tuple for ? and $n, or a dict for :name")
+    if isinstance(parameters, Mapping):
+        statement, parameters = number_parameters(statement, parameters)
+    if has_local_files:
+        statement = resolve_paths(statement)
     return orjson.dumps({"stmt": statement, "args": list(map(convert_to_json, parameters))})
 
 

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import contextlib
 import html
+import http.client
 import json
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from decimal import Decimal
 from typing import TYPE_CHECKING, Any
 
@@ -40,6 +41,13 @@ class Result:
     def rows(self) -> list[tuple[Any, ...]]:
         """Return the rows as tuples of Python values. Objects and JSON are decoded, and numerics are Decimals."""
         return list(zip(*map(_to_values, self._table.schema, self._table.columns), strict=True))
+
+    def __iter__(self) -> Iterator[tuple[Any, ...]]:
+        """Yield the tuples of :meth:`rows`, without holding all of them as Python values."""
+        fields, columns = self._table.schema, list(map(_convert_intervals, self._table.columns))
+        for start in range(0, self._table.num_rows, limits.LIBRARY_ITERATED_ROWS):
+            parts = (column.slice(start, limits.LIBRARY_ITERATED_ROWS) for column in columns)
+            yield from zip(*map(_decode_values, fields, parts), strict=True)
 
     def to_arrow(self) -> pa.Table:
         """Return the rows as the node has sent them, without a copy."""
@@ -114,21 +122,49 @@ def decode_reply(reply: Reply) -> Result:
     return Result(pa.table({}), answer["rowcount"], answer.get("warnings", ()))
 
 
+def decode_batches(response: http.client.HTTPResponse, rows: int) -> Iterator[Result]:
+    """Yield the rows of an Arrow response as they arrive, ``rows`` at a time. The last result has the warnings.
+
+    That one may have fewer rows, or none if there are none at all. Raises like :func:`decode_reply`.
+    """
+    warnings: list[str] = []
+    with (
+        contextlib.suppress(pa.ArrowInvalid, OSError, http.client.HTTPException),
+        pa.ipc.open_stream(response) as reader,
+    ):
+        kept, count = [], 0
+        for batch in _read_batches(reader, warnings):
+            kept.append(batch)
+            count += batch.num_rows
+            while count > rows:
+                table = pa.Table.from_batches(kept, reader.schema)
+                kept, count = table[rows:].to_batches(), count - rows
+                yield Result(table[:rows], rows, ())
+        if not response.read():
+            yield Result(pa.Table.from_batches(kept, reader.schema), count, warnings)
+            return
+    raise ConnectionFailed("The result broke off before its last row")
+
+
 def _decode_stream(reply: Reply) -> Result:
-    """Decode an Arrow stream, whose last batch may have warnings or an error as its metadata."""
-    batches, warnings = [], []
+    """Decode a whole Arrow stream."""
+    warnings: list[str] = []
     with contextlib.suppress(pa.ArrowInvalid, OSError), pa.ipc.open_stream(reply.body) as reader:
-        for batch, metadata in reader.iter_batches_with_custom_metadata():
-            if metadata is None:
-                batches.append(batch)
-            elif b"cratepy.error" in metadata:
-                raise SqlError(**json.loads(metadata[b"cratepy.error"]))
-            else:
-                warnings = json.loads(metadata[b"cratepy.warnings"])
+        table = pa.Table.from_batches(list(_read_batches(reader, warnings)), reader.schema)
         if reply.is_complete:
-            table = pa.Table.from_batches(batches, reader.schema)
             return Result(table, table.num_rows, warnings)
     raise ConnectionFailed("The result broke off before its last row")
+
+
+def _read_batches(reader: pa.RecordBatchStreamReader, warnings: list[str]) -> Iterator[pa.RecordBatch]:
+    """Yield the batches of a stream. A last, empty one may have an error to raise, or warnings to append."""
+    for batch, metadata in reader.iter_batches_with_custom_metadata():
+        if metadata is None:
+            yield batch
+        elif b"cratepy.error" in metadata:
+            raise SqlError(**json.loads(metadata[b"cratepy.error"]))
+        else:
+            warnings += json.loads(metadata[b"cratepy.warnings"])
 
 
 # --- conversions -----------------------------------------------------------------------------------------------------
@@ -136,7 +172,12 @@ def _decode_stream(reply: Reply) -> Result:
 
 def _to_values(field: pa.Field, column: pa.ChunkedArray) -> list[Any]:
     """Convert a column to Python values."""
-    values: list[Any] = _convert_intervals(column).to_pylist()
+    return _decode_values(field, _convert_intervals(column))
+
+
+def _decode_values(field: pa.Field, column: pa.ChunkedArray) -> list[Any]:
+    """Convert a column whose intervals already have their final type to Python values."""
+    values: list[Any] = column.to_pylist()
     decode = _choose_decoder(field)
     return values if decode is None else _decode_nested(values, decode)
 

@@ -39,6 +39,7 @@ from cratepy.cluster.service import ClusterService
 from cratepy.cluster.state.node_directory import DirectoryInUse
 from cratepy.cluster.state.state_log import StateDamaged
 from cratepy.cluster.transport.cluster_secret import from_secret
+from cratepy.cluster.transport.network import TcpNetwork
 from cratepy.cluster.transport.security import SecurityError, TransportSecurity, from_files, is_loopback
 from cratepy.config import NodeConfig
 from cratepy.errors import CrateError
@@ -110,7 +111,9 @@ def run_node(
         try:
             ports = stack.enter_context(open_client_ports(config, will_share=assignment is not None))
             options = _cluster_options(config, node_name, ports, assignment)
-            cluster = ClusterService(options, clock=clock)
+            cluster = ClusterService(
+                options, clock=clock, network=TcpNetwork(is_own_user_only=config.auth_trust_own_user_only)
+            )
         except DirectoryInUse as error:
             raise StartError(str(error)) from error
         except StateDamaged as error:
@@ -458,6 +461,7 @@ class _Node:
             authenticator=authenticator,
             tls=self._make_tls_getter("http", is_wanted=self._config.ssl_http_enabled),
         )
+        http.checks_system_users = self._config.auth_trust_own_user_only
         self._listeners.append(http)
         await nursery.start(http.serve, self._ports.http.listeners)
         _log_address(http_log, host, self._ports.http)
@@ -467,6 +471,7 @@ class _Node:
                 authenticator=authenticator,
                 tls=self._make_tls_getter("psql", is_wanted=self._config.ssl_psql_enabled),
             )
+            postgres.checks_system_users = self._config.auth_trust_own_user_only
             self._listeners.append(postgres)
             await nursery.start(postgres.serve, self._ports.psql.listeners)
             _log_address(psql_log, host, self._ports.psql)

@@ -6,6 +6,7 @@ methods, without a wrapper, because they are called for every message.
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import socket
 from collections.abc import Sequence
@@ -16,6 +17,7 @@ import trio
 
 from cratepy import portability
 from cratepy.cluster.transport.acceptor import Acceptor
+from cratepy.cluster.transport.peer_users import is_own_user
 
 Address = tuple[str, int]
 
@@ -101,20 +103,33 @@ class TcpStream:
 class TcpListener:
     """A `Listener` over a listening TCP socket."""
 
-    def __init__(self, listener: socket.socket) -> None:
+    def __init__(self, listener: socket.socket, *, is_own_user_only: bool = False) -> None:
         self._listener = listener
+        self._is_own_user_only = is_own_user_only
         self._acceptor = Acceptor(listener)
         self.port: int = listener.getsockname()[1]
 
     async def accept(self) -> TcpStream:
-        return TcpStream(await self._acceptor.accept())
+        while True:
+            with contextlib.ExitStack() as refusal:
+                connection = refusal.enter_context(await self._acceptor.accept())
+                if not self._is_own_user_only or await is_own_user(connection):
+                    refusal.pop_all()
+                    return TcpStream(connection)
+            await trio.lowlevel.checkpoint()
 
     def close(self) -> None:
         self._listener.close()
 
 
 class TcpNetwork:
-    """The `Network` that uses the operating system's TCP sockets."""
+    """The `Network` that uses the operating system's TCP sockets.
+
+    With ``is_own_user_only``, it accepts only connections from this system user on this machine.
+    """
+
+    def __init__(self, *, is_own_user_only: bool = False) -> None:
+        self._is_own_user_only = is_own_user_only
 
     def listen(self, host: str, ports: Sequence[int]) -> TcpListener:
         """Listen on the first free port of ``ports``. Raise OSError if all are taken."""
@@ -131,7 +146,7 @@ class TcpNetwork:
                 if error.errno != errno.EADDRINUSE:
                     raise
                 continue
-            return TcpListener(listener)
+            return TcpListener(listener, is_own_user_only=self._is_own_user_only)
         tried = f"port {ports[0]} is" if len(ports) == 1 else f"ports {ports[0]}-{ports[-1]} are"
         raise OSError(errno.EADDRINUSE, f"no free transport port on {host}: {tried} taken (transport.port)")
 

@@ -15,6 +15,7 @@ import hmac
 import secrets
 from collections import OrderedDict
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
 from fnmatch import fnmatchcase
 from ipaddress import ip_address
 from typing import Final
@@ -91,8 +92,10 @@ class Authenticator:
         Unauthorized if no rule matches.
         """
         if self._rules is None:
-            return "trust"
+            return "password" if client.is_other_user else "trust"
         for rule in self._rules:
+            if client.is_other_user and rule.method == "trust":
+                continue
             if rule.needs_dns_lookup:
                 with trio.move_on_after(limits.RESOLVER_WAIT_S) as scope:
                     found = await trio.to_thread.run_sync(
@@ -149,12 +152,14 @@ class Authenticator:
         if found is None or claim.user not in ("", found[0]):
             return None
         user, token = found
-        client = Client(user=user, address=claim.address, protocol=claim.protocol, is_encrypted=claim.is_encrypted)
+        client = replace(claim, user=user)
         if (method := await self.select_method(client)) not in ("password", "trust"):
             raise Unauthorized(f'User "{user}" has to log in by {method}, not by a named token')
         return admit_by_secret(self._roles(), user, token, now_ms=self._clock.wall_ms())
 
-    async def check_token(self, token: str, address: str, *, is_encrypted: bool, browser_host: str = "") -> Login:
+    async def check_token(
+        self, token: str, address: str, *, is_encrypted: bool, browser_host: str = "", is_other_user: bool = False
+    ) -> Login:
         """Log a client in by a JSON Web Token.
 
         If the user's method is ``trust`` and :meth:`trusts_browser_at` accepts ``browser_host``, the token only names
@@ -162,7 +167,9 @@ class Authenticator:
         in by another method.
         """
         role = self._tokens.find_claimed_user(token)
-        client = Client(user=role.name, address=address, protocol="http", is_encrypted=is_encrypted)
+        client = Client(
+            user=role.name, address=address, protocol="http", is_encrypted=is_encrypted, is_other_user=is_other_user
+        )
         match await self.select_method(client):
             case "trust" if self.trusts_browser_at(browser_host):
                 return await self.trust(client)

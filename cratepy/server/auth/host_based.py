@@ -37,6 +37,8 @@ class Client:
     address: str
     protocol: str
     is_encrypted: bool = False
+    #: True if ``auth.trust.own_user_only`` keeps the method ``trust`` from this client.
+    is_other_user: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -91,12 +91,22 @@ class HttpLogin:
         scheme, _, token = (header or "").partition(" ")
         if scheme.lower() == "bearer":
             return await self._authenticator.check_token(
-                token.strip(), client.peer_address, is_encrypted=client.is_encrypted, browser_host=host
+                token.strip(),
+                client.peer_address,
+                is_encrypted=client.is_encrypted,
+                browser_host=host,
+                is_other_user=client.is_other_user,
             )
         name, password = self._parse_credentials(header)
         if header is None and client.certified_name is not None:
             name = client.certified_name
-        claim = Client(user=name, address=client.peer_address, protocol="http", is_encrypted=client.is_encrypted)
+        claim = Client(
+            user=name,
+            address=client.peer_address,
+            protocol="http",
+            is_encrypted=client.is_encrypted,
+            is_other_user=client.is_other_user,
+        )
         if password and (login := await self._authenticator.check_named_token(password, claim)) is not None:
             return login
         if not name and password and password.startswith(TOKEN_PREFIX):

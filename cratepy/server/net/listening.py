@@ -40,6 +40,8 @@ class ClientListener(ABC):
     def __init__(self, *, connections_max: int) -> None:
         self._connections_max = connections_max
         self._unauthenticated = UnauthenticatedConnections()
+        #: If this is set, each client is checked for ``auth.trust.own_user_only``.
+        self.checks_system_users = False
         self.counts = ConnectionCounts()
         self._poll = make_poll()
         self._open_connections = OpenConnections()
@@ -109,6 +111,8 @@ class ClientListener(ABC):
         self.counts.open += 1
         self.counts.total += 1
         try:
+            if self.checks_system_users:
+                await client.check_system_user()
             await self._serve_client(client)
         except ClientGone:
             pass

@@ -23,6 +23,7 @@ from typing import Final, Protocol
 import trio
 
 from cratepy import limits, machine, portability
+from cratepy.cluster.transport.peer_users import is_own_user
 from cratepy.cluster.transport.security import SecureChannel
 from cratepy.server.net.portable_poll import PortablePoll
 
@@ -108,6 +109,8 @@ class ClientSocket:
         #: True if the client got one of the file descriptors reserved for translogs and segments, so it must be
         #: refused.
         self.uses_reserved_descriptor = machine.is_reserved_descriptor(client.fileno())
+        #: True if :meth:`check_system_user` has found that the client is not run by the user of this process.
+        self.is_other_user = False
         self.pending_bytes = 0
         #: True if :meth:`send_nowait` could not send everything, so :meth:`flush` has to be called.
         self.has_unsent_data = False
@@ -129,6 +132,10 @@ class ClientSocket:
         self._is_hung_up = False
         self._is_woken = False
         poll.add(client.fileno(), self.on_events)
+
+    async def check_system_user(self) -> None:
+        """Set :attr:`is_other_user`."""
+        self.is_other_user = not await is_own_user(self._socket)
 
     def when_hung_up(self, callback: Callable[[], None] | None) -> None:
         """Set the callback for when the client closes its side of the connection, or remove it with None.

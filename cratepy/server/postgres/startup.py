@@ -101,7 +101,13 @@ async def authenticate(
         raise Unauthorized("no PostgreSQL user name specified in startup packet")
     if not services.cluster.is_joined:
         raise NotJoined("node has not joined the cluster yet")
-    claim = Client(user=name, address=client.peer_address, protocol="pg", is_encrypted=client.is_encrypted)
+    claim = Client(
+        user=name,
+        address=client.peer_address,
+        protocol="pg",
+        is_encrypted=client.is_encrypted,
+        is_other_user=client.is_other_user,
+    )
     match await authenticator.select_method(claim):
         case "trust":
             return await authenticator.trust(claim)

@@ -1,0 +1,69 @@
+"""Prepares a statement for the node: numbers its named parameters, and makes the paths of its files absolute."""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Iterator, Mapping
+from typing import Any, Final
+
+#: One token. A quote or a comment that is never closed takes the rest of the text, which the node then refuses.
+_TOKEN: Final = re.compile(
+    r"""(?P<comment>--[^\r\n]*|/\*.*?(?:\*/|\Z))
+    |[eE]'(?:[^'\\]|\\.|'')*'?
+    |(?P<string>'[^']*(?:''[^']*)*')|'.*|"[^"]*"?
+    |(?P<tag>\$(?:[^\W\d]\w*)?\$).*?(?:(?P=tag)|\Z)
+    |(?P<position>\?|\$\d+)
+    |::|(?:\$|(?<![\w\])'"]):)(?P<name>[^\W\d]\w*)
+    |\w[\w$]*|\S""",
+    re.DOTALL | re.VERBOSE,
+)
+_FILE_FUNCTION: Final = re.compile(r"read_(?:csv|json|parquet|file)", re.IGNORECASE)
+_ADDRESS: Final = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*:/")
+
+
+def number_parameters(statement: str, named: Mapping[str, Any]) -> tuple[str, list[Any]]:
+    """Replace each ``:name`` and ``$name`` by ``$n``, and return the values in that order. Raises TypeError."""
+    numbers: dict[str, int] = {}
+
+    def replace(token: re.Match[str]) -> str:
+        name = token["name"]
+        if token["position"] and token[0] != "?":
+            raise TypeError(f"{token[0]} needs a list or a tuple of parameters. With a dict, write :name")
+        if name is None or (name not in named and statement[token.start() - 1] == "["):  # a slice such as a[:n]
+            return token[0]
+        if name not in named:
+            raise TypeError(f"The parameters have no value for {token[0]}")
+        return f"${numbers.setdefault(name, len(numbers) + 1)}"
+
+    text = _TOKEN.sub(replace, statement)
+    if named and not numbers and "?" in statement:
+        raise TypeError("? needs a list or a tuple of parameters. With a dict, write :name")
+    return text, [named[name] for name in numbers]
+
+
+def resolve_paths(statement: str) -> str:
+    """Make the paths that ``read_csv`` and the like are given absolute, as ``open`` would read them."""
+    if not _FILE_FUNCTION.search(statement):
+        return statement
+    pieces, end = [], 0
+    for token in _find_paths(statement):
+        path = token[0][1:-1].replace("''", "'")
+        if path and not path.startswith("/") and not _ADDRESS.match(path):
+            absolute = os.path.abspath(os.path.expanduser(path)).replace("'", "''")
+            pieces += [statement[end : token.start()], f"'{absolute}'"]
+            end = token.end()
+    return "".join(pieces) + statement[end:]
+
+
+def _find_paths(statement: str) -> Iterator[re.Match[str]]:
+    """Yield the string literals that are the first argument of a file function, or an element of it."""
+    tokens = [token for token in _TOKEN.finditer(statement) if not token["comment"]]
+    words = ["", "", *(token[0].lower() for token in tokens), ""]
+    is_in_list = False
+    for place, token in enumerate(tokens):
+        earlier, before, word, after = words[place : place + 4]
+        is_first = before == "(" and _FILE_FUNCTION.fullmatch(earlier) is not None
+        if token["string"] and (is_first or (is_in_list and before in ("[", ","))) and after in (",", ")", "]"):
+            yield token
+        is_in_list = (is_in_list and word not in ("]", "(", ")")) or (is_first and word in ("[", "array"))
