@@ -1339,6 +1339,17 @@ DECODED_FILES_MAX: Final = 1_024
 #: Larger batches are sent uncompressed, because the receiver decompresses on the event loop.
 COMPRESSED_BATCH_BYTES_MAX: Final = 2 * MIB
 
+# --- PromQL's functions ----------------------------------------------------------------------------------------------
+
+#: One round of work covers this many values at steps, so that its arrays stay in the processor's cache, and this many
+#: samples. A query can be stopped between rounds. A round has at least one whole series or one whole step.
+PROMQL_CHUNK_CELLS: Final = 32_768
+PROMQL_CHUNK_SAMPLES: Final = 262_144
+#: The series in one round. Their spans of time, laid end to end, must fit into 63 bits of milliseconds.
+PROMQL_CHUNK_SERIES: Final = 16_384
+#: The values of a label that label_replace or label_join makes, over all series.
+PROMQL_LABEL_BYTES_MAX: Final = 256 * MIB
+
 # --- rollups ---------------------------------------------------------------------------------------------------------
 
 #: The separate spans of time in a set of changes. With more, the closest ones are joined.
@@ -1411,3 +1422,6 @@ LIBRARY_ERROR_BYTES_MAX: Final = 2 * KIB
 #: The rows of a result that a notebook or a prompt shows, and the characters of each value.
 LIBRARY_SHOWN_ROWS: Final = 20
 LIBRARY_SHOWN_CHARS: Final = 100
+#: The rows that a loop over a result converts to Python values at a time, and the default size of ``batches``.
+LIBRARY_ITERATED_ROWS: Final = 4_096
+LIBRARY_BATCH_ROWS: Final = 100_000
