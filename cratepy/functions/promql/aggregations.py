@@ -21,10 +21,20 @@ from typing import Final
 
 import numpy as np
 
+from cratepy import limits
 from cratepy.errors import UnsupportedFeature
 from cratepy.functions.promql import histograms, ranking, series
 from cratepy.functions.promql import labels as label_sets
-from cratepy.functions.promql.arrays import Floats, Indexes, Mask, chunks
+from cratepy.functions.promql.arrays import (
+    Floats,
+    Indexes,
+    Mask,
+    chunks,
+    expand_runs,
+    owners_of,
+    padded_groups,
+    to_offsets,
+)
 from cratepy.functions.promql.histograms import HistogramCells
 from cratepy.functions.promql.labels import NAME, Labels
 from cratepy.functions.promql.series import Context, Scalar, Vector
@@ -34,8 +44,8 @@ from cratepy.records import dataclass
 _PLANES: Final = {"sum": 2, "avg": 4, "stddev": 4, "stdvar": 4, "min": 1, "max": 1, "count": 1, "group": 1}
 MERGEABLE: Final = frozenset({*_PLANES, "topk", "bottomk", "count_values"})
 AGGREGATIONS: Final = MERGEABLE | {"quantile"}
-#: Fewer steps in a chunk would read only a part of each line of the processor's cache.
-_STEPS_MIN: Final = 8
+#: A part of a large group has at least this many rows.
+_PART_ROWS_MIN: Final = 64
 
 Parameter = Scalar | str | None
 
@@ -99,89 +109,83 @@ def _note_histograms(name: str, vector: Vector, context: Context) -> None:
         context.inform(f"ignored histogram in {name} aggregation")
 
 
-class _Groups:
-    """Reduces the rows of matrices by group, for a chunk of steps."""
-
-    def __init__(self, ids: Indexes, count: int, step_count: int) -> None:
-        self.ids, self.shape = ids, (count, step_count)
-        self._cells = None if count == 1 else (ids[:, None] * step_count + np.arange(step_count)).ravel()
-
-    def reduce(self, operation: np.ufunc, values: np.ndarray, initial: float) -> np.ndarray:
-        if self._cells is None:
-            return np.asarray(operation.reduce(values, axis=0, keepdims=True))
-        result = np.full(self.shape, initial, values.dtype)
-        operation.at(result.reshape(-1), self._cells, values.ravel())
-        return result
-
-    def add(self, values: np.ndarray) -> np.ndarray:
-        return self.reduce(np.add, values, 0)
-
-    def add_exactly(self, *planes: Floats) -> tuple[Floats, Floats]:
-        """Return the sums of all planes together, and their rounding errors."""
-        if len(planes) == 1:
-            return exact_sums(planes[0], self.add, terms_max=len(self.ids))
-        terms_max = len(planes) * len(self.ids)
-        return exact_sums(np.array(planes), lambda integers: self.add(integers.sum(axis=0)), terms_max=terms_max)
-
-
 def _reduce(name: str, vector: Vector, keys: Labels, context: Context, *, is_state: bool) -> Vector:
     """Return the state of each group, from values or from states."""
     ids, firsts = label_sets.group(keys)
     width, in_width = _PLANES[name], _PLANES[name] if is_state else 1
     step_count = vector.step_count // in_width
-    if not len(ids):
+    if not len(ids) or not step_count:
         return series.empty_vector(width * step_count)
-    planes = vector.values.reshape(len(ids), in_width, step_count)
-    present = (vector.occupied if name in ("count", "group") else vector.present).reshape(planes.shape)
     context.reserve(len(firsts) * width * step_count * series.CELL_BYTES)
-    values = np.empty((len(firsts), width, step_count))
-    is_found = np.empty(values.shape, np.bool_)
+    planes = vector.values.reshape(len(ids), in_width, step_count)
+    present = (vector.occupied if name in ("count", "group") else vector.present)[:, :step_count]
     with np.errstate(all="ignore"):
-        for blocks in chunks(-(-step_count // _STEPS_MIN), cells_each=len(ids) * _STEPS_MIN):
-            context.check()
-            steps = slice(blocks.start * _STEPS_MIN, blocks.stop * _STEPS_MIN)
-            has_value = np.ascontiguousarray(present[:, 0, steps])
-            groups = _Groups(ids, len(firsts), has_value.shape[1])
-            counts = groups.add(has_value.astype(np.int64))
-            filler = np.nan if name in ("min", "max") else 0
-            given = [np.where(has_value, planes[:, plane, steps], filler) for plane in range(in_width)]
-            for plane, result in enumerate(_compute_planes(name, groups, given, has_value, counts, is_state=is_state)):
-                values[:, plane, steps] = result
-            is_found[:, :, steps] = counts[:, None, :] > 0
-        cells = None
+        values, has_value = _reduce_floats(name, planes, present, ids, context, is_state=is_state)
+        is_found, cells = np.repeat(has_value[:, None, :], width, axis=1), None
         if name in ("sum", "avg") and (vector.histograms is not None or is_state):
             cells = _add_histograms(vector, ids, values, is_found, context, is_state=is_state)
     shape = (len(firsts), width * step_count)
     return Vector(label_sets.take(keys, firsts), values.reshape(shape), is_found.reshape(shape), cells)
 
 
-def _compute_planes(
-    name: str, groups: _Groups, given: list[Floats], has_value: Mask, counts: Indexes, *, is_state: bool
-) -> tuple[np.ndarray | float, ...]:
+def _reduce_floats(
+    name: str, planes: Floats, present: Mask, ids: Indexes, context: Context, *, is_state: bool
+) -> tuple[Floats, Mask]:
+    """Reduce rows × planes × steps to groups × planes × steps, and return at which steps each group has a value."""
+    sizes, step_count = np.bincount(ids), present.shape[1]
+    if sizes.max() > (size := max(_PART_ROWS_MIN, limits.PROMQL_CHUNK_CELLS // step_count)):
+        # Large groups are reduced in parts, because arrays with few steps in a row are slow.
+        part_counts, part_ids = -(-sizes // size), np.empty(len(ids), np.int64)
+        positions = expand_runs(to_offsets(part_counts)[:-1] * size, sizes)
+        part_ids[np.argsort(ids, kind="stable")] = positions // size
+        states, has_state = _reduce_floats(name, planes, present, part_ids, context, is_state=is_state)
+        return _reduce_floats(name, states, has_state, owners_of(part_counts), context, is_state=True)
+    values, is_found = np.empty((len(sizes), _PLANES[name], step_count)), np.empty((len(sizes), step_count), np.bool_)
+    for groups, rows, steps in padded_groups(ids, step_count=step_count):
+        context.check()
+        has_value = present[rows, steps]
+        has_value[rows < 0] = False
+        given = [planes[rows, plane, steps] for plane in range(planes.shape[1])]
+        for plane_values in given:
+            np.copyto(plane_values, np.nan if name in ("min", "max") else 0, where=~has_value)
+        for plane, result in enumerate(_compute_planes(name, given, has_value, is_state=is_state)):
+            values[groups, plane, steps] = result
+        is_found[groups, steps] = has_value.any(axis=1)
+    return values, is_found
+
+
+def _compute_planes(name: str, given: list[Floats], has_value: Mask, *, is_state: bool) -> tuple[Floats | float, ...]:
+    """Reduce planes of groups × rows × steps along their rows."""
     match name:
         case "sum":
-            return groups.add_exactly(*given)
+            return _add_exactly(*given)
         case "avg":
-            total, error = groups.add_exactly(*given[:2])
+            total, error = _add_exactly(*given[:2])
             shrunk = total * SHRINK
             if not np.isfinite(total).all():
-                shrunk = groups.add_exactly(given[3] if is_state else given[0] * SHRINK)[0]
-            return total, error, groups.add(given[2]) if is_state else counts, shrunk
+                shrunk = _add_exactly(given[3] if is_state else given[0] * SHRINK)[0]
+            return total, error, (given[2] if is_state else has_value).sum(axis=1), shrunk
         case "min" | "max":
-            return (groups.reduce(np.fmin if name == "min" else np.fmax, given[0], np.nan),)
+            return ((np.fmin if name == "min" else np.fmax).reduce(given[0], axis=1),)
         case "count":
-            return (groups.add(given[0]) if is_state else counts,)
+            return ((given[0] if is_state else has_value).sum(axis=1),)
         case "group":
             return (1.0,)
         case _:
             # Deviations are taken from one of the values, so that equal values have a variance of exactly 0.
             weights, anchors, shifts, squares = given if is_state else (has_value * 1.0, given[0], 0.0, 0.0)
-            anchor = groups.reduce(np.fmax, np.where(has_value, anchors, np.nan), np.nan)
-            gaps = np.where(has_value, (anchors - anchor[groups.ids]) + shifts, 0)
-            count = groups.add(weights)
-            shift = groups.add(gaps * weights) / count
-            gaps = np.where(has_value, gaps - shift[groups.ids], 0)
-            return count, anchor, shift, groups.add(squares + weights * gaps * gaps)
+            anchor = np.fmax.reduce(np.where(has_value, anchors, np.nan), axis=1)
+            gaps = np.where(has_value, (anchors - anchor[:, None]) + shifts, 0)
+            count = weights.sum(axis=1)
+            shift = (gaps * weights).sum(axis=1) / count
+            gaps = np.where(has_value, gaps - shift[:, None], 0)
+            return count, anchor, shift, (squares + weights * gaps * gaps).sum(axis=1)
+
+
+def _add_exactly(*planes: Floats) -> tuple[Floats, Floats]:
+    """Return the sums of all planes together, and their rounding errors."""
+    terms = planes[0] if len(planes) == 1 else np.concatenate(planes, axis=1)
+    return exact_sums(terms, lambda whole: whole.sum(axis=1), terms_max=terms.shape[1])
 
 
 def _add_histograms(

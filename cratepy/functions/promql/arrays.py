@@ -52,7 +52,7 @@ def padded_groups(ids: Indexes, *, step_count: int) -> Iterator[tuple[Indexes, I
     sizes = np.bincount(ids)
     starts, ordered = to_offsets(sizes), np.argsort(ids, kind="stable")
     size_classes = np.frexp(sizes)[1]
-    for size_class in np.unique(size_classes[sizes > 0]):
+    for size_class in np.bincount(size_classes[sizes > 0]).nonzero()[0]:
         similar = (size_classes == size_class).nonzero()[0]
         positions = np.arange(sizes[similar].max())
         for some in chunks(len(similar), cells_each=len(positions) * step_count):

@@ -5,11 +5,15 @@ Each returns a value for every window. That of a window with too few samples is 
 
 from __future__ import annotations
 
+from typing import Final
+
 import numpy as np
 
 from cratepy.functions.promql.arrays import Floats, Mask
 from cratepy.functions.promql.sums import window_counts, window_sums
 from cratepy.functions.promql.windows import Windows
+
+_GAP_INTERVALS_MAX: Final = 1.1
 
 
 def extrapolated_change(windows: Windows, *, is_counter: bool, is_rate: bool) -> Floats:
@@ -43,22 +47,30 @@ def extrapolation(windows: Windows, *, first: Floats | None, change: Floats, is_
     """
     last = windows.ends - 1
     first_times, last_times = windows.times.take(windows.starts, mode="clip"), windows.times.take(last, mode="clip")
-    sampled = (last_times - first_times) / 1000
-    before = (first_times - (windows.end_times - windows.range_ms)) / 1000
-    after = (windows.end_times - last_times) / 1000
-    last -= windows.starts
-    interval = sampled / last
-    threshold = interval * 1.1
-    interval *= 0.5
-    np.copyto(before, interval, where=before >= threshold)
-    np.copyto(after, interval, where=after >= threshold)
+    factor = (last_times - first_times).astype(np.float64)
+    np.divide(windows.range_ms, factor, out=factor)
+    # In nearly all windows, both gaps together are below the limit and the counter is far from zero.
+    intervals = np.subtract(last, windows.starts, out=last)
+    scratch = factor - 1
+    scratch *= intervals
+    is_special = scratch > _GAP_INTERVALS_MAX - 0.01
     if first is not None:
-        to_zero = np.divide(first, change, out=threshold)
-        to_zero *= sampled
-        np.copyto(before, to_zero, where=(to_zero < before) & (change > 0) & (first >= 0))
-    factor: Floats = np.add(sampled, before, out=before)
-    factor += after
-    factor /= sampled
+        is_special |= np.multiply(change, _GAP_INTERVALS_MAX, out=scratch) > first
+    cells = (is_special & (intervals > 0)).ravel().nonzero()[0]
+    if len(cells):
+        start_ms, end_ms = first_times.take(cells), last_times.take(cells)
+        ends_ms = windows.end_times[cells % len(windows.end_times)]
+        sampled = (end_ms - start_ms) / 1000
+        interval = sampled / intervals.take(cells)
+        before, after = (
+            np.where(gap >= interval * _GAP_INTERVALS_MAX, interval / 2, gap)
+            for gap in ((start_ms - ends_ms + windows.range_ms) / 1000, (ends_ms - end_ms) / 1000)
+        )
+        if first is not None:
+            value, rise = first.take(cells), change.take(cells)
+            to_zero = sampled * (value / rise)
+            before = np.where((to_zero < before) & (rise > 0) & (value >= 0), to_zero, before)
+        factor.put(cells, (sampled + before + after) / sampled)
     if is_rate:
         factor /= windows.range_ms / 1000
     return factor

@@ -13,7 +13,6 @@ from cratepy.functions.promql import counters, histograms, native_ranges, series
 from cratepy.functions.promql.arrays import Floats, Mask
 from cratepy.functions.promql.histograms import HistogramCells
 from cratepy.functions.promql.series import CELL_BYTES, Context, Samples, Scalar, Steps, Vector
-from cratepy.functions.promql.sums import window_sums
 from cratepy.functions.promql.windows import Windows, find_ranges, split_series
 
 #: Each function over floats, and the samples that a window needs to have a result.
@@ -27,7 +26,7 @@ _KERNELS: Final[Mapping[str, tuple[Callable[[Windows], Floats], int]]] = {
     "changes": (lambda windows: counters.count_pairs(windows, counters.are_changes(windows.values)), 1),
     "deriv": (statistics.slope, 2),
     "predict_linear": (statistics.prediction, 2),
-    "sum_over_time": (lambda windows: window_sums(windows.values, windows.starts, windows.ends), 1),
+    "sum_over_time": (statistics.total, 1),
     "avg_over_time": (statistics.mean, 1),
     "min_over_time": (partial(statistics.extreme, choose=np.fmin), 1),
     "max_over_time": (partial(statistics.extreme, choose=np.fmax), 1),

@@ -6,20 +6,33 @@ cost grows at most with the logarithm of the windows' width, and no result is af
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 
 import numpy as np
 
 from cratepy import limits
-from cratepy.functions.promql.arrays import Floats, quantiles
-from cratepy.functions.promql.sums import SHRINK, window_sums
+from cratepy.functions.promql.arrays import Floats, Indexes, Mask, quantiles
+from cratepy.functions.promql.sums import SHRINK, cancelling_windows, kahan_sums, window_sums
 from cratepy.functions.promql.windows import Windows
+
+
+def total(windows: Windows) -> Floats:
+    """Return ``sum_over_time``.
+
+    Prometheus loses small samples if huge ones of several magnitudes cancel out. To give its answer there too, such
+    windows are added again in its way.
+    """
+    totals = window_sums(windows.values, windows.starts, windows.ends)
+    is_cancelling = cancelling_windows(windows.values, windows.starts, windows.ends, totals)
+    if is_cancelling is not None:
+        for cells, values, present in _copy_windows(windows, is_cancelling):
+            totals.put(cells, kahan_sums(np.where(present, values, 0)))
+    return totals
 
 
 def mean(windows: Windows) -> Floats:
     """Return ``avg_over_time``, which is finite even if the sum of the samples is not."""
-    counts = windows.ends - windows.starts
-    totals = window_sums(windows.values, windows.starts, windows.ends)
+    counts, totals = windows.ends - windows.starts, total(windows)
     if np.isfinite(totals).all():
         return totals / counts
     shrunk = window_sums(windows.values * SHRINK, windows.starts, windows.ends)
@@ -43,21 +56,26 @@ def extreme(windows: Windows, choose: np.ufunc) -> Floats:
 
 
 def quantile(windows: Windows) -> Floats:
-    """Return ``quantile_over_time``. The windows are copied and sorted, a bounded number of samples at a time."""
+    """Return ``quantile_over_time``."""
     assert windows.argument is not None
+    result, is_filled = np.zeros(windows.starts.shape), windows.ends > windows.starts
+    windows.context.check_quantiles(windows.argument[is_filled.any(axis=0)])
+    for cells, values, present in _copy_windows(windows, is_filled):
+        result.put(cells, quantiles(values, present, windows.argument[cells % len(windows.argument)]))
+    return result
+
+
+def _copy_windows(windows: Windows, is_wanted: Mask) -> Iterator[tuple[Indexes, Floats, Mask]]:
+    """Yield a bounded number of samples at a time: some windows, a row of values for each, and which are its own."""
     starts, counts = windows.starts.ravel(), (windows.ends - windows.starts).ravel()
-    fractions = np.broadcast_to(windows.argument, windows.starts.shape).ravel()
-    result, cells = np.zeros(len(starts)), np.argsort(-counts, kind="stable")[: np.count_nonzero(counts)]
-    if len(cells):
-        windows.context.check_quantiles(windows.argument)
+    cells = is_wanted.ravel().nonzero()[0]
+    cells = cells[np.argsort(-counts[cells], kind="stable")]
     while len(cells):
         windows.context.check()
         positions = np.arange(counts[cells[0]])
-        size = max(1, limits.PROMQL_CHUNK_SAMPLES // len(positions))
+        size = max(1, limits.PROMQL_CHUNK_CELLS // len(positions))
         some, cells = cells[:size], cells[size:]
-        values = windows.values.take(starts[some, None] + positions, mode="clip")
-        result[some] = quantiles(values, positions < counts[some, None], fractions[some])
-    return result.reshape(windows.starts.shape)
+        yield some, windows.values.take(starts[some, None] + positions, mode="clip"), positions < counts[some, None]
 
 
 def variance(windows: Windows) -> Floats:

@@ -1,9 +1,9 @@
-"""Adds floats without rounding errors, whatever their order.
+"""Adds floats as precisely as Prometheus or better, without a loop over the terms.
 
-Prometheus compensates its sums with Kahan's method, which is a loop. Here the values are cut into slices of bits that
-are so short that each slice adds up exactly, even through running totals (Rump, Ogita and Oishi, "Accurate
+Prometheus compensates its sums with Kahan's method, which is such a loop. Here the values are cut into slices of bits
+that are so short that each slice adds up exactly, even through running totals (Rump, Ogita and Oishi, "Accurate
 floating-point summation", 2008). Whole numbers need one slice, and most other data two or three. A huge value therefore
-never disturbs a sum that it is not a part of, and a sum does not depend on how its terms are spread over shards.
+never disturbs a sum that it is not a part of, and the order of the terms does not matter.
 """
 
 from __future__ import annotations
@@ -16,11 +16,13 @@ import numpy as np
 
 from cratepy.functions.promql.arrays import Floats, Indexes, Mask, count_before, to_offsets
 
-#: Adds the integers of each window or group.
-Adder = Callable[[Indexes], Indexes]
+#: Adds the whole numbers of each window or group.
+Adder = Callable[[Floats], Floats]
 
 #: Values are multiplied by this to find the mean of those whose sum is too large for a float.
 SHRINK: Final = 2.0**-64
+#: Kahan's method is precise unless both the smallest term and the sum are below this share of the terms.
+_KAHAN_EXACT_RATIO: Final = 2.0**-50
 _MANTISSA_BITS: Final = 53
 _LOWEST_EXPONENT: Final = -1074
 
@@ -30,16 +32,16 @@ def exact_sums(values: Floats, add: Adder, *, terms_max: int) -> tuple[Floats, F
     largest = _magnitude(values)
     if not math.isfinite(largest):
         total, error = exact_sums(np.where(np.isfinite(values), values, 0), add, terms_max=terms_max)
-        above = add((~(values < np.inf)).astype(np.int64)) > 0
-        below = add((~(values > -np.inf)).astype(np.int64)) > 0
+        above = add((~(values < np.inf)).astype(np.float64)) > 0
+        below = add((~(values > -np.inf)).astype(np.float64)) > 0
         special = np.where(above, np.inf, 0) + np.where(below, -np.inf, 0)
         return np.where(above | below, special, total), np.where(above | below, 0, error)
     bits = _MANTISSA_BITS - terms_max.bit_length()
     rest, slices = values, []
     while largest or not slices:
         unit = math.ldexp(1, max(math.frexp(largest)[1] - bits, _LOWEST_EXPONENT))
-        whole = np.trunc(rest / unit)
-        slices.append(add(whole.astype(np.int64)) * unit)
+        whole = rest / unit
+        slices.append(add(np.trunc(whole, out=whole)) * unit)
         whole *= unit
         rest = np.subtract(rest, whole, out=whole)
         largest = _magnitude(rest)
@@ -64,12 +66,30 @@ def _two_sum(left: Floats, right: Floats) -> tuple[Floats, Floats]:
 def window_sums(values: Floats, starts: Indexes, ends: Indexes) -> Floats:
     """Return the sum of ``values[start:end]`` for each window, at a cost that does not depend on its width."""
 
-    def add(integers: Indexes) -> Indexes:
+    def add(whole: Floats) -> Floats:
         # A running total may wrap around, which leaves the differences right.
-        totals = to_offsets(integers)
-        return totals.take(ends) - totals.take(starts)
+        totals = to_offsets(whole.astype(np.int64))
+        return (totals.take(ends) - totals.take(starts)).astype(np.float64)
 
     return exact_sums(values, add, terms_max=int((ends - starts).max(initial=1)))[0]
+
+
+def cancelling_windows(values: Floats, starts: Indexes, ends: Indexes, totals: Floats) -> Mask | None:
+    """Return the windows in which huge terms cancel out, so that Kahan's method does not find their exact sum."""
+    if not (values < 0).any() or not (values > 0).any():
+        return None
+    sizes = np.where(np.isfinite(values), np.abs(values), 0)
+    if sizes.min(initial=np.inf, where=sizes > 0) >= sizes.max() * _KAHAN_EXACT_RATIO:
+        return None
+    return np.abs(totals) < window_sums(sizes, starts, ends) * _KAHAN_EXACT_RATIO
+
+
+def kahan_sums(rows: Floats) -> Floats:
+    """Return the sum of each row with the very roundings of Kahan's method in Neumaier's form."""
+    running = rows.cumsum(axis=1)
+    errors = _two_sum(running[:, :-1], rows[:, 1:])[1]
+    result: Floats = running[:, -1] + (errors.cumsum(axis=1)[:, -1] if errors.size else 0)
+    return result
 
 
 def window_counts(flags: Mask, starts: Indexes, ends: Indexes) -> Indexes:

@@ -7,6 +7,7 @@ on how much the ranges overlap.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import Final
 
 import numpy as np
 
@@ -16,6 +17,9 @@ from cratepy.functions.promql.histograms import HistogramCells
 from cratepy.functions.promql.labels import Labels
 from cratepy.functions.promql.series import Context, Samples, Scalar, Steps
 from cratepy.records import dataclass
+
+#: One round of bisection for one time costs as much as shifting this many samples.
+_BISECTION_COST: Final = 4
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -76,27 +80,42 @@ def find_after(samples: Samples, edges: Indexes) -> Indexes:
     times, offsets = samples.times, samples.offsets
     if len(offsets) == 2:
         return times.searchsorted(edges, "right")[None, :]
-    starts, lengths = offsets[:-1, None], np.diff(offsets)[:, None]
-    first, last = times.take(starts, mode="clip"), times.take(starts + lengths - 1, mode="clip")
-    guesses = edges.astype(np.float64) - (first - 0.5)
-    guesses *= (lengths - 1) / np.maximum(last - first, 1)
-    guesses += starts
-    # A guess is the last sample at or before the edge, limited to those that have a successor.
+    starts, lengths = offsets[:-1], np.diff(offsets)
+    first, last = times.take(starts, mode="clip"), times.take(offsets[1:] - 1, mode="clip")
+    # A guess is the last sample at or before the edge, limited to those that have a successor in their series.
+    frequencies = (lengths - 1) / np.maximum(last - first, 1)
+    guesses = frequencies[:, None] * (edges - edges[0] + 0.5)
+    guesses += (starts - frequencies * (first - edges[0]))[:, None]
+    np.minimum(guesses, (offsets[1:] - 2.0)[:, None], out=guesses)
+    np.maximum(guesses, starts[:, None].astype(np.float64), out=guesses)
     found = guesses.astype(np.int64)
-    np.minimum(found, starts + lengths - 2, out=found)
-    np.maximum(found, starts, out=found)
-    is_before = times.take(found, mode="clip") > edges
+    is_wrong = times.take(found, mode="clip") > edges
     found += 1
-    is_beyond = times.take(found, mode="clip") <= edges
-    is_early, is_late = first > edges, last <= edges
-    np.copyto(found, starts, where=is_early | (lengths == 0))
-    np.copyto(found, starts + lengths, where=is_late)
-    is_wrong = (is_before | is_beyond) & ~(is_early | is_late | (lengths == 0))
-    if is_wrong.any():
-        rows, columns = np.divmod(is_wrong.ravel().nonzero()[0], len(edges))
-        # With the series laid end to end in time, one search covers them all.
-        shifts = to_offsets(np.where(lengths > 0, last - first + 1, 0)[:, 0])[:-1] - first[:, 0]
-        line = np.repeat(shifts, lengths[:, 0])
-        line += times
-        found[rows, columns] = line.searchsorted(edges[columns] + shifts[rows], "right")
+    is_wrong |= times.take(found, mode="clip") <= edges
+    is_wrong[lengths < 2] = True
+    cells = is_wrong.ravel().nonzero()[0]
+    rows = cells // len(edges)
+    wanted = edges[cells - rows * len(edges)]
+    is_late = wanted >= last[rows]
+    found.put(cells, offsets[rows + is_late])
+    inner = (~is_late & (wanted >= first[rows]) & (lengths[rows] > 0)).nonzero()[0]
+    if len(inner):
+        found.put(cells[inner], _search(samples, rows[inner], wanted[inner], first=first, last=last))
     return found
+
+
+def _search(samples: Samples, rows: Indexes, wanted: Indexes, *, first: Indexes, last: Indexes) -> Indexes:
+    """Return the position after the last sample at or before each wanted time, which lies within its series."""
+    lengths, times = np.diff(samples.offsets), samples.times
+    rounds = int(lengths.max()).bit_length()
+    if len(rows) * rounds * _BISECTION_COST > len(times):
+        # With the series laid end to end in time, one search covers them all.
+        shifts = to_offsets(np.where(lengths > 0, last - first + 1, 0))[:-1] - first
+        line = np.repeat(shifts, lengths)
+        line += times
+        return line.searchsorted(wanted + shifts[rows], "right")
+    found, lasts = samples.offsets[rows], samples.offsets[rows + 1] - 1
+    for bit in reversed(range(rounds)):
+        further = np.minimum(found + (1 << bit), lasts)
+        np.copyto(found, further, where=times[further] <= wanted)
+    return found + 1
