@@ -48,12 +48,15 @@ class CacheName(StrEnum):
     ID_POOLS = auto()
     PASSWORDS = auto()
     SERIES = auto()
+    PROMQL_QUERIES = auto()
+    PROMQL_LABELS = auto()
 
     @property
     def unit(self) -> str:
         """What the size of such a cache counts."""
         of_columns = CacheName.COLUMNS, CacheName.COLUMN_INDEXES, CacheName.UNPACKED_CHUNKS
-        return "bytes" if self in (*of_columns, CacheName.PATTERNS, CacheName.SERIES) else "entries"
+        of_promql = CacheName.PROMQL_QUERIES, CacheName.PROMQL_LABELS
+        return "bytes" if self in (*of_columns, *of_promql, CacheName.PATTERNS, CacheName.SERIES) else "entries"
 
 
 @dataclass(slots=True)

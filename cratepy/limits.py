@@ -1390,3 +1390,32 @@ LIBRARY_ERROR_BYTES_MAX: Final = 2 * KIB
 #: The rows of a result that a notebook or a prompt shows, and the characters of each value.
 LIBRARY_SHOWN_ROWS: Final = 20
 LIBRARY_SHOWN_CHARS: Final = 100
+
+# --- PromQL ----------------------------------------------------------------------------------------------------------
+
+#: The length of a query. Most of a long one is a regular expression that lists the values of a dashboard's variable.
+PROMQL_QUERY_CHARS_MAX: Final = 256 * KIB
+#: The tokens, the operators and the nested brackets of a query. The parser's time grows with the square of the depth.
+PROMQL_TOKENS_MAX: Final = 5_000
+PROMQL_OPERATORS_MAX: Final = 128
+PROMQL_NESTING_MAX: Final = 50
+#: A query with more tokens is not parsed on the event loop while it is compiled.
+PROMQL_INLINE_TOKENS_MAX: Final = 120
+#: The characters of the queries whose syntax trees are kept.
+PROMQL_PARSED_CHARS_MAX: Final = 1 * MIB
+#: The steps of a query or of a subquery. The HTTP API allows fewer, as Prometheus does.
+PROMQL_STEPS_MAX: Final = 2_000_000
+#: The scans of one query: one for each selector and each table that may have its series.
+PROMQL_SCANS_MAX: Final = 512
+#: The samples, or the values of series at steps, that are computed together unless one series has more.
+PROMQL_CHUNK_VALUES: Final = 500_000
+#: The partial results of an aggregation are combined whenever there are this many.
+PROMQL_STATES_MAX: Final = 16
+#: The label sets that a process keeps, so that it need not read them again.
+PROMQL_LABEL_CACHE_BYTES: Final = 64 * MIB
+#: The values in a matcher such as ``=~"a|b"`` that become a list in the filter of a scan.
+PROMQL_LISTED_VALUES_MAX: Final = 1_000
+#: A query refreshes a shard first if that has rows which were written this long ago and which scans do not see yet.
+PROMQL_STALENESS_S: Final = 0.5
+#: The part of a message of the parser that is shown. It may quote the query.
+PROMQL_MESSAGE_CHARS_MAX: Final = 300

@@ -13,6 +13,7 @@ from typing import Final, assert_never
 
 import msgspec
 
+from cratepy.model.plan.relations import SeriesEvaluation
 from cratepy.errors import UnsupportedFeature
 from cratepy.functions.scalar.comparison_keys import reciprocal
 from cratepy.functions.table_functions import ordinality_of
@@ -143,6 +144,8 @@ class DependentJoinPushdown:
                 return self._push_recursive_reference(relation)
             case Scan() | KeyRead() | RowCount() | SystemScan() | ExchangeInput():
                 raise AssertionError("a leaf has no outer columns")
+            case SeriesEvaluation():
+                raise AssertionError("the arguments of a PromQL query refer to no columns")
             case _:
                 assert_never(relation)
 

@@ -20,6 +20,7 @@ from typing import Final, assert_never
 
 import msgspec
 
+from cratepy.model.plan.promql import Node
 from cratepy.model.catalog.full_text import IndexedSource
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.plan.expressions import Expression, SortKey
@@ -360,6 +361,63 @@ class RecursiveReference(msgspec.Struct, frozen=True, tag_field="$", tag="ref"):
     columns: tuple[OutputColumn, ...]
 
 
+class SeriesInput(msgspec.Struct, frozen=True, kw_only=True):
+    """Says how the rows of one input of a SeriesEvaluation are samples. The expressions refer to that input."""
+
+    #: The number of the selector that the samples are for.
+    selector: int
+    time: Expression
+    #: The value of a float, or the named fields of a native histogram. It is empty if only the series are wanted.
+    fields: tuple[Item, ...]
+    is_stale: Expression | None
+    #: Rows with equal keys belong to one series, so ``name`` and ``labels`` are computed for only one of them.
+    keys: tuple[Expression, ...]
+    name: Expression
+    labels: Expression
+    #: True if each label set has only one key.
+    has_unique_keys: bool = True
+
+
+class SeriesSpread(msgspec.Struct, frozen=True):
+    """Says where the samples of each series of an input are, if several nodes read them."""
+
+    selector: int
+    #: The samples of a series are on one node as long as these buckets of their time are the same. None means that
+    #: they may be on any node.
+    partitions: tuple[PartitionColumn, ...] | None
+
+
+#: What a SeriesEvaluation returns: a row for each value, one with arrays for each series, or only the label sets.
+POINTS, ARRAYS, LABEL_SETS = "points", "arrays", "label sets"
+
+
+class SeriesEvaluation(msgspec.Struct, frozen=True, tag_field="$", tag="promql", kw_only=True):
+    """Evaluates a PromQL expression at the steps from ``start`` to ``end``, over the samples that its children return.
+
+    The times, the step and the look-back are milliseconds, and refer to no columns. Without a step, it is an instant
+    query. Like an aggregation, it can be split in two. Both stages have ``spreads``, one for each input. The first
+    returns partial results. The second has those as its only child, and no ``inputs``.
+    """
+
+    children: tuple[Relation, ...]
+    inputs: tuple[SeriesInput, ...]
+    expression: Node
+    #: The query as EXPLAIN prints it.
+    text: str
+    start: Expression
+    end: Expression
+    step: Expression | None
+    lookback: Expression
+    output: str
+    columns: tuple[OutputColumn, ...]
+    spreads: tuple[SeriesSpread, ...] = ()
+
+    @property
+    def is_partial(self) -> bool:
+        """True for the first of two stages."""
+        return bool(self.spreads and self.inputs)
+
+
 class ExchangeInput(msgspec.Struct, frozen=True, tag_field="$", tag="ex"):
     """The rows that another phase sends to this one. It occurs only in physical plans."""
 
@@ -388,6 +446,7 @@ Relation = (
     | SetOperation
     | RecursiveQuery
     | RecursiveReference
+    | SeriesEvaluation
     | ExchangeInput
 )
 
@@ -405,7 +464,7 @@ def children(relation: Relation) -> tuple[Relation, ...]:
             return ()
         case Join() | Apply():
             return (relation.left, relation.right)
-        case SetOperation():
+        case SetOperation() | SeriesEvaluation():
             return relation.children
         case RecursiveQuery():
             return (relation.base, relation.step)
@@ -426,7 +485,7 @@ def with_children(relation: Relation, new: Sequence[Relation]) -> Relation:
             return msgspec.structs.replace(relation, child=new[0])
         case Join() | Apply():
             return msgspec.structs.replace(relation, left=new[0], right=new[1])
-        case SetOperation():
+        case SetOperation() | SeriesEvaluation():
             return msgspec.structs.replace(relation, children=tuple(new))
         case RecursiveQuery():
             return msgspec.structs.replace(relation, base=new[0], step=new[1])
@@ -441,7 +500,7 @@ def output_columns(relation: Relation) -> tuple[OutputColumn, ...]:
             return tuple([OutputColumn(c.id, c.name, c.type) for c in relation.columns])
         case TableFunction() | Values() | SetOperation() | RecursiveQuery() | RecursiveReference() | ExchangeInput():
             return relation.columns
-        case RowCount():
+        case RowCount() | SeriesEvaluation():
             return relation.columns
         case Filter() | Sort() | Limit():
             return output_columns(relation.child)

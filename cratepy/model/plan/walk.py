@@ -11,10 +11,11 @@ import itertools
 import math
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from operator import is_
-from typing import Final, assert_never
+from typing import Final, TypeVar, assert_never
 
 import msgspec
 
+from cratepy.model.plan.relations import SeriesEvaluation, SeriesInput
 from cratepy.model.plan.compile_budget import spend
 from cratepy.model.plan.expressions import (
     FALSE,
@@ -67,6 +68,7 @@ from cratepy.model.plan.relations import (
 from cratepy.types.data_types import BOOLEAN
 
 ExpressionMap = Callable[[Expression], Expression]
+_Struct = TypeVar("_Struct", bound=msgspec.Struct)
 _LITERALS: Final = frozenset({Literal})
 _LEAVES: Final = frozenset({Literal, Column, OuterColumn, Parameter, SubqueryValue})
 _ROW_DEPENDENT: Final = frozenset({Column, OuterColumn, Aggregate, Window})
@@ -376,6 +378,16 @@ def map_expressions(relation: Relation, change: ExpressionMap) -> Relation:
             count = _map_optional(relation.count, change)
             offset = _map_optional(relation.offset, change)
             return _replace_if_changed(relation, count=count, offset=offset)
+        case SeriesEvaluation():
+            inputs = tuple([_map_series_input(one, change) for one in relation.inputs])
+            return _replace_if_changed(
+                relation,
+                inputs=relation.inputs if _are_same(inputs, relation.inputs) else inputs,
+                start=change(relation.start),
+                end=change(relation.end),
+                step=_map_optional(relation.step, change),
+                lookback=change(relation.lookback),
+            )
         case _:
             assert_never(relation)
 
@@ -414,7 +426,19 @@ def _map_scan(scan: Scan, change: ExpressionMap) -> Relation:
     )
 
 
-def _replace_if_changed(relation: Relation, **values: object) -> Relation:
+def _map_series_input(given: SeriesInput, change: ExpressionMap) -> SeriesInput:
+    return _replace_if_changed(
+        given,
+        time=change(given.time),
+        fields=map_items(given.fields, change),
+        is_stale=_map_optional(given.is_stale, change),
+        keys=_map_each(given.keys, change),
+        name=change(given.name),
+        labels=change(given.labels),
+    )
+
+
+def _replace_if_changed(relation: _Struct, **values: object) -> _Struct:
     """Return the operator with these fields replaced, or itself if they already hold these identical objects."""
     if all(getattr(relation, name) is value for name, value in values.items()):
         return relation

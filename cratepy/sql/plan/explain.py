@@ -19,6 +19,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TypeGuard, assert_never
 
+from cratepy.model.plan.relations import SeriesEvaluation
 from cratepy.functions.registry import declaration_of, is_table_function
 from cratepy.functions.scalar.cast_kernels import cast_name, find_cast_kernel
 from cratepy.functions.scalar.engine_casts import native_cast
@@ -154,6 +155,9 @@ def operator_text(relation: Relation) -> str:
             return f"Recursive[{relation.name} | {_join_names(relation.columns)}]"
         case RecursiveReference():
             return f"RecursiveReference[{relation.name} | {_join_names(relation.columns)}]"
+        case SeriesEvaluation():
+            stage = "partial | " if relation.is_partial else "final | " if relation.spreads else ""
+            return f"PromQL[{stage}{relation.text} | {_join_names(relation.columns)}]"
         case ExchangeInput():
             return f"Receive[phase {relation.phase} | {_join_names(relation.columns)}]"
         case _:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
+from cratepy.sql.analyze.query.promql_functions import PROMQL_FUNCTIONS, analyze_promql
 from cratepy.errors import (
     ColumnUnknown,
     RoleUnknown,
@@ -405,6 +406,9 @@ def _analyze_function_table(context: Context, table: tree.FunctionTable, scope: 
         source = _make_derived_source(scan, shown, table.alias or call.name[-1], None, table.columns)
         source.hidden = {column.name: Column(column.id, column.name, column.type) for column in hidden}
         return source
+    if isinstance(call, tree.Function) and ".".join(call.name) in PROMQL_FUNCTIONS and not table.with_ordinality:
+        evaluation = analyze_promql(context, call)
+        return _make_derived_source(evaluation, evaluation.columns, table.alias or call.name[0], None, table.columns)
     # The arguments of a function may refer to the tables on its left, with or without LATERAL.
     around = Scope(parent=scope, with_names=scope.with_names)
     a = ExpressionAnalyzer(context, around, clause="a function in FROM")

@@ -15,6 +15,7 @@ from collections.abc import Mapping, Set
 from dataclasses import field, replace
 from typing import Final
 
+from cratepy.model.plan.relations import SeriesEvaluation
 from cratepy import limits
 from cratepy.model.catalog.subcolumns import get_key_column
 from cratepy.model.cluster.state import TableState
@@ -92,7 +93,7 @@ class Estimates:
                 return self.rows(relation.left)
             case SetOperation():
                 return self._estimate_total(relation.children)
-            case RecursiveQuery():
+            case RecursiveQuery() | SeriesEvaluation():
                 return None
             case _:
                 below = children(relation)

@@ -23,6 +23,8 @@ from typing import assert_never
 
 import msgspec
 
+from cratepy.model.plan.relations import SeriesEvaluation
+from cratepy.sql.plan.distribute.series import distribute_series
 from cratepy.functions.shard_pruning import prune_phases
 from cratepy.functions.volatility import is_volatile
 from cratepy.model.cluster.state import ClusterState
@@ -144,6 +146,8 @@ def distribute(relation: Relation, builder: FragmentBuilder) -> Fragment:
             return _distribute_limit(relation, builder)
         case SetOperation():
             return _distribute_set_operation(relation, builder)
+        case SeriesEvaluation():
+            return distribute_series(relation, [distribute(child, builder) for child in relation.children], builder)
         case Apply() | RecursiveQuery():
             return _run_on_handler(relation, builder)
         case RecursiveReference() | ExchangeInput():

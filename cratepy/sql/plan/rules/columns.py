@@ -15,6 +15,8 @@ from typing import TypeVar
 
 import msgspec
 
+from cratepy.model.plan.relations import SeriesEvaluation
+from cratepy.model.plan.walk import expressions_of
 from cratepy import limits
 from cratepy.functions.volatility import is_volatile
 from cratepy.model.plan.expressions import Column, Literal, Parameter, SubqueryValue
@@ -106,6 +108,11 @@ def prune(relation: Relation, needed: Ids) -> Relation:
             return with_children(relation, [prune(relation.child, needed)])
         case SetOperation():
             return _prune_set_operation(relation, needed)
+        case SeriesEvaluation():
+            # The second stage has no expressions over its input, and reads all of it.
+            used = column_ids(*expressions_of(relation))
+            kept = [prune(one, used & output_ids(one) if relation.inputs else output_ids(one)) for one in relation.children]
+            return with_children(relation, kept)
         case RecursiveQuery():
             return with_children(relation, [prune_columns(relation.base), prune_columns(relation.step)])
 

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import msgspec
 
+from cratepy.model.plan.relations import SeriesEvaluation
 from cratepy.model.catalog.full_text import subcolumn_path
 from cratepy.model.catalog.subcolumns import Subcolumn, subcolumn_at, undeclared_text_at
 from cratepy.model.plan.expressions import Call, Column, Expression, Literal
@@ -104,18 +105,21 @@ class _SubcolumnRewriter:
                 return self._rewrite_project(relation, wanted)
             case Join():
                 own, keys = self._rewrite_expressions(relation)
-                return self._rewrite_join_inputs(relation, own, wanted | keys)
+                return self._rewrite_inputs(own, wanted | keys)
             case Apply():
                 own, keys = self._rewrite_expressions(relation)
                 left = self.rewrite(relation.left, wanted | keys)
                 return with_children(own, [left, self._rewrite_keeping_output(relation.right)])
+            case SeriesEvaluation():
+                own, keys = self._rewrite_expressions(relation)
+                return self._rewrite_inputs(own, keys)
             case SetOperation() | RecursiveQuery():
                 return with_children(relation, [self._rewrite_keeping_output(child) for child in children(relation)])
 
-    def _rewrite_join_inputs(self, before: Join, own: Relation, keys: frozenset[Key]) -> Relation:
-        """Rewrite both inputs of a join, asking each for the sub-columns of the objects that it provides."""
+    def _rewrite_inputs(self, own: Relation, keys: frozenset[Key]) -> Relation:
+        """Rewrite the inputs of an operator, asking each for the sub-columns of the objects that it provides."""
         sides = []
-        for child in (before.left, before.right):
+        for child in children(own):
             available = self._available_objects(child)
             sides.append(self.rewrite(child, frozenset(key for key in keys if key[0] in available)))
         return with_children(own, sides)

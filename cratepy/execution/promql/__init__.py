@@ -1,0 +1,1 @@
+"""Executes the operator ``SeriesEvaluation``: reads series from scans, and evaluates PromQL over their arrays."""

@@ -1,0 +1,230 @@
+"""Evaluates a PromQL expression at all steps at once, by calling the array functions of ``functions.promql``."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from typing import Final, Protocol, assert_never
+
+import numpy as np
+
+from cratepy import limits
+from cratepy.execution.promql.parts import Part, QueryTimes, as_part
+from cratepy.functions.promql import aggregations, instant, operators, series
+from cratepy.functions.promql import labels as label_sets
+from cratepy.functions.promql.arrays import Mask
+from cratepy.functions.promql.labels import Labels
+from cratepy.functions.promql.ranges import over_range
+from cratepy.functions.promql.selection import select_instant, select_range
+from cratepy.functions.promql.series import Context, Samples, Scalar, Steps, Vector
+from cratepy.model.plan.promql import (
+    MATRIX,
+    VECTOR,
+    FunctionCall,
+    Negation,
+    Node,
+    Number,
+    Operation,
+    Selector,
+    SeriesAggregate,
+    String,
+    Subquery,
+    type_of,
+)
+
+Value = Vector | Scalar | str
+#: The aggregations that choose series. They prefer the earlier of two equal ones, and their order has a meaning.
+_CHOOSING: Final = frozenset({"topk", "bottomk", "limitk", "limit_ratio"})
+
+
+class SampleSupply(Protocol):
+    """Where the samples of a query come from: the scans of this node, or the first stage on all nodes."""
+
+    def read_chunks(self, part: Part, steps: Steps) -> Iterator[tuple[Samples, Mask | None]]:
+        """Yield chunks of series, each with the steps that are to be computed from it, or None for all."""
+
+    def read_results(self, part: Part, width: int) -> list[Vector]:
+        """Return what other nodes have computed of a part."""
+
+
+class Evaluator:
+    """Evaluates the expressions of one query. Its methods raise PromqlEvaluationError, and what the context raises."""
+
+    def __init__(self, times: QueryTimes, supply: SampleSupply, context: Context) -> None:
+        self._times, self._supply, self._context = times, supply, context
+
+    def evaluate(self, node: Node, steps: Steps) -> Value:
+        """Return the value of an expression that is no range vector."""
+        self._context.check()
+        if (part := as_part(node)) is not None:
+            return self._finish_part(part, steps)
+        return self._compute(node, steps, lambda operand: self.evaluate(operand, steps))
+
+    def evaluate_range(self, node: Node) -> Samples:
+        """Return the range vector that is the result of an instant query."""
+        assert isinstance(node, Selector | Subquery) and node.range_ms
+        steps = self._times.steps
+        if isinstance(node, Subquery):
+            return self._evaluate_subquery(node, steps)
+        end_ms = self._times.shift(node, steps).start_ms
+        chunks = self._supply.read_chunks(Part(node, node, node, is_local=False), steps)
+        selected = [select_range(samples, end_ms=end_ms, range_ms=node.range_ms) for samples, _ in chunks]
+        return series.merge_samples(selected or [series.to_samples(series.empty_vector(1), steps)])
+
+    def compute_part(self, part: Part, steps: Steps, chunks: Iterable[tuple[Samples, Mask | None]]) -> list[Vector]:
+        """Return the series that a part makes of some chunks or, if it aggregates, partial states."""
+        known: dict[int, Value] = {}
+
+        def evaluate_once(node: Node) -> Value:
+            if id(node) not in known:
+                known[id(node)] = self.evaluate(node, steps)
+            return known[id(node)]
+
+        def evaluate_series(node: Node, selected: Vector) -> Value:
+            if node is part.reader:
+                return selected
+            if type_of(node) != VECTOR:
+                return evaluate_once(node)
+            return self._compute(node, steps, lambda operand: evaluate_series(operand, selected))
+
+        results: list[Vector] = []
+        for samples, mask in chunks:
+            selected = self._read_samples(part, samples, steps, evaluate_once)
+            vector = _as_vector(evaluate_series(part.top, selected if mask is None else series.restrict(selected, mask)))
+            if (aggregate := part.aggregate) is None:
+                results.append(series.compact(vector))
+            else:
+                parameter = None if aggregate.parameter is None else _as_parameter(evaluate_once(aggregate.parameter))
+                how = _grouping_of(aggregate), self._context, parameter
+                vector = _sort_series(vector) if aggregate.name in _CHOOSING else vector
+                results.append(aggregations.partial(aggregate.name, vector, *how))
+                if len(results) >= limits.PROMQL_STATES_MAX:
+                    results = [aggregations.combine(aggregate.name, series.concat(results, results[0].step_count), *how)]
+            self._context.reserve(results[-1].values.size * series.CELL_BYTES)
+        return results
+
+    def _finish_part(self, part: Part, steps: Steps) -> Vector:
+        aggregate = part.aggregate
+        width = steps.count * (1 if aggregate is None else aggregations.state_width(aggregate.name))
+        results = self._supply.read_results(part, width)
+        results += self.compute_part(part, steps, self._supply.read_chunks(part, steps))
+        self._context.reserve(sum(one.values.size for one in results) * series.CELL_BYTES)
+        joined = series.concat(results, width)
+        if aggregate is None:
+            return _sort_series(joined if len(results) <= 1 else series.merge_duplicates(joined))
+        parameter = None if aggregate.parameter is None else _as_parameter(self.evaluate(aggregate.parameter, steps))
+        vector = aggregations.finish(aggregate.name, joined, _grouping_of(aggregate), self._context, parameter)
+        return vector if aggregate.name in _CHOOSING else _sort_series(vector)
+
+    def _read_samples(self, part: Part, samples: Samples, steps: Steps, evaluate: Callable[[Node], Value]) -> Vector:
+        """Apply the selector of a part, or the function that takes its range, to a chunk."""
+        if part.selector.range_ms is not None:
+            assert isinstance(part.reader, FunctionCall)
+            return self._apply_to_ranges(part.reader, part.selector, samples, steps, evaluate)
+        return select_instant(
+            samples,
+            self._times.shift(part.selector, steps),
+            self._context,
+            lookback_ms=self._times.lookback_ms,
+            timestamps=part.reader is not part.selector,
+        )
+
+    def _apply_to_ranges(
+        self,
+        call: FunctionCall,
+        ranges: Selector | Subquery,
+        samples: Samples,
+        steps: Steps,
+        evaluate: Callable[[Node], Value],
+    ) -> Vector:
+        assert ranges.range_ms is not None
+        return over_range(
+            call.name,
+            samples,
+            self._times.shift(ranges, steps),
+            self._context,
+            range_ms=ranges.range_ms,
+            arguments=[_as_scalar(evaluate(one)) for one in call.arguments if one is not ranges],
+            query_steps=steps,
+        )
+
+    def _evaluate_subquery(self, subquery: Subquery, steps: Steps) -> Samples:
+        inner = self._times.list_inner_steps(subquery, steps)
+        vector = _as_vector(self.evaluate(subquery.operand, inner)) if inner.count else series.empty_vector(0)
+        self._context.reserve(vector.values.size * 2 * series.CELL_BYTES)
+        return series.to_samples(vector, inner)
+
+    def _compute(self, node: Node, steps: Steps, evaluate: Callable[[Node], Value]) -> Value:
+        """Return the value of an expression. ``evaluate`` returns those of its operands."""
+        match node:
+            case Number():
+                return np.full(steps.count, node.value)
+            case String():
+                return node.value
+            case Negation():
+                return operators.negate(_as_operand(evaluate(node.operand)))
+            case Operation():
+                matching = operators.Matching(
+                    names=node.labels, is_on=node.is_on, group=node.group, include=node.included
+                )
+                left, right = _as_operand(evaluate(node.left)), _as_operand(evaluate(node.right))
+                return operators.binary(
+                    node.operator, left, right, self._context, matching=matching, returns_bool=node.returns_bool
+                )
+            case SeriesAggregate():
+                parameter = None if node.parameter is None else _as_parameter(evaluate(node.parameter))
+                vector = _as_vector(evaluate(node.operand))
+                return aggregations.aggregate(node.name, vector, _grouping_of(node), self._context, parameter)
+            case FunctionCall():
+                return self._call(node, steps, evaluate)
+            case Selector() | Subquery():
+                raise AssertionError("a selector is read by its part, and a subquery by its function")
+            case _:
+                assert_never(node)
+
+    def _call(self, call: FunctionCall, steps: Steps, evaluate: Callable[[Node], Value]) -> Value:
+        for argument in call.arguments:
+            if isinstance(argument, Subquery):
+                samples = self._evaluate_subquery(argument, steps)
+                return self._apply_to_ranges(call, argument, samples, steps, evaluate)
+        values = [evaluate(argument) for argument in call.arguments]
+        if call.name == "absent":
+            texts = [str(value) for value in values[1:]]
+            return instant.absent(_as_vector(values[0]), dict(zip(texts[::2], texts[1::2], strict=True)))
+        return instant.call(call.name, values, steps, self._context)
+
+
+def to_vector(value: Value) -> Vector:
+    """Return a vector as it is, and a scalar as one series without labels."""
+    if isinstance(value, Vector):
+        return value
+    row = _as_scalar(value)[np.newaxis]
+    return Vector(Labels(1, {}), row, np.ones(row.shape, np.bool_))
+
+
+def _sort_series(vector: Vector) -> Vector:
+    """Order series by their labels, so that a result does not depend on where they are stored."""
+    return vector if vector.labels.count <= 1 else series.take(vector, label_sets.order(vector.labels))
+
+
+def _grouping_of(aggregate: SeriesAggregate) -> aggregations.Grouping:
+    return aggregations.Grouping(aggregate.labels, is_without=aggregate.is_without)
+
+
+def _as_vector(value: Value) -> Vector:
+    assert isinstance(value, Vector)
+    return value
+
+
+def _as_scalar(value: Value) -> Scalar:
+    assert isinstance(value, np.ndarray)
+    return value
+
+
+def _as_operand(value: Value) -> Vector | Scalar:
+    assert not isinstance(value, str)
+    return value
+
+
+def _as_parameter(value: Value) -> Scalar | str:
+    assert not isinstance(value, Vector)
+    return value

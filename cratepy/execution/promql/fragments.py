@@ -1,0 +1,221 @@
+"""Replaces the PromQL operators of a fragment with their results, before the other operators run.
+
+A scan directly below such an operator stays a list of unread blocks, from which the series are read. Any other input is
+computed first, by the usual executors.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+from collections.abc import Iterator, Sequence
+from typing import TYPE_CHECKING
+
+import numpy as np
+import pyarrow as pa
+import trio
+from msgspec.structs import replace
+
+from cratepy.model.settings.access_paths import AccessPath, may_try
+from cratepy import limits
+from cratepy.execution.engine.engine import Engine
+from cratepy.execution.engine.inputs import FragmentInput, with_remaining_scans
+from cratepy.execution.local_operators import OperatorResult, run_operators
+from cratepy.execution.promql.sample_rows import ComputedRows, InputRows, StoredRows
+from cratepy.execution.scan.block_rows import BlockRows
+from cratepy.execution.scan.block_scan import BlockScan
+from cratepy.execution.scan.pruning import column_ranges
+from cratepy.execution.scan.reduction import choose_blocks, reduce_scans
+from cratepy.execution.scan.row_selection import plan_row_selection
+from cratepy.execution.scan.sources import LocalSources, leaves, local_shards, read_leaf
+from cratepy.model.plan.expressions import Column, Expression
+from cratepy.model.plan.plans import Phase, StatementContext
+from cratepy.model.plan.relations import (
+    ExchangeInput,
+    Item,
+    Project,
+    Relation,
+    Scan,
+    SeriesEvaluation,
+    SeriesInput,
+    SystemScan,
+    children,
+    output_columns,
+    with_children,
+)
+from cratepy.model.plan.walk import column_ids, identity_items, map_items, operators, unused_ids
+from cratepy.shards.lifecycle.workers import Workers
+from cratepy.types.arrow import arrow_schema
+from cratepy.types.memory_checks import reserve
+
+if TYPE_CHECKING:
+    from cratepy.functions.promql.series import Context
+    from cratepy.storage.shard import Shard
+
+
+def has_series(relation: Relation) -> bool:
+    """Return True if the fragment evaluates PromQL."""
+    return isinstance(relation, SeriesEvaluation) or any(map(has_series, children(relation)))
+
+
+def read_series_leaf(
+    leaf: Scan | SystemScan, phase: Phase, context: StatementContext, sources: LocalSources
+) -> FragmentInput:
+    """Return the input for a leaf of a fragment that evaluates PromQL. Call this on a worker thread.
+
+    The shards of a table with samples are refreshed first, unless they just were.
+    """
+    for operator in operators(phase.relation) if isinstance(leaf, Scan) else ():
+        if isinstance(operator, SeriesEvaluation) and isinstance(leaf, Scan):
+            for child, given in zip(operator.children, operator.inputs, strict=False):
+                if child is leaf or (not isinstance(child, Scan) and any(one is leaf for one in leaves(child))):
+                    shards = list(local_shards(leaf, phase, sources))
+                    for shard in shards:
+                        shard.refresh_if_older(limits.PROMQL_STALENESS_S)
+                    is_direct = child is leaf and _reads_columns(given) and not leaf.matches
+                    if is_direct and (blocks := _select_blocks(leaf, shards, context)) is not None:
+                        return FragmentInput(output_columns(leaf), [], blocks, remaining_scan=replace(leaf, filter=None))
+    return read_leaf(leaf, phase, context, sources)
+
+
+def _select_blocks(
+    scan: Scan, shards: Sequence[Shard], context: StatementContext
+) -> Sequence[BlockRows] | None:
+    """Return the unread rows that pass a scan's filter, or None if the engine has to test some of its conditions."""
+    state = BlockScan(scan, scan, shards, column_ranges(scan, context), context, limit=None, has_peers=False)
+    blocks = choose_blocks(state)
+    if state.filter is None or not blocks:
+        return blocks
+    # The step has left many rows to the engine's threads, but series are read here anyway.
+    selection = plan_row_selection(scan, blocks, context) if may_try(AccessPath.ROW_SELECTION, context) else None
+    if selection is None or selection.remaining_filter is not None:
+        return None
+    selected = []
+    for block in blocks:
+        trio.from_thread.check_cancelled()
+        rows = selection.select(block)
+        if rows.positions is None or rows.row_count == block.row_count:
+            selected.append(block)
+        elif rows.row_count:
+            reserve("a PromQL query", 0, work_bytes=2 * rows.row_count)
+            selected.append(block.with_positions(rows.positions.astype(np.uint16)))
+    return selected
+
+
+def _list_row_expressions(given: SeriesInput) -> list[Expression]:
+    """Return the expressions of an input that are needed for each row, and not only for each series."""
+    is_stale = () if given.is_stale is None else (given.is_stale,)
+    return [given.time, *given.keys, *is_stale, *(item.expression for item in given.fields)]
+
+
+def _reads_columns(given: SeriesInput) -> bool:
+    return all(isinstance(one, Column) for one in _list_row_expressions(given))
+
+
+class SeriesFragment:
+    """Evaluates the PromQL operators in one execution of a fragment. Its methods raise CrateError."""
+
+    def __init__(self, context: StatementContext, *, engine: Engine, workers: Workers) -> None:
+        self._context, self._engine, self._workers = context, engine, workers
+
+    async def run_short(self, relation: Relation, inputs: Sequence[FragmentInput]) -> OperatorResult:
+        """Return the complete result of a fragment that only picks columns of a PromQL query, or else its inputs."""
+        evaluation = relation.child if isinstance(relation, Project) else relation
+        items = relation.items if isinstance(relation, Project) else identity_items(output_columns(relation))
+        picked = [f"c{item.expression.id}" for item in items if isinstance(item.expression, Column)]
+        if not isinstance(evaluation, SeriesEvaluation) or len(picked) < len(items):
+            return OperatorResult(inputs=inputs)
+        _, (result,) = await self.replace_evaluations(with_remaining_scans(evaluation, inputs), inputs)
+        names = arrow_schema(output_columns(relation)).names
+        return OperatorResult(batches=[batch.select(picked).rename_columns(names) for batch in result.partitions[0]])
+
+    async def replace_evaluations(
+        self, relation: Relation, inputs: Sequence[FragmentInput]
+    ) -> tuple[Relation, list[FragmentInput]]:
+        """Return a fragment without PromQL that has the same result, and the inputs of its leaves."""
+        if isinstance(relation, Scan | SystemScan | ExchangeInput):
+            return relation, list(inputs)
+        remaining = iter(inputs)
+        below = [await self.replace_evaluations(one, [next(remaining) for _ in leaves(one)]) for one in children(relation)]
+        if not isinstance(relation, SeriesEvaluation):
+            return with_children(relation, [child for child, _ in below]), [one for _, own in below for one in own]
+        if relation.spreads and not relation.inputs:
+            batches = await self._workers.compute(self._finish, relation, below[0][1][0])
+        else:
+            rows = [await self._prepare_rows(*pair, given) for pair, given in zip(below, relation.inputs, strict=True)]
+            batches = await self._workers.compute(self._evaluate, relation, rows)
+        return ExchangeInput(0, relation.columns), [FragmentInput(relation.columns, [batches])]
+
+    async def _prepare_rows(self, child: Relation, inputs: Sequence[FragmentInput], given: SeriesInput) -> InputRows:
+        """Return the rows of one input, as blocks if they can be read as they are stored."""
+        if isinstance(child, Scan) and child.filter is None and _reads_columns(given) and not inputs[0].partitions:
+            blocks = [one for one in inputs[0].unread if isinstance(one, BlockRows)]
+            if len(blocks) == len(inputs[0].unread):
+                sources = {column.id: column.source for column in child.columns}
+                parts = [(StoredRows(one.block, sources), one.positions, one.row_count) for one in blocks]
+                return InputRows(given, [part for part in parts if part[2]], sources)
+        child, given = _compute_row_expressions(child, given)
+        batches = await self._run(child, inputs)
+        return InputRows(given, [(ComputedRows(one), None, one.num_rows) for one in batches if one.num_rows], {})
+
+    async def _run(self, relation: Relation, inputs: Sequence[FragmentInput]) -> list[pa.RecordBatch]:
+        """Return all rows of a relation without PromQL."""
+        context, engine, workers, columns = self._context, self._engine, self._workers, output_columns(relation)
+        relation, inputs = await reduce_scans(relation, inputs, context, engine=engine, workers=workers)
+        result = await run_operators(relation, inputs, context, engine=engine, workers=workers)
+        if (batches := result.as_batches(columns)) is not None:
+            return batches
+        batches = []
+        async with engine.open(relation, inputs, context) as fragment:
+            while (item := await fragment.receive()) is not None:
+                _reserve(item[1].nbytes)
+                batches.append(item[1])
+        return batches
+
+    def _evaluate(self, operator: SeriesEvaluation, rows: Sequence[InputRows]) -> list[pa.RecordBatch]:
+        from cratepy.execution.promql.stages import run_on_samples
+
+        with self._open_context() as context:
+            return run_on_samples(operator, rows, self._context, context)
+
+    def _finish(self, operator: SeriesEvaluation, received: FragmentInput) -> list[pa.RecordBatch]:
+        from cratepy.execution.promql.stages import run_second_stage
+
+        batches = itertools.chain(*received.partitions, (part.read() for part in received.unread))
+        with self._open_context() as context:
+            return run_second_stage(operator, batches, self._context, context)
+
+    @contextlib.contextmanager
+    def _open_context(self) -> Iterator[Context]:
+        """Connect an evaluation on this thread to the job's cancellation, the node's memory and the warnings."""
+        from cratepy.functions.promql.series import Context
+
+        context = Context(check=trio.from_thread.check_cancelled, reserve=_reserve)
+        with np.errstate(all="ignore"):
+            yield context
+        self._context.warnings.update(dict.fromkeys(sorted(context.warnings | context.infos)))
+
+
+def _reserve(size: int) -> None:
+    reserve("a PromQL query", 0, work_bytes=size)
+
+
+def _compute_row_expressions(child: Relation, given: SeriesInput) -> tuple[Relation, SeriesInput]:
+    """Return a projection that computes what an input needs for each row, and the input that reads its columns."""
+    used = column_ids(given.name, given.labels, *(one for one in _list_row_expressions(given) if isinstance(one, Column)))
+    items, ids = [item for item in identity_items(output_columns(child)) if item.id in used], unused_ids(child)
+
+    def compute(expression: Expression) -> Expression:
+        if isinstance(expression, Column):
+            return expression
+        items.append(Item(next(ids), "sample", expression))
+        return Column(items[-1].id, "sample", expression.type)
+
+    given = replace(
+        given,
+        time=compute(given.time),
+        keys=tuple(map(compute, given.keys)),
+        is_stale=None if given.is_stale is None else compute(given.is_stale),
+        fields=map_items(given.fields, compute),
+    )
+    return Project(child, tuple(items)), given

@@ -1,0 +1,136 @@
+"""Finds the parts of a PromQL expression that can be computed for some series at a time, and at which steps.
+
+A *part* is a selector with what is done to each of its series alone, and perhaps an aggregation of the results. In
+``sum(rate(a[5m]) * 8) / count(b)``, the parts are the two sides of the division. Parts are what the nodes of a cluster
+compute, chunk by chunk. Everything above them needs all series at once.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from cratepy import limits
+from cratepy.errors import PromqlEvaluationError
+from cratepy.functions.promql.aggregations import MERGEABLE
+from cratepy.functions.promql.instant import SERIES_WISE
+from cratepy.functions.promql.series import Steps
+from cratepy.model.plan.promql import (
+    AT_END,
+    AT_START,
+    VECTOR,
+    FunctionCall,
+    Negation,
+    Node,
+    Operation,
+    Selector,
+    SeriesAggregate,
+    Subquery,
+    list_selectors,
+    operands_of,
+    type_of,
+)
+from cratepy.records import dataclass
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class QueryTimes:
+    """The times of one execution of a query."""
+
+    steps: Steps
+    end_ms: int
+    lookback_ms: int
+
+    def shift(self, node: Selector | Subquery, steps: Steps) -> Steps:
+        """Return the times at which a selector or a subquery looks, after ``@`` and ``offset``."""
+        if node.at is None:
+            return Steps(steps.start_ms - node.offset_ms, steps.step_ms, steps.count)
+        at = {AT_START: self.steps.start_ms, AT_END: self.end_ms}[node.at] if isinstance(node.at, str) else node.at
+        return Steps(at - node.offset_ms, 0, steps.count)
+
+    def list_inner_steps(self, subquery: Subquery, steps: Steps) -> Steps:
+        """Return the multiples of a subquery's step that are in its ranges. There may be none."""
+        ends, step = self.shift(subquery, steps), subquery.step_ms
+        first = (ends.start_ms - subquery.range_ms) // step + 1
+        last = (ends.start_ms + ends.step_ms * (ends.count - 1)) // step
+        return make_steps(first * step, last * step, step)
+
+
+def make_steps(start_ms: int, end_ms: int, step_ms: int) -> Steps:
+    """Return the steps from the start up to the end. Raises PromqlEvaluationError if they are too many."""
+    count = max(0, (end_ms - start_ms) // step_ms + 1)
+    if count > limits.PROMQL_STEPS_MAX:
+        raise PromqlEvaluationError(
+            f"A PromQL query or subquery may have {limits.PROMQL_STEPS_MAX:,} steps, not {count:,}. Use a longer step"
+        )
+    return Steps(start_ms, step_ms, count)
+
+
+@dataclass(frozen=True, slots=True)
+class Part:
+    """A selector, and the expressions around it that are computed chunk by chunk."""
+
+    selector: Selector
+    #: The expression that reads samples: the selector itself, or the call of a range function or of ``timestamp``.
+    reader: Node
+    #: The largest expression around ``reader`` that treats each series alone.
+    top: Node
+    aggregate: SeriesAggregate | None = None
+    #: False if an argument depends on other series, so that only the handler node can compute the part.
+    is_local: bool = True
+
+
+def as_part(node: Node) -> Part | None:
+    """Return the expression as a part, or None if it is not one."""
+    match node:
+        case Selector(range_ms=None):
+            return Part(node, node, node)
+        case FunctionCall("timestamp", (Selector() as selector,)):
+            return Part(selector, node, node)
+        case FunctionCall() if ranges := [one for one in node.arguments if isinstance(one, Selector) and one.range_ms]:
+            others = [one for one in node.arguments if one is not ranges[0]]
+            return Part(ranges[0], node, node, is_local=not any(map(_has_selector, others)))
+        case FunctionCall(name) if name not in SERIES_WISE:
+            return None
+        case SeriesAggregate(name=name) if name not in MERGEABLE:
+            return None
+        case FunctionCall() | Negation() | Operation() | SeriesAggregate():
+            return _extend_part(node)
+        case _:
+            return None
+
+
+def _extend_part(node: Node) -> Part | None:
+    """Return the part of an expression whose only vector is a part, if it can be extended."""
+    vectors = [one for one in operands_of(node) if type_of(one) == VECTOR]
+    if len(vectors) != 1 or any(_has_selector(one) for one in operands_of(node) if one is not vectors[0]):
+        return None
+    below = as_part(vectors[0])
+    if below is None or below.aggregate is not None or not below.is_local:
+        return None
+    # Series of several metrics can collide once their names are dropped, which only shows when all are together.
+    if below.selector.metric is None and not (isinstance(node, SeriesAggregate) and below.top is below.selector):
+        return None
+    if isinstance(node, SeriesAggregate):
+        return Part(below.selector, below.reader, below.top, node)
+    return Part(below.selector, below.reader, node)
+
+
+def _has_selector(node: Node) -> bool:
+    return next(list_selectors(node), None) is not None
+
+
+def list_parts(node: Node, steps: Steps, times: QueryTimes) -> Iterator[tuple[Part, Steps]]:
+    """Yield the parts of an expression with the steps at which they are evaluated."""
+    if isinstance(node, Subquery):
+        steps = times.list_inner_steps(node, steps)
+    if not steps.count:
+        return
+    if isinstance(node, Selector) and node.range_ms:
+        yield Part(node, node, node, is_local=False), steps
+    elif (part := as_part(node)) is not None:
+        yield part, steps
+        for other in () if part.is_local else operands_of(part.reader):
+            yield from () if other is part.selector else list_parts(other, steps, times)
+    else:
+        for operand in operands_of(node):
+            yield from list_parts(operand, steps, times)

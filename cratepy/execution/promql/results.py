@@ -1,0 +1,96 @@
+"""Turns the series that a PromQL query has computed into the rows of its table function."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import msgspec
+import numpy as np
+import pyarrow as pa
+
+from cratepy.types.data_types import TIMESTAMPTZ
+from cratepy.types.arrow import arrow_type
+from cratepy.functions.promql.histograms import HistogramCells
+from cratepy.model.plan.promql import MATRIX, type_of
+from cratepy import limits
+from cratepy.functions.promql import labels as label_sets
+from cratepy.functions.promql.arrays import expand_runs, to_offsets
+from cratepy.functions.promql.labels import NAME, Labels
+from cratepy.functions.promql.series import Context, Samples, filter_samples
+from cratepy.model.plan.relations import ARRAYS, OutputColumn, SeriesEvaluation
+from cratepy.storage.chunks.column_cache import take_rows
+from cratepy.types.arrow import arrow_schema
+from cratepy.types.fixed_width import from_numpy
+
+#: The memory of a value in a result.
+_POINT_BYTES = 64
+
+
+def build_result_batches(samples: Samples, operator: SeriesEvaluation, context: Context) -> list[pa.RecordBatch]:
+    """Return the rows for the series that have values. Those of a range query are ordered by their labels."""
+    context.reserve(_POINT_BYTES * len(samples.times))
+    lengths = np.diff(samples.offsets)
+    is_vector = operator.step is None and type_of(operator.expression) != MATRIX
+    order = np.arange(len(lengths)) if is_vector else label_sets.order(samples.labels)
+    order = order[lengths[order] > 0]
+    cuts = (np.diff(lengths[order].cumsum() // limits.PROMQL_CHUNK_VALUES) != 0).nonzero()[0] + 1
+    batches = []
+    for rows in np.split(order, cuts) if len(order) else ():
+        context.check()
+        chunk = _take_series(samples, rows, lengths[rows])
+        build = _build_arrays if operator.output == ARRAYS else _build_points
+        batches.append(cast_batch(build(chunk, context), operator.columns))
+    return batches
+
+
+def build_label_batches(labels: Labels, columns: Sequence[OutputColumn]) -> list[pa.RecordBatch]:
+    """Return a row for each label set, in Prometheus' order."""
+    return [cast_batch([_to_json(label_sets.take(labels, label_sets.order(labels)))], columns)] if labels.count else []
+
+
+def cast_batch(arrays: Sequence[pa.Array], columns: Sequence[OutputColumn]) -> pa.RecordBatch:
+    """Return arrays as a batch with the names and types that the columns have during execution."""
+    schema = arrow_schema(tuple(columns))
+    typed = [one if one.type == kind else one.cast(kind) for one, kind in zip(arrays, schema.types, strict=True)]
+    return pa.RecordBatch.from_arrays(typed, schema=schema)
+
+
+def _take_series(samples: Samples, rows: np.ndarray, lengths: np.ndarray) -> Samples:
+    cells, positions = samples.histograms, expand_runs(samples.offsets[rows], lengths)
+    cells = cells and HistogramCells(cells.slots[positions], cells.table)
+    labels = label_sets.take(samples.labels, rows)
+    return Samples(labels, to_offsets(lengths), samples.times[positions], samples.values[positions], cells)
+
+
+def _build_arrays(samples: Samples, context: Context) -> list[pa.Array]:
+    """Return the columns of ``promql_arrays``."""
+    count, floats = samples.labels.count, samples
+    histograms = [pa.nulls(count, pa.list_(pa.int64())), pa.nulls(count, pa.list_(pa.string_view()))]
+    if samples.histograms is not None:
+        floats, others = (filter_samples(samples, mask) for mask in (samples.histograms.slots < 0, samples.histograms.slots >= 0))
+        histograms = [_to_lists(others, from_numpy(others.times, pa.int64())), _to_lists(others, _describe(others))]
+    times, values = from_numpy(floats.times, pa.int64()), from_numpy(floats.values, pa.float64())
+    return [_to_json(samples.labels), _to_lists(floats, times), _to_lists(floats, values), *histograms]
+
+
+def _build_points(samples: Samples, context: Context) -> list[pa.Array]:
+    """Return the columns of ``promql``. The value of a native histogram is NULL."""
+    rows = np.repeat(np.arange(samples.labels.count), np.diff(samples.offsets))
+    names = pa.array([name or None for name in samples.labels.column(NAME).to_pylist()], pa.string_view())
+    labels = _to_json(label_sets.drop(samples.labels, (NAME,)))
+    is_float = None if samples.histograms is None else samples.histograms.slots < 0
+    times = from_numpy(samples.times, arrow_type(TIMESTAMPTZ))
+    return [take_rows(names, rows), take_rows(labels, rows), times, from_numpy(samples.values, pa.float64(), is_float)]
+
+
+def _to_lists(samples: Samples, items: pa.Array) -> pa.Array:
+    return pa.ListArray.from_arrays(from_numpy(samples.offsets.astype(np.int32), pa.int32()), items)
+
+
+def _to_json(labels: Labels) -> pa.Array:
+    return pa.array([msgspec.json.encode(one).decode() for one in label_sets.to_dicts(labels)], pa.string_view())
+
+
+def _describe(samples: Samples) -> pa.Array:
+    """Return the JSON of Prometheus' API for samples that are all native histograms."""
+    raise NotImplementedError

@@ -1,0 +1,171 @@
+"""Reads the columns of rows that are samples, from a block of a shard or from a batch, and finds their series.
+
+Only the keys of the series are read for every row. A name and labels are computed from one row of each series.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Hashable, Mapping, Sequence
+from typing import Any, Final, Protocol
+
+import numpy as np
+import pyarrow as pa
+
+from cratepy.model.plan.relations import SeriesInput
+from cratepy.storage.chunks.column_cache import take_rows
+from cratepy.types.data_types import BIGINT
+from cratepy.model.plan.expressions import Column
+from cratepy.records import dataclass
+from cratepy.storage.read.scanning import LiveBlock
+from cratepy.types.arrow import from_arrow
+from cratepy.types.fixed_width import is_fixed_width, to_numpy
+
+#: Rows whose series changes more often than once in this many are sorted by series.
+_RUN_ROWS_MIN: Final = 8
+
+#: Positions of rows, or None for all rows.
+Positions = np.ndarray | None
+
+
+class SampleRows(Protocol):
+    """Rows whose columns are read on demand."""
+
+    @property
+    def origin(self) -> Hashable | None:
+        """Identifies immutable data in which equal keys have equal labels, or is None if that is not known."""
+
+    def array(self, column: Column, positions: Positions) -> pa.Array:
+        """Return the values at ascending positions."""
+
+    def numbers(self, column: Column, positions: Positions) -> tuple[np.ndarray, np.ndarray | None]:
+        """Return the values of a fixed-width column, and which of them are not NULL (None if all)."""
+
+    def codes(self, column: Column, positions: Positions) -> np.ndarray:
+        """Return numbers that are equal for the rows whose values are."""
+
+    def may_be_true(self, column: Column) -> bool:
+        """Return False if a boolean column is known to be true in no row."""
+
+
+@dataclass(slots=True)
+class StoredRows:
+    """The rows of a block. ``sources`` has the name in storage for each column id."""
+
+    block: LiveBlock
+    sources: Mapping[int, str]
+
+    @property
+    def origin(self) -> Hashable:
+        return self.block.live.segment.key
+
+    def array(self, column: Column, positions: Positions) -> pa.Array:
+        return self.block.column(self.sources[column.id], positions)
+
+    def numbers(self, column: Column, positions: Positions) -> tuple[np.ndarray, np.ndarray | None]:
+        return self.block.numbers(self.sources[column.id], positions)
+
+    def codes(self, column: Column, positions: Positions) -> np.ndarray:
+        if (codes := self.block.codes(self.sources[column.id])) is None:
+            return _encode(self.array(column, positions))
+        return codes.numbers if positions is None else codes.numbers[positions]
+
+    def may_be_true(self, column: Column) -> bool:
+        chunk = self.block.chunk_metadata(self.sources[column.id])
+        return chunk is None or chunk.maximum is None or bool(chunk.maximum)
+
+
+@dataclass(slots=True)
+class ComputedRows:
+    """The rows of a batch, whose fields are named ``c<id>``."""
+
+    batch: pa.RecordBatch
+
+    @property
+    def origin(self) -> None:
+        return None
+
+    def array(self, column: Column, positions: Positions) -> pa.Array:
+        whole = self.batch.column(f"c{column.id}")
+        return whole if positions is None else take_rows(whole, positions)
+
+    def numbers(self, column: Column, positions: Positions) -> tuple[np.ndarray, np.ndarray | None]:
+        return to_numpy(self.array(column, positions))
+
+    def codes(self, column: Column, positions: Positions) -> np.ndarray:
+        return _encode(self.array(column, positions))
+
+    def may_be_true(self, column: Column) -> bool:
+        return True
+
+
+@dataclass(frozen=True, slots=True)
+class InputRows:
+    """The rows of one input. Its expressions other than the name and the labels are columns."""
+
+    given: SeriesInput
+    #: Each part has rows, the positions of those that are selected, and their number, which is not 0.
+    parts: Sequence[tuple[SampleRows, Positions, int]]
+    #: The names of stored columns by their ids.
+    sources: Mapping[int, str]
+
+
+def _encode(values: pa.Array) -> np.ndarray:
+    if is_fixed_width(values.type) and not values.null_count:
+        return to_numpy(values)[0]
+    plain = values.cast(pa.large_string()) if values.type == pa.string_view() else values
+    codes: np.ndarray = plain.dictionary_encode(null_encoding="encode").indices.to_numpy()
+    return codes
+
+
+@dataclass(slots=True)
+class Runs:
+    """Selected rows, arranged in runs that each belong to one series. The rows of a series keep their order."""
+
+    rows: SampleRows
+    positions: Positions
+    #: Where each run starts in ``positions``, and how long it is.
+    starts: np.ndarray
+    lengths: np.ndarray
+
+    @property
+    def first_positions(self) -> np.ndarray:
+        """The position of the first row of each run."""
+        return self.starts if self.positions is None else self.positions[self.starts]
+
+
+def find_runs(rows: SampleRows, positions: Positions, count: int, keys: Sequence[Column]) -> Runs:
+    """Arrange ``count`` rows by their keys. Rows that are sorted by series, as after a merge, stay as they are."""
+    codes = [rows.codes(key, positions) for key in keys]
+    bounds = _find_bounds(codes, count)
+    if len(bounds) > 2 + count // _RUN_ROWS_MIN:
+        order = np.argsort(codes[0], kind="stable") if len(codes) == 1 else np.lexsort(codes)
+        bounds = _find_bounds([one[order] for one in codes], count)
+        positions = order if positions is None else positions[order]
+    if positions is not None:
+        positions = positions.astype(np.uint16 if isinstance(rows, StoredRows) else np.int64, copy=False)
+    return Runs(rows, positions, bounds[:-1], bounds[1:] - bounds[:-1])
+
+
+def _find_bounds(codes: Sequence[np.ndarray], count: int) -> np.ndarray:
+    """Return the indexes at which any of the codes changes, with 0 and ``count``."""
+    changes = np.zeros(count + 1, np.bool_)
+    changes[0] = changes[-1] = True
+    for one in codes:
+        changes[1:-1] |= one[1:] != one[:-1]
+    return changes.nonzero()[0]
+
+
+def read_values(rows: SampleRows, column: Column, positions: np.ndarray) -> list[Any]:
+    """Return the SQL values of a column at positions in any order."""
+    if column.type == BIGINT and (found := rows.numbers(column, positions))[1] is None:
+        values: list[Any] = found[0].tolist()
+        return values
+    return from_arrow(read_array(rows, column, positions), column.type)
+
+
+def read_array(rows: SampleRows, column: Column, positions: Positions) -> pa.Array:
+    """Return a column at positions in any order."""
+    if positions is None or (positions[1:] > positions[:-1]).all():
+        return rows.array(column, positions)
+    ascending = np.sort(positions)
+    return take_rows(rows.array(column, ascending), ascending.searchsorted(positions))

@@ -1,0 +1,169 @@
+"""Turns the rows that were scanned for a selector into chunks of whole series.
+
+A first pass reads only the keys of the rows. The matchers are then tested once for each label set, and the times and
+values of the series that are left are read chunk by chunk, so that a long query needs little memory.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Iterator, Mapping, Sequence
+
+import numpy as np
+import pyarrow as pa
+
+from cratepy import limits
+from cratepy.execution.promql.sample_rows import InputRows, Positions, Runs, SampleRows, find_runs, read_array
+from cratepy.execution.promql.series_labels import LabelSet, SeriesNumbers
+from cratepy.functions.promql import labels as label_sets
+from cratepy.functions.promql.arrays import expand_runs, to_offsets
+from cratepy.functions.promql.labels import Labels
+from cratepy.functions.promql.matchers import match_labels
+from cratepy.functions.promql.series import STALE, Context, Samples, merge_samples, samples_from_rows
+from cratepy.model.plan.expressions import Column, Expression
+from cratepy.model.plan.plans import StatementContext
+from cratepy.model.plan.promql import Selector
+from cratepy.model.plan.relations import SeriesInput
+from cratepy.records import dataclass
+
+#: The memory of a sample while a chunk is put together, and of a series while its labels are.
+_SAMPLE_BYTES, _SERIES_BYTES = 48, 600
+
+
+class SelectedSeries:
+    """The series that match a selector, among the rows of some inputs. Series with equal labels are one."""
+
+    def __init__(
+        self, selector: Selector, inputs: Sequence[InputRows], statement: StatementContext, context: Context
+    ) -> None:
+        self._context = context
+        found: list[LabelSet] = []
+        self._parts: list[tuple[Runs, SeriesInput]] = []
+        numbers: list[int] = []
+        for one in inputs:
+            numbering = SeriesNumbers(one.given, one.sources, statement, found)
+            keys = [_as_column(key) for key in one.given.keys]
+            for rows, positions, count in one.parts:
+                context.check()
+                known, runs = len(found), find_runs(rows, positions, count, keys)
+                numbers += numbering.number_runs(runs)
+                self._parts.append((runs, one.given))
+                context.reserve(2 * count + 40 * len(runs.starts) + _SERIES_BYTES * (len(found) - known))
+        labels = label_sets.from_dicts(found)
+        kept = match_labels(labels, selector.matchers).nonzero()[0]
+        labels = labels if len(kept) == labels.count else label_sets.take(labels, kept)
+        ids, firsts = label_sets.group(labels)
+        self.labels: Labels = labels if len(firsts) == labels.count else label_sets.take(labels, firsts)
+        renumbered = np.full(len(found), -1)
+        renumbered[kept] = ids
+        #: For the runs of all parts: the row of ``labels`` or -1, the length, and where each part's runs start.
+        self._series = renumbered[np.array(numbers, np.int64)]
+        self._lengths = np.concatenate([runs.lengths for runs, _ in self._parts] or [np.zeros(0, np.int64)])
+        self._offsets = to_offsets(np.array([len(runs.starts) for runs, _ in self._parts], np.int64))
+
+    def read_chunks(self, step_count: int) -> Iterator[Samples]:
+        """Yield the samples of all series, for as many series at a time as can be computed at so many steps."""
+        if not self.labels.count:
+            return
+        wanted = (self._series >= 0).nonzero()[0]
+        series = self._series[wanted]
+        sizes = np.maximum(np.bincount(series, self._lengths[wanted]), step_count).cumsum()
+        if sizes[-1] <= limits.PROMQL_CHUNK_VALUES:
+            yield self._read_chunk(self.labels, wanted, 0)
+            return
+        chunks = sizes // limits.PROMQL_CHUNK_VALUES
+        bounds = [0, *((chunks[1:] != chunks[:-1]).nonzero()[0] + 1).tolist(), self.labels.count]
+        order = np.argsort(series, kind="stable")
+        ends = series[order].searchsorted(bounds).tolist()
+        for (first, end), (low, high) in zip(itertools.pairwise(bounds), itertools.pairwise(ends), strict=True):
+            self._context.check()
+            labels = label_sets.take(self.labels, np.arange(first, end))
+            yield self._read_chunk(labels, np.sort(wanted[order[low:high]]), first)
+
+    def _read_chunk(self, labels: Labels, wanted: np.ndarray, first_series: int) -> Samples:
+        """Read the runs with these ascending indexes, which are all those of some series."""
+        series, lengths = self._series[wanted] - first_series, self._lengths[wanted]
+        self._context.reserve(_SAMPLE_BYTES * int(lengths.sum()))
+        cuts = wanted.searchsorted(self._offsets)
+        floats, is_float, others = [], np.ones(len(wanted), np.bool_), []
+        for part in (cuts[1:] > cuts[:-1]).nonzero()[0].tolist():
+            (runs, given), own = self._parts[part], slice(cuts[part], cuts[part + 1])
+            positions = runs.positions
+            if own.stop - own.start < len(runs.starts):
+                rows = expand_runs(runs.starts[wanted[own] - self._offsets[part]], lengths[own])
+                positions = rows if positions is None else positions[rows]
+            if len(given.fields) == 1:
+                floats.append(_read_floats(runs.rows, positions, given))
+            else:
+                is_float[own] = False
+                others.append(_read_histograms(labels, np.repeat(series[own], lengths[own]), runs.rows, positions, given))
+        if not others:
+            return _arrange(labels, series, lengths, floats)
+        return merge_samples([*([_arrange(labels, series[is_float], lengths[is_float], floats)] if floats else []), *others])
+
+
+def _as_column(expression: Expression) -> Column:
+    assert isinstance(expression, Column)
+    return expression
+
+
+def _read_times(rows: SampleRows, positions: Positions, given: SeriesInput) -> np.ndarray:
+    """Return the times of rows in milliseconds. The scan's filter has left none that is NULL."""
+    times = rows.numbers(_as_column(given.time), positions)[0]
+    return times // 1000 if given.time.type.has_micros else times
+
+
+def _read_staleness(rows: SampleRows, positions: Positions, given: SeriesInput) -> np.ndarray | None:
+    """Return which rows are staleness markers, or None if none is."""
+    if given.is_stale is None or not rows.may_be_true(column := _as_column(given.is_stale)):
+        return None
+    flags = read_array(rows, column, positions)
+    return flags.fill_null(False).to_numpy(zero_copy_only=False) if flags.true_count else None
+
+
+def _read_floats(
+    rows: SampleRows, positions: Positions, given: SeriesInput
+) -> tuple[np.ndarray, np.ndarray, np.ndarray | None]:
+    """Return the times and the values of rows, and which of them are samples (None if all)."""
+    values, is_valid = rows.numbers(_as_column(given.fields[0].expression), positions)
+    values = values.astype(np.float64, copy=False)
+    if (is_stale := _read_staleness(rows, positions, given)) is not None:
+        # An export as text loses the bits of a NaN, so the column has the last word.
+        values, is_valid = np.where(is_stale, STALE, values), None if is_valid is None else is_valid | is_stale
+    return _read_times(rows, positions, given), values, is_valid
+
+
+def _read_histograms(
+    labels: Labels, series: np.ndarray, rows: SampleRows, positions: Positions, given: SeriesInput
+) -> Samples:
+    from cratepy.functions.promql import native
+
+    columns = {item.name: read_array(rows, _as_column(item.expression), positions) for item in given.fields}
+    if (is_stale := _read_staleness(rows, positions, given)) is not None:
+        columns["is_stale"] = pa.array(is_stale, pa.bool_())
+    return native.from_rows(labels, series, pa.record_batch(columns), _read_times(rows, positions, given))
+
+
+def _arrange(
+    labels: Labels,
+    series: np.ndarray,
+    lengths: np.ndarray,
+    parts: Sequence[tuple[np.ndarray, np.ndarray, np.ndarray | None]],
+) -> Samples:
+    """Put runs of samples into the order of their series and times. Whole runs are moved if that is enough."""
+    times, values = (np.concatenate([part[index] for part in parts]) for index in (0, 1))
+    if any(part[2] is not None for part in parts):
+        is_valid = np.concatenate([np.ones(len(own), np.bool_) if mask is None else mask for own, _, mask in parts])
+        return samples_from_rows(labels, np.repeat(series, lengths)[is_valid], times[is_valid], values[is_valid])
+    bounds = to_offsets(lengths)
+    order = np.lexsort((times[bounds[:-1]], series))
+    if (order[1:] < order[:-1]).any():
+        series, lengths = series[order], lengths[order]
+        rows = expand_runs(bounds[order], lengths)
+        times, values, bounds = times[rows], values[rows], to_offsets(lengths)
+    offsets = bounds[series.searchsorted(np.arange(labels.count + 1))]
+    is_late = times[1:] <= times[:-1]
+    is_late[offsets[(offsets > 0) & (offsets < len(times))] - 1] = False
+    if is_late.any():
+        return samples_from_rows(labels, np.repeat(series, lengths), times, values)
+    return Samples(labels, offsets, times, values)

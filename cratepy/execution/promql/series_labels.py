@@ -1,0 +1,88 @@
+"""Computes the label set of each series once, and keeps those of stored rows for later queries."""
+
+from __future__ import annotations
+
+from collections.abc import Hashable, Mapping
+from typing import Any, Final
+
+import msgspec
+import numpy as np
+import xxhash
+
+from cratepy.types.data_types import TypeKind
+from cratepy import limits
+from cratepy.caches import Cache, CacheName
+from cratepy.execution.promql.sample_rows import Runs, read_values
+from cratepy.functions.evaluate import evaluate_expression
+from cratepy.model.plan.expressions import Column
+from cratepy.model.plan.plans import StatementContext
+from cratepy.model.plan.promql import NAME_LABEL
+from cratepy.model.plan.relations import SeriesInput
+from cratepy.model.plan.walk import subexpressions, substitute
+
+LabelSet = Mapping[str, str]
+
+#: The memory of a cached label set, and of each label in it, apart from the characters.
+_SET_BYTES, _LABEL_BYTES = 400, 130
+#: The key is a segment, the expressions that were computed, and the key of the series.
+_LABEL_SETS: Final[Cache[tuple[Hashable, int, Hashable], LabelSet]] = Cache(
+    CacheName.PROMQL_LABELS, limits.PROMQL_LABEL_CACHE_BYTES
+)
+
+
+class SeriesNumbers:
+    """Numbers the series of one input in the order in which they are found, and appends their labels to a list."""
+
+    def __init__(
+        self, given: SeriesInput, sources: Mapping[int, str], context: StatementContext, label_sets: list[LabelSet]
+    ) -> None:
+        """The keys of ``given`` are columns. ``sources`` has the names of stored columns by their ids."""
+        self._given, self._context, self._label_sets = given, context, label_sets
+        self._keys = [key for key in given.keys if isinstance(key, Column)]
+        parts = (part for one in (given.name, given.labels) for part in subexpressions(one))
+        self._columns = {part.id: part for part in parts if isinstance(part, Column)}
+        self._numbers: dict[Hashable, int] = {}
+        stored = {one.id: Column(0, sources.get(one.id, ""), one.type) for one in (*self._columns.values(), *self._keys)}
+        computed = [substitute(one, stored) for one in (given.name, given.labels, *given.keys)]
+        self._signature = xxhash.xxh3_128_intdigest(msgspec.msgpack.encode(computed))
+
+    def number_runs(self, runs: Runs) -> list[int]:
+        """Return the number of each run's series."""
+        firsts, numbers = runs.first_positions, self._numbers
+        columns = [_as_hashable(read_values(runs.rows, key, firsts), key) for key in self._keys]
+        keys: list[Hashable] = columns[0] if len(columns) == 1 else list(zip(*columns, strict=True)) or [()]
+        if new := {key: index for index, key in enumerate(keys) if key not in numbers}:
+            numbers.update(zip(new, range(len(self._label_sets), len(self._label_sets) + len(new)), strict=True))
+            self._label_sets += self._find_labels(runs, new, firsts)
+        return [numbers[key] for key in keys]
+
+    def _find_labels(self, runs: Runs, wanted: Mapping[Hashable, int], firsts: np.ndarray) -> list[LabelSet]:
+        """Return the labels of some series, each of which is given by its key and the index of one of its runs."""
+        origin, signature = runs.rows.origin, self._signature
+        found = {key: None if origin is None else _LABEL_SETS.get((origin, signature, key)) for key in wanted}
+        if missing := [key for key, labels in found.items() if labels is None]:
+            positions = firsts[[wanted[key] for key in missing]]
+            columns = {one.id: read_values(runs.rows, one, positions) for one in self._columns.values()}
+            for index, key in enumerate(missing):
+                found[key] = labels = self._compute_labels({id_: values[index] for id_, values in columns.items()})
+                if origin is not None:
+                    size = _SET_BYTES + sum([_LABEL_BYTES + len(name) + len(text) for name, text in labels.items()])
+                    _LABEL_SETS.put((origin, signature, key), labels, size=size)
+        return [labels for labels in found.values() if labels is not None]
+
+    def _compute_labels(self, row: Mapping[int, Any]) -> LabelSet:
+        given = evaluate_expression(self._given.labels, row, self._context)
+        given = msgspec.json.decode(given) if isinstance(given, str) else given
+        pairs = given.items() if isinstance(given, dict) else ()
+        labels = {name: _to_text(value) for name, value in pairs if value is not None}
+        labels[NAME_LABEL] = evaluate_expression(self._given.name, row, self._context) or ""
+        return labels
+
+
+def _as_hashable(values: list[Any], column: Column) -> list[Any]:
+    is_nested = column.type.kind in (TypeKind.OBJECT, TypeKind.ARRAY)
+    return list(map(msgspec.json.encode, values)) if is_nested else values
+
+
+def _to_text(value: Any) -> str:
+    return value if isinstance(value, str) else msgspec.json.encode(value).decode()

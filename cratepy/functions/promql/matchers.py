@@ -1,0 +1,73 @@
+"""Tests the matchers of a selector on label sets.
+
+A regular expression has to match the whole value, and a dot also matches a line break, as in Prometheus 3. Arrow
+evaluates it with RE2, which has Go's syntax and takes linear time.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from typing import Final
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from cratepy import limits
+from cratepy.errors import ParsingError
+from cratepy.functions.promql.arrays import Mask
+from cratepy.functions.promql.labels import Labels
+from cratepy.model.plan.promql import LabelMatcher
+
+_ESCAPED: Final = r"\\[!-/:-@\[-`{-~]"
+_PLAIN: Final = r"[^\\.+*?()|\[\]{}^$]"
+_ALTERNATIVE: Final = re.compile(rf"((?:{_PLAIN}|{_ESCAPED})*)(?:\||\Z)")
+_ESCAPE: Final = re.compile(r"\\(.)")
+
+
+def match_labels(labels: Labels, matchers: Sequence[LabelMatcher]) -> Mask:
+    """Return which label sets satisfy all matchers."""
+    is_match = np.ones(labels.count, np.bool_)
+    for matcher in matchers if labels.count else ():
+        is_match &= _test_values(labels.column(matcher.name), matcher)
+    return is_match
+
+
+def matches_missing_label(matcher: LabelMatcher) -> bool:
+    """Return True if a series without the label satisfies the matcher. Raises ParsingError for a bad pattern."""
+    if matcher.operator in ("=", "!="):
+        return bool(matcher.value) == (matcher.operator == "!=")
+    try:
+        if list_values(matcher) is None:
+            # A pattern such as "a)|(b" would become valid inside the group that anchors it.
+            pc.match_substring_regex(pa.array([""], pa.string()), matcher.value)
+        return bool(_test_values(pa.array([""], pa.string()), matcher)[0])
+    except pa.ArrowInvalid as error:
+        raise ParsingError(f"parse error: {str(error)[: limits.PROMQL_MESSAGE_CHARS_MAX]}") from None
+
+
+def list_values(matcher: LabelMatcher) -> list[str] | None:
+    """Return the values that a matcher compares with, or None if it has a pattern that is no list such as ``a|b``."""
+    if matcher.operator in ("=", "!="):
+        return [matcher.value]
+    pattern = matcher.value
+    if pattern.startswith("(") and pattern.endswith(")"):
+        pattern = pattern[1:-1]  # Grafana writes the values of a variable so.
+    values, position = [], 0
+    while position <= len(pattern):
+        found = _ALTERNATIVE.match(pattern, position)
+        if found is None or len(values) >= limits.PROMQL_LISTED_VALUES_MAX:
+            return None
+        values.append(_ESCAPE.sub(r"\1", found[1]))
+        position = found.end(1) + 1
+    return values
+
+
+def _test_values(values: pa.Array, matcher: LabelMatcher) -> Mask:
+    if (listed := list_values(matcher)) is not None:
+        found = pc.is_in(values, pa.array(listed, pa.string()))
+    else:
+        found = pc.match_substring_regex(values, f"^(?s:{matcher.value})$")
+    is_found: Mask = found.to_numpy(zero_copy_only=False)
+    return ~is_found if matcher.operator in ("!=", "!~") else is_found

@@ -1,0 +1,150 @@
+"""Defines typed PromQL expressions, which the operator ``SeriesEvaluation`` evaluates over the rows of its inputs.
+
+An expression has been checked, and has no parentheses. All times and durations are in milliseconds.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final, assert_never
+
+import msgspec
+
+NAME_LABEL: Final = "__name__"
+SCALAR, VECTOR, MATRIX, STRING = "scalar", "vector", "matrix", "string"
+#: The values of ``at`` for ``@ start()`` and ``@ end()``.
+AT_START, AT_END = "start", "end"
+#: The first and the last millisecond of the years 1 to 9999, which every type of timestamp can hold.
+TIME_MS_MIN, TIME_MS_MAX = -62_135_596_800_000, 253_402_300_799_999
+
+
+class LabelMatcher(msgspec.Struct, frozen=True):
+    """A condition on one label. ``operator`` is ``=``, ``!=``, ``=~`` or ``!~``. A missing label is an empty string."""
+
+    name: str
+    operator: str
+    value: str
+
+
+class Number(msgspec.Struct, frozen=True, tag_field="$", tag="num"):
+    value: float
+
+
+class String(msgspec.Struct, frozen=True, tag_field="$", tag="str"):
+    value: str
+
+
+class Selector(msgspec.Struct, frozen=True, tag_field="$", tag="sel", kw_only=True):
+    """Selects the latest sample of each matching series or, with ``range_ms``, all samples in that range."""
+
+    #: Counts the selectors of a query from 0.
+    number: int
+    matchers: tuple[LabelMatcher, ...]
+    range_ms: int | None = None
+    offset_ms: int = 0
+    #: The time after ``@``, which may also be AT_START or AT_END.
+    at: int | str | None = None
+
+    @property
+    def metric(self) -> str | None:
+        """The name that all selected series have, if a matcher fixes it."""
+        return next((one.value for one in self.matchers if (one.name, one.operator) == (NAME_LABEL, "=")), None)
+
+
+class Subquery(msgspec.Struct, frozen=True, tag_field="$", tag="sub", kw_only=True):
+    """A range vector of the values that an expression has at the multiples of ``step_ms``."""
+
+    operand: Node
+    range_ms: int
+    step_ms: int
+    offset_ms: int = 0
+    at: int | str | None = None
+
+
+class FunctionCall(msgspec.Struct, frozen=True, tag_field="$", tag="call"):
+    """A call of a function. ``absent`` has the names and values of its result's labels as further arguments."""
+
+    name: str
+    arguments: tuple[Node, ...]
+    #: SCALAR or VECTOR.
+    type: str
+
+
+class SeriesAggregate(msgspec.Struct, frozen=True, tag_field="$", tag="agg", kw_only=True):
+    """An aggregation over series, such as ``sum by (job) (…)`` or ``topk(3, …)``."""
+
+    name: str
+    operand: Node
+    parameter: Node | None = None
+    labels: tuple[str, ...] = ()
+    is_without: bool = False
+
+
+class Negation(msgspec.Struct, frozen=True, tag_field="$", tag="neg"):
+    operand: Node
+
+
+class Operation(msgspec.Struct, frozen=True, tag_field="$", tag="op", kw_only=True):
+    """A binary operator with its modifiers."""
+
+    operator: str
+    left: Node
+    right: Node
+    #: SCALAR if both sides are, and otherwise VECTOR.
+    type: str
+    returns_bool: bool = False
+    #: The labels of ``on`` or of ``ignoring``.
+    labels: tuple[str, ...] = ()
+    is_on: bool = False
+    #: ``left`` for group_left and ``right`` for group_right, and the labels that those take from the other side.
+    group: str | None = None
+    included: tuple[str, ...] = ()
+
+
+Node = Number | String | Selector | Subquery | FunctionCall | SeriesAggregate | Negation | Operation
+
+
+def type_of(node: Node) -> str:
+    """Return SCALAR, VECTOR, MATRIX or STRING."""
+    match node:
+        case Number():
+            return SCALAR
+        case String():
+            return STRING
+        case Selector():
+            return VECTOR if node.range_ms is None else MATRIX
+        case Subquery():
+            return MATRIX
+        case SeriesAggregate():
+            return VECTOR
+        case Negation():
+            return type_of(node.operand)
+        case FunctionCall() | Operation():
+            return node.type
+        case _:
+            assert_never(node)
+
+
+def operands_of(node: Node) -> tuple[Node, ...]:
+    """Return the direct parts of an expression."""
+    match node:
+        case Number() | String() | Selector():
+            return ()
+        case Subquery() | Negation():
+            return (node.operand,)
+        case FunctionCall():
+            return node.arguments
+        case SeriesAggregate():
+            return (node.operand,) if node.parameter is None else (node.parameter, node.operand)
+        case Operation():
+            return (node.left, node.right)
+        case _:
+            assert_never(node)
+
+
+def list_selectors(node: Node, around: tuple[Subquery, ...] = ()) -> Iterator[tuple[Selector, tuple[Subquery, ...]]]:
+    """Yield each selector of an expression with the subqueries around it, the outermost first."""
+    if isinstance(node, Selector):
+        yield node, around
+    for operand in operands_of(node):
+        yield from list_selectors(operand, (*around, node) if isinstance(node, Subquery) else around)

@@ -1,0 +1,279 @@
+"""Analyzes ``promql``, ``promql_arrays`` and ``promql_series`` in FROM into an evaluation of PromQL over scans.
+
+Each selector reads the sources that can have its series. A source is analyzed like a query of the user, so the user's
+privileges apply. Its filter has the selector's equalities, and the times that the selector needs as expressions of the
+function's arguments. One plan therefore serves every range of time.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Final
+
+from cratepy import limits
+from cratepy.errors import SQLParseError, StatementTooComplex, UnsupportedFeature
+from cratepy.functions.volatility import is_constant
+from cratepy.model.plan import promql
+from cratepy.model.plan.expressions import Call, Cast, Expression, InList, Literal
+from cratepy.model.plan.relations import (
+    ARRAYS,
+    LABEL_SETS,
+    POINTS,
+    Filter,
+    Item,
+    OutputColumn,
+    Project,
+    Relation,
+    SeriesEvaluation,
+    SeriesInput,
+)
+from cratepy.model.plan.walk import conjunction, subexpressions
+from cratepy.protocols.node.capabilities import Capability
+from cratepy.records import dataclass
+from cratepy.sql.analyze.context import Context
+from cratepy.sql.analyze.expression.coercion import cast_to
+from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer, compare
+from cratepy.sql.analyze.expression.option_values import evaluate_constant
+from cratepy.sql.analyze.query.scope import Scope
+from cratepy.sql.parse import tree
+from cratepy.sql.parse.parser import parse
+from cratepy.types.data_types import BIGINT, BOOLEAN, DOUBLE, INTERVAL, TEXT, TIMESTAMPTZ, array_of, object_of
+
+if TYPE_CHECKING:
+    from cratepy.sql.promql.sample_source import SampleSource
+
+_LABELS: Final = ("labels", object_of((), policy="ignored"))
+#: For each function: what it returns, its columns, and the numbers of arguments that it takes before its options.
+PROMQL_FUNCTIONS: Final = {
+    "promql": (POINTS, (("metric", TEXT), _LABELS, ("time", TIMESTAMPTZ), ("value", DOUBLE)), (1, 2, 4)),
+    "promql_arrays": (
+        ARRAYS,
+        (
+            _LABELS,
+            ("times", array_of(BIGINT)),
+            ("values", array_of(DOUBLE)),
+            ("histogram_times", array_of(BIGINT)),
+            ("histograms", array_of(TEXT)),
+        ),
+        (1, 2, 4),
+    ),
+    "promql_series": (LABEL_SETS, (_LABELS,), (3,)),
+}
+_LOOKBACK_MS: Final = 300_000
+_HISTOGRAM_FIELDS: Final = (
+    *("count", "sum", "scale", "zero_threshold", "zero_count", "positive_indexes", "positive_counts"),
+    *("negative_indexes", "negative_counts", "custom_bounds", "reset_hint"),
+)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Arguments:
+    """The arguments of a call. The expressions are milliseconds."""
+
+    text: str
+    start: Expression
+    end: Expression
+    step: Expression | None
+    lookback: Expression
+    schemas: tuple[str, ...]
+
+
+def analyze_promql(context: Context, call: tree.Function) -> SeriesEvaluation:
+    """Return the operator for a call of one of the PROMQL_FUNCTIONS."""
+    from cratepy.sql.promql.parser import parse_query, parse_selector
+    from cratepy.sql.promql.sources import find_sources
+
+    context.require(Capability.PROMQL, "PromQL")
+    output, columns, _ = PROMQL_FUNCTIONS[call.name[-1]]
+    arguments = _analyze_arguments(context, call)
+    expression = parse_selector(arguments.text) if output == LABEL_SETS else parse_query(arguments.text)
+    kind = promql.type_of(expression)
+    if kind == promql.STRING or (kind == promql.MATRIX and arguments.step is not None):
+        shown, query = "range vector" if kind == promql.MATRIX else kind, "range query" if arguments.step else "rows"
+        raise SQLParseError(f'invalid expression type "{shown}" for {query}, must be Scalar or instant Vector')
+    scans: list[tuple[Relation, SeriesInput]] = []
+    with _as_generated_sql(context):
+        a = ExpressionAnalyzer(context, Scope(), clause="a function in FROM")
+        for selector, around in promql.list_selectors(expression):
+            bounds = _bound_times(a, call, arguments, selector, around, is_listing=output == LABEL_SETS)
+            for source in find_sources(context.catalog, arguments.schemas, selector.matchers):
+                if len(scans) >= limits.PROMQL_SCANS_MAX:
+                    raise StatementTooComplex(f"A PromQL query may scan {limits.PROMQL_SCANS_MAX} tables")
+                scans.append(_analyze_source(a, call, source, selector, bounds, is_listing=output == LABEL_SETS))
+    return SeriesEvaluation(
+        children=tuple(child for child, _ in scans),
+        inputs=tuple(given for _, given in scans),
+        expression=expression,
+        text=" ".join(arguments.text.split()),
+        start=arguments.start,
+        end=arguments.end,
+        step=arguments.step,
+        lookback=arguments.lookback,
+        output=output,
+        columns=tuple(OutputColumn(context.next_id(), name, kind) for name, kind in columns),
+    )
+
+
+# --- arguments -------------------------------------------------------------------------------------------------------
+
+
+def _analyze_arguments(context: Context, call: tree.Function) -> _Arguments:
+    name = call.name[-1]
+    options: dict[str, tree.Node] = {}
+    written: list[tree.Node] = []
+    for argument in call.arguments:
+        match argument:
+            case tree.Binary("=>", tree.Name((option,)), value):
+                if option not in ("schema", "lookback") or option in options:
+                    raise SQLParseError(f"The options of {name} are schema and lookback, each at most once: {option}")
+                options[option] = value
+            case _:
+                written.append(argument)
+    if len(written) not in PROMQL_FUNCTIONS[name][2]:
+        forms = "(selector, start, end)" if name == "promql_series" else "(query, start, end, step) or (query [, time])"
+        raise SQLParseError(f"The arguments of {name} are {forms}")
+    a = ExpressionAnalyzer(context, Scope(), clause=f"the arguments of {name}")
+    times = [Cast(cast_to(context, _analyze_constant(a, node), TIMESTAMPTZ), BIGINT) for node in written[1:3]]
+    times = times or [Cast(cast_to(context, a.call("now", [], call), TIMESTAMPTZ), BIGINT)]
+    lookback = options.get("lookback")
+    return _Arguments(
+        text=_evaluate_query(context, name, written[0]),
+        start=times[0],
+        end=times[-1],
+        step=_analyze_duration(a, written[3]) if len(written) > 3 else None,
+        lookback=Literal(_LOOKBACK_MS, BIGINT) if lookback is None else _analyze_duration(a, lookback),
+        schemas=_evaluate_schemas(context, options["schema"]) if "schema" in options else (),
+    )
+
+
+def _evaluate_query(context: Context, name: str, node: tree.Node) -> str:
+    """Return the text of the query, which decides what is scanned."""
+    text = None if isinstance(node, tree.ParameterNode) else evaluate_constant(context, node)
+    if not isinstance(text, str):
+        raise SQLParseError(f"The first argument of {name} is a PromQL query as a string, and no parameter")
+    return text
+
+
+def _evaluate_schemas(context: Context, node: tree.Node) -> tuple[str, ...]:
+    given = evaluate_constant(context, node)
+    schemas = given if isinstance(given, list) else [given]
+    if not all(isinstance(schema, str) for schema in schemas):
+        raise SQLParseError("The option schema is the name of a schema, or an array of names")
+    return tuple(dict.fromkeys(schemas))
+
+
+def _analyze_constant(a: ExpressionAnalyzer, node: tree.Node) -> Expression:
+    """Analyze an argument that has one value in the statement."""
+    expression = a.analyze(node)
+    if a.applies or not is_constant(expression):
+        raise UnsupportedFeature("The times of a PromQL query cannot have a subquery or a volatile function")
+    return expression
+
+
+def _analyze_duration(a: ExpressionAnalyzer, node: tree.Node) -> Expression:
+    """Return the milliseconds of an interval, or of a number of seconds."""
+    given = _analyze_constant(a, node)
+    if not given.type.is_numeric:
+        length = Cast(given, INTERVAL) if given.type == TEXT else cast_to(a.context, given, INTERVAL)
+        given = a.call("extract_epoch", [length], node)
+    return Cast(a.call("round", [a.call("op_*", [Cast(given, DOUBLE), Literal(1000.0, DOUBLE)], node)], node), BIGINT)
+
+
+# --- sources ---------------------------------------------------------------------------------------------------------
+
+
+@contextmanager
+def _as_generated_sql(context: Context) -> Iterator[None]:
+    """Analyze SQL that is not in the statement's text, so that it is neither bound by a view nor noted as written."""
+    catalog = context.catalog
+    before = catalog.binding, context.name_trace, context.named_relations
+    catalog.binding, context.name_trace, context.named_relations = None, None, []
+    try:
+        with context.in_utc(), context.with_compatibility(is_postgres=False):
+            yield
+    finally:
+        catalog.binding, context.name_trace, context.named_relations = before
+
+
+def _bound_times(
+    a: ExpressionAnalyzer,
+    call: tree.Function,
+    arguments: _Arguments,
+    selector: promql.Selector,
+    around: Sequence[promql.Subquery],
+    *,
+    is_listing: bool,
+) -> tuple[Expression, Expression]:
+    """Return the first time that a selector needs, and the first one after that range."""
+    first, last, before, after = arguments.start, arguments.end, 0, 0
+    for node in (*around, selector):
+        if node.at is not None:
+            named = {promql.AT_START: arguments.start, promql.AT_END: arguments.end}
+            first = last = named[node.at] if isinstance(node.at, str) else Literal(node.at, BIGINT)
+            before = after = 0
+        before, after = before + node.offset_ms + (node.range_ms or 0), after + node.offset_ms
+    if selector.range_ms is None and not is_listing:
+        first = a.call("op_-", [first, arguments.lookback], call)
+
+    def shift(time: Expression, back_ms: int) -> Expression:
+        moved = a.call("op_-", [time, Literal(back_ms, BIGINT)], call) if back_ms else time
+        late_enough = Call("greatest", (moved, Literal(promql.TIME_MS_MIN, BIGINT)), BIGINT)
+        return Cast(Call("least", (late_enough, Literal(promql.TIME_MS_MAX, BIGINT)), BIGINT), TIMESTAMPTZ)
+
+    return shift(first, before), shift(last, after - 1)
+
+
+def _analyze_source(
+    a: ExpressionAnalyzer,
+    call: tree.Function,
+    source: SampleSource,
+    selector: promql.Selector,
+    bounds: tuple[Expression, Expression],
+    *,
+    is_listing: bool,
+) -> tuple[Relation, SeriesInput]:
+    """Return the rows of a source that a selector may need, and how they are read as samples."""
+    from cratepy.functions.promql.matchers import list_values
+    from cratepy.sql.analyze.query.queries import analyze_query  # avoids an import cycle
+
+    context = a.context
+    listed = [
+        (source.label_columns[one.name], values)
+        for one in selector.matchers
+        if one.operator in ("=", "=~") and one.name in source.label_columns
+        if (values := list_values(one)) is not None and "" not in values
+    ]
+    fields = {name: f'"{name}"' for name in _HISTOGRAM_FIELDS} if source.is_histogram else {"value": str(source.value)}
+    is_stale = [] if source.is_stale is None or is_listing else [source.is_stale]
+    outputs = [source.time, source.name, source.labels, *source.keys, *fields.values(), *is_stale]
+    outputs += [column for column, _ in listed]
+    (parsed,) = parse(f"SELECT {', '.join(outputs)} FROM {source.relation} WHERE {source.condition}")
+    assert isinstance(parsed.tree, tree.Query)
+    project = analyze_query(context, parsed.tree, parent=None, with_names={}).relation
+    assert isinstance(project, Project)
+    analyzed = (item.expression for item in project.items)
+    time, name, labels = next(analyzed), next(analyzed), next(analyzed)
+    time = time if time.type.is_timestamp else cast_to(context, time, TIMESTAMPTZ)
+    keys = tuple(next(analyzed) for _ in source.keys)
+    values = tuple(Item(context.next_id(), field, next(analyzed)) for field in fields)
+    if not source.is_histogram and values[0].expression.type not in (DOUBLE, BIGINT):
+        values = (Item(values[0].id, "value", Cast(values[0].expression, DOUBLE)),)
+    given = SeriesInput(
+        selector=selector.number,
+        time=time,
+        fields=() if is_listing else values,
+        is_stale=cast_to(context, next(analyzed), BOOLEAN) if is_stale else None,
+        keys=keys,
+        name=cast_to(context, name, TEXT),
+        labels=labels,
+        has_unique_keys=source.has_unique_keys,
+    )
+    conditions = [_is_among(a, call, next(analyzed), texts) for _, texts in listed]
+    conditions += [compare(a, ">=", time, bounds[0], call), compare(a, "<", time, bounds[1], call)]
+    return Filter(project.child, conjunction(conditions)), given
+
+
+def _is_among(a: ExpressionAnalyzer, call: tree.Function, label: Expression, values: Sequence[str]) -> Expression:
+    label, literals = cast_to(a.context, label, TEXT), tuple(Literal(value, TEXT) for value in values)
+    return compare(a, "=", label, literals[0], call) if len(literals) == 1 else InList(label, literals)

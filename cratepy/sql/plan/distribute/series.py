@@ -1,0 +1,83 @@
+"""Places the evaluation of a PromQL query: a partial stage on the nodes that hold the samples, and a final one on the
+handler node.
+
+The plan says for each input how far the samples of one series are together. The stages decide from that, and from the
+times of the query, which steps each node can compute alone (:mod:`cratepy.execution.promql.stages`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from msgspec.structs import replace
+
+from cratepy.functions.time_buckets import as_time_bucket
+from cratepy.model.plan.expressions import Column
+from cratepy.model.plan.relations import (
+    OutputColumn,
+    PartitionColumn,
+    Scan,
+    SeriesEvaluation,
+    SeriesInput,
+    SeriesSpread,
+    with_children,
+)
+from cratepy.model.plan.walk import operators
+from cratepy.sql.plan.distribute.fragments import Fragment, FragmentBuilder, merge_shard_sources
+from cratepy.sql.plan.distribute.routing_columns import find_routing_columns
+from cratepy.sql.plan.rules.filters import is_empty_relation
+from cratepy.types.data_types import BIGINT, DOUBLE, INTEGER, TEXT, array_of
+
+_PARTIAL_COLUMNS: Final = (
+    ("input", INTEGER),
+    ("times", array_of(BIGINT)),
+    ("label_names", array_of(TEXT)),
+    ("label_values", array_of(TEXT)),
+    ("values", array_of(DOUBLE)),
+    ("histograms", array_of(DOUBLE)),
+)
+
+
+def distribute_series(evaluation: SeriesEvaluation, inputs: Sequence[Fragment], builder: FragmentBuilder) -> Fragment:
+    """Place an evaluation above the fragments of its children."""
+    nodes = tuple(sorted({node for fragment in inputs for node in fragment.nodes})) or (builder.handler_id,)
+    # A node without shards of a table reads no rows of it. Any other input would be repeated on each node.
+    if len(nodes) > 1 and not all(one.is_row_local or is_empty_relation(one.relation) for one in inputs):
+        inputs, nodes = [builder.move_to_handler(fragment) for fragment in inputs], (builder.handler_id,)
+    whole, shards = with_children(evaluation, [one.relation for one in inputs]), merge_shard_sources(inputs)
+    if len(nodes) == 1:
+        return Fragment(relation=whole, nodes=nodes, shards=shards)
+    spreads = tuple(
+        SeriesSpread(given.selector, _find_partitions(given, fragment, builder))
+        for given, fragment in zip(evaluation.inputs, inputs, strict=True)
+    )
+    columns = tuple(OutputColumn(builder.new_id(), name, kind) for name, kind in _PARTIAL_COLUMNS)
+    partial = replace(whole, spreads=spreads, columns=columns)
+    gathered = builder.gather(Fragment(relation=partial, nodes=nodes, shards=shards))
+    final = replace(evaluation, children=(gathered.relation,), inputs=(), spreads=spreads)
+    return Fragment(relation=final, nodes=gathered.nodes)
+
+
+def _find_partitions(
+    given: SeriesInput, fragment: Fragment, builder: FragmentBuilder
+) -> tuple[PartitionColumn, ...] | None:
+    """Return the buckets of time within which a series is on one node: none if it always is, and None if unknown."""
+    if not given.has_unique_keys:
+        return None
+    keys = {key.id for key in given.keys if isinstance(key, Column)}
+    if fragment.has_whole_groups(keys):
+        return ()
+    scans = [step for step in operators(fragment.relation) if isinstance(step, Scan)]
+    if len(scans) != 1 or not isinstance(given.time, Column):
+        return None
+    scan, table = scans[0], builder.state.tables[scans[0].table_uuid].definition
+    routing = {column.id for column in find_routing_columns(scan, table)}
+    if not table.primary_key or not routing or not routing <= keys:
+        return None
+    time_source = next((column.source for column in scan.columns if column.id == given.time.id), None)
+    for column in scan.partition_columns:
+        bucket = None if column.generated is None else as_time_bucket(column.generated)
+        if bucket is None or bucket.has_zone or f"c{bucket.column.id}" != time_source:
+            return None
+    return scan.partition_columns

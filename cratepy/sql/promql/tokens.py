@@ -1,0 +1,141 @@
+"""Bounds the size of a PromQL query, and takes out the literals that the parsing library reads wrongly.
+
+``promql_parser`` 0.12 differs from Prometheus 3 in these points, so it gets a text with placeholders:
+
+- It decodes escapes in raw strings, and takes the bytes of ``"\\xc3\\xa9"`` for two characters.
+- It compiles each regular expression in Rust's dialect, which refuses ``\\Q…\\E`` and can take a quarter of a second.
+- It panics at a negative time after ``@``, and refuses ``offset 0s`` and ``1_000``.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from cratepy.protocols.ingest.allowances import Allowance
+from cratepy.protocols.ingest.invalid_text import repair_utf8
+from cratepy import limits
+from cratepy.errors import ParsingError, StatementTooComplex, UnsupportedFeature
+from cratepy.records import dataclass
+
+_NUMBER: Final = r"(?:0[xX]\w+|(?:\d[\d_]*\.?[\d_]*|\.\d[\d_]*)(?:[eE][-+]?[\d_]+)?\w*)"
+_TOKEN: Final = re.compile(
+    rf"""(?P<space>[ \t\r\n]+|\#[^\r\n]*)
+    |(?P<string>"[^"\\\n]*(?:\\.[^"\\\n]*)*"|'[^'\\\n]*(?:\\.[^'\\\n]*)*'|`[^`]*`)
+    |(?P<number>{_NUMBER})
+    |(?P<word>:*[a-zA-Z_][\w:]*)
+    |(?P<sign>=~|!~|[=!<>]=|[\s\S])""",
+    re.VERBOSE | re.ASCII,
+)
+_ESCAPE: Final = re.compile(rb"\\(?:([0-3][0-7]{2})|x([0-9a-fA-F]{2})|u([0-9a-fA-F]{4})|U([0-9a-fA-F]{8})|(.))", re.DOTALL)
+_ESCAPED: Final = dict(zip(b"abfnrtv\\", b"\a\b\f\n\r\t\v\\", strict=True))
+_DIGIT_SEPARATOR: Final = re.compile(r"(?<=[0-9a-fA-FxX])_(?=[0-9a-fA-F])")
+_ZERO: Final = re.compile(r"(?:[0.]+(?:ms|[smhdwy])?)")
+_OPERATORS: Final = frozenset({*"+-*/%^<>", "==", "!=", "<=", ">=", "and", "or", "unless", "atan2"})
+#: A placeholder is this character, which no name in a query has, and the index of the string.
+_MARK: Final = "~"
+_PLACEHOLDER: Final = re.compile(rf"{_MARK}(\d+)")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class MaskedQuery:
+    """A query for the parsing library, and the literals that its placeholders stand for."""
+
+    text: str
+    strings: tuple[str, ...]
+    #: The numbers after ``@``, as they were written. The text has their indexes.
+    times: tuple[str, ...]
+    token_count: int
+
+    def unmask(self, text: str) -> str:
+        """Return a name, a string or a message of the library with the query's own strings."""
+        return _PLACEHOLDER.sub(lambda found: self.strings[int(found[1])], text)
+
+
+def mask_literals(query: str) -> MaskedQuery:
+    """Replace the strings and times of a query. Raises ParsingError, StatementTooComplex or UnsupportedFeature."""
+    tokens = _split(query)
+    _check_structure(tokens)
+    strings: list[str] = []
+    times: list[str] = []
+    written: list[str] = []
+    for kind, token in tokens:
+        if kind == "string":
+            written.append(f'"{_MARK}{len(strings)}"')
+            strings.append(_decode_string(token))
+        elif kind != "number":
+            written.append(token)
+        else:
+            number = _DIGIT_SEPARATOR.sub("", token)
+            sign = written.pop() if written[-1:] in (["-"], ["+"]) else ""
+            before = written[-1].lower() if written else ""
+            if before == "@":
+                written.append(str(len(times)))
+                times.append(sign + number)
+            elif before == "offset" and len(written) > 1 and _ZERO.fullmatch(number):
+                written.pop()
+            else:
+                written.append(sign + number)
+    return MaskedQuery(text=" ".join(written), strings=tuple(strings), times=tuple(times), token_count=len(tokens))
+
+
+def _split(query: str) -> list[tuple[str, str]]:
+    """Return the kind and the text of each token, without spaces and comments."""
+    if len(query) > limits.PROMQL_QUERY_CHARS_MAX:
+        raise StatementTooComplex(f"A PromQL query may have {limits.PROMQL_QUERY_CHARS_MAX:,} characters")
+    tokens: list[tuple[str, str]] = []
+    for count, found in enumerate(_TOKEN.finditer(query)):
+        if count >= 2 * limits.PROMQL_TOKENS_MAX or len(tokens) >= limits.PROMQL_TOKENS_MAX:
+            raise StatementTooComplex(f"A PromQL query may have {limits.PROMQL_TOKENS_MAX:,} tokens")
+        kind, token = str(found.lastgroup), found[0]
+        if token in ('"', "'", "`"):
+            raise ParsingError("parse error: unterminated quoted string")
+        if kind == "sign" and (token == _MARK or not token.isascii() or not token.isprintable()):
+            raise ParsingError(f"parse error: unexpected character: {token!r}")
+        if kind != "space":
+            tokens.append((kind, token))
+    return tokens
+
+
+def _check_structure(tokens: list[tuple[str, str]]) -> None:
+    """Refuse a query that is too deep, or that uses experimental syntax which the library does not name."""
+    brackets: list[str] = []
+    operators, previous = 0, ""
+    for kind, text in tokens:
+        token, inside = text.lower() if kind == "word" else text, brackets[-1] if brackets else ""
+        if (inside == "[" and token in (*"+-*/%^(",)) or (previous == "offset" and token == "("):
+            raise UnsupportedFeature("Arithmetic in the durations of PromQL is experimental, and is not supported")
+        if token in ("anchored", "smoothed") and previous in ("]", "}"):
+            raise UnsupportedFeature(f"The PromQL modifier {token} is experimental, and is not supported")
+        if token in ("(", "[", "{"):
+            brackets.append(token)
+        elif token in (")", "]", "}") and brackets:
+            brackets.pop()
+        operators += token in _OPERATORS and inside != "{"
+        if len(brackets) > limits.PROMQL_NESTING_MAX:
+            raise StatementTooComplex(f"A PromQL query may nest {limits.PROMQL_NESTING_MAX} brackets")
+        if operators > limits.PROMQL_OPERATORS_MAX:
+            raise StatementTooComplex(f"A PromQL query may have {limits.PROMQL_OPERATORS_MAX} operators")
+        previous = token
+
+
+def _decode_string(token: str) -> str:
+    """Return the value of a string literal, by the rules of Go."""
+    if token[0] == "`" or "\\" not in token:
+        return token[1:-1]
+
+    def decode(escape: re.Match[bytes]) -> bytes:
+        octal, byte, short, long, other = escape.groups()
+        if octal or byte:
+            return bytes([int(octal, 8) if octal else int(byte, 16)])
+        if other is None:
+            return chr(int(short or long, 16)).encode()
+        if other[0] in _ESCAPED or other == token[0].encode():
+            return bytes([_ESCAPED.get(other[0], other[0])])
+        raise ParsingError(f"parse error: unknown escape sequence \\{other.decode(errors='replace')}")
+
+    try:
+        data = _ESCAPE.sub(decode, token[1:-1].encode())
+    except (ValueError, OverflowError):
+        raise ParsingError("parse error: escape sequence is an invalid Unicode code point") from None
+    return repair_utf8(data, Allowance()).decode()
