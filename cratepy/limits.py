@@ -130,6 +130,8 @@ HTTP_INFLATE_STEP_BYTES: Final = 4 * KIB
 #: Bodies of requests up to this size are parsed on the event loop, in about half a millisecond; bigger ones on a worker
 #: thread.
 HTTP_INLINE_BODY_BYTES: Final = 64 * KIB
+#: The largest body of a request that may be started in the socket's read callback.
+HTTP_CALLBACK_BODY_BYTES: Final = 16_384
 #: From this size on, the objects of a bulk request are left as JSON texts until a statement needs their values.
 HTTP_OBJECT_TEXTS_BYTES_MIN: Final = 8 * KIB
 #: The beginning of such a request in which its first row must end; and the row shapes whose decoders are kept.
@@ -226,6 +228,8 @@ TRANSPORT_STRANGERS_MAX: Final = 256
 TRANSPORT_IN_FLIGHT_MAX: Final = 4_096
 #: Requests from one peer that are handled concurrently. Further requests wait in the socket.
 TRANSPORT_HANDLERS_MAX: Final = 512
+#: How long a reply waits for the replies to the other writes that arrived with its request.
+TRANSPORT_REPLY_HOLD_S: Final = 0.005
 #: Bytes waiting to be sent to one peer, above which senders wait.
 TRANSPORT_QUEUED_BYTES_MAX: Final = 8 * MIB
 #: Streams on one connection, and streams on a node that no receiver has claimed yet.
@@ -470,6 +474,8 @@ TABLE_READERS_WAIT_S: Final = 60.0
 # --- writes ----------------------------------------------------------------------------------------------------------
 #: Rows of one write request to a shard.
 WRITE_BATCH_ROWS: Final = 10_000
+#: Bytes of rows in one message with the batches of several shards. A larger batch is sent alone.
+WRITE_MESSAGE_BYTES: Final = 16 * MIB
 #: Write requests of one statement that are in flight at the same time.
 WRITE_BATCHES_IN_FLIGHT_MAX: Final = 8
 #: INSERT … SELECT writes consecutive batches of at most this size together, up to this many.
@@ -671,6 +677,10 @@ LOAD_AFTER_QUIET_S: Final = 1.0
 LOAD_AFTER_TABLE_MAX_S: Final = 15.0
 #: Readable client sockets that are served before the event loop handles other work.
 CLIENT_EVENTS_PER_TURN: Final = 16
+#: Without epoll, a client whose next request is still unread is checked this often for having disconnected.
+CLIENT_HANGUP_CHECK_S: Final = 0.2
+#: The limits on open files that are tried if the hard limit is refused, as macOS refuses an unlimited one.
+DESCRIPTOR_LIMITS_TRIED: Final = (61_440, 24_576, 10_240)
 #: The interpreter's thread switch interval: how long the event loop waits for the GIL during a refresh or a large
 #: write. Python's default is ten times as long. Below this value the switching itself becomes expensive.
 THREAD_SWITCH_S: Final = 0.0005
@@ -1317,6 +1327,17 @@ PATH_COMBINATIONS_MAX: Final = 256
 DECODED_FILES_MAX: Final = 1_024
 #: Larger batches are sent uncompressed, because the receiver decompresses on the event loop.
 COMPRESSED_BATCH_BYTES_MAX: Final = 2 * MIB
+
+# --- PromQL's functions ----------------------------------------------------------------------------------------------
+
+#: One round of work covers this many values at steps, so that its arrays stay in the processor's cache, and this many
+#: samples. A query can be stopped between rounds. A round has at least one whole series or one whole step.
+PROMQL_CHUNK_CELLS: Final = 32_768
+PROMQL_CHUNK_SAMPLES: Final = 262_144
+#: The series in one round. Their spans of time, laid end to end, must fit into 63 bits of milliseconds.
+PROMQL_CHUNK_SERIES: Final = 16_384
+#: The values of a label that label_replace or label_join makes, over all series.
+PROMQL_LABEL_BYTES_MAX: Final = 256 * MIB
 
 # --- rollups ---------------------------------------------------------------------------------------------------------
 
