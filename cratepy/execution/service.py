@@ -249,7 +249,9 @@ class ExecutionService:
         job = self._jobs.start(context, classification=classify_plan(compiled.plan), timeout_s=timeout_s)
         result = await self._run_job(job, compiled, context, partial(self._dispatch, job, context))
         result.late_warnings = job.list_file_warnings
-        if not isinstance(compiled.plan, QueryPlan):
+        if isinstance(compiled.plan, QueryPlan):
+            result.late_warnings = lambda: (*job.list_file_warnings(), *context.warnings)
+        else:
             self._jobs.finish(job, error=None, rowcount=result.rowcount)
         return result
 

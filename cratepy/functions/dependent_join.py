@@ -13,7 +13,6 @@ from typing import Final, assert_never
 
 import msgspec
 
-from cratepy.model.plan.relations import SeriesEvaluation
 from cratepy.errors import UnsupportedFeature
 from cratepy.functions.scalar.comparison_keys import reciprocal
 from cratepy.functions.table_functions import ordinality_of
@@ -44,6 +43,7 @@ from cratepy.model.plan.relations import (
     Relation,
     RowCount,
     Scan,
+    SeriesEvaluation,
     SetOperation,
     Sort,
     SystemScan,

@@ -721,6 +721,12 @@ class Shard:
             self._maintainer.refresh_if_possible()
         self.record_search()
 
+    def refresh_if_older(self, age_s: float) -> None:
+        """Refresh if scans may lack a row that was written this long ago. A full disk is no error. Call on a thread."""
+        core = self._core
+        if core.has_unrefreshed_changes and core.clock.monotonic() - core.visibility.refreshed_at > age_s:
+            self._maintainer.refresh_if_possible()
+
     def catch_up(self) -> None:
         """Make visible the rows that searches on another copy, or before a restart, may already have seen.
 

@@ -64,6 +64,7 @@ from cratepy.execution.external.service import ExternalData
 from cratepy.execution.jobs import JobRegistry, Operation
 from cratepy.execution.local_operators import OperatorResult, run_operators
 from cratepy.execution.local_view import LocalView
+from cratepy.execution.promql.fragments import SeriesFragment, has_series, read_series_leaf
 from cratepy.execution.scan.reduction import reduce_scans
 from cratepy.execution.scan.sources import LocalSources, leaves, read_leaf
 from cratepy.execution.scan.top_k import TopKPlan, TopKSearch, as_top_k_plan, create_top_k_search
@@ -181,6 +182,9 @@ class PhaseRun:
     ) -> None:
         self._phase, self._run, self._services, self._operation, self._stack = phase, run, services, operation, stack
         self._context, self._leaves = run.plan.context, leaves(phase.relation)
+        self._series: SeriesFragment | None = None
+        if has_series(phase.relation):
+            self._series = SeriesFragment(self._context, engine=services.engine, workers=services.workers)
 
     async def run_short(self, received: Sequence[FragmentInput] = ()) -> OperatorResult:
         """Return the phase's complete result, or only its inputs if they have too many rows for one call.
@@ -189,7 +193,10 @@ class PhaseRun:
         """
         relation, workers = self._phase.relation, self._services.workers
         best = as_top_k_plan(relation) if self._phase.output is None else None
-        if best is not None and (search := await workers.compute(self._start_search, best)) is not None:
+        if self._series is not None:
+            self._count_rows_read(received)
+            result = await self._series.run_short(relation, received or await workers.compute(self._read_local))
+        elif best is not None and (search := await workers.compute(self._start_search, best)) is not None:
             result = OperatorResult(rows=await search.finish(workers) if search.unread_shards else search.merge_rows())
         else:
             self._count_rows_read(received)
@@ -256,7 +263,8 @@ class PhaseRun:
         """Read the inputs of the leaves that scan local shards or system tables. Call this on a worker thread."""
         local = (leaf for leaf in self._leaves if not isinstance(leaf, ExchangeInput | ExternalScan))
         sources = self._list_sources()
-        inputs = [read_leaf(leaf, self._phase, self._context, sources) for leaf in local]
+        read = read_leaf if self._series is None else read_series_leaf
+        inputs = [read(leaf, self._phase, self._context, sources) for leaf in local]
         self._count_rows_read(inputs)
         return inputs
 
@@ -363,6 +371,8 @@ class PhaseRun:
         if exchanges_top_k_keys(phase, self._run.plan):
             peers = RemoteTopKPeers(phase.nodes.index(self._services.node_id), self._open_side_streams(phase, phase))
         relation = with_remaining_scans(phase.relation, inputs)
+        if self._series is not None:
+            relation, inputs = await self._series.replace_evaluations(relation, inputs)
         relation, inputs = await reduce_scans(relation, inputs, context, engine=engine, workers=workers, peers=peers)
         if peers is not None:
             await peers.streams.skip_exchange()

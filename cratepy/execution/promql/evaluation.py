@@ -17,7 +17,6 @@ from cratepy.functions.promql.ranges import over_range
 from cratepy.functions.promql.selection import select_instant, select_range
 from cratepy.functions.promql.series import Context, Samples, Scalar, Steps, Vector
 from cratepy.model.plan.promql import (
-    MATRIX,
     VECTOR,
     FunctionCall,
     Negation,
@@ -89,7 +88,9 @@ class Evaluator:
         results: list[Vector] = []
         for samples, mask in chunks:
             selected = self._read_samples(part, samples, steps, evaluate_once)
-            vector = _as_vector(evaluate_series(part.top, selected if mask is None else series.restrict(selected, mask)))
+            vector = _as_vector(
+                evaluate_series(part.top, selected if mask is None else series.restrict(selected, mask))
+            )
             if (aggregate := part.aggregate) is None:
                 results.append(series.compact(vector))
             else:
@@ -98,8 +99,10 @@ class Evaluator:
                 vector = _sort_series(vector) if aggregate.name in _CHOOSING else vector
                 results.append(aggregations.partial(aggregate.name, vector, *how))
                 if len(results) >= limits.PROMQL_STATES_MAX:
-                    results = [aggregations.combine(aggregate.name, series.concat(results, results[0].step_count), *how)]
-            self._context.reserve(results[-1].values.size * series.CELL_BYTES)
+                    results = [
+                        aggregations.combine(aggregate.name, series.concat(results, results[0].step_count), *how)
+                    ]
+            self._context.reserve(sum([one.values.size for one in results]) * series.CELL_BYTES)  # to join them
         return results
 
     def _finish_part(self, part: Part, steps: Steps) -> Vector:

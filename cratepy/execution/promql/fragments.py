@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import itertools
+import math
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING
 
@@ -16,8 +17,8 @@ import pyarrow as pa
 import trio
 from msgspec.structs import replace
 
-from cratepy.model.settings.access_paths import AccessPath, may_try
 from cratepy import limits
+from cratepy.errors import CircuitBreaking
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.engine.inputs import FragmentInput, with_remaining_scans
 from cratepy.execution.local_operators import OperatorResult, run_operators
@@ -44,6 +45,7 @@ from cratepy.model.plan.relations import (
     with_children,
 )
 from cratepy.model.plan.walk import column_ids, identity_items, map_items, operators, unused_ids
+from cratepy.model.settings.access_paths import AccessPath, may_try
 from cratepy.shards.lifecycle.workers import Workers
 from cratepy.types.arrow import arrow_schema
 from cratepy.types.memory_checks import reserve
@@ -74,13 +76,13 @@ def read_series_leaf(
                         shard.refresh_if_older(limits.PROMQL_STALENESS_S)
                     is_direct = child is leaf and _reads_columns(given) and not leaf.matches
                     if is_direct and (blocks := _select_blocks(leaf, shards, context)) is not None:
-                        return FragmentInput(output_columns(leaf), [], blocks, remaining_scan=replace(leaf, filter=None))
+                        return FragmentInput(
+                            output_columns(leaf), [], blocks, remaining_scan=replace(leaf, filter=None)
+                        )
     return read_leaf(leaf, phase, context, sources)
 
 
-def _select_blocks(
-    scan: Scan, shards: Sequence[Shard], context: StatementContext
-) -> Sequence[BlockRows] | None:
+def _select_blocks(scan: Scan, shards: Sequence[Shard], context: StatementContext) -> Sequence[BlockRows] | None:
     """Return the unread rows that pass a scan's filter, or None if the engine has to test some of its conditions."""
     state = BlockScan(scan, scan, shards, column_ranges(scan, context), context, limit=None, has_peers=False)
     blocks = choose_blocks(state)
@@ -136,7 +138,9 @@ class SeriesFragment:
         if isinstance(relation, Scan | SystemScan | ExchangeInput):
             return relation, list(inputs)
         remaining = iter(inputs)
-        below = [await self.replace_evaluations(one, [next(remaining) for _ in leaves(one)]) for one in children(relation)]
+        below = [
+            await self.replace_evaluations(one, [next(remaining) for _ in leaves(one)]) for one in children(relation)
+        ]
         if not isinstance(relation, SeriesEvaluation):
             return with_children(relation, [child for child, _ in below]), [one for _, own in below for one in own]
         if relation.spreads and not relation.inputs:
@@ -165,10 +169,11 @@ class SeriesFragment:
         result = await run_operators(relation, inputs, context, engine=engine, workers=workers)
         if (batches := result.as_batches(columns)) is not None:
             return batches
-        batches = []
+        batches, size = [], 0
         async with engine.open(relation, inputs, context) as fragment:
             while (item := await fragment.receive()) is not None:
-                _reserve(item[1].nbytes)
+                size += item[1].nbytes
+                self._reserve(item[1].nbytes, held_bytes=size)
                 batches.append(item[1])
         return batches
 
@@ -190,19 +195,23 @@ class SeriesFragment:
         """Connect an evaluation on this thread to the job's cancellation, the node's memory and the warnings."""
         from cratepy.functions.promql.series import Context
 
-        context = Context(check=trio.from_thread.check_cancelled, reserve=_reserve)
+        context = Context(check=trio.from_thread.check_cancelled, reserve=self._reserve)
         with np.errstate(all="ignore"):
             yield context
         self._context.warnings.update(dict.fromkeys(sorted(context.warnings | context.infos)))
 
-
-def _reserve(size: int) -> None:
-    reserve("a PromQL query", 0, work_bytes=size)
+    def _reserve(self, size: int, *, held_bytes: int = 0) -> None:
+        """Raise CircuitBreaking if the node lacks the memory, or the user may not have that much."""
+        if max(size, held_bytes) > (ceiling := self._context.memory_bytes_max or math.inf):
+            raise CircuitBreaking(f"A PromQL query needs more memory than the user's limit of {ceiling} bytes")
+        reserve("a PromQL query", 0, work_bytes=size)
 
 
 def _compute_row_expressions(child: Relation, given: SeriesInput) -> tuple[Relation, SeriesInput]:
     """Return a projection that computes what an input needs for each row, and the input that reads its columns."""
-    used = column_ids(given.name, given.labels, *(one for one in _list_row_expressions(given) if isinstance(one, Column)))
+    used = column_ids(
+        given.name, given.labels, *(one for one in _list_row_expressions(given) if isinstance(one, Column))
+    )
     items, ids = [item for item in identity_items(output_columns(child)) if item.id in used], unused_ids(child)
 
     def compute(expression: Expression) -> Expression:

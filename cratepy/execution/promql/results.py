@@ -8,18 +8,17 @@ import msgspec
 import numpy as np
 import pyarrow as pa
 
-from cratepy.types.data_types import TIMESTAMPTZ
-from cratepy.types.arrow import arrow_type
-from cratepy.functions.promql.histograms import HistogramCells
-from cratepy.model.plan.promql import MATRIX, type_of
 from cratepy import limits
 from cratepy.functions.promql import labels as label_sets
 from cratepy.functions.promql.arrays import expand_runs, to_offsets
+from cratepy.functions.promql.histograms import HistogramCells
 from cratepy.functions.promql.labels import NAME, Labels
 from cratepy.functions.promql.series import Context, Samples, filter_samples
+from cratepy.model.plan.promql import MATRIX, type_of
 from cratepy.model.plan.relations import ARRAYS, OutputColumn, SeriesEvaluation
 from cratepy.storage.chunks.column_cache import take_rows
-from cratepy.types.arrow import arrow_schema
+from cratepy.types.arrow import arrow_schema, arrow_type
+from cratepy.types.data_types import TIMESTAMPTZ
 from cratepy.types.fixed_width import from_numpy
 
 #: The memory of a value in a result.
@@ -67,7 +66,9 @@ def _build_arrays(samples: Samples, context: Context) -> list[pa.Array]:
     count, floats = samples.labels.count, samples
     histograms = [pa.nulls(count, pa.list_(pa.int64())), pa.nulls(count, pa.list_(pa.string_view()))]
     if samples.histograms is not None:
-        floats, others = (filter_samples(samples, mask) for mask in (samples.histograms.slots < 0, samples.histograms.slots >= 0))
+        floats, others = (
+            filter_samples(samples, mask) for mask in (samples.histograms.slots < 0, samples.histograms.slots >= 0)
+        )
         histograms = [_to_lists(others, from_numpy(others.times, pa.int64())), _to_lists(others, _describe(others))]
     times, values = from_numpy(floats.times, pa.int64()), from_numpy(floats.values, pa.float64())
     return [_to_json(samples.labels), _to_lists(floats, times), _to_lists(floats, values), *histograms]

@@ -11,13 +11,13 @@ from typing import Any, Final, Protocol
 import numpy as np
 import pyarrow as pa
 
-from cratepy.model.plan.relations import SeriesInput
-from cratepy.storage.chunks.column_cache import take_rows
-from cratepy.types.data_types import BIGINT
 from cratepy.model.plan.expressions import Column
+from cratepy.model.plan.relations import SeriesInput
 from cratepy.records import dataclass
+from cratepy.storage.chunks.column_cache import take_rows
 from cratepy.storage.read.scanning import LiveBlock
 from cratepy.types.arrow import from_arrow
+from cratepy.types.data_types import BIGINT
 from cratepy.types.fixed_width import is_fixed_width, to_numpy
 
 #: Rows whose series changes more often than once in this many are sorted by series.

@@ -7,7 +7,7 @@ values of the series that are left are read chunk by chunk, so that a long query
 from __future__ import annotations
 
 import itertools
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 
 import numpy as np
 import pyarrow as pa
@@ -24,7 +24,6 @@ from cratepy.model.plan.expressions import Column, Expression
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.promql import Selector
 from cratepy.model.plan.relations import SeriesInput
-from cratepy.records import dataclass
 
 #: The memory of a sample while a chunk is put together, and of a series while its labels are.
 _SAMPLE_BYTES, _SERIES_BYTES = 48, 600
@@ -96,10 +95,14 @@ class SelectedSeries:
                 floats.append(_read_floats(runs.rows, positions, given))
             else:
                 is_float[own] = False
-                others.append(_read_histograms(labels, np.repeat(series[own], lengths[own]), runs.rows, positions, given))
+                others.append(
+                    _read_histograms(labels, np.repeat(series[own], lengths[own]), runs.rows, positions, given)
+                )
         if not others:
             return _arrange(labels, series, lengths, floats)
-        return merge_samples([*([_arrange(labels, series[is_float], lengths[is_float], floats)] if floats else []), *others])
+        return merge_samples(
+            [*([_arrange(labels, series[is_float], lengths[is_float], floats)] if floats else []), *others]
+        )
 
 
 def _as_column(expression: Expression) -> Column:

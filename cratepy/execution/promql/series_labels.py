@@ -9,7 +9,6 @@ import msgspec
 import numpy as np
 import xxhash
 
-from cratepy.types.data_types import TypeKind
 from cratepy import limits
 from cratepy.caches import Cache, CacheName
 from cratepy.execution.promql.sample_rows import Runs, read_values
@@ -19,6 +18,7 @@ from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.promql import NAME_LABEL
 from cratepy.model.plan.relations import SeriesInput
 from cratepy.model.plan.walk import subexpressions, substitute
+from cratepy.types.data_types import TypeKind
 
 LabelSet = Mapping[str, str]
 
@@ -42,7 +42,9 @@ class SeriesNumbers:
         parts = (part for one in (given.name, given.labels) for part in subexpressions(one))
         self._columns = {part.id: part for part in parts if isinstance(part, Column)}
         self._numbers: dict[Hashable, int] = {}
-        stored = {one.id: Column(0, sources.get(one.id, ""), one.type) for one in (*self._columns.values(), *self._keys)}
+        stored = {
+            one.id: Column(0, sources.get(one.id, ""), one.type) for one in (*self._columns.values(), *self._keys)
+        }
         computed = [substitute(one, stored) for one in (given.name, given.labels, *given.keys)]
         self._signature = xxhash.xxh3_128_intdigest(msgspec.msgpack.encode(computed))
 

@@ -19,13 +19,12 @@ from typing import Final
 import numpy as np
 import pyarrow as pa
 
-from cratepy.model.plan.promql import TIME_MS_MIN, TIME_MS_MAX
 from cratepy.errors import BadRequest
 from cratepy.execution.promql.evaluation import Evaluator, to_vector
 from cratepy.execution.promql.parts import Part, QueryTimes, list_parts, make_steps
 from cratepy.execution.promql.results import build_label_batches, build_result_batches, cast_batch
-from cratepy.execution.promql.samples import SelectedSeries
 from cratepy.execution.promql.sample_rows import InputRows
+from cratepy.execution.promql.samples import SelectedSeries
 from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
 from cratepy.functions.promql import exchange, series
 from cratepy.functions.promql import labels as label_sets
@@ -33,7 +32,7 @@ from cratepy.functions.promql.arrays import Mask
 from cratepy.functions.promql.series import Context, Samples, Steps, Vector
 from cratepy.model.plan.expressions import Column, Expression
 from cratepy.model.plan.plans import NO_STATEMENT, StatementContext
-from cratepy.model.plan.promql import MATRIX, Selector, type_of
+from cratepy.model.plan.promql import MATRIX, TIME_MS_MAX, TIME_MS_MIN, Selector, type_of
 from cratepy.model.plan.relations import LABEL_SETS, PartitionColumn, SeriesEvaluation, SeriesSpread
 from cratepy.model.plan.walk import subexpressions
 from cratepy.types.fixed_width import to_numpy
@@ -110,7 +109,9 @@ class _ScannedSamples:
     def read_chunks(self, part: Part, steps: Steps) -> Iterator[tuple[Samples, None]]:
         inputs = [one for one in self._inputs if one.given.selector == part.selector.number and one.parts]
         if inputs:
-            for samples in SelectedSeries(part.selector, inputs, self._statement, self._context).read_chunks(steps.count):
+            for samples in SelectedSeries(part.selector, inputs, self._statement, self._context).read_chunks(
+                steps.count
+            ):
                 yield samples, None
 
     def read_results(self, part: Part, width: int) -> list[Vector]:
@@ -132,7 +133,9 @@ def _run_first_stage(
         for numbers, is_shared in _group_inputs(part, steps, operator.spreads, times):
             supply = _ScannedSamples([inputs[number] for number in numbers], statement, context)
             sent: list[pa.RecordBatch] = []
-            chunks = _set_aside(supply.read_chunks(part, steps), _list_windows(part, steps, times), is_shared, sent, context)
+            chunks = _set_aside(
+                supply.read_chunks(part, steps), _list_windows(part, steps, times), is_shared, sent, context
+            )
             for result in evaluator.compute_part(part, steps, chunks):
                 yield _tag(exchange.to_batch(result), part.selector.number, operator)
             yield from (_tag(batch, numbers[0], operator) for batch in sent)
@@ -154,7 +157,9 @@ def _set_aside(
     for samples, _ in chunks:
         if len(ends):
             following = ends[ends.searchsorted(samples.times).clip(max=len(ends) - 1)]
-            needed = series.filter_samples(samples, (samples.times <= following) & (samples.times > following - length_ms))
+            needed = series.filter_samples(
+                samples, (samples.times <= following) & (samples.times > following - length_ms)
+            )
             if len(needed.times):
                 sent.append(exchange.samples_to_batch(needed))
                 context.reserve(sent[-1].nbytes)
@@ -238,7 +243,9 @@ def _find_crossings(partition: PartitionColumn, ends: np.ndarray, length_ms: int
         if begin == find_bucket(int(ends[last])):
             continue
         # Every window between two others contains the times that those two have in common.
-        if (common := int(ends[last]) - length_ms + 1) <= ends[first] and find_bucket(common) != find_bucket(int(ends[first])):
+        if (common := int(ends[last]) - length_ms + 1) <= ends[first] and find_bucket(common) != find_bucket(
+            int(ends[first])
+        ):
             is_crossing[first : last + 1] = True
         else:
             middle = (first + last) // 2

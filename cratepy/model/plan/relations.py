@@ -20,11 +20,11 @@ from typing import Final, assert_never
 
 import msgspec
 
-from cratepy.model.plan.promql import Node
 from cratepy.model.catalog.full_text import IndexedSource
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.plan.expressions import Expression, SortKey
 from cratepy.model.plan.external import FileTable, ForeignQuery
+from cratepy.model.plan.promql import Node
 from cratepy.types.data_types import BOOLEAN, DataType
 
 

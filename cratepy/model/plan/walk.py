@@ -15,7 +15,6 @@ from typing import Final, TypeVar, assert_never
 
 import msgspec
 
-from cratepy.model.plan.relations import SeriesEvaluation, SeriesInput
 from cratepy.model.plan.compile_budget import spend
 from cratepy.model.plan.expressions import (
     FALSE,
@@ -54,6 +53,8 @@ from cratepy.model.plan.relations import (
     RowCount,
     Scan,
     ScanColumn,
+    SeriesEvaluation,
+    SeriesInput,
     SetOperation,
     Sort,
     SystemScan,

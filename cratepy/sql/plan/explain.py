@@ -19,7 +19,6 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TypeGuard, assert_never
 
-from cratepy.model.plan.relations import SeriesEvaluation
 from cratepy.functions.registry import declaration_of, is_table_function
 from cratepy.functions.scalar.cast_kernels import cast_name, find_cast_kernel
 from cratepy.functions.scalar.engine_casts import native_cast
@@ -63,6 +62,7 @@ from cratepy.model.plan.relations import (
     RowCount,
     Scan,
     ScanColumn,
+    SeriesEvaluation,
     SetOperation,
     Sort,
     SystemScan,

@@ -54,7 +54,7 @@ def parse_selector(text: str) -> Selector:
     """Parse a selector of series, without a range or modifiers. ``{}`` selects all series."""
     node = Selector(number=0, matchers=()) if text == "{}" else parse_query(text)
     if not isinstance(node, Selector) or node != Selector(number=0, matchers=node.matchers):
-        raise ParsingError("parse error: expected a selector of series, such as up{job=\"node\"}")
+        raise ParsingError('parse error: expected a selector of series, such as up{job="node"}')
     return node
 
 

@@ -12,10 +12,10 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from cratepy.protocols.ingest.allowances import Allowance
-from cratepy.protocols.ingest.invalid_text import repair_utf8
 from cratepy import limits
 from cratepy.errors import ParsingError, StatementTooComplex, UnsupportedFeature
+from cratepy.protocols.ingest.allowances import Allowance
+from cratepy.protocols.ingest.invalid_text import repair_utf8
 from cratepy.records import dataclass
 
 _NUMBER: Final = r"(?:0[xX]\w+|(?:\d[\d_]*\.?[\d_]*|\.\d[\d_]*)(?:[eE][-+]?[\d_]+)?\w*)"
@@ -27,7 +27,9 @@ _TOKEN: Final = re.compile(
     |(?P<sign>=~|!~|[=!<>]=|[\s\S])""",
     re.VERBOSE | re.ASCII,
 )
-_ESCAPE: Final = re.compile(rb"\\(?:([0-3][0-7]{2})|x([0-9a-fA-F]{2})|u([0-9a-fA-F]{4})|U([0-9a-fA-F]{8})|(.))", re.DOTALL)
+_ESCAPE: Final = re.compile(
+    rb"\\(?:([0-3][0-7]{2})|x([0-9a-fA-F]{2})|u([0-9a-fA-F]{4})|U([0-9a-fA-F]{8})|(.))", re.DOTALL
+)
 _ESCAPED: Final = dict(zip(b"abfnrtv\\", b"\a\b\f\n\r\t\v\\", strict=True))
 _DIGIT_SEPARATOR: Final = re.compile(r"(?<=[0-9a-fA-FxX])_(?=[0-9a-fA-F])")
 _ZERO: Final = re.compile(r"(?:[0.]+(?:ms|[smhdwy])?)")

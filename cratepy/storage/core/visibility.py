@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import math
+
 from cratepy import limits
 from cratepy.clock import Clock
 
@@ -9,7 +11,7 @@ from cratepy.clock import Clock
 class SearchVisibility:
     """What searches see on one shard copy. A search must not see less than an earlier one saw on any copy."""
 
-    __slots__ = ("_clock", "_searched_at", "required_seq_no", "seq_no")
+    __slots__ = ("_clock", "_searched_at", "refreshed_at", "required_seq_no", "seq_no")
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
@@ -18,6 +20,8 @@ class SearchVisibility:
         #: The last seq_no that searches on other copies, or before a restart, may have seen.
         self.required_seq_no = -1
         self._searched_at = clock.monotonic()
+        #: Searches see all operations that were applied before this time.
+        self.refreshed_at = -math.inf
 
     @property
     def needs_refresh(self) -> bool:

@@ -123,6 +123,7 @@ class ShardMaintainer:
             core.raise_if_unusable()
             with core.health.fail_on_error():
                 is_changed = not core.is_idle and work()
+            core.visibility.refreshed_at = started
         if is_changed:
             core.counters.refresh_s += core.clock.monotonic() - started
         return is_changed

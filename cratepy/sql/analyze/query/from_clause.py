@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from cratepy.sql.analyze.query.promql_functions import PROMQL_FUNCTIONS, analyze_promql
 from cratepy.errors import (
     ColumnUnknown,
     RoleUnknown,
@@ -60,6 +59,7 @@ from cratepy.sql.analyze.query.file_functions import file_scan, split_hidden_col
 from cratepy.sql.analyze.query.lateral import analyze_lateral_function, column_names
 from cratepy.sql.analyze.query.lateral_joins import build_lateral_join, find_lateral_columns
 from cratepy.sql.analyze.query.materialization import needs_materializing, read_materialized
+from cratepy.sql.analyze.query.promql_functions import PROMQL_FUNCTIONS, analyze_promql
 from cratepy.sql.analyze.query.sampling import analyze_sample
 from cratepy.sql.analyze.query.scope import DerivedSource, Scope, Source, TableSource, WithBinding, as_outer
 from cratepy.sql.analyze.query.sequence_views import sequence_view

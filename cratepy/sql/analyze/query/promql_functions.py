@@ -28,7 +28,7 @@ from cratepy.model.plan.relations import (
     SeriesEvaluation,
     SeriesInput,
 )
-from cratepy.model.plan.walk import conjunction, subexpressions
+from cratepy.model.plan.walk import conjunction
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.records import dataclass
 from cratepy.sql.analyze.context import Context

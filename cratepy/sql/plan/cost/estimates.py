@@ -15,7 +15,6 @@ from collections.abc import Mapping, Set
 from dataclasses import field, replace
 from typing import Final
 
-from cratepy.model.plan.relations import SeriesEvaluation
 from cratepy import limits
 from cratepy.model.catalog.subcolumns import get_key_column
 from cratepy.model.cluster.state import TableState
@@ -32,6 +31,7 @@ from cratepy.model.plan.relations import (
     RecursiveQuery,
     Relation,
     Scan,
+    SeriesEvaluation,
     SetOperation,
     SystemScan,
     Values,

@@ -23,8 +23,6 @@ from typing import assert_never
 
 import msgspec
 
-from cratepy.model.plan.relations import SeriesEvaluation
-from cratepy.sql.plan.distribute.series import distribute_series
 from cratepy.functions.shard_pruning import prune_phases
 from cratepy.functions.volatility import is_volatile
 from cratepy.model.cluster.state import ClusterState
@@ -48,6 +46,7 @@ from cratepy.model.plan.relations import (
     Relation,
     RowCount,
     Scan,
+    SeriesEvaluation,
     SetOperation,
     Sort,
     SystemScan,
@@ -72,6 +71,7 @@ from cratepy.sql.plan.distribute.joins import distribute_join
 from cratepy.sql.plan.distribute.locality import derive_partitioning, mark_routing_filter
 from cratepy.sql.plan.distribute.mixed_distinct import split_mixed_distinct
 from cratepy.sql.plan.distribute.placement import Placement, system_nodes
+from cratepy.sql.plan.distribute.series import distribute_series
 from cratepy.sql.plan.distribute.windows import distribute_window
 from cratepy.sql.plan.optimizer import Optimized
 from cratepy.sql.plan.repeatability import depends_on_row_order, is_repeatable_relation

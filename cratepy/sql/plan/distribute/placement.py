@@ -27,7 +27,7 @@ from cratepy.model.cluster.copy_selection import choose_copies_to_read
 from cratepy.model.cluster.state import ClusterState, TableState
 from cratepy.model.plan.expressions import Window
 from cratepy.model.plan.plans import ShardSource
-from cratepy.model.plan.relations import Aggregation, Join, Relation, Scan, WindowCalculation
+from cratepy.model.plan.relations import Aggregation, Join, Relation, Scan, SeriesEvaluation, WindowCalculation
 from cratepy.model.plan.walk import column_ids, operators
 from cratepy.model.settings.access_paths import AccessPath, PlanningScope, may_try, note_path, take_path
 from cratepy.sql.plan.cost.cardinality import is_lookup
@@ -143,6 +143,8 @@ def _find_key_ids(step: Relation) -> frozenset[int]:
             return column_ids(condition)
         case Aggregation():
             return column_ids(*(item.expression for item in step.keys))
+        case SeriesEvaluation():
+            return column_ids(*(key for given in step.inputs for key in given.keys))
         case WindowCalculation():
             windows = [item.expression for item in step.items if isinstance(item.expression, Window)]
             return column_ids(*(key for window in windows for key in window.partition_by))

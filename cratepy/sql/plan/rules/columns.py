@@ -15,8 +15,6 @@ from typing import TypeVar
 
 import msgspec
 
-from cratepy.model.plan.relations import SeriesEvaluation
-from cratepy.model.plan.walk import expressions_of
 from cratepy import limits
 from cratepy.functions.volatility import is_volatile
 from cratepy.model.plan.expressions import Column, Literal, Parameter, SubqueryValue
@@ -39,6 +37,7 @@ from cratepy.model.plan.relations import (
     RowCount,
     Scan,
     ScanColumn,
+    SeriesEvaluation,
     SetOperation,
     Sort,
     SystemScan,
@@ -51,6 +50,7 @@ from cratepy.model.plan.relations import (
 from cratepy.model.plan.walk import (
     column_ids,
     depth_of,
+    expressions_of,
     map_items,
     map_relations,
     outer_references,
@@ -111,7 +111,9 @@ def prune(relation: Relation, needed: Ids) -> Relation:
         case SeriesEvaluation():
             # The second stage has no expressions over its input, and reads all of it.
             used = column_ids(*expressions_of(relation))
-            kept = [prune(one, used & output_ids(one) if relation.inputs else output_ids(one)) for one in relation.children]
+            kept = [
+                prune(one, used & output_ids(one) if relation.inputs else output_ids(one)) for one in relation.children
+            ]
             return with_children(relation, kept)
         case RecursiveQuery():
             return with_children(relation, [prune_columns(relation.base), prune_columns(relation.step)])

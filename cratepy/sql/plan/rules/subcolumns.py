@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import msgspec
 
-from cratepy.model.plan.relations import SeriesEvaluation
 from cratepy.model.catalog.full_text import subcolumn_path
 from cratepy.model.catalog.subcolumns import Subcolumn, subcolumn_at, undeclared_text_at
 from cratepy.model.plan.expressions import Call, Column, Expression, Literal
@@ -32,6 +31,7 @@ from cratepy.model.plan.relations import (
     RowCount,
     Scan,
     ScanColumn,
+    SeriesEvaluation,
     SetOperation,
     Sort,
     SystemScan,
