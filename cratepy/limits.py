@@ -1440,3 +1440,7 @@ PROMQL_LISTED_VALUES_MAX: Final = 1_000
 PROMQL_STALENESS_S: Final = 0.5
 #: The part of a message of the parser that is shown. It may quote the query.
 PROMQL_MESSAGE_CHARS_MAX: Final = 300
+
+#: The rows that a loop over a result converts to Python values at a time, and the default size of ``batches``.
+LIBRARY_ITERATED_ROWS: Final = 4_096
+LIBRARY_BATCH_ROWS: Final = 100_000
