@@ -1243,91 +1243,6 @@ FOREIGN_PARAMETERS_MAX: Final = 10_000
 #: A blob is stored in rows of this size. It is part of the format on disk.
 BLOB_PART_BYTES: Final = 256 * KIB
 
-# --- large queries ---------------------------------------------------------------------------------------------------
-
-#: Shards, segments and blocks that are sampled for the statistics of a column.
-STATISTICS_SAMPLE: Final = 32
-#: More groups than these, by the statistics, are merged on all nodes instead of on the handler.
-GATHERED_GROUPS_MAX: Final = 100_000
-#: Blocks whose sketches are merged for one column.
-SKETCHES_MAX: Final = 512
-#: Columns whose statistics a node requests from other nodes at once.
-REMOTE_STATISTICS_COLUMNS_MAX: Final = 256
-#: Columns whose statistics from other nodes a node keeps.
-REMOTE_STATISTICS_KEPT_MAX: Final = 16_384
-#: How long a statement waits for statistics from another node before it runs without them.
-REMOTE_STATISTICS_WAIT_S: Final = 0.25
-#: Statistics from another node are requested again when a plan uses them after this time.
-REMOTE_STATISTICS_AGE_S: Final = 60.0
-#: The pause before statistics are requested again in the background.
-REMOTE_STATISTICS_DELAY_S: Final = 1.0
-#: An OR with more conditions in its branches is not split.
-SPLIT_DISJUNCTION_PARTS_MAX: Final = 64
-#: A scan of more rows is deferred until it is known which rows are needed.
-EAGER_SCAN_ROWS_MAX: Final = 65_536
-#: A scan tests simple conditions itself, on one thread, if that means comparing at most this many numbers, or sixteen
-#: times as many dictionary codes.
-ROW_SELECTION_ROWS_MAX: Final = 4_194_304
-#: A scan is aggregated block by block, on one thread, if its blocks have at most this many keys and aggregated values.
-BLOCK_GROUPS_VALUES_MAX: Final = 16_777_216
-#: The groups of all those blocks together. With more, the engine aggregates the scan.
-BLOCK_GROUPS_MAX: Final = 65_536
-#: The memory of those groups. A quarter of it is the limit for one block's column of strings that serve as a key.
-BLOCK_GROUPS_BYTES_MAX: Final = 8 * MIB
-#: The generated partition columns whose analysis a node keeps for pruning.
-PARTITION_EXPRESSIONS_CACHED_MAX: Final = 256
-#: Strings are looked up in a block's dictionary if it has at most this many values.
-ROW_SELECTION_DICTIONARY_VALUES_MAX: Final = 4_096
-#: Rows of a pre-execution step. The step is abandoned if it returns more.
-EARLY_ROWS_MAX: Final = 1_000_000
-#: The largest LIMIT for late materialization, which chooses the rows before it reads their other columns.
-TOP_ROWS_MAX: Final = 10_000
-#: From this many values, the nodes of a top-k query compare keys first. That round costs as much as sending them.
-TOP_K_PEER_VALUES_MIN: Final = 2_048
-#: The largest LIMIT for which a scan looks for its leading rows itself, and the most groups that a block may have if
-#: it looks for the first row of each.
-LEADING_ROWS_MAX: Final = 1_000
-LEADING_GROUPS_MAX: Final = 16_384
-#: A runtime filter is a byte table if its keys span at most this range, and a sorted list otherwise.
-JOIN_FILTER_SPAN_MAX: Final = 32 * MIB
-#: Rows of a join's input whose keys are compared to prove that they are unique.
-UNDECLARED_KEY_ROWS_MAX: Final = 2_000_000
-#: Dictionary entries, over all blocks of a column, up to which a condition or key is computed per entry instead of per
-#: row.
-DICTIONARY_VALUES_MAX: Final = 500_000
-#: Indexes of blocks that wait to be built: each takes milliseconds.
-CACHE_ORDERS_MAX: Final = 2_048
-#: Values of an IN list that are looked up in block indexes.
-INDEX_VALUES_MAX: Final = 16
-#: Fragments over more rows are throttled: one runs for each HEAVY_FRAGMENT_BYTES of the engine's pool, and at least
-#: two.
-HEAVY_FRAGMENT_ROWS: Final = 4_000_000
-HEAVY_FRAGMENT_BYTES: Final = 256 * MIB
-#: The spill files of an aggregation that does not fit in the pool, and the bytes of rows partitioned into them at a
-#: time.
-GROUP_PARTS: Final = 32
-GROUP_CHUNK_BYTES: Final = 16 * MIB
-#: How much the nice value of the engine's threads exceeds the node's. When competing, they get a tenth of a processor.
-ENGINE_NICENESS: Final = 10
-#: The smallest ``memory.limit``, and the smallest effective ``memory.operation_limit``.
-NODE_MEMORY_BYTES_MIN: Final = 256 * MIB
-OPERATION_MEMORY_BYTES_MIN: Final = 1 * MIB
-#: How often a node checks its memory use, and the change after which it returns free memory to the system.
-TRIM_INTERVAL_S: Final = 2.0
-TRIM_CHANGE_BYTES: Final = 96 * MIB
-#: A node with at most this much memory returns freed memory immediately, which slows large aggregations and joins.
-TIGHT_MEMORY_BYTES: Final = 4_096 * MIB
-#: Statements for which a node keeps EXPLAIN ANALYZE metrics.
-PROFILES_MAX: Final = 64
-#: The values of ``closed_access_paths`` that a node keeps in parsed form.
-CLOSED_PATH_LISTS_MAX: Final = 256
-#: The combinations of access paths that a node counts separately, before it adds them to the total of each path.
-PATH_COMBINATIONS_MAX: Final = 256
-#: The engine decodes Parquet files itself if there are at most this many.
-DECODED_FILES_MAX: Final = 1_024
-#: Larger batches are sent uncompressed, because the receiver decompresses on the event loop.
-COMPRESSED_BATCH_BYTES_MAX: Final = 2 * MIB
-
 # --- PromQL's functions ----------------------------------------------------------------------------------------------
 
 #: One round of work covers this many values at steps, so that its arrays stay in the processor's cache, and this many
@@ -1441,6 +1356,90 @@ PROMQL_STALENESS_S: Final = 0.5
 #: The part of a message of the parser that is shown. It may quote the query.
 PROMQL_MESSAGE_CHARS_MAX: Final = 300
 
+# --- large queries ---------------------------------------------------------------------------------------------------
+
+#: Shards, segments and blocks that are sampled for the statistics of a column.
+STATISTICS_SAMPLE: Final = 32
+#: More groups than these, by the statistics, are merged on all nodes instead of on the handler.
+GATHERED_GROUPS_MAX: Final = 100_000
+#: Blocks whose sketches are merged for one column.
+SKETCHES_MAX: Final = 512
+#: Columns whose statistics a node requests from other nodes at once.
+REMOTE_STATISTICS_COLUMNS_MAX: Final = 256
+#: Columns whose statistics from other nodes a node keeps.
+REMOTE_STATISTICS_KEPT_MAX: Final = 16_384
+#: How long a statement waits for statistics from another node before it runs without them.
+REMOTE_STATISTICS_WAIT_S: Final = 0.25
+#: Statistics from another node are requested again when a plan uses them after this time.
+REMOTE_STATISTICS_AGE_S: Final = 60.0
+#: The pause before statistics are requested again in the background.
+REMOTE_STATISTICS_DELAY_S: Final = 1.0
+#: An OR with more conditions in its branches is not split.
+SPLIT_DISJUNCTION_PARTS_MAX: Final = 64
+#: A scan of more rows is deferred until it is known which rows are needed.
+EAGER_SCAN_ROWS_MAX: Final = 65_536
+#: A scan tests simple conditions itself, on one thread, if that means comparing at most this many numbers, or sixteen
+#: times as many dictionary codes.
+ROW_SELECTION_ROWS_MAX: Final = 4_194_304
+#: A scan is aggregated block by block, on one thread, if its blocks have at most this many keys and aggregated values.
+BLOCK_GROUPS_VALUES_MAX: Final = 16_777_216
+#: The groups of all those blocks together. With more, the engine aggregates the scan.
+BLOCK_GROUPS_MAX: Final = 65_536
+#: The memory of those groups. A quarter of it is the limit for one block's column of strings that serve as a key.
+BLOCK_GROUPS_BYTES_MAX: Final = 8 * MIB
+#: The generated partition columns whose analysis a node keeps for pruning.
+PARTITION_EXPRESSIONS_CACHED_MAX: Final = 256
+#: Strings are looked up in a block's dictionary if it has at most this many values.
+ROW_SELECTION_DICTIONARY_VALUES_MAX: Final = 4_096
+#: Rows of a pre-execution step. The step is abandoned if it returns more.
+EARLY_ROWS_MAX: Final = 1_000_000
+#: The largest LIMIT for late materialization, which chooses the rows before it reads their other columns.
+TOP_ROWS_MAX: Final = 10_000
+#: From this many values, the nodes of a top-k query compare keys first. That round costs as much as sending them.
+TOP_K_PEER_VALUES_MIN: Final = 2_048
+#: The largest LIMIT for which a scan looks for its leading rows itself, and the most groups that a block may have if
+#: it looks for the first row of each.
+LEADING_ROWS_MAX: Final = 1_000
+LEADING_GROUPS_MAX: Final = 16_384
+#: A runtime filter is a byte table if its keys span at most this range, and a sorted list otherwise.
+JOIN_FILTER_SPAN_MAX: Final = 32 * MIB
+#: Rows of a join's input whose keys are compared to prove that they are unique.
+UNDECLARED_KEY_ROWS_MAX: Final = 2_000_000
+#: Dictionary entries, over all blocks of a column, up to which a condition or key is computed per entry instead of per
+#: row.
+DICTIONARY_VALUES_MAX: Final = 500_000
+#: Indexes of blocks that wait to be built: each takes milliseconds.
+CACHE_ORDERS_MAX: Final = 2_048
+#: Values of an IN list that are looked up in block indexes.
+INDEX_VALUES_MAX: Final = 16
+#: Fragments over more rows are throttled: one runs for each HEAVY_FRAGMENT_BYTES of the engine's pool, and at least
+#: two.
+HEAVY_FRAGMENT_ROWS: Final = 4_000_000
+HEAVY_FRAGMENT_BYTES: Final = 256 * MIB
+#: The spill files of an aggregation that does not fit in the pool, and the bytes of rows partitioned into them at a
+#: time.
+GROUP_PARTS: Final = 32
+GROUP_CHUNK_BYTES: Final = 16 * MIB
+#: How much the nice value of the engine's threads exceeds the node's. When competing, they get a tenth of a processor.
+ENGINE_NICENESS: Final = 10
+#: The smallest ``memory.limit``, and the smallest effective ``memory.operation_limit``.
+NODE_MEMORY_BYTES_MIN: Final = 256 * MIB
+OPERATION_MEMORY_BYTES_MIN: Final = 1 * MIB
+#: How often a node checks its memory use, and the change after which it returns free memory to the system.
+TRIM_INTERVAL_S: Final = 2.0
+TRIM_CHANGE_BYTES: Final = 96 * MIB
+#: A node with at most this much memory returns freed memory immediately, which slows large aggregations and joins.
+TIGHT_MEMORY_BYTES: Final = 4_096 * MIB
+#: Statements for which a node keeps EXPLAIN ANALYZE metrics.
+PROFILES_MAX: Final = 64
+#: The values of ``closed_access_paths`` that a node keeps in parsed form.
+CLOSED_PATH_LISTS_MAX: Final = 256
+#: The combinations of access paths that a node counts separately, before it adds them to the total of each path.
+PATH_COMBINATIONS_MAX: Final = 256
+#: The engine decodes Parquet files itself if there are at most this many.
+DECODED_FILES_MAX: Final = 1_024
+#: Larger batches are sent uncompressed, because the receiver decompresses on the event loop.
+COMPRESSED_BATCH_BYTES_MAX: Final = 2 * MIB
 #: The rows that a loop over a result converts to Python values at a time, and the default size of ``batches``.
 LIBRARY_ITERATED_ROWS: Final = 4_096
 LIBRARY_BATCH_ROWS: Final = 100_000

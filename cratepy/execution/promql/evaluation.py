@@ -60,7 +60,8 @@ class Evaluator:
 
     def evaluate_range(self, node: Node) -> Samples:
         """Return the range vector that is the result of an instant query."""
-        assert isinstance(node, Selector | Subquery) and node.range_ms
+        assert isinstance(node, Selector | Subquery)
+        assert node.range_ms is not None
         steps = self._times.steps
         if isinstance(node, Subquery):
             return self._evaluate_subquery(node, steps)

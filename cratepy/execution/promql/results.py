@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Any, Final
 
 import msgspec
 import numpy as np
@@ -10,6 +11,7 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.functions.promql import labels as label_sets
+from cratepy.functions.promql import native
 from cratepy.functions.promql.arrays import expand_runs, to_offsets
 from cratepy.functions.promql.histograms import HistogramCells
 from cratepy.functions.promql.labels import NAME, Labels
@@ -22,7 +24,7 @@ from cratepy.types.data_types import TIMESTAMPTZ
 from cratepy.types.fixed_width import from_numpy
 
 #: The memory of a value in a result.
-_POINT_BYTES = 64
+_POINT_BYTES: Final = 64
 
 
 def build_result_batches(samples: Samples, operator: SeriesEvaluation, context: Context) -> list[pa.RecordBatch]:
@@ -94,4 +96,17 @@ def _to_json(labels: Labels) -> pa.Array:
 
 def _describe(samples: Samples) -> pa.Array:
     """Return the JSON of Prometheus' API for samples that are all native histograms."""
-    raise NotImplementedError
+    assert samples.histograms is not None
+    described = native.to_api(samples.histograms.table, samples.histograms.slots)
+    return pa.array([msgspec.json.encode(_with_number_texts(one)).decode() for one in described], pa.string_view())
+
+
+def _with_number_texts(value: Any) -> Any:
+    """Replace the floats in a nested value with strings, as the API has them."""
+    if isinstance(value, dict):
+        return {name: _with_number_texts(item) for name, item in value.items()}
+    if isinstance(value, list | tuple):
+        return [_with_number_texts(item) for item in value]
+    if not isinstance(value, float):
+        return value
+    return np.format_float_positional(value, trim="-").replace("nan", "NaN").replace("inf", "+Inf").replace("-+", "-")

@@ -214,7 +214,7 @@ def _list_windows(part: Part, steps: Steps, times: QueryTimes) -> tuple[np.ndarr
 def _group_inputs(
     part: Part, steps: Steps, spreads: Sequence[SeriesSpread], times: QueryTimes
 ) -> Iterator[tuple[list[int], Mask]]:
-    """Yield the numbers of the inputs of a part that are spread alike, with the steps that no node can compute alone."""
+    """Yield the numbers of a part's inputs that are spread alike, with the steps that no node can compute alone."""
     groups: dict[bytes, tuple[list[int], Mask]] = {}
     for number, spread in enumerate(spreads):
         if spread.selector == part.selector.number:

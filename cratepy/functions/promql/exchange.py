@@ -14,10 +14,10 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy.functions.promql import histograms, series
-from cratepy.functions.promql.arrays import Indexes, expand_runs, owners_of, to_offsets
+from cratepy.functions.promql.arrays import Indexes, Mask, expand_runs, owners_of, to_offsets
 from cratepy.functions.promql.histograms import FIELD_COUNT, HistogramCells, Histograms
 from cratepy.functions.promql.labels import EMPTY, Labels
-from cratepy.functions.promql.series import Vector
+from cratepy.functions.promql.series import Samples, Vector
 from cratepy.types import lazy_compute as pc
 
 _STRINGS: Final = pa.list_(pa.string())
@@ -42,6 +42,36 @@ def to_batch(vector: Vector) -> pa.RecordBatch:
 def from_batches(batches: Iterable[pa.RecordBatch], width: int) -> Vector:
     """Return the series of batches in their order. Each has ``width`` values."""
     return series.concat([_from_batch(batch, width) for batch in batches if batch.num_rows], width)
+
+
+def samples_to_batch(samples: Samples) -> pa.RecordBatch:
+    """Return a row for each series, with the column ``times`` before those of ``SCHEMA``. A sample counts as a step."""
+    packed = pa.nulls(samples.labels.count, _DOUBLES)
+    if samples.histograms is not None:
+        is_used = _mark_samples(samples.offsets)
+        slots = np.full(is_used.shape, -1, np.int64)
+        slots[is_used] = samples.histograms.slots
+        packed = _pack(HistogramCells(slots, samples.histograms.table))
+    times, values = pa.array(samples.times, pa.int64()), pa.array(samples.values, pa.float64())
+    columns = [_to_lists(samples.offsets, times), *label_lists(samples.labels), _to_lists(samples.offsets, values)]
+    return pa.RecordBatch.from_arrays([*columns, packed], ["times", *SCHEMA.names])
+
+
+def samples_from_batch(batch: pa.RecordBatch) -> Samples:
+    """Reverse :func:`samples_to_batch`."""
+    times, names, texts, values, packed = batch.columns
+    offsets, cells = to_offsets(times.value_lengths().to_numpy().astype(np.int64)), None
+    if packed.null_count < len(packed):
+        is_used = _mark_samples(offsets)
+        padded = _unpack(packed, is_used.shape[1])
+        cells = HistogramCells(padded.slots[is_used], padded.table)
+    return Samples(_read_labels(names, texts), offsets, times.flatten().to_numpy(), values.flatten().to_numpy(), cells)
+
+
+def _mark_samples(offsets: Indexes) -> Mask:
+    """Return a row for each series, in which as many cells are true as it has samples."""
+    lengths = np.diff(offsets)
+    return np.arange(lengths.max(initial=0)) < lengths[:, np.newaxis]
 
 
 def label_lists(labels: Labels) -> tuple[pa.Array, pa.Array]:
