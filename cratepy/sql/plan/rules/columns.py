@@ -37,6 +37,7 @@ from cratepy.model.plan.relations import (
     RowCount,
     Scan,
     ScanColumn,
+    SeriesEvaluation,
     SetOperation,
     Sort,
     SystemScan,
@@ -49,6 +50,7 @@ from cratepy.model.plan.relations import (
 from cratepy.model.plan.walk import (
     column_ids,
     depth_of,
+    expressions_of,
     map_items,
     map_relations,
     outer_references,
@@ -106,6 +108,13 @@ def prune(relation: Relation, needed: Ids) -> Relation:
             return with_children(relation, [prune(relation.child, needed)])
         case SetOperation():
             return _prune_set_operation(relation, needed)
+        case SeriesEvaluation():
+            # The second stage has no expressions over its input, and reads all of it.
+            used = column_ids(*expressions_of(relation))
+            kept = [
+                prune(one, used & output_ids(one) if relation.inputs else output_ids(one)) for one in relation.children
+            ]
+            return with_children(relation, kept)
         case RecursiveQuery():
             return with_children(relation, [prune_columns(relation.base), prune_columns(relation.step)])
 
