@@ -62,6 +62,7 @@ from cratepy.model.plan.relations import (
     RowCount,
     Scan,
     ScanColumn,
+    SeriesEvaluation,
     SetOperation,
     Sort,
     SystemScan,
@@ -154,6 +155,9 @@ def operator_text(relation: Relation) -> str:
             return f"Recursive[{relation.name} | {_join_names(relation.columns)}]"
         case RecursiveReference():
             return f"RecursiveReference[{relation.name} | {_join_names(relation.columns)}]"
+        case SeriesEvaluation():
+            stage = "partial | " if relation.is_partial else "final | " if relation.spreads else ""
+            return f"PromQL[{stage}{relation.text} | {_join_names(relation.columns)}]"
         case ExchangeInput():
             return f"Receive[phase {relation.phase} | {_join_names(relation.columns)}]"
         case _:
