@@ -401,9 +401,20 @@ EXCHANGE_FILE_BYTES_MAX: Final = 64 * 1024 * MIB
 PHASE_VALUES_HERE_MAX: Final = 32
 #: A fragment that can touch at most this many rows is run in one go on a worker thread instead of as a stream.
 SMALL_FRAGMENT_ROWS_MAX: Final = 131_072
-#: Up to this many rows are grouped with NumPy, and up to the second number are sorted, faster than the engine starts.
+#: Up to this many rows are computed with NumPy, faster than the engine starts. Its joins return no more than that.
 ARRAY_EXECUTOR_ROWS_MAX: Final = 65_536
-ARRAY_EXECUTOR_SORTED_ROWS_MAX: Final = 8_192
+#: The most rows that a join or a gap filling of the array executor makes on the event loop.
+ARRAY_EXECUTOR_INLINE_ROWS_MAX: Final = 8_192
+#: It cannot be cancelled, so it computes at most this many values with NumPy, and the second number one by one.
+ARRAY_EXECUTOR_VALUES_MAX: Final = 8_388_608
+ARRAY_EXECUTOR_PYTHON_VALUES_MAX: Final = 4_096
+#: The strings or lists of one column that it copies or repeats. The engine accounts for larger ones.
+ARRAY_EXECUTOR_BYTES_MAX: Final = 8 * MIB
+#: The nodes of all expressions of a plan that it compiles, and the depth of one expression or of the operators.
+ARRAY_EXECUTOR_NODES_MAX: Final = 1_024
+ARRAY_EXECUTOR_DEPTH_MAX: Final = 32
+#: The compiled plans that it keeps.
+ARRAY_PROGRAMS_MAX: Final = 512
 
 #: Segments with fewer rows have no vector index and are searched by brute force.
 VECTOR_INDEX_ROWS_MIN: Final = 16_384
@@ -1245,6 +1256,119 @@ FOREIGN_PARAMETERS_MAX: Final = 10_000
 #: A blob is stored in rows of this size. It is part of the format on disk.
 BLOB_PART_BYTES: Final = 256 * KIB
 
+# --- PromQL's functions ----------------------------------------------------------------------------------------------
+
+#: One round of work covers this many values at steps, so that its arrays stay in the processor's cache, and this many
+#: samples. A query can be stopped between rounds. A round has at least one whole series or one whole step.
+PROMQL_CHUNK_CELLS: Final = 32_768
+PROMQL_CHUNK_SAMPLES: Final = 262_144
+#: The series in one round. Their spans of time, laid end to end, must fit into 63 bits of milliseconds.
+PROMQL_CHUNK_SERIES: Final = 16_384
+#: The values of a label that label_replace or label_join makes, over all series.
+PROMQL_LABEL_BYTES_MAX: Final = 256 * MIB
+
+# --- rollups ---------------------------------------------------------------------------------------------------------
+
+#: The separate spans of time in a set of changes. With more, the closest ones are joined.
+TIME_SPANS_MAX: Final = 32
+#: The refreshes of a shard copy whose removed rows are remembered separately. Older ones are remembered together.
+REMOVAL_LOG_ENTRIES_MAX: Final = 64
+#: How long a shard copy keeps the rows that it was asked about, until the query that asked has started, and how many
+#: such snapshots it keeps.
+SNAPSHOT_PIN_S: Final = 30.0
+PINNED_SNAPSHOTS_MAX: Final = 64
+#: The answers about its changes that a snapshot keeps.
+SNAPSHOT_ANSWERS_MAX: Final = 16
+#: The rows that a refresh of a rollup has replaced stay this long for queries that are being planned, unless those of
+#: this many refreshes are waiting.
+ROLLUP_REPLACED_KEPT_MS: Final = 2_000
+ROLLUP_REPLACED_GENERATIONS_MAX: Final = 8
+#: The expired partitions that a rollup without a boundary remembers, so that their rows are not counted twice.
+ROLLUP_EXPIRED_PARTITIONS_KEPT: Final = 4_096
+#: How often one refresh of a rollup starts writing, each time under a new generation, if shards move meanwhile.
+ROLLUP_WRITE_ATTEMPTS_MAX: Final = 5
+#: The runs of failed refreshes of a rollup whose rows readers go on ignoring, in case more of them arrive.
+ROLLUP_ABORTED_RUNS_KEPT: Final = 8
+#: How many bucket boundaries are tried to find one that no change of a time zone's clocks is near.
+BUCKET_BOUNDARY_ATTEMPTS_MAX: Final = 128
+#: The values or ranges of an IN or OR on one column that are compared with the statistics of a block one by one.
+RANGE_ALTERNATIVES_MAX: Final = 64
+
+# --- monitoring ------------------------------------------------------------------------------------------------------
+
+#: Characters of a statement in logs and traces.
+REPORTED_STATEMENT_CHARS_MAX: Final = 2_000
+#: Tokens of a statement that are searched for secrets one by one. Beyond them, a secret masks all that follows it.
+MASKED_TOKENS_MAX: Final = 1_000
+TRACEPARENT_CHARS_MAX: Final = 64
+#: The timeout of one request to the trace collector.
+TRACES_TIMEOUT_S: Final = 2
+#: How often the event loop's delay is measured.
+LOOP_PROBE_INTERVAL_S: Final = 0.5
+#: sys.load_history keeps one hour of samples on each node.
+LOAD_SAMPLE_INTERVAL_MS: Final = 10_000
+LOAD_SAMPLES_MAX: Final = 360
+#: How many departed nodes are remembered, and how long one that does not vote is reported as missing.
+MISSING_NODES_MAX: Final = 100
+MISSING_NODE_KEPT_MS: Final = 24 * 3_600_000
+#: The number of tables or nodes that a row of sys.checks names.
+CHECK_NAMES_MAX: Final = 10
+#: The number of rows in the preview of an upload.
+UPLOAD_PREVIEW_ROWS: Final = 10
+#: The number of statements in the shell's history.
+SHELL_HISTORY_MAX: Final = 1_000
+#: The delay after which the command line shows the progress of a long operation, and how often it updates it.
+PROGRESS_AFTER_S: Final = 2.0
+PROGRESS_INTERVAL_S: Final = 0.5
+
+# --- the Python interface --------------------------------------------------------------------------------------------
+#: The nodes that ``cratepy.start`` runs on one machine.
+LIBRARY_NODES_MAX: Final = 32
+#: The time for a node to start, to answer one question about that, and to stop. A busy machine takes seconds for each.
+LIBRARY_START_S: Final = 120.0
+LIBRARY_PROBE_S: Final = 10.0
+LIBRARY_STOP_S: Final = 10.0
+#: The Arrow data in one request of an insert, unless one row is larger.
+LIBRARY_INSERT_BYTES: Final = 16 * MIB
+#: The depth of the lists and dicts in a value that is inserted. Arrow's streams allow 64 levels.
+LIBRARY_NESTING_MAX: Final = 60
+#: An unnamed index of pandas with a larger integer does not number rows, because no frame has that many.
+LIBRARY_ROW_NUMBER_MAX: Final = 1_000_000_000
+#: The part of a reply that becomes the message of an error, if the reply is not JSON.
+LIBRARY_ERROR_BYTES_MAX: Final = 2 * KIB
+#: The rows of a result that a notebook or a prompt shows, and the characters of each value.
+LIBRARY_SHOWN_ROWS: Final = 20
+LIBRARY_SHOWN_CHARS: Final = 100
+
+# --- PromQL ----------------------------------------------------------------------------------------------------------
+
+#: The length of a query. Most of a long one is a regular expression that lists the values of a dashboard's variable.
+PROMQL_QUERY_CHARS_MAX: Final = 256 * KIB
+#: The tokens, the operators and the nested brackets of a query. The parser's time grows with the square of the depth.
+PROMQL_TOKENS_MAX: Final = 5_000
+PROMQL_OPERATORS_MAX: Final = 128
+PROMQL_NESTING_MAX: Final = 50
+#: A query with more tokens is not parsed on the event loop while it is compiled.
+PROMQL_INLINE_TOKENS_MAX: Final = 120
+#: The characters of the queries whose syntax trees are kept.
+PROMQL_PARSED_CHARS_MAX: Final = 1 * MIB
+#: The steps of a query or of a subquery. The HTTP API allows fewer, as Prometheus does.
+PROMQL_STEPS_MAX: Final = 2_000_000
+#: The scans of one query: one for each selector and each table that may have its series.
+PROMQL_SCANS_MAX: Final = 512
+#: The samples, or the values of series at steps, that are computed together unless one series has more.
+PROMQL_CHUNK_VALUES: Final = 500_000
+#: The partial results of an aggregation are combined whenever there are this many.
+PROMQL_STATES_MAX: Final = 16
+#: The label sets that a process keeps, so that it need not read them again.
+PROMQL_LABEL_CACHE_BYTES: Final = 64 * MIB
+#: The values in a matcher such as ``=~"a|b"`` that become a list in the filter of a scan.
+PROMQL_LISTED_VALUES_MAX: Final = 1_000
+#: A query refreshes a shard first if that has rows which were written this long ago and which scans do not see yet.
+PROMQL_STALENESS_S: Final = 0.5
+#: The part of a message of the parser that is shown. It may quote the query.
+PROMQL_MESSAGE_CHARS_MAX: Final = 300
+
 # --- large queries ---------------------------------------------------------------------------------------------------
 
 #: Shards, segments and blocks that are sampled for the statistics of a column.
@@ -1329,87 +1453,6 @@ PATH_COMBINATIONS_MAX: Final = 256
 DECODED_FILES_MAX: Final = 1_024
 #: Larger batches are sent uncompressed, because the receiver decompresses on the event loop.
 COMPRESSED_BATCH_BYTES_MAX: Final = 2 * MIB
-
-# --- PromQL's functions ----------------------------------------------------------------------------------------------
-
-#: One round of work covers this many values at steps, so that its arrays stay in the processor's cache, and this many
-#: samples. A query can be stopped between rounds. A round has at least one whole series or one whole step.
-PROMQL_CHUNK_CELLS: Final = 32_768
-PROMQL_CHUNK_SAMPLES: Final = 262_144
-#: The series in one round. Their spans of time, laid end to end, must fit into 63 bits of milliseconds.
-PROMQL_CHUNK_SERIES: Final = 16_384
-#: The values of a label that label_replace or label_join makes, over all series.
-PROMQL_LABEL_BYTES_MAX: Final = 256 * MIB
-
-# --- rollups ---------------------------------------------------------------------------------------------------------
-
-#: The separate spans of time in a set of changes. With more, the closest ones are joined.
-TIME_SPANS_MAX: Final = 32
-#: The refreshes of a shard copy whose removed rows are remembered separately. Older ones are remembered together.
-REMOVAL_LOG_ENTRIES_MAX: Final = 64
-#: How long a shard copy keeps the rows that it was asked about, until the query that asked has started, and how many
-#: such snapshots it keeps.
-SNAPSHOT_PIN_S: Final = 30.0
-PINNED_SNAPSHOTS_MAX: Final = 64
-#: The answers about its changes that a snapshot keeps.
-SNAPSHOT_ANSWERS_MAX: Final = 16
-#: The rows that a refresh of a rollup has replaced stay this long for queries that are being planned, unless those of
-#: this many refreshes are waiting.
-ROLLUP_REPLACED_KEPT_MS: Final = 2_000
-ROLLUP_REPLACED_GENERATIONS_MAX: Final = 8
-#: The expired partitions that a rollup without a boundary remembers, so that their rows are not counted twice.
-ROLLUP_EXPIRED_PARTITIONS_KEPT: Final = 4_096
-#: How often one refresh of a rollup starts writing, each time under a new generation, if shards move meanwhile.
-ROLLUP_WRITE_ATTEMPTS_MAX: Final = 5
-#: The runs of failed refreshes of a rollup whose rows readers go on ignoring, in case more of them arrive.
-ROLLUP_ABORTED_RUNS_KEPT: Final = 8
-#: How many bucket boundaries are tried to find one that no change of a time zone's clocks is near.
-BUCKET_BOUNDARY_ATTEMPTS_MAX: Final = 128
-#: The values or ranges of an IN or OR on one column that are compared with the statistics of a block one by one.
-RANGE_ALTERNATIVES_MAX: Final = 64
-
-# --- monitoring ------------------------------------------------------------------------------------------------------
-
-#: Characters of a statement in logs and traces.
-REPORTED_STATEMENT_CHARS_MAX: Final = 2_000
-#: Tokens of a statement that are searched for secrets one by one. Beyond them, a secret masks all that follows it.
-MASKED_TOKENS_MAX: Final = 1_000
-TRACEPARENT_CHARS_MAX: Final = 64
-#: The timeout of one request to the trace collector.
-TRACES_TIMEOUT_S: Final = 2
-#: How often the event loop's delay is measured.
-LOOP_PROBE_INTERVAL_S: Final = 0.5
-#: sys.load_history keeps one hour of samples on each node.
-LOAD_SAMPLE_INTERVAL_MS: Final = 10_000
-LOAD_SAMPLES_MAX: Final = 360
-#: How many departed nodes are remembered, and how long one that does not vote is reported as missing.
-MISSING_NODES_MAX: Final = 100
-MISSING_NODE_KEPT_MS: Final = 24 * 3_600_000
-#: The number of tables or nodes that a row of sys.checks names.
-CHECK_NAMES_MAX: Final = 10
-#: The number of rows in the preview of an upload.
-UPLOAD_PREVIEW_ROWS: Final = 10
-#: The number of statements in the shell's history.
-SHELL_HISTORY_MAX: Final = 1_000
-#: The delay after which the command line shows the progress of a long operation, and how often it updates it.
-PROGRESS_AFTER_S: Final = 2.0
-PROGRESS_INTERVAL_S: Final = 0.5
-
-# --- the Python interface --------------------------------------------------------------------------------------------
-#: The nodes that ``cratepy.start`` runs on one machine.
-LIBRARY_NODES_MAX: Final = 32
-#: The time for a node to start, to answer one question about that, and to stop. A busy machine takes seconds for each.
-LIBRARY_START_S: Final = 120.0
-LIBRARY_PROBE_S: Final = 10.0
-LIBRARY_STOP_S: Final = 10.0
-#: The Arrow data in one request of an insert, unless one row is larger.
-LIBRARY_INSERT_BYTES: Final = 16 * MIB
-#: The depth of the lists and dicts in a value that is inserted. Arrow's streams allow 64 levels.
-LIBRARY_NESTING_MAX: Final = 60
-#: An unnamed index of pandas with a larger integer does not number rows, because no frame has that many.
-LIBRARY_ROW_NUMBER_MAX: Final = 1_000_000_000
-#: The part of a reply that becomes the message of an error, if the reply is not JSON.
-LIBRARY_ERROR_BYTES_MAX: Final = 2 * KIB
-#: The rows of a result that a notebook or a prompt shows, and the characters of each value.
-LIBRARY_SHOWN_ROWS: Final = 20
-LIBRARY_SHOWN_CHARS: Final = 100
+#: The rows that a loop over a result converts to Python values at a time, and the default size of ``batches``.
+LIBRARY_ITERATED_ROWS: Final = 4_096
+LIBRARY_BATCH_ROWS: Final = 100_000

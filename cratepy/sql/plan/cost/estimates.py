@@ -31,6 +31,7 @@ from cratepy.model.plan.relations import (
     RecursiveQuery,
     Relation,
     Scan,
+    SeriesEvaluation,
     SetOperation,
     SystemScan,
     Values,
@@ -92,7 +93,7 @@ class Estimates:
                 return self.rows(relation.left)
             case SetOperation():
                 return self._estimate_total(relation.children)
-            case RecursiveQuery():
+            case RecursiveQuery() | SeriesEvaluation():
                 return None
             case _:
                 below = children(relation)
