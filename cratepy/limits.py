@@ -93,7 +93,7 @@ TEMPLATES_CACHED_MAX: Final = 64
 PATTERN_KERNEL_PARTS_MAX: Final = 128
 PATTERN_KERNEL_CHARS_MAX: Final = 512
 #: A longer query, or one whose plan has more nodes, does not share its plan with queries that have other literals.
-PLAN_TEMPLATE_CHARS_MAX: Final = 4_096
+PLAN_TEMPLATE_CHARS_MAX: Final = 16_384
 PLAN_TEMPLATE_NODES_MAX: Final = 4_096
 #: After this many attempts to make a plan template have failed, queries of that shape are just compiled.
 PLAN_TEMPLATE_FAILURES_MAX: Final = 4

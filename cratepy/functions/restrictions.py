@@ -190,6 +190,9 @@ def _list_elements(array: Expression, compared: DataType) -> tuple[Expression, .
             return tuple([Literal(value, element) for value in values])
         case Call("_array", items) if len(items) <= limits.PRIMARY_KEY_GETS_MAX:
             return items
+        case Cast(Call("_array", items), is_try=False) if len(items) <= limits.PRIMARY_KEY_GETS_MAX:
+            if all(_keeps_value(item.type, element) for item in items):
+                return tuple([Cast(item, element, is_implicit=array.is_implicit) for item in items])
     return None
 
 

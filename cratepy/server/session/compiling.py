@@ -27,10 +27,11 @@ from cratepy.model.cluster.state_reads import StateReads, StateRecorder, identif
 from cratepy.model.plan.compile_budget import CompileBudget, NeedsWorkerThread
 from cratepy.model.plan.expressions import Expression
 from cratepy.model.plan.plans import CompiledStatement, InsertPlan, QueryPlan
-from cratepy.model.settings.access_paths import AccessPath, Declined, PlanningScope, run_path_async
+from cratepy.model.settings.access_paths import AccessPath, Declined, PlanningScope, run_path_async, take_path
 from cratepy.protocols.node.capabilities import PROTOCOL_LEVEL
 from cratepy.records import dataclass
-from cratepy.server.session.plan_templates import PlanTemplates, SplitText, make_template, split_text
+from cratepy.server.session.plan_templates import SHARED_PLANS, PlanTemplates, Refusal, make_template
+from cratepy.sql.parse.literal_slots import SplitText, split_text
 from cratepy.sql.plan.rollups.reading import follow_refreshes
 from cratepy.sql.session_view import SessionView
 from cratepy.types.data_types import DataType
@@ -191,7 +192,6 @@ class Compiler:
         self._missed_text = None
         state, versions, key = self._cluster.state, self._read_versions(), (text, parameter_types, view_key)
         may_cache = len(text) <= limits.PLAN_CACHE_TEXT_CHARS_MAX
-        split = None if parameter_types else split_text(text)
         cluster = self._describe_cluster()
         if cluster[0] != view.protocol_level:
             view = msgspec.structs.replace(view, protocol_level=cluster[0])
@@ -206,6 +206,9 @@ class Compiler:
             if origin is not None and origin[1]:
                 _shift_error_position(error, *origin)
             raise
+        paths = PlanningScope(view.settings, compiled.path_notes)
+        if type(compiled.plan) is QueryPlan and len(text) > limits.PLAN_TEMPLATE_CHARS_MAX:
+            take_path(AccessPath.PLAN_TEMPLATES, paths, unless="the text is too long")
         if not (may_cache and compiled.is_cacheable):
             return compiled
         basis = _Basis(recorder.list_reads(), type(compiled.plan) in (QueryPlan, InsertPlan), cluster, versions)
@@ -214,26 +217,29 @@ class Compiler:
             _CachedPlan(compiled, basis),
             size=1 + basis.reads.count_records() // limits.PLAN_CACHE_RECORDS_PER_ENTRY,
         )
-        if split is None or type(compiled.plan) is not QueryPlan or compiled.parameter_types:
+        if type(compiled.plan) not in SHARED_PLANS:
+            return compiled
+        if (split := split_text(text, masks_literals=not parameter_types)) is None:
             return compiled
 
         async def make_template_for_later(split: SplitText) -> Declined:
-            varied = self._templates.note_compiled(split, view_key, partial(self._holds, basis))
+            scope = view_key, parameter_types
+            varied = self._templates.note_compiled(split, scope, partial(self._holds, basis))
             if isinstance(varied, Declined):
                 return varied
-            make = partial(make_template, split, varied, compiled, state, compile_text, view.zone)
-            template = await self.run(text, make, off_loop)
-            if isinstance(template, Declined) and view.is_postgres:
+            make = partial(make_template, split, varied, compiled, state)
+            template = await self.run(text, partial(make, compile_text, view), off_loop)
+            if isinstance(template, Refusal) and view.is_postgres and not template.tokens:
                 # A parameter has microseconds, but a literal in whole milliseconds takes its column's type.
-                coarse = partial(compile_text, view=msgspec.structs.replace(view, has_exact_times=False))
-                make = partial(make_template, split, varied, compiled, state, coarse, view.zone)
-                template = await self.run(text, partial(make, may_cut_times=False), off_loop)
+                coarse = msgspec.structs.replace(view, has_exact_times=False)
+                template = await self.run(text, partial(make, partial(compile_text, view=coarse), coarse), off_loop)
             wider = _Basis(recorder.list_reads(), basis.follows_refreshes, cluster, versions)
-            self._templates.add(split, view_key, template, partial(self._holds, wider))
-            return template if isinstance(template, Declined) else Declined("the template was made from this query")
+            self._templates.add(split, scope, template, partial(self._holds, wider))
+            return Declined(
+                template.reason if isinstance(template, Refusal) else "the template was made from this query"
+            )
 
         # The path is taken by the texts that a template serves. A template's statement has that note already.
-        paths = PlanningScope(view.settings, compiled.path_notes)
         await run_path_async(AccessPath.PLAN_TEMPLATES, paths, make_template_for_later, split)
         return compiled
 
@@ -243,14 +249,13 @@ class Compiler:
         """Return what :meth:`compile` would if the cache or a template has the plan, and otherwise None."""
         if not self._cluster.is_joined or len(text) > self.chars_max:
             return None
-        state = self._cluster.state
         self._read_versions()
         may_cache = len(text) <= limits.PLAN_CACHE_TEXT_CHARS_MAX
         if may_cache and (found := self._plans.get_through((text, parameter_types, view_key), self._renew)) is not None:
             return found
-        split = None if parameter_types else split_text(text)
-        if split is not None and (found := self._templates.find(split, view_key)) is not None:
-            return found if found.state_version == state.version else _for_state(found, state)
+        split = split_text(text, masks_literals=not parameter_types)
+        if split is not None and (found := self._templates.find(split, (view_key, parameter_types), self._update)):
+            return found
         self._missed_text = text
         return None
 
@@ -264,9 +269,12 @@ class Compiler:
         """Return a cached statement for the current cluster state, or None if it has to be compiled again."""
         if cached.basis.versions != self._versions and not self._holds(cached.basis):
             return None
-        if cached.compiled.state_version != self._versions[0]:
-            cached.compiled = _for_state(cached.compiled, self._cluster.state)
+        cached.compiled = self._update(cached.compiled)
         return cached.compiled
+
+    def _update(self, compiled: CompiledStatement) -> CompiledStatement:
+        """Return a statement that is still valid as the compiler would make it for the current cluster state."""
+        return compiled if compiled.state_version == self._versions[0] else _for_state(compiled, self._cluster.state)
 
     def _holds(self, basis: _Basis) -> bool:
         """Return True if nothing that a plan was made from has changed. Call this before :meth:`compile` awaits."""

@@ -35,7 +35,6 @@ from cratepy.model.plan.plans import CompiledStatement
 from cratepy.protocols.node.capabilities import PROTOCOL_LEVEL
 from cratepy.server.postgres.portals import PreparedStatement
 from cratepy.server.session.compiling import Compiler
-from cratepy.server.session.plan_templates import fill_in
 from cratepy.server.session.session import Session, SessionServices
 from cratepy.sql.analyze.query.rollups import describe_rollup
 from cratepy.sql.compiler import compile_text
@@ -44,6 +43,7 @@ from cratepy.types.data_types import INTEGER
 from tests import effort
 from tests.cluster.allocation.balancing import finish_recoveries
 from tests.server.fakes import Fakes
+from tests.server.session.test_plan_templates import with_literals
 
 DAY = 86_400_000
 INT4_OID = 23
@@ -285,8 +285,7 @@ async def _outcome(compile_statement: Callable[[], Awaitable[CompiledStatement] 
 
 
 async def _compile_with_literals(session: Session, text: str) -> CompiledStatement:
-    compiled = await session.compile(text)
-    return (compiled.literals and fill_in(compiled, session.services.cluster.state)) or compiled
+    return with_literals(await session.compile(text), session.services.cluster.state)
 
 
 def _draw_change(node: Node, chance: Random, sessions: list[Session]) -> tuple[str, Callable[[], None]]:

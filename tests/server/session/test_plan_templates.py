@@ -20,11 +20,13 @@ from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.schema import ViewDefinition
 from cratepy.model.cluster.commands import CreatePartitions, NewPartition
 from cratepy.model.cluster.state import ClusterState, NodeInfo, ShardCopy, ShardRouting
-from cratepy.model.plan.plans import CompiledStatement, key_read
+from cratepy.model.plan.plans import CompiledStatement, QueryPlan, key_read
+from cratepy.model.plan.relations import KeyRead
 from cratepy.model.settings.access_paths import CLOSED_PATHS, normalize_closed_paths
 from cratepy.server.session.compiling import Compiler
-from cratepy.server.session.plan_templates import fill_in, split_text
 from cratepy.sql.compiler import compile_text
+from cratepy.sql.parse.literal_slots import split_text
+from cratepy.sql.plan.generic_plans import fill_in
 from cratepy.sql.session_view import SessionView
 from tests import effort
 from tests.sql.analyze.helpers import with_tables
@@ -33,7 +35,8 @@ DAY = 86_400_000
 KEY_TYPES = {"big": "bigint", "small": "integer", "words": "text", "times": "timestamptz"}
 METRICS = """CREATE TABLE m (ts timestamptz, local timestamp, d date, tags object AS (host text), loose object(ignored),
     x double precision, r real, s smallint, n numeric(5, 2), v varchar(3), c character(3), address ip,
-    line text, day timestamptz AS date_trunc('day', ts)) PARTITIONED BY (day)"""
+    line text, body text INDEX USING FULLTEXT, u uuid, fine timestamptz(6),
+    day timestamptz AS date_trunc('day', ts)) PARTITIONED BY (day)"""
 
 
 def _state(days: int) -> ClusterState:
@@ -62,6 +65,14 @@ def _state(days: int) -> ClusterState:
 STATE = _state(days=3)
 
 
+def with_literals(compiled: CompiledStatement, state: ClusterState) -> CompiledStatement:
+    """Return a statement with the values that a template has bound in place of its parameters."""
+    if not compiled.literals:
+        return compiled
+    assert isinstance(compiled.plan, QueryPlan)
+    return msgspec.structs.replace(compiled, plan=fill_in(compiled.plan, compiled.literals, state), literals=())
+
+
 class CountingCompiler:
     """A node's compiler, the cluster that it sees, and the number of texts that it has compiled."""
 
@@ -79,9 +90,7 @@ class CountingCompiler:
         view = view or SessionView()
         key = (view.user, view.search_path, tuple(view.settings.items()))
         compiled = trio.run(lambda: self._compiler.compile(text, parameter_types=(), view=view, view_key=key))
-        filled = fill_in(compiled, self.state) if compiled.literals else compiled
-        assert filled is not None
-        return filled
+        return with_literals(compiled, self.state)
 
     def reuses(self, text: str, view: SessionView | None = None) -> bool:
         """Return True if the text is not compiled. Its statement or its error must be that of a new compiler."""
@@ -99,9 +108,16 @@ class CountingCompiler:
             return type(error), error.message
 
 
+_LISTS = {"in": ["items"], "lit": ["value"], KeyRead.__struct_config__.tag: ["keys"]}
+
+
 def _without_estimates(value: Any) -> Any:
+    """Return a plan without its estimates, the texts that name its matches, and repetitions in lists of values."""
     if isinstance(value, dict):
-        return {name: _without_estimates(part) for name, part in value.items() if name != "likely_rows"}
+        parts = {name: _without_estimates(part) for name, part in value.items() if name != "likely_rows"}
+        if listed := next((name for name in _LISTS.get(value.get("$", ""), ()) if type(parts[name]) is list), None):
+            parts[listed] = list({repr(item): item for item in parts[listed]}.values())
+        return parts | ({"name": ""} if str(value.get("name")).startswith("MATCH(") else {})
     return [_without_estimates(part) for part in value] if isinstance(value, list | tuple) else repr(value)
 
 
@@ -114,6 +130,7 @@ def _taught(form: str, *literals: object) -> CountingCompiler:
 
 NUMBERS, WORDS = (1, 2, 300), ("'a'", "'b'", "'it''s ä'")
 TIMES = ("'1970-01-01'", "'1970-01-02T10:00:00Z'", "'1970-01-03 01:00:00+02'")
+INTERVALS = ("'5 minutes'", "'3600s'", "'1 month 2 days'")
 
 
 @pytest.mark.parametrize(
@@ -135,6 +152,38 @@ TIMES = ("'1970-01-01'", "'1970-01-02T10:00:00Z'", "'1970-01-03 01:00:00+02'")
         ("SELECT x FROM m WHERE x > {}", NUMBERS),
         ("SELECT x FROM m WHERE line LIKE {}", ("'%a%'", "'%b%'", "'%c_'")),
         ("SELECT x FROM m WHERE ts = (SELECT max(ts) FROM m WHERE ts < {})", (5, DAY, 2 * DAY + 1)),
+        ("SELECT a FROM big WHERE id = {} + 1", NUMBERS),
+        ("SELECT a FROM big WHERE a > 5{}", (-1, -2, -3)),
+        ("SELECT a FROM words WHERE id = {}", ("'a'", "'b'", "'c\\'")),
+        ("SELECT x FROM m WHERE {} <= ts", TIMES),
+        ("SELECT x FROM m WHERE ts > {}", (1.5, 2.5, 3.5)),
+        ("SELECT x FROM m WHERE ts > to_timestamp({})", (1, 2, 86_400)),
+        ("SELECT x FROM m WHERE fine > to_timestamp({} / 1000.0)", (1, 2, 300)),
+        ("SELECT x FROM m WHERE ts > now() - INTERVAL {}", INTERVALS),
+        ("SELECT x FROM m WHERE ts > now() - {}", INTERVALS),
+        ("SELECT x FROM m WHERE ts > current_timestamp - {}::interval", INTERVALS),
+        ("SELECT x FROM m WHERE ts > now() - {} * INTERVAL '1 second'", NUMBERS),
+        ("SELECT x FROM m WHERE ts > date_trunc('hour', TIMESTAMP {} AT TIME ZONE 'UTC') - INTERVAL '1' DAY", TIMES),
+        ("SELECT x FROM m WHERE line = lower({})", WORDS),
+        ("SELECT x FROM m WHERE v = {}", WORDS),
+        ("SELECT time_bucket_gapfill('1m', ts), max(x) FROM m WHERE ts > {} AND ts < '1970-01-05' GROUP BY 1", TIMES),
+        ("SELECT time_bucket_gapfill('1m', ts, {}, '1970-01-05') AS t, max(x) FROM m GROUP BY 1", TIMES),
+        ("WITH b AS (SELECT {}::timestamptz AS t) SELECT x FROM m, b WHERE ts > b.t", TIMES),
+        ("SELECT x FROM m WHERE line ~ {}", ("'^(a|b)$'", "'^(c)$'", "'^(a\\.b|d)$'")),
+        ("SELECT x FROM m WHERE 'All' IN ({0}) OR line IN ({0})", WORDS),
+        ("SELECT x FROM m WHERE line = ANY({})", ("'{a}'", "'{a,b}'", "'{c,d,e}'")),
+        ("SELECT x FROM m WHERE u = {}", tuple(f"'{digit * 8}-0000-0000-0000-000000000000'" for digit in "1aF")),
+        ("SELECT x FROM m WHERE MATCH(body, {}) ORDER BY ts DESC LIMIT 9", WORDS),
+        ("SELECT x FROM m WHERE line IN ({})", ("'a', 'b', 'c'", "'d','e','f','g'", "'h', ',', 'i'")),
+        ("SELECT x FROM m WHERE line <> ALL(ARRAY[{}])", ("'a', 'b', 'c'", "'d','e','f','g'", "'h', ',', 'i'")),
+        ("SELECT a FROM big WHERE id IN ({})", ("1,2,3,4,5", "6,7,8,9,10,11", "1,2,3,4,5,6,7")),
+        ("SELECT a FROM big WHERE id = ANY([{}])", ("1,2,3", "6,7,8,9", "4,5,6")),
+        ("SELECT big.a FROM big JOIN small ON big.a = small.a WHERE big.b = {}", WORDS),
+        ("SELECT a FROM big WHERE id = 1 -- a = {}", NUMBERS),
+        ("/* it's {0} */ SELECT a AS \"it's\" FROM big WHERE id = {0} /*traceparent='{0}'*/;", NUMBERS),
+        ("SELECT a FROM big WHERE id = $1 /* {} */", NUMBERS),
+        ("INSERT INTO big (id, a) VALUES (?, 5) -- {}", NUMBERS),
+        ("UPDATE big /* {} */ SET a = $2 WHERE id = $1", NUMBERS),
     ],
 )
 def test_the_third_text_of_a_shape_is_not_compiled(form: str, literals: tuple[object, ...]) -> None:
@@ -175,18 +224,29 @@ def test_a_reused_plan_reads_by_key_and_prunes_partitions() -> None:
         ("SELECT a FROM small WHERE id = {}", (2147483648, 2147483649, 2147483650)),
         ("SELECT x FROM m WHERE s = {}", (1, 2, 40_000)),
         ("SELECT a FROM words WHERE id = {}", ("'a'", "'b'", "E'c'")),
-        ("SELECT a FROM words WHERE id = {}", ("'a'", "'b'", "'c\\'")),
+        ("SELECT a FROM words WHERE id = E{}", ("'a'", "'b'", "'c\\n'")),
+        ("SELECT a FROM words WHERE id = {}", ("'a'", "'b'", "'c")),
         ("SELECT x FROM m WHERE ts > {}", (*TIMES[:2], "'no time'")),
-        ("SELECT x FROM m WHERE ts > {}", (1.5, 2.5, 3.5)),
+        ("SELECT x FROM m WHERE ts >= {}", (1.5, 2.5, 1772402410525.5)),
         ("SELECT x FROM m WHERE d = {}", (0, DAY, 5)),
         ("SELECT x FROM m WHERE n = {}", (1.5, 2.5, 3.125)),
         ("SELECT x FROM m WHERE x > {}", (1.5, 2.5, "0.12345678901234567890123")),
         ("SELECT a > {} FROM big", NUMBERS),
         ("SELECT {0} FROM big WHERE id = {0}", NUMBERS),
-        ("SELECT a FROM big WHERE id = {} + 1", NUMBERS),
-        ("SELECT a FROM big WHERE id = 1 -- a = {}", NUMBERS),
+        ("SELECT a FROM big WHERE id = {} + 1", (1, 2, 2147483647)),
+        ("SELECT a FROM big WHERE id = 6 / {}", (1, 2, 0)),
+        ("SELECT x FROM m WHERE ts > now() - INTERVAL {}", (*INTERVALS[:2], "'0.0005 seconds'")),
+        ("SELECT x FROM m WHERE ts > now() - {}", (*INTERVALS[:2], "'3600'")),
+        ("SELECT x FROM m WHERE line = repeat('x', {})", NUMBERS),
+        ("SELECT x FROM m WHERE date_trunc({}, ts) = 0", ("'day'", "'hour'", "'week'")),
+        ("SELECT x FROM m WHERE line IN ({} || 'x')", ("'a', 'b', 'c'", "'d','e','f'", "'g', 'h', 'i', 'j'")),
+        ("SELECT DISTINCT ON ({}) 1, 2, a FROM big", (1, 2, 3)),
+        ("SELECT 1, 2, a FROM big ORDER BY id > 1, {}", (1, 2, 3)),
+        ("SELECT {} a FROM big WHERE b ~ 'x'", ("/* a */", "/* b */", "/* compatibility=postgres */")),
+        ("SELECT a /* {} */ b */ FROM big", ("/* 1", "/* 2", "3")),
+        ("SELECT a FROM big {}", ("/* a */", "/* b */", "/* c")),
+        ("SELECT a FROM big WHERE b = $$/* {} */$$", NUMBERS),
         ("SELECT a FROM big WHERE a > 1 LIMIT {}", (1, 2, 0)),
-        ("SELECT big.a FROM big JOIN small ON big.a = small.a WHERE big.b = {}", WORDS),
         ("SELECT a FROM big WHERE a > $1 AND b = {}", WORDS),
         ("DELETE FROM big WHERE id = {}", NUMBERS),
     ],
@@ -199,6 +259,34 @@ def test_a_literal_that_begins_to_vary_widens_the_template() -> None:
     form = "SELECT a FROM big WHERE a > {0[0]} AND b = '{0[1]}'"
     compiler = _taught(form, (1, "x"), (2, "x"))
     assert [compiler.reuses(form.format(pair)) for pair in ((3, "x"), (3, "y"), (4, "z"))] == [True, False, True]
+
+
+def test_a_literal_that_cannot_be_a_parameter_divides_the_shape() -> None:
+    form = "SELECT x FROM m WHERE date_trunc('{0[0]}', ts) = {0[1]}"
+    compiler = _taught(form, *((unit, time) for time in range(3) for unit in ("day", "hour")))
+    assert [compiler.reuses(form.format((unit, 9))) for unit in ("day", "hour", "week")] == [True, True, False]
+
+
+@pytest.mark.parametrize(
+    ("form", "reason"),
+    [
+        ("SELECT a > {} FROM big", "the name or type of a result column depends on a literal that varies"),
+        ("SELECT a FROM big WHERE a % {} = 0", "a literal that varies is an argument of a function of columns"),
+        ("SELECT a FROM big WHERE a > $1 AND id = {}", "it has parameters beside the literals that vary"),
+        ("SELECT x FROM m WHERE d = {}", "the meaning of a literal of this type depends on its value"),
+        ("SELECT a FROM big WHERE id = {}" + " " * limits.PLAN_TEMPLATE_CHARS_MAX, "the text is too long"),
+    ],
+    ids=lambda text: text[:40],
+)
+def test_a_statement_says_why_it_has_no_template(form: str, reason: str) -> None:
+    assert ("plan_templates", reason) in _taught(form, 2).compile(form.format(3)).path_notes
+
+
+def test_a_template_keeps_its_plan_when_the_state_changes_elsewhere() -> None:
+    form = "SELECT x FROM m WHERE ts >= {}"
+    compiler = _taught(form, 1, 2)
+    compiler.state = msgspec.structs.replace(STATE, version=STATE.version + 1)
+    assert compiler.reuses(form.format(3))
 
 
 def test_a_shape_without_a_template_is_tried_only_a_few_times() -> None:
@@ -216,7 +304,7 @@ def test_a_new_partition_is_read() -> None:
     form = "SELECT x FROM m WHERE ts >= {}"
     compiler = _taught(form, 1, 2)
     compiler.state = _state(days=4)
-    assert [compiler.reuses(form.format(literal)) for literal in (3, 4, 5)] == [False, False, True]
+    assert [compiler.reuses(form.format(literal)) for literal in (3, 4, 5)] == [False, True, True]
 
 
 @pytest.mark.parametrize("name", ["plan_templates", "key_texts"])
@@ -236,7 +324,7 @@ def test_the_number_of_templates_is_bounded() -> None:
 
 def test_matching_a_pathological_text_is_fast() -> None:
     started = time.process_time()
-    for part in (" ", "(", "= (", "'", "''", "1.", "9", "in ", "timestamp "):
+    for part in (" ", "(", "= (", "'", "''", "1.", "9", "in ", "timestamp ", "/* ", "1,", "'',", "e'", '"', "$a"):
         split_text(f"select a from t where id = {part * (4_000 // len(part))} 7")
     assert time.process_time() - started < 1, "a loop over all ways to divide a text"
 
@@ -251,24 +339,53 @@ KINDS_OF_LITERALS = [
     st.integers(2**31, 2**64) | st.integers(2**31, 2**54),
     st.sampled_from(["7.5", "0.1", "0.30000000000000004", "1.25", "1772402410525.5", "0.10000000000000000001"]),
     st.text(st.characters(codec="utf-8"), max_size=5).map(_quoted),
+    st.sampled_from(["1 hour", "90s", "1 day", "1 mon", "36 hours", "5", "0.0001 s", "1:30", "P1D"]).map(_quoted),
+    st.sampled_from(
+        ["1970-01-02", "1970-01-02 03:04:05.678", "1970-01-02 03:04:05.678901", "19700102", "today", "epoch", "12"]
+    ).map(_quoted),
+    st.lists(st.integers(0, 40_000), min_size=3, max_size=4).map(lambda numbers: str(numbers)[1:-1]),
     st.sampled_from(["1", " 2", "1970-01-02", "1970-01-02 03:04+05", "infinity", "10.0.0.1", "::1", "1.5"]).map(
         _quoted
     ),
+]
+CONDITIONS = (
+    *("= {}", "> {}", "<> {}", "BETWEEN 5 AND {}", "NOT IN (7, {})", "IN ({})", "= ANY([{}])", "= ANY({})", "= - {}"),
+    *(
+        "< {}::timestamp",
+        ">= TIMESTAMPTZ {}",
+        "< {}::date",
+        "= {}::text",
+        "> {} + 1",
+        "< 2.5 * {}",
+        "> coalesce({}, NULL)",
+    ),
+    *(">= to_timestamp({})", "> now() - {}", "> now() - INTERVAL {}", "< {}::timestamptz + INTERVAL '1 day'", "~ {}"),
+)
+VIEWS = [
+    SessionView(settings=compatibility | zone)
+    for compatibility in ({}, {"compatibility": "postgres"})
+    for zone in ({}, {"timezone": "Europe/Berlin"})
 ]
 FORMS = st.builds(
     lambda columns, source, condition, rest: f"SELECT {columns} FROM {source[0]} WHERE {source[1]} {condition}{rest}",
     st.sampled_from(["*", "count(*)", "7", "DISTINCT 1"]),
     st.sampled_from(
         [(table, "id") for table in (*KEY_TYPES, "seven")]
-        + [("m", column) for column in ("ts", "local", "d", "day", "x", "r", "s", "n", "v", "c", "address")]
+        + [("m", column) for column in ("ts", "local", "d", "day", "fine", "x", "r", "s", "n", "v", "c", "address")]
         + [("m", operand) for operand in ("tags['host']", "loose['k']", "s + 1", "-x")]
     ),
-    st.sampled_from(["= {}", "> {}", "<> {}", "BETWEEN 5 AND {}", "NOT IN (7, {})", "< {}::timestamp", "= - {}"]),
+    st.sampled_from(CONDITIONS),
     st.sampled_from(["", ";", " LIMIT 1", " LIMIT 0", " OR 1 = 2", " OFFSET 1"]),
 )
 
 
-@given(form=FORMS, literals=st.one_of([st.lists(kind, min_size=4, max_size=4) for kind in KINDS_OF_LITERALS]))
-@settings(max_examples=effort.choose(short=150, long=300), deadline=None)
-def test_a_reused_plan_equals_the_compiled_plan(form: str, literals: list[object]) -> None:
-    _taught(form, *literals)
+@given(
+    form=FORMS,
+    literals=st.one_of([st.lists(kind, min_size=4, max_size=4) for kind in KINDS_OF_LITERALS]),
+    view=st.sampled_from(VIEWS),
+)
+@settings(max_examples=effort.choose(short=150, long=1500), deadline=None)
+def test_a_reused_plan_equals_the_compiled_plan(form: str, literals: list[object], view: SessionView) -> None:
+    compiler = CountingCompiler()
+    for literal in literals:
+        compiler.reuses(form.format(literal), view)

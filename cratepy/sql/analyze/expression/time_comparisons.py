@@ -15,7 +15,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from cratepy.errors import ConversionError
-from cratepy.model.plan.expressions import Aggregate, Call, Cast, Column, Expression, Literal, Parameter, Window
+from cratepy.model.plan.expressions import Aggregate, Call, Cast, Column, Expression, Literal, Window
 from cratepy.model.plan.walk import has_columns, subexpressions
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.coercion import cast_to
@@ -112,18 +112,6 @@ def round_time_bound(operator: str, left: Expression, right: Expression) -> tupl
     if operator in ("<", ">="):
         right = Call("op_+", (right, _ALMOST_A_MILLISECOND), right.type)
     return time if time.type == millis else replace(left, type=millis), Cast(right, millis)
-
-
-def find_rounded_bound(node: object) -> tuple[Parameter, int] | None:
-    """Recognize a parameter that :func:`round_time_bound` has rounded down after adding some microseconds to it."""
-    match node:
-        case Cast(Call("op_+", (Parameter() as time, added))) if added == _ALMOST_A_MILLISECOND:
-            micros = MILLIS.micros - 1
-        case Cast(Parameter() as time):
-            micros = 0
-        case _:
-            return None
-    return (time, micros) if time.type.has_micros and node.type == with_millis(time.type) else None
 
 
 def note_milliseconds(context: Context, column_id: int, expression: Expression) -> None:

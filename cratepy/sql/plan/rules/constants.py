@@ -38,6 +38,7 @@ from cratepy.model.plan.relations import Aggregation, ProjectSet, Relation, Tabl
 from cratepy.model.plan.walk import map_child_expressions, map_expressions, map_relations, subexpressions, transform
 from cratepy.sql.plan.row_subqueries import is_row_operand
 from cratepy.types.data_types import BOOLEAN
+from cratepy.types.time_zones import find_zone_or_abbreviation
 
 #: A function that evaluates deterministic calls and casts of constants. It returns a literal or the unchanged
 #: expression.
@@ -184,6 +185,11 @@ def simplify_node(expression: Expression) -> Expression:
             return Literal(None, expression.type)
         case Call(function="coalesce"):
             return _simplify_coalesce(expression)
+        case Call(
+            "date_add" | "date_subtract" as name, (time, Literal([0, 0, *_]) as interval, Literal(str()) as zone)
+        ) if time.type == expression.type and find_zone_or_abbreviation(zone.value):
+            # Hours have the same length in every time zone.
+            return Call("op_+" if name == "date_add" else "op_-", (time, interval), expression.type)
         case Case():
             return _simplify_case(expression)
         case InList(items=(only,)):

@@ -1,0 +1,198 @@
+"""Compares the plan of a query that has parameters with the plan of the same query with literals.
+
+The compiler folds ``to_timestamp(5)``, but it cannot fold ``to_timestamp($1)``. :func:`extract_constants` therefore
+replaces each such expression with a further parameter, whose value is computed before the plan runs. The two plans are
+then the same, except that one has parameters where the other has literals.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any, Final
+
+import msgspec
+from msgspec.structs import astuple, replace
+
+from cratepy import limits
+from cratepy.functions.registry import declaration_of
+from cratepy.functions.shard_pruning import prune_phases
+from cratepy.functions.volatility import is_foldable_function
+from cratepy.model.cluster.state import ClusterState
+from cratepy.model.plan.compile_budget import spend
+from cratepy.model.plan.expressions import (
+    MIRRORED_COMPARISONS,
+    Call,
+    Case,
+    Cast,
+    Column,
+    Expression,
+    InList,
+    Literal,
+    Parameter,
+    conjuncts,
+)
+from cratepy.model.plan.plans import QueryPlan
+from cratepy.model.plan.relations import Aggregation, Item, KeyRead, Scan, ScanColumn, TextMatch
+from cratepy.model.plan.walk import has_columns, subexpressions
+from cratepy.sql.plan.rules.constants import simplify_node
+from cratepy.types.arrow import is_text
+from cratepy.types.data_types import DataType, TypeKind, innermost
+
+#: The fields that do not change what a plan returns: names that only EXPLAIN shows, and estimates.
+_DISPLAYED_NAMES: Final = (Column, Item, ScanColumn, TextMatch)
+_ESTIMATES: Final = frozenset({"likely_rows"})
+_LOGIC: Final = frozenset({"op_and", "op_or", "op_not"})
+_COMPARISONS: Final = frozenset(
+    {*MIRRORED_COMPARISONS, "op_<>", "op_is_distinct_from", "op_like", "op_ilike", "op_~", "op_~*", "_postgres_match"}
+)
+
+
+class Unsuitable(Exception):
+    """A plan cannot serve other values. The message is the reason, and ``parameters`` are those to blame, if known."""
+
+    def __init__(self, reason: str, parameters: Sequence[int] = ()) -> None:
+        super().__init__(reason)
+        self.parameters = parameters
+
+
+def extract_constants(plan: QueryPlan, types: Sequence[DataType]) -> tuple[QueryPlan, list[Expression]]:
+    """Return the plan with further parameters for what is computed from its parameters, and their expressions.
+
+    Raise Unsuitable unless every parameter is used, with its one type. In the filter of a scan and in the keys of
+    groups, it must not be the argument of a function of columns, which would hide what that function does.
+    """
+    constants: list[Expression] = []
+    used: set[int] = set()
+
+    def extract(node: Any) -> Any:
+        if isinstance(node, Scan | Aggregation):
+            _refuse_constant_arguments(
+                conjuncts(node.filter) if isinstance(node, Scan) else [key.expression for key in node.keys]
+            )
+        if not isinstance(node, Call | Cast | InList | Case | Parameter) or not (found := _list_parameters(node)):
+            return None
+        if any(types[one.index] != one.type for one in found):
+            raise Unsuitable("a literal is used with several types")
+        if isinstance(node, Parameter) or not all(map(_is_computable, subexpressions(node))):
+            used.update([node.index] if isinstance(node, Parameter) else ())
+            return None
+        used.update(one.index for one in found)
+        if node not in constants:
+            constants.append(node)
+        return Parameter(len(types) + constants.index(node), node.type)
+
+    extracted: QueryPlan = _Rewriter(before=extract).rewrite(plan)
+    if unused := sorted(set(range(len(types))) - used):
+        raise Unsuitable("a literal that varies is not a value in the plan", unused)
+    return extracted, constants
+
+
+def _list_parameters(expression: Expression) -> list[Parameter]:
+    found = list(subexpressions(expression))
+    spend(len(found) // 8)
+    return [one for one in found if isinstance(one, Parameter)]
+
+
+def _is_computable(node: Expression) -> bool:
+    """Return True if the compiler would fold this node given its operands, and its value cannot be very large."""
+    if isinstance(node, Call):
+        may_grow = node.type.kind in (TypeKind.ARRAY, TypeKind.NUMERIC) or is_text(node.type)
+        is_bounded = not may_grow or node.function == "_array" or not declaration_of(node.function).can_raise
+        return is_foldable_function(node.function) and is_bounded
+    if isinstance(node, Cast):
+        return innermost(node.type).kind not in (TypeKind.CHARACTER, TypeKind.BIT)
+    return isinstance(node, Literal | Parameter | InList | Case)
+
+
+def _is_comparison(call: Call) -> bool:
+    return call.function in _COMPARISONS or call.function in _LOGIC or call.function.startswith(("op_any", "op_all"))
+
+
+def _refuse_constant_arguments(expressions: Sequence[Expression]) -> None:
+    nodes = (node for one in expressions if _list_parameters(one) for node in subexpressions(one))
+    functions = (node for node in nodes if isinstance(node, Call) and not _is_comparison(node) and has_columns(node))
+    constants = (argument for call in functions for argument in call.arguments if not has_columns(argument))
+    if blamed := [parameter.index for constant in constants for parameter in _list_parameters(constant)]:
+        raise Unsuitable("a literal that varies is an argument of a function of columns", blamed)
+
+
+def fill_in(plan: QueryPlan, values: Sequence[Any], state: ClusterState) -> QueryPlan:
+    """Return the plan with literals for its parameters, simplified and without the shards that they rule out."""
+
+    def fill(node: Any) -> Any:
+        if isinstance(node, Parameter):
+            return Literal(values[node.index], node.type)
+        return simplify_node(node) if isinstance(node, Call | Case) else node
+
+    return _prune_shards(_Rewriter(after=fill).rewrite(plan), state)
+
+
+def _prune_shards(plan: QueryPlan, state: ClusterState) -> QueryPlan:
+    return replace(
+        plan,
+        phases=prune_phases(plan.phases, state),
+        subplans=tuple([replace(one, plan=_prune_shards(one.plan, state)) for one in plan.subplans]),
+    )
+
+
+class _Rewriter:
+    """Copies the parts of a plan that change, whatever their types.
+
+    ``before`` returns the replacement of a node, or None to go on with its fields. ``after`` gets each parameter, and
+    each node whose fields have changed.
+    """
+
+    def __init__(
+        self, *, before: Callable[[Any], Any] = lambda _: None, after: Callable[[Any], Any] = lambda node: node
+    ) -> None:
+        self._before, self._after = before, after
+        self._nodes_left = limits.PLAN_TEMPLATE_NODES_MAX
+
+    def rewrite(self, node: Any) -> Any:
+        if not isinstance(node, tuple | msgspec.Struct) or isinstance(node, DataType | Literal):
+            return node
+        spend(1)
+        self._nodes_left -= 1
+        if self._nodes_left < 0:
+            raise Unsuitable("the plan is too large")
+        if (replaced := self._before(node)) is not None:
+            return replaced
+        parts = node if isinstance(node, tuple) else astuple(node)
+        changed = tuple(map(self.rewrite, parts))
+        if all(new is old for new, old in zip(changed, parts, strict=True)):
+            return self._after(node) if isinstance(node, Parameter) else node
+        if isinstance(node, tuple):
+            return changed
+        return self._after(replace(node, **dict(zip(node.__struct_fields__, changed, strict=True))))
+
+
+def is_equivalent(one: Any, other: Any) -> bool:
+    """Return True if two statements, or parts of them, differ at most in estimates, shown names and repeated items."""
+    if one == other:
+        return True
+    if type(one) is not type(other):
+        return False
+    if isinstance(one, tuple):
+        return len(one) == len(other) and all(map(is_equivalent, one, other))
+    if not isinstance(one, msgspec.Struct) or isinstance(one, Literal):
+        return False
+    ignored = {"name"} if isinstance(one, _DISPLAYED_NAMES) else _ESTIMATES
+    one, other = _drop_repeated(one), _drop_repeated(other)
+    names = (name for name in one.__struct_fields__ if name not in ignored)
+    return all(is_equivalent(getattr(one, name), getattr(other, name)) for name in names)
+
+
+def _drop_repeated(node: Any) -> Any:
+    """Return a list of values or of keys with each of them only once."""
+    match node:
+        case InList(items=items):
+            return replace(node, items=_list_once(items))
+        case KeyRead(keys=keys):
+            return replace(node, keys=_list_once(keys))
+        case Call(function, (operand, Literal(list(values)) as array)) if function.startswith(("op_any", "op_all")):
+            return replace(node, arguments=(operand, replace(array, value=_list_once(values))))
+    return node
+
+
+def _list_once(items: Sequence[Any]) -> tuple[Any, ...]:
+    return tuple({msgspec.msgpack.encode(item): item for item in items}.values())
