@@ -92,6 +92,8 @@ TEMPLATES_CACHED_MAX: Final = 64
 #: A longer pattern of ``to_char`` or ``date_format`` is applied row by row, where the sizes of results are checked.
 PATTERN_KERNEL_PARTS_MAX: Final = 128
 PATTERN_KERNEL_CHARS_MAX: Final = 512
+#: A regular expression that is a choice of at most this many strings selects rows like an IN list.
+PATTERN_VALUES_MAX: Final = 2_048
 #: A longer query, or one whose plan has more nodes, does not share its plan with queries that have other literals.
 PLAN_TEMPLATE_CHARS_MAX: Final = 16_384
 PLAN_TEMPLATE_NODES_MAX: Final = 4_096

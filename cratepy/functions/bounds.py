@@ -21,6 +21,7 @@ from cratepy.errors import CrateError
 from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
 from cratepy.functions.restrictions import AllOf, Restriction, Term
 from cratepy.functions.scalar.operators import array_depth, flatten_levels
+from cratepy.functions.scalar.text.pattern_values import list_matches
 from cratepy.functions.volatility import is_foldable
 from cratepy.model.plan.expressions import Column, Literal, Parameter
 from cratepy.model.plan.plans import NO_STATEMENT, StatementContext
@@ -78,6 +79,7 @@ class Bounds(msgspec.Struct, frozen=True):
 
 _UNKNOWN: Final = Bounds({}, is_exact=False)
 _NO_ROWS: Final = Bounds({}, is_exact=True, is_empty=True)
+_ALL_ROWS: Final = Bounds({}, is_exact=True)
 _NOT_NULL: Final = Domain()
 _ONLY_NULL: Final = Domain(values=frozenset(), allows_null=True)
 
@@ -89,6 +91,8 @@ def compute_bounds(restriction: Restriction, column_ids: Container[int], context
     bounds nothing, and raising its error is left to the filter.
     """
     if isinstance(restriction, Term):
+        if restriction.is_constant:
+            return _decide_term(restriction, context)
         column = restriction.column
         return _bound_term(restriction, column, context) if column is not None and column.id in column_ids else _UNKNOWN
     parts = [compute_bounds(part, column_ids, context) for part in restriction.parts]
@@ -98,6 +102,8 @@ def compute_bounds(restriction: Restriction, column_ids: Container[int], context
         return intersect_bounds(parts)
     if not (parts := [part for part in parts if not part.is_empty]):
         return _NO_ROWS
+    if len(parts) == 1 or _ALL_ROWS in parts:
+        return parts[0] if len(parts) == 1 else _ALL_ROWS
     common = [key for key in parts[0].domains if all(key in part.domains for part in parts)]
     domains = {key: _unite([part.domains[key] for part in parts]) for key in common}
     is_list = len(common) == 1 and domains[common[0]].values is not None
@@ -147,6 +153,16 @@ def _list_values(values: Sequence[Any], *, allows_null: bool = False) -> Domain:
     return Domain(min(values, default=None), max(values, default=None), frozenset(values), allows_null)
 
 
+def _decide_term(term: Term, context: StatementContext | None) -> Bounds:
+    """Return the bounds of all rows or of none, for a term that reads no column."""
+    if context is None and not is_foldable(term.condition):
+        return _UNKNOWN
+    try:
+        return _ALL_ROWS if evaluate_expression(term.condition, NO_COLUMNS, context or NO_STATEMENT) else _NO_ROWS
+    except CrateError:
+        return _UNKNOWN
+
+
 def _bound_term(term: Term, column: Column, context: StatementContext | None) -> Bounds:
     """Return the bounds that a term puts on its column."""
     if term.operator == "op_isnull":
@@ -161,6 +177,10 @@ def _bound_term(term: Term, column: Column, context: StatementContext | None) ->
     domain, is_exact = _NOT_NULL, False
     if term.is_negated or term.operator == "op_ilike":
         pass
+    elif term.operator in ("op_~", "_postgres_match"):
+        domain, is_exact = _find_pattern_domain(values[0], is_searched=term.operator != "op_~")
+    elif term.bucket is not None and len(values) == 1 and (ends := term.bucket.exact_bounds(term.operator, values[0])):
+        domain, is_exact = Domain(*ends), True
     elif term.bucket is not None:
         domain = _unite([Domain(*term.bucket.column_bounds(term.operator, value)) for value in values])
     elif (numbers := _to_comparable(values, column.type.kind, term.operand.type.kind)) is not None:
@@ -213,7 +233,8 @@ def _find_domain(operator: str, values: list[Any], kind: TypeKind) -> tuple[Doma
         is_converted = is_whole and type(value) is not int
         return _list_values([int(one) for one in values if one == int(one)] if is_converted else values), True
     if operator == "op_like":
-        return _find_like_domain(*values), False
+        is_equality = len(values) == 1 and not any(special in value for special in "%_\\")
+        return _find_like_domain(*values), is_equality
     if kind not in ORDERED_KINDS:
         return _NOT_NULL, False
     is_lower, is_strict, is_exact = operator in ("op_>", "op_>="), operator in ("op_>", "op_<"), True
@@ -233,10 +254,21 @@ def _find_like_domain(pattern: str, escape: str = "\\") -> Domain:
     characters = iter(pattern)
     for character in characters:
         if character in "%_" and character != escape:
-            prefix = "".join(start)
-            return Domain(prefix or None, _find_string_after(prefix), prefix=prefix)
+            return _start_with("".join(start))
         start.append(next(characters, "") if character == escape else character)
     return _list_values(["".join(start)])
+
+
+def _find_pattern_domain(pattern: str, *, is_searched: bool) -> tuple[Domain, bool]:
+    """Return a domain of the strings that a regular expression matches, and whether it has no others."""
+    if (found := list_matches(pattern, is_searched=is_searched)) is None:
+        return _NOT_NULL, False
+    strings, are_prefixes = found
+    return (_unite(list(map(_start_with, strings))), False) if are_prefixes else (_list_values(strings), True)
+
+
+def _start_with(prefix: str) -> Domain:
+    return Domain(prefix or None, _find_string_after(prefix), prefix=prefix)
 
 
 def _find_string_after(prefix: str) -> str | None:

@@ -16,7 +16,7 @@ import msgspec
 
 from cratepy import limits
 from cratepy.functions.time_buckets import TimeBucket, as_time_bucket
-from cratepy.functions.volatility import is_volatile
+from cratepy.functions.volatility import is_foldable_function, is_volatile
 from cratepy.model.plan.expressions import (
     FALSE,
     MIRRORED_COMPARISONS,
@@ -32,7 +32,7 @@ from cratepy.model.plan.expressions import (
     operands,
 )
 from cratepy.model.plan.relations import ExternalScan, Scan
-from cratepy.model.plan.walk import has_columns
+from cratepy.model.plan.walk import has_columns, subexpressions
 from cratepy.types.cast_rules import keeps_ticks
 from cratepy.types.data_types import (
     BOOLEAN,
@@ -57,7 +57,8 @@ class Term(msgspec.Struct, frozen=True):
     #: An expression that is true for the same rows as the term.
     condition: Expression
     #: ``op_=`` (with any of the values), an inequality, ``op_like`` or ``op_ilike`` (the values are the pattern and
-    #: its escape), or ``op_isnull``. It is empty for any other condition, whose operand is the condition without NOT.
+    #: its escape), ``op_~`` or ``_postgres_match``, or ``op_isnull``. It is empty for any other condition, whose
+    #: operand is the condition without NOT.
     operator: str
     operand: Expression
     #: True if the operator has to give false, as in ``<>`` and NOT IN. An inequality is reversed instead.
@@ -68,6 +69,8 @@ class Term(msgspec.Struct, frozen=True):
     #: The column that the operand is, inside casts that keep its order or inside ``bucket``.
     column: Column | None = None
     bucket: TimeBucket | None = None
+    #: True if the condition reads only parameters and literals, as ``$1 IS NULL`` does.
+    is_constant: bool = False
 
     @property
     def plain_column(self) -> Column | None:
@@ -148,6 +151,8 @@ def find_plain_column(expression: Expression) -> Column | None:
 def _build_term(written: Expression, is_constant: IsConstant, *, is_negated: bool) -> Term:
     """Bring a condition without AND, OR and NOT, or its negation, into the form of a term."""
     condition = Call("op_not", (written,), BOOLEAN) if is_negated else written
+    if all(map(_is_known_in_advance, subexpressions(written))):
+        return Term(condition, "", written, is_negated, is_constant=True)
     operator, operand, is_reversed, is_array = "", written, is_negated, False
     values: tuple[Expression, ...] = ()
     match written:
@@ -164,7 +169,7 @@ def _build_term(written: Expression, is_constant: IsConstant, *, is_negated: boo
             operator, is_reversed = "op_=", is_negated is (function == "op_any_=")
             elements = _list_elements(array, operand.type)
             values, is_array = ((array,), True) if elements is None else (elements, False)
-        case Call("op_like" | "op_ilike" | "op_isnull" as operator, arguments):
+        case Call("op_like" | "op_ilike" | "op_~" | "_postgres_match" | "op_isnull" as operator, arguments):
             operand, values = arguments[0], arguments[1:]
         case Column():
             operator, values, is_reversed = "op_=", (FALSE if is_negated else TRUE,), False
@@ -178,6 +183,12 @@ def _build_term(written: Expression, is_constant: IsConstant, *, is_negated: boo
     if not all(_are_alike(innermost(kind), operand.type) for kind in {value.type for value in values}):
         column = bucket = None
     return Term(condition, operator, operand, is_reversed, values, is_array, column, bucket)
+
+
+def _is_known_in_advance(node: Expression) -> bool:
+    return (
+        is_foldable_function(node.function) if type(node) is Call else type(node) in (Literal, Parameter, Cast, InList)
+    )
 
 
 def _list_elements(array: Expression, compared: DataType) -> tuple[Expression, ...] | None:

@@ -84,6 +84,44 @@ class TimeBucket:
                 return low, None
         return low, (last + self.width - 1 + slack) // tick
 
+    def exact_bounds(self, operator: str, value: Any) -> tuple[int | None, int | None] | None:
+        """Return bounds like :meth:`column_bounds` within which the comparison is always true, or None if unknown."""
+        if self.has_zone or not isinstance(value, int | float) or not abs(value) < _COMPARED_VALUE_MAX:
+            return None
+        try:
+            low = None if operator in ("op_<", "op_<=") else self._find_first(value, is_above=operator == "op_>")
+            end = None if operator in ("op_>", "op_>=") else self._find_first(value, is_above=operator != "op_<")
+        except (CrateError, LookupError):
+            return None
+        return low, None if end is None else end - 1
+
+    def _find_first(self, value: float, *, is_above: bool) -> int:
+        """Return the least value of the column whose bucket is at least ``value``, or is above it.
+
+        The bucket never decreases, so a guess is right if the value before it falls short. Raises LookupError if no
+        guess is right.
+        """
+        step, tick = self.expression.type.unit.micros, self.column.type.unit.micros
+
+        def compute(ticks: int) -> Any:
+            if abs(ticks) >= _COMPARED_VALUE_MAX:
+                raise LookupError
+            return evaluate_expression(self.expression, {self.column.id: ticks}, NO_STATEMENT)
+
+        def is_reached(ticks: int) -> bool:
+            return bool(compute(ticks) > value if is_above else compute(ticks) >= value)
+
+        if self.linear is not None:
+            near = (round(value * self.linear[0]) - self.linear[1]) // tick
+            guesses = [near + is_above, near + (not is_above), near + self.width // tick, near - 1]
+        else:
+            start = compute(int(value) * step // tick) * step
+            guesses = [start // tick, compute((start + self.width) // tick) * step // tick]
+        for guess in guesses:
+            if is_reached(guess) and not is_reached(guess - 1):
+                return guess
+        raise LookupError
+
 
 def as_time_bucket(expression: Expression) -> TimeBucket | None:
     """Describe the expression as a time bucket of a timestamp column, or return None if it is something else.
@@ -114,6 +152,8 @@ def as_time_bucket(expression: Expression) -> TimeBucket | None:
             width, linear = MICROS.per_millisecond, (MICROS.per_millisecond, 0)
         case Call("extract_epoch", (argument,)):
             width, linear = MICROS.per_second, (MICROS.per_second, 0)
+        case Call("op_*", (Call("extract_epoch", (argument,)), Literal(1000))):
+            width, linear = MICROS.per_second, (MICROS.per_millisecond, 0)
         case Call("op_+" | "op_-" as sign, (argument, Literal([0, *_] as shift))) if inner.type.is_timestamp:
             width = inner.type.unit.micros
             linear = (unit_micros, intervals.length_micros(shift) * (1 if sign == "op_+" else -1))

@@ -19,6 +19,8 @@ from cratepy.errors import CrateError
 from cratepy.functions.bounds import Bounds, Domain, compute_bounds
 from cratepy.functions.evaluate import evaluate_expression
 from cratepy.functions.restrictions import analyze_condition, restrictions_of
+from cratepy.functions.scalar.text.pattern_values import list_matches
+from cratepy.functions.scalar.text.postgres_patterns import translate_pattern
 from cratepy.model.cluster.routing import key_text
 from cratepy.model.plan.expressions import FALSE, TRUE, Call, Cast, Column, Expression, InList, Literal, Parameter
 from cratepy.model.plan.plans import StatementContext
@@ -94,6 +96,7 @@ PATTERNS = [
     "a\U0010ffff%",
     "\U0010ffff%",
 ]
+REGULAR_EXPRESSIONS = ["a|b", "^(a|ab)$", "a(|b|bc)", "a.*", "(?s)^(a|b)\\Z", "(?s)^a", "a\\%", "a.", "(a)?"]
 COMPARISONS = ["op_=", "op_=", "op_<>", "op_<", "op_<=", "op_>", "op_>="]
 
 
@@ -132,6 +135,11 @@ class _Conditions:
             return self.random.choice(
                 [Call("op_isnull", (operand,), BOOLEAN)] * 6 + [TRUE, FALSE, Literal(None, BOOLEAN)]
             )
+        if shape == 11 and self.random.random() < 0.4:
+            return Call(self.random.choice(COMPARISONS), (self._value(kind), self._value(kind)), BOOLEAN)
+        if shape == 8 and kind == TEXT:
+            pattern = self._constant(self.random.choice([*REGULAR_EXPRESSIONS, None]), TEXT)
+            return Call(self.random.choice(["op_~", "_postgres_match"]), (operand, pattern), BOOLEAN)
         if shape in (1, 2):
             return InList(operand, tuple(self._value(kind) for _ in range(self.random.randint(1, 3))))
         if shape in (3, 4):
@@ -153,7 +161,12 @@ class _Conditions:
             unit, zone = Literal(self.random.choice(["second", "day", "month"]), TEXT), Literal("Asia/Tokyo", TEXT)
             shifted = Call("op_+", (operand, Literal([0, 1, 0], INTERVAL)), operand.type)
             truncated = [Call("date_trunc", (unit, *more, operand), operand.type) for more in ([], [zone])]
-            return self.random.choice([shifted, *truncated])
+            binned = Call(
+                "date_bin", (Literal([0, 0, 7000], INTERVAL), operand, Literal(1, operand.type)), operand.type
+            )
+            epoch = Call("extract_epoch", (operand,), DOUBLE)
+            millis = Call("op_*", (epoch, Literal(1000.0, DOUBLE)), DOUBLE)
+            return self.random.choice([shifted, *truncated, binned, epoch, millis])
         while (targets := COLUMNS.get(operand.type, ("", []))[1]) and self.random.random() < 0.35:
             operand = Cast(operand, self.random.choice(targets), is_try=self.random.random() < 0.2)
         return operand
@@ -263,6 +276,10 @@ def _bounds(condition: str) -> tuple[list[Domain], bool]:
                 "now() - interval '20 days' <= ts AND now() >= ts",
                 "NOT (ts < '1971-01-16' OR ts::timestamp > '1971-02-05'::date)",
                 f"(ts > {380 * DAY - 1}) IS TRUE AND (ts > now()) IS FALSE",
+                f"extract(epoch FROM ts) BETWEEN {380 * DAY // 1000} AND {400 * DAY // 1000}",
+                f"extract(epoch FROM ts) * 1000 > {380 * DAY - 1} AND ts::bigint <= {400 * DAY}",
+                "ts::date > '1971-01-15' AND ts + interval '1 day' <= '1971-02-06'",
+                "date_trunc('day', ts) >= '1971-01-15 10:00' AND ts::timestamp(6) < '1971-02-05 00:00:00.0005'",
             ],
         ),
         (
@@ -278,6 +295,8 @@ def _bounds(condition: str) -> tuple[list[Domain], bool]:
             ],
         ),
         (Domain("b", "b", frozenset("b")), ["name = 'b'", "name = $2", "name::text = ANY([$2])", "NOT name <> 'b'"]),
+        (Domain("b", "b", frozenset("b")), ["name ~ '^(b)$'", "name LIKE $2", "$2 IS NULL OR name = $2", "name ~ $2"]),
+        (Domain(59 * DAY, 90 * DAY - 1), ["date_trunc('month', ts) = '1970-03-01'"]),
         (Domain(False, False, frozenset({False})), ["NOT flag", "flag = false", "flag IS FALSE"]),
     ],
 )
@@ -291,6 +310,24 @@ def test_equivalent_spellings_have_the_same_exact_bounds(domain: Domain, spellin
 )
 def test_lossy_casts_and_values_that_are_not_constant_or_fail_bound_nothing(condition: str) -> None:
     assert _bounds(condition) == ([], False)
+
+
+def test_a_pattern_is_a_list_only_if_it_matches_just_those_strings() -> None:
+    chance, listed = random.Random(0), Counter[tuple[bool, bool]]()
+    pieces = [*"aab||()^$.-\n", "(a|b)", "(?:a|)", "\\.", "\\|", "\\\\", "\\d", ".*", "?", "\\Z"]
+    texts = ["".join(letters) for length in range(3) for letters in itertools.product("ab.|\\\n", repeat=length)]
+    for _ in range(effort.choose(short=1_500, long=100_000)):
+        pattern, is_searched = "".join(chance.choices(pieces, k=chance.randrange(5))), chance.random() < 0.5
+        pattern = translate_pattern(chance.choice(["^{}$", "^{}", "{}"]).format(pattern)) if is_searched else pattern
+        if (found := list_matches(pattern, is_searched=is_searched)) is not None:
+            strings, are_prefixes = found
+            listed[is_searched, are_prefixes] += 1
+            for text in (*texts, *strings):
+                arguments = Literal(text, TEXT), Literal(pattern, TEXT)
+                call = Call("_postgres_match" if is_searched else "op_~", arguments, BOOLEAN)
+                is_listed = text.startswith(tuple(strings)) if are_prefixes else text in strings
+                assert evaluate_expression(call, {}, CONTEXT) == is_listed, (pattern, text)
+    assert len(listed) == 4
 
 
 def test_a_volatile_value_bounds_nothing() -> None:

@@ -31,13 +31,16 @@ def test_a_comparison_skips_other_days_and_keeps_its_rows(kind, constant, operan
     state = _five_days(kind)
     for operator, days in ((">=", "234"), (">", "234"), ("<", "012"), ("<=", "012"), ("=", "2")):
         scan = partitioned_scan(state, f"{operand} {operator} '1970-01-03 12:00:00.0005'::{constant}")
-        assert "".join(remaining_partitions(state, scan, CONTEXT)) == days
         (column,) = (one for one in scan.columns if one.name == "ts")
-        (bounds,) = column_ranges(scan, CONTEXT)
-        for micros in (*range(-2000, 2001, 100), 999_900, 1_000_000):
-            ticks = (NOON_MICROS + micros) // column.type.unit.micros
-            if evaluate_expression(scan.filter, {column.id: ticks}, CONTEXT):
-                assert (bounds.minimum or ticks) <= ticks <= (bounds.maximum or ticks)
+        near = [
+            (NOON_MICROS + micros) // column.type.unit.micros for micros in (*range(-2000, 2001, 100), 999_900, 10**6)
+        ]
+        matching = [ticks for ticks in near if evaluate_expression(scan.filter, {column.id: ticks}, CONTEXT)]
+        # No row is equal to a time that the operand is too coarse for.
+        assert "".join(remaining_partitions(state, scan, CONTEXT)) == (days if matching else "")
+        for ticks in matching:
+            (bounds,) = column_ranges(scan, CONTEXT)
+            assert (bounds.minimum or ticks) <= ticks <= (bounds.maximum or ticks)
 
 
 def test_retention_counts_milliseconds_for_a_column_in_microseconds():
