@@ -654,6 +654,25 @@ REMOTE_READ_SERIES_MAX: Final = 200_000
 REMOTE_READ_LABEL_BYTES_MAX: Final = 64 * MIB
 #: The responses that a node builds at the same time. Further requests wait.
 REMOTE_READS_MAX: Final = 4
+#: Prometheus' HTTP API: the bytes of a form, the parameters of a request, and the selectors of a list of labels.
+PROMQL_API_FORM_BYTES_MAX: Final = MIB
+PROMQL_API_PARAMETERS_MAX: Final = 1_000
+PROMQL_API_SELECTORS_MAX: Final = 100
+#: The steps of a range query after its first. This is Prometheus' limit.
+PROMQL_API_POINTS_MAX: Final = 11_000
+#: The points that are printed on the event loop, and at once on a thread. A series counts as some points itself.
+PROMQL_API_INLINE_POINTS: Final = 4_000
+PROMQL_API_SLICE_POINTS: Final = 50_000
+PROMQL_API_SERIES_POINTS: Final = 16
+#: The bytes of a form that is parsed, and of a reply that is compressed, on the event loop.
+PROMQL_API_INLINE_FORM_BYTES: Final = 4 * KIB
+PROMQL_API_INLINE_REPLY_BYTES: Final = 96 * KIB
+#: A shorter reply is not compressed.
+PROMQL_API_GZIP_BYTES_MIN: Final = KIB
+#: A request's ``timeout`` beyond this is the same as none.
+PROMQL_API_TIMEOUT_MS_MAX: Final = 2**31 - 1
+#: The exemplars of one reply.
+PROMQL_API_EXEMPLARS_MAX: Final = 100_000
 
 # --- storage ---------------------------------------------------------------------------------------------------------
 #: Bytes of rows not yet in a segment, over all shards of a node; writers wait above it.

@@ -1,0 +1,62 @@
+"""Prints the values and the points of Prometheus' replies, many at a time.
+
+A value is a string with the fewest digits that identify it, as Go prints it. It has an exponent only below 1e-6 and
+from 1e21 on. A time is a number of seconds.
+"""
+
+from __future__ import annotations
+
+import math
+from decimal import Decimal
+from typing import Final
+
+import numpy as np
+import orjson
+import pyarrow as pa
+import pyarrow.compute as pc
+
+#: Between these magnitudes, orjson prints a number without an exponent.
+_PLAIN_MIN, _PLAIN_MAX = 1e-5, 1e16
+_NOTHING: Final = pa.scalar(b"", pa.binary())
+_BEFORE_TIME, _AFTER_TIME = pa.scalar(b"],[", pa.binary()), pa.scalar(b'"', pa.binary())
+
+
+def print_value(value: float) -> str:
+    """Return the text of one value."""
+    if not math.isfinite(value):
+        return "NaN" if math.isnan(value) else "+Inf" if value > 0 else "-Inf"
+    text = repr(value).removesuffix(".0")
+    return format(Decimal(text), "f") if "e" in text and 1e-6 <= abs(value) < 1e21 else text
+
+
+def print_times(times_ms: np.ndarray) -> pa.Array:
+    """Return for each time the text from the end of the previous point up to the value, such as ``],[15.5,"``."""
+    return pc.binary_join_element_wise(_BEFORE_TIME, _print_plainly(times_ms / 1000, b","), _AFTER_TIME, _NOTHING)
+
+
+def print_points(times: pa.Array, values: np.ndarray) -> tuple[memoryview, np.ndarray]:
+    """Return the text of some points, and the offset of each point and of the end in it. There must be at least one.
+
+    ``times`` come from :func:`print_times`. The text of a point begins with the two characters that end the previous
+    one, so consecutive points are JSON without their first two characters and with a closing bracket.
+    """
+    magnitudes = np.abs(values)
+    is_plain = (magnitudes >= _PLAIN_MIN) & (magnitudes < _PLAIN_MAX) | (magnitudes == 0)
+    texts = _print_plainly(values, b'"')
+    if not is_plain.all():
+        distinct, codes = np.unique(values[~is_plain], return_inverse=True)
+        others = pa.array([f'{print_value(value)}"' for value in distinct.tolist()], pa.binary())
+        texts = pc.replace_with_mask(texts, pa.array(~is_plain), others.take(pa.array(codes)))
+    points = pc.binary_join_element_wise(times, texts, _NOTHING)
+    _, offsets, data = points.buffers()
+    return memoryview(data), np.frombuffer(offsets, np.int32, len(points) + 1)
+
+
+def _print_plainly(numbers: np.ndarray, ending: bytes) -> pa.Array:
+    """Return orjson's text of each number, without a fraction of zero and followed by one character."""
+    text = orjson.dumps(np.ascontiguousarray(numbers), option=orjson.OPT_SERIALIZE_NUMPY)
+    data = np.frombuffer(bytearray((text[1:-1] + b",").replace(b".0,", b",")), np.uint8)
+    ends = np.flatnonzero(data == ord(","))
+    data[ends] = ord(ending)
+    offsets = np.concatenate(([0], ends + 1), dtype=np.int32)
+    return pa.Array.from_buffers(pa.binary(), len(numbers), [None, pa.py_buffer(offsets), pa.py_buffer(data)])

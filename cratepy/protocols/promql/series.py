@@ -1,0 +1,69 @@
+"""Prints the series of a query's result as the items of Prometheus' instant and range vectors.
+
+A batch has a row for each series: its labels as JSON text, the times and the values of its floats, and the times and
+the JSON texts of its native histograms. Python works once for each series, and arrays do the work for each float.
+"""
+
+from __future__ import annotations
+
+from itertools import pairwise
+
+import numpy as np
+import orjson
+import pyarrow as pa
+
+from cratepy import limits
+from cratepy.protocols.promql.numbers import print_points, print_times
+from cratepy.protocols.promql.replies import print_seconds
+
+
+def count_points(batch: pa.RecordBatch) -> np.ndarray:
+    """Return the work of printing each series, as a number of floats."""
+    counts = _count_items(batch.column(1)) + limits.PROMQL_API_SERIES_POINTS
+    if batch.num_columns > 3:
+        counts += limits.PROMQL_API_SERIES_POINTS * _count_items(batch.column(3))
+    return counts
+
+
+def slice_series(batch: pa.RecordBatch) -> list[pa.RecordBatch]:
+    """Cut a batch into parts that take a few milliseconds to print."""
+    numbers = np.cumsum(count_points(batch)) // limits.PROMQL_API_SLICE_POINTS
+    bounds = [*np.flatnonzero(np.diff(numbers, prepend=-1)).tolist(), batch.num_rows]
+    return [batch.slice(start, end - start) for start, end in pairwise(bounds)]
+
+
+def print_series(batch: pa.RecordBatch, *, is_instant: bool) -> list[bytes]:
+    """Return the JSON text of each series. In an instant vector, each has one point."""
+    floats, histograms = _print_floats(batch, is_instant=is_instant), _print_histograms(batch, is_instant=is_instant)
+    labels = batch.column(0).cast(pa.large_binary()).to_pylist()
+    return [b'{"metric":%b%b%b}' % texts for texts in zip(labels, floats, histograms, strict=True)]
+
+
+def _count_items(lists: pa.Array) -> np.ndarray:
+    counts = np.diff(lists.offsets.to_numpy()).astype(np.int64)
+    return counts * lists.is_valid().to_numpy(zero_copy_only=False) if lists.null_count else counts
+
+
+def _print_floats(batch: pa.RecordBatch, *, is_instant: bool) -> list[bytes]:
+    """Return for each series the key with its floats, or nothing if it has none."""
+    times = batch.column(1).flatten().dictionary_encode()
+    if not len(times):
+        return [b""] * batch.num_rows
+    printed_times = print_times(times.dictionary.to_numpy()).take(times.indices)
+    text, offsets = print_points(printed_times, batch.column(2).flatten().to_numpy())
+    ends = offsets[np.cumsum(_count_items(batch.column(1)))].tolist()
+    form = b',"value":%b]' if is_instant else b',"values":[%b]]'
+    return [form % text[start + 2 : end] if start < end else b"" for start, end in pairwise([0, *ends])]
+
+
+def _print_histograms(batch: pa.RecordBatch, *, is_instant: bool) -> list[bytes]:
+    """Return for each series the key with its native histograms, or nothing if it has none."""
+    if batch.num_columns <= 3 or not len(batch.column(3).flatten()):
+        return [b""] * batch.num_rows
+    printed = []
+    for times, texts in zip(batch.column(3).to_pylist(), batch.column(4).to_pylist(), strict=True):
+        pairs = zip(times or (), texts or (), strict=True)
+        points = [(print_seconds(time_ms), orjson.Fragment(text)) for time_ms, text in pairs]
+        key = b',"histogram":' if is_instant else b',"histograms":'
+        printed.append(key + orjson.dumps(points[0] if is_instant else points) if points else b"")
+    return printed

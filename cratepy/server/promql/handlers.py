@@ -1,0 +1,42 @@
+"""Passes a request of Prometheus' API to the handler of its resource, and answers the resources that never change."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Any, Final
+
+import cratepy
+from cratepy.protocols.promql.parameters import unescape_name
+from cratepy.protocols.promql.replies import encode_data
+from cratepy.server.ingest.calls import Call
+from cratepy.server.ingest.endpoint import Reply
+from cratepy.server.promql import exemplars, label_lists, metadata, queries
+from cratepy.server.promql.api_calls import ApiCall, open_call
+
+_HANDLERS: Final[Mapping[str, Callable[[ApiCall], Awaitable[Reply]]]] = {
+    "query": queries.query_instant,
+    "query_range": queries.query_range,
+    "query_exemplars": exemplars.query_exemplars,
+    "series": label_lists.list_series,
+    "labels": label_lists.list_names,
+    "metadata": metadata.list_metadata,
+}
+_CONSTANTS: Final[Mapping[str, Any]] = {
+    # Clients choose their features by this version. With a key "features", Grafana would take the server for Mimir.
+    "status/buildinfo": {"version": "3.0.0", "revision": f"cratepy-{cratepy.__version__}"}
+    | dict.fromkeys(("branch", "buildUser", "buildDate", "goVersion"), ""),
+    # Grafana asks for the rules whenever it opens a data source. They are evaluated elsewhere.
+    "rules": {"groups": []},
+    "alerts": {"alerts": []},
+}
+
+
+async def answer(call: Call, *, resource: str | None, label: str | None, schemas: str | None) -> Reply:
+    """Answer a request for a resource, or for the values of a label. Raises CrateError."""
+    api = await open_call(call, schemas)
+    if resource is None:
+        assert label is not None
+        return await label_lists.list_values(api, unescape_name(label))
+    if resource in _CONSTANTS:
+        return api.reply_with(encode_data(_CONSTANTS[resource]))
+    return await _HANDLERS[resource](api)

@@ -1,0 +1,83 @@
+"""Answers ``/api/v1/query`` and ``/api/v1/query_range`` with the table function ``promql_arrays``."""
+
+from __future__ import annotations
+
+from functools import partial
+
+import pyarrow as pa
+
+from cratepy import limits
+from cratepy.model.catalog.sql_text import quote_literal
+from cratepy.model.plan.promql import StringLiteral, type_of
+from cratepy.protocols.promql.numbers import print_value
+from cratepy.protocols.promql.parameters import invalid_parameter
+from cratepy.protocols.promql.replies import ListReply, encode_data, print_seconds
+from cratepy.protocols.promql.series import count_points, print_series, slice_series
+from cratepy.server.ingest.endpoint import Reply
+from cratepy.server.promql.api_calls import ApiCall, Arguments, run_step
+from cratepy.sql.promql.parser import parse_query
+from cratepy.types.data_types import DOUBLE, TIMESTAMPTZ
+
+
+async def query_instant(api: ApiCall) -> Reply:
+    """Evaluate a query at one time. Alert rules do that, so the tables are refreshed first."""
+    time_ms = api.parameters.time_ms("time", default=api.session.services.clock.wall_ms())
+    tree = await api.parse(parse_query, api.parameters.text("query"), parameter="query")
+    items = api.start_list(result_type=(kind := type_of(tree)))
+    text, arguments = _write_statement(api, [(TIMESTAMPTZ, time_ms)])
+    if isinstance(tree, StringLiteral):
+        value = tree.value
+    elif kind == "scalar":
+        values: list[float] = []
+
+        async def keep(batch: pa.RecordBatch) -> bool:
+            values.extend(batch.column(2).flatten().to_pylist())
+            return True
+
+        await api.stream(text, arguments, keep, is_refreshed=True)
+        value = print_value(values[0])
+    else:
+        await api.stream(text, arguments, partial(_add_series, items, is_instant=kind == "vector"), is_refreshed=True)
+        return await api.reply_with_list(items)
+    data = {"resultType": kind, "result": (print_seconds(time_ms), value)}
+    return api.reply_with(encode_data(data, api.annotations))
+
+
+async def query_range(api: ApiCall) -> Reply:
+    """Evaluate a query at each step of a range of time."""
+    start_ms, end_ms, step_ms = api.parameters.steps_ms()
+    kind = type_of(await api.parse(parse_query, api.parameters.text("query"), parameter="query"))
+    if kind not in ("scalar", "vector"):
+        shown = "range vector" if kind == "matrix" else kind
+        reason = f'invalid expression type "{shown}" for range query, must be Scalar or instant Vector'
+        raise invalid_parameter("query", reason)
+    items = api.start_list(result_type="matrix")
+    times = [(TIMESTAMPTZ, start_ms), (TIMESTAMPTZ, end_ms), (DOUBLE, step_ms / 1000)]
+    await api.stream(*_write_statement(api, times), partial(_add_series, items, is_instant=False))
+    return await api.reply_with_list(items)
+
+
+def _write_statement(api: ApiCall, times: Arguments) -> tuple[str, Arguments]:
+    """Return the statement for the request's query, and its arguments. The text is the same for all times."""
+    arguments, placeholders = list(times), ", ".join(f"${number + 1}" for number in range(len(times)))
+    # As in Prometheus, a look-back that is not positive means the default.
+    if (lookback_ms := api.parameters.duration_ms("lookback_delta", default=0)) > 0:
+        arguments.append((DOUBLE, lookback_ms / 1000))
+        placeholders += f", lookback => ${len(arguments)}"
+    query = quote_literal(api.parameters.text("query"))
+    return f"SELECT * FROM promql_arrays({query}, {placeholders}{api.schema_option})", arguments
+
+
+async def _add_series(items: ListReply, batch: pa.RecordBatch, *, is_instant: bool) -> bool:
+    """Print the series of a batch into the reply. Return False once it has all that the client wants."""
+    is_quick = count_points(batch).sum() <= limits.PROMQL_API_INLINE_POINTS
+    # The request can be cancelled between two slices.
+    for part in (batch,) if is_quick else slice_series(batch):
+        await run_step(partial(_print_into, items, part, is_instant=is_instant), is_quick=is_quick)
+        if items.is_truncated:
+            return False
+    return True
+
+
+def _print_into(items: ListReply, batch: pa.RecordBatch, *, is_instant: bool) -> None:
+    items.extend(print_series(batch, is_instant=is_instant))
