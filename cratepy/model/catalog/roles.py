@@ -173,6 +173,13 @@ class Access:
             self.may("INSERT", schema, on.relation) for on in self._granted_relations if on.schema == schema
         )
 
+    def may_read_somewhere(self, schema: str = "") -> bool:
+        """Return True if the user has DQL on the schema or on one of its relations, or on anything without a schema."""
+        granted = (one.on for name in self.roles() if name in self._roles for one in self._roles[name].privileges)
+        return self.may("DQL", schema) or any(
+            self.may("DQL", on.schema, on.relation) for on in granted if schema in ("", on.schema)
+        )
+
     def require_to_create_table(self, name: RelationName) -> None:
         """Raise an error like :meth:`require` unless the user may create a table of this name.
 

@@ -1,22 +1,18 @@
-"""Decodes a request of Prometheus' remote read, evaluates its matchers, and encodes the response.
-
-A matcher sees a missing label as an empty string. Its regular expression has to match the whole value, and a dot also
-matches a line break, as in Prometheus 3. Arrow evaluates it with RE2, which has Go's syntax and takes linear time.
-"""
+"""Decodes a request of Prometheus' remote read, and encodes the response."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
 import msgspec
 import numpy as np
 import pyarrow as pa
-import pyarrow.compute as pc
 from google.protobuf.unknown_fields import UnknownFieldSet
 
 from cratepy import limits
-from cratepy.errors import BadRequest
+from cratepy.errors import BadRequest, ParsingError
+from cratepy.functions.promql.matchers import matches_missing_label
+from cratepy.model.plan.promql import LabelMatcher
 from cratepy.protocols.ingest.allowances import Allowance
 from cratepy.protocols.ingest.batches import shorten
 from cratepy.protocols.ingest.fixed_tables import MalformedRecord
@@ -31,7 +27,8 @@ from cratepy.protocols.ingest.prometheus_messages import (
 )
 from cratepy.records import dataclass
 
-_EQUAL, _NOT_EQUAL, _MATCHES, _NOT_MATCHES = range(4)
+#: The operator for each type of matcher.
+_OPERATORS: Final = ("=", "!=", "=~", "!~")
 #: The response type that is one message with all samples. The only other type streams compressed chunks.
 _SAMPLES_RESPONSE: Final = 0
 
@@ -42,30 +39,12 @@ _Labels = tuple[tuple[str, str], ...]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Matcher:
-    """A condition on one label."""
-
-    name: str
-    value: str
-    is_regex: bool
-    is_negated: bool
-    #: Whether a series without the label satisfies the condition.
-    accepts_missing: bool
-
-    def select_values(self, values: Iterable[str | None]) -> list[str]:
-        """Return the values of the label, other than None, that satisfy a matcher with a regular expression."""
-        texts = [value for value in values if value is not None]
-        matches = _match_whole(self.value, texts)
-        return [text for text, is_match in zip(texts, matches, strict=True) if is_match != self.is_negated]
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
 class Query:
     """Asks for the series that satisfy all matchers, with their samples from the start up to and including the end."""
 
     start_ms: int
     end_ms: int
-    matchers: tuple[Matcher, ...]
+    matchers: tuple[LabelMatcher, ...]
 
 
 def decode_read_request(body: bytes, allowance: Allowance | None = None) -> list[Query]:
@@ -93,29 +72,16 @@ def decode_read_request(body: bytes, allowance: Allowance | None = None) -> list
     ]
 
 
-def _convert_matcher(message: Any) -> Matcher:
+def _convert_matcher(message: Any) -> LabelMatcher:
     """Check a matcher and return it. Raises BadRequest."""
-    if message.type not in (_EQUAL, _NOT_EQUAL, _MATCHES, _NOT_MATCHES):
+    if message.type not in range(len(_OPERATORS)):
         raise BadRequest(f"The matcher for label {shorten(message.name)!r} has the unknown type {message.type}")
-    is_regex, is_negated = message.type in (_MATCHES, _NOT_MATCHES), message.type in (_NOT_EQUAL, _NOT_MATCHES)
-    matches_empty = _match_whole(message.value, [""])[0] if is_regex else not message.value
-    return Matcher(
-        name=message.name,
-        value=message.value,
-        is_regex=is_regex,
-        is_negated=is_negated,
-        accepts_missing=matches_empty != is_negated,
-    )
-
-
-def _match_whole(pattern: str, values: Sequence[str]) -> list[bool]:
-    """Return for each value whether the regular expression matches all of it. Raises BadRequest."""
+    matcher = LabelMatcher(message.name, _OPERATORS[message.type], message.value)
     try:
-        # A pattern such as "a)|(b" would become valid inside the group.
-        pc.match_substring_regex(pa.array([""]), pattern)
-        return pc.match_substring_regex(pa.array(values, pa.string()), f"^(?s:{pattern})$").to_pylist()
-    except pa.ArrowInvalid as error:
-        raise BadRequest(shorten(str(error))) from None
+        matches_missing_label(matcher)
+    except ParsingError as error:
+        raise BadRequest(error.message.removeprefix("parse error: ")) from None
+    return matcher
 
 
 class ResponseBuilder:

@@ -11,7 +11,7 @@ import orjson
 
 from cratepy import limits
 
-_TRUNCATED: Final = "results truncated due to limit"
+TRUNCATED: Final = "results truncated due to limit"
 #: An annotation with this beginning is not a warning.
 _INFO: Final = "PromQL info"
 _GZIP: Final = re.compile(r"(?:^|,) *gzip *(?:,|$|; *q=(?:1|0\.0*[1-9]))", re.IGNORECASE)
@@ -49,7 +49,7 @@ class ListReply:
         head, tail = b"[", b"]"
         if self._result_type:
             head, tail = b'{"resultType":"%b","result":[' % self._result_type.encode(), b"]}"
-        return _wrap((head, *self._pieces, tail), [*annotations, *[_TRUNCATED] * self.is_truncated])
+        return _wrap((head, *self._pieces, tail), [*annotations, *[TRUNCATED] * self.is_truncated])
 
 
 def encode_data(data: Any, annotations: Iterable[str] = ()) -> bytes:

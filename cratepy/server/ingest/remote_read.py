@@ -24,10 +24,13 @@ from cratepy.model.catalog.sql_text import quote_literal
 from cratepy.protocols.ingest.allowances import Allowance
 from cratepy.protocols.ingest.batches import shorten
 from cratepy.protocols.ingest.prometheus_messages import NAME_LABEL
-from cratepy.protocols.ingest.prometheus_read import Matcher, Query, ResponseBuilder, decode_read_request
+from cratepy.protocols.ingest.prometheus_read import Query, ResponseBuilder, decode_read_request
 from cratepy.records import dataclass
 from cratepy.server.session.session import Session
-from cratepy.sql.analyze.catalog import CatalogView
+from cratepy.server.ingest.tables import session_catalog
+from cratepy.functions.promql.matchers import matches_missing_label, select_values
+from cratepy.model.plan.promql import LabelMatcher
+from cratepy.sql.promql.sources import Columns, describe_series_table
 from cratepy.types.data_types import TEXT, TIMESTAMPTZ_MICROS, DataType, Field, array_of, object_of
 
 #: The memory of a label's value apart from its characters.
@@ -55,46 +58,31 @@ class RemoteRead:
 
     async def run(self) -> bytes:
         """Run the queries, and return the body of the response. Raises CrateError."""
-        columns = await self._describe_table()
+        is_created = session_catalog(self._session).find((self._name.schema, self._name.name)) is not None
+        columns = await describe_relation(self._session, self._name) if is_created else {}
         for query in self._queries:
             if columns:
                 await self._read_samples(query, columns)
             await trio.to_thread.run_sync(self._response.finish_query)
         return await trio.to_thread.run_sync(self._response.encode)
 
-    async def _describe_table(self) -> dict[str, DataType]:
-        """Return the types of the columns, or none if nothing has created the table yet."""
-        session, name = self._session, self._name
-        state = session.services.cluster.state
-        table = CatalogView(state, session.settings.search_path, session.user).find((name.schema, name.name))
-        if table is None:
-            return {}
-        compiled = await session.compile(f"SELECT * FROM {self._table}")
-        columns = {column.name: column.type for column in compiled.columns or ()}
-        labels = columns.get("labels", TEXT)
-        is_open = labels.policy == "dynamic" and undeclared_key_type(labels) == TEXT
-        if is_open and isinstance(table, TableDefinition) and keeps_undeclared_keys(table):
-            # A subscript reads any label of such a table.
-            names = {matcher.name for query in self._queries for matcher in query.matchers}
-            columns["labels"] = object_of(tuple(Field(one, TEXT) for one in sorted(names)))
-        return columns
-
-    async def _read_samples(self, query: Query, columns: Mapping[str, DataType]) -> None:
+    async def _read_samples(self, query: Query, columns: Columns) -> None:
         """Add the rows that the query selects to the response."""
-        where, patterns = _limit_time(query), dict[str, list[Matcher]]()
+        known = describe_series_table(session_catalog(self._session), self._name, columns, query.matchers).label_columns
+        where, patterns = _limit_time(query), dict[str, list[LabelMatcher]]()
         # An equality with a value is the most likely to narrow the search.
-        for matcher in sorted(query.matchers, key=lambda matcher: matcher.is_negated or matcher.accepts_missing):
-            if matcher.is_regex:
+        for matcher in sorted(query.matchers, key=lambda matcher: matcher.operator != "=" or not matcher.value):
+            if "~" in matcher.operator:
                 patterns.setdefault(matcher.name, []).append(matcher)
             else:
-                operator = "<>" if matcher.is_negated else "="
-                where.append(_compare([matcher], columns, operator, matcher.value))
+                label, operator = _render_label(matcher.name, known), "=" if matcher.operator == "=" else "<>"
+                where.append(_compare(label, operator, matcher.value, accepts_missing=matches_missing_label(matcher)))
         for name, matchers in patterns.items():
-            values = await self._select_values(name, _render_label(name, columns), where)
-            for matcher in matchers:
-                values = await trio.to_thread.run_sync(matcher.select_values, values)
+            label = _render_label(name, known)
+            values = await self._select_values(name, label, where)
+            values = await trio.to_thread.run_sync(select_values, matchers, ["", *values])
             self._allowance.take(_VALUE_BYTES * len(values))
-            where.append(_compare(matchers, columns, "= ANY", values))
+            where.append(_compare(label, "= ANY", values, accepts_missing=values[:1] == [""]))
         # An export as text loses the bits of a NaN, so the column has the last word about staleness.
         is_stale = "coalesce(is_stale, false)" if "is_stale" in columns else "false"
         outputs = f'metric, labels, "time"::bigint, value::double precision, {is_stale}'
@@ -126,6 +114,12 @@ class RemoteRead:
         return await self._session.execute(compiled, tuple(one.value for one in where))
 
 
+async def describe_relation(session: Session, name: RelationName) -> Columns:
+    """Return the columns of a table or view. Raises CrateError if the user cannot read it."""
+    compiled = await session.compile(f"SELECT * FROM {quoted_name(name.schema, name.name)}")
+    return {column.name: column.type for column in compiled.columns or ()}
+
+
 def _limit_time(query: Query) -> list[_Condition]:
     """Return the two conditions for the time range of a query."""
     return [
@@ -134,23 +128,16 @@ def _limit_time(query: Query) -> list[_Condition]:
     ]
 
 
-def _compare(
-    matchers: Sequence[Matcher], columns: Mapping[str, DataType], operator: str, value: str | list[str]
-) -> _Condition:
+def _compare(label: str, operator: str, value: str | list[str], *, accepts_missing: bool) -> _Condition:
     """Return the condition that stands for matchers of one label."""
-    label = _render_label(matchers[0].name, columns)
-    or_missing = f" OR {label} IS NULL" if all(matcher.accepts_missing for matcher in matchers) else ""
+    or_missing = f" OR {label} IS NULL" if accepts_missing else ""
     kind = TEXT if isinstance(value, str) else array_of(TEXT)
     return _Condition(before=f"({label} {operator} (", after=f"){or_missing})", value=value, type=kind)
 
 
-def _render_label(name: str, columns: Mapping[str, DataType]) -> str:
+def _render_label(name: str, known: Mapping[str, str]) -> str:
     """Return the SQL expression for the value of a label.
 
     A label without a sub-column, as in an IGNORED object, is read from the object's JSON, which is much slower.
     """
-    if name == NAME_LABEL:
-        return "metric"
-    if any(field.name == name and field.type == TEXT for field in columns.get("labels", TEXT).fields):
-        return f"labels[{quote_literal(name)}]"
-    return f"(labels::jsonb ->> {quote_literal(name)})"
+    return known.get(name) or f"(labels::jsonb ->> {quote_literal(name)})"

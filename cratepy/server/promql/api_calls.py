@@ -13,6 +13,7 @@ from cratepy import limits
 from cratepy.errors import BadRequest, BodyTooLarge, CircuitBreaking, NotJoined, ParsingError
 from cratepy.execution.batches import batch_of_rows
 from cratepy.execution.multi_step import collect_rows
+from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.sql_text import quote_literal
 from cratepy.protocols.ingest.batches import table_name
 from cratepy.protocols.ingest.compression import decompress
@@ -21,6 +22,10 @@ from cratepy.protocols.promql.parameters import Parameters, invalid_parameter
 from cratepy.protocols.promql.replies import ListReply, compress
 from cratepy.server.ingest.calls import Call
 from cratepy.server.ingest.endpoint import Reply
+from cratepy.server.ingest.remote_read import describe_relation
+from cratepy.server.ingest.tables import session_catalog
+from cratepy.sql.analyze.catalog import CatalogView
+from cratepy.sql.promql.sources import Columns, check_may_read, list_readable
 from cratepy.types.data_types import DataType
 
 _FORM: Final = "application/x-www-form-urlencoded"
@@ -51,6 +56,11 @@ class ApiCall:
     def schema_option(self) -> str:
         """The last argument of a table function of PromQL, with its comma, if the request has chosen schemas."""
         return f", schema => [{', '.join(map(quote_literal, self.schemas))}]" if self.schemas else ""
+
+    @property
+    def catalog(self) -> CatalogView:
+        """The catalog as the user sees it now."""
+        return session_catalog(self.session)
 
     def read_period_ms(self) -> tuple[int, int]:
         """Return the optional ``start`` and ``end``, within the times that a table can hold."""
@@ -88,6 +98,12 @@ class ApiCall:
         """Run a query, and return its rows."""
         compiled = await self.session.compile(text, tuple(kind for kind, _ in arguments))
         return await collect_rows(await self.session.execute(compiled, [value for _, value in arguments]))
+
+    async def find_tables(self, table: str) -> list[tuple[RelationName, Columns]]:
+        """Return the name and the columns of each relation that is named like an agent's table and may be read."""
+        check_may_read(self.catalog, self.schemas)
+        names = list_readable(self.catalog, self.schemas, table)
+        return [(name, await describe_relation(self.session, name)) for name in names]
 
     def reserve(self, size_bytes: int) -> None:
         """Count memory that the reply needs, in the share of the node's memory for the requests of agents."""

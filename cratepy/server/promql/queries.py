@@ -8,7 +8,7 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.model.catalog.sql_text import quote_literal
-from cratepy.model.plan.promql import StringLiteral, type_of
+from cratepy.model.plan.promql import String, type_of
 from cratepy.protocols.promql.numbers import print_value
 from cratepy.protocols.promql.parameters import invalid_parameter
 from cratepy.protocols.promql.replies import ListReply, encode_data, print_seconds
@@ -25,7 +25,7 @@ async def query_instant(api: ApiCall) -> Reply:
     tree = await api.parse(parse_query, api.parameters.text("query"), parameter="query")
     items = api.start_list(result_type=(kind := type_of(tree)))
     text, arguments = _write_statement(api, [(TIMESTAMPTZ, time_ms)])
-    if isinstance(tree, StringLiteral):
+    if isinstance(tree, String):
         value = tree.value
     elif kind == "scalar":
         values: list[float] = []

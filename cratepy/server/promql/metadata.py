@@ -1,0 +1,76 @@
+"""Answers ``/api/v1/metadata`` from the metadata of remote write, and from the latest points of OpenTelemetry."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any, Final
+
+import trio
+
+from cratepy.functions.time_series.otlp_metrics import name_metric, name_unit
+from cratepy.model.catalog.names import quoted_name
+from cratepy.protocols.promql.replies import encode_data
+from cratepy.server.ingest.endpoint import Reply
+from cratepy.server.promql.api_calls import ApiCall
+from cratepy.sql.promql.otlp_sources import NEEDED_COLUMNS, complete_relation
+from cratepy.types.data_types import TIMESTAMPTZ
+
+_FIELDS: Final = ("type", "help", "unit")
+#: OpenTelemetry's metrics are those that have a point at most this long before the table's last one.
+_RECENT_MS: Final = 3_600_000
+_TYPES: Final = {"gauge": "gauge", "sum": "gauge", "summary": "summary"} | dict.fromkeys(
+    ("histogram", "exponential_histogram"), "histogram"
+)
+
+#: The name of a metric, and its type, help and unit.
+_Entry = tuple[str, str, str, str]
+
+
+async def list_metadata(api: ApiCall) -> Reply:
+    """List the type, the help text and the unit of each metric."""
+    metric, limit = api.parameters.text("metric"), api.parameters.integer("limit", default=-1)
+    entries_max = api.parameters.integer("limit_per_metric", default=-1)
+    entries: list[Any] = []
+    for name, columns in await api.find_tables("metadata"):
+        if columns.keys() >= {"metric", *_FIELDS}:
+            outputs = "metric::text, coalesce(type::text, 'unknown'), coalesce(help::text, ''), coalesce(unit::text, '')"
+            table = quoted_name(name.schema, name.name)
+            entries += await api.select(f"SELECT {outputs} FROM {table} WHERE metric IS NOT NULL")
+    points: list[tuple[Any, ...]] = []
+    for name, columns in await api.find_tables("metrics"):
+        if columns.keys() >= NEEDED_COLUMNS:
+            points += await _select_recent(api, complete_relation(name, columns))
+
+    def encode() -> Reply:
+        found = _group([*entries, *(_describe_point(*point) for point in points)], metric)
+        kept = list(found.items())[: limit if limit >= 0 else None]
+        return api.reply_with(encode_data({name: own[: entries_max if entries_max > 0 else None] for name, own in kept}))
+
+    return await trio.to_thread.run_sync(encode)
+
+
+async def _select_recent(api: ApiCall, relation: str) -> list[tuple[Any, ...]]:
+    """Return the descriptions of the metrics that have recent points. A point in the future does not hide the others."""
+    ((last_ms,),) = await api.select(f'SELECT max("time")::bigint FROM {relation}')
+    if last_ms is None:
+        return []
+    first_ms = min(last_ms, api.session.services.clock.wall_ms()) - _RECENT_MS
+    outputs = "metric, kind, unit, is_monotonic, temporality, description"
+    return await api.select(f'SELECT DISTINCT {outputs} FROM {relation} WHERE "time" >= $1', [(TIMESTAMPTZ, first_ms)])
+
+
+def _describe_point(
+    metric: str, kind: str, unit: str | None, is_monotonic: bool | None, temporality: str | None, text: str | None
+) -> _Entry:
+    """Return the entry for a metric of OTLP. As in Prometheus, the type of deltas is unknown."""
+    type_name = "unknown" if temporality == "delta" else "counter" if is_monotonic else _TYPES.get(kind, "unknown")
+    return name_metric(metric, kind, unit, is_monotonic), type_name, text or "", "_".join(name_unit(unit))
+
+
+def _group(entries: Iterable[_Entry], metric: str) -> dict[str, list[dict[str, str]]]:
+    """Return the distinct entries by their metrics, in order. Unless ``metric`` is empty, only that one is kept."""
+    found: dict[str, list[dict[str, str]]] = {}
+    for name, *fields in sorted(set(entries)):
+        if metric in ("", name):
+            found.setdefault(name, []).append(dict(zip(_FIELDS, fields, strict=True)))
+    return found
