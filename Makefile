@@ -126,15 +126,18 @@ drivers: .drivers/postgresql.jar .drivers/node_modules/pg .drivers/pgx  ## pgjdb
 .drivers/pgx: $(wildcard tests/processes/drivers/pgx/*)
 	@cd tests/processes/drivers/pgx && go build -o $(CURDIR)/.drivers/pgx .
 
-client-tools: .drivers/postgresql.jar .drivers/go-drivers .drivers/prometheus .drivers/telegraf .drivers/collector .drivers/seaweedfs/bin/weed .drivers/clients/.installed  ## install what make clients runs (needs mvn, npm, go and micromamba)
+client-tools: .drivers/postgresql.jar .drivers/go-drivers .drivers/prometheus .drivers/promtool .drivers/vmalert .drivers/telegraf .drivers/collector .drivers/seaweedfs/bin/weed .drivers/clients/.installed  ## install what make clients runs (needs mvn, npm, go and micromamba)
 
 clients: $(COMPILED) client-tools  ## drivers, ORMs, data frames, dbt and agents against three nodes, and a real S3 server
 	@$(BIN)/python -m pytest tests/clients --long $(ARGS)
 
-# Debian's package is unpacked instead of installed, because installing it would start a service.
-.drivers/prometheus:
-	@mkdir -p $@.download && cd $@.download && apt-get download -qq prometheus && dpkg -x prometheus_*.deb .
-	@mv $@.download/usr/bin/prometheus $@ && rm -r $@.download
+# Debian's packages are unpacked instead of installed, because installing them would start services.
+.drivers/prometheus: PACKAGE = prometheus
+.drivers/promtool: PACKAGE = promtool
+.drivers/vmalert: PACKAGE = victoria-metrics
+.drivers/prometheus .drivers/promtool .drivers/vmalert:
+	@mkdir -p $@.download && cd $@.download && apt-get download -qq $(PACKAGE) && dpkg -x $(PACKAGE)_*.deb .
+	@mv $@.download/usr/bin/$(@F) $@ && rm -r $@.download
 
 .drivers/seaweedfs/bin/weed:
 	@command -v micromamba >/dev/null || { echo "Install micromamba, which installs SeaweedFS, an S3 server." >&2; exit 1; }

@@ -143,7 +143,9 @@ def _number_buckets(offset: int, counts: Sequence[int | None]) -> list[int]:
 
 def _number_buckets_of_rows(firsts: pa.Array, lists: pa.Array) -> pa.Array:
     offsets = _list_offsets(lists)
-    indexes = np.arange(offsets[-1]) + np.repeat(to_numbers(firsts).astype(np.int64) + 1 - offsets[:-1], np.diff(offsets))
+    indexes = np.arange(offsets[-1]) + np.repeat(
+        to_numbers(firsts).astype(np.int64) + 1 - offsets[:-1], np.diff(offsets)
+    )
     return _build_lists(offsets, indexes, null_mask(firsts, lists))
 
 

@@ -59,7 +59,9 @@ def encode_data(data: Any, annotations: Iterable[str] = ()) -> bytes:
 
 def encode_error(error_type: str, message: str) -> bytes:
     """Return the body of a reply that reports an error."""
-    return orjson.dumps({"status": "error", "errorType": error_type, "error": message.encode(errors="replace").decode()})
+    return orjson.dumps(
+        {"status": "error", "errorType": error_type, "error": message.encode(errors="replace").decode()}
+    )
 
 
 def print_seconds(time_ms: int) -> int | float:

@@ -17,21 +17,18 @@ from cratepy.errors import BadRequest
 from cratepy.execution.batches import batch_of_rows
 from cratepy.execution.multi_step import collect_rows
 from cratepy.execution.results import Result
-from cratepy.model.catalog.kept_conflicts import keeps_undeclared_keys, undeclared_key_type
+from cratepy.functions.promql.matchers import matches_missing_label, select_values
 from cratepy.model.catalog.names import RelationName, quoted_name
-from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.sql_text import quote_literal
+from cratepy.model.plan.promql import LabelMatcher
 from cratepy.protocols.ingest.allowances import Allowance
 from cratepy.protocols.ingest.batches import shorten
-from cratepy.protocols.ingest.prometheus_messages import NAME_LABEL
 from cratepy.protocols.ingest.prometheus_read import Query, ResponseBuilder, decode_read_request
 from cratepy.records import dataclass
-from cratepy.server.session.session import Session
 from cratepy.server.ingest.tables import session_catalog
-from cratepy.functions.promql.matchers import matches_missing_label, select_values
-from cratepy.model.plan.promql import LabelMatcher
+from cratepy.server.session.session import Session
 from cratepy.sql.promql.sources import Columns, describe_series_table
-from cratepy.types.data_types import TEXT, TIMESTAMPTZ_MICROS, DataType, Field, array_of, object_of
+from cratepy.types.data_types import TEXT, TIMESTAMPTZ_MICROS, DataType, array_of
 
 #: The memory of a label's value apart from its characters.
 _VALUE_BYTES: Final = 150

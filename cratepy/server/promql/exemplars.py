@@ -42,7 +42,10 @@ async def query_exemplars(api: ApiCall) -> Reply:
     tree = await api.parse(parse_query, api.parameters.text("query"), parameter="query")
     selectors = list(dict.fromkeys(selector.matchers for selector, _ in list_selectors(tree)))
     period, found = [(TIMESTAMPTZ, start_ms), (TIMESTAMPTZ, end_ms)], set[_Exemplar]()
-    for table, write, convert in (("exemplars", _select_written, _convert_written), ("metrics", _select_otlp, _convert_otlp)):
+    for table, write, convert in (
+        ("exemplars", _select_written, _convert_written),
+        ("metrics", _select_otlp, _convert_otlp),
+    ):
         for name, columns in await api.find_tables(table):
             for matchers in selectors:
                 if (text := write(api, name, columns, matchers)) and len(found) <= limits.PROMQL_API_EXEMPLARS_MAX:

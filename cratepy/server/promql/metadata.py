@@ -33,7 +33,9 @@ async def list_metadata(api: ApiCall) -> Reply:
     entries: list[Any] = []
     for name, columns in await api.find_tables("metadata"):
         if columns.keys() >= {"metric", *_FIELDS}:
-            outputs = "metric::text, coalesce(type::text, 'unknown'), coalesce(help::text, ''), coalesce(unit::text, '')"
+            outputs = (
+                "metric::text, coalesce(type::text, 'unknown'), coalesce(help::text, ''), coalesce(unit::text, '')"
+            )
             table = quoted_name(name.schema, name.name)
             entries += await api.select(f"SELECT {outputs} FROM {table} WHERE metric IS NOT NULL")
     points: list[tuple[Any, ...]] = []
@@ -44,7 +46,9 @@ async def list_metadata(api: ApiCall) -> Reply:
     def encode() -> Reply:
         found = _group([*entries, *(_describe_point(*point) for point in points)], metric)
         kept = list(found.items())[: limit if limit >= 0 else None]
-        return api.reply_with(encode_data({name: own[: entries_max if entries_max > 0 else None] for name, own in kept}))
+        return api.reply_with(
+            encode_data({name: own[: entries_max if entries_max > 0 else None] for name, own in kept})
+        )
 
     return await trio.to_thread.run_sync(encode)
 

@@ -10,14 +10,15 @@ from typing import Final
 from urllib.parse import unquote
 
 from cratepy.functions.promql.matchers import matches_missing_label, select_values
+from cratepy.model.plan.promql import NAME_LABEL, LabelMatcher
+from cratepy.sql.promql.sample_source import SampleSource
+
 from cratepy.model.catalog.kept_conflicts import keeps_undeclared_keys
 from cratepy.model.catalog.names import RelationName, quoted_name
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 from cratepy.model.catalog.sql_text import quote_literal
 from cratepy.model.cluster.state import ClusterState
-from cratepy.model.plan.promql import NAME_LABEL, LabelMatcher
 from cratepy.sql.analyze.catalog import CatalogView
-from cratepy.sql.promql.sample_source import SampleSource
 from cratepy.types.data_types import BOOLEAN, NUMERIC_KINDS, TEXT, TIMESTAMP_KINDS, TypeKind
 
 #: The schema to which Telegraf writes by default.
@@ -47,7 +48,9 @@ def _list_measurements(
     metric = next((matcher.value for matcher in matchers if matcher.operator == "="), None)
     found = []
     for table in (one.definition for one in state.tables.values() if one.definition.is_relation):
-        if (schemas and table.name.schema not in schemas) or not _is_measurement(table, metric, is_chosen=bool(schemas)):
+        if (schemas and table.name.schema not in schemas) or not _is_measurement(
+            table, metric, is_chosen=bool(schemas)
+        ):
             continue
         if select_values(matchers, list(_name_fields(table))):
             found.append(table.name)

@@ -21,13 +21,14 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from cratepy import limits
 from cratepy.functions.promql.matchers import list_accepted, select_values
+from cratepy.model.plan.promql import NAME_LABEL, LabelMatcher
+from cratepy.sql.promql.sample_source import SampleSource
+
+from cratepy import limits
 from cratepy.functions.time_series.otlp_metrics import INSTANCE, RATIO, TOTAL, WORD_CHARACTERS, name_label, split_words
 from cratepy.model.catalog.names import RelationName, quoted_name
 from cratepy.model.catalog.sql_text import quote_literal
-from cratepy.model.plan.promql import NAME_LABEL, LabelMatcher
-from cratepy.sql.promql.sample_source import SampleSource
 from cratepy.types.data_types import TEXT, DataType
 
 #: The columns without which a relation is not one of OTLP's metrics.
@@ -140,7 +141,10 @@ def narrow_points(
         if matcher.name == "job":
             # The service follows the namespace after a slash.
             ends = ((value, start) for value in values for start in range(len(value) + 1))
-            column, values = "service", [value[start:] for value, start in ends if value[start - 1 : start] in ("", "/")]
+            column, values = (
+                "service",
+                [value[start:] for value, start in ends if value[start - 1 : start] in ("", "/")],
+            )
         elif matcher.name == "instance":
             column = _find_key(columns, "resource", name_label(INSTANCE))
         else:
