@@ -132,8 +132,7 @@ clients: $(COMPILED) client-tools  ## drivers, ORMs, data frames, dbt and agents
 	@$(BIN)/python -m pytest tests/clients --long $(ARGS)
 
 # Debian's packages are unpacked instead of installed, because installing them would start services.
-.drivers/prometheus: PACKAGE = prometheus
-.drivers/promtool: PACKAGE = promtool
+.drivers/prometheus .drivers/promtool: PACKAGE = prometheus
 .drivers/vmalert: PACKAGE = victoria-metrics
 .drivers/prometheus .drivers/promtool .drivers/vmalert:
 	@mkdir -p $@.download && cd $@.download && apt-get download -qq $(PACKAGE) && dpkg -x $(PACKAGE)_*.deb .

@@ -3,6 +3,7 @@
 import json
 import queue
 import shlex
+import shutil
 import subprocess
 import threading
 import time
@@ -18,7 +19,7 @@ from tests.processes.promql_api import START, Api, refresh, write_samples
 
 
 def find_program(name):
-    if not (path := INSTALLED.parent / name).exists():
+    if (path := shutil.which(name, path=INSTALLED.parent) or shutil.which(name)) is None:
         pytest.skip(f"{name} is not installed: make clients")
     return path
 
@@ -26,7 +27,6 @@ def find_program(name):
 def test_promtool_runs_each_kind_of_query(node):
     samples = [((START + 15 * n) * 1000, 30 * n) for n in range(9)]
     write_samples(node, "promtool", *(encode_series({"__name__": "hits_total", "job": job}, samples) for job in "ab"))
-    refresh(node, "promtool")
 
     def query(kind, *arguments):
         command = [find_program("promtool"), "query", kind, f"{node.url}/schemas/promtool", *arguments]

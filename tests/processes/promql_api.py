@@ -66,16 +66,19 @@ def write_samples(node, schema, *messages):
         204,
         b"",
     )
+    refresh(node, schema)
 
 
 def write_lines(node, schema, *lines):
     assert request(node, "POST", f"/write?db={schema}&precision=s", "\n".join(lines).encode()) == (204, b"")
+    refresh(node, schema)
 
 
 def write_metrics(node, schema, resource, *metrics):
     group = {"resource": {"attributes": to_pairs(resource)}, "scope_metrics": [{"metrics": metrics}]}
     body = ExportMetricsServiceRequest(resource_metrics=[group]).SerializeToString()
     assert request(node, "POST", f"/v1/metrics?schema={schema}", body, Content_Type=PROTOBUF) == (200, b"")
+    refresh(node, schema)
 
 
 def point(seconds=0, attributes=None, **fields):

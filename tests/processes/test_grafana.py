@@ -44,8 +44,6 @@ def grafana(tmp_path_factory):
         ]
         histogram = metric("http.server.request.duration", "histogram", *points, unit="s")
         write_metrics(node, "otel", {"service.name": "a.b"}, histogram)
-        for schema in ("prometheus", "otel"):
-            refresh(node, schema)
         yield api
 
 

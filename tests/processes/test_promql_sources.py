@@ -6,7 +6,7 @@ The names follow "Prometheus and OpenMetrics Compatibility" in OpenTelemetry's s
 import pytest
 
 from harness.prometheus import encode_series
-from tests.processes.promql_api import START, Api, metric, point, refresh, write_lines, write_metrics, write_samples
+from tests.processes.promql_api import START, Api, refresh, metric, point, refresh, write_lines, write_metrics, write_samples
 from tests.processes.test_otlp import to_pairs
 
 pytestmark = pytest.mark.one_node
@@ -114,7 +114,6 @@ def test_otlp_has_metadata_and_exemplars(node):
     write_metrics(
         node, "src", {"service.name": "shop"}, metric("wait", "histogram", buckets, unit="s", description="Hm")
     )
-    refresh(node, "src")
     api = Api(node, "src")
     assert api.ask("metadata") == {"wait_seconds": [{"type": "histogram", "help": "Hm", "unit": "seconds"}]}
     assert api.ask("query_exemplars", query='wait_seconds_bucket{job="shop"}', start=START - 9, end=START - 1) == [
@@ -129,6 +128,7 @@ def test_otlp_has_metadata_and_exemplars(node):
 def test_an_own_table_of_otlp_may_lack_columns(node):
     node.sql("CREATE TABLE src.metrics (time TIMESTAMPTZ, metric TEXT, kind TEXT, value DOUBLE PRECISION)")
     node.sql("INSERT INTO src.metrics VALUES (?, 'a.b', 'gauge', 1)", [START * 1000])
+    refresh(node, "src")
     check_selectors(Api(node, "src"), {"a_b{}": 1})
 
 
@@ -180,7 +180,8 @@ def test_equal_series_of_several_tables_are_one(node):
 def test_samples_may_be_an_own_table_or_a_view(node):
     node.sql("CREATE TABLE src.samples (time TIMESTAMPTZ, metric TEXT, labels OBJECT(IGNORED), value REAL)")
     node.sql(
-        "CREATE VIEW src_view.samples AS SELECT time, metric, labels, value * 2 AS value FROM src.samples WHERE value > 1"
+        "CREATE VIEW src_view.samples AS SELECT time, metric, labels, value * 2 AS value"
+" FROM src.samples WHERE value > 1"
     )
     node.sql("CREATE TABLE src_other.samples (id INTEGER)")
     write_samples(node, "src", *(encode_series({"__name__": "m", "n": str(n)}, [(START * 1000, n)]) for n in (1, 2)))

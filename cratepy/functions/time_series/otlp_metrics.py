@@ -32,13 +32,13 @@ TOTAL, RATIO = "total", "ratio"
 _WORD: Final = re.compile(f"[{WORD_CHARACTERS}]+")
 _NOT_IN_LABELS: Final = re.compile("[^a-zA-Z0-9]")
 _UNITS: Final = {
-    **{"ns": "nanoseconds", "us": "microseconds", "ms": "milliseconds", "s": "seconds"},
-    **{"min": "minutes", "h": "hours", "d": "days"},
-    **{"By": "bytes", "KBy": "kilobytes", "MBy": "megabytes", "GBy": "gigabytes", "TBy": "terabytes"},
-    **{"KiBy": "kibibytes", "MiBy": "mebibytes", "GiBy": "gibibytes", "TiBy": "tibibytes"},
-    **{"m": "meters", "g": "grams", "A": "amperes", "V": "volts", "W": "watts", "J": "joules"},
-    **{"Cel": "celsius", "Hz": "hertz", "%": "percent", "1": ""},
-}
+    "ns": "nanoseconds", "us": "microseconds", "ms": "milliseconds", "s": "seconds",
+    "min": "minutes", "h": "hours", "d": "days",
+    "By": "bytes", "KBy": "kilobytes", "MBy": "megabytes", "GBy": "gigabytes", "TBy": "terabytes",
+    "KiBy": "kibibytes", "MiBy": "mebibytes", "GiBy": "gibibytes", "TiBy": "tibibytes",
+    "m": "meters", "g": "grams", "A": "amperes", "V": "volts", "W": "watts", "J": "joules",
+    "Cel": "celsius", "Hz": "hertz", "%": "percent", "1": "",
+}  # fmt: skip
 _PER_UNITS: Final = {"s": "second", "m": "minute", "h": "hour", "d": "day", "w": "week", "mo": "month", "y": "year"}
 
 

@@ -79,12 +79,10 @@ class ApiCall:
         text: str,
         arguments: Arguments,
         consume: Callable[[pa.RecordBatch], Awaitable[bool]],
-        *,
-        is_refreshed: bool = False,
     ) -> None:
         """Run a query, and pass its batches to ``consume`` for as long as that returns True."""
         compiled = await self.session.compile(text, tuple(kind for kind, _ in arguments))
-        result = await self.session.execute(compiled, [value for _, value in arguments], is_refreshed=is_refreshed)
+        result = await self.session.execute(compiled, [value for _, value in arguments])
         try:
             if result.rows:
                 await consume(await trio.to_thread.run_sync(batch_of_rows, result.rows, result.columns or ()))

@@ -54,7 +54,7 @@ async def list_metadata(api: ApiCall) -> Reply:
 
 
 async def _select_recent(api: ApiCall, relation: str) -> list[tuple[Any, ...]]:
-    """Return the descriptions of the metrics that have recent points. A point in the future does not hide the others."""
+    """Return the descriptions of the metrics with recent points, even if another point lies in the future."""
     ((last_ms,),) = await api.select(f'SELECT max("time")::bigint FROM {relation}')
     if last_ms is None:
         return []

@@ -20,7 +20,7 @@ from cratepy.types.data_types import DOUBLE, TIMESTAMPTZ
 
 
 async def query_instant(api: ApiCall) -> Reply:
-    """Evaluate a query at one time. Alert rules do that, so the tables are refreshed first."""
+    """Evaluate a query at one time."""
     time_ms = api.parameters.time_ms("time", default=api.session.services.clock.wall_ms())
     tree = await api.parse(parse_query, api.parameters.text("query"), parameter="query")
     items = api.start_list(result_type=(kind := type_of(tree)))
@@ -34,10 +34,10 @@ async def query_instant(api: ApiCall) -> Reply:
             values.extend(batch.column(2).flatten().to_pylist())
             return True
 
-        await api.stream(text, arguments, keep, is_refreshed=True)
+        await api.stream(text, arguments, keep)
         value = print_value(values[0])
     else:
-        await api.stream(text, arguments, partial(_add_series, items, is_instant=kind == "vector"), is_refreshed=True)
+        await api.stream(text, arguments, partial(_add_series, items, is_instant=kind == "vector"))
         return await api.reply_with_list(items)
     data = {"resultType": kind, "result": (print_seconds(time_ms), value)}
     return api.reply_with(encode_data(data, api.annotations))
