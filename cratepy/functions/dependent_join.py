@@ -43,6 +43,7 @@ from cratepy.model.plan.relations import (
     Relation,
     RowCount,
     Scan,
+    SeriesEvaluation,
     SetOperation,
     Sort,
     SystemScan,
@@ -143,6 +144,8 @@ class DependentJoinPushdown:
                 return self._push_recursive_reference(relation)
             case Scan() | KeyRead() | RowCount() | SystemScan() | ExchangeInput():
                 raise AssertionError("a leaf has no outer columns")
+            case SeriesEvaluation():
+                raise AssertionError("the arguments of a PromQL query refer to no columns")
             case _:
                 assert_never(relation)
 
