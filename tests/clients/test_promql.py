@@ -15,7 +15,7 @@ from harness.processes import free_ports, polls
 from harness.prometheus import encode_series
 from tests.clients.conftest import INSTALLED, output_of
 from tests.processes.guides import blocks, sql_blocks
-from tests.processes.promql_api import START, Api, refresh, write_samples
+from tests.processes.promql_api import START, Api, write_samples
 
 
 def find_program(name):

@@ -12,7 +12,7 @@ from cratepy import limits
 from harness.processes import polls
 from harness.prometheus import encode_fields, encode_labels, encode_series, zigzag
 from tests.processes.jobs import Running, jobs_like, wait_running
-from tests.processes.promql_api import FORM, START, Api, refresh, write_lines, write_samples
+from tests.processes.promql_api import FORM, START, Api, write_lines, write_samples
 from tests.processes.web import request
 
 pytestmark = pytest.mark.one_node

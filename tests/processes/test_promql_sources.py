@@ -6,7 +6,7 @@ The names follow "Prometheus and OpenMetrics Compatibility" in OpenTelemetry's s
 import pytest
 
 from harness.prometheus import encode_series
-from tests.processes.promql_api import START, Api, refresh, metric, point, refresh, write_lines, write_metrics, write_samples
+from tests.processes.promql_api import START, Api, metric, point, refresh, write_lines, write_metrics, write_samples
 from tests.processes.test_otlp import to_pairs
 
 pytestmark = pytest.mark.one_node
@@ -181,7 +181,7 @@ def test_samples_may_be_an_own_table_or_a_view(node):
     node.sql("CREATE TABLE src.samples (time TIMESTAMPTZ, metric TEXT, labels OBJECT(IGNORED), value REAL)")
     node.sql(
         "CREATE VIEW src_view.samples AS SELECT time, metric, labels, value * 2 AS value"
-" FROM src.samples WHERE value > 1"
+        " FROM src.samples WHERE value > 1"
     )
     node.sql("CREATE TABLE src_other.samples (id INTEGER)")
     write_samples(node, "src", *(encode_series({"__name__": "m", "n": str(n)}, [(START * 1000, n)]) for n in (1, 2)))

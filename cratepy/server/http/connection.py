@@ -52,13 +52,13 @@ from cratepy.server.http.blobs import BLOB_PATH, handle_blob_request
 from cratepy.server.http.fast_path import HttpFastPath
 from cratepy.server.http.login import HttpLogin
 from cratepy.server.http.readiness import LEVELS, unready_reason
+from cratepy.server.http.routes import find_endpoint
 from cratepy.server.http.sql_reply import SqlReply, state_header
 from cratepy.server.http.uploads import UPLOAD_PATH, upload
 from cratepy.server.ingest import influx
 from cratepy.server.ingest.calls import IngestLoad
 from cratepy.server.ingest.counting import count_failure
 from cratepy.server.ingest.endpoint import Endpoint, Reply, serve, turn_away
-from cratepy.server.ingest.routes import find_endpoint
 from cratepy.server.net.open_connections import OpenConnections
 from cratepy.server.net.sockets import ClientGone, ClientSocket
 from cratepy.server.session.saved_sessions import restore_session, save_session

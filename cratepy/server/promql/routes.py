@@ -23,7 +23,6 @@ _PATH: Final = re.compile(
 )
 #: The status and Prometheus' type for each class of errors. The first match counts, and all others are "execution".
 _ERROR_TYPES: Final[tuple[tuple[int, str, tuple[type[CrateError], ...]], ...]] = (
-    (422, "execution", (errors.PromqlEvaluationError,)),
     (400, "bad_data", (errors.BadRequest, errors.ParsingError, errors.UnsupportedFeature)),
     (400, "bad_data", (errors.StatementTooLong, errors.StatementTooComplex)),
     (401, "unauthorized", (errors.Unauthorized,)),

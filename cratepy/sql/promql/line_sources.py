@@ -10,15 +10,14 @@ from typing import Final
 from urllib.parse import unquote
 
 from cratepy.functions.promql.matchers import matches_missing_label, select_values
-from cratepy.model.plan.promql import NAME_LABEL, LabelMatcher
-from cratepy.sql.promql.sample_source import SampleSource
-
 from cratepy.model.catalog.kept_conflicts import keeps_undeclared_keys
 from cratepy.model.catalog.names import RelationName, quoted_name
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 from cratepy.model.catalog.sql_text import quote_literal
 from cratepy.model.cluster.state import ClusterState
+from cratepy.model.plan.promql import NAME_LABEL, LabelMatcher
 from cratepy.sql.analyze.catalog import CatalogView
+from cratepy.sql.promql.sample_source import SampleSource
 from cratepy.types.data_types import BOOLEAN, NUMERIC_KINDS, TEXT, TIMESTAMP_KINDS, TypeKind
 
 #: The schema to which Telegraf writes by default.

@@ -21,14 +21,13 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from cratepy.functions.promql.matchers import list_accepted, select_values
-from cratepy.model.plan.promql import NAME_LABEL, LabelMatcher
-from cratepy.sql.promql.sample_source import SampleSource
-
 from cratepy import limits
+from cratepy.functions.promql.matchers import list_accepted, select_values
 from cratepy.functions.time_series.otlp_metrics import INSTANCE, RATIO, TOTAL, WORD_CHARACTERS, name_label, split_words
 from cratepy.model.catalog.names import RelationName, quoted_name
 from cratepy.model.catalog.sql_text import quote_literal
+from cratepy.model.plan.promql import NAME_LABEL, LabelMatcher
+from cratepy.sql.promql.sample_source import SampleSource
 from cratepy.types.data_types import TEXT, DataType
 
 #: The columns without which a relation is not one of OTLP's metrics.

@@ -1,4 +1,4 @@
-"""Lists the endpoints of agents by path. Their decoders are imported on first use."""
+"""Lists the endpoints of agents and of Prometheus' API by path. Their decoders are imported on first use."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from typing import Final
 from cratepy.protocols.http.requests import Request
 from cratepy.server.ingest import arrow, influx, otlp, prometheus
 from cratepy.server.ingest.endpoint import Endpoint
+from cratepy.server.promql.routes import find_api_endpoint
 
 ENDPOINTS: Final[Mapping[str, Endpoint]] = {
     "/write": influx.WRITE,
@@ -23,5 +24,7 @@ ENDPOINTS: Final[Mapping[str, Endpoint]] = {
 
 
 def find_endpoint(request: Request) -> Endpoint | None:
-    """Return the endpoint that serves the request, or None if it is not a request of an agent."""
-    return arrow.INSERT if arrow.is_stream_upload(request) else ENDPOINTS.get(request.path)
+    """Return the endpoint that serves the request, or None if the connection has to."""
+    if arrow.is_stream_upload(request):
+        return arrow.INSERT
+    return ENDPOINTS.get(request.path) or find_api_endpoint(request)
