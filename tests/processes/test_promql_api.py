@@ -85,12 +85,9 @@ def test_lookback_delta_and_limit_apply(api):
             assert (len(reply["data"]["result"]), reply.get("warnings")) == (count, warnings)
 
 
-def test_annotations_become_warnings_and_infos(api):
+def test_annotations_become_warnings(api):
     _, reply = api.send("query", query="quantile(2, up)", time=START)
     assert "quantile value should be between 0 and 1" in reply["warnings"][0]
-    _, reply = api.send("query", query="rate(up[5m])", time=START + 61)
-    assert "might not be a counter" in reply["infos"][0]
-    assert "warnings" not in reply
 
 
 def test_lists_have_what_the_matching_series_of_the_period_have(api):
@@ -134,6 +131,7 @@ def test_a_native_histogram_is_a_result(api):
     assert native.ask("query", query="h", time=START)["result"] == [{"metric": {"__name__": "h"}, "histogram": value}]
     ranged = native.ask("query_range", query="sum(h)", start=START, end=START, step=1)
     assert ranged["result"] == [{"metric": {}, "histograms": [value]}]
+    assert "ignored histogram" in native.send("query", query="max(h)", time=START)[1]["infos"][0]
     assert native.ask("label/__name__/values") == ["h"]
     api.node.sql("DROP TABLE api_native.histograms")
 
@@ -231,7 +229,7 @@ def test_a_user_sees_only_what_they_may_read(api):
 
 
 def test_a_query_ends_by_timeout_by_kill_and_when_its_client_leaves(api):
-    slow = "SELECT now() AS time, 'm' AS metric, {} AS labels, 1 AS value FROM generate_series(1, 1) WHERE sleep(60000)"
+    slow = "SELECT now() AS time, 'm' AS metric, {} AS labels, 1 AS value WHERE pg_sleep(60) IS NULL"
     api.node.sql(f"CREATE VIEW api_slow.samples AS {slow}")
     client, killed = Api(api.node, "api_slow"), []
     assert client.refuse("query", query="m", timeout="50ms")[:2] == (503, "timeout")

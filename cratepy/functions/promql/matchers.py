@@ -1,4 +1,4 @@
-"""Tests the matchers of a selector on label sets.
+"""Tests the matchers of a selector or of remote read on labels.
 
 A regular expression has to match the whole value, and a dot also matches a line break, as in Prometheus 3. Arrow
 evaluates it with RE2, which has Go's syntax and takes linear time.
@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
+from itertools import compress
 from typing import Final
 
 import numpy as np
@@ -32,6 +33,22 @@ def match_labels(labels: Labels, matchers: Sequence[LabelMatcher]) -> Mask:
     for matcher in matchers if labels.count else ():
         is_match &= _test_values(labels.column(matcher.name), matcher)
     return is_match
+
+
+def select_values(matchers: Sequence[LabelMatcher], values: Sequence[str]) -> list[str]:
+    """Return the values of one label that satisfy all its matchers."""
+    kept = list(values)
+    for matcher in matchers:
+        if matcher.operator == "=":
+            kept = [value for value in kept if value == matcher.value]
+        elif kept:
+            kept = list(compress(kept, _test_values(pa.array(kept, pa.string()), matcher)))
+    return kept
+
+
+def list_accepted(matcher: LabelMatcher) -> list[str] | None:
+    """Return the only values that satisfy a matcher, or None if it does not list them."""
+    return list_values(matcher) if matcher.operator in ("=", "=~") else None
 
 
 def matches_missing_label(matcher: LabelMatcher) -> bool:

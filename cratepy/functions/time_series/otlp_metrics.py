@@ -111,8 +111,10 @@ def _print_labels(attributes: Any, resource: Any, name: str | None = None, bound
     return orjson.dumps(label_point(attributes, resource) | further).decode()
 
 
-def _print_target(resource: Mapping[str, Any]) -> str:
-    """Return the labels of a resource's ``target_info`` as JSON."""
+def _print_target(resource: Mapping[str, Any]) -> str | None:
+    """Return the labels of a resource's ``target_info`` as JSON. Without any label, a series matches no selector."""
+    if _name_target(resource) is None:
+        return None
     return _print_labels({key: value for key, value in resource.items() if key not in _IDENTIFYING}, resource)
 
 

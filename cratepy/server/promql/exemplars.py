@@ -23,7 +23,7 @@ from cratepy.server.promql.api_calls import ApiCall
 from cratepy.sql.promql.otlp_sources import NEEDED_COLUMNS, complete_relation, list_names, narrow_points
 from cratepy.sql.promql.parser import parse_query
 from cratepy.sql.promql.sources import Columns, describe_series_table
-from cratepy.types.data_types import TIMESTAMPTZ
+from cratepy.types.data_types import TIMESTAMPTZ_MICROS
 
 _COLUMNS: Final = frozenset({"time", "metric", "labels", "value", "exemplar_labels"})
 #: An exemplar of OTLP is looked for in the points up to this long after it.
@@ -41,7 +41,7 @@ async def query_exemplars(api: ApiCall) -> Reply:
         raise BadRequest("end timestamp must not be before start timestamp")
     tree = await api.parse(parse_query, api.parameters.text("query"), parameter="query")
     selectors = list(dict.fromkeys(selector.matchers for selector, _ in list_selectors(tree)))
-    period, found = [(TIMESTAMPTZ, start_ms), (TIMESTAMPTZ, end_ms)], set[_Exemplar]()
+    period, found = [(TIMESTAMPTZ_MICROS, start_ms * 1000), (TIMESTAMPTZ_MICROS, end_ms * 1000)], set[_Exemplar]()
     for table, write, convert in (
         ("exemplars", _select_written, _convert_written),
         ("metrics", _select_otlp, _convert_otlp),

@@ -13,7 +13,7 @@ from cratepy.protocols.promql.replies import encode_data
 from cratepy.server.ingest.endpoint import Reply
 from cratepy.server.promql.api_calls import ApiCall
 from cratepy.sql.promql.otlp_sources import NEEDED_COLUMNS, complete_relation
-from cratepy.types.data_types import TIMESTAMPTZ
+from cratepy.types.data_types import TIMESTAMPTZ_MICROS
 
 _FIELDS: Final = ("type", "help", "unit")
 #: OpenTelemetry's metrics are those that have a point at most this long before the table's last one.
@@ -60,7 +60,9 @@ async def _select_recent(api: ApiCall, relation: str) -> list[tuple[Any, ...]]:
         return []
     first_ms = min(last_ms, api.session.services.clock.wall_ms()) - _RECENT_MS
     outputs = "metric, kind, unit, is_monotonic, temporality, description"
-    return await api.select(f'SELECT DISTINCT {outputs} FROM {relation} WHERE "time" >= $1', [(TIMESTAMPTZ, first_ms)])
+    return await api.select(
+        f'SELECT DISTINCT {outputs} FROM {relation} WHERE "time" >= $1', [(TIMESTAMPTZ_MICROS, first_ms * 1000)]
+    )
 
 
 def _describe_point(

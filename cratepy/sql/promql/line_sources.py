@@ -117,6 +117,7 @@ def _describe_fields(table: TableDefinition, matchers: Sequence[LabelMatcher]) -
             relation=quoted_name(table.name.schema, table.name.name),
             time=quoted_name(time.name),
             value=quoted_name(fields[metric].name) + "::integer" * (fields[metric].type == BOOLEAN),
+            is_sparse=True,
             keys=keys,
             name=quote_literal(metric),
             labels=labels,

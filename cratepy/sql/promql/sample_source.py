@@ -23,6 +23,8 @@ class SampleSource:
     time: str
     #: A number. A row with NULL is no sample. It is None if ``is_histogram`` is set.
     value: str | None
+    #: True if some series of the rows may have no value at all, so that a list of series has to look for one.
+    is_sparse: bool = False
     is_stale: str | None = None
     #: Expressions that are cheap to read, and that together determine ``name`` and ``labels``.
     keys: tuple[str, ...]

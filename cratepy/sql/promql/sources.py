@@ -1,36 +1,111 @@
-"""Finds the tables that may hold the samples of a selector."""
+"""Finds the tables that may hold the samples of a selector.
+
+==================================  ======================  =======================
+Relation                            Default schemas         Described by
+==================================  ======================  =======================
+``samples`` and ``histograms``      ``prometheus``          this module
+``metrics``                         ``otel``                ``otlp_sources``
+a measurement of line protocol      all                     ``line_sources``
+==================================  ======================  =======================
+
+A relation that the user may not read is left out, so it shows neither in a result nor in an error.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import Final
 
-from cratepy.model.catalog.names import quoted_name
+from cratepy.errors import MissingPrivilege
+from cratepy.model.catalog.kept_conflicts import keeps_undeclared_keys, undeclared_key_type
+from cratepy.model.catalog.names import RelationName, quoted_name
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.sql_text import quote_literal
 from cratepy.model.plan.promql import NAME_LABEL, LabelMatcher
 from cratepy.sql.analyze.catalog import CatalogView
+from cratepy.sql.promql.line_sources import find_line_sources
+from cratepy.sql.promql.otlp_sources import describe_otlp_metrics
 from cratepy.sql.promql.sample_source import SampleSource
-from cratepy.types.data_types import TEXT
+from cratepy.types.data_types import TEXT, DataType
+
+#: The schema in which agents create each of their tables unless they name another one.
+_DEFAULT_SCHEMAS: Final = dict.fromkeys(("samples", "histograms", "exemplars", "metadata"), "prometheus") | {
+    "metrics": "otel"
+}
+_SERIES_COLUMNS: Final = frozenset({"time", "metric", "labels"})
+
+#: The types of a relation's columns by their names.
+Columns = Mapping[str, DataType]
 
 
-def find_sources(catalog: CatalogView, schemas: Sequence[str], matchers: Sequence[LabelMatcher]) -> list[SampleSource]:
-    """Return the sources in these schemas, or in the default ones, that can have series for the matchers."""
-    tables = [catalog.find((schema, "samples")) for schema in schemas or ("prometheus",)]
-    return [_describe_samples(table, matchers) for table in tables if isinstance(table, TableDefinition)]
+def find_sources(
+    catalog: CatalogView, schemas: Sequence[str], matchers: Sequence[LabelMatcher], describe: Callable[[str], Columns]
+) -> list[SampleSource]:
+    """Return the sources in these schemas, or in the default ones, that can have series for the matchers.
+
+    ``describe`` returns the columns of a view. Raises MissingPrivilege if the user could read no source at all.
+    """
+    check_may_read(catalog, schemas)
+
+    def find(table: str) -> Iterator[tuple[RelationName, Columns]]:
+        for name in list_readable(catalog, schemas, table):
+            if isinstance(found := catalog.find((name.schema, name.name)), TableDefinition):
+                yield name, {column.name: column.type for column in found.columns}
+            else:
+                yield name, describe(quoted_name(name.schema, name.name))
+
+    sources = [
+        describe_series_table(catalog, name, columns, matchers)
+        for table, needed in (("samples", "value"), ("histograms", "scale"))
+        for name, columns in find(table)
+        if columns.keys() >= {*_SERIES_COLUMNS, needed}
+    ]
+    for name, columns in find("metrics"):
+        sources += describe_otlp_metrics(name, columns, matchers)
+    return sources + find_line_sources(catalog, schemas, matchers)
 
 
-def _describe_samples(table: TableDefinition, matchers: Sequence[LabelMatcher]) -> SampleSource:
-    """Return the source for a table of remote write."""
-    types = {column.name: column.type for column in table.columns}
-    declared = {field.name for field in types.get("labels", TEXT).fields if field.type == TEXT}
-    columns = {one.name: f"labels[{quote_literal(one.name)}]" for one in matchers if one.name in declared}
+def check_may_read(catalog: CatalogView, schemas: Sequence[str]) -> None:
+    """Raise MissingPrivilege if the user may read nothing in the schemas, or nothing at all if there are none.
+
+    An alert rule must not stay silent for lack of a privilege. The error depends only on the user's privileges, so it
+    does not tell which tables exist.
+    """
+    access = catalog.access
+    if not (any(map(access.may_read_somewhere, schemas)) if schemas else access.may_read_somewhere()):
+        place = f"the schema {', '.join(map(quote_literal, schemas))}" if schemas else "any table of metrics"
+        raise MissingPrivilege(f"Missing 'DQL' privilege on {place} for user '{access.user}'")
+
+
+def list_readable(catalog: CatalogView, schemas: Sequence[str], table: str) -> list[RelationName]:
+    """Return the relations with the name of an agent's table that the user may read, in the schemas or its default."""
+    return [
+        RelationName(schema, table)
+        for schema in schemas or (_DEFAULT_SCHEMAS[table],)
+        if catalog.access.may("DQL", schema, table) and catalog.find((schema, table)) is not None
+    ]
+
+
+def describe_series_table(
+    catalog: CatalogView, name: RelationName, columns: Columns, matchers: Sequence[LabelMatcher]
+) -> SampleSource:
+    """Return the source for a relation with the columns that remote write gives it."""
+    labels, table = columns.get("labels", TEXT), catalog.find((name.schema, name.name))
+    names = {matcher.name for matcher in matchers}
+    is_open = labels.policy == "dynamic" and undeclared_key_type(labels) == TEXT
+    # A subscript reads any label of a table that has reached its limit on columns.
+    if not (is_open and isinstance(table, TableDefinition) and keeps_undeclared_keys(table)):
+        names &= {field.name for field in labels.fields if field.type == TEXT}
+    is_histogram = name.name == "histograms"
     return SampleSource(
-        relation=quoted_name(table.name.schema, table.name.name),
+        relation=quoted_name(name.schema, name.name),
         time='"time"',
-        value="value",
-        is_stale="is_stale" if "is_stale" in types else None,
-        keys=("series_id",) if "series_id" in types else ("metric", "labels"),
+        value=None if is_histogram else "value",
+        is_stale="is_stale" if "is_stale" in columns else None,
+        # The query of a view may change the labels, or make up the ids.
+        keys=("series_id",) if "series_id" in columns and isinstance(table, TableDefinition) else ("metric", "labels"),
         name="metric",
         labels="labels",
-        label_columns={**columns, NAME_LABEL: "metric"},
+        label_columns={**{one: f"labels[{quote_literal(one)}]" for one in sorted(names)}, NAME_LABEL: "metric"},
+        is_histogram=is_histogram,
     )

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from cratepy import limits
@@ -38,7 +39,7 @@ from cratepy.sql.analyze.expression.option_values import evaluate_constant
 from cratepy.sql.analyze.query.scope import Scope
 from cratepy.sql.parse import tree
 from cratepy.sql.parse.parser import parse
-from cratepy.types.data_types import BIGINT, BOOLEAN, DOUBLE, INTERVAL, TEXT, TIMESTAMPTZ, array_of, object_of
+from cratepy.types.data_types import BIGINT, BOOLEAN, DOUBLE, INTERVAL, TEXT, TIMESTAMPTZ, DataType, array_of, object_of
 
 if TYPE_CHECKING:
     from cratepy.sql.promql.sample_source import SampleSource
@@ -97,7 +98,9 @@ def analyze_promql(context: Context, call: tree.Function) -> SeriesEvaluation:
         a = ExpressionAnalyzer(context, Scope(), clause="a function in FROM")
         for selector, around in promql.list_selectors(expression):
             bounds = _bound_times(a, call, arguments, selector, around, is_listing=output == LABEL_SETS)
-            for source in find_sources(context.catalog, arguments.schemas, selector.matchers):
+            for source in find_sources(
+                context.catalog, arguments.schemas, selector.matchers, partial(_describe, context)
+            ):
                 if len(scans) >= limits.PROMQL_SCANS_MAX:
                     raise StatementTooComplex(f"A PromQL query may scan {limits.PROMQL_SCANS_MAX} tables")
                 scans.append(_analyze_source(a, call, source, selector, bounds, is_listing=output == LABEL_SETS))
@@ -196,6 +199,21 @@ def _as_generated_sql(context: Context) -> Iterator[None]:
         catalog.binding, context.name_trace, context.named_relations = before
 
 
+def _describe(context: Context, relation: str) -> dict[str, DataType]:
+    """Return the types of the columns of an item of FROM."""
+    return {item.name: item.expression.type for item in _analyze_select(context, f"SELECT * FROM {relation}").items}
+
+
+def _analyze_select(context: Context, text: str) -> Project:
+    from cratepy.sql.analyze.query.queries import analyze_query  # avoids an import cycle
+
+    (parsed,) = parse(text)
+    assert isinstance(parsed.tree, tree.Query)
+    project = analyze_query(context, parsed.tree, parent=None, with_names={}).relation
+    assert isinstance(project, Project)
+    return project
+
+
 def _bound_times(
     a: ExpressionAnalyzer,
     call: tree.Function,
@@ -234,24 +252,21 @@ def _analyze_source(
     is_listing: bool,
 ) -> tuple[Relation, SeriesInput]:
     """Return the rows of a source that a selector may need, and how they are read as samples."""
-    from cratepy.functions.promql.matchers import list_values
-    from cratepy.sql.analyze.query.queries import analyze_query  # avoids an import cycle
+    from cratepy.functions.promql.matchers import list_accepted
 
     context = a.context
     listed = [
         (source.label_columns[one.name], values)
         for one in selector.matchers
-        if one.operator in ("=", "=~") and one.name in source.label_columns
-        if (values := list_values(one)) is not None and "" not in values
+        if one.name in source.label_columns
+        if (values := list_accepted(one)) is not None and "" not in values
     ]
     fields = {name: f'"{name}"' for name in _HISTOGRAM_FIELDS} if source.is_histogram else {"value": str(source.value)}
     is_stale = [] if source.is_stale is None or is_listing else [source.is_stale]
     outputs = [source.time, source.name, source.labels, *source.keys, *fields.values(), *is_stale]
     outputs += [column for column, _ in listed]
-    (parsed,) = parse(f"SELECT {', '.join(outputs)} FROM {source.relation} WHERE {source.condition}")
-    assert isinstance(parsed.tree, tree.Query)
-    project = analyze_query(context, parsed.tree, parent=None, with_names={}).relation
-    assert isinstance(project, Project)
+    condition = source.condition + (f" AND {source.value} IS NOT NULL" if is_listing and source.is_sparse else "")
+    project = _analyze_select(context, f"SELECT {', '.join(outputs)} FROM {source.relation} WHERE {condition}")
     analyzed = (item.expression for item in project.items)
     time, name, labels = next(analyzed), next(analyzed), next(analyzed)
     time = time if time.type.is_timestamp else cast_to(context, time, TIMESTAMPTZ)
