@@ -240,9 +240,8 @@ def test_a_read_by_key_finds_exactly_the_matching_rows() -> None:
         read = as_key_read(
             Scan(table_uuid=table.uuid, table=table.name, columns=columns, filter=condition), states[kind]
         )
-        if read is None:
+        if not isinstance(read, KeyRead):
             continue
-        assert isinstance(read, KeyRead)
         reads, context = reads + 1, maker.context
         keys = [evaluate_expression(value, {}, context) for (value,) in read.keys]
         if read.key_list is not None:

@@ -231,8 +231,8 @@ def test_a_template_says_why_it_was_not_used(single: Client) -> None:
     assert "first query of its shape" in reasons("SELECT name AS shape FROM hosts WHERE name > 'a'")
     assert "template was made from" in reasons("SELECT name AS shape FROM hosts WHERE name > 'b'")
     assert AccessPath.PLAN_TEMPLATES in single.explained("SELECT name AS shape FROM hosts WHERE name > 'c'")[0]
-    joined = "SELECT 1 FROM hosts a JOIN hosts b ON a.id = b.id WHERE a.name > '{}'"
-    assert ["has a join" in reasons(joined.format(value)) for value in "abcdef"] == [False, *[True] * 5]
+    named = "SELECT name > '{}' FROM hosts"
+    assert ["a result column" in reasons(named.format(value)) for value in "abcdef"] == [False, *[True] * 5]
 
 
 @pytest.fixture(scope="module")

@@ -68,8 +68,10 @@ class AccessPath(StrEnum):
         "The table is scanned, and **a scan sees only the last refresh**.",
     )
     PLAN_TEMPLATES = (
-        "plan_templates", _READS, "server.session.plan_templates",
-        "A query that differs from known ones only in the literals that it compares with.",
+        "plan_templates", _BOTH,
+        "server.session.plan_templates, sql.parse.literal_slots, sql.plan.generic_plans",
+        "A query that differs from known ones only in the literals of its conditions, or a statement that differs "
+        "only in its comments",
         "Each text is compiled.",
     )
     ROW_COUNTS = (

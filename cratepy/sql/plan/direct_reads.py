@@ -50,6 +50,7 @@ from cratepy.model.plan.relations import (
     with_children,
 )
 from cratepy.model.plan.walk import column_ids, expressions_of, map_keys, operators, subexpressions
+from cratepy.model.settings.access_paths import Declined
 from cratepy.records import dataclass
 from cratepy.sql.plan.distribute.placement import shard_sources
 from cratepy.sql.plan.predicates import merge_predicates
@@ -106,26 +107,32 @@ def as_row_count(relation: Relation, columns: tuple[OutputColumn, ...], state: C
 # --- rows by key -----------------------------------------------------------------------------------------------------
 
 
-def as_key_read(relation: Relation, state: ClusterState) -> Relation | None:
+def as_key_read(relation: Relation, state: ClusterState, *, has_subqueries: bool = False) -> Relation | Declined | None:
     """Rewrite a single-table query whose filter fixes the primary key or ``_id`` to use a KeyRead.
 
-    Only projections, sorts and limits may be above the scan. Return None for any other query, and for one that has
-    volatile expressions, needs an index or reads a system column that a read by key cannot return.
+    Only projections, sorts and limits may be above the scan. Decline any other query, and one that has volatile
+    expressions, needs an index or reads a system column that a read by key cannot return. Return None if no filter
+    names a key. ``has_subqueries`` tells that other queries run before this one.
     """
+    keyed = [one for one in operators(relation) if isinstance(one, Scan) and _filters_by_key(one, state)]
+    if not keyed:
+        return None
+    if has_subqueries:
+        return Declined("the query has a subquery")
     above: list[Project | Sort | Limit] = []
     scan = relation
     while isinstance(scan, Project | Sort | Limit):
         above.append(scan)
         scan = scan.child
-    if not isinstance(scan, Scan) or scan.filter is None or scan.matches:
-        return None
-    table = state.tables.get(scan.table_uuid)
-    pinned = None if table is None else _extract_keys(scan, table.definition)
-    if pinned is None or is_volatile(scan.filter) or _needs_index(scan.filter):
-        return None
-    expressions = (expression for operator in above for expression in expressions_of(operator))
-    if any(is_volatile(one, counts_user_functions=False) or _needs_index(one) for one in expressions):
-        return None
+    if not isinstance(scan, Scan) or scan.filter is None:
+        return Declined("the query does more than select, sort and limit the rows of one table")
+    if (pinned := _extract_keys(scan, state.tables[scan.table_uuid].definition)) is None:
+        return Declined("the filter does not limit every column of the primary key to a short list of values")
+    expressions = [expression for operator in above for expression in expressions_of(operator)]
+    if scan.matches or any(map(_needs_index, (scan.filter, *expressions))):
+        return Declined("the query searches an index")
+    if is_volatile(scan.filter) or any(is_volatile(one, counts_user_functions=False) for one in expressions):
+        return Declined("the query calls a function whose value may change between calls")
     read = KeyRead(
         table_uuid=scan.table_uuid,
         table=scan.table,
@@ -141,7 +148,18 @@ def as_key_read(relation: Relation, state: ClusterState) -> Relation | None:
             result = _attach_operator(operator, result)
     result = prune_columns(result)
     read_columns = [column for leaf in operators(result) if isinstance(leaf, KeyRead) for column in leaf.columns]
-    return result if all(_is_readable(column) for column in read_columns) else None
+    if not all(map(_is_readable, read_columns)):
+        return Declined("the query selects a system column that only a scan has")
+    return result
+
+
+def _filters_by_key(scan: Scan, state: ClusterState) -> bool:
+    """Return True if the scan's filter reads ``_id`` or a column of the primary key."""
+    if scan.filter is None or (table := state.tables.get(scan.table_uuid)) is None:
+        return False
+    sources = {"_id", "_uid", *(get_key_column(table.definition, name).source for name in table.definition.primary_key)}
+    read = column_ids(scan.filter)
+    return any(column.id in read and column.source in sources for column in scan.columns)
 
 
 def _attach_operator(operator: Project | Sort | Limit, child: Relation) -> Relation:

@@ -11,6 +11,7 @@ COPY cannot be explained.
 from __future__ import annotations
 
 from dataclasses import field, replace
+from functools import partial
 from typing import Final, assert_never
 
 import msgspec
@@ -236,8 +237,8 @@ def _plan_phases(
         subqueries = tuple(replace(one, relation=push_down_to_foreign(one.relation)) for one in optimized.subqueries)
         optimized = replace(optimized, relation=push_down_to_foreign(optimized.relation), subqueries=subqueries)
     direct: Relation | None = None
-    if may_be_direct and not optimized.subqueries:
-        direct = _rewrite_as_direct_read(optimized.relation, columns, context, is_for_change=is_for_change)
+    if may_be_direct:
+        direct = _rewrite_as_direct_read(optimized, columns, context, is_for_change=is_for_change)
     plan = plan_query(
         optimized if direct is None else replace(optimized, relation=direct),
         columns=columns,
@@ -251,16 +252,22 @@ def _plan_phases(
 
 
 def _rewrite_as_direct_read(
-    relation: Relation, columns: tuple[OutputColumn, ...], context: PlannerContext, *, is_for_change: bool
+    optimized: Optimized, columns: tuple[OutputColumn, ...], context: PlannerContext, *, is_for_change: bool
 ) -> Relation | None:
-    """Rewrite the relation to a row count or a read by key, which need no distributed phases.
+    """Rewrite the query to a row count or a read by key, which need no distributed phases.
 
     Return None if it needs a scan.
     """
-    paths, state = context.paths, context.state
+    paths, state, relation, has_subqueries = (
+        context.paths,
+        context.state,
+        optimized.relation,
+        bool(optimized.subqueries),
+    )
     key_paths = PlanningScope({}, paths.path_notes) if is_for_change else paths
-    count = run_path(AccessPath.ROW_COUNTS, paths, as_row_count, relation, columns, state)
-    return count or run_path(AccessPath.KEY_READS, key_paths, as_key_read, relation, state)
+    count = None if has_subqueries else run_path(AccessPath.ROW_COUNTS, paths, as_row_count, relation, columns, state)
+    by_key = partial(as_key_read, has_subqueries=has_subqueries)
+    return count or run_path(AccessPath.KEY_READS, key_paths, by_key, relation, state)
 
 
 def _plan_insert(statement: AnalyzedInsert, context: PlannerContext) -> InsertPlan:

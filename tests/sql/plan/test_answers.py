@@ -77,5 +77,5 @@ def test_no_random_relation_is_mistaken_for_a_read_by_key_or_a_row_count() -> No
     for seed in range(SEEDS):
         relation = random_relation(random.Random(seed))
         if sum(isinstance(node, Scan) for node in operators(relation)) > 1:
-            assert as_key_read(relation, state(3)) is None
+            assert not isinstance(as_key_read(relation, state(3)), Relation)
             assert as_row_count(relation, (), state(3)) is None
