@@ -6,7 +6,7 @@ An expression has been checked, and has no parentheses. All times and durations 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Final, assert_never
+from typing import Final, Literal, assert_never
 
 import msgspec
 
@@ -97,7 +97,7 @@ class Operation(msgspec.Struct, frozen=True, tag_field="$", tag="op", kw_only=Tr
     labels: tuple[str, ...] = ()
     is_on: bool = False
     #: ``left`` for group_left and ``right`` for group_right, and the labels that those take from the other side.
-    group: str | None = None
+    group: Literal["left", "right"] | None = None
     included: tuple[str, ...] = ()
 
 

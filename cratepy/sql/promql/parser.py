@@ -9,7 +9,7 @@ from __future__ import annotations
 import math
 import sys
 from datetime import timedelta
-from typing import Any, Final
+from typing import Any, Final, Literal
 
 from cratepy import limits
 from cratepy.caches import Cache, CacheName
@@ -33,7 +33,7 @@ from cratepy.model.plan.promql import (
     Subquery,
     type_of,
 )
-from cratepy.sql.promql.tokens import MaskedQuery, mask_literals
+from cratepy.sql.promql.tokens import ADDED_LABEL, MaskedQuery, mask_literals
 
 #: The step of a subquery that gives none, which is Prometheus' default for ``evaluation_interval``.
 _DEFAULT_STEP_MS: Final = 60_000
@@ -42,6 +42,7 @@ _DURATION_MS_MAX: Final = (2**63 - 1) // 1_000_000
 #: A time after ``@`` that is further from 1970 is taken to be this far. No sample is near it, and no sum overflows.
 _TIME_MS_MAX: Final = 2**60
 _MATCH_OPERATORS: Final = {"Equal": "=", "NotEqual": "!=", "Re": "=~", "NotRe": "!~"}
+_GROUPS: Final[dict[str, Literal["left", "right"]]] = {"ManyToOne": "left", "OneToMany": "right"}
 _PARSED: Final[Cache[str, Node]] = Cache(CacheName.PROMQL_QUERIES, limits.PROMQL_PARSED_CHARS_MAX)
 
 
@@ -114,7 +115,7 @@ class _Converter:
         if node.matchers.or_matchers:
             raise ValueError('unexpected "or" in label matching')
         matchers = [] if node.name is None else [LabelMatcher(NAME_LABEL, "=", node.name)]
-        for one in node.matchers.matchers:
+        for one in (one for one in node.matchers.matchers if one.name != ADDED_LABEL):
             name, value = self._masked.unmask(one.name), self._masked.unmask(one.value)
             if name == NAME_LABEL and node.name is not None:
                 raise ValueError(f'metric name must not be set twice: "{node.name}" or "{value}"')
@@ -191,7 +192,7 @@ class _Converter:
             returns_bool=modifier.return_bool,
             labels=labels,
             is_on=is_on,
-            group={"ManyToOne": "left", "OneToMany": "right"}.get(_name_of(modifier.card)),
+            group=_GROUPS.get(_name_of(modifier.card)),
             included=included,
         )
 

@@ -36,6 +36,8 @@ _ZERO: Final = re.compile(r"(?:[0.]+(?:ms|[smhdwy])?)")
 _OPERATORS: Final = frozenset({*"+-*/%^<>", "==", "!=", "<=", ">=", "and", "or", "unless", "atan2"})
 #: A placeholder is this character, which no name in a query has, and the index of the string.
 _MARK: Final = "~"
+#: The label of a matcher that is added to each selector with braces.
+ADDED_LABEL: Final = _MARK
 _PLACEHOLDER: Final = re.compile(rf"{_MARK}(\d+)")
 
 
@@ -65,6 +67,9 @@ def mask_literals(query: str) -> MaskedQuery:
         if kind == "string":
             written.append(f'"{_MARK}{len(strings)}"')
             strings.append(_decode_string(token))
+        elif token == "{":
+            # The library cannot tell from placeholders whether a selector has a matcher that requires a label.
+            written.append(f'{{"{ADDED_LABEL}"="x",')
         elif kind != "number":
             written.append(token)
         else:
