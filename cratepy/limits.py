@@ -486,6 +486,11 @@ UPDATE_BYTES: Final = 16 * MIB
 UPDATE_FIRST_ROWS: Final = 1024
 #: Batches up to this many rows are written on the event loop; larger ones on a worker thread.
 WRITE_INLINE_ROWS: Final = 16
+#: The rows, and the values, of an INSERT that is written as tuples on the event loop, at 15 to 30 µs a row.
+FEW_ROWS_MAX: Final = 64
+FEW_ROWS_VALUES_MAX: Final = 1_024
+#: Up to this many of them travel to other nodes one by one, which is cheaper than making a block of them.
+FEW_ROWS_SENT_SINGLY_MAX: Final = 8
 #: The warnings about converted values that one statement gives.
 WRITE_WARNINGS_MAX: Final = 20
 #: The largest batch, in bytes, that is written on the event loop.
@@ -513,9 +518,9 @@ ID_POOL_REFILL_IDS: Final = 8_192
 ID_POOLS_MAX: Final = 32
 #: Consecutive single rows that go to one shard. This must be a power of two.
 ID_TURN_ROWS_MAX: Final = 1_024
-#: Finding an id for that shard takes one try per shard on average. The most shards, and the most tries for one row.
+#: Ids for the other shards are kept for their turns. The most shards, and the ids that are generated at a time.
 ID_TURN_SHARDS_MAX: Final = 16
-ID_TURN_TRIES_MAX: Final = 64
+ID_TURN_REFILL_IDS: Final = 128
 #: Memory for the stored texts of objects that clients send repeatedly, and the columns that have such texts.
 OBJECT_CACHE_BYTES_MAX: Final = 16 * MIB
 OBJECT_CACHE_COLUMNS_MAX: Final = 64
@@ -630,8 +635,6 @@ INGEST_FEW_LINES_MAX: Final = 100
 INGEST_FEW_VALUES_MAX: Final = 1_000
 INGEST_FEW_TABLES_MAX: Final = 16
 INGEST_FEW_COLUMNS_MAX: Final = 300
-#: The most rows of an agent's batch that are written as single rows.
-INGEST_SINGLE_ROWS_MAX: Final = 8
 #: The smallest remote write whose series are decoded as arrays, and the bytes of it that are decoded at once.
 INGEST_PLAIN_BODY_BYTES_MIN: Final = 8 * KIB
 INGEST_PLAIN_RUN_BYTES: Final = 2 * MIB
@@ -842,8 +845,8 @@ SCRUB_CHUNK_BYTES: Final = 1 * MIB
 #: If a translog fsync takes this long while others wait, another thread starts syncing; and the most such threads.
 COMMIT_PATIENCE_S: Final = 0.005
 COMMIT_HELPERS_MAX: Final = 3
-#: After a commit for this many writers, the syncs of one turn of the event loop are requested together.
-COMMIT_SIBLINGS_MIN: Final = 3
+#: After this many turns without a write, the event loop stops looking for syncs to request at the end of each.
+COMMIT_IDLE_TURNS_MAX: Final = 200
 #: Callers waiting for group commits of a node.
 DURABILITY_WAITERS_MAX: Final = 65_536
 

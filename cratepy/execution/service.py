@@ -60,6 +60,7 @@ from cratepy.execution.system.load_history import LoadHistory
 from cratepy.execution.system.tables import SystemTables
 from cratepy.execution.writes.admission import WriteAdmission
 from cratepy.execution.writes.inserts import StaleInBulk
+from cratepy.execution.writes.row_statements import RowStatements
 from cratepy.execution.writes.write_service import WriteService
 from cratepy.functions.evaluate import evaluate_expression
 from cratepy.model.catalog.names import RelationName
@@ -174,6 +175,9 @@ class ExecutionService:
             writes=self._writes,
             run=self._resume_in_task,
             name_of=self._node_name,
+        )
+        self.row_statements = RowStatements(
+            cluster=cluster, jobs=self._jobs, writer=self._writes.few_rows, name_of=self._node_name
         )
         self._local_copy = LocalCopy(cluster=cluster, blocks=self._writes.blocks, outside=outside)
         self._readers = DistributedCopy(
@@ -398,7 +402,7 @@ class ExecutionService:
             cluster=self._cluster,
             blocks=self._writes.blocks,
             objects=self._writes.objects,
-            begin_row=self._writes.write_nowait,
+            few_rows=self._writes.few_rows,
         )
 
     async def _run_job(

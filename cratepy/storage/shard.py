@@ -258,6 +258,15 @@ class Shard:
         """
         return self._writer.write_row(id, row, primary_term=primary_term, is_awaited=is_awaited, operation=operation)
 
+    def write_rows(
+        self, rows: Sequence[tuple[str, TupleRow]], are_new: list[bool], *, primary_term: int, is_awaited: bool
+    ) -> None:
+        """Insert a few rows like :meth:`write_row`, and append to ``are_new`` for each whether it was written.
+
+        If this raises, ``are_new`` tells how far it has got.
+        """
+        self._writer.write_rows(rows, are_new, primary_term=primary_term, is_awaited=is_awaited)
+
     # --- replication ---
 
     @property

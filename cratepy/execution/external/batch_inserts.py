@@ -26,7 +26,7 @@ from cratepy import limits
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import ConversionError, CrateError, VersionConflict
 from cratepy.execution.column_values import column_of_values, evaluate_constants
-from cratepy.execution.external.few_rows import SHARED_TEXTS, STORED_AS_GIVEN, BeginRow, insert_few_rows
+from cratepy.execution.external.batch_rows import SHARED_TEXTS, STORED_AS_GIVEN, list_rows
 from cratepy.execution.external.files.formats.parquet_rows import column_type, parse_parquet
 from cratepy.execution.external.files.formats.parquet_values import ParquetValueStats
 from cratepy.execution.external.files.options import parse_copy_options
@@ -35,6 +35,7 @@ from cratepy.execution.external.files.values.rounded_times import choose_parsed_
 from cratepy.execution.external.undeclared_labels import find_undeclared_labels, list_rows_of_labels
 from cratepy.execution.results import BatchResult
 from cratepy.execution.writes.block_writer import BlockWriter, ReadColumns, SchemaChangeNeeded
+from cratepy.execution.writes.few_rows import FewRowsWriter
 from cratepy.execution.writes.rows.known_objects import KnownObjects
 from cratepy.execution.writes.rows.layout import TableLayout
 from cratepy.execution.writes.rows.object_cache import EncodedObjects, ObjectCache
@@ -46,6 +47,7 @@ from cratepy.model.plan.expressions import Expression, Parameter
 from cratepy.model.plan.parameter_columns import ObjectTexts
 from cratepy.model.plan.plans import InsertPlan, StatementContext
 from cratepy.model.plan.walk import subexpressions
+from cratepy.model.settings.access_paths import AccessPath, run_path
 from cratepy.protocols.http import json_numbers
 from cratepy.protocols.ingest.batches import FlatRows
 from cratepy.records import dataclass
@@ -63,7 +65,7 @@ class BatchInserter:
     cluster: ClusterService
     blocks: BlockWriter
     objects: ObjectCache
-    begin_row: BeginRow
+    few_rows: FewRowsWriter
 
     async def insert(
         self, plan: InsertPlan, context: StatementContext, batch: pa.RecordBatch, flat: FlatRows | None
@@ -73,15 +75,12 @@ class BatchInserter:
         ``flat`` is what one of the node's own decoders knows about the rows. It is trusted.
         """
         assert tuple(batch.schema.names) == plan.targets
-        if flat is None or (few := await insert_few_rows(self.begin_row, plan, context, batch, flat)) is None:
-            return await self._insert_block(plan, context, batch, flat)
-        first, left = few
-        if not left:
-            return first
-        rest = await self._insert_block(plan, context, batch.take(pa.array(left, pa.int64())), flat)
-        errors = first.errors | {left[row]: error for row, error in rest.errors.items()}
-        skipped = first.skipped | {left[row] for row in rest.skipped}
-        return BatchResult(first.written + rest.written, errors, skipped, rest.warnings)
+        if flat is not None and (rows := list_rows(plan, batch, flat)) is not None:
+            started = run_path(AccessPath.SINGLE_WRITES, context, self.few_rows.start, plan, context, rows)
+            if started is not None:
+                outcome = await self.few_rows.finish(started)
+                return BatchResult(outcome.written, outcome.errors, outcome.skipped, ())
+        return await self._insert_block(plan, context, batch, flat)
 
     async def _insert_block(
         self, plan: InsertPlan, context: StatementContext, batch: pa.RecordBatch, flat: FlatRows | None

@@ -303,11 +303,9 @@ class BlockWriter:
             block.ids, block.routing_hashes = run_path(AccessPath.ID_POOLS, context, take_ids) or ((), None)
 
     def row_ids(self, layout: TableLayout, context: StatementContext) -> TakeIds:
-        """Return the source of the generated id of a single row, which keeps consecutive rows on one
-        shard if it can.
-        """
+        """Return the source of the generated ids of a few rows, which keeps consecutive rows on one shard if it can."""
         if _is_routed_by_new_ids(layout) and take_path(AccessPath.ID_POOLS, context):
-            return lambda _count: [self._row_turns.take(layout.definition, layout.shard_of)]
+            return partial(self._row_turns.take, layout.definition, layout.shard_of)
         return self._ids.take
 
     def _fill_and_start_write(

@@ -34,24 +34,27 @@ from cratepy.execution.writes.block_writer import (
 )
 from cratepy.execution.writes.bulk_rows import bulk_columns, cast_elements
 from cratepy.execution.writes.combining import FinishBulk, InsertCombiner, can_combine, may_join
+from cratepy.execution.writes.few_rows import FewRowsWriter, StartedRows
 from cratepy.execution.writes.in_order import skip_rows_after_failure
 from cratepy.execution.writes.returning import WrittenRows, returning_result
-from cratepy.execution.writes.routing.pending import PendingWrite, try_single_row_write
+from cratepy.execution.writes.routing.pending import InDoubt, PendingWrite, try_single_row_write
 from cratepy.execution.writes.routing.router import WriteRouter
 from cratepy.execution.writes.rows.column_changes import restart_if_widened
 from cratepy.execution.writes.rows.inferred_types import raw_targets, target_values
 from cratepy.execution.writes.rows.known_objects import KnownObjects
 from cratepy.execution.writes.rows.layout import LayoutCache, TableLayout
 from cratepy.execution.writes.rows.object_cache import ObjectCache
-from cratepy.execution.writes.rows.program import RowProgramCache, compile_row_insert, insert_program
+from cratepy.execution.writes.rows.program import RowProgramCache, insert_program
 from cratepy.execution.writes.rows.row_block import RowBlock, TargetValues
 from cratepy.execution.writes.rows.row_expressions import compute_inline_or_in_thread
 from cratepy.execution.writes.schema_evolution import definition_of
 from cratepy.execution.writes.single_changes import MUST_WAIT, NEEDS_COLUMNS, SingleRowChanges, count_unless_refused
+from cratepy.future import Future
 from cratepy.model.plan.expressions import Cast, Expression, Literal
 from cratepy.model.plan.parameter_columns import ParameterColumns
 from cratepy.model.plan.plans import InsertPlan, QueryPlan, StatementContext
 from cratepy.model.settings.access_paths import AccessPath, Declined, run_path, run_path_async
+from cratepy.shards.primary.writer import PrimaryWriter
 
 #: Runs a query on behalf of a statement, and returns a Result from which to receive batches.
 RunQuery = Callable[[QueryPlan, StatementContext], Awaitable[Result]]
@@ -71,6 +74,8 @@ class InsertExecutor:
         run_query: RunQuery,
         reader: RowReader,
         changes: SingleRowChanges,
+        few_rows: FewRowsWriter,
+        primary: PrimaryWriter,
         objects: ObjectCache,
     ) -> None:
         self._cluster = cluster
@@ -80,7 +85,8 @@ class InsertExecutor:
         self._layouts = layouts
         self._run_query = run_query
         self._reader = reader
-        self._singles = RowProgramCache(compile_row_insert)
+        self._few_rows = few_rows
+        self._primary = primary
         self._changes = changes
         self._objects = objects
         self._combinable = RowProgramCache(can_combine)
@@ -96,25 +102,48 @@ class InsertExecutor:
         return await self._insert_values(plan, context)
 
     def insert_nowait(self, plan: InsertPlan, context: StatementContext) -> PendingWrite | None:
-        """Start a single-row INSERT without waiting. Return None if nothing was done and `insert` must be used.
+        """Start an INSERT of a few rows without waiting. Return None if nothing was done and `insert` must be used.
 
         Raises CrateError, or StaleRouting if nothing was written.
         """
-        if plan.rows is None or len(plan.rows) != 1:
+        if plan.rows is None:
             return None
-        return run_path(AccessPath.SINGLE_WRITES, context, self._begin_row, plan, context)
+        begin = self._begin_row if len(plan.rows) == 1 else self._begin_rows
+        return run_path(AccessPath.SINGLE_WRITES, context, begin, plan, context)
 
     def _begin_row(self, plan: InsertPlan, context: StatementContext) -> PendingWrite | Declined:
-        layout = self._layout(plan)
-        insert = self._singles.of(plan, layout)
-        row = None if insert is None else insert.build_row(context, self._blocks.row_ids(layout, context))
-        if insert is None or row is None:
+        if (insert := self._few_rows.find_program(plan)) is None:
             return NEEDS_COLUMNS
+        layout = insert.layout
+        if (rows := insert.build_rows(context, (context.parameters,), self._blocks.row_ids(layout, context))) is None:
+            return NEEDS_COLUMNS
+        (row,) = rows
         if insert.change is not None:
             return self._changes.begin_change(insert.change, *row, context)
         outcome_of = count_unless_refused if insert.skips_duplicates else _duplicate_is_error
         shard_key = insert.shard_key_of(self._cluster.state, *row)
         return self._router.write_row_nowait(layout.definition, shard_key, "insert", *row, outcome_of) or MUST_WAIT
+
+    def _begin_rows(self, plan: InsertPlan, context: StatementContext) -> PendingWrite | Declined | None:
+        started = self._few_rows.start(plan, context, (context.parameters,))
+        if not isinstance(started, StartedRows):
+            return started
+        pending: PendingWrite = Future()
+
+        async def finish() -> int | CrateError:
+            outcome = await self._few_rows.finish(started)
+            if not outcome.errors:
+                return outcome.written
+            return _error_with_row_count(first_error(outcome.errors), written=outcome.written, count=outcome.count)
+
+        def on_durable(failure: BaseException | None) -> None:
+            pending.complete(len(started.rows) if failure is None else InDoubt(finish))
+
+        if started.is_only_unsynced:
+            self._primary.when_all_durable(started.positions, on_durable)
+        else:
+            pending.complete(InDoubt(finish))
+        return pending
 
     async def _insert_values(self, plan: InsertPlan, context: StatementContext) -> Result:
         """Execute INSERT … VALUES. Write nothing if a row is invalid, and raise the first error if a write fails.
@@ -272,12 +301,27 @@ class InsertExecutor:
                 return [BulkItem(0, error)]
             if written is not None:
                 return [BulkItem(written)]
+        elif (items := await self._insert_few(plan, context, parameter_rows, stops_at_error)) is not None:
+            return items
         build = partial(self._build_bulk, plan, context, stops_at_error)
         if isinstance(parameter_rows, ParameterColumns) and not stops_at_error:
             if may_join(parameter_rows, context, is_combinable=bool(self._combinable.of(plan, layout))):
                 return await self._combiner.insert(plan, context, parameter_rows, build)
         finish = await build(parameter_rows)
         return await finish()
+
+    async def _insert_few(
+        self, plan: InsertPlan, context: StatementContext, parameter_rows: Sequence[Sequence[Any]], stops_at_error: bool
+    ) -> list[BulkItem] | None:
+        """Write a small bulk INSERT … VALUES as tuples. Return None if nothing was written and it needs a block."""
+        if plan.rows is None or (plan.conflict is not None and plan.conflict.assignments):
+            return None
+        if stops_at_error and plan.conflict is None and self._layout(plan).key:
+            return None  # The rows after a duplicate key must not be written.
+        if isinstance(parameter_rows, ParameterColumns) and not _has_few_values(parameter_rows):
+            return None
+        started = run_path(AccessPath.SINGLE_WRITES, context, self._few_rows.start, plan, context, parameter_rows)
+        return None if started is None else _list_bulk_items(await self._few_rows.finish(started), len(plan.rows))
 
     async def _build_bulk(
         self, plan: InsertPlan, context: StatementContext, stops_at_error: bool, parameter_rows: Sequence[Sequence[Any]]
@@ -304,12 +348,7 @@ class InsertExecutor:
                 raise block.errors[row]
 
         async def finish() -> list[BulkItem]:
-            outcome = await self._blocks.write(program, block, context, started=started)
-            # Repeat one object, which `run_length_encode` exploits.
-            items = [BulkItem(width)] * len(parameter_rows)
-            for index in {row // width for row in (*outcome.errors, *outcome.skipped)}:
-                items[index] = _to_bulk_item(outcome, range(index * width, (index + 1) * width))
-            return items
+            return _list_bulk_items(await self._blocks.write(program, block, context, started=started), width)
 
         return finish
 
@@ -403,6 +442,22 @@ def _error_with_row_count(error: CrateError, *, written: int, count: int | None)
         return error
     done = f"{written} rows" if count is None else f"{written} of {count} rows"
     return type(error)(f"{error.message} ({done} were written)")
+
+
+def _has_few_values(rows: ParameterColumns) -> bool:
+    """Return True if the rows are few and small enough to become Python values on the event loop."""
+    return (
+        len(rows) <= limits.FEW_ROWS_MAX and rows.source_bytes <= limits.WRITE_INLINE_BYTES and not rows.has_many_texts
+    )
+
+
+def _list_bulk_items(outcome: BlockOutcome, width: int) -> list[BulkItem]:
+    """Return an item for each ``width`` consecutive rows."""
+    # Repeat one object, which `run_length_encode` exploits.
+    items = [BulkItem(width)] * (outcome.count // width)
+    for index in {row // width for row in (*outcome.errors, *outcome.skipped)}:
+        items[index] = _to_bulk_item(outcome, range(index * width, (index + 1) * width))
+    return items
 
 
 def _to_bulk_item(outcome: BlockOutcome, rows: range) -> BulkItem:

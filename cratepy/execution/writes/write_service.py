@@ -33,6 +33,7 @@ from cratepy.execution.scan.key_reads import KeyReads
 from cratepy.execution.scan.row_reader import RowReader
 from cratepy.execution.sequences import Sequences
 from cratepy.execution.writes.block_writer import BlockWriter
+from cratepy.execution.writes.few_rows import FewRowsWriter
 from cratepy.execution.writes.inserts import InsertExecutor, RunQuery
 from cratepy.execution.writes.object_conflicts import ConflictCounts
 from cratepy.execution.writes.routing.pending import PendingWrite
@@ -133,6 +134,9 @@ class WriteService:
             cluster=cluster, router=router, primary=self._primary, key_reads=key_reads, layouts=layouts
         )
         self.objects = ObjectCache()
+        self.few_rows = FewRowsWriter(
+            cluster=cluster, router=router, primary=self._primary, blocks=blocks, layouts=layouts
+        )
         self._inserter = InsertExecutor(
             cluster=cluster,
             engine=engine,
@@ -142,6 +146,8 @@ class WriteService:
             run_query=run_query,
             reader=reader,
             changes=self._singles,
+            few_rows=self.few_rows,
+            primary=self._primary,
             objects=self.objects,
         )
         self._update_delete = UpdateDeleteExecutor(

@@ -36,6 +36,7 @@ from cratepy.types.fixed_width import is_constant
 _VECTOR_ROWS_MIN: Final = 256
 #: The kinds whose stored string is their key string.
 _STRING_KINDS: Final = TEXT_KINDS - JSON_KINDS
+_SHORT_VINTS: Final = tuple(bytes((number,)) for number in range(0x80))
 _NO_SEPARATOR: Final = pa.scalar("", pa.string())
 
 
@@ -126,15 +127,14 @@ def composite_id(texts: Sequence[str], clustered_position: int | None) -> str:
 
     ``clustered_position`` is the CLUSTERED BY column's index in it.
     """
-    ordered = list(texts)
     if clustered_position:
-        ordered.insert(0, ordered.pop(clustered_position))
-    encoded = bytearray(vint(len(ordered)))
-    for text in ordered:
+        texts = list(texts)
+        texts.insert(0, texts.pop(clustered_position))
+    parts = [_SHORT_VINTS[len(texts)] if len(texts) < 0x80 else vint(len(texts))]
+    for text in texts:
         data = text.encode()
-        encoded += vint(len(data))
-        encoded += data
-    return base64.b64encode(encoded).decode()
+        parts += _SHORT_VINTS[len(data)] if len(data) < 0x80 else vint(len(data)), data
+    return binascii.b2a_base64(b"".join(parts), newline=False).decode()
 
 
 def composite_ids(columns: Sequence[pa.StringArray], clustered_position: int | None) -> pa.StringArray:

@@ -130,7 +130,7 @@ class Outcome:
     def include(self, other: Outcome) -> None:
         """Add the outcome of one table."""
         assert other.table is not None
-        self.written_by_table[other.table] = other.written
+        self.written_by_table[other.table] = self.written_by_table.get(other.table, 0) + other.written
         self.written += other.written
         self.skipped += other.skipped
         self.warnings += [warning for warning in other.warnings if warning not in self.warnings]

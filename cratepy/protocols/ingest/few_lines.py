@@ -1,18 +1,20 @@
 """Decodes a small body of ordinary lines one by one, which is several times faster than setting up arrays for it.
 
 It is quick enough for the event loop. It reports no errors: a body with a malformed line, a conflict of types or a rare
-spelling is declined, and ``line_batches`` decodes it. That module gives every other body the same batches.
+spelling is declined, and ``line_batches`` decodes it. The points are Python values. As batches they equal those that
+``line_batches`` makes of the same body.
 """
 
 from __future__ import annotations
 
 import re
 from bisect import bisect_right
-from collections.abc import Callable
-from dataclasses import field
-from typing import Any, Final
+from collections.abc import Callable, Sequence
+from decimal import Decimal
+from typing import Any, Final, NamedTuple
 
 import numpy as np
+import orjson
 import pyarrow as pa
 
 from cratepy import limits
@@ -21,8 +23,18 @@ from cratepy.protocols.ingest.batches import FlatRows, Outcome, TableBatch, json
 from cratepy.protocols.ingest.line_batches import OWN_COLUMNS, TIME_TYPE, UNSIGNED, column_name, make_batch, quote_line
 from cratepy.protocols.ingest.line_protocol import GUESS_BOUNDS, GUESSED_UNITS_NS, is_utf8
 from cratepy.protocols.ingest.line_series import identify_keys
-from cratepy.protocols.ingest.series import unite_names, unpack_one_series
-from cratepy.records import dataclass
+from cratepy.protocols.ingest.series import unpack_one_series
+
+#: The Arrow type of the values of a field, by their Python type.
+ARROW_TYPES: Final[dict[type, pa.DataType]] = {
+    float: pa.float64(),
+    int: pa.int64(),
+    Decimal: UNSIGNED,
+    str: pa.string(),
+    bool: pa.bool_(),
+}
+#: The Arrow types of ``OWN_COLUMNS``. The tags have None.
+OWN_TYPES: Final = (TIME_TYPE, None, pa.int64(), pa.int16())
 
 #: A series key whose end is the same in both dialects, and the space after it.
 _KEY: Final = re.compile(rb'(?![#\t\r])([^ \\"]*(?:\\[^\\"][^ \\"]*)*) ')
@@ -32,36 +44,65 @@ _FIELD: Final = re.compile(
     rb"|(true|false|[tTfF]))(?:,(?=[^ ])|(?= |\Z))"
 )
 _TIMESTAMP: Final = re.compile(rb"(?: (-?\d{1,19}))?")
-#: The converter and the Arrow type for each group of a field's value.
-_KINDS: Final[dict[int | None, tuple[Callable[[bytes], Any], pa.DataType]]] = {
-    2: (float, pa.float64()),
-    3: (int, pa.int64()),
-    4: (int, UNSIGNED),
-    5: (bytes.decode, pa.string()),
-    6: (lambda text: text[0] in b"tT", pa.bool_()),
+#: The rest of a line whose fields are floats and signed integers, as most are: its fields, and its timestamp.
+_NUMBERS: Final = re.compile(
+    rb'((?:[^ \t\r,="\\]+=-?(?:\d{1,18}i|\d{1,40}(?:\.\d+)?(?:[eE][+-]?\d\d?)?)(?:,(?=[^ ])|(?= |\Z)))+)'
+    rb"(?: (-?\d{1,19}))?"
+)
+_INTEGER_MARK: Final = ord("i")
+#: The converter for each group of a field's value.
+_CONVERTERS: Final[dict[int | None, Callable[[bytes], Any]]] = {
+    2: float,
+    3: int,
+    4: lambda text: Decimal(int(text)),
+    5: bytes.decode,
+    6: lambda text: text[0] in b"tT",
 }
 
-
-@dataclass(frozen=True, slots=True)
-class _Line:
-    number: int
-    size_bytes: int
-    time_ns: int
-    fields: list[re.Match[bytes]]
+#: The number of a line, its time in nanoseconds, the keys of its fields, and their values.
+_Line = tuple[int, int, tuple[bytes, ...], list[Any]]
 
 
-@dataclass(frozen=True, slots=True)
-class _Measurement:
-    """The lines of one measurement, with the id, the names of the tags and the tags of each."""
+class Measurement(NamedTuple):
+    """The lines of one measurement, in their order."""
 
-    lines: list[_Line] = field(default_factory=list)
-    series: list[tuple[int, bytes, bytes]] = field(default_factory=list)
+    schema: str
+    name: bytes
+    #: The keys of the fields of all lines, and the Python type of each one's values.
+    fields: tuple[bytes, ...]
+    kinds: tuple[type, ...]
+    #: For each line, the values of ``OWN_COLUMNS`` with the tags as JSON text, and then a value or None for each field.
+    rows: list[list[Any]]
+    numbers: list[int]
+    #: True if some lines lack some of the fields.
+    has_gaps: bool
+
+    def list_columns(self) -> list[str]:
+        """Return the names of the columns for the values of a row."""
+        return [*OWN_COLUMNS, *(column_name(key.decode()) for key in self.fields)]
+
+    def to_batch(self, indexes: Sequence[int]) -> TableBatch:
+        """Return the lines at some ascending indexes as a batch."""
+        columns = list(zip(*map(self.rows.__getitem__, indexes), strict=True))
+        types, tags = (*OWN_TYPES, *map(ARROW_TYPES.__getitem__, self.kinds)), columns[1]
+        arrays = {
+            name: json_column(tags, range(len(tags))) if kind is None else pa.array(values, kind)
+            for name, values, kind in zip(self.list_columns(), columns, types, strict=True)
+            if values.count(None) < len(values)
+        }
+        strings = (values for values, kind in zip(columns, types, strict=True) if kind is ARROW_TYPES[str])
+        text_bytes = sum(map(len, tags)) + sum(len(text.encode()) for values in strings for text in values if text)
+        flat = FlatRows(
+            text_bytes=text_bytes, keys={OWN_COLUMNS[1]: frozenset[str]().union(*map(orjson.loads, set(tags)))}
+        )
+        numbers = np.array([self.numbers[index] for index in indexes])
+        return make_batch(table_name(self.schema, self.name.decode()), pa.record_batch(arrays), numbers, flat)
 
 
 def decode_few_lines(
     body: bytes, *, schema: str, unit_ns: int | None, now_ns: int, is_questdb: bool, cache: BulkCache
-) -> tuple[list[TableBatch], Outcome] | None:
-    """Return what ``decode_lines`` returns for a body, or None if it is not small and ordinary."""
+) -> tuple[list[Measurement], Outcome] | None:
+    """Return the measurements of a body and an empty outcome, or None if the body is not small and ordinary."""
     texts = body.split(b"\n")
     if len(texts) > limits.INGEST_FEW_LINES_MAX or body.count(b"=") > limits.INGEST_FEW_VALUES_MAX or not is_utf8(body):
         return None
@@ -74,61 +115,65 @@ def decode_few_lines(
                 return None
             keys.append(key[1])
             lines.append(line)
-    measurements: dict[bytes, _Measurement] = {}
+    by_name: dict[bytes, list[tuple[_Line, int, bytes]]] = {}
     for line, identity in zip(lines, identify_keys(keys, cache, is_questdb=is_questdb and b"\\" in body), strict=True):
         if identity is None:
             return None
-        series_id, name, names, tags = unpack_one_series(identity)
-        own = measurements.get(name) or measurements.setdefault(name, _Measurement())
-        own.lines.append(line)
-        own.series.append((series_id, names, tags))
-    if len(measurements) > limits.INGEST_FEW_TABLES_MAX:
+        series_id, name, _, tags = unpack_one_series(identity)
+        by_name.setdefault(name, []).append((line, series_id, tags))
+    if len(by_name) > limits.INGEST_FEW_TABLES_MAX:
         return None
-    batches, columns_left = [], limits.INGEST_FEW_COLUMNS_MAX
-    for name, own in measurements.items():
-        if (batch := _build_batch(own, schema, name.decode(), columns_left)) is None:
+    measurements, columns_left = [], limits.INGEST_FEW_COLUMNS_MAX
+    for name, own in by_name.items():
+        if (measurement := _arrange_lines(schema, name, own, columns_left)) is None:
             return None
-        batches.append(batch)
-        columns_left -= batch.rows.num_columns
-    return batches, Outcome(quote_row=lambda number: quote_line(texts[number - 1]))
+        measurements.append(measurement)
+        columns_left -= len(OWN_COLUMNS) + len(measurement.fields)
+    return measurements, Outcome(quote_row=lambda number: quote_line(texts[number - 1]))
 
 
 def _parse_line(text: bytes, start: int, number: int, unit_ns: int | None, default_ns: int) -> _Line | None:
     """Parse the fields and the timestamp of a line, which begin at ``start``."""
-    fields = []
-    while (found := _FIELD.match(text, start)) is not None:
-        fields.append(found)
-        start = found.end()
-    if not fields or (timestamp := _TIMESTAMP.fullmatch(text, start)) is None:
-        return None
+    if (numbers := _NUMBERS.fullmatch(text, start)) is not None:
+        parts, count = numbers[1].replace(b"=", b",").split(b","), numbers[2]
+        keys = parts[::2]
+        values = [int(one[:-1]) if one[-1] == _INTEGER_MARK else float(one) for one in parts[1::2]]
+    else:
+        keys, values = [], []
+        while (found := _FIELD.match(text, start)) is not None:
+            keys.append(found[1])
+            values.append(_CONVERTERS[found.lastindex](found[found.lastindex or 0]))
+            start = found.end()
+        if not keys or (timestamp := _TIMESTAMP.fullmatch(text, start)) is None:
+            return None
+        count = timestamp[1]
     time_ns = default_ns
-    if timestamp[1]:
-        count = int(timestamp[1])
-        time_ns = count * (unit_ns or GUESSED_UNITS_NS[bisect_right(GUESS_BOUNDS, abs(count))])
-    return _Line(number, len(text), time_ns, fields) if abs(time_ns) < 2**63 else None
+    if count:
+        time_ns = int(count)
+        time_ns *= unit_ns or GUESSED_UNITS_NS[bisect_right(GUESS_BOUNDS, abs(time_ns))]
+    return (number, time_ns, tuple(keys), values) if abs(time_ns) < 2**63 else None
 
 
-def _build_batch(own: _Measurement, schema: str, name: str, columns_max: int) -> TableBatch | None:
-    """Return the batch of a measurement, or None if a field has two types or there are too many."""
-    count, columns = len(own.lines), dict[bytes, tuple[int | None, list[Any]]]()
-    for row, line in enumerate(own.lines):
-        for found in line.fields:
-            group = found.lastindex
-            kind, values = columns.get(found[1]) or columns.setdefault(found[1], (group, [None] * count))
-            if kind != group:
-                return None
-            values[row] = _KINDS[group][0](found[group or 0])
-    if len(columns) > columns_max:
+def _arrange_lines(
+    schema: str, name: bytes, lines: Sequence[tuple[_Line, int, bytes]], fields_max: int
+) -> Measurement | None:
+    """Make rows of lines with their series' ids and tags. Return None if a field has two types, or for too many."""
+    _, _, fields, first = lines[0][0]
+    kinds, rows, numbers = tuple(map(type, first)), [], []
+    is_uniform = len(set(fields)) == len(fields)
+    for (number, time_ns, keys, values), series_id, tags in lines:
+        is_uniform = is_uniform and (values is first or (keys == fields and tuple(map(type, values)) == kinds))
+        rows.append([time_ns // 1000, tags, series_id, time_ns % 1000, *values])
+        numbers.append(number)
+    if not is_uniform:
+        kind_of: dict[bytes, type] = {}
+        for (_, _, keys, values), _, _ in lines:
+            for key, kind in zip(keys, map(type, values), strict=True):
+                if kind_of.setdefault(key, kind) is not kind:
+                    return None
+        fields, kinds = tuple(kind_of), tuple(kind_of.values())
+    if len(fields) > fields_max:
         return None
-    ids, names, tags = zip(*own.series, strict=True)
-    arrays = [
-        pa.array([line.time_ns // 1000 for line in own.lines], TIME_TYPE),
-        json_column(tags, range(count)),
-        pa.array(ids, pa.int64()),
-        pa.array([line.time_ns % 1000 for line in own.lines], pa.int16()),
-        *(pa.array(values, _KINDS[kind][1]) for kind, values in columns.values()),
-    ]
-    rows = pa.RecordBatch.from_arrays(arrays, names=[*OWN_COLUMNS, *(column_name(key.decode()) for key in columns)])
-    text_bytes = sum(map(len, tags)) + sum(line.size_bytes for line in own.lines)
-    flat = FlatRows(text_bytes=text_bytes, keys={OWN_COLUMNS[1]: unite_names(set(names))})
-    return make_batch(table_name(schema, name), rows, np.array([line.number for line in own.lines]), flat)
+    for row, ((_, _, keys, values), _, _) in () if is_uniform else zip(rows, lines, strict=True):
+        row[len(OWN_COLUMNS) :] = map(dict(zip(keys, values, strict=True)).get, fields)
+    return Measurement(schema, name, fields, kinds, rows, numbers, not is_uniform)

@@ -17,14 +17,14 @@ import traceback
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager
 from functools import partial
-from typing import Final, TypeVar
+from typing import Any, Final, TypeVar
 from urllib.parse import parse_qsl
 
 import numpy as np
 import trio
 
 from cratepy import limits, machine
-from cratepy.caches import BulkCache, CacheName
+from cratepy.caches import BulkCache, Cache, CacheName
 from cratepy.errors import CrateError, TooManyRequests
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.protocols.http.requests import BodyRefused, Request
@@ -64,6 +64,8 @@ class IngestLoad:
             CacheName.SERIES,
             share_of_memory(limits.INGEST_SERIES_MEMORY_FRACTION, limits.INGEST_SERIES_CACHE_BYTES_MAX),
         )
+        #: The statements that ``few_points`` has prepared.
+        self.statements: Cache[tuple[Any, ...], Any] = Cache(CacheName.PLAN_DETAILS, limits.PLAN_CACHE_ENTRIES_MAX)
         #: Requests get their memory for work in the order in which they ask, so that a large one is not starved.
         self.work_queue = trio.StrictFIFOLock()
         #: Whether the decoders of line protocol have been imported, which takes too long for the event loop.
@@ -227,7 +229,7 @@ class Call:
         A row that the node can never have the memory to write is refused. Raises like :meth:`decode`.
         """
         self.outcome = outcome = outcome or Outcome()
-        outcome.total = outcome.refused + sum(batch.rows.num_rows for batch in batches)
+        outcome.total = outcome.refused + outcome.written + sum(batch.rows.num_rows for batch in batches)
         load, work = self.load, Allowance(self.load.work)
         make_plan = partial(plan_write, batches, bytes_max=work.bytes_max)
         is_quick = is_quick_to_plan(batches, bytes_max=work.bytes_max)

@@ -6,9 +6,10 @@ words "partial write", by which Telegraf knows not to send the batch again.
 
 from __future__ import annotations
 
+import importlib
 import re
 from collections.abc import Callable
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import unquote, unquote_plus
 
 import msgspec
@@ -24,6 +25,9 @@ from cratepy.protocols.http.requests import Request
 from cratepy.protocols.ingest.batches import Outcome, TableBatch, shorten, table_name
 from cratepy.server.ingest.calls import Call
 from cratepy.server.ingest.endpoint import Endpoint, Reply
+
+if TYPE_CHECKING:
+    from cratepy.protocols.ingest.few_lines import Measurement
 
 #: Clients choose their API by this version. Release 1.8 has the write endpoints of both InfluxDB 1 and 2.
 _VERSION: Final = "1.8.10"
@@ -81,7 +85,7 @@ async def _write(call: Call) -> Reply:
 
     unit_ns, now_ns, cache = _PRECISIONS[precision], now_us * 1000, call.load.series
 
-    def decode_few(body: bytes) -> tuple[list[TableBatch], Outcome] | None:
+    def decode_few(body: bytes) -> tuple[list[Measurement], Outcome] | None:
         from cratepy.protocols.ingest.few_lines import decode_few_lines
 
         return decode_few_lines(body, schema=schema, unit_ns=unit_ns, now_ns=now_ns, is_questdb=is_questdb, cache=cache)
@@ -90,7 +94,7 @@ async def _write(call: Call) -> Reply:
         from cratepy.protocols.ingest.line_batches import decode_lines
 
         if not call.load.has_line_decoders:
-            decode_few(b"")
+            importlib.import_module("cratepy.server.ingest.few_points")
             call.load.has_line_decoders = True
         return decode_lines(
             body,
@@ -102,8 +106,12 @@ async def _write(call: Call) -> Reply:
             cache=cache,
         )
 
-    decoded = call.decode_nowait(decode_few) if call.load.has_line_decoders else None
-    batches, outcome = decoded or await call.decode(decode)
+    if call.load.has_line_decoders and (few := call.decode_nowait(decode_few)) is not None:
+        from cratepy.server.ingest.few_points import write_points
+
+        batches, outcome = await write_points(call, *few), few[1]
+    else:
+        batches, outcome = await call.decode(decode)
     if outcome.refused and query.get("accept_partial") == "false":
         reply = _describe_lines("parsing failed for write_lp endpoint", outcome)
         for batch in batches:
@@ -111,7 +119,8 @@ async def _write(call: Call) -> Reply:
             outcome.refuse(batch.positions, BadRequest("Another line of the request is malformed"), table=batch.table)
         await call.write([], outcome)
         return reply
-    await call.write(batches, outcome)
+    if not outcome.is_complete:
+        await call.write(batches, outcome)
     if not outcome.refused:
         return Reply(204, headers=_HEADERS)
     if path == _V3_PATH:

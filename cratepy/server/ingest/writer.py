@@ -42,7 +42,7 @@ async def write_batches(session: Session, batches: Sequence[TableBatch], outcome
 
     On return, all rows that were not refused are durable. If this raises CrateError, some rows may have been written.
     """
-    outcome.total = outcome.refused + sum(batch.rows.num_rows for batch in batches)
+    outcome.total = outcome.refused + outcome.written + sum(batch.rows.num_rows for batch in batches)
     if not session.services.cluster.is_joined:
         raise NotJoined("node has not joined the cluster yet")
     by_table: dict[RelationName, list[TableBatch]] = {}
@@ -253,7 +253,7 @@ async def _insert(
     defaulted = set[str]()
     if on_duplicate is OnDuplicate.MERGE:
         defaulted = {column.name for column in table.columns if column.default_sql is not None}
-    text = _insert_statement(table.name, rows.batch.schema.names, defaulted)
+    text = write_insert_text(table.name, rows.batch.schema.names, defaulted)
     if table.primary_key and on_duplicate is not OnDuplicate.FAIL:
         text += " ON CONFLICT DO NOTHING"
     failed, skipped = await _execute(session, target, text, rows.batch, rows.flat, outcome)
@@ -271,7 +271,7 @@ def _may_merge_at_once(rows: pa.RecordBatch, table: TableDefinition) -> bool:
     if not table.primary_key or any(column.generated_sql for column in table.columns):
         return False
     names = rows.schema.names
-    return not _fixed_columns(table).issuperset(names) and all(_has_only_texts(rows, table, name) for name in names)
+    return not list_fixed_columns(table).issuperset(names) and all(_has_only_texts(rows, table, name) for name in names)
 
 
 async def _merge(
@@ -284,7 +284,7 @@ async def _merge(
     name, table = target.name, target.find()
     if table is None:
         raise errors.RelationUnknown(f"Relation '{name}' unknown")
-    names, fixed = rows.batch.schema.names, _fixed_columns(table)
+    names, fixed = rows.batch.schema.names, list_fixed_columns(table)
     assigned = [column for column in names if column not in fixed and table.column(column)]
     outcome.written += len(rows.positions)
     if not assigned:
@@ -295,7 +295,7 @@ async def _merge(
     plain = {column for column in assigned if overwrites and _has_only_texts(rows.batch, table, column)}
     items = (("{0} = excluded.{0}" if one in plain else assignment).format(quoted_name(one)) for one in assigned)
     text = (
-        f"{_insert_statement(name, names, ())} ON CONFLICT ({', '.join(map(_quote_path, table.primary_key))})"
+        f"{write_insert_text(name, names, ())} ON CONFLICT ({', '.join(map(_quote_path, table.primary_key))})"
         f" DO UPDATE SET {', '.join(items)}"
     )
     if skips_unchanged:
@@ -341,7 +341,7 @@ def _halve_groups(rows: _Rows, groups: np.ndarray, is_chosen: np.ndarray) -> lis
     return [rows.take(np.flatnonzero(is_chosen & is_half)) for is_half in (is_early, ~is_early)]
 
 
-def _insert_statement(table: RelationName, names: Sequence[str], defaulted: Collection[str]) -> str:
+def write_insert_text(table: RelationName, names: Sequence[str], defaulted: Collection[str]) -> str:
     """Return the INSERT for a batch with these columns. The NULLs of the ``defaulted`` ones get their default."""
     values = ", ".join("DEFAULT" if name in defaulted else "?" for name in names)
     targets = ", ".join(map(quoted_name, names))
@@ -377,7 +377,7 @@ def _group_results(
     return [(error, np.array(rows)) for error, rows in groups.values()], np.array(sorted(skipped), dtype=np.int64)
 
 
-def _fixed_columns(table: TableDefinition) -> set[str]:
+def list_fixed_columns(table: TableDefinition) -> set[str]:
     """Return the names of the columns that decide a row's primary key, directly or through a generated column."""
     fixed = {name if table.column(name) else split_path(name)[0] for name in table.primary_key}
     sources = [column.generated_sql for column in table.columns if column.name in fixed and column.generated_sql]

@@ -41,6 +41,7 @@ from cratepy.execution.local_view import JobProgress
 from cratepy.execution.pending_jobs import Answer, OnAnswer, Unanswered
 from cratepy.execution.results import BatchResult, BulkItem, Result
 from cratepy.execution.sequences import Sequences
+from cratepy.execution.writes.row_statements import RowStatement, RowStatements
 from cratepy.functions.catalog.pg_functions import visible_catalog
 from cratepy.model.catalog.cut_keys import WarningText
 from cratepy.model.catalog.dump_escapes import unescape_dumped
@@ -178,6 +179,7 @@ class Execution(Protocol):
     """The subset of ``execution.service.ExecutionService`` that sessions use."""
 
     rollup_reads: RollupReads
+    row_statements: RowStatements
     verifications: Verifications
 
     def start(
@@ -723,6 +725,22 @@ class Session:
         finally:
             self.finish()
             self._record_write(compiled.plan)
+
+    async def insert_rows(
+        self, statements: Sequence[tuple[CompiledStatement, Sequence[Sequence[Any]]]]
+    ) -> list[BatchResult | None]:
+        """Run INSERTs for a few rows of parameters each. One whose result is None has to be run as a batch instead."""
+        if self.settings.is_read_only:
+            return [None] * len(statements)
+        try:
+            jobs = [RowStatement(compiled, self.make_context(compiled, ()), rows) for compiled, rows in statements]
+            return await self.services.execution.row_statements.insert(
+                jobs, timeout_s=self.settings.statement_timeout_s
+            )
+        finally:
+            self.finish()
+            for compiled, _ in statements:
+                self._record_write(compiled.plan)
 
     def make_context(self, compiled: CompiledStatement, parameters: Sequence[Any]) -> StatementContext:
         """Create the context of a new job for the statement, and make that job the target of cancel requests."""

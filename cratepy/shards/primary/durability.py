@@ -5,21 +5,21 @@ A translog position is durable once it is on the local disk and on all in-sync c
 rows, and reads by key wait for other clients' rows that are not yet replicated. If the table setting
 ``translog.durability`` is ASYNC, callers wait only for the replicas to receive the operations, not for disks.
 
-While many clients write, the syncs that one turn of the event loop asks for are requested together at its end. The
-committer would otherwise sync after nearly every row, and take the interpreter's lock from the loop each time.
+The syncs that one turn of the event loop asks for are requested together at its end, once for each shard. The committer
+would otherwise sync after nearly every row, and take the interpreter's lock from the loop each time.
 """
 
 from __future__ import annotations
 
 import itertools
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 
 import trio
 
 from cratepy import limits
-from cratepy.errors import Condition, CrateError, OutcomeUnknown, ShardFailed, TooManyRequests
+from cratepy.errors import Condition, CrateError, OutcomeUnknown, ShardFailed
 from cratepy.future import Future, OnDone, after_all
 from cratepy.storage.shard import Shard
 from cratepy.storage.store import ShardStore
@@ -38,10 +38,9 @@ class Durability:
         self._completed: deque[tuple[OnDone, BaseException | None]] = deque()
         #: True while a wake-up of the event loop is pending. Waking the loop is expensive.
         self._is_woken = False
-        #: The waiters whose syncs have not been requested yet, with their shard copies and translog positions.
-        self._gathered: list[tuple[Shard, int, OnDone]] = []
-        #: The number of waiters that the last wake-up notified, which shows how many clients are writing.
-        self._last_notified = 0
+        #: The shard copies whose syncs have not been requested yet, each with its waiters and their positions.
+        self._gathered: dict[Shard, list[tuple[int, OnDone]]] = {}
+        self._turn_end = _TurnEnd(self._request_gathered_syncs)
         self._token: trio.lowlevel.TrioToken | None = None
         store.on_commit(self._wake_event_loop)
 
@@ -56,24 +55,33 @@ class Durability:
         ]
         if not waiting:
             return
+        durable: Future[None] = Future()
+        self.when_all_durable(waiting, partial(durable.complete, None))
+        await durable.wait()
+
+    def when_all_durable(self, written: Sequence[tuple[Shard, int]], waiter: OnDone) -> None:
+        """Call ``waiter`` once all positions are durable and replicated, like `when_durable`."""
         unreplicated: list[tuple[Shard, int]] = []
         others: list[tuple[Shard, int]] = []
-        for copy, position in waiting:
-            is_alone = copy.global_checkpoint is None and not is_demoted(copy)
-            (unreplicated if is_alone else others).append((copy, position))
-        durable: Future[None] = Future()
-        done = after_all(len(others) + bool(unreplicated), partial(durable.complete, None))
+        for copy, position in written:
+            if copy.global_checkpoint is not None or is_demoted(copy):
+                others.append((copy, position))
+            elif copy.is_synchronous:
+                unreplicated.append((copy, position))
+        if not others and not unreplicated:
+            waiter(None)
+            return
+        done = after_all(len(others) + bool(unreplicated), waiter) if others else waiter
         if unreplicated:
             self._call_when_all_durable(unreplicated, done)
         for copy, position in others:
             self._call_when_durable(copy, position, done)
-        await durable.wait()
 
     def when_durable(self, copy: Shard, position: int, waiter: OnDone) -> None:
         """Call ``waiter`` once a translog position is durable and replicated. This is the callback form of `wait`.
 
         With ASYNC durability, the local sync is not waited for. The waiter is called on the event loop, possibly before
-        this returns, with None or the failure. Raises TooManyRequests.
+        this returns, with None or the failure.
         """
         if copy.is_synchronous or copy.global_checkpoint is not None or is_demoted(copy):
             self._call_when_durable(copy, position, waiter)
@@ -96,36 +104,34 @@ class Durability:
             if not copy.is_synchronous:
                 waiter(None)
                 return
-        if self._token is None:
-            self._token = trio.lowlevel.current_trio_token()
-        if self._last_notified < limits.COMMIT_SIBLINGS_MIN:
-            self._request_sync(copy, position, waiter)
-            return
-        self._gathered.append((copy, position, waiter))
-        if len(self._gathered) == 1:
-            self._token.run_sync_soon(self._request_gathered_syncs)
+        self._gather(copy, position, lambda failure: self._completed.append((waiter, failure)))
 
-    def _request_sync(self, copy: Shard, position: int, waiter: OnDone) -> None:
-        """Ask the committer to sync a translog position, and to queue ``waiter`` afterwards. Raises TooManyRequests."""
-        completed = self._completed.append
-        self._store.when_durable(copy, position, lambda failure: completed((waiter, failure)))
+    def _gather(self, copy: Shard, position: int, on_synced: OnDone) -> None:
+        """Have a sync requested at the end of this turn, after which a thread of the committer calls ``on_synced``."""
+        if not self._gathered:
+            self._token = self._token or trio.lowlevel.current_trio_token()
+            self._turn_end.watch()
+        self._gathered.setdefault(copy, []).append((position, on_synced))
 
-    def _request_gathered_syncs(self) -> None:
-        """Pass the gathered waiters to the committer, and fail those for which it has no capacity."""
-        gathered, self._gathered = self._gathered, []
-        for copy, position, waiter in gathered:
+    def _request_gathered_syncs(self) -> bool:
+        """Pass the gathered waiters to the committer, or fail them if it is full. Return False if there are none."""
+        if not self._gathered:
+            return False
+        gathered, self._gathered = self._gathered, {}
+        for copy, waiters in gathered.items():
+            on_synced = waiters[0][1] if len(waiters) == 1 else partial(_notify_all, waiters)
             try:
-                self._request_sync(copy, position, waiter)
-            except TooManyRequests as error:
-                waiter(error)
+                self._store.when_durable(copy, max([position for position, _ in waiters]), on_synced)
+            except Exception as error:  # Trio would drop the hook, and no write would ever be answered again.
+                on_synced(error)
+                self._wake_event_loop()
+        return True
 
     def _call_when_all_durable(self, written: Sequence[tuple[Shard, int]], waiter: OnDone) -> None:
         """Call ``waiter`` once all positions are on the local disk. The shards must have no replicas to wait for.
 
         The event loop is woken only once, for the last position.
         """
-        if self._token is None:
-            self._token = trio.lowlevel.current_trio_token()
         # Several committer threads call `note`. The counter gives each call a distinct number.
         numbers, failures = itertools.count(1), list[BaseException]()
 
@@ -136,7 +142,7 @@ class Durability:
                 self._completed.append((waiter, failures[0] if failures else None))
 
         for copy, position in written:
-            self._store.when_durable(copy, position, note)
+            self._gather(copy, position, note)
 
     def _wake_event_loop(self) -> None:
         """Wake the event loop to notify the completed waiters, unless a wake-up is pending.
@@ -156,10 +162,39 @@ class Durability:
         # Reset the flag first, so that a position that completes during the loop below triggers another wake-up.
         self._is_woken = False
         completed = self._completed
-        self._last_notified = len(completed) or self._last_notified
         while completed:
             waiter, failure = completed.popleft()
             waiter(None if failure is None else _as_client_error(failure))
+
+
+class _TurnEnd(trio.abc.Instrument):
+    """Calls a function whenever the event loop is about to look for I/O, until that has long returned False.
+
+    Unlike a callback of the loop, this takes no system call and no further turn. The function must wake no task,
+    because the loop has already decided how long to sleep.
+    """
+
+    def __init__(self, work: Callable[[], bool]) -> None:
+        self._work = work
+        self._turns_left = 0
+
+    def watch(self) -> None:
+        """Make sure that the function is called at the end of this turn."""
+        if not self._turns_left:
+            trio.lowlevel.add_instrument(self)
+        self._turns_left = limits.COMMIT_IDLE_TURNS_MAX
+
+    def before_io_wait(self, timeout: float) -> None:
+        """Call the function (a hook of trio)."""
+        if not self._work():
+            self._turns_left -= 1
+            if not self._turns_left:
+                trio.lowlevel.remove_instrument(self)
+
+
+def _notify_all(waiters: Sequence[tuple[int, OnDone]], failure: BaseException | None) -> None:
+    for _, on_synced in waiters:
+        on_synced(failure)
 
 
 def is_demoted(copy: Shard) -> bool:

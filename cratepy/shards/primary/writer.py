@@ -7,6 +7,7 @@ check, translog, fsync, acknowledge), with group commit as in PostgreSQL's ``com
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Callable, Sequence
 from typing import Final
 
@@ -92,6 +93,22 @@ class PrimaryWriter:
         self._unchecked_bytes += written[0] - before
         return written[0], False
 
+    def insert_rows_nowait(self, copy: Shard, rows: Sequence[tuple[str, TupleRow]], *, primary_term: int) -> list[bool]:
+        """Insert a few rows inline into a primary without replicas. Return for each whether its id was new.
+
+        The list ends before the first row that would have to wait or that has an error. That row and the later ones are
+        not written. This does not wait for durability.
+        """
+        are_new: list[bool] = []
+        if copy.is_over_quota or copy.is_idle or self._looks_full(is_small=True):
+            return are_new
+        before = copy.position
+        with contextlib.suppress(CrateError, StaleRouting):  # The caller's next attempt gets the error again.
+            self._check_blocks(copy.definition, "insert")
+            run_if_warm(copy.write_rows, rows, are_new, primary_term=primary_term, is_awaited=copy.is_synchronous)
+        self._unchecked_bytes += copy.position - before
+        return are_new
+
     def _write_row(self, copy: Shard, batch: WriteBatch) -> WriteResult | None:
         """Check the table's blocks and try to write the batch to the primary, counting the translog bytes it adds."""
         self._check_blocks(copy.definition, batch.kind)
@@ -172,6 +189,10 @@ class PrimaryWriter:
     def when_durable(self, copy: Shard, position: int, waiter: OnDone) -> None:
         """Call ``waiter`` once a translog position is durable. See `Durability.when_durable`."""
         self._durability.when_durable(copy, position, waiter)
+
+    def when_all_durable(self, written: Sequence[tuple[Shard, int]], waiter: OnDone) -> None:
+        """Call ``waiter`` once all positions are durable. See `Durability.when_all_durable`."""
+        self._durability.when_all_durable(written, waiter)
 
     async def _wait_for_capacity(self, copy: Shard, *, is_small: bool) -> None:
         """Wait if the node's write buffers look full.

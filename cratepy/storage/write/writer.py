@@ -87,14 +87,7 @@ class ShardWriter:
             hashes = batch.ids.known_hashes
             batch = replace(batch, ids=batch.ids.texts)
         with core.write_lock:
-            core.raise_if_unusable()
-            if (
-                batch.primary_term != core.history.primary_term
-                or not core.role.is_primary
-                or core.role.writes_blocked_until
-                or core.layout.is_sealed
-            ):
-                self._begin_term(batch.primary_term)
+            self._check_may_write(batch.primary_term)
             if batch.is_mirrored and core.layout.definition.mirror_of is None:
                 raise StaleRouting(f"{core} is no mirror any more")
             if batch.operation:
@@ -128,6 +121,18 @@ class ShardWriter:
             raise _lone_surrogate_error(error) from error
         return None if written is None else written[:2]
 
+    def write_rows(
+        self, rows: Sequence[tuple[str, TupleRow]], are_new: list[bool], *, primary_term: int, is_awaited: bool
+    ) -> None:
+        """Log and buffer those of a few rows whose ids are new, and append to ``are_new`` for each whether it was."""
+        try:
+            with self._core.write_lock:
+                self._check_may_write(primary_term)
+                for row_id, row in rows:
+                    are_new.append(self._put_row(row_id, row, primary_term, is_awaited, "", None) is not None)
+        except UnicodeEncodeError as error:
+            raise _lone_surrogate_error(error) from error
+
     def _write_row(
         self,
         id: str,
@@ -143,55 +148,73 @@ class ShardWriter:
         Return its (translog position, seq_no, version), or None, having done nothing, if the condition fails or the
         request is a retry.
         """
+        with self._core.write_lock:
+            self._check_may_write(primary_term)
+            return self._put_row(id, row, primary_term, is_awaited, operation, expected)
+
+    def _put_row(
+        self,
+        id: str,
+        row: TupleRow,
+        primary_term: int,
+        is_awaited: bool,
+        operation: str,
+        expected: tuple[int, int] | None,
+    ) -> tuple[int, int, int] | None:
+        """Do the work of :meth:`_write_row`. The caller holds the write lock, and has checked the primary term."""
         core = self._core
-        with core.write_lock:
-            core.raise_if_unusable()
-            if (
-                primary_term != core.history.primary_term
-                or not core.role.is_primary
-                or core.role.writes_blocked_until
-                or core.layout.is_sealed
-            ):
-                self._begin_term(primary_term)
-            state = core.state
-            if operation and core.deduplicator.has(operation):
-                return None
-            version = 1
-            try:
-                if core.layout.has_sealed_times:
-                    check_sealed_times(core, row, () if expected is None else (id,))
-                location = find_row(state, id)
-                if location is not None:
-                    seen_seq_no, seen_term, version = row_version_info(location)
-                    if expected != (seen_seq_no, seen_term):
-                        return None
-                    version += 1
-                elif expected is not None:
-                    return None
-            except SegmentDamaged as error:
-                raise core.health.fail_with(error) from error
-            seq_no = core.history.max_seq_no + 1
-            try:
-                size = core.log.append_row(
-                    id,
-                    row,
-                    seq_no=seq_no,
-                    primary_term=primary_term,
-                    version=version,
-                    is_awaited=is_awaited,
-                    operation=operation,
-                )
-            except OSError as error:
-                raise self._on_append_error(error) from error
-            if operation:
-                core.deduplicator.record(operation, 1, first_seq_no=seq_no, primary_term=primary_term, versions=version)
-            if core.tombstones.by_id:
-                core.tombstones.forget((id,))
-            state.active.add_row(id, row, (seq_no, primary_term, version), size)
+        state = core.state
+        if operation and core.deduplicator.has(operation):
+            return None
+        version = 1
+        try:
+            if core.layout.has_sealed_times:
+                check_sealed_times(core, row, () if expected is None else (id,))
+            location = find_row(state, id)
             if location is not None:
-                _mark_dead(state.active, location[0], location[1:])
-            core.history.max_seq_no = seq_no
-            return core.log.position, seq_no, version
+                seen_seq_no, seen_term, version = row_version_info(location)
+                if expected != (seen_seq_no, seen_term):
+                    return None
+                version += 1
+            elif expected is not None:
+                return None
+        except SegmentDamaged as error:
+            raise core.health.fail_with(error) from error
+        seq_no = core.history.max_seq_no + 1
+        try:
+            size = core.log.append_row(
+                id,
+                row,
+                seq_no=seq_no,
+                primary_term=primary_term,
+                version=version,
+                is_awaited=is_awaited,
+                operation=operation,
+            )
+        except OSError as error:
+            raise self._on_append_error(error) from error
+        if operation:
+            core.deduplicator.record(operation, 1, first_seq_no=seq_no, primary_term=primary_term, versions=version)
+        if core.tombstones.by_id:
+            core.tombstones.forget((id,))
+        state.active.add_row(id, row, (seq_no, primary_term, version), size)
+        if location is not None:
+            _mark_dead(state.active, location[0], location[1:])
+        core.history.max_seq_no = seq_no
+        return core.log.position, seq_no, version
+
+    def _check_may_write(self, primary_term: int) -> None:
+        """Raise ShardFailed or StaleRouting unless the copy accepts a write of this primary term."""
+        core = self._core
+        core.raise_if_unusable()
+        role = core.role
+        if (
+            primary_term != core.history.primary_term
+            or not role.is_primary
+            or role.writes_blocked_until
+            or core.layout.is_sealed
+        ):
+            self._begin_term(primary_term)
 
     def _begin_term(self, primary_term: int) -> None:
         """Check that the copy may accept a write of this primary term, and adopt the term if it is newer.

@@ -220,7 +220,8 @@ def test_a_few_lines_give_the_batches_of_many_with_any_cache() -> None:
         body, unit_ns = chance.choice([usual_body, usual_body, random_body])(chance), chance.choice([1, 1, 1000, None])
         options = {"schema": "s", "unit_ns": unit_ns, "now_ns": NOW_NS, "is_questdb": chance.random() < 0.3}
         if (few := decode_few_lines(body, cache=cache, **options)) is not None:
-            assert describe(*few) == describe(*decode_lines(body, **options)), (seed, body)
+            batches = [one.to_batch(range(len(one.rows))) for one in few[0]]
+            assert describe(batches, few[1]) == describe(*decode_lines(body, **options)), (seed, body)
             taken += 1
     assert taken > BODIES / 5
 

@@ -84,7 +84,6 @@ def test_the_failure_of_one_of_several_shards_is_reported(tmp_path: Path) -> Non
 def test_many_writers_share_one_request_for_a_sync(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, outcome: type
 ) -> None:
-    monkeypatch.setattr(limits, "COMMIT_SIBLINGS_MIN", 0)
     store = ShardStore(tmp_path, clock=FakeClock())
     durability, (copy, _) = Durability(store), _written(store)
 

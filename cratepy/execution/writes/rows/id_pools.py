@@ -8,10 +8,10 @@ the same way, so that concurrent clients share their fsyncs. See decision 0041.
 
 from __future__ import annotations
 
-import itertools
 import math
 import threading
-from collections.abc import Callable, Iterator
+from collections import deque
+from collections.abc import Callable
 from typing import Any, TypeAlias
 
 import numpy as np
@@ -103,28 +103,38 @@ class IdPools:
             pool.rows = max(pool.rows, operations * definition.shards)
 
 
+class _TableTurns:
+    """The number of single rows that a table has received, and its unused ids by the shard that they route to."""
+
+    def __init__(self, shards: int) -> None:
+        self.rows = 0
+        self.spare = [deque[str](maxlen=limits.ID_TURN_ROWS_MAX) for _ in range(min(shards, limits.ID_TURN_SHARDS_MAX))]
+
+
 class RowTurns:
     """Generates the ids of single rows so that the shards of a table take turns. Use it only on the event loop."""
 
     def __init__(self, generator: IdGenerator) -> None:
         self._generator = generator
-        #: Counts the single rows of each of the most recently written tables.
-        self._rows: Cache[str, Iterator[int]] = Cache(CacheName.ID_POOLS, limits.ID_POOLS_MAX)
+        self._tables: Cache[str, _TableTurns] = Cache(CacheName.ID_POOLS, limits.ID_POOLS_MAX)
 
-    def take(self, definition: TableDefinition, shard_of: Callable[[str], int]) -> str:
-        """Return a new id, which in a busy table nearly always routes to the shard whose turn it is.
+    def take(self, definition: TableDefinition, shard_of: Callable[[str], int], count: int) -> list[str]:
+        """Return a few new ids, which in a busy table nearly always route to the shard whose turn it is.
 
         A turn is a small share of what each shard has received. Its length is a power of two, so it changes only after
         a complete round.
         """
-        rows = next(self._rows.get(definition.uuid) or self._rows.put(definition.uuid, itertools.count()))
         shards = definition.shards
+        layout = shards, definition.routing_shards
+        table = self._tables.get(definition.uuid, layout) or self._tables.put(
+            definition.uuid, _TableTurns(shards), layout
+        )
+        rows, table.rows = table.rows, table.rows + count
         share = min(rows // (shards * limits.ID_POOL_SPREAD_BATCHES), limits.ID_TURN_ROWS_MAX)
-        (row_id,) = self._generator.take(1)
-        if share >= limits.WRITE_INLINE_ROWS and shards <= limits.ID_TURN_SHARDS_MAX:
-            wanted = (rows >> share.bit_length() - 1) % shards
-            for _ in range(limits.ID_TURN_TRIES_MAX):
-                if shard_of(row_id) == wanted:
-                    break
-                (row_id,) = self._generator.take(1)
-        return row_id
+        if share < max(count, limits.WRITE_INLINE_ROWS) or shards > limits.ID_TURN_SHARDS_MAX:
+            return self._generator.take(count)
+        spare = table.spare[(rows >> share.bit_length() - 1) % shards]
+        if len(spare) < count:
+            for row_id in self._generator.take(max(limits.ID_TURN_REFILL_IDS, 2 * count * shards)):
+                table.spare[shard_of(row_id)].append(row_id)
+        return [spare.popleft() for _ in range(count)] if len(spare) >= count else self._generator.take(count)

@@ -7,6 +7,7 @@ column (:mod:`cratepy.model.cluster.routing`).
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any
 
 import numpy as np
@@ -40,53 +41,49 @@ from cratepy.types.fixed_width import is_constant
 TakeIds = Callable[[int], list[str]]
 
 
-def make_row_id_function(layout: TableLayout) -> Callable[[Sequence[Any], TakeIds], str]:
-    """Return a function that computes one row's id from its primary key, or generates one.
+def make_row_id_function(layout: TableLayout) -> Callable[[Sequence[Any]], str] | None:
+    """Return a function that computes one row's id from its primary key, or None if the table has no key.
 
     The key must not contain NULL.
     """
-    places = layout.key_positions
-    types = layout.key_types
+    places, types = list(layout.key_positions), list(layout.key_types)
     if not places:
-        return lambda _, take_ids: take_ids(1)[0]
+        return None
     if len(places) == 1:
-        (place,), (data_type,) = places, types
-        if data_type.is_integer:
-            return lambda row, _: str(row[place])
-        return lambda row, _: key_text(row[place], data_type)
-    position = layout.clustered_position
+        (place,), write = places, _make_key_writer(types[0])
+        return lambda row: write(row[place])
+    parts = list(zip(places, map(_make_key_writer, types), strict=True))
+    parts.insert(0, parts.pop(layout.clustered_position or 0))
+    return lambda row: composite_id([write(row[place]) for place, write in parts], None)
 
-    def composite(row: Sequence[Any], _: TakeIds) -> str:
-        return composite_id([key_text(row[p], of) for p, of in zip(places, types, strict=True)], position)
 
-    return composite
+def _make_key_writer(data_type: DataType) -> Callable[[Any], str]:
+    """Return `key_text` for the values of one type."""
+    return str if data_type.is_integer or data_type.is_timestamp else partial(key_text, data_type=data_type)
 
 
 def supports_single_row_routing(layout: TableLayout) -> bool:
-    """Return True if `make_row_router` supports the table.
-
-    It does not if an unpartitioned table routes by a column rather than by id, or if a sub-column routes or partitions
-    rows.
-    """
-    if layout.partitioned_by:
-        return layout.routing_leaf is None and all(part.subcolumn is None for part in layout.partitioned_by)
-    return layout.routing is None
+    """Return True if `make_row_router` supports the table. It does not if a sub-column routes or partitions rows."""
+    return layout.routing_leaf is None and all(part.subcolumn is None for part in layout.partitioned_by)
 
 
 def make_row_router(layout: TableLayout) -> Callable[[ClusterState, str, TupleRow], int]:
-    """Return a function that computes one row's shard key, or NOWHERE if the row's partition does not exist yet."""
-    if not layout.partitioned_by:
-        return lambda _state, row_id, _row: layout.shard_of(row_id)
+    """Return a function that computes one row's shard key, or NO_SHARD if the row's partition does not exist yet."""
     places = {column.oid: place for place, column in enumerate(layout.columns)}
-    wanted = [(places[part.oid], part.type) for part in layout.partitioned_by]
     routing = None if layout.routing is None else places[layout.routing]
+    write_routing = str if routing is None else _make_key_writer(layout.columns[routing].type)
+    if not layout.partitioned_by:
+        if routing is None:
+            return lambda _state, row_id, _row: layout.shard_of(row_id)
+        return lambda _state, row_id, row: layout.shard_of(
+            row_id if (value := row.values[routing]) is None else write_routing(value)
+        )
+    wanted = [(places[part.oid], _make_key_writer(part.type)) for part in layout.partitioned_by]
 
     def place(state: ClusterState, row_id: str, row: TupleRow) -> int:
         given = row.values
-        values = tuple(None if given[at] is None else key_text(given[at], kind) for at, kind in wanted)
-        text = row_id
-        if routing is not None and given[routing] is not None:
-            text = key_text(given[routing], layout.columns[routing].type)
+        values = tuple([None if given[at] is None else write(given[at]) for at, write in wanted])
+        text = row_id if routing is None or given[routing] is None else write_routing(given[routing])
         return shard_key_of_row(state, layout.definition, values, text)
 
     return place

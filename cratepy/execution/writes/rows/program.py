@@ -10,8 +10,9 @@ from __future__ import annotations
 
 import decimal
 import struct
-from collections.abc import Callable, Sequence, Set
-from typing import Any, Final, Generic, TypeVar
+from collections.abc import Callable, Mapping, Sequence, Set
+from functools import partial
+from typing import Any, Final, Generic, NamedTuple, TypeVar
 
 import pyarrow as pa
 
@@ -52,7 +53,7 @@ from cratepy.model.catalog.schema import ColumnDefinition
 from cratepy.model.catalog.sequences import SequenceDefinition
 from cratepy.model.catalog.subcolumns import split_path
 from cratepy.model.cluster.state import ClusterState
-from cratepy.model.plan.expressions import Expression, Literal, Parameter
+from cratepy.model.plan.expressions import Cast, Expression, Literal, Parameter
 from cratepy.model.plan.plans import InsertPlan, StatementContext, UpdatePlan
 from cratepy.model.plan.relations import Item
 from cratepy.model.plan.walk import column_ids
@@ -60,17 +61,21 @@ from cratepy.model.settings.access_paths import AccessPath, may_try, note_path
 from cratepy.records import dataclass
 from cratepy.storage.rows.missing_values import fill_missing, stored_field
 from cratepy.storage.rows.tuple_rows import TupleRow
-from cratepy.types.data_types import UNDEFINED, DataType, Field, TypeKind
+from cratepy.types.casts import convert
+from cratepy.types.data_types import BOOLEAN, DOUBLE, UNDEFINED, DataType, Field, TypeKind
 from cratepy.types.input_casts import convert_parameter
 from cratepy.types.memory_checks import TooLargeForEventLoop, call_on_event_loop
 from cratepy.types.registry import definition_of
 
 #: The Python types of raw values, which a column of inferred type accepts without a cast.
 _RAW_TYPES: Final = frozenset[type]({bool, int, float, decimal.Decimal, str, list, dict})
+#: The types whose columns store every value of a Python type as it is.
+_UNCHECKED_TYPES: Final[Mapping[DataType, type]] = {DOUBLE: float, BOOLEAN: bool}
 #: The exceptions by which a single-row step signals that the row must take the columnar path.
 _FALLBACK_ERRORS: Final = (
     TooLargeForEventLoop,
     CrateError,
+    IndexError,
     ValueError,
     OverflowError,
     TypeError,
@@ -263,64 +268,83 @@ class RowChange:
         return TupleRow(self.layout.schema, row)
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class RowInsert:
-    """A single-row INSERT compiled for the single-row path."""
+class _RowValues(NamedTuple):
+    """One row of a VALUES list with the defaults of the other columns. Each position is an index in the table's row."""
 
-    layout: TableLayout
     #: A template row with the literal values filled in and None elsewhere.
     literals: tuple[Any, ...]
-    #: For each parameter: its index in the row, its number, its type, the Python types that need no cast, and its
-    #: converter.
-    parameters: tuple[tuple[int, int, DataType, Set[type], ValueConverter], ...]
-    #: For each other expression: its index in the row, the expression, and its converter.
+    #: For each parameter: its position, its number, a Python type that is stored as it is, and its converter.
+    parameters: tuple[tuple[int, int, type | None, ValueConverter], ...]
+    #: For each other expression: its position, the expression, and its converter.
     computed: tuple[tuple[int, Expression, ValueConverter], ...]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RowInsert:
+    """An INSERT of one row or a few, compiled for the single-row path."""
+
+    layout: TableLayout
+    values: tuple[_RowValues, ...]
     #: Generated columns, then checks.
     steps: tuple[RowStep, ...]
     #: The indexes of the objects in the row, which are encoded after the steps have read them.
     objects: tuple[int, ...]
     required: tuple[int, ...]
-    id_of: Callable[[Sequence[Any], TakeIds], str]
+    #: None if the ids are generated.
+    id_of: Callable[[Sequence[Any]], str] | None
     #: Computes the row's shard key from its id and values.
     shard_key_of: Callable[[ClusterState, str, TupleRow], int]
     skips_duplicates: bool
     #: ON CONFLICT DO UPDATE.
     change: RowChange | None
 
-    def build_row(self, context: StatementContext, take_ids: TakeIds) -> tuple[str, TupleRow] | None:
-        """Build the complete row from the statement's parameters.
+    def build_rows(
+        self, context: StatementContext, parameter_rows: Sequence[Sequence[Any]], take_ids: TakeIds
+    ) -> list[tuple[str, TupleRow]] | None:
+        """Build the complete rows of the VALUES list for each row of parameters, and return them with their ids.
 
-        Return its id and the row, or None if it must take the columnar path: the general path for batches of rows,
-        which also reports the errors of an invalid row.
+        Return None if they must take the columnar path: the general path for batches of rows, which also reports the
+        errors of an invalid row.
         """
         if self.objects and not may_try(AccessPath.KNOWN_OBJECTS, context):
             return None
-        row = list(self.literals)
-        given = context.parameters
+        rows, object_bytes = [], 0
         try:
-            for position, number, data_type, exact, fit in self.parameters:
-                value = given[number]
-                if value is not None:
-                    row[position] = fit(value if type(value) in exact else convert_parameter(value, data_type))
-            if self.computed:
-                values = call_on_event_loop(compute_constants, [one for _, one, _ in self.computed], context)
-                for (position, _, fit), value in zip(self.computed, values, strict=True):
-                    row[position] = None if value is None else fit(value)
-            for step in self.steps:
-                step(row, context)
-            for position in self.objects:
-                if row[position] is not None:
-                    row[position] = encode_json(row[position])
-                    if len(row[position]) > limits.WRITE_INLINE_BYTES:
+            for given in parameter_rows:
+                for literals, parameters, computed in self.values:
+                    row = list(literals)
+                    for position, number, unchanged, fit in parameters:
+                        value = given[number]
+                        row[position] = value if type(value) is unchanged or value is None else fit(value)
+                    if computed:
+                        _compute_values(row, computed, context.with_parameters(given))
+                    for step in self.steps:
+                        step(row, context)
+                    for position in self.objects:
+                        if row[position] is not None:
+                            row[position] = encode_json(row[position])
+                            object_bytes += len(row[position])
+                    for position in self.required:
+                        if row[position] is None:
+                            return None
+                    if object_bytes > limits.WRITE_INLINE_BYTES:
                         return None
+                    rows.append(row)
         except _FALLBACK_ERRORS:
             return None
-        for position in self.required:
-            if row[position] is None:
-                return None
         if self.objects:
             note_path(AccessPath.KNOWN_OBJECTS, context)
-        return self.id_of(row, take_ids), TupleRow(self.layout.schema, row)
+        ids, schema = take_ids(len(rows)) if self.id_of is None else map(self.id_of, rows), self.layout.schema
+        return [(row_id, TupleRow(schema, row)) for row_id, row in zip(ids, rows, strict=True)]
+
+
+def _compute_values(
+    row: list[Any], computed: Sequence[tuple[int, Expression, ValueConverter]], context: StatementContext
+) -> None:
+    """Evaluate expressions that read no column, and store their values in the row."""
+    values = call_on_event_loop(compute_constants, [one for _, one, _ in computed], context)
+    for (position, _, fit), value in zip(computed, values, strict=True):
+        row[position] = None if value is None else fit(value)
 
 
 def _convert_parameter(value: Any, data_type: DataType) -> Any:
@@ -340,34 +364,66 @@ def compile_row_insert(plan: InsertPlan, layout: TableLayout) -> RowInsert | Non
 
     Return None if it needs the columnar path.
     """
-    if plan.rows is None or len(plan.rows) != 1 or plan.returning or plan.new_columns or plan.numbered:
+    if plan.rows is None or plan.returning or plan.new_columns or plan.numbered:
         return None
     if not supports_single_row_routing(layout) or any(layout.key_leaves) or layout.has_costly_analyzers:
         return None
     program = insert_program(plan)
     if program.find_conflict(layout) is not None or program.list_added_defaults(layout):
         return None
-    values = dict(zip(plan.targets, plan.rows[0], strict=True))
-    for item in plan.defaults:
-        if item.name in layout.position_by_name:
-            values.setdefault(item.name, item.expression)
+    defaults = {item.name: item.expression for item in plan.defaults if item.name in layout.position_by_name}
+    names = dict.fromkeys((*plan.targets, *defaults))
     # Only the columnar path fills in the defaults of sub-columns.
-    if any(item.name not in values and split_path(item.name)[0] in values for item in plan.defaults):
+    if any(item.name not in names and split_path(item.name)[0] in names for item in plan.defaults):
         return None
+    fits = {name: _find_converter(layout.column(name), layout) for name in names}
+    rows = [_compile_values(defaults | dict(zip(plan.targets, row, strict=True)), fits, layout) for row in plan.rows]
+    values = tuple(row for row in rows if row is not None)
+    steps = _compile_row_steps(plan.generated, plan.checks, names.keys(), layout)
+    if steps is None or len(values) < len(rows):
+        return None
+    change = None
+    if program.conflict is not None and program.conflict.assignments:
+        change = compile_row_change(program.conflict, layout)
+        if change is None or program.conflict.condition is not None:
+            return None
+    return RowInsert(
+        layout=layout,
+        values=values,
+        steps=steps,
+        objects=tuple(layout.position_by_name[name] for name in names if _is_object(layout.column(name))),
+        required=required_positions(layout),
+        id_of=make_row_id_function(layout),
+        shard_key_of=make_row_router(layout),
+        skips_duplicates=plan.conflict is not None,
+        change=change,
+    )
+
+
+def _is_object(column: ColumnDefinition) -> bool:
+    return column.type.kind == TypeKind.OBJECT
+
+
+def _find_converter(column: ColumnDefinition, layout: TableLayout) -> ValueConverter | None:
+    """Return the converter of a column's values, which takes raw values for an object or an inferred column."""
+    return layout.known_objects[column.name].convert if _is_object(column) else column_value_converter(column)
+
+
+def _compile_values(
+    expressions: Mapping[str, Expression], fits: Mapping[str, ValueConverter | None], layout: TableLayout
+) -> _RowValues | None:
+    """Compile the expressions of one row, given by column. Return None if one needs the columnar path."""
     literals: list[Any] = [None] * len(layout.columns)
     parameters = []
     computed = []
-    objects = []
-    for name, expression in values.items():
-        position = layout.position_by_name[name]
+    for name, expression in expressions.items():
+        position, fit = layout.position_by_name[name], fits[name]
         column = layout.columns[position]
-        fit, is_raw = column_value_converter(column), column.is_inferred
-        if column.type.kind == TypeKind.OBJECT:
-            known = layout.known_objects[name]
-            fit, is_raw, expression = known.convert, True, known.parameter_of(expression) or expression
-            objects.append(position)
         if fit is None:
             return None
+        if _is_object(column):
+            expression = layout.known_objects[name].parameter_of(expression) or expression
+        is_raw = column.is_inferred or _is_object(column)
         if is_raw:
             fit = _on_raw_value(fit, expression.type)
         match expression:
@@ -378,30 +434,27 @@ def compile_row_insert(plan: InsertPlan, layout: TableLayout) -> RowInsert | Non
                     return None
             case Parameter(index, data_type):
                 exact = _RAW_TYPES if is_raw else definition_of(data_type).value_types
-                parameters.append((position, index, data_type, exact, fit))
+                unchanged = _UNCHECKED_TYPES.get(data_type) if data_type == column.type else None
+                parameters.append((position, index, unchanged, partial(_fit_parameter, data_type, exact, fit)))
+            case Cast(argument=Parameter(index, source), is_try=False) if _is_quick_cast(source, expression.type):
+                parameters.append((position, index, None, partial(_fit_cast, source, expression, fit)))
             case _:
                 computed.append((position, expression, fit))
-    steps = _compile_row_steps(plan.generated, plan.checks, values.keys(), layout)
-    if steps is None:
-        return None
-    change = None
-    if program.conflict is not None and program.conflict.assignments:
-        change = compile_row_change(program.conflict, layout)
-        if change is None or program.conflict.condition is not None:
-            return None
-    return RowInsert(
-        layout=layout,
-        literals=tuple(literals),
-        parameters=tuple(parameters),
-        computed=tuple(computed),
-        steps=steps,
-        objects=tuple(objects),
-        required=required_positions(layout),
-        id_of=make_row_id_function(layout),
-        shard_key_of=make_row_router(layout),
-        skips_duplicates=plan.conflict is not None,
-        change=change,
-    )
+    return _RowValues(tuple(literals), tuple(parameters), tuple(computed))
+
+
+def _fit_parameter(data_type: DataType, exact: Set[type], fit: ValueConverter, value: Any) -> Any:
+    """Convert a parameter to its type unless its Python type is one of ``exact``, and then for its column."""
+    return fit(value if type(value) in exact else convert_parameter(value, data_type))
+
+
+def _is_quick_cast(source: DataType, target: DataType) -> bool:
+    """Return True if a cast takes a number, so that neither its time nor its result can be large."""
+    return (source.is_integer or source == DOUBLE) and (target.is_integer or target.is_timestamp or target == DOUBLE)
+
+
+def _fit_cast(source: DataType, cast: Cast, fit: ValueConverter, value: Any) -> Any:
+    return fit(convert(value, source, cast.type, is_implicit=cast.is_implicit))
 
 
 def compile_row_change(changes: Changes, layout: TableLayout) -> RowChange | None:
@@ -411,6 +464,7 @@ def compile_row_change(changes: Changes, layout: TableLayout) -> RowChange | Non
     """
     if (
         not supports_single_row_routing(layout)
+        or (layout.routing is not None and not layout.partitioned_by)
         or layout.has_costly_analyzers
         or changes.find_conflict(layout) is not None
     ):

@@ -11,12 +11,13 @@ and lengths are checked in :mod:`~cratepy.execution.value_lengths`.
 from __future__ import annotations
 
 from collections.abc import Callable, Container, Iterable, Mapping, Sequence, Set
-from typing import Any, TypeAlias
+from typing import Any, Final, TypeAlias
 
 import pyarrow as pa
 
 from cratepy.errors import CheckViolation, CrateError, NotNullViolation, NotUtf8, SQLParseError
 from cratepy.execution.column_values import (
+    ValueConverter,
     column_of_raw_values,
     column_of_values,
     evaluate_constants,
@@ -30,7 +31,7 @@ from cratepy.execution.writes.rows.layout import TableLayout
 from cratepy.execution.writes.rows.row_block import RowBlock, encode_json_column
 from cratepy.execution.writes.rows.row_expressions import evaluate, is_deterministic
 from cratepy.functions.evaluate import evaluate_expression
-from cratepy.functions.generated_partitions import describe_expression
+from cratepy.functions.generated_partitions import GeneratedPartition, describe_expression
 from cratepy.functions.scalar.json_documents import to_document
 from cratepy.model.catalog.schema import ColumnDefinition
 from cratepy.model.catalog.stored_compatibility import without_mark
@@ -38,7 +39,7 @@ from cratepy.model.catalog.subcolumns import split_path
 from cratepy.model.plan.expressions import Column, Expression, Literal, SubqueryValue
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import Item
-from cratepy.model.plan.walk import subexpressions
+from cratepy.model.plan.walk import column_ids, subexpressions
 from cratepy.model.settings.access_paths import AccessPath, may_try, note_path
 from cratepy.storage.rows.missing_values import repeat_value
 from cratepy.storage.text.fields import refused_rows
@@ -52,6 +53,7 @@ from cratepy.types.utf8 import escape_invalid_utf8, find_invalid_utf8
 #: A single-row step. It modifies the row's values, which are in table column order, and raises ValueError or CrateError
 #: if the row must take the columnar path.
 RowStep: TypeAlias = Callable[[list[Any], StatementContext], None]
+_ARGUMENT_MAX: Final = 2**63 - 1
 
 
 def is_single_row_evaluable(expression: Expression, data_type: DataType, columns: Container[int]) -> bool:
@@ -183,19 +185,74 @@ def compile_generated_step(items: Sequence[Item], given: Set[str], layout: Table
             return None
         is_given = item.name in given
         if not is_given or is_deterministic(item.expression):
-            steps.append((layout.position_by_name[item.name], item.expression, fit, is_given))
-    oids = tuple(layout.by_oid)
+            steps.append((layout.position_by_name[item.name], _make_generator(item, fit, layout), is_given))
 
     def generate(row: list[Any], context: StatementContext) -> None:
-        named = dict(zip(oids, row, strict=True))
-        for position, expression, fit, is_given in steps:
-            value = evaluate_expression(expression, named, context)
-            value = None if value is None else fit(value)
+        # All expressions read the row as it was given.
+        values = [compute(row, context) for _, compute, _ in steps]
+        for (position, _, is_given), value in zip(steps, values, strict=True):
             if is_given and value != row[position]:
                 raise ValueError
             row[position] = value
 
-    return generate
+    if len(steps) != 1 or steps[0][2]:
+        return generate
+    place, compute_one, _ = steps[0]
+    return lambda row, context: row.__setitem__(place, compute_one(row, context))
+
+
+def _make_generator(
+    item: Item, fit: ValueConverter, layout: TableLayout
+) -> Callable[[list[Any], StatementContext], Any]:
+    """Return the function that computes the stored value of a generated column from a row."""
+    places = {oid: layout.position_by_name[layout.by_oid[oid].name] for oid in column_ids(item.expression)}
+
+    def compute(row: list[Any], context: StatementContext) -> Any:
+        value = evaluate_expression(item.expression, {oid: row[place] for oid, place in places.items()}, context)
+        return None if value is None else fit(value)
+
+    generated = _describe_monotone_partition(item, layout)
+    return compute if generated is None else _PartitionRange(compute, generated, places[generated.column.id]).compute
+
+
+class _PartitionRange:
+    """Computes a partition column that never decreases, and remembers a range of arguments with the latest value."""
+
+    def __init__(
+        self, compute: Callable[[list[Any], StatementContext], Any], generated: GeneratedPartition, place: int
+    ) -> None:
+        self._compute, self._generated, self._place = compute, generated, place
+        self._low, self._high, self._value = 1, 0, None
+        #: The least argument above the range that is known to have another value.
+        self._beyond = _ARGUMENT_MAX
+
+    def compute(self, row: list[Any], context: StatementContext) -> Any:
+        """Return the column's value for a row."""
+        argument = row[self._place]
+        if argument is not None and self._low <= argument <= self._high:
+            return self._value
+        value = self._compute(row, context)
+        if argument is None or value is None:
+            return value
+        if value != self._value:
+            self._low, self._high, self._value, self._beyond = argument, argument, value, _ARGUMENT_MAX
+            return value
+        self._low, self._high = min(self._low, argument), max(self._high, argument)
+        # Times rise, so the range has to be ahead of them. It doubles, and then closes in on the end of the partition.
+        ahead = min(2 * self._high - self._low, (self._high + self._beyond) // 2)
+        if (found := self._generated.evaluate(ahead)) is not None and found == self._generated.evaluate(argument):
+            self._high = ahead
+        else:
+            self._beyond = ahead
+        return value
+
+
+def _describe_monotone_partition(item: Item, layout: TableLayout) -> GeneratedPartition | None:
+    """Describe a generated partition column if it never decreases with one integer or timestamp column."""
+    generated = describe_expression(item.expression) if item.name in layout.definition.partitioned_by else None
+    if generated is None or not generated.is_stable or not generated.is_monotone or generated.zones:
+        return None
+    return generated if generated.column.type.is_integer or generated.column.type.is_timestamp else None
 
 
 def add_generated(
@@ -225,13 +282,10 @@ def _compute_common_partition(block: RowBlock, item: Item, context: StatementCon
     An expression that never decreases has one value between two arguments for which it gives the same result.
     """
     column = block.layout.column(item.name)
-    if item.name not in block.layout.definition.partitioned_by or block.count < 2:
-        return None
-    generated = describe_expression(item.expression)
-    if generated is None or not generated.is_stable or not generated.is_monotone or generated.zones:
+    if block.count < 2 or (generated := _describe_monotone_partition(item, block.layout)) is None:
         return None
     source, array = generated.column.type, block.columns.get(generated.column.id)
-    if array is None or array.null_count or not (source.is_integer or source.is_timestamp):
+    if array is None or array.null_count:
         return None
     if array.type != stored_type(source) or stored_type(item.expression.type) != stored_type(column.type):
         return None

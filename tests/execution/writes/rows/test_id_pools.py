@@ -68,7 +68,7 @@ def test_tiny_and_large_batches_are_spread() -> None:
 def test_single_rows_take_turns_and_the_shards_stay_even(shards: int) -> None:
     definition, turns = table(key=(), shards=shards), RowTurns(IdGenerator(FakeClock()))
     shard_of = shard_router(definition)
-    ids = [turns.take(definition, shard_of) for _ in range(6_000)]
+    ids = [turns.take(definition, shard_of, 1)[0] for _ in range(6_000)]
     assert len(set(ids)) == len(ids)
     found = list(map(shard_of, ids))
     assert len(set(found[:40])) == shards

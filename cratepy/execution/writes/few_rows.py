@@ -1,0 +1,217 @@
+"""Writes a few rows of an INSERT as tuples, on the event loop, without the fixed cost of Arrow columns and a thread.
+
+VALUES lists, bulk requests and the rows of agents all come here. Every row is completed before one is written, and if
+one is invalid or needs a new column or partition, nothing is done and the caller writes a block, which also words the
+errors. The rows of all requests in a turn of the event loop share one write and one sync of each translog
+(:mod:`cratepy.shards.primary.durability`).
+
+A row that its shard does not take at once, because a buffer is full or a primary has moved, is written as part of a
+block afterwards.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import field
+from functools import partial
+from typing import Any
+
+from cratepy import limits
+from cratepy.cluster.service import ClusterService
+from cratepy.errors import CrateError, DuplicateKey, OutcomeUnknown, StaleRouting
+from cratepy.execution.writes.block_writer import DUPLICATE_KEY_MESSAGE, BlockOutcome, BlockWriter
+from cratepy.execution.writes.routing.pending import PendingWrite, resolve_outcome
+from cratepy.execution.writes.routing.router import WriteRouter
+from cratepy.execution.writes.rows.identity import set_ids
+from cratepy.execution.writes.rows.layout import LayoutCache
+from cratepy.execution.writes.rows.program import RowInsert, RowProgramCache, compile_row_insert, insert_program
+from cratepy.execution.writes.rows.row_block import RowBlock
+from cratepy.execution.writes.schema_evolution import definition_of
+from cratepy.execution.writes.single_changes import NEEDS_COLUMNS
+from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.catalog.table_blocks import check_blocks
+from cratepy.model.cluster.partitions import resolve_shard_key
+from cratepy.model.plan.plans import InsertPlan, StatementContext
+from cratepy.model.settings.access_paths import Declined
+from cratepy.records import dataclass
+from cratepy.shards.primary.writer import PrimaryWriter
+from cratepy.storage.rows.tuple_rows import TupleRow, tuples_to_batch
+from cratepy.storage.shard import Shard
+
+
+@dataclass(slots=True)
+class StartedRows:
+    """The complete rows of one statement, and how far each has got. The lists of integers hold indexes of rows."""
+
+    plan: InsertPlan
+    context: StatementContext
+    insert: RowInsert
+    rows: list[tuple[str, TupleRow]]
+    #: The local primaries without replicas that have decided some rows, each with the translog position to wait for.
+    positions: list[tuple[Shard, int]] = field(default_factory=list)
+    #: The rows that they have decided, and those of them whose key exists.
+    decided: list[int] = field(default_factory=list)
+    duplicates: list[int] = field(default_factory=list)
+    #: The rows that are on their way to other primaries. Each outcome is 1, or 0 if the key exists.
+    pending: dict[int, PendingWrite] = field(default_factory=dict)
+    unwritten: list[int] = field(default_factory=list)
+
+    @property
+    def is_only_unsynced(self) -> bool:
+        """True if all rows are written as soon as :attr:`positions` are durable."""
+        return not (self.duplicates or self.pending or self.unwritten)
+
+
+class FewRowsWriter:
+    """Completes and writes the few rows of INSERT statements. Use it only on the event loop."""
+
+    def __init__(
+        self,
+        *,
+        cluster: ClusterService,
+        router: WriteRouter,
+        primary: PrimaryWriter,
+        blocks: BlockWriter,
+        layouts: LayoutCache,
+    ) -> None:
+        self._cluster = cluster
+        self._router = router
+        self._primary = primary
+        self._blocks = blocks
+        self._layouts = layouts
+        self._programs = RowProgramCache(compile_row_insert)
+
+    def find_program(self, plan: InsertPlan) -> RowInsert | None:
+        """Return the plan's program for the current version of its table, or None if it needs the columnar path."""
+        return self._programs.of(plan, self._layouts.of(definition_of(self._cluster, plan.table_uuid, plan.table)))
+
+    def start(
+        self, plan: InsertPlan, context: StatementContext, parameter_rows: Sequence[Sequence[Any]]
+    ) -> StartedRows | Declined | None:
+        """Complete the plan's rows for each row of parameters, and hand them to their shards without waiting.
+
+        Return None if they are not few. Unless this returns StartedRows, nothing was written.
+        """
+        count = len(parameter_rows) * len(plan.rows or ())
+        if not 0 < count <= limits.FEW_ROWS_MAX or count * len(plan.targets) > limits.FEW_ROWS_VALUES_MAX:
+            return None
+        if (insert := self.find_program(plan)) is None:
+            return NEEDS_COLUMNS
+        rows = insert.build_rows(context, parameter_rows, self._blocks.row_ids(insert.layout, context))
+        if rows is None or (shards := self._group_by_shard(insert, rows)) is None:
+            return NEEDS_COLUMNS
+        started, state, others = StartedRows(plan, context, insert, rows), self._cluster.state, []
+        for shard_key, definition, shard, indexes in shards:
+            copy, term = self._router.local_primary(state, definition, shard)
+            if copy is None or copy.global_checkpoint is not None:
+                others.append((shard_key, indexes))
+            else:
+                self._write_locally(started, copy, term, indexes)
+        is_sent_singly = count - len(started.decided) <= limits.FEW_ROWS_SENT_SINGLY_MAX
+        for shard_key, indexes in others:
+            sent = self._send_singly(started, shard_key, indexes) if is_sent_singly else 0
+            started.unwritten += indexes[sent:]
+        return started
+
+    def _group_by_shard(
+        self, insert: RowInsert, rows: Sequence[tuple[str, TupleRow]]
+    ) -> list[tuple[int, TableDefinition, int, list[int]]] | None:
+        """Return each shard's key, definition, number and rows, or None if a partition is missing or blocked."""
+        state, by_key = self._cluster.state, dict[int, list[int]]()
+        for index, (row_id, row) in enumerate(rows):
+            by_key.setdefault(insert.shard_key_of(state, row_id, row), []).append(index)
+        shards = []
+        try:
+            for shard_key, indexes in by_key.items():
+                definition, shard = resolve_shard_key(state, insert.layout.definition, shard_key)
+                check_blocks(definition, "INSERT")
+                shards.append((shard_key, definition, shard, indexes))
+        except CrateError:
+            return None
+        return shards
+
+    def _write_locally(self, started: StartedRows, copy: Shard, primary_term: int, indexes: list[int]) -> None:
+        """Write some rows to a primary on this node that has no replicas."""
+        rows = started.rows if len(indexes) == len(started.rows) else [started.rows[index] for index in indexes]
+        are_new = self._primary.insert_rows_nowait(copy, rows, primary_term=primary_term)
+        if are_new:
+            started.positions.append((copy, copy.position))
+            started.decided += indexes[: len(are_new)]
+        if not all(are_new):
+            started.duplicates += [index for index, is_new in zip(indexes, are_new, strict=False) if not is_new]
+        started.unwritten += indexes[len(are_new) :]
+
+    def _send_singly(self, started: StartedRows, shard_key: int, indexes: list[int]) -> int:
+        """Start single-row writes of a shard's rows, up to the first that has to wait. Return their number."""
+        definition = started.insert.layout.definition
+        for sent, index in enumerate(indexes):
+            try:
+                pending = self._router.write_row_nowait(definition, shard_key, "insert", *started.rows[index], _count)
+            except (CrateError, StaleRouting):
+                return sent
+            if pending is None:
+                return sent
+            started.pending[index] = pending
+        return len(indexes)
+
+    async def wait_synced(self, statements: Sequence[StartedRows]) -> None:
+        """Wait for the local translogs of several statements together, which wakes the event loop only once.
+
+        `finish` reports a failure for the rows that it concerns.
+        """
+        try:
+            await self._primary.wait_durable([one for started in statements for one in started.positions])
+        except OutcomeUnknown:
+            return
+        for started in statements:
+            started.positions.clear()
+
+    async def finish(self, started: StartedRows) -> BlockOutcome:
+        """Wait until the rows are durable, write those that are left, and return the outcome of each."""
+        outcome = BlockOutcome(len(started.rows), started.insert.layout)
+        duplicates, unwritten = started.duplicates, started.unwritten
+        if started.positions:
+            try:
+                await self._primary.wait_durable(started.positions)
+            except OutcomeUnknown as error:
+                outcome.errors, duplicates = dict.fromkeys(started.decided, error), []
+        for index, pending in started.pending.items():
+            try:
+                count = await resolve_outcome(await pending.wait())
+            except CrateError as error:
+                outcome.errors[index] = error
+            else:
+                if not count:
+                    (unwritten if count is None else duplicates).append(index)
+        if started.insert.change is not None:
+            unwritten += duplicates
+        elif started.insert.skips_duplicates:
+            outcome.skipped.update(duplicates)
+        else:
+            outcome.errors.update({index: DuplicateKey(DUPLICATE_KEY_MESSAGE) for index in duplicates})
+        if unwritten:
+            await self._write_as_block(started, sorted(unwritten), outcome)
+        return outcome
+
+    async def _write_as_block(self, started: StartedRows, indexes: list[int], outcome: BlockOutcome) -> None:
+        """Write some of the complete rows on the columnar path, which waits and retries, and add to the outcome."""
+        layout = started.insert.layout
+        batch = tuples_to_batch(layout.schema, [started.rows[index][1].values for index in indexes])
+        block = RowBlock(layout, len(indexes), dict(zip(layout.by_oid, batch.columns, strict=True)))
+        block.paths = started.context
+        set_ids(block, partial(_list_ids, started.rows, indexes))
+        try:
+            rest = await self._blocks.write(insert_program(started.plan), block, started.context)
+        except CrateError as error:  # The caller has to learn that the other rows were written.
+            outcome.errors.update(dict.fromkeys(indexes, error))
+        else:
+            outcome.errors.update({indexes[row]: error for row, error in rest.errors.items()})
+            outcome.skipped.update(indexes[row] for row in rest.skipped)
+
+
+def _count(is_refused: bool) -> int:
+    return 0 if is_refused else 1
+
+
+def _list_ids(rows: Sequence[tuple[str, TupleRow]], indexes: Sequence[int], _count: int) -> list[str]:
+    return [rows[index][0] for index in indexes]
