@@ -59,6 +59,7 @@ from cratepy.sql.analyze.query.file_functions import file_scan, split_hidden_col
 from cratepy.sql.analyze.query.lateral import analyze_lateral_function, column_names
 from cratepy.sql.analyze.query.lateral_joins import build_lateral_join, find_lateral_columns
 from cratepy.sql.analyze.query.materialization import needs_materializing, read_materialized
+from cratepy.sql.analyze.query.promql_functions import PROMQL_FUNCTIONS, analyze_promql
 from cratepy.sql.analyze.query.sampling import analyze_sample
 from cratepy.sql.analyze.query.scope import DerivedSource, Scope, Source, TableSource, WithBinding, as_outer
 from cratepy.sql.analyze.query.sequence_views import sequence_view
@@ -405,6 +406,9 @@ def _analyze_function_table(context: Context, table: tree.FunctionTable, scope: 
         source = _make_derived_source(scan, shown, table.alias or call.name[-1], None, table.columns)
         source.hidden = {column.name: Column(column.id, column.name, column.type) for column in hidden}
         return source
+    if isinstance(call, tree.Function) and ".".join(call.name) in PROMQL_FUNCTIONS and not table.with_ordinality:
+        evaluation = analyze_promql(context, call)
+        return _make_derived_source(evaluation, evaluation.columns, table.alias or call.name[0], None, table.columns)
     # The arguments of a function may refer to the tables on its left, with or without LATERAL.
     around = Scope(parent=scope, with_names=scope.with_names)
     a = ExpressionAnalyzer(context, around, clause="a function in FROM")

@@ -46,6 +46,7 @@ from cratepy.model.plan.relations import (
     Relation,
     RowCount,
     Scan,
+    SeriesEvaluation,
     SetOperation,
     Sort,
     SystemScan,
@@ -70,6 +71,7 @@ from cratepy.sql.plan.distribute.joins import distribute_join
 from cratepy.sql.plan.distribute.locality import derive_partitioning, mark_routing_filter
 from cratepy.sql.plan.distribute.mixed_distinct import split_mixed_distinct
 from cratepy.sql.plan.distribute.placement import Placement, system_nodes
+from cratepy.sql.plan.distribute.series import distribute_series
 from cratepy.sql.plan.distribute.windows import distribute_window
 from cratepy.sql.plan.optimizer import Optimized
 from cratepy.sql.plan.repeatability import depends_on_row_order, is_repeatable_relation
@@ -144,6 +146,8 @@ def distribute(relation: Relation, builder: FragmentBuilder) -> Fragment:
             return _distribute_limit(relation, builder)
         case SetOperation():
             return _distribute_set_operation(relation, builder)
+        case SeriesEvaluation():
+            return distribute_series(relation, [distribute(child, builder) for child in relation.children], builder)
         case Apply() | RecursiveQuery():
             return _run_on_handler(relation, builder)
         case RecursiveReference() | ExchangeInput():
