@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-import dataclasses
-
+import msgspec
 import pytest
 import trio
 import trio.testing
@@ -92,7 +91,7 @@ def test_a_sender_that_would_drop_its_data_for_lack_of_a_privilege_is_told_to_re
     async def handle(_call: Call) -> Reply:
         raise errors.MissingPrivilege('column "partial write"')
 
-    request = dataclasses.replace(REQUEST, headers={"user-agent": user_agent})
+    request = msgspec.structs.replace(REQUEST, headers={"user-agent": user_agent})
     reply = trio.run(answer, Endpoint(handle=handle, protocol="any"), IngestLoad(), request)
     assert reply.startswith(b"HTTP/1.1 %d" % status)
     assert (b"partial write" in reply) == (status != 503)

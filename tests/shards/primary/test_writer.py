@@ -202,7 +202,8 @@ def test_a_write_that_needs_the_columnar_path_does_not_take_the_fast_path(tmp_pa
     async def main() -> None:
         async with open_cluster(tmp_path, table(shards=1)) as cluster:
             service, definition = cluster.first.writes, cluster.definition
-            assert service.write_nowait(values_plan([(1, "a", 1), (2, "b", 2)], definition), context()) is None
+            many = [(number, "a", 1) for number in range(limits.FEW_ROWS_MAX + 1)]
+            assert service.write_nowait(values_plan(many, definition), context()) is None
             assert service.write_nowait(values_plan([(None, "a", 1)], definition), context()) is None
             with pytest.raises(NotNullViolation, match="primary key value must not be NULL"):
                 await service.insert(values_plan([(None, "a", 1)], definition), context())

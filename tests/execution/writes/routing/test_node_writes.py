@@ -20,7 +20,7 @@ from cratepy.storage.shard import Shard
 from tests.execution.writes.fakes import Cluster, context, error_of, open_cluster, table, values_plan
 
 #: Rows that are written on the event loop, on a thread, and with their ids in an array.
-_COUNTS = [12, 60, 900]
+_COUNTS = [3 * (limits.FEW_ROWS_SENT_SINGLY_MAX + 2), 60, 900]
 
 
 def _run(path: Path, check: Callable[[Cluster], Awaitable[None]]) -> None:
@@ -49,8 +49,9 @@ def _actions(cluster: Cluster) -> list[str]:
 @pytest.mark.parametrize("count", _COUNTS)
 def test_a_node_gets_one_message_and_each_row_its_own_outcome(tmp_path: Path, count: int) -> None:
     async def check(cluster: Cluster) -> None:
-        assert await _insert(cluster, count // 3) == count // 3
-        assert await _insert(cluster, count, conflict=ConflictAction()) == count - count // 3
+        first = max(count // 3, limits.FEW_ROWS_SENT_SINGLY_MAX + 1)
+        assert await _insert(cluster, first) == first
+        assert await _insert(cluster, count, conflict=ConflictAction()) == count - first
         assert (_actions(cluster), sorted(cluster.rows())) == ([WRITE_BATCHES] * 2, _rows(count))
 
     _run(tmp_path, check)

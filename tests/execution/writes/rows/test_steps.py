@@ -147,7 +147,7 @@ def test_a_row_has_the_same_id_and_shard_on_the_single_row_and_columnar_paths(
     definition = table((column(1, "n", BIGINT), column(2, "k", data_type)), key=key, clustered_by="k", shards=6)
     layout = make_layout(definition)
     values = [value for edge in EDGES if (value := _by_row(edge, data_type)) is not None]
-    ids = [make_row_id_function(layout)(row, _new_ids) for row in enumerate(values)]
+    ids = list(map(make_row_id_function(layout), enumerate(values)))
     for times in (1, 1 + WRITE_ARRAY_IDS_ROWS // len(values)):
         columns = {
             1: pa.array(list(range(len(values))) * times, pa.int64()),
@@ -164,7 +164,7 @@ def test_a_row_has_the_same_id_and_shard_on_the_single_row_and_columnar_paths(
             2: to_arrow([values[0], *[value] * 3], data_type, for_storage=True)[1:],
         }
         set_ids(block := RowBlock(layout, 3, same), _new_ids)
-        assert list(block.ids) == [make_row_id_function(layout)((7, value), _new_ids)] * 3
+        assert list(block.ids) == [make_row_id_function(layout)((7, value))] * 3
 
 
 class _RowEngine:
