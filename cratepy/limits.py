@@ -401,9 +401,20 @@ EXCHANGE_FILE_BYTES_MAX: Final = 64 * 1024 * MIB
 PHASE_VALUES_HERE_MAX: Final = 32
 #: A fragment that can touch at most this many rows is run in one go on a worker thread instead of as a stream.
 SMALL_FRAGMENT_ROWS_MAX: Final = 131_072
-#: Up to this many rows are grouped with NumPy, and up to the second number are sorted, faster than the engine starts.
+#: Up to this many rows are computed with NumPy, faster than the engine starts. Its joins return no more than that.
 ARRAY_EXECUTOR_ROWS_MAX: Final = 65_536
-ARRAY_EXECUTOR_SORTED_ROWS_MAX: Final = 8_192
+#: The most rows that a join or a gap filling of the array executor makes on the event loop.
+ARRAY_EXECUTOR_INLINE_ROWS_MAX: Final = 8_192
+#: It cannot be cancelled, so it computes at most this many values with NumPy, and the second number one by one.
+ARRAY_EXECUTOR_VALUES_MAX: Final = 8_388_608
+ARRAY_EXECUTOR_PYTHON_VALUES_MAX: Final = 4_096
+#: The strings or lists of one column that it copies or repeats. The engine accounts for larger ones.
+ARRAY_EXECUTOR_BYTES_MAX: Final = 8 * MIB
+#: The nodes of all expressions of a plan that it compiles, and the depth of one expression or of the operators.
+ARRAY_EXECUTOR_NODES_MAX: Final = 1_024
+ARRAY_EXECUTOR_DEPTH_MAX: Final = 32
+#: The compiled plans that it keeps.
+ARRAY_PROGRAMS_MAX: Final = 512
 
 #: Segments with fewer rows have no vector index and are searched by brute force.
 VECTOR_INDEX_ROWS_MIN: Final = 16_384
@@ -666,6 +677,28 @@ REMOTE_READ_SERIES_MAX: Final = 200_000
 REMOTE_READ_LABEL_BYTES_MAX: Final = 64 * MIB
 #: The responses that a node builds at the same time. Further requests wait.
 REMOTE_READS_MAX: Final = 4
+#: Prometheus' HTTP API: the bytes of a form, the parameters of a request, and the selectors of a list of labels.
+PROMQL_API_FORM_BYTES_MAX: Final = MIB
+PROMQL_API_PARAMETERS_MAX: Final = 1_000
+PROMQL_API_SELECTORS_MAX: Final = 100
+#: The steps of a range query after its first. This is Prometheus' limit.
+PROMQL_API_POINTS_MAX: Final = 11_000
+#: The points that are printed on the event loop, and at once on a thread. A series counts as some points itself.
+PROMQL_API_INLINE_POINTS: Final = 4_000
+PROMQL_API_SLICE_POINTS: Final = 50_000
+PROMQL_API_SERIES_POINTS: Final = 16
+#: The bytes of a form that is parsed, and of a reply that is compressed, on the event loop.
+PROMQL_API_INLINE_FORM_BYTES: Final = 4 * KIB
+PROMQL_API_INLINE_REPLY_BYTES: Final = 96 * KIB
+#: A shorter reply is not compressed.
+PROMQL_API_GZIP_BYTES_MIN: Final = KIB
+#: A request's ``timeout`` beyond this is the same as none.
+PROMQL_API_TIMEOUT_MS_MAX: Final = 2**31 - 1
+#: The exemplars of one reply.
+PROMQL_API_EXEMPLARS_MAX: Final = 100_000
+#: The names of a selector, and the words of each, by which OpenTelemetry's metrics are narrowed before they are named.
+PROMQL_OTLP_NAMES_MAX: Final = 20
+PROMQL_OTLP_WORDS_MAX: Final = 10
 
 # --- storage ---------------------------------------------------------------------------------------------------------
 #: Bytes of rows not yet in a segment, over all shards of a node; writers wait above it.
