@@ -118,6 +118,16 @@ PRIMARY_KEY_GETS_MAX: Final = 10_000
 GET_INLINE_KEYS: Final = 128
 #: The bytes that a lookup may unpack or index on the event loop, in about a millisecond; more on a worker thread.
 COLD_INLINE_BYTES: Final = 512 * KIB
+#: The estimated work, in nanoseconds, that one fragment of a query may do on the event loop; more on a worker thread.
+INLINE_FRAGMENT_WORK_NS: Final = 4_000_000
+#: After this much such work, the event loop serves its other tasks and sockets before the next fragment.
+INLINE_TURN_WORK_NS: Final = 8_000_000
+#: The turns of the event loop that a short fragment waits for, before it takes a worker thread instead.
+INLINE_TURNS_AWAITED_MAX: Final = 16
+#: The executions that stay on worker threads after a fragment has met values too large for the event loop.
+INLINE_PAUSE_RUNS: Final = 16
+#: The sets of applied conditions for which a bound program keeps its remaining operators.
+PROGRAM_VARIANTS_MAX: Final = 8
 
 #: Pairs of edges that may cross in one comparison of shapes: about a second, and far more than two countries need.
 SHAPE_CHECKS_MAX: Final = 300_000
@@ -1450,6 +1460,8 @@ DICTIONARY_VALUES_MAX: Final = 500_000
 CACHE_ORDERS_MAX: Final = 2_048
 #: Values of an IN list that are looked up in block indexes.
 INDEX_VALUES_MAX: Final = 16
+#: Values of an IN list that are looked up in a block's posting lists. For more, comparing all rows is faster.
+POSTINGS_VALUES_MAX: Final = 256
 #: Fragments over more rows are throttled: one runs for each HEAVY_FRAGMENT_BYTES of the engine's pool, and at least
 #: two.
 HEAVY_FRAGMENT_ROWS: Final = 4_000_000

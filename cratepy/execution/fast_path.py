@@ -7,18 +7,22 @@ shard moved, this module starts one.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Any, Final
 
+import pyarrow as pa
 import trio
 
 from cratepy.clock import Clock
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import CrateError, JobKilled, OutcomeUnknown, StaleRouting
 from cratepy.execution.commands.statements import classify_plan
+from cratepy.execution.distributed.inline_phases import InlinePhases
 from cratepy.execution.distributed.phases import to_client_error
 from cratepy.execution.jobs import Job, JobRegistry
-from cratepy.execution.pending_jobs import Answer, OnAnswer, PendingJob, Unanswered
+from cratepy.execution.pending_jobs import Answer, CountInlineRows, OnAnswer, PendingJob, Unanswered
 from cratepy.execution.results import Result
 from cratepy.execution.rows.executor import Rows, rows_of_batch, try_run_in_python
 from cratepy.execution.scan.inline_searches import InlineSearches
@@ -58,6 +62,7 @@ class FastPath:
         clock: Clock,
         key_reads: KeyReads,
         searches: InlineSearches,
+        phases: InlinePhases,
         writes: WriteService,
         run: RunStatement,
         name_of: Callable[[str], str],
@@ -67,6 +72,7 @@ class FastPath:
         self._clock = clock
         self._key_reads = key_reads
         self._searches = searches
+        self._phases = phases
         self._writes = writes
         self._run = run
         self._name_of = name_of
@@ -74,9 +80,15 @@ class FastPath:
         self.nursery: trio.Nursery | None = None
 
     def start(
-        self, compiled: CompiledStatement, context: StatementContext, on_answer: OnAnswer, *, has_timeout: bool
+        self,
+        compiled: CompiledStatement,
+        context: StatementContext,
+        on_answer: OnAnswer,
+        inline_rows: CountInlineRows,
+        *,
+        has_timeout: bool,
     ) -> Answer | Unanswered:
-        """Answer or start a statement inline if that takes only microseconds.
+        """Answer or start a statement inline if that is quick.
 
         Return the answer, ``PENDING`` or ``NEEDS_TASK``. ``on_answer`` is called only in the ``PENDING`` case, possibly
         before this returns. A statement with a timeout is never left pending; it has to wait in a task. If this raises
@@ -84,7 +96,7 @@ class FastPath:
         """
         plan = compiled.plan
         if type(plan) is QueryPlan:
-            rows = self.answer_inline(plan, context)
+            rows = self.answer_inline(plan, context, inline_rows)
             if rows is not None:
                 return rows
             return Unanswered.NEEDS_TASK if has_timeout else self._begin_read(plan, compiled, context, on_answer)
@@ -220,33 +232,51 @@ class FastPath:
 
         await self._answer_in_task(waiting, finish, _shutdown_error())
 
-    def answer_inline(self, plan: Plan, context: StatementContext) -> list[tuple[Any, ...]] | None:
-        """Return the rows of a local read by key, a constant query or a short search, computed without waiting.
+    async def answer_in_turn(self, plan: Plan, context: StatementContext) -> Rows | pa.RecordBatch | None:
+        """Do what :meth:`answer_inline` does, for a task. It can encode any result, and wait until the loop is free."""
+        if self._phases.is_busy and type(plan) is QueryPlan and self._phases.is_short(plan):
+            await self._phases.wait_for_turn()
+        return self.answer_inline(plan, context, lambda: math.inf)
 
-        Return None for any other statement, and for one of these that cannot be answered inline now. They take
-        microseconds and cannot be cancelled, so they are logged but not registered as jobs. Raises CrateError.
+    def answer_inline(
+        self, plan: Plan, context: StatementContext, inline_rows: CountInlineRows
+    ) -> Rows | pa.RecordBatch | None:
+        """Return the rows of a local read by key, a constant query, or a short search or scan, without waiting.
+
+        Return None for any other statement, and for one of these that cannot be answered inline now. They take a few
+        milliseconds at most and cannot be cancelled, so they are logged but not registered as jobs. Raises CrateError.
         """
         if type(plan) is not QueryPlan:
             return None
-        answer: Callable[[QueryPlan, StatementContext], Rows | None]
+        answer: Callable[[QueryPlan, StatementContext], Rows | pa.RecordBatch | None]
         if is_constant_query(plan):
-            answer = _compute_constant_row
+            answer = partial(run_path, AccessPath.EVENT_LOOP, context, _try_answer, _compute_constant_row)
         elif self._cluster.refuses_reads:
             return None
         elif key_read(plan) is not None:
-            answer = self._key_reads.read_nowait
+            answer = partial(run_path, AccessPath.EVENT_LOOP, context, _try_answer, self._key_reads.read_nowait)
+        elif self._phases.is_short(plan):
+            answer = partial(self._run_program, inline_rows())
         elif self._searches.is_search(plan):
-            answer = self._searches.try_search
+            answer = partial(run_path, AccessPath.EVENT_LOOP, context, _try_answer, self._searches.try_search)
         else:
             return None
         started = self._clock.monotonic()
         try:
-            rows = run_path(AccessPath.EVENT_LOOP, context, _try_answer, answer, plan, context)
+            rows = answer(plan, context)
         except Exception as raised:
             raise self._log_failure(raised, context, "SELECT", started) from raised
         if rows is not None:
             self._jobs.log_finished(context, classification="SELECT", started=started, error=None, rowcount=len(rows))
         return rows
+
+    def _run_program(self, rows_max: float, plan: QueryPlan, context: StatementContext) -> Rows | pa.RecordBatch | None:
+        """Return the rows of a short scan, or None if it needs a task this time."""
+        if (result := self._phases.run_query(plan, context, rows_max)) is None:
+            return None
+        if not (batches := result.batches):
+            return result.rows or []
+        return batches[0] if len(batches) == 1 else pa.concat_batches(batches)
 
     def _log_failure(
         self, raised: Exception, context: StatementContext, classification: str, started: float

@@ -418,13 +418,20 @@ class JobRegistry:
             raise
         finally:
             del self._operations[entry.id]
-            ended_ms = self._clock.wall_ms()
-            for listener in self.on_phase:
-                took_s = (ended_ms - entry.started_ms) / 1000
-                listener(CompletionEvent(context, name, ended_ms, took_s, error is not None, operation.rows_given))
-            self._operations_log.append(
-                OperationLogEntry(operation=operation.snapshot(), ended_ms=ended_ms, error=error)
-            )
+            self._log_operation(context, operation.snapshot(), error=error, rows=operation.rows_given)
+
+    def log_operation(self, context: StatementContext, name: str, *, started_ms: int, rows: int) -> None:
+        """Log a phase that has succeeded without waiting, and so was never listed in sys.operations."""
+        number = str(next(self._operation_numbers))
+        entry = OperationEntry(id=number, job_id=context.job_id, name=name, started_ms=started_ms, used_bytes=0)
+        self._log_operation(context, entry, error=None, rows=rows)
+
+    def _log_operation(self, context: StatementContext, entry: OperationEntry, *, error: str | None, rows: int) -> None:
+        ended_ms = self._clock.wall_ms()
+        for listener in self.on_phase:
+            took_s = (ended_ms - entry.started_ms) / 1000
+            listener(CompletionEvent(context, entry.name, ended_ms, took_s, error is not None, rows))
+        self._operations_log.append(OperationLogEntry(operation=entry, ended_ms=ended_ms, error=error))
 
     def jobs(self) -> tuple[JobEntry, ...]:
         """Return the entries of the jobs that are running on this node."""

@@ -20,7 +20,7 @@ from cratepy import limits
 from cratepy.execution.batches import batch_of_rows, reserve_for_rows
 from cratepy.execution.engine.inputs import FragmentInput, with_remaining_scans
 from cratepy.execution.interpreter_turns import INTERPRETER
-from cratepy.execution.rows.array_executor import can_run_on_arrays, try_run_on_arrays
+from cratepy.execution.rows.array_executor import FindProgram, can_run_on_arrays, compile_arrays, try_run_on_arrays
 from cratepy.execution.rows.executor import VALUES_MAX, Input, RowInput, Rows, rows_of_batch, try_run_in_python
 from cratepy.execution.rows.unnested_arrays import as_unnested_arrays
 from cratepy.model.plan.plans import StatementContext
@@ -53,6 +53,9 @@ from cratepy.records import dataclass
 if TYPE_CHECKING:
     from cratepy.execution.engine.engine import Engine
     from cratepy.shards.lifecycle.workers import Workers
+
+#: Up to this many rows are faster in Python than in arrays.
+_TINY_ROWS_MAX: Final = 4
 
 TOO_MANY_ROWS: Final = Declined("a phase may touch too many rows for one call")
 
@@ -125,6 +128,13 @@ async def run_operators(
         result = OperatorResult(inputs=_to_engine_inputs(inputs))
         if can_run_on_arrays(relation, result.inputs, context):
             result = await workers.compute(INTERPRETER.run, _run_on_arrays, relation, result.inputs, context)
+    return await finish_in_engine(relation, result, context, engine=engine, may_stream=may_stream)
+
+
+async def finish_in_engine(
+    relation: Relation, result: OperatorResult, context: StatementContext, *, engine: Engine, may_stream: bool = True
+) -> OperatorResult:
+    """Complete a result that has only inputs with one engine call, unless that is too long and it ``may_stream``."""
     if result.is_complete:
         return result
     # A caller that streams first reduces the scans, which forcing must not skip.
@@ -141,11 +151,22 @@ def _read_and_run(
     """Read the inputs. Return the operators that remain to be done, and their result unless it needs the engine."""
     inputs = read()
     relation = with_remaining_scans(relation, [given for given in inputs if isinstance(given, FragmentInput)])
-    if (rows := try_run_in_python(relation, inputs, context)) is not None:
-        return relation, OperatorResult(rows=rows)
-    given = _to_engine_inputs(inputs)
-    is_suitable = can_run_on_arrays(relation, given, context)
-    return relation, _run_on_arrays(relation, given, context) if is_suitable else OperatorResult(inputs=given)
+    return relation, run_without_engine(relation, _to_engine_inputs(inputs), context)
+
+
+def run_without_engine(
+    relation: Relation, inputs: Sequence[FragmentInput], context: StatementContext, find: FindProgram = compile_arrays
+) -> OperatorResult:
+    """Compute the operators on arrays or in Python, or return the inputs if only the engine can compute them."""
+    is_tiny = len(inputs) <= 1 and sum([given.row_count for given in inputs]) <= _TINY_ROWS_MAX
+    if is_tiny and (rows := try_run_in_python(relation, inputs, context)) is not None:
+        return OperatorResult(rows=rows)
+    is_suitable = can_run_on_arrays(relation, inputs, context, find)
+    if is_suitable and (batches := try_run_on_arrays(relation, inputs, context, find)) is not None:
+        return OperatorResult(batches=batches)
+    if not is_tiny and (rows := try_run_in_python(relation, inputs, context)) is not None:
+        return OperatorResult(rows=rows)
+    return OperatorResult(inputs=inputs)
 
 
 def _run_on_arrays(relation: Relation, inputs: Sequence[FragmentInput], context: StatementContext) -> OperatorResult:

@@ -11,11 +11,15 @@ from collections.abc import Callable
 from enum import Enum
 from typing import Any
 
+import pyarrow as pa
+
 from cratepy.errors import CrateError
 from cratepy.execution.jobs import Job, JobRegistry
 
 #: The number of rows written, or the rows of a query.
-Answer = int | list[tuple[Any, ...]]
+Answer = int | list[tuple[Any, ...]] | pa.RecordBatch
+#: Returns how many rows of a query's result the caller can encode without waiting.
+CountInlineRows = Callable[[], float]
 #: The completion callback.
 OnAnswer = Callable[[Answer | CrateError], None]
 

@@ -48,7 +48,7 @@ from cratepy.execution.fast_path import FastPath
 from cratepy.execution.ingest_counts import IngestCounts
 from cratepy.execution.jobs import Job, JobRegistry
 from cratepy.execution.local_view import JobProgress, LocalView, SessionEntry
-from cratepy.execution.pending_jobs import Answer, OnAnswer, Unanswered
+from cratepy.execution.pending_jobs import Answer, CountInlineRows, OnAnswer, Unanswered
 from cratepy.execution.plan_executor import MaterializedViews, PlanExecutor, RollupHistory
 from cratepy.execution.results import BatchResult, BulkItem, Result, run_length_encode
 from cratepy.execution.routing_retry import Recompile, RoutingRetrier
@@ -172,6 +172,7 @@ class ExecutionService:
             clock=clock,
             key_reads=key_reads,
             searches=InlineSearches(SearchableCopies(cluster=cluster, store=store), node_id=cluster.node_id),
+            phases=self._queries.inline,
             writes=self._writes,
             run=self._resume_in_task,
             name_of=self._node_name,
@@ -244,9 +245,11 @@ class ExecutionService:
         """
         if compiled.literals:
             context = context.with_parameters(compiled.literals)
-        rows = self._fast_path.answer_inline(compiled.plan, context)
-        if rows is not None:
+        rows = await self._fast_path.answer_in_turn(compiled.plan, context)
+        if isinstance(rows, list):
             return Result(columns=compiled.columns, rows=rows)
+        if rows is not None:
+            return Result(columns=compiled.columns, batches=[rows])
         await self._check_master(compiled.plan)
         if isinstance(compiled.plan, CopyFromPlan | CopyToPlan) and not compiled.plan.waits:
             return self._copy_in_background(replace(compiled, plan=replace(compiled.plan, waits=True)), context)
@@ -322,12 +325,18 @@ class ExecutionService:
             self._jobs.discard(job)
 
     def start(
-        self, compiled: CompiledStatement, context: StatementContext, on_answer: OnAnswer, *, has_timeout: bool
+        self,
+        compiled: CompiledStatement,
+        context: StatementContext,
+        on_answer: OnAnswer,
+        inline_rows: CountInlineRows,
+        *,
+        has_timeout: bool,
     ) -> Answer | Unanswered:
         """Answer or start a statement inline on the event loop if possible. See `FastPath.start` for the protocol."""
         if compiled.literals:
             context = context.with_parameters(compiled.literals)
-        return self._fast_path.start(compiled, context, on_answer, has_timeout=has_timeout)
+        return self._fast_path.start(compiled, context, on_answer, inline_rows, has_timeout=has_timeout)
 
     async def execute_bulk(
         self,

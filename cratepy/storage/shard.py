@@ -31,7 +31,7 @@ from cratepy.model.catalog.full_text import TextQuery
 from cratepy.model.catalog.rollups import ShardMark
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.storage.buffer.buffered_segment import BufferedSegment, SearchableSegment
-from cratepy.storage.chunks.cold_reads import run_if_warm
+from cratepy.storage.chunks.cold_reads import TOO_SLOW, run_if_warm, spend_bytes
 from cratepy.storage.chunks.column_cache import ColumnCache
 from cratepy.storage.chunks.statistics import combine_bounds
 from cratepy.storage.core.change_tracking import Snapshot, cover_added_rows, cover_bounds, newer_than
@@ -719,16 +719,20 @@ class Shard:
         self._core.visibility.record_search()
 
     def prepare_for_search(self) -> None:
-        """Record a search, refreshing first if the shard is search-idle. In that case, call it on a worker thread.
+        """Record a search, refreshing first if the shard is search-idle. That ends an attempt on the event loop.
 
         Raises the errors of :meth:`catch_up`.
         """
         core = self._core
+        if core.is_idle:
+            spend_bytes(TOO_SLOW)  # Reading it opens its files.
         if core.visibility.needs_refresh:
+            spend_bytes(TOO_SLOW)
             self.catch_up()
         elif core.has_unrefreshed_changes and self.is_search_idle:
+            spend_bytes(TOO_SLOW)
             self._maintainer.refresh_if_possible()
-        self.record_search()
+        core.visibility.record_search()
 
     def refresh_if_older(self, age_s: float) -> None:
         """Refresh if scans may lack a row that was written this long ago. A full disk is no error. Call on a thread."""

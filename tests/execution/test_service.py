@@ -271,7 +271,7 @@ async def started_reads(server: Server, keys: range) -> tuple[dict[int, Any], in
     pending = 0
     for key in keys:
         outcome = server.execution.start(
-            read_by_key(server, key), statement(server.id), partial(answers.__setitem__, key), has_timeout=False
+            read_by_key(server, key), statement(server.id), partial(answers.__setitem__, key), int, has_timeout=False
         )
         assert outcome is not Unanswered.NEEDS_TASK
         if outcome is Unanswered.PENDING:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import base64
 import socket
 import tempfile
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
@@ -105,8 +105,8 @@ async def _execute(session: Session, text: str, messages: list[object]) -> list[
 
 
 @asynccontextmanager
-async def start_node() -> AsyncIterator[LocalNode]:
-    """Start a node that holds the protected objects."""
+async def start_node(setup: Sequence[str] = SETUP) -> AsyncIterator[LocalNode]:
+    """Start a node that has run ``setup``, which by default creates the protected objects."""
     with tempfile.TemporaryDirectory() as directory, socket.socket() as reserved:
         # It never listens, so connections to the foreign server and the publisher fail immediately.
         reserved.bind(("127.0.0.1", 0))
@@ -116,7 +116,7 @@ async def start_node() -> AsyncIterator[LocalNode]:
                 await nursery.start(node.services.execution.run)
                 await nursery.start(node.cluster.run)
                 await node.cluster.wait_for(lambda state: state.version > 0, timeout_s=60)
-                await node.run("; ".join(SETUP))
+                await node.run("; ".join(setup))
                 yield node
                 nursery.cancel_scope.cancel()
         finally:

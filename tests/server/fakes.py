@@ -14,7 +14,7 @@ import trio
 from cratepy.clock import SystemClock
 from cratepy.errors import ColumnUnknown, CrateError, DuplicateKey, ParsingError, RelationUnknown
 from cratepy.execution.fast_path import is_constant_query
-from cratepy.execution.pending_jobs import Answer, OnAnswer, Unanswered
+from cratepy.execution.pending_jobs import Answer, CountInlineRows, OnAnswer, Unanswered
 from cratepy.execution.results import BulkItem, Result
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.cluster.state import ClusterState
@@ -161,7 +161,13 @@ class Fakes:
     # --- execution.service ---
 
     def start(
-        self, compiled: CompiledStatement, context: StatementContext, on_answer: OnAnswer, *, has_timeout: bool
+        self,
+        compiled: CompiledStatement,
+        context: StatementContext,
+        on_answer: OnAnswer,
+        inline_rows: CountInlineRows,
+        *,
+        has_timeout: bool,
     ) -> Answer | Unanswered:
         plan = compiled.plan
         if key_read(plan) is not None or is_constant_query(plan):

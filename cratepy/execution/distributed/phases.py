@@ -62,12 +62,14 @@ from cratepy.execution.engine.inputs import FileChunks, FragmentInput, with_rema
 from cratepy.execution.engine.partitioning import Partitioning
 from cratepy.execution.external.service import ExternalData
 from cratepy.execution.jobs import JobRegistry, Operation
-from cratepy.execution.local_operators import OperatorResult, run_operators
+from cratepy.execution.local_operators import OperatorResult, finish_in_engine, run_operators
 from cratepy.execution.local_view import LocalView
 from cratepy.execution.promql.fragments import SeriesFragment, has_series, read_series_leaf
+from cratepy.execution.scan.programs import leaves
 from cratepy.execution.scan.reduction import reduce_scans
-from cratepy.execution.scan.sources import LocalSources, leaves, read_leaf
+from cratepy.execution.scan.sources import LocalSources, read_leaf
 from cratepy.execution.scan.top_k import TopKPlan, TopKSearch, as_top_k_plan, create_top_k_search
+from cratepy.execution.short_fragments import ShortFragments
 from cratepy.model.plan.plans import Broadcast, HashPartition, Output, Phase
 from cratepy.model.plan.relations import (
     Aggregation,
@@ -111,6 +113,7 @@ class NodeServices:
     name_of: Callable[[str], str]
     external: ExternalData
     profiles: Profiles = field(default_factory=Profiles)
+    short_fragments: ShortFragments = field(default_factory=ShortFragments)
     clock: Clock = field(default_factory=SystemClock)
     exchange_memory_bytes: int = limits.EXCHANGE_MEMORY_BYTES_MAX
     phase_inline_values_max: int = limits.PHASE_VALUES_HERE_MAX
@@ -189,7 +192,7 @@ class PhaseRun:
     async def run_short(self, received: Sequence[FragmentInput] = ()) -> OperatorResult:
         """Return the phase's complete result, or only its inputs if they have too many rows for one call.
 
-        The phase reads either local tables or the ``received`` rows. Small tables are read and computed on one thread.
+        The phase reads either local tables or the ``received`` rows. A short one is read and computed in one go.
         """
         relation, workers = self._phase.relation, self._services.workers
         best = as_top_k_plan(relation) if self._phase.output is None else None
@@ -199,13 +202,20 @@ class PhaseRun:
         elif best is not None and (search := await workers.compute(self._start_search, best)) is not None:
             result = OperatorResult(rows=await search.finish(workers) if search.unread_shards else search.merge_rows())
         else:
-            self._count_rows_read(received)
-            inputs = self._read_local if self._leaves and not received else received
-            result = await run_operators(relation, inputs, self._context, engine=self._services.engine, workers=workers)
+            result = await self._read_and_compute(received)
         self._operation.record_result(result.count_rows())
         if self._context.is_profiled and self._run.handler_id != self._services.node_id:
             self._operation.bytes_sent = sum(map(batch_bytes, result.as_batches(output_columns(relation)) or ()))
         return result
+
+    async def _read_and_compute(self, received: Sequence[FragmentInput]) -> OperatorResult:
+        relation, context, services = self._phase.relation, self._context, self._services
+        if not self._leaves:
+            return await run_operators(relation, (), context, engine=services.engine, workers=services.workers)
+        self._count_rows_read(received)
+        read = (lambda: received) if received else self._read_local
+        rest, result = await services.short_fragments.run(relation, read, context, services.workers)
+        return await finish_in_engine(rest, result, context, engine=services.engine)
 
     async def stream(self, deliver: Deliver | None) -> bool:
         """Run the phase, and send its rows on or, for the last phase, pass them to ``deliver``.
@@ -260,7 +270,7 @@ class PhaseRun:
         )
 
     def _read_local(self) -> list[FragmentInput]:
-        """Read the inputs of the leaves that scan local shards or system tables. Call this on a worker thread."""
+        """Read the inputs of the leaves that scan local shards or system tables. This may take long."""
         local = (leaf for leaf in self._leaves if not isinstance(leaf, ExchangeInput | ExternalScan))
         sources = self._list_sources()
         read = read_leaf if self._series is None else read_series_leaf

@@ -22,6 +22,7 @@ from cratepy.errors import (
     ShardUnavailable,
     StaleRouting,
 )
+from cratepy.execution.distributed.inline_phases import InlinePhases
 from cratepy.execution.distributed.messages import RunPlan
 from cratepy.execution.distributed.pg_sleep import Sleeps
 from cratepy.execution.distributed.phases import NodeServices, run_phases, to_client_error
@@ -77,6 +78,7 @@ class QueryRunner:
         self._remote_execution = RemoteExecution(cluster=cluster, copies=self._copies, services=services, runs=runs)
         self._short_queries = ShortQueries(cluster=cluster, copies=self._copies, services=services, runs=runs)
         self._sleeps = Sleeps()
+        self.inline = InlinePhases(cluster=cluster, copies=self._copies, services=services)
         self.rollup_reads = RollupReads(cluster=cluster, copies=self._copies, services=services)
 
     def start(self, nursery: trio.Nursery) -> None:

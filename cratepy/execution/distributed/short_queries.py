@@ -26,7 +26,8 @@ from cratepy.execution.distributed.top_k_peers import exchanges_top_k_keys
 from cratepy.execution.engine.inputs import FragmentInput
 from cratepy.execution.jobs import Job
 from cratepy.execution.local_operators import TOO_MANY_ROWS, OperatorResult
-from cratepy.execution.scan.sources import leaves, resolve_shards
+from cratepy.execution.scan.programs import leaves
+from cratepy.execution.scan.sources import resolve_shards
 from cratepy.future import Future
 from cratepy.model.plan.plans import Gather, Phase
 from cratepy.model.plan.relations import ExternalScan, Scan, output_columns

@@ -23,7 +23,7 @@ from cratepy.execution.engine.engine import Engine
 from cratepy.execution.engine.inputs import FragmentInput
 from cratepy.execution.engine.operator_metrics import PROFILED_DATA_FRAMES
 from cratepy.execution.engine.partitioning import Partitioning, Parts, take_rows
-from cratepy.execution.scan.sources import leaves
+from cratepy.execution.scan.programs import leaves
 from cratepy.functions.evaluate import limit_end
 from cratepy.model.plan.expressions import Literal
 from cratepy.model.plan.plans import StatementContext

@@ -25,10 +25,10 @@ from cratepy.execution.local_operators import OperatorResult, run_operators
 from cratepy.execution.promql.sample_rows import ComputedRows, InputRows, StoredRows
 from cratepy.execution.scan.block_rows import BlockRows
 from cratepy.execution.scan.block_scan import BlockScan
-from cratepy.execution.scan.pruning import column_ranges
+from cratepy.execution.scan.programs import bind_fragment, leaves
 from cratepy.execution.scan.reduction import choose_blocks, reduce_scans
 from cratepy.execution.scan.row_selection import plan_row_selection
-from cratepy.execution.scan.sources import LocalSources, leaves, local_shards, read_leaf
+from cratepy.execution.scan.sources import LocalSources, local_shards, read_leaf
 from cratepy.model.plan.expressions import Column, Expression
 from cratepy.model.plan.plans import Phase, StatementContext
 from cratepy.model.plan.relations import (
@@ -84,13 +84,13 @@ def read_series_leaf(
 
 def _select_blocks(scan: Scan, shards: Sequence[Shard], context: StatementContext) -> Sequence[BlockRows] | None:
     """Return the unread rows that pass a scan's filter, or None if the engine has to test some of its conditions."""
-    state = BlockScan(scan, scan, shards, column_ranges(scan, context), context, limit=None, has_peers=False)
+    state = BlockScan(bind_fragment(scan).scans[id(scan)], shards, context)
     blocks = choose_blocks(state)
-    if state.filter is None or not blocks:
+    if state.is_filtered or not blocks:
         return blocks
     # The step has left many rows to the engine's threads, but series are read here anyway.
-    selection = plan_row_selection(scan, blocks, context) if may_try(AccessPath.ROW_SELECTION, context) else None
-    if selection is None or selection.remaining_filter is not None:
+    selection = plan_row_selection(state, blocks) if may_try(AccessPath.ROW_SELECTION, context) else None
+    if selection is None or selection.conditions != state.program.all_conditions:
         return None
     selected = []
     for block in blocks:

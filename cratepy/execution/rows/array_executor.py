@@ -9,7 +9,7 @@ too large, with too much work in Python, and with the sign of a zero that stands
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Final
 
 import msgspec
@@ -78,6 +78,8 @@ class ArrayProgram:
         return batch_of(self.schema, arrays, found.count)
 
 
+#: Does what :func:`compile_arrays` does. A bound program has a faster way.
+FindProgram = Callable[[Relation], ArrayProgram | None]
 #: By the encoded plan, so that plans which differ only in the conditions that their scans apply share a program.
 _PROGRAMS: Final[Cache[bytes, tuple[ArrayProgram | None]]] = Cache(CacheName.PLAN_DETAILS, limits.ARRAY_PROGRAMS_MAX)
 
@@ -123,14 +125,16 @@ def needs_engine(context: StatementContext) -> bool:
     return not may_try(AccessPath.IN_MEMORY, context)
 
 
-def can_run_on_arrays(relation: Relation, inputs: Sequence[FragmentInput], context: StatementContext) -> bool:
+def can_run_on_arrays(
+    relation: Relation, inputs: Sequence[FragmentInput], context: StatementContext, find: FindProgram = compile_arrays
+) -> bool:
     """Return True if the operators and the size of their input suit this executor. It may still decline the values."""
     if not inputs or not may_try(AccessPath.SMALL_BATCHES, context) or needs_engine(context):
         return False
     rows, reason = sum(given.row_count for given in inputs), ""
     if rows > limits.SMALL_FRAGMENT_ROWS_MAX or any(given.files or given.is_streamed for given in inputs):
         reason = "there are too many rows"
-    elif (program := compile_arrays(relation)) is None:
+    elif (program := find(relation)) is None:
         reason = "an operator, function or type is not supported"
     elif rows > limits.ARRAY_EXECUTOR_ROWS_MAX and not program.is_reducing:
         reason = "there are too many rows"
@@ -142,12 +146,12 @@ def can_run_on_arrays(relation: Relation, inputs: Sequence[FragmentInput], conte
 
 
 def try_run_on_arrays(
-    relation: Relation, inputs: Sequence[FragmentInput], context: StatementContext
+    relation: Relation, inputs: Sequence[FragmentInput], context: StatementContext, find: FindProgram = compile_arrays
 ) -> list[pa.RecordBatch] | None:
     """Return the result of operators that :func:`can_run_on_arrays` accepts, or None if the engine must run them."""
 
     def attempt() -> list[pa.RecordBatch] | Declined:
-        program = compile_arrays(relation)
+        program = find(relation)
         assert program is not None
         try:
             found = program.run([combine_batches(given) for given in inputs], context)

@@ -14,6 +14,7 @@ from cratepy.execution.batches import batch_of
 from cratepy.model.catalog.inferred_types import find_widened
 from cratepy.model.plan.relations import MATCH_SOURCE_PREFIX, Scan, ScanColumn, output_columns
 from cratepy.records import dataclass
+from cratepy.storage.chunks.cold_reads import spend_work
 from cratepy.storage.chunks.column_cache import VIEW_BYTES
 from cratepy.storage.chunks.dictionary_codes import Codes
 from cratepy.storage.chunks.encoding import ColumnChunk, Encoding
@@ -22,7 +23,7 @@ from cratepy.storage.read.scanning import LiveBlock
 from cratepy.storage.segment.runs import find_run
 from cratepy.storage.shard import Shard
 from cratepy.storage.text.matches import Matches
-from cratepy.types.arrow import arrow_schema, from_arrow, to_arrow
+from cratepy.types.arrow import arrow_schema, arrow_type, from_arrow, to_arrow
 from cratepy.types.fixed_width import from_numpy, is_fixed_width
 
 #: The source name of a virtual column that numbers a scan's rows: the block's number in the high bits, and the row's
@@ -35,6 +36,11 @@ CELL_ROWS_MAX: Final = 128
 #: Batches with fewer rows on average are concatenated: the engine's overhead per batch equals the work for a few
 #: thousand rows.
 _SHORT_BATCH_ROWS: Final = 8_192
+#: Rough times in nanoseconds for making an array, for picking rows from a column of a block, and for each of those.
+_ARRAY_NS: Final = 6_000
+_PICK_NS: Final = 4_000
+_VALUE_NS: Final = 15
+_STRINGS: Final = pa.string_view()
 
 
 class BlockRows(msgspec.Struct, frozen=True):
@@ -106,9 +112,6 @@ class BlockRows(msgspec.Struct, frozen=True):
         codes = self.block.codes(source)
         return codes if codes is None or self.positions is None else codes.take(self.positions)
 
-    def with_columns(self, columns: tuple[ScanColumn, ...], schema: pa.Schema) -> BlockRows:
-        return BlockRows(self.block, columns, schema, self.number, self.positions)
-
     def with_positions(self, positions: np.ndarray) -> BlockRows:
         """Return a selection of the block's rows at ``positions``, which replace the current positions."""
         return BlockRows(self.block, self.columns, self.schema, self.number, positions)
@@ -177,24 +180,63 @@ def row_count(blocks: Sequence[BlockRows]) -> int:
 
 def read_all(blocks: Sequence[BlockRows]) -> list[pa.RecordBatch]:
     """Read the selected rows: one batch for each block, or a single batch if those would be short."""
-    rows = row_count(blocks)
-    if len(blocks) < 2 or rows >= _SHORT_BATCH_ROWS * len(blocks):
+    if not blocks:
+        return []
+    rows, first = row_count(blocks), blocks[0]
+    if rows >= _SHORT_BATCH_ROWS * len(blocks) or (len(blocks) == 1 and first.positions is None):
         return [block.read() for block in blocks]
-    columns = zip(blocks[0].columns, blocks[0].schema.types, strict=True)
-    return [batch_of(blocks[0].schema, [_read_column(blocks, *column, rows) for column in columns], rows)]
+    spend_work(len(first.columns) * (_ARRAY_NS + _PICK_NS * len(blocks) + _VALUE_NS * rows))
+    arrays = [_read_column(blocks, column, rows) for column in first.columns]
+    return [batch_of(first.schema, arrays, rows)]
 
 
-def _read_column(blocks: Sequence[BlockRows], column: ScanColumn, kind: pa.DataType, rows: int) -> pa.Array:
-    """Read one column of the selected rows of several blocks into one array."""
-    if is_fixed_width(kind) and not column.source.startswith("_"):
-        parts = [block.block.numbers(column.source, block.positions) for block in blocks]
-        is_valid = None
-        if any(mask is not None for _, mask in parts):
-            is_valid = np.concatenate([np.ones(len(own), bool) if mask is None else mask for own, mask in parts])
-        return from_numpy(np.concatenate([own for own, _ in parts]), kind, is_valid)
+def _read_column(blocks: Sequence[BlockRows], column: ScanColumn, rows: int) -> pa.Array:
+    """Read one column of the selected rows of some blocks into one array."""
+    source, kind = column.source, arrow_type(column.type)
+    if not source.startswith("_"):
+        # For the few rows of a single block, it does not pay to decode a column that has no codes.
+        if is_fixed_width(kind) and (len(blocks) > 1 or rows > CELL_ROWS_MAX or blocks[0].block.has_dictionary(source)):
+            return _join([block.block.numbers(source, block.positions) for block in blocks], kind)
+        if kind == _STRINGS and (strings := _pick_strings(blocks, source)) is not None:
+            return strings
+    if len(blocks) == 1:
+        return blocks[0].column(source)
     if rows <= CELL_ROWS_MAX and all(block.positions is not None for block in blocks):
         return to_arrow([value for block in blocks for value in block.values(column)], column.type)
-    return pa.concat_arrays([block.column(column.source) for block in blocks])
+    return pa.concat_arrays([block.column(source) for block in blocks])
+
+
+def _join(parts: Sequence[tuple[np.ndarray, np.ndarray | None]], kind: pa.DataType) -> pa.Array:
+    """Return the values of several blocks, each with its mask of those that are not NULL, as one array."""
+    values, is_valid = parts[0] if len(parts) == 1 else _concatenate(parts)
+    return from_numpy(values, kind, is_valid)
+
+
+def _concatenate(parts: Sequence[tuple[np.ndarray, np.ndarray | None]]) -> tuple[np.ndarray, np.ndarray | None]:
+    values, masks = zip(*parts, strict=True)
+    if not [mask for mask in masks if mask is not None]:
+        return np.concatenate(values), None
+    return np.concatenate(values), np.concatenate([np.ones(len(own), bool) if m is None else m for own, m in parts])
+
+
+def _pick_strings(blocks: Sequence[BlockRows], source: str) -> pa.Array | None:
+    """Return the selected strings of a column as views into the blocks' dictionaries, or None unless all have one.
+
+    A view of more than 12 bytes has its length in its first word, and the index of its buffer in the third.
+    """
+    parts, buffers, firsts = [], list[pa.Buffer](), []
+    for block in blocks:
+        if block.positions is None or (table := block.block.value_table(source)) is None:
+            return None
+        parts.append(table.pick(block.positions))
+        firsts.append(len(buffers))
+        buffers += table.buffers
+    views, is_valid = parts[0] if len(parts) == 1 else _concatenate(parts)
+    if firsts[-1]:
+        words = views.view(np.int32).reshape(-1, 4)
+        words[:, 2] += np.array(firsts, np.int32).repeat([len(own) for own, _ in parts]) * (words[:, 0] > 12)
+    validity = None if is_valid is None else pa.py_buffer(np.packbits(is_valid, bitorder="little"))
+    return pa.Array.from_buffers(_STRINGS, len(views), [validity, pa.py_buffer(views), *buffers])
 
 
 def list_block_rows(
@@ -228,8 +270,7 @@ def select_unsearched_rows(
 def _check_columns(scan: Scan, blocks: Sequence[LiveBlock]) -> None:
     """Raise StaleRouting if a scanned column was widened, so that its stored and planned types differ."""
     for column in scan.columns if blocks else ():
-        if not column.source.startswith("_"):
-            stored = blocks[0].layout.type_of(column.source)
+        if column.source[0] != "_" and (stored := blocks[0].layout.type_of(column.source)) is not column.type:
             if stored != column.type and (find_widened(column.type, stored) or find_widened(stored, column.type)):
                 raise column_widened_error(column)
 

@@ -5,27 +5,17 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-import msgspec
+import pyarrow as pa
 
 from cratepy.execution.scan.block_rows import BlockRows, list_block_rows
-from cratepy.model.plan.expressions import Expression
+from cratepy.execution.scan.programs import ScanProgram
+from cratepy.execution.scan.pruning import FilterBounds
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import (
-    Aggregation,
-    Apply,
-    RecursiveQuery,
-    Relation,
     Scan,
-    SetOperation,
-    children,
-    output_columns,
 )
-from cratepy.model.plan.walk import map_relations, operators, referenced_column_ids
 from cratepy.model.settings.access_paths import AccessPath, is_forced, may_try
-from cratepy.storage.operations import ColumnRange
 from cratepy.storage.read.time_slices import TimeSlicer
-from cratepy.types.arrow import arrow_schema
-from cratepy.types.data_types import TEXT
 
 if TYPE_CHECKING:
     from cratepy.storage.shard import Shard
@@ -35,32 +25,30 @@ class BlockScan:
     """A scan of this node's shards. A shard's blocks are listed when a step first asks for them, and only once."""
 
     def __init__(
-        self,
-        plan: Scan,
-        fragment: Relation,
-        shards: Sequence[Shard],
-        ranges: Sequence[ColumnRange],
-        context: StatementContext,
-        *,
-        limit: int | None,
-        has_peers: bool,
+        self, program: ScanProgram, shards: Sequence[Shard], context: StatementContext, *, has_peers: bool = False
     ) -> None:
-        self.plan, self.shards, self.ranges, self.context = plan, shards, ranges, context
+        self.program, self.plan, self.shards, self.context = program, program.plan, shards, context
+        #: What the filter demands of the columns, with the values of this execution.
+        self.bounds = FilterBounds(program, context)
+        self.ranges = self.bounds.ranges
         #: True if this node and others will compare the sort keys of their first rows.
         self.has_peers = has_peers
-        #: The operators above the scan, the nearest first.
-        self.parents = _list_parents(plan, fragment)
-        #: The conditions that the kept rows have not been tested for.
-        self.filter = plan.filter
-        #: The number of rows that is enough, if it is known.
-        self.limit = limit
+        #: The conditions that the kept rows are known to satisfy, as a mask.
+        self.applied = 0
+        #: The number of rows that is enough, if it is known. With a filter, it is not until that is applied.
+        self.limit = self.plan.limit if self.plan.filter is None else None
         #: The rows that the latest step kept, or None while that is all of them.
         self.kept: Sequence[BlockRows] | None = None
         #: The blocks that the ranges do not rule out, by the index of their shard.
         self.listed: dict[int, list[BlockRows]] = {}
         #: The column whose first time buckets are searched for, if there is one.
         self.searched_source: str | None = None
-        self._schema = arrow_schema(output_columns(plan))
+        self._schema = program.whole.schema
+
+    @property
+    def is_filtered(self) -> bool:
+        """Return True if the kept rows satisfy the whole filter."""
+        return self.applied == self.program.all_conditions
 
     def list_blocks(self) -> Sequence[BlockRows]:
         """Return the rows that the steps so far have kept, in scan order."""
@@ -80,8 +68,10 @@ class BlockScan:
 
         Any other statement may need just a few rows, which the blocks of a run give more cheaply.
         """
-        if not (self.ranges or self.searched_source) or not any(isinstance(one, Aggregation) for one in self.parents):
+        if not (self.ranges or self.searched_source) or not self.program.is_aggregated:
             return listed
+        if any(wanted.values for wanted in self.ranges):
+            return listed  # The scan is likely to select a few series.
         columns, context = self.plan.columns, self.context
         if not may_try(AccessPath.BLOCK_STATISTICS, context):
             return listed
@@ -93,40 +83,8 @@ class BlockScan:
         return [BlockRows(block, columns, self._schema, number) for number, block in enumerate(blocks)]
 
 
-def _list_parents(scan: Scan, fragment: Relation) -> list[Relation]:
-    """Return the operators above a scan, the nearest first, as far as there is only one path."""
-    readers: dict[int, list[Relation]] = {}
-    for step in operators(fragment):
-        for child in children(step):
-            readers.setdefault(id(child), []).append(step)
-    parents: list[Relation] = []
-    below: Relation = scan
-    while len(above := readers.get(id(below), [])) == 1:
-        parents.append(below := above[0])
-    return parents
-
-
-def narrow_scan(
-    scan: Scan, remaining_filter: Expression | None, fragment: Relation, blocks: Sequence[BlockRows]
-) -> tuple[Scan, Sequence[BlockRows]]:
-    """Return the scan with only ``remaining_filter``, and its blocks, without the columns that are then unused."""
-    rest = msgspec.structs.replace(scan, filter=remaining_filter)
-    used = _used_column_ids(map_relations(fragment, lambda operator: rest if operator is scan else operator))
-    # The engine cannot represent rows without columns, so keep a narrow one.
-    kept = [column for column in scan.columns if column.id in used] or [min(scan.columns, key=lambda c: c.type == TEXT)]
-    if len(kept) == len(scan.columns):
-        return rest, blocks
-    rest = msgspec.structs.replace(rest, columns=tuple(kept))
-    schema = arrow_schema(output_columns(rest))
-    return rest, [block.with_columns(rest.columns, schema) for block in blocks]
-
-
-def _used_column_ids(relation: Relation) -> frozenset[int]:
-    """Return the ids of the columns that expressions refer to, that the relation outputs, or that an operator uses by
-    position.
-    """
-    by_position = (node for node in operators(relation) if isinstance(node, SetOperation | Apply | RecursiveQuery))
-    branches = [child for node in by_position for child in children(node)]
-    return referenced_column_ids(relation) | {
-        column.id for one in (relation, *branches) for column in output_columns(one)
-    }
+def narrow_blocks(rest: Scan, schema: pa.Schema, blocks: Sequence[BlockRows]) -> Sequence[BlockRows]:
+    """Return the blocks with only the columns of what is left of their scan."""
+    if not blocks or len(blocks[0].columns) == len(rest.columns):
+        return blocks
+    return [BlockRows(one.block, rest.columns, schema, one.number, one.positions) for one in blocks]

@@ -18,6 +18,7 @@ from cratepy import limits
 from cratepy.execution.batches import distinct_values
 from cratepy.execution.scan.block_rows import BlockRows
 from cratepy.model.plan.expressions import Column, SortKey
+from cratepy.storage.chunks.cold_reads import spend_bytes, spend_work
 from cratepy.storage.chunks.column_cache import take_rows
 from cratepy.storage.chunks.encoding import ColumnChunk
 from cratepy.storage.operations import Bounds, ColumnRange
@@ -35,6 +36,10 @@ _SAMPLE_ROWS_PER_BLOCK: Final = 1_024
 _EXACT_RANK_MAX: Final = 2**53
 #: The memory of a group's value as a Python object, beyond its data.
 _GROUP_BYTES: Final = 64
+#: Rough times in nanoseconds for ranking any rows of a block, for each row, and for looking up each group.
+_BLOCK_NS: Final = 25_000
+_ROW_NS: Final = 8
+_GROUP_NS: Final = 100
 
 #: Rows and the rank of each, or None if they were not ranked and so are all kept.
 RankedRows = tuple[BlockRows, np.ndarray | None]
@@ -102,6 +107,11 @@ class Cutoff:
         """Return how many blocks the bounds of the sorted column cannot tell from this one, itself included."""
         return block.count_overlapping(self.source)
 
+    def estimate_work(self, block: BlockRows) -> int:
+        """Return the time in nanoseconds that :meth:`add` and :meth:`trim` take for a block."""
+        is_sampled = self._find_buckets is not None and self._samples_left > 0
+        return _BLOCK_NS * (8 if is_sampled else 1) + _ROW_NS * block.row_count
+
     def add(self, block: BlockRows) -> RankedRows:
         """Tighten the cutoff with the block's rows, and return those that do not sort after it, with their ranks."""
         ranks = _rank_rows(block, self.source, self._key)
@@ -168,6 +178,10 @@ class GroupCutoffs:
         groups = self._list_groups(block)
         return groups is not None and max(map(self._ranks.get, groups[1], repeat(math.inf))) < bound
 
+    def estimate_work(self, block: BlockRows) -> int:
+        """Return the time in nanoseconds that :meth:`add` and :meth:`trim` take. A whole block's leaders are cached."""
+        return 3 * _BLOCK_NS + (0 if block.positions is None else 2 * _ROW_NS * block.row_count)
+
     def add(self, block: BlockRows) -> RankedRows:
         """Tighten each group's cutoff with the block's rows, and return those not after it, with their ranks.
 
@@ -208,7 +222,10 @@ class GroupCutoffs:
 
     def _list_groups(self, block: LiveBlock) -> tuple[np.ndarray, list[Any]] | None:
         """Return the group number of each live row and the value of each group, or None if there are too many."""
-        return block.compute_cached(self._groups[0], f"groups {self._groups}", lambda: _group_rows(block, self._groups))
+        name = "groups", self._groups
+        groups = block.compute_cached(self._groups[0], name, lambda: _group_rows(block, self._groups))
+        spend_work(0 if groups is None else _GROUP_NS * len(groups[1]))
+        return groups
 
 
 def _group_rows(block: LiveBlock, sources: Sequence[str]) -> tuple[tuple[np.ndarray, list[Any]] | None, int]:
@@ -216,6 +233,7 @@ def _group_rows(block: LiveBlock, sources: Sequence[str]) -> tuple[tuple[np.ndar
 
     The rows are grouped by the columns named ``sources``. The result is paired with its size in bytes, for the cache.
     """
+    spend_bytes(4 * _ROW_NS * block.row_count * len(sources))
     numbers: np.ndarray = np.zeros(0, np.intp)
     columns: list[pa.Array] = []
     for source in sources:

@@ -16,15 +16,17 @@ import numpy as np
 
 from cratepy.execution.engine.inputs import FragmentInput
 from cratepy.execution.scan.block_rows import BlockRows, row_count
-from cratepy.execution.scan.block_scan import narrow_scan
+from cratepy.execution.scan.block_scan import narrow_blocks
 from cratepy.execution.scan.dictionaries import ScanDictionary, build_scan_dictionary
 from cratepy.execution.scan.pre_execution import PreExecution, only_column
+from cratepy.execution.scan.programs import narrow_scan
 from cratepy.execution.scan.pruning import column_ranges
 from cratepy.execution.scan.row_selection import mask_numbers
 from cratepy.model.plan.expressions import Call, Column, Expression, InList, Literal, conjuncts
 from cratepy.model.plan.relations import ExchangeInput, Filter, Relation, output_columns
 from cratepy.model.plan.walk import conjunction, has_columns, subexpressions
 from cratepy.model.settings.access_paths import Declined, pays
+from cratepy.types.arrow import arrow_schema
 from cratepy.types.data_types import DataType, TypeKind
 
 #: Selecting rows early is worthwhile if at most this fraction of them remains in a sample of about this many blocks.
@@ -74,7 +76,8 @@ async def filter_by_codes(step: Filter, steps: PreExecution) -> Relation | Decli
     if not await apply_row_tests(leaf.phase, tests, steps):
         return Declined("too many rows pass the conditions on dictionaries")
     remaining = conjunction(conditions) if conditions else None
-    rest, kept = narrow_scan(scan, remaining, steps.fragment, steps.blocks(leaf.phase))
+    rest = narrow_scan(scan, remaining, steps.fragment)
+    kept = narrow_blocks(rest, arrow_schema(output_columns(rest)), steps.blocks(leaf.phase))
     leaf = steps.add_input(FragmentInput(output_columns(rest), [], kept))
     steps.filtered.add(leaf.phase)
     return leaf if remaining is None else Filter(leaf, remaining)

@@ -30,15 +30,16 @@ from cratepy.execution.engine.direct_kernels import evaluate_with_kernels
 from cratepy.execution.scan.block_rows import BlockRows
 from cratepy.execution.scan.block_scan import BlockScan
 from cratepy.execution.scan.cutoffs import SAMPLE_BLOCKS_MAX, Cutoff, GroupCutoffs, can_rank_blocks, has_bounds
+from cratepy.execution.scan.programs import ScanProgram
 from cratepy.execution.scan.row_selection import NO_CONDITIONS, RowSelection, plan_row_selection
 from cratepy.functions.can_raise import may_fail
 from cratepy.functions.evaluate import limit_end
 from cratepy.functions.time_buckets import as_time_bucket
 from cratepy.functions.volatility import is_volatile
 from cratepy.model.plan.expressions import Aggregate, Call, Column, Expression, Literal, SortKey, Window, conjuncts
-from cratepy.model.plan.plans import StatementContext
-from cratepy.model.plan.relations import Aggregation, Filter, Item, Limit, Relation, Sort, WindowCalculation
+from cratepy.model.plan.relations import Aggregation, Filter, Item, Limit, Sort, WindowCalculation
 from cratepy.model.settings.access_paths import AccessPath, Declined, may_try, note_path, pays
+from cratepy.storage.chunks.cold_reads import spend_work
 from cratepy.types.arrow import arrow_type
 from cratepy.types.data_types import TypeKind
 from cratepy.types.fixed_width import from_numpy, view_numbers
@@ -53,27 +54,30 @@ _Found = dict[tuple[int, int], BlockRows]
 
 
 class _Demand(msgspec.Struct, frozen=True):
-    """The rows that the operators above a scan need: the first ``count`` by ``key``, or the first of each group."""
+    """The rows that the operators above a scan need: the first few by ``key``, or the first of each group."""
 
     key: SortKey
-    count: int = 1
+    #: The operator that says how many rows are needed, or None for one.
+    limit: Limit | None = None
     groups: tuple[Expression, ...] = ()
-    #: If set, ``count`` is a number of different values of this expression, which grows with the key.
+    #: If set, the limit is a number of different values of this expression, which grows with the key.
     bucket: Expression | None = None
     keeps_ties: bool = True
 
 
 def select_leading_rows(scan: BlockScan) -> list[BlockRows] | Declined | None:
     """Return, in scan order, a subset of the scan's rows that has all those that the operators above it need."""
-    demands = _find_demands(scan.parents, scan.context)
+    demands = scan.program.analyze(_find_demands)
     if not demands or scan.has_peers:
+        return None
+    if not (count := 1 if (limit := demands[0].limit) is None else limit_end(limit, scan.context)):
         return None
     if scan.context.calls_user_functions:
         return Declined("the statement calls a user-defined function")
-    if not 0 < demands[0].count <= limits.LEADING_ROWS_MAX:
+    if not 0 < count <= limits.LEADING_ROWS_MAX:
         return Declined("the limit is too large for a search by the bounds of blocks")
-    sources = {column.id: column.source for column in scan.plan.columns if has_bounds(column.source)}
-    cutoffs = [cutoff for demand in demands if (cutoff := _create_cutoff(demand, sources))]
+    sources = scan.program.analyze(_find_ranked_sources)
+    cutoffs = [cutoff for demand in demands if (cutoff := _create_cutoff(demand, count, sources))]
     if len(cutoffs) < len(demands):
         return Declined("blocks can be ranked only by a column of numbers or times")
     if demands[0].bucket is not None:
@@ -84,8 +88,8 @@ def select_leading_rows(scan: BlockScan) -> list[BlockRows] | Declined | None:
         if isinstance(found, Declined):
             return found
         kept |= {place: _unite(block, kept.get(place)) for place, block in found.items()}
-    if search.has_applied_filter and scan.filter is not None:
-        scan.filter = None
+    if search.has_applied_filter and not scan.is_filtered:
+        scan.applied = scan.program.all_conditions
         note_path(AccessPath.ROW_SELECTION, scan.context)
     return [kept[place] for place in sorted(kept) if kept[place].row_count]
 
@@ -100,18 +104,23 @@ def _unite(block: BlockRows, other: BlockRows | None) -> BlockRows:
 # --- plans -----------------------------------------------------------------------------------------------------------
 
 
-def _find_demands(parents: Sequence[Relation], context: StatementContext) -> list[_Demand]:
+def _find_ranked_sources(program: ScanProgram) -> dict[int, str]:
+    """Return the sources of the scan's columns that have bounds, by column id."""
+    return {column.id: column.source for column in program.plan.columns if has_bounds(column.source)}
+
+
+def _find_demands(program: ScanProgram) -> list[_Demand]:
     """Return which leading rows the operators above a scan need, or nothing if they may need any row."""
-    match parents:
+    match program.parents:
         case [Sort(_, (key, *others)), Limit() as limit, *_] if all(_can_skip(one.expression) for one in others):
-            return [_Demand(key, count)] if (count := limit_end(limit, context)) else []
+            return [_Demand(key, limit)]
         case [Aggregation() as step, *_] if demands := _find_demands_of_extremes(step):
             return demands
         case [Aggregation(keys=keys), Sort(_, (SortKey(Column(id=first)) as order, *_)), Limit() as limit, *_]:
             for value in (item.expression for item in keys if item.id == first):
                 column = value if (bucket := as_time_bucket(value)) is None or bucket.has_zone else bucket.column
-                if (column.type.is_timestamp or column.type.is_integer) and (count := limit_end(limit, context)):
-                    return [_Demand(SortKey(column, order.is_descending, order.nulls_first), count, bucket=value)]
+                if column.type.is_timestamp or column.type.is_integer:
+                    return [_Demand(SortKey(column, order.is_descending, order.nulls_first), limit, bucket=value)]
         case [WindowCalculation(_, (item,)), Filter(_, predicate), *_]:
             return _find_demands_of_window(item, predicate)
     return []
@@ -157,7 +166,7 @@ def _can_group_by(key: Expression) -> bool:
     return isinstance(key, Column) and (key.type.is_integer or key.type.kind in (TypeKind.TEXT, TypeKind.UUID))
 
 
-def _create_cutoff(demand: _Demand, sources: dict[int, str]) -> Cutoff | GroupCutoffs | None:
+def _create_cutoff(demand: _Demand, count: int, sources: dict[int, str]) -> Cutoff | GroupCutoffs | None:
     """Return the cutoff for a demand, or None unless its columns are among ``sources`` and its key has bounds."""
     columns = [one for one in (demand.key.expression, *demand.groups) if isinstance(one, Column) and one.id in sources]
     if len(columns) <= len(demand.groups) or not can_rank_blocks(demand.key):
@@ -166,7 +175,7 @@ def _create_cutoff(demand: _Demand, sources: dict[int, str]) -> Cutoff | GroupCu
     if groups:
         return GroupCutoffs(source, demand.key, groups)
     find_buckets = None if demand.bucket is None else partial(_compute_buckets, demand.bucket, columns[0])
-    return Cutoff(source, demand.key, demand.count, keeps_ties=demand.keeps_ties, find_buckets=find_buckets)
+    return Cutoff(source, demand.key, count, keeps_ties=demand.keeps_ties, find_buckets=find_buckets)
 
 
 def _compute_buckets(bucket: Expression, column: Column, values: np.ndarray) -> np.ndarray | None:
@@ -229,15 +238,16 @@ class _Search:
         cost = 0 if selection is None else selection.cost_rows(block) // overlapping
         block = block if selection is None else selection.select(block)
         is_cached = isinstance(cutoff, GroupCutoffs) and block.positions is None
+        spend_work(cutoff.estimate_work(block))
         return block, cost + block.row_count // (overlapping if is_cached else 1)
 
     def _prepare(self, cutoff: Cutoff | GroupCutoffs, blocks: Sequence[BlockRows]) -> Declined | None:
         """Plan the filter before the first of the blocks is read. Return a reason if the search should be given up."""
         scan = self._scan
-        if scan.filter is not None and self._selection is None:
+        if not scan.is_filtered and self._selection is None:
             if may_try(AccessPath.ROW_SELECTION, scan.context):
-                self._selection = plan_row_selection(scan.plan, blocks, scan.context)
-            if self._selection is None or self._selection.remaining_filter is not None:
+                self._selection = plan_row_selection(scan, blocks)
+            if self._selection is None or self._selection.conditions != scan.program.all_conditions:
                 return Declined("a search by the bounds of blocks would need the engine for the filter")
         if isinstance(cutoff, GroupCutoffs) and not pays(scan.context, cutoff.is_promising(blocks)):
             return Declined("the blocks overlap in the sorted column, or have too many groups")

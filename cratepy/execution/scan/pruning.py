@@ -6,11 +6,12 @@ whose statistics are outside one of them is not read. (Zone maps: Moerkotte, "Sm
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Final
 
+from cratepy.execution.scan.programs import ScanProgram
 from cratepy.functions.bounds import ORDERED_KINDS, Bounds, Domain, compute_bounds, intersect_bounds
 from cratepy.functions.restrictions import restrictions_of
-from cratepy.model.plan.expressions import Expression, conjuncts
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import ExternalScan, Scan, ScanColumn
 from cratepy.model.settings.access_paths import AccessPath, may_try
@@ -23,6 +24,35 @@ _SYSTEM: Final = frozenset({"_id", "_uid", "_seq_no", "_primary_term", "_version
 _SELECTABLE: Final = ORDERED_KINDS.keys() - {TypeKind.DATE, TypeKind.BOOLEAN}
 
 
+class FilterBounds:
+    """The bounds of a scan's filter in one execution. Each condition is evaluated once."""
+
+    __slots__ = ("_columns", "_parts", "ranges")
+
+    def __init__(self, program: ScanProgram, context: StatementContext) -> None:
+        self._columns = columns = program.analyze(_find_columns)
+        self._parts = [compute_bounds(part, columns, context) for part in restrictions_of(program.plan).parts]
+        is_pruned = self._parts and may_try(AccessPath.BLOCK_STATISTICS, context)
+        #: The same as :func:`column_ranges`.
+        self.ranges = _to_ranges(intersect_bounds(self._parts), columns) if is_pruned else ()
+
+    def list_exact(self) -> list[tuple[ColumnRange, int]]:
+        """Return ranges that hold exactly the rows for which some conditions are true, with the mask of those.
+
+        A column has at most one. It is a list of values or has an end; for strings it is a list.
+        """
+        columns = self._columns
+        found: dict[int, tuple[Bounds, int]] = {}
+        for index, bounds in enumerate(self._parts):
+            if bounds.is_exact and len(bounds.domains) == 1:
+                ((key, domain),) = bounds.domains.items()
+                if _is_selectable(columns[key].type.kind, domain):
+                    earlier, conditions = found.get(key, (None, 0))
+                    if not (both := bounds if earlier is None else intersect_bounds((earlier, bounds))).is_empty:
+                        found[key] = both, conditions | 1 << index
+        return [(_to_range(columns[key], both.domains[key]), conditions) for key, (both, conditions) in found.items()]
+
+
 def column_ranges(scan: Scan | ExternalScan, context: StatementContext) -> tuple[ColumnRange, ...]:
     """Return the column ranges that contain every row for which the scan's filter is true.
 
@@ -31,7 +61,10 @@ def column_ranges(scan: Scan | ExternalScan, context: StatementContext) -> tuple
     if scan.filter is None or not may_try(AccessPath.BLOCK_STATISTICS, context):
         return ()
     columns = _columns_with_statistics(scan)
-    bounds = compute_bounds(restrictions_of(scan), columns, context)
+    return _to_ranges(compute_bounds(restrictions_of(scan), columns, context), columns)
+
+
+def _to_ranges(bounds: Bounds, columns: Mapping[int, ScanColumn]) -> tuple[ColumnRange, ...]:
     if bounds.is_empty:
         # No row can match. Express that as contradictory ranges on an arbitrary column.
         source = next((column.source for column in columns.values()), "_seq_no")
@@ -39,22 +72,8 @@ def column_ranges(scan: Scan | ExternalScan, context: StatementContext) -> tuple
     return tuple([_to_range(columns[key], domain) for key, domain in bounds.domains.items()])
 
 
-def exact_ranges(scan: Scan, context: StatementContext) -> list[tuple[ColumnRange, list[Expression]]]:
-    """Return ranges that hold exactly the rows for which some conjuncts of the filter are true, with those conjuncts.
-
-    A column has at most one. It is a list of values or has an end; for strings it is a list.
-    """
-    columns = _columns_with_statistics(scan)
-    found: dict[int, tuple[Bounds, list[Expression]]] = {}
-    for condition, restriction in zip(conjuncts(scan.filter), restrictions_of(scan).parts, strict=True):
-        bounds = compute_bounds(restriction, columns, context)
-        if bounds.is_exact and len(bounds.domains) == 1:
-            ((key, domain),) = bounds.domains.items()
-            if _is_selectable(columns[key].type.kind, domain):
-                earlier, conditions = found.get(key, (None, []))
-                if not (both := bounds if earlier is None else intersect_bounds((earlier, bounds))).is_empty:
-                    found[key] = both, [*conditions, condition]
-    return [(_to_range(columns[key], both.domains[key]), conditions) for key, (both, conditions) in found.items()]
+def _find_columns(program: ScanProgram) -> dict[int, ScanColumn]:
+    return _columns_with_statistics(program.plan)
 
 
 def _columns_with_statistics(scan: Scan | ExternalScan) -> dict[int, ScanColumn]:

@@ -1,9 +1,9 @@
 """Applies a scan's simple conditions while its blocks are listed, so that a selective scan becomes a small input.
 
-``host = 'a' AND ts >= 5 AND ts < 9`` takes a few NumPy calls for each block. A string is looked up in the block's
-posting lists or, until those are built, its dictionary code is compared; numbers are compared only in the rows that are
+``host = 'a' AND ts >= 5 AND ts < 9`` takes a few NumPy calls for each block. A string or an integer is looked up in the
+block's posting lists or, until those are built, compared; numbers are compared only in the rows that are
 left; and a block whose bounds lie inside a range is not tested at all. The conditions are exact
-(:func:`pruning.exact_ranges`), so they leave the filter, and columns that only they refer to are not read.
+(:class:`pruning.FilterBounds`), so they leave the filter, and columns that only they refer to are not read.
 
 Selective conditions are looked up in column indexes first (:mod:`cratepy.storage.read.column_index`).
 
@@ -13,29 +13,36 @@ conditions that are left may still be tested on dictionaries (:mod:`dictionary_f
 
 from __future__ import annotations
 
+from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
-from dataclasses import replace
+from enum import IntEnum, auto
 from itertools import compress
+from operator import attrgetter, itemgetter
 from typing import Any, Final
 
+import msgspec
 import numpy as np
 import pyarrow as pa
+from msgspec.structs import replace
 
 from cratepy import limits
 from cratepy.execution.scan.block_rows import BlockRows, row_count
 from cratepy.execution.scan.block_scan import BlockScan
-from cratepy.execution.scan.pruning import exact_ranges
 from cratepy.functions.evaluate import limit_end
-from cratepy.model.plan.expressions import Expression, conjuncts
-from cratepy.model.plan.plans import StatementContext
-from cratepy.model.plan.relations import Limit, Scan
-from cratepy.model.plan.walk import conjunction
+from cratepy.model.plan.relations import Limit
 from cratepy.model.settings.access_paths import Declined, is_forced, pays
-from cratepy.records import dataclass
+from cratepy.storage.chunks.cold_reads import spend_work
 from cratepy.storage.chunks.encoding import Encoding
 from cratepy.storage.operations import ColumnRange
-from cratepy.storage.read.column_index import IndexSearch, find_in_postings
+from cratepy.storage.read.column_index import (
+    POSTINGS_ROWS_MIN,
+    IndexSearch,
+    find_in_postings,
+    has_postings,
+    request_postings,
+)
 from cratepy.storage.read.scanning import LiveBlock
+from cratepy.storage.segment.runs import find_run
 from cratepy.types import lazy_compute as pc
 
 #: Comparing a dictionary code is this many times as fast as comparing a number.
@@ -48,16 +55,33 @@ _ALWAYS_TESTED_ROWS: Final = 12 * limits.SEGMENT_BLOCK_ROWS
 _RUN_BLOCKS_MAX: Final = 16
 #: After this many rows, those that have passed are taken to predict the total.
 _SAMPLE_ROWS: Final = 2 * limits.SEGMENT_BLOCK_ROWS
+#: Posting lists count as present if at most this many rows lack them. Those of the write buffer often do.
+_UNLISTED_ROWS: Final = 2 * limits.SEGMENT_BLOCK_ROWS
+#: Rough times in nanoseconds: for a test of any rows, for each row that is picked or string that is compared, and for
+#: each value of a list.
+_TEST_NS: Final = 12_000
+_PICKED_ROW_NS: Final = 10
+_STRING_NS: Final = 30
+_VALUE_NS: Final = 200
 
 
-@dataclass(frozen=True, slots=True)
-class RowSelection:
-    """The conditions of a scan that are applied to its blocks directly, and the rest of its filter."""
+class _Rank(IntEnum):
+    """The order in which ranges are tested: the cheapest and most selective first."""
+
+    CODES = auto()
+    STRINGS = auto()
+    NUMBERS = auto()
+    RANGE = auto()
+
+
+class RowSelection(msgspec.Struct, frozen=True):
+    """The conditions of a scan that are applied to its blocks directly."""
 
     #: The cheapest and most selective come first.
     ranges: Sequence[ColumnRange]
-    remaining_filter: Expression | None
-    #: True if the first range is tested on dictionary codes, which is as fast as a column index.
+    #: The conditions that the ranges stand for, as a mask.
+    conditions: int
+    #: True if the first range is tested on dictionary codes or has posting lists, which is as fast as a column index.
     uses_codes: bool
     #: True if missing posting lists are built at once, and used however many rows match.
     builds_postings: bool
@@ -111,35 +135,47 @@ class RowSelection:
         return [one for wanted in self.ranges if (one := _undecided(block, wanted))]
 
     def _select(self, block: BlockRows, ranges: Sequence[ColumnRange]) -> BlockRows:
-        positions = block.positions
+        positions, live = block.positions, block.block
         for wanted in ranges:
-            is_listed = positions is None and _is_text(wanted) and _has_dictionary(block.block, wanted.source)
-            if is_listed:
-                positions = find_in_postings(block.block, wanted.source, wanted.values, at_once=self.builds_postings)
-            if positions is None or not is_listed:
-                flags = (_test_strings if _is_text(wanted) else _test_numbers)(block.block, positions, wanted)
-                positions = flags.nonzero()[0] if positions is None else positions[flags]
+            if positions is not None:
+                spend_work(_TEST_NS + _PICKED_ROW_NS * len(positions))
+                positions = positions[(_test_strings if _is_text(wanted) else _test_numbers)(live, positions, wanted)]
+            else:
+                positions = self._find_rows(live, wanted)
             if not len(positions):
                 break
-        return block if positions is None else block.with_positions(positions)
+        return block if positions is None else BlockRows(live, block.columns, block.schema, block.number, positions)
+
+    def _find_rows(self, block: LiveBlock, wanted: ColumnRange) -> np.ndarray:
+        """Return the positions of a whole block's rows that are in one range."""
+        source, values = wanted.source, wanted.values
+        if values and (found := find_in_postings(block, source, values, at_once=self.builds_postings)) is not None:
+            return found
+        if (found := _search_sorted(block, wanted)) is not None:
+            return found
+        spend_work(_TEST_NS + block.row_count * min(len(values) or 2, _COMPARED_VALUES_MAX) + _VALUE_NS * len(values))
+        found = (_test_strings if _is_text(wanted) else _test_numbers)(block, None, wanted).nonzero()[0]
+        if values:
+            request_postings(block, source, matches=len(found))
+        return found
 
 
-NO_CONDITIONS: Final = RowSelection((), None, uses_codes=False, builds_postings=False)
+NO_CONDITIONS: Final = RowSelection((), 0, uses_codes=False, builds_postings=False)
 
 
 def select_rows(scan: BlockScan) -> Sequence[BlockRows] | Declined | None:
     """Return the rows that column indexes and the scan's simple conditions leave, and take those out of its filter."""
-    if scan.filter is None or not (listed := scan.list_blocks()):
+    if scan.is_filtered or not (listed := scan.list_blocks()):
         return None
-    context, blocks = scan.context, listed
-    selection = plan_row_selection(scan.plan, blocks, context)
+    context, blocks, program = scan.context, listed, scan.program
+    selection = plan_row_selection(scan, blocks)
     if pays(context, selection is None or not selection.uses_codes):
         blocks = _search_column_indexes(blocks, IndexSearch(scan.ranges, at_once=is_forced(context)))
     if selection is not None:
-        parent = scan.parents[0] if scan.parents and selection.remaining_filter is None else None
+        parent = program.parents[0] if program.parents and selection.conditions == program.all_conditions else None
         limit = limit_end(parent, context) if isinstance(parent, Limit) else None
         if (selected := selection.apply(blocks, limit)) is not None:
-            scan.filter, scan.limit = selection.remaining_filter, limit
+            scan.applied, scan.limit = selection.conditions, limit
             return selected
     if row_count(blocks) < row_count(listed):
         return blocks
@@ -159,23 +195,63 @@ def mask_numbers(blocks: Sequence[BlockRows], wanted: ColumnRange, block_index: 
     return None if undecided is None else _test_numbers(block.block, block.positions, undecided)
 
 
-def plan_row_selection(scan: Scan, blocks: Sequence[BlockRows], context: StatementContext) -> RowSelection | None:
+def plan_row_selection(scan: BlockScan, blocks: Sequence[BlockRows]) -> RowSelection | None:
     """Choose the conditions that are applied to the blocks directly. Return None if there are none."""
-    largest = max(blocks, key=lambda block: block.row_count).block
-    is_small = row_count(blocks) <= limits.EAGER_SCAN_ROWS_MAX
-    ranges: list[ColumnRange] = []
-    remaining = conjuncts(scan.filter)
-    for wanted, conditions in exact_ranges(scan, context):
-        if is_small or not _is_text(wanted) or _has_dictionary(largest, wanted.source):
-            ranges.append(wanted)
-            taken = set(map(id, conditions))
-            remaining = [condition for condition in remaining if id(condition) not in taken]
-    if not ranges:
+    largest = max([block.block for block in blocks], key=attrgetter("row_count"))
+    ranked: list[tuple[int, ColumnRange]] = []
+    conditions, is_small = 0, row_count(blocks) <= limits.EAGER_SCAN_ROWS_MAX
+    for wanted, own in scan.bounds.list_exact():
+        if not wanted.values:
+            rank = _Rank.RANGE
+        elif (_is_text(wanted) and _has_dictionary(largest, wanted.source)) or _is_listed(blocks, wanted):
+            rank = _Rank.CODES
+        elif not _is_text(wanted):
+            rank = _Rank.NUMBERS
+        elif is_small:
+            rank = _Rank.STRINGS
+        else:
+            continue
+        ranked.append((rank, wanted))
+        conditions |= own
+    if not ranked:
         return None
-    ordered = sorted(ranges, key=lambda one: (not _is_text(one), not one.values))
-    uses_codes = _is_text(ordered[0]) and _has_dictionary(largest, ordered[0].source)
-    rest = conjunction(remaining) if remaining else None
-    return RowSelection(ordered, rest, uses_codes=uses_codes, builds_postings=is_forced(context))
+    ranked.sort(key=itemgetter(0))
+    ranges = [wanted for _, wanted in ranked]
+    return RowSelection(ranges, conditions, ranked[0][0] == _Rank.CODES, is_forced(scan.context))
+
+
+def _is_listed(blocks: Sequence[BlockRows], wanted: ColumnRange) -> bool:
+    """Return True if posting lists find a range's values in all blocks, except in a few new or small ones."""
+    if len(wanted.values) > limits.POSTINGS_VALUES_MAX:
+        return False
+    unlisted = 0
+    for block in blocks:
+        if not has_postings(block.block, wanted.source) and (unlisted := unlisted + block.row_count) > _UNLISTED_ROWS:
+            return False
+    return 2 * unlisted < row_count(blocks)
+
+
+def _search_sorted(block: LiveBlock, wanted: ColumnRange) -> np.ndarray | None:
+    """Return the positions of the rows in a range of the integers or times that a block is sorted by, or else None."""
+    runs, source = block.live.segment.runs, wanted.source
+    if block.time_slice is not None or len(wanted.values) > 1 or find_run(runs, block.index).sorted_by[:1] != (source,):
+        return None
+    kind, chunk = block.layout.type_of(source), block.chunk_metadata(source)
+    # After a widening, the stored values may be of another kind, or in another order.
+    if (
+        not (kind.is_integer or kind.is_timestamp)
+        or chunk is None
+        or chunk.null_count
+        or type(chunk.minimum) is not int
+    ):
+        return None
+    numbers = block.numbers(source, None)[0]
+    low: Any = wanted.minimum
+    high: Any = wanted.maximum
+    first = 0 if low is None else bisect_left(numbers, low)
+    end = len(numbers) if high is None else bisect_right(numbers, high, first)
+    spend_work(_TEST_NS + end - first)
+    return np.arange(first, end)
 
 
 def _is_text(wanted: ColumnRange) -> bool:
@@ -230,10 +306,12 @@ def _test_numbers(block: LiveBlock, positions: np.ndarray | None, wanted: Column
 
 def _test_strings(block: LiveBlock, positions: np.ndarray | None, wanted: ColumnRange) -> np.ndarray:
     """Return a mask of the rows whose string is among the range's values."""
-    if _has_dictionary(block, wanted.source) and (coded := block.codes_by_value(wanted.source)) is not None:
-        numbers, codes = coded
+    if _has_dictionary(block, wanted.source) or (positions is None and block.row_count < POSTINGS_ROWS_MIN):
+        numbers, codes = block.codes_by_value(wanted.source)
         found = [codes[value] for value in wanted.values if value in codes]
         return _is_among(numbers if positions is None else numbers[positions], found)
+    rows = block.row_count if positions is None else len(positions)
+    spend_work(4 * _TEST_NS + _STRING_NS * rows + _VALUE_NS * len(wanted.values))
     strings = block.column(wanted.source, positions).cast(pa.large_string())
     flags: np.ndarray = pc.is_in(strings, pa.array(wanted.values, strings.type)).to_numpy(zero_copy_only=False)
     return flags

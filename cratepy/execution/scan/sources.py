@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import field, replace
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import numpy as np
 import pyarrow as pa
@@ -24,12 +24,14 @@ from cratepy.execution.scan.block_rows import (
     UnsearchedRows,
     column_widened_error,
     read_all,
+    row_count,
     select_unsearched_rows,
 )
-from cratepy.execution.scan.block_scan import BlockScan, narrow_scan
+from cratepy.execution.scan.block_scan import BlockScan, narrow_blocks
 from cratepy.execution.scan.index_scans import ScanReader, build_scan_reader
 from cratepy.execution.scan.materialized_rows import MaterializedRows
 from cratepy.execution.scan.nearest import build_knn_reader
+from cratepy.execution.scan.programs import FragmentProgram, bind_fragment
 from cratepy.execution.scan.pruning import column_ranges
 from cratepy.execution.scan.reduction import choose_blocks
 from cratepy.functions.evaluate import limit_end
@@ -37,22 +39,20 @@ from cratepy.model.catalog.rollups import shard_key
 from cratepy.model.plan.plans import Phase, StatementContext
 from cratepy.model.plan.relations import (
     NEAREST,
-    ExchangeInput,
     Limit,
     MaterializedScan,
     OutputColumn,
     Project,
-    Relation,
     Scan,
     ScanColumn,
     Sort,
     SystemScan,
-    children,
     output_columns,
 )
 from cratepy.model.plan.walk import referenced_column_ids
 from cratepy.model.settings.access_paths import pays
 from cratepy.records import dataclass
+from cratepy.storage.chunks.cold_reads import spend_work
 from cratepy.types.arrow import arrow_type
 
 if TYPE_CHECKING:
@@ -61,7 +61,8 @@ if TYPE_CHECKING:
     from cratepy.storage.operations import SearchRequest
     from cratepy.storage.shard import Shard
 
-Leaf = Scan | SystemScan | ExchangeInput
+#: The time in nanoseconds that a scan spends on a shard without any block to read.
+_SHARD_NS: Final = 15_000
 #: The open shards that a query execution reads, by (table uuid, shard number).
 Shards = Mapping[tuple[str, int], "Shard"]
 
@@ -76,13 +77,6 @@ class LocalSources:
     system_tables: SystemTables
     view: Callable[[], LocalView]
     materialized: Mapping[int, MaterializedRows] = field(default_factory=dict)
-
-
-def leaves(relation: Relation) -> list[Leaf]:
-    """Return the leaves that need an input, in the engine's order: depth first, left to right."""
-    if isinstance(relation, Scan | SystemScan | ExchangeInput):
-        return [relation]
-    return [leaf for child in children(relation) for leaf in leaves(child)]
 
 
 def resolve_shards(
@@ -123,35 +117,47 @@ def read_leaf(leaf: Scan | SystemScan, phase: Phase, context: StatementContext, 
         view = replace(sources.view(), is_only_node_queried=len(phase.nodes) == 1)
         batch = sources.system_tables.read_table(leaf.table, leaf.columns, context, view)
         return FragmentInput(columns, [[batch]])
-    return _read_scan(leaf, phase, context, sources)
+    program = bind_fragment(phase.relation)
+    if program.scans[id(leaf)].may_use_text_index:
+        shards = local_shards(leaf, phase, sources)
+        if (found := _read_by_index(leaf, shards, context, sources.engine)) is not None:
+            return found
+    return read_scan(program, leaf, phase, context, sources.shards, sources.node_id)
 
 
-def _read_scan(scan: Scan, phase: Phase, context: StatementContext, sources: LocalSources) -> FragmentInput:
-    """Return the input for a table scan, using a text or vector index where one applies.
+def read_scan(
+    fragment: FragmentProgram, scan: Scan, phase: Phase, context: StatementContext, opened: Shards, node_id: str
+) -> FragmentInput:
+    """Return the input for a table scan that uses no text or vector index.
 
     If conditions were applied here, the input's ``remaining_scan`` is the scan with the rest of the filter and only the
     columns still needed.
     """
+    program, shards = fragment.scans[id(scan)], _list_shards(scan, phase, opened, node_id)
+    spend_work(_SHARD_NS * len(shards))
+    has_peers = len(phase.nodes) > 1 and (count_late_values(phase, context) or 0) >= limits.TOP_K_PEER_VALUES_MIN
+    state = BlockScan(program, shards, context, has_peers=has_peers)
+    blocks, rest = choose_blocks(state), program.narrow(state.applied)
+    blocks = narrow_blocks(rest.plan, rest.schema, blocks)
+    return _as_input(rest.columns, blocks, state.limit, context, rest.plan if state.applied else None)
+
+
+def _read_by_index(
+    scan: Scan, shards: Sequence[Shard], context: StatementContext, engine: Engine
+) -> FragmentInput | None:
+    """Return the input of a scan whose rows a text or vector index finds, or None if no shard would use one."""
     ranges = column_ranges(scan, context)
     if any(match.kind == NEAREST for match in scan.matches):
-        reader = build_knn_reader(scan, context, ranges, sources.engine)
+        reader = build_knn_reader(scan, context, ranges, engine)
     else:
         reader = build_scan_reader(scan, context, ranges)
-    shards, columns = list(local_shards(scan, phase, sources)), output_columns(scan)
     # With a filter, only the engine can decide how many rows are enough.
     limit = scan.limit if scan.filter is None else None
     if reader.match_request is not None:
         return _read_matches(scan, reader.match_request, shards, limit, context)
     if not all(map(reader.bypasses_index, shards)):
-        return FragmentInput(columns, [_read_shards(scan, reader, shards, limit)])
-    has_peers = (count_late_values(phase, context) or 0) >= limits.TOP_K_PEER_VALUES_MIN
-    state = BlockScan(scan, phase.relation, shards, ranges, context, limit=limit, has_peers=has_peers)
-    blocks = choose_blocks(state)
-    if state.filter is scan.filter:
-        return _as_input(columns, blocks, state.limit, context)
-    rest, blocks = narrow_scan(scan, state.filter, phase.relation, blocks)
-    given = _as_input(output_columns(rest), blocks, state.limit, context)
-    return FragmentInput(given.columns, given.partitions, given.unread, remaining_scan=rest)
+        return FragmentInput(output_columns(scan), [_read_shards(scan, reader, shards, limit)])
+    return None
 
 
 def count_late_values(phase: Phase, context: StatementContext) -> int | None:
@@ -193,16 +199,20 @@ def _read_matches(
 
 
 def _as_input(
-    columns: tuple[OutputColumn, ...], found: Iterable[BlockRows], limit: int | None, context: StatementContext
+    columns: tuple[OutputColumn, ...],
+    found: Iterable[BlockRows],
+    limit: int | None,
+    context: StatementContext,
+    rest: Scan | None = None,
 ) -> FragmentInput:
     """Return the selected rows, up to ``limit``, as an input.
 
-    Small selections are read immediately and large ones lazily.
+    Small selections are read immediately and large ones lazily. ``rest`` is what is left of the scan.
     """
     blocks = list(found if limit is None else _limit_blocks(found, limit))
-    given = FragmentInput(columns, [], blocks)
-    is_late = pays(context, given.row_count > limits.EAGER_SCAN_ROWS_MAX)
-    return given if is_late and columns else FragmentInput(columns, [read_all(blocks)])
+    if columns and pays(context, row_count(blocks) > limits.EAGER_SCAN_ROWS_MAX):
+        return FragmentInput(columns, [], blocks, remaining_scan=rest)
+    return FragmentInput(columns, [read_all(blocks)], remaining_scan=rest)
 
 
 def _limit_blocks(blocks: Iterable[BlockRows], count: int) -> Iterator[BlockRows]:
@@ -235,12 +245,14 @@ def _read_shards(scan: Scan, reader: ScanReader, shards: Sequence[Shard], limit:
     return batches
 
 
-def local_shards(scan: Scan, phase: Phase, sources: LocalSources) -> Iterator[Shard]:
-    """Yield the shards of the scanned table that the phase reads on this node."""
-    for source in phase.shards:
-        if source.node_id == sources.node_id and source.scanned_uuid == scan.table_uuid:
-            for number in source.shards:
-                yield sources.shards[source.table_uuid, number]
+def local_shards(scan: Scan, phase: Phase, sources: LocalSources) -> list[Shard]:
+    """Return the shards of the scanned table that the phase reads on this node."""
+    return _list_shards(scan, phase, sources.shards, sources.node_id)
+
+
+def _list_shards(scan: Scan, phase: Phase, opened: Shards, node_id: str) -> list[Shard]:
+    own = (one for one in phase.shards if one.node_id == node_id and one.scanned_uuid == scan.table_uuid)
+    return [opened[source.table_uuid, number] for source in own for number in source.shards]
 
 
 def to_scan_schema(

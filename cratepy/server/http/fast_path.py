@@ -113,7 +113,7 @@ class HttpFastPath:
             if compiled.key_parameters:
                 self._warnings = find_cut_keys(compiled, [(value,) for value in statement.arguments])
             self.awaits_answer = True
-            outcome = session.start(compiled, parameters, self._send_pending_reply)
+            outcome = session.start(compiled, parameters, self._send_pending_reply, reply.count_inline_rows)
         except Exception as error:  # a bug must end only its statement, not the server
             self._write_error(error, request, reply)
             return True

@@ -148,6 +148,11 @@ class SqlReply:
         encoded = rows.encode(answer) if isinstance(answer, list) else rows.encode_batch(answer)
         self._reply(b"".join((head, encoded, replies.rows_tail(len(answer), self._duration_ms(), warnings))))
 
+    def count_inline_rows(self) -> int:
+        """Return how many rows of a batch :meth:`write_answer` may encode."""
+        assert self.columns is not None
+        return self._make_json_rows(self.columns).inline_rows()
+
     def _make_json_rows(self, columns: Sequence[OutputColumn]) -> replies.JsonRows:
         return replies.JsonRows(columns, iso_zone=(self.session.settings.zone or UTC) if self.has_iso_times else None)
 

@@ -14,6 +14,7 @@ from cratepy.errors import CrateError
 from cratepy.execution.pending_jobs import Answer
 from cratepy.model.plan.plans import CompiledStatement
 from cratepy.protocols.postgres import encoder
+from cratepy.protocols.postgres.batches import encode_batch, inline_rows
 from cratepy.protocols.postgres.decoder import FrontendDecoder
 from cratepy.protocols.postgres.messages import Bind
 from cratepy.protocols.postgres.rows import RowEncoder
@@ -79,13 +80,19 @@ class ExtendedQuery:
         """Return the reply to Bind, and to Describe if ``frames`` (from :func:`peek_execution_frames`) include one."""
         return self._described if frames is _DESCRIBE_EXECUTE_SYNC else self._head
 
+    def count_inline_rows(self) -> int:
+        """Return how many rows of a batch :meth:`encode_result` may encode."""
+        assert self._rows is not None, "rows without columns"
+        return inline_rows(self._rows)
+
     def encode_result(self, answer: Answer, session: Session) -> bytes:
         """Return the reply to Execute and Sync, for a result of rows or a row count. Raises CrateError."""
         if isinstance(answer, int):
             rows, count = b"", answer
         else:
             assert self._rows is not None, "rows without columns"
-            rows, count = self._rows.encode(answer), len(answer)
+            rows = self._rows.encode(answer) if isinstance(answer, list) else bytes(encode_batch(self._rows, answer))
+            count = len(answer)
         for name, value in session.settings.take_unreported_styles():  # The statement called set_config.
             rows += encoder.parameter_status(name, value)
         status = session.transaction_status

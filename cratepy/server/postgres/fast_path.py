@@ -135,7 +135,7 @@ class ExtendedFastPath:
         self.awaits_answer = True
         outcome: Answer | Unanswered = Unanswered.NEEDS_TASK
         try:
-            outcome = session.start(compiled, parameters, reply_later)
+            outcome = session.start(compiled, parameters, reply_later, query.count_inline_rows)
             if not isinstance(outcome, Unanswered):
                 self._client.write(head + query.encode_result(outcome, session))
         except CrateError:

@@ -38,7 +38,7 @@ from cratepy.errors import (
 from cratepy.execution.commands.verifications import Verifications
 from cratepy.execution.distributed.rollup_reads import RollupReads
 from cratepy.execution.local_view import JobProgress
-from cratepy.execution.pending_jobs import Answer, OnAnswer, Unanswered
+from cratepy.execution.pending_jobs import Answer, CountInlineRows, OnAnswer, Unanswered
 from cratepy.execution.results import BatchResult, BulkItem, Result
 from cratepy.execution.sequences import Sequences
 from cratepy.execution.writes.row_statements import RowStatement, RowStatements
@@ -183,7 +183,13 @@ class Execution(Protocol):
     verifications: Verifications
 
     def start(
-        self, compiled: CompiledStatement, context: StatementContext, on_answer: OnAnswer, *, has_timeout: bool
+        self,
+        compiled: CompiledStatement,
+        context: StatementContext,
+        on_answer: OnAnswer,
+        inline_rows: CountInlineRows,
+        *,
+        has_timeout: bool,
     ) -> Answer | Unanswered:
         """Answer or start a statement inline on the event loop, or return why there is no answer yet."""
 
@@ -602,11 +608,18 @@ class Session:
         if self.settings.is_read_only and isinstance(compiled.plan, _WRITE_PLANS):
             raise ReadOnlyTransaction(f"cannot execute {compiled.tag.removesuffix(' 0')} in a read-only transaction")
 
-    def start(self, compiled: CompiledStatement, parameters: Sequence[Any], on_answer: OnAnswer) -> Answer | Unanswered:
+    def start(
+        self,
+        compiled: CompiledStatement,
+        parameters: Sequence[Any],
+        on_answer: OnAnswer,
+        inline_rows: CountInlineRows = int,
+    ) -> Answer | Unanswered:
         """Complete or start a statement without waiting, like ``Execution.start``. Raises CrateError.
 
         If this returns NEEDS_TASK, the caller must use :meth:`execute` instead. If it returns PENDING, the caller calls
-        :meth:`finish` or :meth:`fail` once ``on_answer`` is called.
+        :meth:`finish` or :meth:`fail` once ``on_answer`` is called. A scan is answered only if its result has at
+        most ``inline_rows()`` rows, which are none by default.
         """
         assert self.transaction_status != "E"
         self.check_temporary_relations()
@@ -620,7 +633,7 @@ class Session:
         outcome: Answer | Unanswered = Unanswered.NEEDS_TASK
         try:
             has_timeout = self.settings.statement_timeout_s is not None or context.duration_ms_max is not None
-            outcome = self.services.execution.start(compiled, context, on_answer, has_timeout=has_timeout)
+            outcome = self.services.execution.start(compiled, context, on_answer, inline_rows, has_timeout=has_timeout)
         finally:
             if outcome is not Unanswered.PENDING:
                 self.running_job_id = None

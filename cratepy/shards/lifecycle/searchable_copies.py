@@ -22,6 +22,13 @@ if TYPE_CHECKING:
     from cratepy.storage.store import ShardStore
 
 
+def is_replicated(copy: Shard) -> bool:
+    """Return True if :meth:`SearchableCopies.wait_until_replicated` would not wait for this copy."""
+    if copy.is_replica and not copy.replication.is_fully_replicated:
+        return False
+    return copy.in_doubt_seq_no is None or copy.global_checkpoint is None
+
+
 class SearchableCopies:
     """Looks up the local shard copies that queries may read. Use it on the event loop only."""
 

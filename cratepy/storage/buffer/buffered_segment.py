@@ -20,6 +20,7 @@ from cratepy.model.catalog.subcolumns import Subcolumn
 from cratepy.model.plan.compile_budget import leave_event_loop
 from cratepy.records import dataclass
 from cratepy.storage.buffer.write_buffer import WriteBuffer
+from cratepy.storage.chunks.cold_reads import spend_bytes
 from cratepy.storage.chunks.column_cache import ColumnCache
 from cratepy.storage.chunks.dictionary_arrays import concatenate
 from cratepy.storage.chunks.dictionary_codes import Codes
@@ -41,6 +42,9 @@ from cratepy.types.data_types import DataType
 _SIBLINGS_MAX: Final = 32
 #: A column of more rows than this is not encoded on the event loop.
 _INLINE_ROWS_MAX: Final = 256
+#: The time that encoding a column takes at least, and at most for each byte of the rows.
+_ENCODING_NS: Final = 400_000
+_ENCODING_BYTE_NS: Final = 4
 #: The memory of an encoded column beyond its bytes.
 _COLUMN_BYTES: Final = 2_048
 
@@ -166,7 +170,9 @@ class BufferedBlock:
         if source not in self._encoded:
             if self.row_count > _INLINE_ROWS_MAX:
                 leave_event_loop()  # The planner asks for statistics.
-            self.encode_columns(self._with_siblings(source))
+            sources = self._with_siblings(source)
+            spend_bytes(len(sources) * _ENCODING_NS + _ENCODING_BYTE_NS * self.raw_bytes)
+            self.encode_columns(sources)
         return self._encoded[source]
 
     def _with_siblings(self, source: str) -> Collection[str]:

@@ -5,6 +5,9 @@ affect a scan, because rows are immutable and the refresh fixed which of them ex
 
 Besides the stored sources, a scan provides ``_doc`` and ``_raw`` (built from all columns, which is slow: 0.3 µs per
 cell), ``_uid``, ``_docid`` and ``_score`` (always 1.0, as in CrateDB).
+
+Every read announces its cost (:mod:`cratepy.storage.chunks.cold_reads`), so that a short scan can be tried on the event
+loop.
 """
 
 from __future__ import annotations
@@ -12,22 +15,25 @@ from __future__ import annotations
 from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import islice
-from typing import Any, Final, TypeVar
+from typing import Any, Final, Literal, TypeVar
 
 import msgspec
 import numpy as np
 import pyarrow as pa
 
+from cratepy import limits
 from cratepy.errors import ShardFailed
 from cratepy.functions.exact_values import has_large_integer, holds_large_integers
 from cratepy.storage.buffer.buffered_segment import BufferedBlock, SearchableSegment
-from cratepy.storage.chunks.column_cache import ColumnCache, live_rows, take_rows
+from cratepy.storage.chunks.cold_reads import TOO_SLOW, spend_bytes, spend_work
+from cratepy.storage.chunks.column_cache import VIEW_BYTES, ColumnCache, live_rows, take_rows
 from cratepy.storage.chunks.dictionary_codes import Codes
 from cratepy.storage.chunks.encoding import ColumnChunk, Encoding
 from cratepy.storage.operations import ColumnRange
 from cratepy.storage.read.lookup import ShardState
 from cratepy.storage.rows.missing_values import repeat_value
 from cratepy.storage.segment.blocks import ID, Layout, make_batch
+from cratepy.storage.segment.derived_chunks import DERIVATIONS
 from cratepy.storage.segment.object_keys import key_codes, key_column, key_metadata
 from cratepy.storage.segment.runs import Run, find_run
 from cratepy.storage.segment.shredding import shred
@@ -37,7 +43,7 @@ from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import arrow_type, from_arrow, is_text, to_arrow
 from cratepy.types.casts import has_time_form, to_json_value
 from cratepy.types.data_types import innermost
-from cratepy.types.fixed_width import to_numpy
+from cratepy.types.fixed_width import is_fixed_width, to_numpy, view_numbers
 
 #: The number of documents held in memory as Python objects at a time.
 _DOCUMENTS_AT_ONCE: Final = 4_096
@@ -48,8 +54,34 @@ _REBUILD_SETUP_ROWS: Final = 4_096
 #: The memory of a cache entry, and of a string in a Python dictionary, beyond their data.
 _ENTRY_BYTES: Final = 512
 _DICTIONARY_ENTRY_BYTES: Final = 128
+#: Rough times in nanoseconds: for a call of Arrow, for listing a segment and for testing the bounds of a block, for
+#: decoding a row of a chunk, and for making a value in Python or rebuilding an object.
+_CALL_NS: Final = 15_000
+_SEGMENT_NS: Final = 8_000
+_BOUNDS_NS: Final = 1_000
+_DECODE_NS: Final = 10
+_CELL_NS: Final = 1_000
 T = TypeVar("T")
 _encode_lines: Final = msgspec.json.Encoder().encode_lines
+
+
+class ValueTable(msgspec.Struct, frozen=True, gc=False):
+    """A column of a block as NumPy arrays, from which a few rows are picked without a call of Arrow."""
+
+    #: The value of each row or, if there are ``codes``, of each code. A string is its view of 16 bytes.
+    values: np.ndarray
+    codes: np.ndarray | None
+    #: For each of ``values``, whether it is not NULL. None if all are.
+    is_valid: np.ndarray | None
+    #: The buffers that the views of strings point into.
+    buffers: Sequence[pa.Buffer] = ()
+
+    def pick(self, positions: np.ndarray) -> tuple[np.ndarray, np.ndarray | None]:
+        """Return the values of some rows, and a mask of those that are not NULL (None if all are)."""
+        # Unlike ``take``, indexing does not hand the interpreter's lock to another thread for a few rows.
+        if self.codes is not None:
+            positions = self.codes[positions].astype(np.intp)
+        return self.values[positions], None if self.is_valid is None else self.is_valid[positions]
 
 
 @dataclass(slots=True)
@@ -81,11 +113,13 @@ class LiveBlock:
     @property
     def long_run(self) -> Run | None:
         """Return the block's run if that is sorted and has several blocks."""
-        run = find_run(self.live.segment.runs, self.index)
-        return run if run.sorted_by and len(run.blocks) > 1 and self.time_slice is None else None
+        runs = self.live.segment.runs
+        run = runs[0] if len(runs) == 1 else find_run(runs, self.index)
+        return run if run.meta.is_sorted and run.meta.key and len(run.blocks) > 1 and self.time_slice is None else None
 
     def column(self, source: str, positions: np.ndarray | None = None) -> pa.Array:
         """Return a column in execution representation: all live rows, or only those at ``positions``."""
+        spend_work(_CALL_NS if positions is None else _CALL_NS + _DECODE_NS * len(positions))
         if positions is not None:
             if (codes := self.codes(source)) is not None:
                 return codes.take(positions).decode()
@@ -93,6 +127,7 @@ class LiveBlock:
                 return to_arrow(cells, self.layout.type_of(source))
         try:
             if positions is not None and self._should_copy_strings(source, positions):
+                spend_work(self._estimate_decoding(source, len(positions)))
                 return self.stored.execution_column(
                     source, self.layout.type_of(source), self.stored_positions(positions)
                 )[0]
@@ -100,6 +135,16 @@ class LiveBlock:
         except SegmentDamaged as error:
             raise self.fail_as_corrupt(error) from error
         return whole if positions is None else take_rows(whole, positions)
+
+    def _estimate_decoding(self, source: str, rows: int) -> int:
+        """Return the time in nanoseconds that decoding so many rows of a column may take."""
+        stored, leaf = self.stored, self.layout.subcolumns.get(source)
+        chunk = stored.chunk_metadata(source if leaf is None or stored.has(source) else leaf.base)
+        if chunk is None:
+            return _CALL_NS + _DECODE_NS * rows
+        if chunk.encoding in DERIVATIONS:
+            return _CELL_NS * (rows + _REBUILD_SETUP_ROWS // 4)
+        return 2 * _CALL_NS + _DECODE_NS * rows + max(chunk.size, chunk.raw_size) * rows // stored.row_count
 
     def _should_copy_strings(self, source: str, positions: np.ndarray) -> bool:
         """Return True if the positions select a few strings, which are cheaper to copy than decoding the
@@ -116,7 +161,8 @@ class LiveBlock:
         """Return True unless all the block's objects are cached, or rebuilding a few at a time has cost as much."""
         if self.cache.find(_column_key(self.live, self.index, self.selection, source, self.layout)) is not None:
             return False
-        spent = self.compute_cached(source, "rebuilt rows", lambda: ([0], _ENTRY_BYTES))
+        key = _column_key(self.live, self.index, self.selection, source, self.layout, "rebuilt rows")
+        spent: list[int] = self.cache.get(key, lambda: ([0], _ENTRY_BYTES))
         total = spent[0] + count + _REBUILD_SETUP_ROWS
         spent[0] = total if total < self.row_count else 0
         return total < self.row_count
@@ -129,12 +175,15 @@ class LiveBlock:
         stored = self.stored
         if not stored.has(source) and self.chunk_metadata(source) is None:
             return None
-        key = self._cache_key(source, "codes")
         try:
-            found: Codes | None = self.cache.get(key, lambda: self.read_codes(source, self.selection))
+            return self.compute_cached(source, "codes", lambda: self.read_codes(source, self.selection))
         except SegmentDamaged as error:
             raise self.fail_as_corrupt(error) from error
-        return found
+
+    def has_dictionary(self, source: str) -> bool:
+        """Return True if the block stores a column as a dictionary."""
+        chunk = self.stored.chunk_metadata(source)
+        return chunk is not None and chunk.encoding is Encoding.DICTIONARY
 
     def read_codes(self, source: str, stored_rows: np.ndarray | None) -> tuple[Codes | None, int]:
         """Return the codes of the stored rows at some positions (all if None), uncached, and their size in bytes."""
@@ -151,22 +200,25 @@ class LiveBlock:
         except SegmentDamaged as error:
             raise self.fail_as_corrupt(error) from error
 
-    def codes_by_value(self, source: str) -> tuple[np.ndarray, Mapping[Any, int]] | None:
-        """Return the live rows' dictionary codes and a map from string to code, or None without a dictionary.
+    def codes_by_value(self, source: str) -> tuple[np.ndarray, Mapping[Any, int]]:
+        """Return a code for the string of each live row, and a map from string to code.
 
-        A code is the position of a value in the block's dictionary for the column.
+        They are those of the block's dictionary. If it has none, the strings are hashed.
         """
 
-        def make() -> tuple[tuple[np.ndarray, dict[Any, int]] | None, int]:
+        def make() -> tuple[tuple[np.ndarray, dict[Any, int]], int]:
             codes = self.codes(source)
             if codes is None or codes.dictionary is None:
-                return None, _ENTRY_BYTES
-            by_value = dict(zip(codes.dictionary.to_pylist(), range(codes.count), strict=True))
-            size = codes.numbers.nbytes + codes.dictionary.nbytes + _DICTIONARY_ENTRY_BYTES * codes.count
-            return (codes.numbers, by_value), size + _ENTRY_BYTES
+                encoded = self.column(source).cast(pa.large_string()).dictionary_encode(null_encoding="encode")
+                numbers, strings = view_numbers(encoded.indices), encoded.dictionary
+            else:
+                numbers, strings = codes.numbers, codes.dictionary
+            spend_bytes(_CELL_NS * len(strings) // 4)
+            by_value = dict(zip(strings.to_pylist(), range(len(strings)), strict=True))
+            size = numbers.nbytes + strings.nbytes + _DICTIONARY_ENTRY_BYTES * len(strings)
+            return (numbers, by_value), size + _ENTRY_BYTES
 
-        found: tuple[np.ndarray, Mapping[Any, int]] | None = self.cache.get(self._cache_key(source, "by value"), make)
-        return found
+        return self.compute_cached(source, "by value", make)
 
     def numbers(self, source: str, positions: np.ndarray | None) -> tuple[np.ndarray, np.ndarray | None]:
         """Return a fixed-width column as NumPy values, and a mask of those that are not NULL (None if all are).
@@ -175,27 +227,47 @@ class LiveBlock:
         """
         if positions is None:
             return to_numpy(self.column(source))
-        numbers, table, is_valid = self.cache.get(self._cache_key(source, "numbers"), lambda: self._lookup(source))
-        # Unlike ``take``, indexing does not hand the interpreter's lock to another thread for a few rows.
-        numbers = numbers[positions]
+        table = self.value_table(source)
+        assert table is not None, "the column has a fixed width"
+        return table.pick(positions)
+
+    def value_table(self, source: str) -> ValueTable | None:
+        """Return the live rows of a column that has a fixed width or a dictionary of strings, and otherwise None."""
+        key = _column_key(self.live, self.index, self.selection, source, self.layout, "table")
+        table: ValueTable | Literal[False] | None = self.cache.find(key)
         if table is None:
-            return numbers, None if is_valid is None else is_valid[positions]
-        codes = numbers.astype(np.intp)
-        return table[codes], None if is_valid is None else is_valid[codes]
+            table = self.get_cached(key, source, lambda: self._make_value_table(source))
+        return table or None
 
-    def _lookup(self, source: str) -> tuple[tuple[np.ndarray, np.ndarray | None, np.ndarray | None], int]:
-        """Return what :meth:`numbers` picks from, and its size: the values or codes of the rows, the value of each
-        code if there are codes, and the mask of the values that are not NULL.
-        """
-        if (codes := self.codes(source)) is None:
-            numbers, is_valid = to_numpy(self.column(source))
-            return (numbers, None, is_valid), numbers.nbytes + len(numbers) + _ENTRY_BYTES
-        table, is_valid = to_numpy(codes.with_numbers(np.arange(codes.count)).decode())
-        return (codes.numbers, table, is_valid), codes.numbers.nbytes + table.nbytes + _ENTRY_BYTES
+    def _make_value_table(self, source: str) -> tuple[ValueTable | Literal[False], int]:
+        codes, kind = self.codes(source), arrow_type(self.layout.type_of(source))
+        if codes is not None:
+            values = codes.with_numbers(np.arange(codes.count)).decode()
+        elif is_fixed_width(kind):
+            values = self.column(source)
+        else:
+            return False, _ENTRY_BYTES
+        numbers = None if codes is None else codes.numbers
+        size = values.get_total_buffer_size() + len(values) + (0 if numbers is None else numbers.nbytes) + _ENTRY_BYTES
+        if is_fixed_width(values.type):
+            table, is_valid = to_numpy(values)
+            return ValueTable(table, numbers, is_valid), size
+        if values.type != pa.string_view():
+            return False, _ENTRY_BYTES
+        _, views, *buffers = values.buffers()
+        is_valid = values.is_valid().to_numpy(zero_copy_only=False) if values.null_count else None
+        table = np.frombuffer(views, "V16", len(values), VIEW_BYTES * values.offset)
+        return ValueTable(table, numbers, is_valid, buffers), size
 
-    def _cache_key(self, source: str, name: Hashable) -> tuple[Any, ...]:
-        """Return the cache key of something that is derived from the live rows of a column."""
-        return *_column_key(self.live, self.index, self.selection, source, self.layout), name
+    def get_cached(self, key: Hashable, source: str, make: Callable[[], tuple[T, int]]) -> T:
+        """Return a cache entry that is made from all rows of a column. Its cost is announced if it is missing."""
+
+        def announce_and_make() -> tuple[T, int]:
+            spend_bytes(self._estimate_decoding(source, self.row_count))
+            return make()
+
+        found: T = self.cache.get(key, announce_and_make)
+        return found
 
     def batch(self, sources: Sequence[str], positions: np.ndarray | None = None) -> pa.RecordBatch:
         """Read the columns ``sources`` into a batch, for the rows at ``positions`` or for all live rows if None."""
@@ -218,8 +290,8 @@ class LiveBlock:
 
         ``make`` returns it and its size.
         """
-        found: T = self.cache.get(self._cache_key(source, name), make)
-        return found
+        key = _column_key(self.live, self.index, self.selection, source, self.layout, name)
+        return self.get_cached(key, source, make)
 
     def cells(self, source: str, positions: np.ndarray) -> list[Any] | None:
         """Return the SQL values at ``positions``, read cell by cell, or None if there are too many or the column is not
@@ -228,6 +300,14 @@ class LiveBlock:
         stored = self.stored
         if len(positions) > _CELLS_MAX or not stored.has(source):
             return None
+        chunk = stored.chunk_metadata(source)
+        assert chunk is not None
+        cell_ns = (
+            _CALL_NS
+            if chunk.encoding in DERIVATIONS
+            else _CELL_NS + 8 * (chunk.raw_size or chunk.size) // stored.row_count
+        )
+        spend_work(_CALL_NS // 4 + cell_ns * len(positions))
         try:
             return list(
                 map(stored.reader(source, self.layout.type_of(source)), self.stored_positions(positions).tolist())
@@ -250,6 +330,7 @@ def live_blocks(
     first = 0
     for live in segments:
         starts, deletes = live.segment.starts, live.deletes
+        spend_work(_SEGMENT_NS + _BOUNDS_NS * len(starts))
         for index in live.segment.matching_blocks(ranges, layout):
             selection, start = _selection(live, index, cache), starts[index]
             count = starts[index + 1] - start if selection is None else len(selection)
@@ -267,6 +348,9 @@ def _selection(live: SearchableSegment, index: int, cache: ColumnCache) -> np.nd
         return None
 
     def make() -> tuple[np.ndarray | None, int]:
+        spend_bytes(
+            _DECODE_NS * limits.SEGMENT_BLOCK_ROWS + _CELL_NS * min(len(deletes), limits.SEGMENT_BLOCK_ROWS) // 8
+        )
         rows = live_rows(live.segment, index, deletes)
         return rows, 64 if rows is None else rows.nbytes
 
@@ -278,37 +362,40 @@ def _selection(live: SearchableSegment, index: int, cache: ColumnCache) -> np.nd
 def _column(rows: LiveBlock, source: str) -> pa.Array:
     """Return a stored or virtual column for a block's live rows in execution representation, using the cache."""
     source = ID if source == "_uid" else source
-    live, index, selection, layout, cache = rows.live, rows.index, rows.selection, rows.layout, rows.cache
+    live, index, selection, layout = rows.live, rows.index, rows.selection, rows.layout
     block, count = rows.stored, rows.row_count
     if source == "_docid":
         return pa.array(np.arange(rows.first, rows.first + count, dtype=np.int32))
     if source == "_score":
         return pa.array(np.ones(count, dtype=np.float32))
     if source in ("_doc", "_raw"):
+        spend_work(TOO_SLOW)
         return _documents(live, index, selection, layout)
     data_type = layout.type_of(source)
     leaf = layout.subcolumns.get(source)
     key = _column_key(live, index, selection, source, layout)
     if source in layout.missing and not block.has(source if leaf is None else leaf.base):
-        filled: pa.Array = cache.get(key, lambda: _repeat_missing_value(source, layout, count))
+        filled: pa.Array = rows.get_cached(key, source, lambda: _repeat_missing_value(source, layout, count))
         return filled
     if leaf is not None and not block.has(source):
-        made: pa.Array = cache.get(key, lambda: key_column(block, leaf, selection))
+        made: pa.Array = rows.get_cached(key, source, lambda: key_column(block, leaf, selection))
         return made
     if not block.has(source):
         return pa.nulls(count, arrow_type(data_type))
-    column: pa.Array = cache.get(key, lambda: block.execution_column(source, data_type, selection, key))
+    column: pa.Array = rows.get_cached(key, source, lambda: block.execution_column(source, data_type, selection, key))
     return column
 
 
 def _column_key(
-    live: SearchableSegment, index: int, selection: np.ndarray | None, source: str, layout: Layout
+    live: SearchableSegment, index: int, selection: np.ndarray | None, source: str, layout: Layout, name: Hashable = ""
 ) -> tuple[Any, ...]:
-    """Return the cache key of the live rows of a column."""
+    """Return the cache key of the live rows of a column, or of something that is derived from them."""
     generation = 0 if selection is None else live.generation
     # Scans from before and after a widening read the same stored column as different types.
-    element = innermost(layout.type_of(source))
-    return live.segment.key, source, index, generation, element.kind, element.precision
+    kind = layout.types.get(source)
+    if kind is None or kind.element is not None:
+        kind = innermost(layout.type_of(source))
+    return live.segment.key, source, index, generation, kind.kind, kind.precision, name
 
 
 def _repeat_missing_value(source: str, layout: Layout, count: int) -> tuple[pa.Array, int]:

@@ -64,8 +64,6 @@ class TimeSlicer:
 
     def replace_runs(self, blocks: Sequence[LiveBlock]) -> list[LiveBlock] | None:
         """Return the blocks with those of some runs replaced by slices, or None if none are."""
-        if any(wanted.values for wanted in self._ranges):
-            return None  # The scan is likely to select a few series.
         result: list[LiveBlock] = []
         is_replaced = False
         for (_, run), group in groupby(blocks, lambda block: (block.live.segment.key, block.long_run)):

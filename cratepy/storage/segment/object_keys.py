@@ -16,6 +16,7 @@ from cratepy.model.catalog.full_text import subcolumn_path
 from cratepy.model.catalog.subcolumns import Subcolumn
 from cratepy.model.plan.compile_budget import leave_event_loop
 from cratepy.records import dataclass
+from cratepy.storage.chunks.cold_reads import spend_bytes
 from cratepy.storage.chunks.column_cache import take_rows
 from cratepy.storage.chunks.dictionary_codes import Codes
 from cratepy.storage.chunks.encoding import ColumnChunk, Encoding
@@ -30,6 +31,9 @@ from cratepy.types.fixed_width import is_fixed_width, view_numbers
 
 #: The overhead of a cache entry in addition to its buffers.
 _ENTRY_BYTES: Final = 512
+#: The time that extracting a key takes at least, and for each byte of the texts.
+_EXTRACTION_NS: Final = 300_000
+_EXTRACTION_BYTE_NS: Final = 8
 #: Statistics that rule out no range and give no bounds.
 _UNKNOWN: Final = BlockStatistics(None, None, 1, 2)
 
@@ -145,6 +149,8 @@ def _extract(block: ObjectBlock, subcolumn: Subcolumn) -> _ResolvedKey:
     """Extract a key from each distinct text of a block, and describe its values."""
     leave_event_loop()  # The planner asks for statistics.
     texts = _text_codes(block, subcolumn)
+    if (stored := block.chunk_metadata(_text_source(block, subcolumn))) is not None:
+        spend_bytes(_EXTRACTION_NS + _EXTRACTION_BYTE_NS * max(stored.size, stored.raw_size))
     if texts is None or texts.dictionary is None:
         (values,) = shred(block.values(_text_source(block, subcolumn), None), [subcolumn])
     else:

@@ -23,7 +23,7 @@ from cratepy.execution.rows.array_executor import can_run_on_arrays, compile_arr
 from cratepy.execution.rows.arrays.operators import combine_batches
 from cratepy.execution.rows.arrays.vectors import from_array, to_array
 from cratepy.execution.rows.executor import rows_of_batch
-from cratepy.execution.scan.sources import leaves
+from cratepy.execution.scan.programs import leaves
 from cratepy.model.plan.plans import NO_STATEMENT, StatementContext
 from cratepy.model.plan.relations import OutputColumn, Relation, output_columns
 from cratepy.sql.plan.optimizer import optimize

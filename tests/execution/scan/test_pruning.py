@@ -20,6 +20,8 @@ from msgspec.structs import replace
 
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.scan.block_rows import list_block_rows, read_all
+from cratepy.execution.scan.block_scan import BlockScan
+from cratepy.execution.scan.programs import ScanProgram
 from cratepy.execution.scan.pruning import column_ranges
 from cratepy.execution.scan.row_selection import plan_row_selection
 from cratepy.model.catalog.names import RelationName
@@ -241,12 +243,10 @@ def test_row_selection_keeps_exactly_the_rows_that_pass_the_conditions_that_it_t
 ) -> None:
     scan = Scan(table_uuid="table-1", table=SCAN.table, columns=SCAN_COLUMNS, filter=conjunction(predicates))
     blocks = list_block_rows(scan, shards, ())
-    selection = plan_row_selection(scan, blocks, context())
+    selection = plan_row_selection(BlockScan(ScanProgram(scan, scan), shards, context()), blocks)
     if selection is None:
         return
-    taken = [
-        one for one in conjuncts(scan.filter) if not any(one is rest for rest in conjuncts(selection.remaining_filter))
-    ]
+    taken = [one for index, one in enumerate(conjuncts(scan.filter)) if selection.conditions >> index & 1]
     truths = engine.evaluate((Item(900, "p", conjunction(taken)),), whole[1], context()).column(0).to_pylist()
     wanted = [row for row, is_true in zip(whole[1].to_pylist(), truths, strict=True) if is_true]
     found = [row for batch in read_all(selection.apply(blocks, None) or ()) for row in batch.to_pylist()]

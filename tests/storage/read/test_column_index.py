@@ -1,4 +1,4 @@
-"""Checks that posting lists find exactly the live rows of a string, and when they are built."""
+"""Checks that posting lists find exactly the live rows of a value, and when they are built."""
 
 from __future__ import annotations
 
@@ -7,24 +7,40 @@ from pathlib import Path
 
 import pytest
 
-from cratepy.storage.read.column_index import find_in_postings
+from cratepy.storage.read import column_index
+from cratepy.storage.read.column_index import find_in_postings, request_postings
 from tests.storage.shards import delete, insert, open_shard
 
 
-@pytest.mark.parametrize("names", [2, 200, 256, 700])
-def test_posting_lists_hold_the_live_rows_of_each_string(tmp_path: Path, names: int) -> None:
+@pytest.mark.parametrize("names", [2, 200, 256, 700, 2_000])
+@pytest.mark.parametrize("source", ["c1", "c2"])
+def test_posting_lists_hold_the_live_rows_of_each_value(tmp_path: Path, source: str, names: int) -> None:
+    """With the most names, the block has no dictionary."""
     chance, shard = random.Random(names), open_shard(tmp_path)
-    texts = [None, "", *(f"a series named {n}" for n in range(names - 1))]
-    shard.write(insert({str(n): (n, chance.choice(texts)) for n in range(5_000)}))
+    rows = [(None, None), (0, ""), *((n * 2**40 - 2**45 + 1, f"a séries named {n}") for n in range(names - 1))]
+    shard.write(insert({str(n): chance.choice(rows) for n in range(5_000)}))
+    values, absent = [row[source == "c2"] for row in rows[1:]], "none" if source == "c2" else 5
     for _ in range(3):
         shard.build_segment()
         (block,) = shard.blocks()
-        column = block.column("c2").to_pylist()
-        for wanted in ({""}, {"none"}, {*chance.choices(texts[1:], k=5), "none"}):
-            found = find_in_postings(block, "c2", wanted, at_once=True)
+        column = block.column(source).to_pylist()
+        for wanted in ({values[0]}, {absent}, {*chance.choices(values, k=5), absent}):
+            found = find_in_postings(block, source, wanted, at_once=True)
             assert found is not None
-            assert found.tolist() == [at for at, text in enumerate(column) if text in wanted]
+            assert found.tolist() == [at for at, value in enumerate(column) if value in wanted]
         shard.write(delete(*map(str, chance.sample(range(5_000), 500))))
+
+
+def test_strings_with_equal_hashes_keep_their_own_rows(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(column_index, "hash", len, raising=False)
+    shard = open_shard(tmp_path)
+    shard.write(insert({str(n): (n, f"host {n % 100}") for n in range(5_000)}))
+    shard.build_segment()
+    (block,) = shard.blocks()
+    for host, rows in (("host 42", range(42, 5_000, 100)), ("host 4x", ())):
+        found = find_in_postings(block, "c2", {host}, at_once=True)
+        assert found is not None
+        assert found.tolist() == list(rows)
 
 
 def test_posting_lists_are_built_in_the_background_after_the_second_lookup(tmp_path: Path) -> None:
@@ -34,6 +50,7 @@ def test_posting_lists_are_built_in_the_background_after_the_second_lookup(tmp_p
     (block,) = shard.blocks()
     for is_scheduled in (False, True):
         assert find_in_postings(block, "c2", {"host 7"}, at_once=False) is None
+        request_postings(block, "c2", matches=50)
         assert block.cache.indexes.build_next() is is_scheduled
     found = find_in_postings(block, "c2", {"host 7"}, at_once=False)
     assert found is not None

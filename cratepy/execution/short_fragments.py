@@ -1,0 +1,173 @@
+"""Reads and computes a short fragment in one go: on the event loop if its work allows that, and otherwise on a thread.
+
+A trip to a thread costs as much as a small query. Worse, a thread and the event loop hand the interpreter's lock back
+and forth at every call of NumPy or of the kernel, so that many clients together got fewer answers than one.
+
+Both places run the same function, which announces its work before it does it (:mod:`storage.chunks.cold_reads`). On a
+thread that work is only counted. If it was little, the program's next execution is tried on the event loop, where it is
+interrupted before it exceeds ``limits.INLINE_FRAGMENT_WORK_NS``, as cold blocks or a wider range of time may make it.
+Binding, and the imports of a first execution, therefore never hold the event loop.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from cratepy import limits
+from cratepy.execution.batches import batch_bytes
+from cratepy.execution.engine.inputs import FragmentInput
+from cratepy.execution.interpreter_turns import INTERPRETER
+from cratepy.execution.local_operators import OperatorResult, run_without_engine
+from cratepy.execution.scan.programs import FragmentProgram, Pace, bind_fragment, find_program
+from cratepy.model.plan.plans import StatementContext
+from cratepy.model.plan.relations import Relation
+from cratepy.model.settings.access_paths import AccessPath, Declined, is_forced, run_path, take_path
+from cratepy.storage.chunks.cold_reads import Budget, spend_work
+from cratepy.types.memory_checks import TooLargeForEventLoop, call_on_event_loop
+
+if TYPE_CHECKING:
+    from cratepy.shards.lifecycle.workers import Workers
+
+#: Returns the inputs of a fragment's leaves. It may be called more than once.
+ReadInputs = Callable[[], Sequence[FragmentInput]]
+
+#: Rough times in nanoseconds: for any execution, for each part of a program, and for each element or character of a
+#: parameter.
+_EXECUTION_NS: Final = 100_000
+_PART_NS: Final = 2_000
+_ELEMENT_NS: Final = 500
+_CHARACTER_NS: Final = 50
+
+_TOO_LONG: Final = Declined(
+    "the plan is new, its blocks are not cached, or this or its last execution is too much work"
+)
+_BUSY: Final = Declined("other queries keep the event loop busy")
+
+
+class ShortFragments:
+    """Runs the short fragments of one node, and keeps them from monopolizing its event loop. Use it on that loop."""
+
+    def __init__(self) -> None:
+        #: The work that has been done on the event loop since it is known to have served everything else.
+        self._spent = 0.0
+        #: Counts the times that ``_spent`` was reset.
+        self._turn = 0
+
+    @property
+    def is_busy(self) -> bool:
+        """Return True if the next fragment has to wait for a turn of the event loop."""
+        return self._spent > limits.INLINE_TURN_WORK_NS
+
+    async def run(
+        self, relation: Relation, read: ReadInputs, context: StatementContext, workers: Workers
+    ) -> tuple[Relation, OperatorResult]:
+        """Read the inputs. Return the operators that remain to be done, and their result unless it needs the engine."""
+        is_eager = is_forced(context)
+        program = bind_fragment(relation) if is_eager else find_program(relation)
+        if program is not None and (is_eager or program.pace is not Pace.LONG) and program.may_run_inline:
+            await self.wait_for_turn()
+            if (done := self.try_inline(program, read, context)) is not None:
+                return done
+            return await workers.compute(INTERPRETER.run, _run_and_measure, program, read, context)
+        return await workers.compute(INTERPRETER.run, _bind_and_measure, relation, read, context)
+
+    async def wait_for_turn(self) -> None:
+        """Let the event loop serve its other tasks and sockets, if fragments have held it for long enough."""
+        for _ in range(limits.INLINE_TURNS_AWAITED_MAX):
+            if not self.is_busy:
+                return
+            turn = self._turn
+            await trio.lowlevel.checkpoint()
+            if turn == self._turn:
+                self._spent, self._turn = 0, turn + 1
+
+    def try_inline(
+        self, program: FragmentProgram, read: ReadInputs, context: StatementContext
+    ) -> tuple[Relation, OperatorResult] | None:
+        """Do what :meth:`run` does without waiting, or return None. The program must be one that may run inline."""
+        return run_path(AccessPath.EVENT_LOOP, context, self._attempt, program, read, context)
+
+    def _attempt(
+        self, program: FragmentProgram, read: ReadInputs, context: StatementContext
+    ) -> tuple[Relation, OperatorResult] | Declined:
+        if self.is_busy:
+            return _BUSY
+        budget, notes = Budget(limits.INLINE_FRAGMENT_WORK_NS), context.path_notes.copy()
+        try:
+            done = budget.run(call_on_event_loop, _read_and_run, program, read, context)
+        except TooLargeForEventLoop:
+            # A thread does not notice this, and would call the program short at once.
+            done, program.threaded_runs_left = None, limits.INLINE_PAUSE_RUNS
+        finally:
+            self._spent += limits.INLINE_FRAGMENT_WORK_NS - budget.left
+        if done is None:
+            program.pace = Pace.LONG
+            for key in context.path_notes.keys() - notes.keys():
+                context.path_notes.pop(key, None)  # The repetition makes its own notes.
+            return _TOO_LONG
+        _record_outcome(program, done[1])
+        return done
+
+
+def _bind_and_measure(
+    relation: Relation, read: ReadInputs, context: StatementContext
+) -> tuple[Relation, OperatorResult]:
+    """Do what :func:`_run_and_measure` does, for a fragment that was not tried on the event loop."""
+    program = bind_fragment(relation)
+    if program.may_run_inline:
+        take_path(AccessPath.EVENT_LOOP, context, unless=_TOO_LONG.reason)
+    return _run_and_measure(program, read, context)
+
+
+def _run_and_measure(
+    program: FragmentProgram, read: ReadInputs, context: StatementContext
+) -> tuple[Relation, OperatorResult]:
+    """Run a fragment on a worker thread, and record whether the event loop could do that once the caches are filled."""
+    budget = Budget(math.inf)
+    done = budget.run(_read_and_run, program, read, context)
+    assert done is not None, "nothing exceeds an infinite budget"
+    program.threaded_runs_left = max(program.threaded_runs_left - 1, 0)
+    if budget.repeated <= limits.INLINE_FRAGMENT_WORK_NS and program.may_run_inline and not program.threaded_runs_left:
+        _record_outcome(program, done[1])
+    else:
+        program.pace = Pace.LONG
+    return done
+
+
+def _read_and_run(
+    program: FragmentProgram, read: ReadInputs, context: StatementContext
+) -> tuple[Relation, OperatorResult]:
+    spend_work(_EXECUTION_NS + _PART_NS * program.size + _estimate_values(context))
+    inputs = read()
+    relation = program.find_remaining(inputs)
+    rows = sum([given.row_count for given in inputs])
+    if rows <= limits.SMALL_FRAGMENT_ROWS_MAX:
+        spend_work(program.row_work * rows)
+    return relation, run_without_engine(relation, inputs, context, program.find_arrays)
+
+
+def _estimate_values(context: StatementContext) -> int:
+    """Return the time in nanoseconds that making ranges of the statement's long values may take."""
+    work = 0
+    for value in context.parameters + context.subquery_values:
+        if type(value) is list:
+            work += _ELEMENT_NS * len(value)
+        elif type(value) is str:
+            work += _CHARACTER_NS * len(value)
+    return work
+
+
+def count_reply_rows(result: OperatorResult) -> float:
+    """Return the rows of a complete result, or infinity if it has too many bytes to be encoded on the event loop."""
+    if sum(map(batch_bytes, result.batches or ())) > limits.ENCODE_INLINE_BYTES:
+        return math.inf
+    return result.count_rows() or 0
+
+
+def _record_outcome(program: FragmentProgram, result: OperatorResult) -> None:
+    program.pace = Pace.SHORT if result.is_complete else Pace.NEEDS_ENGINE
+    program.reply_rows = count_reply_rows(result)
