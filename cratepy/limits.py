@@ -404,6 +404,8 @@ RESUMABLE_ROWS_MAX: Final = 4_000_000
 RESUMABLE_BYTES_MAX: Final = 512 * MIB
 #: A larger batch on a data stream is split. This is far below TRANSPORT_FRAME_BYTES_MAX.
 STREAM_BATCH_BYTES: Final = 8 * MIB
+#: An encoded fragment takes one entry of its cache for each of this many bytes.
+KEPT_FRAGMENT_BYTES: Final = 4 * KIB
 #: A batch with more bytes than this is compacted for another node on a worker thread.
 COMPACT_INLINE_BYTES_MAX: Final = 128 * KIB
 #: Bytes that an exchange input may spill to its file.

@@ -4,15 +4,16 @@ All are msgspec Structs for ``Transport.request``; rows travel in streams (see `
 of one QueryPlan. A statement has one job id and one run for each query in it (a subquery, the query of an INSERT, a
 retry after stale routing), so the streams of different attempts cannot be confused.
 
-  ==============  ==============  ================================================================
-  ``job/start``   handler → node  run your phases of this plan; Started says whether the node can
-  ``job/collect`` handler → node  run the first phase of this short query; Collected has its rows
-  ``job/failed``  node → handler  a phase failed on this node; the first error wins
-  ``job/paths``   node → handler  the access paths that a phase took or declined on this node
-  ``job/cancel``  handler → node  stop the run and forget it
-  ``job/status``  handler → node  report whether the run has failed on your node
-  ``job/kill``    node → all      KILL: stop the statements for which you are the handler
-  ==============  ==============  ================================================================
+  ================  ==============  ================================================================
+  ``job/start``     handler → node  run your phases of this plan; Started says whether the node can
+  ``job/fragment``  handler → node  run the first phase of this short query; Collected has its rows
+  ``job/collect``   handler → node  the same with the whole plan, to or from an earlier version
+  ``job/failed``    node → handler  a phase failed on this node; the first error wins
+  ``job/paths``     node → handler  the access paths that a phase took or declined on this node
+  ``job/cancel``    handler → node  stop the run and forget it
+  ``job/status``    handler → node  report whether the run has failed on your node
+  ``job/kill``      node → all      KILL: stop the statements for which you are the handler
+  ================  ==============  ================================================================
 """
 
 from __future__ import annotations
@@ -26,6 +27,7 @@ from cratepy.model.plan.plans import Phase, StatementContext
 from cratepy.model.settings.access_paths import PathNotes
 
 START: Final = "job/start"
+FRAGMENT: Final = "job/fragment"
 COLLECT: Final = "job/collect"
 FAILED: Final = "job/failed"
 PATHS: Final = "job/paths"
@@ -64,6 +66,19 @@ class StartRun(msgspec.Struct, frozen=True, kw_only=True):
     wants_paths: bool = False
 
 
+class RunFragment(msgspec.Struct, frozen=True, kw_only=True):
+    """Asks a node for its rows of the first phase of a short query.
+
+    ``plan`` has only that phase, with the node's own shards and without its operators. Those are in ``relation``, whose
+    bytes are the same in every execution of a plan (:mod:`cratepy.execution.distributed.kept_fragments`).
+    """
+
+    run_id: str
+    state_version: int
+    plan: RunPlan
+    relation: bytes
+
+
 class Started(msgspec.Struct, frozen=True):
     """The reply to StartRun. ``missing`` lists the requested shards (``table_uuid/shard``) that the node lacks; if
     there are any, nothing was started.
@@ -73,7 +88,7 @@ class Started(msgspec.Struct, frozen=True):
 
 
 class Collected(msgspec.Struct, frozen=True):
-    """The reply to ``job/collect``: the node's rows as an Arrow IPC stream, or None if the query must run as usual."""
+    """A node's rows of a short query as an Arrow IPC stream, or None if the query must run with streams."""
 
     rows: bytes | None
     path_notes: PathNotes = {}

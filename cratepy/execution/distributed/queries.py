@@ -22,7 +22,9 @@ from cratepy.errors import (
     ShardUnavailable,
     StaleRouting,
 )
+from cratepy.execution.distributed.fragment_host import FragmentHost
 from cratepy.execution.distributed.inline_phases import InlinePhases
+from cratepy.execution.distributed.kept_fragments import KeptFragments
 from cratepy.execution.distributed.messages import RunPlan
 from cratepy.execution.distributed.pg_sleep import Sleeps
 from cratepy.execution.distributed.phases import NodeServices, run_phases, to_client_error
@@ -76,9 +78,13 @@ class QueryRunner:
         self._nursery: trio.Nursery | None = None
         self._remote_nodes = RemoteNodes(cluster=cluster, runs=runs, name_of=services.name_of)
         self._remote_execution = RemoteExecution(cluster=cluster, copies=self._copies, services=services, runs=runs)
-        self._short_queries = ShortQueries(cluster=cluster, copies=self._copies, services=services, runs=runs)
         self._sleeps = Sleeps()
         self.inline = InlinePhases(cluster=cluster, copies=self._copies, services=services)
+        kept = KeptFragments()
+        self._short_queries = ShortQueries(cluster=cluster, services=services, runs=runs, inline=self.inline, kept=kept)
+        self._fragment_host = FragmentHost(
+            cluster=cluster, copies=self._copies, services=services, runs=runs, inline=self.inline, kept=kept
+        )
         self.rollup_reads = RollupReads(cluster=cluster, copies=self._copies, services=services)
 
     def start(self, nursery: trio.Nursery) -> None:
@@ -88,7 +94,7 @@ class QueryRunner:
         self._counts.register()
         self.rollup_reads.register()
         self._remote_nodes.register()
-        self._short_queries.register()
+        self._fragment_host.register()
         self._services.profiles.register(self._cluster)
         self._remote_execution.start(nursery)
 

@@ -1,24 +1,27 @@
 """Runs a query over few rows in its statement's task, without streams.
 
 The query has either one phase, or one that scans and one that merges the gathered rows. Each other node then gets one
-request, and replies with its rows. Whenever a node finds its part too large, or cannot be asked, the attempt is dropped
-and the query runs with streams. The attempt only reads, and no row has reached the client by then.
+request, and replies with its rows (:mod:`cratepy.execution.distributed.fragment_host`). Whenever a node finds its part
+too large, or cannot be asked, the attempt is dropped and the query runs with streams. The attempt only reads, and no
+row has reached the client by then.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
+import msgspec
 import pyarrow as pa
 import trio
 
-from cratepy import limits
 from cratepy.errors import PeerUnavailable, RequestTimeout, StaleRouting
-from cratepy.execution.batches import batch_bytes, compact
 from cratepy.execution.distributed import messages
-from cratepy.execution.distributed.messages import CancelRun, Collected, StartRun
+from cratepy.execution.distributed.fragment_host import list_batches
+from cratepy.execution.distributed.inline_phases import InlinePhases
+from cratepy.execution.distributed.kept_fragments import KeptFragments
+from cratepy.execution.distributed.messages import CancelRun, Collected, RunFragment
 from cratepy.execution.distributed.phases import NodeServices, open_phase
 from cratepy.execution.distributed.query_context import QueryContext, QueryRegistry
 from cratepy.execution.distributed.remote_nodes import build_start_request
@@ -27,29 +30,32 @@ from cratepy.execution.engine.inputs import FragmentInput
 from cratepy.execution.jobs import Job
 from cratepy.execution.local_operators import TOO_MANY_ROWS, OperatorResult
 from cratepy.execution.scan.programs import leaves
-from cratepy.execution.scan.sources import resolve_shards
 from cratepy.future import Future
 from cratepy.model.plan.plans import Gather, Phase
-from cratepy.model.plan.relations import ExternalScan, Scan, output_columns
+from cratepy.model.plan.relations import ExternalScan, Scan, Values, output_columns
 from cratepy.model.settings.access_paths import AccessPath, Declined, add_notes, run_path_async
-from cratepy.shards.lifecycle.searchable_copies import SearchableCopies
+from cratepy.protocols.node.capabilities import Capability
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
 
 _NO_REPLY: Final = Declined("a node has too many rows, or cannot be asked")
+_NO_OPERATORS: Final = Values(rows=(), columns=())
 
 
 class ShortQueries:
-    """Runs this node's short queries, and its part of those that other nodes handle."""
+    """Runs the short queries for which this node is the handler node."""
 
     def __init__(
-        self, *, cluster: ClusterService, copies: SearchableCopies, services: NodeServices, runs: QueryRegistry
+        self,
+        *,
+        cluster: ClusterService,
+        services: NodeServices,
+        runs: QueryRegistry,
+        inline: InlinePhases,
+        kept: KeptFragments,
     ) -> None:
-        self._cluster, self._copies, self._services, self._runs = cluster, copies, services, runs
-
-    def register(self) -> None:
-        self._cluster.transport.register(messages.COLLECT, StartRun, self._on_collect)
+        self._cluster, self._services, self._runs, self._inline, self._kept = cluster, services, runs, inline, kept
 
     async def try_run(self, job: Job, run: QueryContext, state_version: int) -> OperatorResult | None:
         """Return the complete result of a query, or None if it must run with streams.
@@ -74,8 +80,7 @@ class ShortQueries:
             received = await self._gather(run, state_version) if len(run.plan.phases) > 1 else []
             if received is None:
                 return _NO_REPLY
-            with open_phase(run.plan.phases[-1], run, self._services) as last_phase:
-                result = await last_phase.run_short(received)
+            result = await self._run_phase(run.plan.phases[-1], run, received)
         finally:
             self._runs.end(run)
         if result.is_complete:
@@ -93,71 +98,73 @@ class ShortQueries:
             and not exchanges_top_k_keys(first, run.plan)
         )
 
+    async def _run_phase(
+        self, phase: Phase, run: QueryContext, received: Sequence[FragmentInput] = ()
+    ) -> OperatorResult:
+        """Run one phase on this node. The result is not complete if it has too many rows for one call."""
+        if (result := self._inline.run_phase(phase, run.shards, run.plan.context, received)) is not None:
+            return result
+        with open_phase(phase, run, self._services) as opened:
+            return await opened.run_short(received)
+
     async def _gather(self, run: QueryContext, state_version: int) -> list[FragmentInput] | None:
         """Return the first phase's rows from all nodes as the last one's input, or None if some are missing."""
-        (first, last), own_id, transport = run.plan.phases, self._services.node_id, self._cluster.transport
-        request = build_start_request(run, state_version)
-        replies: dict[str, Future[Any]] = {}
+        (first, last), own_id = run.plan.phases, self._services.node_id
+        replies: dict[str, Future[Collected]] = {}
         try:
-            for node_id in first.nodes:
-                if node_id != own_id:
-                    reply = transport.request_nowait(node_id, messages.COLLECT, request, reply_type=Collected)
-                    if reply is None:
-                        return None
-                    replies[node_id] = reply
-            batches = await self._collect(run) if own_id in first.nodes else []
-            if batches is None:
+            for node_id, action, request in self._build_requests(run, state_version):
+                reply = self._cluster.transport.request_nowait(node_id, action, request, reply_type=Collected)
+                if reply is None:
+                    return None
+                replies[node_id] = reply
+            batches = list_batches(await self._run_phase(first, run), first) if own_id in first.nodes else []
+            if batches is None or not await _all_have_rows(replies.values()).wait():
                 return None
             for reply in replies.values():
                 collected = await reply.wait()
-                if (rows := collected.rows) is None:
-                    return None
                 add_notes(run.plan.context.path_notes, collected.path_notes)
-                batches += pa.ipc.open_stream(rows) if rows else ()
+                batches += pa.ipc.open_stream(collected.rows) if collected.rows else ()
             return [FragmentInput(output_columns(leaf), [batches]) for leaf in leaves(last.relation)]
         except (PeerUnavailable, RequestTimeout, StaleRouting):
             return None
         finally:
             for node_id, reply in replies.items():
                 if not reply.is_complete:
-                    transport.notify(node_id, messages.CANCEL, CancelRun(run.id))
+                    self._cluster.transport.notify(node_id, messages.CANCEL, CancelRun(run.id))
 
-    async def _on_collect(self, source: str, request: StartRun) -> Collected:
-        """Run the first phase of another node's short query, and reply with its rows."""
-        if self._cluster.state.version < request.state_version or self._runs.has_ended(request.run_id):
-            return Collected(None)
-        plan = messages.decode_plan(request.plan)
-        shards, missing = resolve_shards(self._copies, plan.phases, self._services.node_id, plan.snapshots)
-        if missing:
-            return Collected(None)
-        await self._copies.wait_until_replicated(shards.values())
-        run = QueryContext(id=request.run_id, handler_id=source, plan=plan, shards=shards)
-        self._runs.add(run)
-        try:
-            with run.scope:
-                batches = await self._collect(run)
-                size = sum(map(batch_bytes, batches or ()))
-                if batches is not None and size <= limits.COMPACT_INLINE_BYTES_MAX:
-                    return Collected(_serialize(batches), plan.context.path_notes)
-                if batches is not None and size <= limits.COMPRESSED_BATCH_BYTES_MAX:
-                    return Collected(await self._services.workers.compute(_serialize, batches), plan.context.path_notes)
-        finally:
-            self._runs.end(run)
-        return Collected(None)
-
-    async def _collect(self, run: QueryContext) -> list[pa.RecordBatch] | None:
-        """Return this node's rows of the first phase, or None if it has too many to compute them in one go."""
-        with open_phase(run.plan.phases[0], run, self._services) as first:
-            return (await first.run_short()).as_batches(output_columns(run.plan.phases[0].relation))
+    def _build_requests(self, run: QueryContext, state_version: int) -> Iterator[tuple[str, str, msgspec.Struct]]:
+        """Yield each other node of the first phase, with the action and the request that ask for its rows."""
+        first, context = run.plan.phases[0], run.plan.context.for_other_node()
+        for node_id in first.nodes:
+            if node_id == self._services.node_id:
+                continue
+            if self._cluster.transport.message_version(node_id) < Capability.KEPT_FRAGMENTS:
+                yield node_id, messages.COLLECT, build_start_request(run, state_version)
+                continue
+            shards = tuple([source for source in first.shards if source.node_id == node_id])
+            phase = msgspec.structs.replace(first, relation=_NO_OPERATORS, shards=shards)
+            plan = msgspec.structs.replace(run.plan, phases=(phase,), context=context)
+            relation = self._kept.encode(first.relation)
+            request = RunFragment(run_id=run.id, state_version=state_version, plan=plan, relation=relation)
+            yield node_id, messages.FRAGMENT, request
 
 
-def _serialize(batches: Sequence[pa.RecordBatch]) -> bytes:
-    """Return the batches as an Arrow IPC stream, or no bytes if there are none."""
-    if not batches:
-        return b""
-    sink = pa.BufferOutputStream()
-    with pa.ipc.new_stream(sink, batches[0].schema) as writer:
-        for batch in batches:
-            writer.write_batch(compact(batch))
-    serialized: bytes = sink.getvalue().to_pybytes()
-    return serialized
+def _all_have_rows(replies: Collection[Future[Collected]]) -> Future[bool]:
+    """Return a future that is True once all nodes have sent their rows, and False as soon as one has declined.
+
+    It fails with the first error. The task that waits for it wakes only once, however many nodes there are.
+    """
+    outcome, missing = Future[bool](), len(replies)
+
+    def record(collected: Collected, error: BaseException | None) -> None:
+        nonlocal missing
+        missing -= 1
+        has_rows = error is None and collected.rows is not None
+        if not outcome.is_complete and not (has_rows and missing):
+            outcome.complete(has_rows, error)
+
+    for reply in replies:
+        reply.when_complete(record)
+    if not replies:
+        outcome.complete(True)
+    return outcome

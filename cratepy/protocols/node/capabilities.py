@@ -49,6 +49,7 @@ class Capability(IntEnum):
     SNAPSHOT_POLICIES = 8  # Knows snapshot policies, and keeps the outcomes of backups and of retention.
     SEGMENT_FORMAT_3 = 9  # Reads sorted and compressed segments, and knows the sort keys of tables.
     NODE_WRITES = 10  # Answers ``shard/write_batches``.
+    KEPT_FRAGMENTS = 10  # Answers ``job/fragment``.
     PROMQL = 10  # Runs the operator ``SeriesEvaluation``.
 
 

@@ -1,0 +1,43 @@
+"""Encodes and decodes the operators of a short query's phase only once for all executions of its plan.
+
+A bound program is found by the identity of its relation. Equal bytes therefore have to decode to the same object, which
+also lets all handler nodes share one program. The bytes say everything about the operators, so no entry is ever stale.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from cratepy import limits
+from cratepy.caches import Cache, CacheName
+from cratepy.decoders import make_msgpack_decoder
+from cratepy.model.plan.relations import Relation
+
+_encode: Final = msgspec.msgpack.Encoder().encode
+_decode: Final = make_msgpack_decoder(Relation).decode
+
+
+class KeptFragments:
+    """The operators that this node has recently sent or received."""
+
+    def __init__(self) -> None:
+        #: An entry keeps its relation alive, so no other object can have that identity.
+        self._sent = Cache[int, tuple[Relation, bytes]](CacheName.PLAN_DETAILS, limits.PLAN_CACHE_ENTRIES_MAX)
+        self._received = Cache[bytes, Relation](CacheName.PLAN_DETAILS, limits.PLAN_CACHE_ENTRIES_MAX)
+
+    def encode(self, relation: Relation) -> bytes:
+        if (known := self._sent.get(id(relation))) is None:
+            data = _encode(relation)
+            known = self._sent.put(id(relation), (relation, data), size=_count_entries(data))
+        return known[1]
+
+    def decode(self, data: bytes) -> Relation:
+        """Return the relation, which is the same object as long as these bytes arrive often enough."""
+        return self._received.get(data) or self._received.put(data, _decode(data), size=_count_entries(data))
+
+
+def _count_entries(data: bytes) -> int:
+    """Return how many entries a fragment counts for, so that long lists of literals do not fill the memory."""
+    return 1 + len(data) // limits.KEPT_FRAGMENT_BYTES
