@@ -2,21 +2,26 @@
 
 import csv
 import hashlib
+import itertools
 import json
 import re
 import shutil
 from pathlib import Path
+from urllib.parse import urlencode
 
 import pytest
 from axe_playwright_python.base import AXE_SCRIPT, AxeResults
 from playwright.sync_api import expect, sync_playwright
 
 from harness.processes import Cluster, SqlError
+from harness.shop import HOSTS, TROUBLED_HOST, encode_requests, observe
 from tests import effort
 from tests.processes.web import request
 
 CONSOLE = Path(__file__).parents[2] / "cratepy/server/console"
 ENDLESS = "SELECT pg_sleep(200)"
+SHOP_START_MS = 1_767_225_630_000
+MARKUP = """<img src=x onerror="alert('&amp;')"> <mark>"""
 DESKTOP, PHONE = {"width": 1280, "height": 720}, {"width": 390, "height": 720}
 #: The checks that passed are left out, because they are expensive to describe and to transfer.
 FIND_VIOLATIONS = "axe.run({reporter: 'no-passes', resultTypes: ['violations']})"
@@ -397,3 +402,96 @@ def test_the_reason_why_retention_waits_is_shown(page, node):
     expect(page.get_by_role("alert")).to_have_count(0)
     node.sql("RESET GLOBAL cluster.retention.interval")
     node.sql("DROP TABLE aging")
+
+
+@pytest.fixture(scope="module")
+def shop(node):
+    """Five minutes of the demo's shop, which end with its trouble, and a table whose names and text need quoting."""
+    ticks = list(itertools.islice(observe(SHOP_START_MS), 150))
+    for one in encode_requests(ticks):
+        snappy = {"content_encoding": "snappy"} if "protobuf" in one.content_type else {}
+        assert request(node, "POST", one.path, one.body, content_type=one.content_type, **snappy)[0] < 300
+    node.sql("""CREATE TABLE "it's" (ts TIMESTAMPTZ, "a""b" TEXT INDEX USING FULLTEXT, plain TEXT, o OBJECT)""")
+    rows = [[SHOP_START_MS + n, MARKUP, MARKUP, {"k'": f"v'{n}", "big": 2**60 + n}] for n in range(2)]
+    node.sql("""INSERT INTO "it's" VALUES (?, ?, ?, ?)""", bulk_args=rows)
+    yield ticks
+    for table in ("otel.logs", "otel.spans", "telegraf.cpu", "prometheus.samples", '"it\'s"'):
+        node.sql(f"DROP TABLE {table}")
+
+
+def explore(page, node, **state):
+    times = {"from": "2026-01-01T00:00:00Z", "to": "2026-01-01T00:06:00Z"}
+    page.goto(f"{node.url}/#explore?{urlencode(times | state)}")
+
+
+def test_logs_are_searched_filtered_zoomed_and_traced(page, node, shop):
+    logs = [log for tick in shop for log in tick.logs]
+    explore(page, node)
+    sees(page, f"{len(logs):,} records", "explore-logs")
+    expect(page.locator(".record")).to_have_count(100)
+    assert page.locator(".record").nth(11).bounding_box()["y"] < DESKTOP["height"]
+    page.get_by_role("searchbox").fill("CHECKOUT returned")
+    page.keyboard.press("Enter")
+    checkouts = [log for log in logs if log.attributes.get("http.route") == "/checkout"]
+    sees(page, f"{len(checkouts)} records")
+    expect(page.locator(".record").first.locator("mark")).to_have_text(["checkout", "returned"])
+    page.locator(".record summary", has_text=" 504 ").first.click()
+    press(page, "Only attributes.http.status = 504")
+    failed = [log for log in checkouts if log.span.has_failed]
+    sees(page, f"{len(failed)} records")
+    page.reload()
+    sees(page, f"{len(failed)} records")
+    page.locator(".record summary").first.click()
+    press(page, "Show trace")
+    expect(page.locator(".trace li")).to_contain_text(["GET /checkout failed", "load cart", "charge card failed"])
+    sees(page, max(failed, key=lambda log: log.span.end_us).span.trace_id, "explore-trace")
+    press(page, "Close trace")
+    box = page.locator(".u-over").bounding_box()
+    page.mouse.move(box["x"] + box["width"] / 2, box["y"] + 20)
+    page.mouse.down()
+    page.mouse.move(box["x"] + box["width"] * 0.9, box["y"] + 20, steps=3)
+    page.mouse.up()
+    expect(page.get_by_label("From, in UTC")).to_have_value(re.compile("T00:0(3|2:5)"))
+    page.get_by_text("SQL", exact=True).last.click()
+    shown = page.locator(".shown-sql pre").first.inner_text()
+    expect(page.locator(".record")).to_have_count(node.sql(shown)["rowcount"])
+
+
+@pytest.mark.parametrize("column", ['a"b', "plain"])
+def test_explored_names_and_text_stay_text(page, node, shop, column):
+    explore(page, node, schema="doc", table="it's", text=column, search="img", filter="not JSON")
+    expect(page.locator(".record summary > span")).to_have_text([MARKUP] * 2)
+    expect(page.locator("main mark")).to_have_text(["img"] * 2)
+    for button in ("Exclude o.k' = v'0", f"Only o.big = {2**60}"):
+        expect(page.locator(".record")).to_have_count(2)
+        if not page.get_by_role("button", name=button).count():
+            page.locator(".record summary").last.click()
+        press(page, button)
+        sees(page, "1 record ")
+        page.locator(".chip").click()
+    expect(page.locator("main img")).to_have_count(0)
+
+
+def test_live_logs_show_a_new_record(page, node):
+    node.sql("CREATE TABLE arriving (ts TIMESTAMPTZ, message TEXT)")
+    page.goto(f"{node.url}/#explore?schema=doc&table=arriving&live=1")
+    sees(page, "No records in this range")
+    node.sql("INSERT INTO arriving VALUES (now(), 'just now')")
+    sees(page, "just now")
+    node.sql("DROP TABLE arriving")
+
+
+def test_metrics_have_all_series_and_sql_from_a_link_waits_for_the_user(page, node, shop):
+    explore(page, node, mode="sql", schema="telegraf", table="cpu")
+    sees(page, f"{len(HOSTS)} series", "explore-metrics")
+    expect(page.get_by_role("group", name="Series").get_by_role("button").first).to_contain_text(TROUBLED_HOST)
+    explore(page, node, mode="promql", promql='sum by (route) (rate(http_requests_total{route=~"/c.*"}[1m]))')
+    expect(page.locator(".u-label")).to_have_text(["time", '{route="/cart"}', '{route="/checkout"}'])
+    page.get_by_role("textbox", name="PromQL expression").fill("rate(")
+    page.keyboard.press("Enter")
+    expect(page.get_by_role("alert")).to_be_visible()
+    explore(page, node, mode="sql", sql="DELETE FROM telegraf.cpu")
+    sees(page, "comes from a link")
+    page.get_by_role("textbox", name="SQL query").fill("SELECT count(*) AS n FROM telegraf.cpu WHERE time >= $from")
+    press(page, "Draw")
+    expect(page.get_by_role("cell")).to_have_text(str(len(HOSTS) * len(shop)))

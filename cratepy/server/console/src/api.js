@@ -34,7 +34,7 @@ const keepDigits = (_, value, context) =>
     : value;
 
 /** Reads a reply up to the row and size limits. Closing the connection there cancels the statement. */
-async function readBounded(response) {
+async function readBounded(response, rowsMax) {
   const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
   let text = "",
     depth = 0,
@@ -51,7 +51,7 @@ async function readBounded(response) {
       else if (inString) escaped = char == "\\";
       else if (char == "]" && --depth == 1) end = text.length + at + 1;
       else if (char == "[" && ++depth == 1) inRows = (text + chunk.value.slice(0, at)).endsWith('"rows":');
-      else if (char == "[" && depth == 2 && inRows && (++rows > ROWS_MAX || end > CHARS_MAX)) {
+      else if (char == "[" && depth == 2 && inRows && (++rows > rowsMax || end > CHARS_MAX)) {
         reader.cancel();
         return (text + chunk.value).slice(0, end) + '],"isTruncated":true}';
       }
@@ -79,11 +79,11 @@ async function post(url, type, body, signal) {
 
 const postStatement = (stmt, args, signal, flags) =>
   post(`_sql?${flags}`, "application/json", JSON.stringify({ stmt, args }), signal);
-const readResult = async (response) => JSON.parse(await readBounded(response), keepDigits);
+const readResult = async (response, rowsMax = ROWS_MAX) => JSON.parse(await readBounded(response, rowsMax), keepDigits);
 
 /** Runs a statement that the user has entered. */
-export const run = (stmt, args, signal) =>
-  postStatement(stmt, args, signal, "types&refresh&early_warnings").then(readResult);
+export const run = (stmt, args, signal, rowsMax) =>
+  postStatement(stmt, args, signal, "types&refresh&early_warnings").then((response) => readResult(response, rowsMax));
 
 /** Sends a file to a table. `options` are those of /_upload. */
 export const upload = (table, file, options, signal) =>

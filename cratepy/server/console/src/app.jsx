@@ -6,6 +6,7 @@ import { ErrorMessage } from "./components.jsx";
 import { Agents } from "./views/agents.jsx";
 import { Checks } from "./views/checks.jsx";
 import { Editor } from "./views/editor.jsx";
+import { Explore } from "./views/explore.jsx";
 import { Import } from "./views/import.jsx";
 import { Maintenance } from "./views/maintenance.jsx";
 import { Overview } from "./views/overview.jsx";
@@ -19,6 +20,7 @@ import "./style.css";
 const VIEWS = [
   ["Overview", Overview, ["cluster", "cluster_health", "nodes", "missing_nodes", "load_history"]],
   ["SQL", Editor, []],
+  ["Explore", Explore, []],
   ["Tables", Tables, []],
   ["Shards", Shards, ["shards", "nodes", "allocations"]],
   ["Statements", Statements, ["jobs"]],
@@ -70,12 +72,17 @@ function switchTheme() {
 function Console({ user, onLogout }) {
   const [hash, setHash] = useState(location.hash);
   const views = VIEWS.filter((view) => view[2].every((table) => user.reads[table]));
-  const [requested, query] = hash.slice(1).split("?");
+  const numbered = views.filter(([name]) => name != "Explore");
+  const keyOf = (view) => (numbered.includes(view) ? (numbered.indexOf(view) + 1) % 10 : "E");
+  const [, requested, query] = hash.match(/^#?([^?]*)\??(.*)/s);
   const [title, View] = views.find(([name]) => name.toLowerCase() == requested) ?? views[0];
   useEffect(() => {
     window.onhashchange = () => setHash(location.hash);
     window.onkeydown = (event) => {
-      const view = event.altKey && event.shiftKey && views["1234567890".indexOf(event.code.replace("Digit", ""))];
+      const view =
+        event.altKey &&
+        event.shiftKey &&
+        views.find((one) => String(keyOf(one)) == event.code.replace(/^(Digit|Key)/, ""));
       if (view) {
         event.preventDefault();
         location.hash = view[0].toLowerCase();
@@ -92,7 +99,7 @@ function Console({ user, onLogout }) {
           {views.map(([name], number) => (
             <a
               href={`#${name.toLowerCase()}`}
-              title={`Alt+Shift+${(number + 1) % 10}`}
+              title={`Alt+Shift+${keyOf(views[number])}`}
               aria-current={name == title ? "page" : null}
             >
               {name}

@@ -6,6 +6,7 @@ import { formatNumber, formatValue, isNumber, typeName } from "./format.js";
 
 const PAGE_ROWS = 50;
 const CELL_CHARS_MAX = 2000;
+const DRAG_PIXELS_MIN = 4;
 export const COLORS = [
   "#2b7de9",
   "#c98a00",
@@ -124,26 +125,42 @@ export const Section = (table) => (
   </>
 );
 
+export const colorOf = (index) => COLORS[index % COLORS.length];
+
 /**
- * Draws a line chart. `data` holds the ascending x values, followed by the y values for each of `names`. A line is
- * interrupted at null and continues across undefined. Times are in UTC.
+ * Draws a line chart, or bars with `barColors`. `data` holds the ascending x values, followed by the y values for each
+ * of `names`. A line is interrupted at null and continues across undefined. Times are in UTC. Dragging calls `onZoom`,
+ * if that is given. With `onPoint` there is no legend, and it gets the indexes of the series and x value at the pointer.
  */
-export function LineChart({ label, names, data, x = "Time", isTime = true, height = 200 }) {
+export function LineChart(props) {
+  const { label, names, data, x = "Time", isTime = true, height = 200, colors, barColors, onZoom, onPoint } = props;
   const container = useRef(),
-    plot = useRef();
+    plot = useRef(),
+    latest = useRef();
+  latest.current = props;
   useEffect(() => {
     const size = () => ({ width: container.current.clientWidth, height });
     const axis = { stroke: () => getComputedStyle(document.body).color, grid: { stroke: "#8883" } };
-    const series = [
-      { label: x },
-      ...names.map((label, index) => ({ label, width: 2, stroke: COLORS[index % COLORS.length] })),
-    ];
+    const bars = { width: 0, paths: uPlot.paths.bars({ align: 1, size: [0.9, 60] }), points: { show: false } };
+    const style = (index) =>
+      barColors
+        ? { ...bars, fill: barColors[index] }
+        : { width: names.length > COLORS.length ? 1 : 2, stroke: colors?.[index] ?? colorOf(index) };
+    const series = [{ label: x }, ...names.map((label, index) => ({ label, ...style(index) }))];
     const tzDate = (ms) => uPlot.tzDate(new Date(ms), "Etc/UTC");
-    const range = (_, min, max) => (isTime && min == max ? [min - 60_000, max] : [min, max]);
+    const range = (_, min, max) => latest.current.xRange ?? (isTime && min == max ? [min - 60_000, max] : [min, max]);
     const scales = {
       x: { time: isTime, range },
       y: { range: (_, min, max) => [Math.min(0, min), Math.max(0, max) * 1.1 || 1] },
     };
+    function zoom(chart) {
+      const { left, width } = chart.select;
+      chart.setSelect({ width: 0, height: 0 }, false);
+      if (width > DRAG_PIXELS_MIN) latest.current.onZoom(...[left, left + width].map((at) => chart.posToVal(at, "x")));
+    }
+    let pointed = null;
+    const point = (chart) => latest.current.onPoint(pointed, chart.cursor.idx);
+    const focus = (chart, index) => ((pointed = index == null ? null : index - 1), point(chart));
     plot.current = new uPlot(
       {
         ...size(),
@@ -152,9 +169,16 @@ export function LineChart({ label, names, data, x = "Time", isTime = true, heigh
         series,
         scales,
         axes: [
-          { ...axis, space: 120 },
-          { ...axis, size: 70 },
+          { ...axis, space: 120, ...(onZoom && { size: 30, values: formatShortTimes }) },
+          { ...axis, size: 70, values: (_, ticks) => ticks.map(formatTick) },
         ],
+        legend: { show: !barColors && !onPoint },
+        cursor: {
+          drag: { setScale: !onZoom },
+          ...(barColors && { points: { show: false } }),
+          ...(onPoint && { focus: { prox: 30 }, points: { one: true } }),
+        },
+        hooks: { ...(onZoom && { setSelect: [zoom] }), ...(onPoint && { setSeries: [focus], setCursor: [point] }) },
       },
       data,
       container.current,
@@ -165,7 +189,7 @@ export function LineChart({ label, names, data, x = "Time", isTime = true, heigh
       observer.disconnect();
       plot.current.destroy();
     };
-  }, [names.join()]);
+  }, [JSON.stringify([names, colors])]);
   useEffect(() => plot.current.setData(data), [data]);
   return (
     <figure>
@@ -174,6 +198,18 @@ export function LineChart({ label, names, data, x = "Time", isTime = true, heigh
     </figure>
   );
 }
+
+const formatTick = (value) =>
+  value.toLocaleString("en", { maximumSignificantDigits: 4, notation: Math.abs(value) < 1e5 ? "standard" : "compact" });
+
+/** Formats the times of an axis in one line, with as much as tells them apart. */
+const formatShortTimes = (_chart, ticks, _axis, _space, step) =>
+  ticks.map((ms) =>
+    new Date(ms)
+      .toISOString()
+      .replace("T", " ")
+      .slice(...(step >= 864e5 ? [0, 10] : step >= 36e5 ? [5, 16] : [11, step >= 6e4 ? 16 : step >= 1e3 ? 19 : 23])),
+  );
 
 export const Bar = ({ fraction }) => (
   <span class="meter">

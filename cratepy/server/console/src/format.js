@@ -107,3 +107,7 @@ export function splitStatements(script) {
   }
   return start == null ? found : [...found, script.slice(start)];
 }
+
+/** Replaces the words of a statement that are keys of `words`, except inside quotes and comments. */
+export const replaceWords = (text, words) =>
+  text.replace(TOKEN, (token) => (Object.hasOwn(words, token) ? words[token] : token));

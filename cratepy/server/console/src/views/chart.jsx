@@ -1,6 +1,12 @@
 // Draws a query result as a line chart or a bar chart.
-import { Bar, Cell, COLORS, LineChart, Table } from "../components.jsx";
+import { useMemo, useState } from "preact/hooks";
+import { Bar, Cell, colorOf, COLORS, LineChart, Table } from "../components.jsx";
 import { formatNumber, formatValue, isNumber, isTime } from "../format.js";
+
+/** The most series, and series times x values, that are drawn. Those with the largest values come first. */
+const SERIES_MAX = 2000;
+const POINTS_MAX = 3_000_000;
+const compareLabels = new Intl.Collator("en", { numeric: true }).compare;
 
 /**
  * Assigns the columns of a result, by index, to the x axis, the labels that tell the series apart, and the values.
@@ -23,32 +29,86 @@ export function chooseAxes({ col_types, rows }) {
   return { x, labels, values };
 }
 
-function Lines({ result: { cols, col_types, rows }, axes: { x, labels, values } }) {
+/** Formats a label. An object of labels becomes `key=value` pairs. */
+function formatLabel(value, type) {
+  if (value?.constructor != Object) return formatValue(value ?? "NULL", type);
+  return Object.entries(value)
+    .map(([key, part]) => `${key}=${formatValue(part)}`)
+    .join(" ");
+}
+
+/** Returns the x values of a result, and its series with their y values. */
+function collectSeries({ cols, col_types, rows }, { x, labels, values }) {
   const points = rows.filter((row) => row[x] != null && isFinite(row[x]));
   const xs = [...new Set(points.map((row) => Number(row[x])))].sort((a, b) => a - b);
   const positions = new Map(xs.map((value, position) => [value, position]));
   const groups = Map.groupBy(points, (row) =>
-    labels.map((index) => formatValue(row[index] ?? "NULL", col_types[index])).join(", "),
+    labels.map((index) => formatLabel(row[index], col_types[index])).join(", "),
   );
-  const series = [...groups].flatMap(([label, group]) => values.map((index) => ({ label, group, index })));
-  const drawn = series.slice(0, COLORS.length);
+  const toNumber = (value) => (value != null && isFinite(value) ? Number(value) : null);
+  const all = [...groups].flatMap(([label, group]) =>
+    values.map((index) => ({
+      name: !labels.length ? cols[index] : values.length > 1 ? `${label}: ${cols[index]}` : label,
+      label,
+      group,
+      index,
+      peak: group.reduce(
+        (peak, row) => (Math.abs(toNumber(row[index])) > Math.abs(peak) ? toNumber(row[index]) : peak),
+        0,
+      ),
+    })),
+  );
+  const ranked = all
+    .toSorted((a, b) => Math.abs(b.peak) - Math.abs(a.peak))
+    .slice(0, Math.min(SERIES_MAX, Math.ceil(POINTS_MAX / xs.length)));
+  // The order of labels keeps the colors of the series when their values change.
+  const kept = new Set(ranked);
+  const series = all.filter((one) => kept.has(one)).sort((a, b) => compareLabels(a.label, b.label));
   let hasDuplicates = false;
-  const ys = drawn.map(({ group, index }) => {
-    const line = xs.map(() => undefined);
-    for (const row of group) {
+  for (const [number, one] of series.entries()) {
+    one.color = colorOf(number);
+    one.ys = xs.map(() => undefined);
+    for (const row of one.group) {
       const position = positions.get(Number(row[x]));
-      hasDuplicates ||= line[position] !== undefined;
-      line[position] = row[index] != null && isFinite(row[index]) ? Number(row[index]) : null;
+      hasDuplicates ||= one.ys[position] !== undefined;
+      one.ys[position] = toNumber(row[one.index]);
     }
-    return line;
-  });
-  const nameOf = ({ label, index }) =>
-    !labels.length ? cols[index] : values.length > 1 ? `${label}: ${cols[index]}` : label;
+  }
+  return { xs, series, ranked, count: all.length, hasDuplicates };
+}
+
+const Swatch = ({ color }) => <i class="swatch" style={{ background: color }} />;
+const formatY = (value) => value.toLocaleString("en", { maximumSignificantDigits: 6 });
+
+/** Lists the series, the largest first. A click draws one alone, and a second click draws all again. */
+const SeriesList = ({ ranked, chosen, onChoose }) => (
+  <div class="series" role="group" aria-label="Series">
+    {ranked.map(({ name, color, peak }) => (
+      <button aria-pressed={name === chosen} onClick={() => onChoose(name === chosen ? null : name)}>
+        <Swatch color={color} /> <span>{name}</span> peak {formatY(peak)}
+      </button>
+    ))}
+  </div>
+);
+
+export function Lines({ result, axes, xRange, onZoom }) {
+  const { cols, col_types } = result,
+    { x, values } = axes;
+  const [chosen, setChosen] = useState(null);
+  const [[pointed, position], setPointed] = useState([]);
+  const { xs, series, ranked, count, hasDuplicates } = useMemo(() => collectSeries(result, axes), [result, axes]);
+  const [drawn, data] = useMemo(() => {
+    const some = series.some(({ name }) => name === chosen) ? series.filter(({ name }) => name === chosen) : series;
+    return [some, [xs, ...some.map(({ ys }) => ys)]];
+  }, [series, chosen]);
+  const list = useMemo(() => <SeriesList ranked={ranked} chosen={chosen} onChoose={setChosen} />, [ranked, chosen]);
+  const isMany = series.length > COLORS.length;
+  const y = drawn[pointed]?.ys[position];
   return (
     <>
-      {series.length > drawn.length && (
+      {count > series.length && (
         <p class="box YELLOW">
-          Only the first {drawn.length} of {formatNumber(series.length)} series are drawn.
+          Of {formatNumber(count)} series, the {formatNumber(series.length)} with the largest values are drawn.
         </p>
       )}
       {hasDuplicates && (
@@ -57,13 +117,31 @@ function Lines({ result: { cols, col_types, rows }, axes: { x, labels, values } 
         </p>
       )}
       <LineChart
-        label={`${values.map((index) => cols[index]).join(", ")} by ${cols[x]}`}
+        key={isMany}
+        label={`${values.map((index) => cols[index]).join(", ")} by ${cols[x]}${isMany ? `, ${formatNumber(count)} series` : ""}`}
         x={cols[x]}
         isTime={isTime(col_types[x])}
-        names={drawn.map(nameOf)}
-        data={[xs, ...ys]}
+        names={drawn.map(({ name }) => name)}
+        colors={drawn.map(({ color }) => color)}
+        data={data}
         height={260}
+        xRange={xRange}
+        onZoom={onZoom}
+        onPoint={isMany && ((...place) => setPointed(place))}
       />
+      {isMany && (
+        <>
+          <p class="pointed">
+            {y != null && (
+              <>
+                <Swatch color={drawn[pointed].color} /> <b>{formatY(y)}</b> at {formatValue(xs[position], col_types[x])}
+                : {drawn[pointed].name}
+              </>
+            )}
+          </p>
+          {list}
+        </>
+      )}
     </>
   );
 }

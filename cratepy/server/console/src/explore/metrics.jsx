@@ -1,0 +1,113 @@
+// Charts a query in SQL or PromQL over the chosen time range.
+import { useMemo, useState } from "preact/hooks";
+import { ErrorMessage, ResultTable, Warnings } from "../components.jsx";
+import { isTime, plural, TIMESTAMPTZ } from "../format.js";
+import { chooseAxes, Lines } from "../views/chart.jsx";
+import { chooseStep, fillRange, promqlQuery, suggestQuery } from "./queries.js";
+import { ShownSql, useResult } from "./results.jsx";
+
+const POINTS_MAX = 300;
+const APPROVED_MAX = 50;
+const [TEXT, DOUBLE] = [4, 6];
+
+/** The statements that the user has run in this page. Anyone can put SQL into a link, so no other runs by itself. */
+const approved = new Set();
+
+function approve(text) {
+  if (approved.add(text).size > APPROVED_MAX) approved.delete(approved.values().next().value);
+}
+
+function nameSeries({ __name__: name = "", ...labels }) {
+  const pairs = Object.entries(labels).map(([label, value]) => `${label}=${JSON.stringify(value)}`);
+  return pairs.length || !name ? `${name}{${pairs.join(", ")}}` : name;
+}
+
+/** Returns the series of PromQL as rows of time, series and value. A NULL interrupts the line where a step is missing. */
+function listPoints(result, step) {
+  const rows = result.rows.flatMap(([labels, times, values]) => {
+    const name = nameSeries(labels);
+    return times.flatMap((time, index) => [
+      [time, name, values[index]],
+      ...(times[index + 1] > time + step ? [[time + step, name, null]] : []),
+    ]);
+  });
+  return { ...result, cols: ["time", "series", "value"], col_types: [TIMESTAMPTZ, TEXT, DOUBLE], rows };
+}
+
+function Answer({ result: given, details: { isPromql, range, step }, onZoom }) {
+  const result = useMemo(() => (isPromql ? listPoints(given, step) : given), [given]);
+  const axes = useMemo(
+    () => (isPromql ? { x: 0, labels: [1], values: [2] } : result.cols.length > 0 && chooseAxes(result)),
+    [result],
+  );
+  if (!result.rows.length || !axes) return <p class="quiet">No data in this range.</p>;
+  return (
+    <>
+      <Warnings warnings={result.warnings ?? result.early_warnings} />
+      {result.isTruncated && (
+        <p class="box YELLOW">Only the first {plural(given.rows.length, "row")} are drawn. Ask for fewer series.</p>
+      )}
+      {isTime(result.col_types[axes.x]) && axes.values.length > 0 ? (
+        <Lines result={result} axes={axes} xRange={[range.from, range.to]} onZoom={onZoom} />
+      ) : (
+        <>
+          <p class="quiet">A chart needs a column of times and a column of numbers.</p>
+          <ResultTable name="Result" result={result} />
+        </>
+      )}
+    </>
+  );
+}
+
+export function Metrics({ isPromql, table, time, query, range, round, change, onZoom, onLoading }) {
+  const [, setRuns] = useState(0);
+  const parameter = isPromql ? "promql" : "sql";
+  const suggested = isPromql || !table ? "" : suggestQuery(table, time);
+  const text = query.get(parameter) ?? suggested;
+  const mayRun = isPromql || text == suggested || approved.has(text);
+  const step = chooseStep(range, POINTS_MAX);
+  const statement = text.trim() && (isPromql ? promqlQuery(text, range, step) : fillRange(text, range, step));
+  const answer = useResult(mayRun && statement, round, { isPromql, range, step });
+  onLoading(answer.isLoading);
+  function submit(event) {
+    event.preventDefault();
+    const entered = event.target.text.value;
+    if (!isPromql) approve(entered);
+    setRuns((runs) => runs + 1);
+    change({ [parameter]: entered });
+  }
+  function onKeyDown(event) {
+    if (event.key != "Enter" || !(event.ctrlKey || event.metaKey || (isPromql && !event.shiftKey))) return;
+    event.preventDefault();
+    event.target.form.requestSubmit();
+  }
+  return (
+    <>
+      <form class="bar" onSubmit={submit}>
+        <textarea
+          key={text}
+          name="text"
+          class="wide"
+          aria-label={isPromql ? "PromQL expression" : "SQL query"}
+          placeholder={isPromql ? "sum by (job) (rate(http_requests_total[5m]))" : "A query with $from, $to and $step"}
+          rows={Math.min(20, Math.max(isPromql ? 1 : 3, text.split("\n").length))}
+          spellcheck={false}
+          defaultValue={text}
+          onKeyDown={onKeyDown}
+        />
+        <button class="primary">Draw</button>
+      </form>
+      {!mayRun && statement && (
+        <>
+          <p class="box YELLOW">
+            This statement comes from a link, and would run with your privileges. Read it, then press Draw.
+          </p>
+          <pre class="box">{text}</pre>
+        </>
+      )}
+      <ErrorMessage error={answer.error} />
+      {answer.result && <Answer {...answer} onZoom={onZoom} />}
+      {mayRun && statement && <ShownSql statements={[statement]} />}
+    </>
+  );
+}

@@ -1,0 +1,128 @@
+// Builds the SQL of the Explore view. Its state comes from a URL that anyone can write, so every name and value is
+// quoted here.
+import { quoteName, replaceWords } from "../format.js";
+
+export const RANGES = {
+  "5m": 300,
+  "15m": 900,
+  "1h": 3600,
+  "6h": 21_600,
+  "24h": 86_400,
+  "7d": 604_800,
+  "30d": 2_592_000,
+};
+const STEPS_S = [1, 2, 5, 10, 15, 30, 60, 120, 300, 600, 900, 1800, 3600, 7200, 10_800, 21_600, 43_200, 86_400];
+const TIME_MAX_MS = 253_402_300_799_999;
+export const SPANS_MAX = 2000;
+const LINE_CHARS = 400;
+const DAY_MS = 86_400_000;
+
+const quoteText = (text) => `'${String(text).replaceAll("'", "''")}'`;
+const quoteTime = (ms) => quoteText(new Date(ms).toISOString());
+const quoteValue = (value) => (typeof value == "boolean" || Number.isFinite(value) ? String(value) : quoteText(value));
+export const quotePath = ([column, ...keys]) => quoteName(column) + keys.map((key) => `[${quoteText(key)}]`).join("");
+
+/** Returns the times that a URL asks for: fixed ones, or a range that ends now. */
+export function readRange(query) {
+  const [from, to] = ["from", "to"].map((name) => Date.parse(query.get(name)));
+  if (from >= 0 && from < to && to <= TIME_MAX_MS) return { from, to };
+  const name = Object.hasOwn(RANGES, query.get("range")) ? query.get("range") : "15m";
+  const now = Math.ceil(Date.now() / 1000) * 1000;
+  return { name, from: now - RANGES[name] * 1000, to: now };
+}
+
+/** Returns a round width in milliseconds that divides a range into at most `count` parts. */
+export function chooseStep({ from, to }, count) {
+  const least = (to - from) / count;
+  return (STEPS_S.find((seconds) => seconds * 1000 >= least) ?? Math.ceil(least / DAY_MS) * 86_400) * 1000;
+}
+
+/** Returns the filters of a URL, each as {path, value, isExcluded}. Those that cannot be read are left out. */
+export function readFilters(query) {
+  return query.getAll("filter").flatMap((text) => {
+    try {
+      const { path, value, isExcluded } = JSON.parse(text);
+      const isValid = path.length > 0 && path.every((key) => typeof key == "string") && typeof value != "object";
+      return isValid ? [{ path, value, isExcluded: Boolean(isExcluded), text }] : [];
+    } catch {
+      return [];
+    }
+  });
+}
+
+/** Returns what has to be in a text: the phrase between quotation marks, or else each word. */
+export function readSearch(search) {
+  const phrase = search.match(/^\s*"(.*\S.*)"\s*$/)?.[1];
+  return { isPhrase: Boolean(phrase), terms: phrase ? [phrase] : search.split(/\s+/).filter(Boolean) };
+}
+
+function searchConditions({ text, isIndexed, search }) {
+  const { isPhrase, terms } = readSearch(search);
+  if (!text || !terms.length) return [];
+  if (!isIndexed) return terms.map((term) => `strpos(lower(${quoteName(text)}), lower(${quoteText(term)})) > 0`);
+  const method = isPhrase ? "phrase" : "best_fields WITH (operator = 'and')";
+  return [`MATCH(${quoteName(text)}, ${quoteText(terms.join(" "))}) USING ${method}`];
+}
+
+function fromAndWhere(source) {
+  const { table, time, range, filters } = source;
+  const conditions = [
+    `${quoteName(time)} >= ${quoteTime(range.from)} AND ${quoteName(time)} < ${quoteTime(range.to)}`,
+    ...searchConditions(source),
+    ...filters.map(
+      (one) => `${quotePath(one.path)} ${one.isExcluded ? "IS DISTINCT FROM" : "="} ${quoteValue(one.value)}`,
+    ),
+  ];
+  return `FROM ${quoteName(table.schema, table.name)}\nWHERE ${conditions.join("\n  AND ")}`;
+}
+
+/** Returns the query of the newest records. After the columns comes the marked text, if an index is searched. */
+export function recordsQuery(source, columns, limit) {
+  const isMarked = source.isIndexed && searchConditions(source).length > 0;
+  const items = columns.map((name) => quoteName(name));
+  if (isMarked) items.push(`highlight(${quoteName(source.text)}, ${LINE_CHARS})`);
+  return `SELECT ${items.join(", ")}\n${fromAndWhere(source)}\nORDER BY ${quoteName(source.time)} DESC LIMIT ${limit}`;
+}
+
+/** Returns the query of the number of records for each step, and for each level if there is such a column. */
+export function countsQuery(source, step) {
+  const bucket = `date_bin('${step / 1000} seconds'::interval, ${quoteName(source.time)}, 0)`;
+  const level = source.level ? `, ${quoteName(source.level)}` : "";
+  return `SELECT ${bucket}, count(*)${level}\n${fromAndWhere(source)}\nGROUP BY 1${level && ", 3"}`;
+}
+
+/** Returns the query of a trace's spans. It looks a day beyond the range, so that it reads few partitions. */
+export const spansQuery = (schema, trace, { from, to }) =>
+  `SELECT span_id, parent_span_id, service, name, time, duration_ns, status\nFROM ${quoteName(schema, "spans")}\n` +
+  `WHERE trace_id = ${quoteText(trace)}\n  AND time BETWEEN ${quoteTime(from - DAY_MS)} AND ${quoteTime(to + DAY_MS)}\n` +
+  `ORDER BY time LIMIT ${SPANS_MAX}`;
+
+/** Returns the query of a PromQL expression. Its steps are multiples of their width, so they stay as time passes. */
+export function promqlQuery(expression, { from, to }, step) {
+  const times = [Math.ceil(from / step) * step, to].map((ms) => `${quoteTime(ms)}::timestamptz`);
+  return `SELECT labels, times, "values"\nFROM promql_arrays(${quoteText(expression)}, ${times.join(", ")}, ${step / 1000})`;
+}
+
+/** Replaces $from, $to and $step in a user's query. */
+export const fillRange = (text, { from, to }, step) =>
+  replaceWords(text, {
+    $from: `${quoteTime(from)}::timestamptz`,
+    $to: `${quoteTime(to)}::timestamptz`,
+    $step: `'${step / 1000} seconds'::interval`,
+  });
+
+/** Returns a first query of a table's numbers, for the user to edit. */
+export function suggestQuery(table, time) {
+  const named = (pattern) => table.columns.find(({ name, type }) => pattern.test(`${name} ${type}`))?.name;
+  const value = named(/^value double/) ?? named(/ (double precision|real)$/);
+  const series = [
+    named(/^metric text/),
+    named(/^(tags|labels) object/) ?? named(/^(service|host|device|sensor)\w* text/),
+  ];
+  const keys = series.filter(Boolean).map((name) => `${quoteName(name)}, `);
+  return (
+    `SELECT date_bin($step, ${quoteName(time)}, 0) AS time, ${keys.join("")}${value ? `avg(${quoteName(value)})` : "count(*)"}\n` +
+    `FROM ${quoteName(table.schema, table.name)} WHERE ${quoteName(time)} >= $from AND ${quoteName(time)} < $to\n` +
+    `GROUP BY ${[1, ...keys.map((_, index) => index + 2)].join(", ")}`
+  );
+}
