@@ -34,10 +34,10 @@ $(COMPILED): $(STAMP) $(shell find cratepy -name '*.py')
 
 setup: $(COMPILED)  ## make the virtual environment and install everything into it
 
-demo: $(COMPILED)  ## three nodes, real data, a tour of queries; stays up until Ctrl-C
-	@$(BIN)/python -m demo
+demo: $(COMPILED)  ## three nodes with live metrics, logs and traces, until Ctrl-C (ARGS=flights: the second tour)
+	@$(BIN)/python -m demo $(ARGS)
 
-demo-check: $(COMPILED)  ## the same, every answer compared with DuckDB's; prints N passed, N failed
+demo-check: $(COMPILED)  ## both tours, with every answer checked; prints N passed, N failed
 	@$(BIN)/python -m demo --check
 
 test: $(COMPILED)  ## the gate for every change, in three processes because many tests wait (WORKERS=0: in one)

@@ -7,6 +7,7 @@ from __future__ import annotations
 import threading
 import time
 
+from demo.printing import print_title
 from harness.processes import Cluster, Node, SqlError, polls
 
 _ASKED = "SELECT carrier, count(*) FROM flights GROUP BY carrier ORDER BY 2 DESC LIMIT 1"
@@ -40,18 +41,15 @@ class _Client(threading.Thread):
         self.join()
 
 
-def kill_a_node(cluster: Cluster) -> tuple[int, int]:
-    """Kill and restart one node under load. Return the numbers of passed and failed checks."""
+def kill_a_node(cluster: Cluster) -> bool:
+    """Kill and restart one node under load. Return True if no statement failed and no row was lost."""
     first, *_, victim = cluster.nodes
     first.sql("CREATE TABLE visits (id INTEGER PRIMARY KEY) CLUSTERED INTO 3 SHARDS WITH (number_of_replicas = 1)")
     first.sql("ALTER TABLE flights SET (number_of_replicas = 1)")
     for _ in polls(60, interval_s=0.1):
         if first.sql("SELECT health FROM sys.cluster_health")["rows"] == [["GREEN"]]:
             break
-    print(
-        "\n\033[1mA node dies\033[0m   every shard has a copy on two of the three nodes; "
-        f"now {victim.name} is killed (kill -9)"
-    )
+    print_title("A node dies", f"every shard has a copy on two nodes, and now {victim.name} is killed (kill -9)")
     client = _Client(first)
     client.start()
     time.sleep(0.5)
@@ -74,4 +72,4 @@ def kill_a_node(cluster: Cluster) -> tuple[int, int]:
     cluster.wait_ready()
     first.sql("DROP TABLE visits")
     print(f"   {victim.name} is back")
-    return (0, 1) if wrong else (1, 0)
+    return not wrong

@@ -1,0 +1,142 @@
+"""The first tour: a rollup, PromQL, a log search and the loss of a node, while the agents keep sending.
+
+Each answer is compared with one that is computed from what the agents have sent.
+"""
+
+from __future__ import annotations
+
+import time
+from collections import defaultdict
+from collections.abc import Sequence
+from datetime import UTC, datetime
+from statistics import fmean
+from typing import Any, Final
+
+from demo.agents import Agents
+from demo.printing import print_rows, print_title
+from harness.answers import difference
+from harness.processes import Cluster, Node, polls
+from harness.shop import TICK_MS, TROUBLED_HOST, Tick
+
+TABLES: Final = "telegraf.cpu, prometheus.samples, otel.spans, otel.logs"
+RATES: Final = "sum by (route) (rate(http_requests_total[2m]))"
+_RATE_TICKS: Final = 120_000 // TICK_MS
+_OUTAGE_MS: Final = 6000
+
+
+def run_tour(cluster: Cluster, agents: Agents) -> list[bool]:
+    """Show each step, and return for each check whether it has passed."""
+    node = cluster.nodes[0]
+    return [
+        *(show(node, _wait_for_now(node, agents)) for show in (_show_rollup, _show_promql, _show_search)),
+        *_kill_a_node(cluster, agents),
+    ]
+
+
+def _wait_for_now(node: Node, agents: Agents) -> list[Tick]:
+    ticks = agents.wait_until(time.time() * 1000)
+    node.sql(f"REFRESH TABLE {TABLES}")
+    return ticks
+
+
+def _format_time(time_ms: int) -> str:
+    return f"{datetime.fromtimestamp(time_ms / 1000, UTC):%Y-%m-%d %H:%M:%S}Z"
+
+
+def _ask(node: Node, query: str, expected: Sequence[Sequence[Any]]) -> bool:
+    """Print a query and its answer. Return True if that is the expected one."""
+    print("   " + query.replace("\n", "\n   ") + "\n")
+    reply = node.sql(query)
+    print_rows(reply["cols"], [[f"{one:.2f}" if type(one) is float else one for one in row] for row in reply["rows"]])
+    problem = difference(reply["rows"], expected, is_ordered=True)
+    print(
+        f"   {reply['duration']:.1f} ms, " + ("as the agents have sent it" if problem is None else f"WRONG: {problem}")
+    )
+    return problem is None
+
+
+def _show_rollup(node: Node, ticks: list[Tick]) -> bool:
+    print_title("A rollup", "keeps itself up to date, and includes the rows that arrived a second ago")
+    view = (
+        "CREATE MATERIALIZED VIEW cpu_by_minute AS\n"
+        "SELECT date_trunc('minute', time) AS minute, tags['host'] AS host, avg(usage) AS mean, max(usage) AS peak\n"
+        "FROM telegraf.cpu GROUP BY 1, 2"
+    )
+    print("   " + view.replace("\n", "\n   ") + ";")
+    node.sql(view)
+    last_minute = ticks[-1].time_ms // 60_000 * 60_000
+    values = defaultdict(list)
+    for tick in ticks:
+        for host, usage in tick.usage.items() if tick.time_ms < last_minute else ():
+            values[_format_time(tick.time_ms)[11:16], host].append(usage)
+    rows = sorted(((*key, fmean(some), max(some)) for key, some in values.items()), key=lambda row: (-row[3], *row[:2]))
+    query = (
+        "SELECT to_char(minute, 'HH24:MI') AS utc, host, mean, peak FROM cpu_by_minute\n"
+        f"WHERE minute < '{_format_time(last_minute)}' ORDER BY peak DESC, utc, host LIMIT 5"
+    )
+    return _ask(node, query, rows[:5])
+
+
+def _show_promql(node: Node, ticks: list[Tick]) -> bool:
+    print_title("PromQL", "works from Grafana as a Prometheus data source, and inside SQL")
+    first, last = ticks[-_RATE_TICKS], ticks[-1]
+    rates = defaultdict(float)
+    for (route, status), count in last.counters.items():
+        rates[route] += (count - first.counters[route, status]) * 1000 / (last.time_ms - first.time_ms)
+    query = (
+        "SELECT labels['route']::text AS route, value AS per_second\n"
+        f"FROM promql('{RATES}', '{_format_time(last.time_ms)}') ORDER BY 1"
+    )
+    return _ask(node, query, sorted(rates.items()))
+
+
+def _show_search(node: Node, ticks: list[Tick]) -> bool:
+    print_title("A log search", "uses the full-text index, and joins each record to the request of its trace")
+    roots = {span.trace_id: span for tick in ticks for span in tick.spans if not span.parent_id}
+    logs = sorted(
+        (log for tick in ticks for log in tick.logs if "Timeout" in log.body), key=lambda log: -log.span.end_us
+    )
+    rows = [(roots[log.span.trace_id].name, log.span.service, log.body, log.span.trace_id[:8]) for log in logs]
+    query = (
+        "SELECT s.name AS request, l.service, l.body, left(l.trace_id, 8) AS trace\n"
+        "FROM otel.logs l JOIN otel.spans s ON s.trace_id = l.trace_id AND s.parent_span_id IS NULL\n"
+        f"WHERE MATCH(l.body, 'timeout {TROUBLED_HOST}') USING best_fields WITH (operator = 'and')\n"
+        f"AND l.time < '{_format_time(ticks[-1].time_ms)}' ORDER BY l.time DESC LIMIT 3"
+    )
+    return _ask(node, query, rows[:3])
+
+
+def _kill_a_node(cluster: Cluster, agents: Agents) -> list[bool]:
+    """Kill a node, and check that the others hold everything that was acknowledged before and meanwhile."""
+    node, *_, victim = cluster.nodes
+    _wait_for_copies(node)
+    print_title("A node dies", f"every shard has a copy on two nodes, and now {victim.name} is killed (kill -9)")
+    victim.kill()
+    ticks = agents.wait_until(time.time() * 1000 + _OUTAGE_MS)
+    print(f"   The data kept arriving. {agents.retries} requests were sent again, to another node.")
+    node.sql(f"REFRESH TABLE {TABLES}")
+    until = _format_time(ticks[-1].time_ms)
+    counts = {
+        f"count(*) FROM telegraf.cpu WHERE time <= '{until}'": sum(len(tick.usage) for tick in ticks),
+        f"count(*) FROM prometheus.samples WHERE time <= '{until}'": sum(len(tick.counters) for tick in ticks),
+        f"count(*) FROM otel.spans WHERE time < '{until}'": sum(len(tick.spans) for tick in ticks),
+        # A log record has no key, so one that is sent again after a lost reply may be stored twice.
+        f"count(DISTINCT span_id) FROM otel.logs WHERE time < '{until}'": sum(len(tick.logs) for tick in ticks),
+    }
+    rows = [
+        (name, sent, node.sql(f"SELECT {query}")["rows"][0][0])
+        for name, (query, sent) in zip(TABLES.split(", "), counts.items(), strict=True)
+    ]
+    print_rows(("table", "acknowledged", "stored"), rows)
+    victim.start()
+    cluster.wait_ready()
+    _wait_for_copies(node)
+    print(f"   {victim.name} is back.")
+    return [sent == stored for _, sent, stored in rows]
+
+
+def _wait_for_copies(node: Node) -> None:
+    for _ in polls(120, interval_s=0.1):
+        if node.sql("SELECT health FROM sys.cluster_health")["rows"] == [["GREEN"]]:
+            return
+    raise RuntimeError("Some shards still lack a replica")

@@ -1,0 +1,22 @@
+"""Prints the titles and results of the tours."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Final
+
+ROWS_SHOWN_MAX: Final = 6
+
+
+def print_title(title: str, remark: str) -> None:
+    print(f"\n\033[1m{title}\033[0m   {remark}")
+
+
+def print_rows(columns: Sequence[str], rows: Sequence[Sequence[Any]]) -> None:
+    shown = [[("NULL" if value is None else str(value)) for value in row] for row in rows[:ROWS_SHOWN_MAX]]
+    widths = [max([len(name), *(len(row[i]) for row in shown)]) for i, name in enumerate(columns)]
+    print("   " + "  ".join(name.ljust(width) for name, width in zip(columns, widths, strict=True)))
+    for row in shown:
+        print("   " + "  ".join(value.ljust(width) for value, width in zip(row, widths, strict=True)))
+    if len(rows) > ROWS_SHOWN_MAX:
+        print(f"   … {len(rows):,} rows")
