@@ -40,6 +40,7 @@ from cratepy.model.plan.relations import (
     Relation,
     RowCount,
     Scan,
+    SeriesEvaluation,
     SetOperation,
     Sort,
     SystemScan,
@@ -196,5 +197,7 @@ def row_count_upper_bound(relation: Relation, inputs: Iterator[int]) -> float:
             row_count_upper_bound(relation.base, inputs)
             row_count_upper_bound(relation.step, inputs)
             return math.inf
+        case SeriesEvaluation():
+            raise AssertionError("PromQL is evaluated before the other operators")
         case _:
             assert_never(relation)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from typing import Final, Protocol, assert_never
+from typing import Final, Protocol, TypeAlias, assert_never
 
 import numpy as np
 
@@ -30,7 +30,7 @@ from cratepy.model.plan.promql import (
     type_of,
 )
 
-Value = Vector | Scalar | str
+Value: TypeAlias = Vector | Scalar | str
 #: The aggregations that choose series. They prefer the earlier of two equal ones, and their order has a meaning.
 _CHOOSING: Final = frozenset({"topk", "bottomk", "limitk", "limit_ratio"})
 

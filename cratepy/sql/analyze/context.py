@@ -93,6 +93,8 @@ class Context:
         self.millisecond_ids: set[int] = set()
         #: The tables of the statement whose objects may hold values of other types than their keys, by uuid.
         self.tables_with_conflicts: dict[str, TableDefinition] = {}
+        #: The types of the statement's objects in which any key is text, such as the labels of PromQL's series.
+        self.text_objects: set[DataType] = set()
         self.notices: list[str] = []
         #: The WITH queries that precede an INSERT, UPDATE or DELETE, by name.
         self.with_names: dict[str, WithBinding] = {}

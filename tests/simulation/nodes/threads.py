@@ -429,6 +429,7 @@ def simulated(threads: Threads) -> Iterator[None]:
         with (
             mock.patch.object(trio.to_thread, "run_sync", _run_sync),
             mock.patch.object(trio.from_thread, "run", _from_thread_run),
+            mock.patch.object(trio.from_thread, "check_cancelled", return_value=None),
         ):
             yield
     finally:

@@ -39,6 +39,7 @@ from cratepy.model.plan.relations import (
     Relation,
     RowCount,
     Scan,
+    SeriesEvaluation,
     SetOperation,
     Sort,
     SystemScan,
@@ -182,6 +183,8 @@ class JoinGuard:
                 return math.inf
             case Scan() | KeyRead() | RowCount() | SystemScan() | TableFunction() | Values():
                 raise AssertionError(f"{type(relation).__name__} was left in the tree")
+            case SeriesEvaluation():
+                raise AssertionError("PromQL is evaluated before the other operators")
             case _:
                 assert_never(relation)
 

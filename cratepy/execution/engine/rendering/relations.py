@@ -67,6 +67,7 @@ from cratepy.model.plan.relations import (
     Relation,
     RowCount,
     Scan,
+    SeriesEvaluation,
     SetOperation,
     Sort,
     SystemScan,
@@ -305,6 +306,8 @@ class Renderer:
                 return self._render_recursive_query(relation)
             case Apply() | Scan() | KeyRead() | RowCount() | SystemScan() | Values() | TableFunction():
                 raise AssertionError(f"{type(relation).__name__} was left in the tree")
+            case SeriesEvaluation():
+                raise AssertionError("PromQL is evaluated before the other operators")
             case _:
                 assert_never(relation)
 

@@ -216,6 +216,8 @@ def _declared_field_type(
     part = object_type.field(name)
     if part is not None:
         return part
+    if object_type in a.context.text_objects:
+        return TEXT
     if object_type.has_untyped_keys:
         return UNDEFINED
     is_column = _is_column_or_subcolumn(base)

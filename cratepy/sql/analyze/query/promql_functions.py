@@ -39,12 +39,24 @@ from cratepy.sql.analyze.expression.option_values import evaluate_constant
 from cratepy.sql.analyze.query.scope import Scope
 from cratepy.sql.parse import tree
 from cratepy.sql.parse.parser import parse
-from cratepy.types.data_types import BIGINT, BOOLEAN, DOUBLE, INTERVAL, TEXT, TIMESTAMPTZ, DataType, array_of, object_of
+from cratepy.types.data_types import (
+    BIGINT,
+    BOOLEAN,
+    DOUBLE,
+    INTERVAL,
+    TEXT,
+    TIMESTAMPTZ,
+    DataType,
+    Field,
+    array_of,
+    object_of,
+)
 
 if TYPE_CHECKING:
     from cratepy.sql.promql.sample_source import SampleSource
 
-_LABELS: Final = ("labels", object_of((), policy="ignored"))
+#: The declared keys tell this type from that of other objects. A table that is made from it can take any label.
+_LABELS: Final = ("labels", object_of((Field("instance", TEXT), Field("job", TEXT))))
 #: For each function: what it returns, its columns, and the numbers of arguments that it takes before its options.
 PROMQL_FUNCTIONS: Final = {
     "promql": (POINTS, (("metric", TEXT), _LABELS, ("time", TIMESTAMPTZ), ("value", DOUBLE)), (1, 2, 4)),
@@ -86,6 +98,7 @@ def analyze_promql(context: Context, call: tree.Function) -> SeriesEvaluation:
     from cratepy.sql.promql.sources import find_sources
 
     context.require(Capability.PROMQL, "PromQL")
+    context.text_objects.add(_LABELS[1])
     output, columns, _ = PROMQL_FUNCTIONS[call.name[-1]]
     arguments = _analyze_arguments(context, call)
     expression = parse_selector(arguments.text) if output == LABEL_SETS else parse_query(arguments.text)
@@ -225,7 +238,8 @@ def _bound_times(
 ) -> tuple[Expression, Expression]:
     """Return the first time that a selector needs, and the first one after that range."""
     first, last, before, after = arguments.start, arguments.end, 0, 0
-    for node in (*around, selector):
+    nodes: tuple[promql.Selector | promql.Subquery, ...] = (*around, selector)
+    for node in nodes:
         if node.at is not None:
             named = {promql.AT_START: arguments.start, promql.AT_END: arguments.end}
             first = last = named[node.at] if isinstance(node.at, str) else Literal(node.at, BIGINT)
@@ -256,10 +270,11 @@ def _analyze_source(
 
     context = a.context
     listed = [
-        (source.label_columns[one.name], values)
-        for one in selector.matchers
+        (source.label_columns[one.name], texts)
+        # Statistics rule out the blocks of other metrics, so the name is the least useful condition within a block.
+        for one in sorted(selector.matchers, key=lambda one: one.name == promql.NAME_LABEL)
         if one.name in source.label_columns
-        if (values := list_accepted(one)) is not None and "" not in values
+        if (texts := list_accepted(one)) is not None and "" not in texts
     ]
     fields = {name: f'"{name}"' for name in _HISTOGRAM_FIELDS} if source.is_histogram else {"value": str(source.value)}
     is_stale = [] if source.is_stale is None or is_listing else [source.is_stale]

@@ -1,0 +1,155 @@
+"""Tests the parser where its library differs from the grammar of Prometheus 3, and at its limits."""
+
+from __future__ import annotations
+
+import random
+
+import pytest
+
+from cratepy import limits
+from cratepy.errors import CrateError, ParsingError, StatementTooComplex, UnsupportedFeature
+from cratepy.model.plan.promql import LabelMatcher, Negation, Number, Operation, Selector, String, Subquery, type_of
+from cratepy.sql.promql.parser import parse_query, parse_selector
+from tests import effort
+
+_A = LabelMatcher("__name__", "=", "a")
+
+
+@pytest.mark.parametrize(
+    ("written", "value"),
+    [
+        (r"`a\d+\n`", r"a\d+\n"),
+        (r'"\xc3\xa9\303\251\u00e9\U000000e9"', "éééé"),
+        (r'"\xe9"', "\ufffdE9"),
+        (r"'it\'s \"'".replace(r"\"", '"'), "it's \""),
+        (r'"\a\t\\"', "\a\t\\"),
+        ('"~0 # @ 1 offset 0s }"', "~0 # @ 1 offset 0s }"),
+    ],
+)
+def test_strings_have_the_meaning_that_go_gives_them(written: str, value: str) -> None:
+    assert parse_query(written) == String(value)
+    assert parse_selector(f"a{{b={written}}}").matchers == (_A, LabelMatcher("b", "=", value))
+
+
+@pytest.mark.parametrize(
+    ("text", "fields"),
+    [
+        ("a @ -1.5", {"at": -1500}),
+        ("a @ 1e15", {"at": 10**18}),
+        ("a @ 1m40s offset -1.5", {"at": 100_000, "offset_ms": -1500}),
+        ("a offset 0s", {}),
+        ("a[1.5] @ end()", {"range_ms": 1500, "at": "end"}),
+        ("a[1h1ms] offset 1_0", {"range_ms": 3_600_001, "offset_ms": 10_000}),
+        ('{"a"} # "a comment', {}),
+    ],
+)
+def test_modifiers_keep_their_milliseconds(text: str, fields: dict[str, object]) -> None:
+    assert parse_query(text) == Selector(number=0, matchers=(_A,), **fields)  # type: ignore[arg-type]
+
+
+def test_a_subquery_has_a_default_step() -> None:
+    assert parse_query("a[5m:]") == Subquery(operand=parse_query("a"), range_ms=300_000, step_ms=60_000)
+    assert parse_query("a[5m:2s]") == Subquery(operand=parse_query("a"), range_ms=300_000, step_ms=2_000)
+
+
+def test_a_power_binds_more_tightly_than_a_sign() -> None:
+    assert parse_query("- 1_000^2") == Negation(
+        Operation(operator="^", left=Number(1000), right=Number(2), type="scalar")
+    )
+
+
+@pytest.mark.parametrize(
+    "text", ['{a!=""}', '{a!~"x?"}', r'{a=~"\\Qa.b\\E"}', ':a:b{"c.d"="e",}', 'sum by ("c.d") (a)', "a - 1 - -1"]
+)
+def test_a_valid_query_is_accepted(text: str) -> None:
+    assert type_of(parse_query(text)) == "vector"
+
+
+@pytest.mark.parametrize(
+    ("text", "reason"),
+    [
+        ('{a=~".*"}', "at least one non-empty matcher"),
+        ('{a!="b"}', "at least one non-empty matcher"),
+        ("{}", "at least one non-empty matcher"),
+        ('a{b=~"("}', "missing \\)"),
+        ('a{b=~"a)|(b"}', "unexpected \\)"),
+        ('a{b="1" or c="2"}', '"or"'),
+        ('a{__name__="b"}', "set twice"),
+        (r'a{b="\d"}', "unknown escape"),
+        (r'"\ud800"', "code point"),
+        ('a{b="c}', "unterminated"),
+        ("a @ 1e19", "out of bounds"),
+        ("a[1000y]", "out of range"),
+        ("a[0.0001]", "greater than 0"),
+        ("a + on (b) group_left (b) c", "ON and GROUP"),
+        ("rate(a)", "expected type matrix"),
+        ("a ~0", "unexpected character"),
+        ("nothing(a)", "nothing"),
+    ],
+)
+def test_a_bad_query_is_refused_with_its_reason(text: str, reason: str) -> None:
+    with pytest.raises(ParsingError, match=reason):
+        parse_query(text)
+
+
+@pytest.mark.parametrize(
+    ("text", "name"),
+    [("info(a)", "info"), ("a + fill(0) b", "fill"), ("a[1m] anchored", "anchored"), ("a[1m*2]", "dur")],
+)
+def test_what_is_not_supported_is_refused_by_name(text: str, name: str) -> None:
+    with pytest.raises(UnsupportedFeature, match=name):
+        parse_query(text)
+
+
+@pytest.mark.parametrize(
+    ("start", "end", "limit"),
+    [
+        ("(", ")", limits.PROMQL_NESTING_MAX),
+        ("a^", "", limits.PROMQL_OPERATORS_MAX),
+        ("-", "", limits.PROMQL_OPERATORS_MAX),
+    ],
+)
+def test_the_depth_of_a_query_is_bounded(start: str, end: str, limit: int) -> None:
+    assert type_of(parse_query(start * limit + "a" + end * limit)) == "vector"
+    with pytest.raises(StatementTooComplex):
+        parse_query(start * (limit + 1) + "a" + end * (limit + 1))
+
+
+@pytest.mark.parametrize(
+    "text", ["a" * (limits.PROMQL_QUERY_CHARS_MAX + 1), "a" + "[1m:]" * limits.PROMQL_TOKENS_MAX], ids=len
+)
+def test_the_length_of_a_query_is_bounded(text: str) -> None:
+    with pytest.raises(StatementTooComplex):
+        parse_query(text)
+
+
+@pytest.mark.parametrize("seed", effort.seeds(short=1, long=20))
+def test_a_damaged_query_gets_an_error_for_the_client(seed: int) -> None:
+    chance = random.Random(seed)
+    query = 'topk by ( a ) ( 2 , rate ( b { c =~ "d" } [ 5m ] offset - 1 @ 3 ) / on ( ) group_left e ) [ 1h : 1 ]'
+    words = query.split()
+    extra = [
+        "1e400",
+        "0x",
+        "9" * 30 + "y",
+        "inf",
+        "nan",
+        "bool",
+        "start()",
+        "'",
+        "\\",
+        "é",
+        "\0",
+        "\ud800",
+        "1e18",
+        "0",
+    ]
+    for _ in range(1_000):
+        damaged = list(words)
+        for _ in range(chance.randint(1, 2)):
+            at = chance.randrange(len(damaged))
+            damaged[at : at + chance.randint(0, 1)] = chance.sample(words + extra, chance.randint(0, 1))
+        try:
+            assert type_of(parse_query(chance.choice((" ", " ", "")).join(damaged)))
+        except CrateError:
+            continue
