@@ -92,8 +92,10 @@ TEMPLATES_CACHED_MAX: Final = 64
 #: A longer pattern of ``to_char`` or ``date_format`` is applied row by row, where the sizes of results are checked.
 PATTERN_KERNEL_PARTS_MAX: Final = 128
 PATTERN_KERNEL_CHARS_MAX: Final = 512
+#: A regular expression that is a choice of at most this many strings selects rows like an IN list.
+PATTERN_VALUES_MAX: Final = 2_048
 #: A longer query, or one whose plan has more nodes, does not share its plan with queries that have other literals.
-PLAN_TEMPLATE_CHARS_MAX: Final = 4_096
+PLAN_TEMPLATE_CHARS_MAX: Final = 16_384
 PLAN_TEMPLATE_NODES_MAX: Final = 4_096
 #: After this many attempts to make a plan template have failed, queries of that shape are just compiled.
 PLAN_TEMPLATE_FAILURES_MAX: Final = 4
@@ -116,6 +118,16 @@ PRIMARY_KEY_GETS_MAX: Final = 10_000
 GET_INLINE_KEYS: Final = 128
 #: The bytes that a lookup may unpack or index on the event loop, in about a millisecond; more on a worker thread.
 COLD_INLINE_BYTES: Final = 512 * KIB
+#: The estimated work, in nanoseconds, that one fragment of a query may do on the event loop; more on a worker thread.
+INLINE_FRAGMENT_WORK_NS: Final = 4_000_000
+#: After this much such work, the event loop serves its other tasks and sockets before the next fragment.
+INLINE_TURN_WORK_NS: Final = 8_000_000
+#: The turns of the event loop that a short fragment waits for, before it takes a worker thread instead.
+INLINE_TURNS_AWAITED_MAX: Final = 16
+#: The executions that stay on worker threads after a fragment has met values too large for the event loop.
+INLINE_PAUSE_RUNS: Final = 16
+#: The sets of applied conditions for which a bound program keeps its remaining operators.
+PROGRAM_VARIANTS_MAX: Final = 8
 
 #: Pairs of edges that may cross in one comparison of shapes: about a second, and far more than two countries need.
 SHAPE_CHECKS_MAX: Final = 300_000
@@ -497,6 +509,11 @@ UPDATE_BYTES: Final = 16 * MIB
 UPDATE_FIRST_ROWS: Final = 1024
 #: Batches up to this many rows are written on the event loop; larger ones on a worker thread.
 WRITE_INLINE_ROWS: Final = 16
+#: The rows, and the values, of an INSERT that is written as tuples on the event loop, at 15 to 30 µs a row.
+FEW_ROWS_MAX: Final = 64
+FEW_ROWS_VALUES_MAX: Final = 1_024
+#: Up to this many of them travel to other nodes one by one, which is cheaper than making a block of them.
+FEW_ROWS_SENT_SINGLY_MAX: Final = 8
 #: The warnings about converted values that one statement gives.
 WRITE_WARNINGS_MAX: Final = 20
 #: The largest batch, in bytes, that is written on the event loop.
@@ -524,9 +541,9 @@ ID_POOL_REFILL_IDS: Final = 8_192
 ID_POOLS_MAX: Final = 32
 #: Consecutive single rows that go to one shard. This must be a power of two.
 ID_TURN_ROWS_MAX: Final = 1_024
-#: Finding an id for that shard takes one try per shard on average. The most shards, and the most tries for one row.
+#: Ids for the other shards are kept for their turns. The most shards, and the ids that are generated at a time.
 ID_TURN_SHARDS_MAX: Final = 16
-ID_TURN_TRIES_MAX: Final = 64
+ID_TURN_REFILL_IDS: Final = 128
 #: Memory for the stored texts of objects that clients send repeatedly, and the columns that have such texts.
 OBJECT_CACHE_BYTES_MAX: Final = 16 * MIB
 OBJECT_CACHE_COLUMNS_MAX: Final = 64
@@ -641,8 +658,6 @@ INGEST_FEW_LINES_MAX: Final = 100
 INGEST_FEW_VALUES_MAX: Final = 1_000
 INGEST_FEW_TABLES_MAX: Final = 16
 INGEST_FEW_COLUMNS_MAX: Final = 300
-#: The most rows of an agent's batch that are written as single rows.
-INGEST_SINGLE_ROWS_MAX: Final = 8
 #: The smallest remote write whose series are decoded as arrays, and the bytes of it that are decoded at once.
 INGEST_PLAIN_BODY_BYTES_MIN: Final = 8 * KIB
 INGEST_PLAIN_RUN_BYTES: Final = 2 * MIB
@@ -875,8 +890,8 @@ SCRUB_CHUNK_BYTES: Final = 1 * MIB
 #: If a translog fsync takes this long while others wait, another thread starts syncing; and the most such threads.
 COMMIT_PATIENCE_S: Final = 0.005
 COMMIT_HELPERS_MAX: Final = 3
-#: After a commit for this many writers, the syncs of one turn of the event loop are requested together.
-COMMIT_SIBLINGS_MIN: Final = 3
+#: After this many turns without a write, the event loop stops looking for syncs to request at the end of each.
+COMMIT_IDLE_TURNS_MAX: Final = 200
 #: Callers waiting for group commits of a node.
 DURABILITY_WAITERS_MAX: Final = 65_536
 
@@ -1445,6 +1460,8 @@ DICTIONARY_VALUES_MAX: Final = 500_000
 CACHE_ORDERS_MAX: Final = 2_048
 #: Values of an IN list that are looked up in block indexes.
 INDEX_VALUES_MAX: Final = 16
+#: Values of an IN list that are looked up in a block's posting lists. For more, comparing all rows is faster.
+POSTINGS_VALUES_MAX: Final = 256
 #: Fragments over more rows are throttled: one runs for each HEAVY_FRAGMENT_BYTES of the engine's pool, and at least
 #: two.
 HEAVY_FRAGMENT_ROWS: Final = 4_000_000

@@ -31,7 +31,7 @@ from cratepy.model.catalog.full_text import TextQuery
 from cratepy.model.catalog.rollups import ShardMark
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.storage.buffer.buffered_segment import BufferedSegment, SearchableSegment
-from cratepy.storage.chunks.cold_reads import run_if_warm
+from cratepy.storage.chunks.cold_reads import TOO_SLOW, run_if_warm, spend_bytes
 from cratepy.storage.chunks.column_cache import ColumnCache
 from cratepy.storage.chunks.statistics import combine_bounds
 from cratepy.storage.core.change_tracking import Snapshot, cover_added_rows, cover_bounds, newer_than
@@ -257,6 +257,15 @@ class Shard:
         segment or flushes, so the caller must keep the buffer and translog within their quotas.
         """
         return self._writer.write_row(id, row, primary_term=primary_term, is_awaited=is_awaited, operation=operation)
+
+    def write_rows(
+        self, rows: Sequence[tuple[str, TupleRow]], are_new: list[bool], *, primary_term: int, is_awaited: bool
+    ) -> None:
+        """Insert a few rows like :meth:`write_row`, and append to ``are_new`` for each whether it was written.
+
+        If this raises, ``are_new`` tells how far it has got.
+        """
+        self._writer.write_rows(rows, are_new, primary_term=primary_term, is_awaited=is_awaited)
 
     # --- replication ---
 
@@ -710,16 +719,20 @@ class Shard:
         self._core.visibility.record_search()
 
     def prepare_for_search(self) -> None:
-        """Record a search, refreshing first if the shard is search-idle. In that case, call it on a worker thread.
+        """Record a search, refreshing first if the shard is search-idle. That ends an attempt on the event loop.
 
         Raises the errors of :meth:`catch_up`.
         """
         core = self._core
+        if core.is_idle:
+            spend_bytes(TOO_SLOW)  # Reading it opens its files.
         if core.visibility.needs_refresh:
+            spend_bytes(TOO_SLOW)
             self.catch_up()
         elif core.has_unrefreshed_changes and self.is_search_idle:
+            spend_bytes(TOO_SLOW)
             self._maintainer.refresh_if_possible()
-        self.record_search()
+        core.visibility.record_search()
 
     def refresh_if_older(self, age_s: float) -> None:
         """Refresh if scans may lack a row that was written this long ago. A full disk is no error. Call on a thread."""

@@ -38,9 +38,10 @@ from cratepy.errors import (
 from cratepy.execution.commands.verifications import Verifications
 from cratepy.execution.distributed.rollup_reads import RollupReads
 from cratepy.execution.local_view import JobProgress
-from cratepy.execution.pending_jobs import Answer, OnAnswer, Unanswered
+from cratepy.execution.pending_jobs import Answer, CountInlineRows, OnAnswer, Unanswered
 from cratepy.execution.results import BatchResult, BulkItem, Result
 from cratepy.execution.sequences import Sequences
+from cratepy.execution.writes.row_statements import RowStatement, RowStatements
 from cratepy.functions.catalog.pg_functions import visible_catalog
 from cratepy.model.catalog.cut_keys import WarningText
 from cratepy.model.catalog.dump_escapes import unescape_dumped
@@ -178,10 +179,17 @@ class Execution(Protocol):
     """The subset of ``execution.service.ExecutionService`` that sessions use."""
 
     rollup_reads: RollupReads
+    row_statements: RowStatements
     verifications: Verifications
 
     def start(
-        self, compiled: CompiledStatement, context: StatementContext, on_answer: OnAnswer, *, has_timeout: bool
+        self,
+        compiled: CompiledStatement,
+        context: StatementContext,
+        on_answer: OnAnswer,
+        inline_rows: CountInlineRows,
+        *,
+        has_timeout: bool,
     ) -> Answer | Unanswered:
         """Answer or start a statement inline on the event loop, or return why there is no answer yet."""
 
@@ -600,11 +608,18 @@ class Session:
         if self.settings.is_read_only and isinstance(compiled.plan, _WRITE_PLANS):
             raise ReadOnlyTransaction(f"cannot execute {compiled.tag.removesuffix(' 0')} in a read-only transaction")
 
-    def start(self, compiled: CompiledStatement, parameters: Sequence[Any], on_answer: OnAnswer) -> Answer | Unanswered:
+    def start(
+        self,
+        compiled: CompiledStatement,
+        parameters: Sequence[Any],
+        on_answer: OnAnswer,
+        inline_rows: CountInlineRows = int,
+    ) -> Answer | Unanswered:
         """Complete or start a statement without waiting, like ``Execution.start``. Raises CrateError.
 
         If this returns NEEDS_TASK, the caller must use :meth:`execute` instead. If it returns PENDING, the caller calls
-        :meth:`finish` or :meth:`fail` once ``on_answer`` is called.
+        :meth:`finish` or :meth:`fail` once ``on_answer`` is called. A scan is answered only if its result has at
+        most ``inline_rows()`` rows, which are none by default.
         """
         assert self.transaction_status != "E"
         self.check_temporary_relations()
@@ -618,7 +633,7 @@ class Session:
         outcome: Answer | Unanswered = Unanswered.NEEDS_TASK
         try:
             has_timeout = self.settings.statement_timeout_s is not None or context.duration_ms_max is not None
-            outcome = self.services.execution.start(compiled, context, on_answer, has_timeout=has_timeout)
+            outcome = self.services.execution.start(compiled, context, on_answer, inline_rows, has_timeout=has_timeout)
         finally:
             if outcome is not Unanswered.PENDING:
                 self.running_job_id = None
@@ -723,6 +738,22 @@ class Session:
         finally:
             self.finish()
             self._record_write(compiled.plan)
+
+    async def insert_rows(
+        self, statements: Sequence[tuple[CompiledStatement, Sequence[Sequence[Any]]]]
+    ) -> list[BatchResult | None]:
+        """Run INSERTs for a few rows of parameters each. One whose result is None has to be run as a batch instead."""
+        if self.settings.is_read_only:
+            return [None] * len(statements)
+        try:
+            jobs = [RowStatement(compiled, self.make_context(compiled, ()), rows) for compiled, rows in statements]
+            return await self.services.execution.row_statements.insert(
+                jobs, timeout_s=self.settings.statement_timeout_s
+            )
+        finally:
+            self.finish()
+            for compiled, _ in statements:
+                self._record_write(compiled.plan)
 
     def make_context(self, compiled: CompiledStatement, parameters: Sequence[Any]) -> StatementContext:
         """Create the context of a new job for the statement, and make that job the target of cancel requests."""
