@@ -7,6 +7,7 @@ Errors are ParsingError, StatementTooComplex, or UnsupportedFeature with the nam
 from __future__ import annotations
 
 import math
+import re
 import sys
 from datetime import timedelta
 from typing import Any, Final, Literal
@@ -33,7 +34,7 @@ from cratepy.model.plan.promql import (
     Subquery,
     type_of,
 )
-from cratepy.sql.promql.tokens import ADDED_LABEL, MaskedQuery, mask_literals
+from cratepy.sql.promql.tokens import ADDED_LABEL, NAME_PREFIX, MaskedQuery, mask_literals
 
 #: The step of a subquery that gives none, which is Prometheus' default for ``evaluation_interval``.
 _DEFAULT_STEP_MS: Final = 60_000
@@ -41,6 +42,7 @@ _DEFAULT_STEP_MS: Final = 60_000
 _DURATION_MS_MAX: Final = (2**63 - 1) // 1_000_000
 #: A time after ``@`` that is further from 1970 is taken to be this far. No sample is near it, and no sum overflows.
 _TIME_MS_MAX: Final = 2**60
+_ZERO_DURATION: Final = re.compile(r"[-+]?(?:0+(?:ms|[smhdwy]))+")
 _MATCH_OPERATORS: Final = {"Equal": "=", "NotEqual": "!=", "Re": "=~", "NotRe": "!~"}
 _GROUPS: Final[dict[str, Literal["left", "right"]]] = {"ManyToOne": "left", "OneToMany": "right"}
 _PARSED: Final[Cache[str, Node]] = Cache(CacheName.PROMQL_QUERIES, limits.PROMQL_PARSED_CHARS_MAX)
@@ -59,7 +61,14 @@ def parse_selector(text: str) -> Selector:
     return node
 
 
+def leave_event_loop_if_costly(text: str) -> None:
+    """Move a compilation to a thread if the query is long or may have a pattern, even a short one of which is slow."""
+    if len(text) > limits.PROMQL_INLINE_CHARS_MAX or "~" in text:
+        leave_event_loop()
+
+
 def _parse(text: str) -> Node:
+    leave_event_loop_if_costly(text)
     masked = mask_literals(text)
     if masked.token_count > limits.PROMQL_INLINE_TOKENS_MAX or "cratepy.functions.promql.instant" not in sys.modules:
         leave_event_loop()
@@ -81,7 +90,7 @@ class _Converter:
     def convert(self, node: Any) -> Node:
         match type(node).__name__:
             case "NumberLiteral":
-                return Number(node.val)
+                return Number(self._read_number(node.val))
             case "StringLiteral":
                 return String(self._masked.unmask(node.val))
             case "ParenExpr":
@@ -91,13 +100,13 @@ class _Converter:
             case "VectorSelector":
                 return self._convert_selector(node, None)
             case "MatrixSelector":
-                return self._convert_selector(node.vector_selector, _to_length(node.range))
+                return self._convert_selector(node.vector_selector, self._read_length(node.range))
             case "SubqueryExpr":
                 return Subquery(
                     operand=self.convert(node.expr),
-                    range_ms=_to_length(node.range),
-                    step_ms=_DEFAULT_STEP_MS if node.step is None else _to_length(node.step),
-                    offset_ms=_to_millis(node.offset),
+                    range_ms=self._read_length(node.range),
+                    step_ms=_DEFAULT_STEP_MS if node.step is None else self._read_length(node.step),
+                    offset_ms=self._read_duration(node.offset),
                     at=self._convert_at(node.at),
                 )
             case "Call":
@@ -114,11 +123,12 @@ class _Converter:
 
         if node.matchers.or_matchers:
             raise ValueError('unexpected "or" in label matching')
-        matchers = [] if node.name is None else [LabelMatcher(NAME_LABEL, "=", node.name)]
+        metric = node.name and node.name.removeprefix(NAME_PREFIX)
+        matchers = [] if metric is None else [LabelMatcher(NAME_LABEL, "=", metric)]
         for one in (one for one in node.matchers.matchers if one.name != ADDED_LABEL):
             name, value = self._masked.unmask(one.name), self._masked.unmask(one.value)
-            if name == NAME_LABEL and node.name is not None:
-                raise ValueError(f'metric name must not be set twice: "{node.name}" or "{value}"')
+            if name == NAME_LABEL and metric is not None:
+                raise ValueError(f'metric name must not be set twice: "{metric}" or "{value}"')
             matchers.append(LabelMatcher(name, _MATCH_OPERATORS[_name_of(one.op)], value))
         if all([matches_missing_label(one) for one in matchers]):  # noqa: C419 - this also checks each pattern
             raise ValueError("vector selector must contain at least one non-empty matcher")
@@ -127,21 +137,40 @@ class _Converter:
             number=self._selectors - 1,
             matchers=tuple(matchers),
             range_ms=range_ms,
-            offset_ms=_to_millis(node.offset),
+            offset_ms=self._read_duration(node.offset),
             at=self._convert_at(node.at),
         )
 
     def _convert_at(self, modifier: Any) -> int | str | None:
-        import promql_parser
-
         if modifier is None:
             return None
         if (kind := _name_of(modifier.type)) != "At":
             return AT_START if kind == "Start" else AT_END
-        number: Any = promql_parser.parse(self._masked.times[round(modifier.at.timestamp())])
-        if not abs(seconds := number.val) < 2**63:
+        if not abs(seconds := self._read_number(modifier.at.timestamp())) < 2**63:
             raise ValueError(f"timestamp out of bounds for @ modifier: {seconds}")
         return int(math.copysign(min(math.floor(abs(seconds) * 1000 + 0.5), _TIME_MS_MAX), seconds))
+
+    def _read_number(self, position: float) -> float:
+        """Return the number for a placeholder, which has its sign. A duration is its seconds."""
+        import promql_parser
+
+        text = self._masked.numbers[round(abs(position)) - 1]
+        literal: Any = promql_parser.parse("0" if _ZERO_DURATION.fullmatch(text) else text)
+        if type(literal).__name__ != "NumberLiteral":
+            raise ValueError(f"bad number or duration syntax: {text}")
+        return float(-literal.val if position < 0 else literal.val)
+
+    def _read_duration(self, placeholder: timedelta | None) -> int:
+        millis = 0 if placeholder is None else self._read_number(placeholder.total_seconds()) * 1000
+        if not abs(millis) <= _DURATION_MS_MAX:
+            raise ValueError("duration out of range")
+        return round(millis)
+
+    def _read_length(self, placeholder: timedelta) -> int:
+        """Return the milliseconds of a range or a step."""
+        if (millis := self._read_duration(placeholder)) <= 0:
+            raise ValueError("duration must be greater than 0")
+        return millis
 
     def _convert_call(self, node: Any) -> FunctionCall:
         from cratepy.functions.promql.instant import INSTANT_FUNCTIONS
@@ -152,6 +181,9 @@ class _Converter:
             raise UnsupportedFeature(f"The PromQL function {name} is not supported")
         kind = SCALAR if _name_of(node.func.return_type) == "Scalar" else VECTOR
         arguments = tuple([self.convert(argument) for argument in node.args])
+        # The library lets functions such as ln take a number for which they have no finite result.
+        if arguments and _name_of(node.func.arg_types[0]) == "Vector" and type_of(arguments[0]) != VECTOR:
+            raise ValueError(f"expected type vector in call to function '{name}', got {type_of(arguments[0])}")
         if name not in ("absent", "absent_over_time"):
             return FunctionCall(name, arguments, kind)
         vector = arguments[0] if name == "absent" else FunctionCall("last_over_time", arguments, VECTOR)
@@ -219,17 +251,3 @@ def _list_absent_labels(node: Node) -> list[String]:
 def _name_of(member: Any) -> str:
     """Return the name of a member of one of the library's enumerations."""
     return repr(member).rpartition(".")[2]
-
-
-def _to_millis(duration: timedelta | None) -> int:
-    millis = 0 if duration is None else round(duration / timedelta(milliseconds=1))
-    if abs(millis) > _DURATION_MS_MAX:
-        raise ValueError("duration out of range")
-    return millis
-
-
-def _to_length(duration: timedelta) -> int:
-    """Return the milliseconds of a range or a step."""
-    if (millis := _to_millis(duration)) <= 0:
-        raise ValueError("duration must be greater than 0")
-    return millis

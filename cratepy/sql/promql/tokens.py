@@ -4,7 +4,8 @@
 
 - It decodes escapes in raw strings, and takes the bytes of ``"\\xc3\\xa9"`` for two characters.
 - It compiles each regular expression in Rust's dialect, which refuses ``\\Q…\\E`` and can take a quarter of a second.
-- It panics at a negative time after ``@``, and refuses ``offset 0s`` and ``1_000``.
+- It panics at a negative time after ``@`` and at a huge duration, and refuses ``0s`` and ``1_000``.
+- It takes some names for keywords, as in ``a{or="b"}``.
 """
 
 from __future__ import annotations
@@ -23,17 +24,25 @@ _TOKEN: Final = re.compile(
     rf"""(?P<space>[ \t\r\n]+|\#[^\r\n]*)
     |(?P<string>"[^"\\\n]*(?:\\.[^"\\\n]*)*"|'[^'\\\n]*(?:\\.[^'\\\n]*)*'|`[^`]*`)
     |(?P<number>{_NUMBER})
-    |(?P<word>:*[a-zA-Z_][\w:]*)
+    |(?P<word>[a-zA-Z_:][\w:]*)
     |(?P<sign>=~|!~|[=!<>]=|[\s\S])""",
     re.VERBOSE | re.ASCII,
 )
+#: A colon after a number is that of a subquery, and begins no name.
+_AFTER_NUMBER: Final = re.compile(rf"(?P<colon>:)|{_TOKEN.pattern}", _TOKEN.flags)
 _ESCAPE: Final = re.compile(
     rb"\\(?:([0-3][0-7]{2})|x([0-9a-fA-F]{2})|u([0-9a-fA-F]{4})|U([0-9a-fA-F]{8})|(.))", re.DOTALL
 )
 _ESCAPED: Final = dict(zip(b"abfnrtv\\", b"\a\b\f\n\r\t\v\\", strict=True))
 _DIGIT_SEPARATOR: Final = re.compile(r"(?<=[0-9a-fA-FxX])_(?=[0-9a-fA-F])")
-_ZERO: Final = re.compile(r"(?:[0.]+(?:ms|[smhdwy])?)")
 _OPERATORS: Final = frozenset({*"+-*/%^<>", "==", "!=", "<=", ">=", "and", "or", "unless", "atan2"})
+#: The keywords that a list of labels follows.
+_GROUPINGS: Final = frozenset({"by", "without", "on", "ignoring", "group_left", "group_right"})
+#: What can stand between ``offset`` and the first parenthesis of a computed duration.
+_IN_DURATIONS: Final = frozenset({"+", "-", "step", "range", "min", "max"})
+_RANGE_MODIFIERS: Final = ("anchored", "smoothed")
+#: This is put before a metric's name that begins with a colon, or that the library takes for a keyword.
+NAME_PREFIX: Final = ":m"
 #: A placeholder is this character, which no name in a query has, and the index of the string.
 _MARK: Final = "~"
 #: The label of a matcher that is added to each selector with braces.
@@ -47,8 +56,8 @@ class MaskedQuery:
 
     text: str
     strings: tuple[str, ...]
-    #: The numbers after ``@``, as they were written. The text has their indexes.
-    times: tuple[str, ...]
+    #: The numbers and durations, with their sign only after ``@``. The text has their positions, counted from 1.
+    numbers: tuple[str, ...]
     token_count: int
 
     def unmask(self, text: str) -> str:
@@ -57,33 +66,38 @@ class MaskedQuery:
 
 
 def mask_literals(query: str) -> MaskedQuery:
-    """Replace the strings and times of a query. Raises ParsingError, StatementTooComplex or UnsupportedFeature."""
+    """Replace the literals and labels of a query. Raises ParsingError, StatementTooComplex or UnsupportedFeature."""
     tokens = _split(query)
     _check_structure(tokens)
     strings: list[str] = []
-    times: list[str] = []
+    numbers: list[str] = []
     written: list[str] = []
-    for kind, token in tokens:
-        if kind == "string":
+    # Within braces or a list of labels, this is what may follow the name of a label.
+    after_label: tuple[str, ...] = ()
+    for (kind, token), (_, following) in zip(tokens, [*tokens[1:], ("", "")], strict=False):
+        is_label = kind == "word" and following in after_label and ":" not in token
+        if kind == "string" or is_label:
             written.append(f'"{_MARK}{len(strings)}"')
-            strings.append(_decode_string(token))
+            strings.append(token if is_label else _decode_string(token))
+        elif after_label:
+            written.append(token)
+            after_label = () if token in (")", "}") else after_label
         elif token == "{":
             # The library cannot tell from placeholders whether a selector has a matcher that requires a label.
             written.append(f'{{"{ADDED_LABEL}"="x",')
-        elif kind != "number":
+            after_label = ("=", "!=", "=~", "!~")
+        elif token == "(" and written and written[-1].lower() in _GROUPINGS:
             written.append(token)
+            after_label = (",", ")")
+        elif kind == "number" or token.lower() in ("inf", "nan"):
+            sign = written.pop() if written[-2:] in (["@", "-"], ["@", "+"]) else ""
+            numbers.append(sign + _DIGIT_SEPARATOR.sub("", token))
+            written.append(str(len(numbers)))
+        elif kind == "word" and (token[0] == ":" or token.lower() in _RANGE_MODIFIERS):
+            written.append(NAME_PREFIX + token)
         else:
-            number = _DIGIT_SEPARATOR.sub("", token)
-            sign = written.pop() if written[-1:] in (["-"], ["+"]) else ""
-            before = written[-1].lower() if written else ""
-            if before == "@":
-                written.append(str(len(times)))
-                times.append(sign + number)
-            elif before == "offset" and len(written) > 1 and _ZERO.fullmatch(number):
-                written.pop()
-            else:
-                written.append(sign + number)
-    return MaskedQuery(text=" ".join(written), strings=tuple(strings), times=tuple(times), token_count=len(tokens))
+            written.append(token)
+    return MaskedQuery(text=" ".join(written), strings=tuple(strings), numbers=tuple(numbers), token_count=len(tokens))
 
 
 def _split(query: str) -> list[tuple[str, str]]:
@@ -91,8 +105,9 @@ def _split(query: str) -> list[tuple[str, str]]:
     if len(query) > limits.PROMQL_QUERY_CHARS_MAX:
         raise StatementTooComplex(f"A PromQL query may have {limits.PROMQL_QUERY_CHARS_MAX:,} characters")
     tokens: list[tuple[str, str]] = []
-    for count, found in enumerate(_TOKEN.finditer(query)):
-        if count >= 2 * limits.PROMQL_TOKENS_MAX or len(tokens) >= limits.PROMQL_TOKENS_MAX:
+    position = count = 0
+    while found := (_AFTER_NUMBER if tokens and tokens[-1][0] == "number" else _TOKEN).match(query, position):
+        if (count := count + 1) > 2 * limits.PROMQL_TOKENS_MAX or len(tokens) >= limits.PROMQL_TOKENS_MAX:
             raise StatementTooComplex(f"A PromQL query may have {limits.PROMQL_TOKENS_MAX:,} tokens")
         kind, token = str(found.lastgroup), found[0]
         if token in ('"', "'", "`"):
@@ -101,18 +116,19 @@ def _split(query: str) -> list[tuple[str, str]]:
             raise ParsingError(f"parse error: unexpected character: {token!r}")
         if kind != "space":
             tokens.append((kind, token))
+        position += len(token)
     return tokens
 
 
 def _check_structure(tokens: list[tuple[str, str]]) -> None:
     """Refuse a query that is too deep, or that uses experimental syntax which the library does not name."""
     brackets: list[str] = []
-    operators, previous = 0, ""
+    operators, follows_operand, is_in_offset = 0, False, False
     for kind, text in tokens:
         token, inside = text.lower() if kind == "word" else text, brackets[-1] if brackets else ""
-        if (inside == "[" and token in (*"+-*/%^(",)) or (previous == "offset" and token == "("):
+        if (inside == "[" and token in (*"+-*/%^(",)) or (is_in_offset and token == "("):
             raise UnsupportedFeature("Arithmetic in the durations of PromQL is experimental, and is not supported")
-        if token in ("anchored", "smoothed") and previous in ("]", "}"):
+        if token in _RANGE_MODIFIERS and follows_operand:
             raise UnsupportedFeature(f"The PromQL modifier {token} is experimental, and is not supported")
         if token in ("(", "[", "{"):
             brackets.append(token)
@@ -123,7 +139,9 @@ def _check_structure(tokens: list[tuple[str, str]]) -> None:
             raise StatementTooComplex(f"A PromQL query may nest {limits.PROMQL_NESTING_MAX} brackets")
         if operators > limits.PROMQL_OPERATORS_MAX:
             raise StatementTooComplex(f"A PromQL query may have {limits.PROMQL_OPERATORS_MAX} operators")
-        previous = token
+        is_in_offset = (token == "offset" and follows_operand) or (is_in_offset and token in _IN_DURATIONS)
+        is_keyword = token in _OPERATORS or token in _GROUPINGS or token == "bool"
+        follows_operand = token in ("]", "}") or (kind in ("word", "number") and not is_keyword)
 
 
 def _decode_string(token: str) -> str:

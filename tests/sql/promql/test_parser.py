@@ -8,6 +8,7 @@ import pytest
 
 from cratepy import limits
 from cratepy.errors import CrateError, ParsingError, StatementTooComplex, UnsupportedFeature
+from cratepy.model.plan.compile_budget import CompileBudget, NeedsWorkerThread
 from cratepy.model.plan.promql import LabelMatcher, Negation, Number, Operation, Selector, String, Subquery, type_of
 from cratepy.sql.promql.parser import parse_query, parse_selector
 from tests import effort
@@ -153,3 +154,46 @@ def test_a_damaged_query_gets_an_error_for_the_client(seed: int) -> None:
             assert type_of(parse_query(chance.choice((" ", " ", "")).join(damaged)))
         except CrateError:
             continue
+
+
+@pytest.mark.parametrize("number", ["inf", "NaN", "1e308", "1e19", "0xffffffffffffffffff", "999999999999y"])
+@pytest.mark.parametrize("form", ["a offset {}", "a offset -{}", "a[{}]", "a[5m:{}]", "a[{}:]", "a[1m:] offset {}"])
+def test_a_huge_duration_is_a_parsing_error(form: str, number: str) -> None:
+    with pytest.raises(ParsingError):
+        parse_query(form.format(number))
+
+
+@pytest.mark.parametrize("name", ["or", "OR", "anchored", "fill", "step", "limitk", "offset", "on", "sum"])
+def test_a_keyword_can_be_the_name_of_a_label(name: str) -> None:
+    for form in ('a{{b="c",{}="d"}}', "sum by (b, {}) (a)", "a * on ({}) group_left b", "a * on () group_left ({},) b"):
+        assert parse_query(form.format(name)) == parse_query(form.format(f'"{name}"'))
+
+
+@pytest.mark.parametrize("name", [":1", "::", ":ma", "smoothed", "anchored", "offset"])
+def test_unusual_names_of_metrics_need_no_quotes(name: str) -> None:
+    for form in ("{}", "rate({}[5m:1m])", "1 + {} - 0", "a or {}"):
+        assert parse_query(form.format(name)) == parse_query(form.format(f'{{"{name}"}}'))
+
+
+def test_a_duration_of_zero_is_a_number() -> None:
+    assert parse_query("a @ 0s > 0h0m") == parse_query("a @ 0 > 0")
+
+
+@pytest.mark.parametrize("text", ["ln(-1)", "log2(-inf)", "exp(NaN)", "sum(a) offset 0s", "a offset 0s offset 1m"])
+def test_what_only_the_library_would_accept_is_refused(text: str) -> None:
+    with pytest.raises(ParsingError):
+        parse_query(text)
+
+
+@pytest.mark.parametrize("text", ["a smoothed", "a offset 1m anchored", "a offset step()", "a[1m] offset -(5m)"])
+def test_experimental_modifiers_are_named_wherever_they_stand(text: str) -> None:
+    with pytest.raises(UnsupportedFeature, match="experimental"):
+        parse_query(text)
+
+
+@pytest.mark.parametrize("text", [r'a{b=~"\\pL{9}"}', 'a{b="%s"}' % (r"\n" * 1000), ":" * 2000], ids=len)
+def test_patterns_and_long_texts_are_not_read_on_the_event_loop(text: str) -> None:
+    parse_query("abs(a)")
+    with pytest.raises(NeedsWorkerThread):
+        CompileBudget(is_inline=True).run(lambda: parse_query(text))
+    parse_query(text)
