@@ -85,6 +85,28 @@ class TableBatch:
     is_repeated: bool = False
 
 
+@dataclass(slots=True, kw_only=True)
+class TupleBatch:
+    """A few rows for one table as Python values, for which setting up Arrow arrays would be most of the work."""
+
+    table: RelationName
+    #: Equal for batches whose columns have equal names and types.
+    shape: tuple[Any, ...]
+    #: Returns the name and the Arrow type of each column. Objects have the type None, and are JSON texts.
+    list_columns: Callable[[], Mapping[str, pa.DataType | None]]
+    rows: list[list[Any]]
+    #: Returns the rows at some ascending indexes as a batch. Its ``on_duplicate`` is not FAIL.
+    to_batch: Callable[[Sequence[int]], TableBatch]
+    #: If the rows of one point are merged: the first columns, which say what point a row belongs to.
+    point_columns: tuple[str, ...] = ()
+    #: True if some of those rows lack some of the other columns.
+    has_gaps: bool = False
+
+
+#: What a decoder returns for a table. It may return a `TupleBatch` only if it has no other batch for the table.
+Batch = TableBatch | TupleBatch
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RefusedRows:
     """The rows of one table that got errors of one class, with the error and the position of the last one."""
@@ -103,6 +125,8 @@ class Outcome:
     #: Those of the written rows whose key existed, and that were therefore left out.
     skipped: int = 0
     refused: int = 0
+    #: Those of the refused rows that repeat the key of an earlier row of the request.
+    repeated: int = 0
     errors: list[tuple[int, CrateError]] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
     #: The table of the rows, if this is the outcome of only one table.
@@ -177,6 +201,8 @@ def series_id(labels: bytes) -> int:
 
 def table_name(schema: str, name: str) -> RelationName:
     """Return the table for a sender's names, with the characters percent-encoded that a table's name cannot hold."""
+    if schema.isidentifier() and name.isidentifier():
+        return RelationName(schema, name)
     return RelationName(*(percent_encode(part, _NOT_IN_TABLE_NAMES) for part in (schema, name)))
 
 

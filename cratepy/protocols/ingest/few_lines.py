@@ -19,22 +19,22 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.caches import BulkCache
-from cratepy.protocols.ingest.batches import FlatRows, Outcome, TableBatch, json_column, table_name
+from cratepy.model.catalog.names import RelationName
+from cratepy.protocols.ingest.batches import FlatRows, Outcome, TableBatch, TupleBatch, json_column, table_name
 from cratepy.protocols.ingest.line_batches import OWN_COLUMNS, TIME_TYPE, UNSIGNED, column_name, make_batch, quote_line
 from cratepy.protocols.ingest.line_protocol import GUESS_BOUNDS, GUESSED_UNITS_NS, is_utf8
 from cratepy.protocols.ingest.line_series import identify_keys
 from cratepy.protocols.ingest.series import unpack_one_series
 
 #: The Arrow type of the values of a field, by their Python type.
-ARROW_TYPES: Final[dict[type, pa.DataType]] = {
+_ARROW_TYPES: Final[dict[type, pa.DataType]] = {
     float: pa.float64(),
     int: pa.int64(),
     Decimal: UNSIGNED,
     str: pa.string(),
     bool: pa.bool_(),
 }
-#: The Arrow types of ``OWN_COLUMNS``. The tags have None.
-OWN_TYPES: Final = (TIME_TYPE, None, pa.int64(), pa.int16())
+_OWN_TYPES: Final = dict(zip(OWN_COLUMNS, (TIME_TYPE, None, pa.int64(), pa.int16()), strict=True))
 
 #: A series key whose end is the same in both dialects, and the space after it.
 _KEY: Final = re.compile(rb'(?![#\t\r])([^ \\"]*(?:\\[^\\"][^ \\"]*)*) ')
@@ -63,46 +63,40 @@ _CONVERTERS: Final[dict[int | None, Callable[[bytes], Any]]] = {
 _Line = tuple[int, int, tuple[bytes, ...], list[Any]]
 
 
-class Measurement(NamedTuple):
+class _Measurement(NamedTuple):
     """The lines of one measurement, in their order."""
 
-    schema: str
-    name: bytes
+    table: RelationName
     #: The keys of the fields of all lines, and the Python type of each one's values.
     fields: tuple[bytes, ...]
     kinds: tuple[type, ...]
     #: For each line, the values of ``OWN_COLUMNS`` with the tags as JSON text, and then a value or None for each field.
     rows: list[list[Any]]
     numbers: list[int]
-    #: True if some lines lack some of the fields.
-    has_gaps: bool
 
-    def list_columns(self) -> list[str]:
-        """Return the names of the columns for the values of a row."""
-        return [*OWN_COLUMNS, *(column_name(key.decode()) for key in self.fields)]
+    def list_columns(self) -> dict[str, pa.DataType | None]:
+        """Return the name and the Arrow type of each value of a row."""
+        pairs = zip(self.fields, self.kinds, strict=True)
+        return _OWN_TYPES | {column_name(key.decode()): _ARROW_TYPES[kind] for key, kind in pairs}
 
     def to_batch(self, indexes: Sequence[int]) -> TableBatch:
         """Return the lines at some ascending indexes as a batch."""
         columns = list(zip(*map(self.rows.__getitem__, indexes), strict=True))
-        types, tags = (*OWN_TYPES, *map(ARROW_TYPES.__getitem__, self.kinds)), columns[1]
-        arrays = {
-            name: json_column(tags, range(len(tags))) if kind is None else pa.array(values, kind)
-            for name, values, kind in zip(self.list_columns(), columns, types, strict=True)
-            if values.count(None) < len(values)
-        }
-        strings = (values for values, kind in zip(columns, types, strict=True) if kind is ARROW_TYPES[str])
-        text_bytes = sum(map(len, tags)) + sum(len(text.encode()) for values in strings for text in values if text)
-        flat = FlatRows(
-            text_bytes=text_bytes, keys={OWN_COLUMNS[1]: frozenset[str]().union(*map(orjson.loads, set(tags)))}
-        )
+        tags = columns[1]
+        arrays, text_bytes = {}, sum(map(len, tags))
+        for (name, kind), values in zip(self.list_columns().items(), columns, strict=True):
+            if values.count(None) < len(values):
+                arrays[name] = json_column(tags, range(len(tags))) if kind is None else pa.array(values, kind)
+                text_bytes += arrays[name].nbytes if kind is _ARROW_TYPES[str] else 0
+        keys = {OWN_COLUMNS[1]: frozenset[str]().union(*map(orjson.loads, set(tags)))}
         numbers = np.array([self.numbers[index] for index in indexes])
-        return make_batch(table_name(self.schema, self.name.decode()), pa.record_batch(arrays), numbers, flat)
+        return make_batch(self.table, pa.record_batch(arrays), numbers, FlatRows(text_bytes=text_bytes, keys=keys))
 
 
 def decode_few_lines(
     body: bytes, *, schema: str, unit_ns: int | None, now_ns: int, is_questdb: bool, cache: BulkCache
-) -> tuple[list[Measurement], Outcome] | None:
-    """Return the measurements of a body and an empty outcome, or None if the body is not small and ordinary."""
+) -> tuple[list[TupleBatch], Outcome] | None:
+    """Return a batch for each measurement and an empty outcome, or None if the body is not small and ordinary."""
     texts = body.split(b"\n")
     if len(texts) > limits.INGEST_FEW_LINES_MAX or body.count(b"=") > limits.INGEST_FEW_VALUES_MAX or not is_utf8(body):
         return None
@@ -123,13 +117,13 @@ def decode_few_lines(
         by_name.setdefault(name, []).append((line, series_id, tags))
     if len(by_name) > limits.INGEST_FEW_TABLES_MAX:
         return None
-    measurements, columns_left = [], limits.INGEST_FEW_COLUMNS_MAX
+    batches, columns_left = [], limits.INGEST_FEW_COLUMNS_MAX
     for name, own in by_name.items():
-        if (measurement := _arrange_lines(schema, name, own, columns_left)) is None:
+        if (batch := _arrange_lines(table_name(schema, name.decode()), own, columns_left)) is None:
             return None
-        measurements.append(measurement)
-        columns_left -= len(OWN_COLUMNS) + len(measurement.fields)
-    return measurements, Outcome(quote_row=lambda number: quote_line(texts[number - 1]))
+        batches.append(batch)
+        columns_left -= len(batch.rows[0])
+    return batches, Outcome(quote_row=lambda number: quote_line(texts[number - 1]))
 
 
 def _parse_line(text: bytes, start: int, number: int, unit_ns: int | None, default_ns: int) -> _Line | None:
@@ -155,8 +149,8 @@ def _parse_line(text: bytes, start: int, number: int, unit_ns: int | None, defau
 
 
 def _arrange_lines(
-    schema: str, name: bytes, lines: Sequence[tuple[_Line, int, bytes]], fields_max: int
-) -> Measurement | None:
+    table: RelationName, lines: Sequence[tuple[_Line, int, bytes]], fields_max: int
+) -> TupleBatch | None:
     """Make rows of lines with their series' ids and tags. Return None if a field has two types, or for too many."""
     _, _, fields, first = lines[0][0]
     kinds, rows, numbers = tuple(map(type, first)), [], []
@@ -176,4 +170,13 @@ def _arrange_lines(
         return None
     for row, ((_, _, keys, values), _, _) in () if is_uniform else zip(rows, lines, strict=True):
         row[len(OWN_COLUMNS) :] = map(dict(zip(keys, values, strict=True)).get, fields)
-    return Measurement(schema, name, fields, kinds, rows, numbers, not is_uniform)
+    own = _Measurement(table, fields, kinds, rows, numbers)
+    return TupleBatch(
+        table=table,
+        shape=(fields, kinds),
+        list_columns=own.list_columns,
+        rows=rows,
+        to_batch=own.to_batch,
+        point_columns=OWN_COLUMNS,
+        has_gaps=not is_uniform,
+    )

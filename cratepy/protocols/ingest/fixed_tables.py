@@ -6,6 +6,7 @@ batches are derived from that.
 
 from __future__ import annotations
 
+import operator
 from collections.abc import Mapping, Sequence
 from dataclasses import field
 from itertools import compress, repeat
@@ -21,11 +22,13 @@ from cratepy.model.catalog.names import quoted_name
 from cratepy.protocols.ingest.allowances import Allowance
 from cratepy.protocols.ingest.batches import (
     PARTITION_COLUMN,
+    Batch,
     FlatRows,
     OnDuplicate,
     Outcome,
     TableBatch,
     TableTemplate,
+    TupleBatch,
     json_column,
     table_name,
 )
@@ -164,6 +167,10 @@ class RecordCollector:
         rows.shared.append(shared)
         rows.positions.append(self.advance(1))
 
+    def add_rows(self, table: FixedTable, rows: list[Row], positions: list[int]) -> None:
+        """Add all records of a table at once as rows. They have got their positions from :meth:`advance`."""
+        self._tables[table.name] = _TableRows(table, rows, [_NOTHING_SHARED] * len(rows), positions)
+
     def add_columns(self, table: FixedTable, rows: ColumnRows) -> None:
         """Add all records of a table at once. They have got their positions from :meth:`advance`."""
         self._columns.append((table, rows))
@@ -176,41 +183,76 @@ class RecordCollector:
         name = self._main_name if table is None else table_name(self._schema, table.name)
         self.outcome.refuse(range(self.count + 1, self.advance(count) + 1), BadRequest(str(error)), table=name)
 
-    def build_batches(self, keys: TableKeys) -> list[TableBatch]:
-        """Return a batch for each table that has rows.
+    def build_batches(self, keys: TableKeys, *, tuples_max: int = 0) -> list[Batch]:
+        """Return a batch for each table that has rows. Up to ``tuples_max`` small rows may be a `TupleBatch`.
 
         Raises CrateError if there are no rows but malformed records, because the body is then probably something else.
         """
         if not self._tables and not self._columns and self._first_damage is not None:
             raise self._first_damage
-        built = list(self._columns)
+        is_small = self.count <= tuples_max and self.allowance.used_bytes <= limits.INGEST_TUPLES_BYTES_MAX
+        built: list[tuple[int, Batch]] = []
+        for table, columns in self._columns:
+            built.append((columns.positions[0], self._make_batch(table, columns, keys)))
         for rows in self._tables.values():
             conflicts = np.array(sorted(_find_conflicts(rows, rows.table.find_key(keys))), np.int64)
-            columns = ColumnRows(rows=_build_batch(rows), positions=np.array(rows.positions), conflicts=conflicts)
-            built.append((rows.table, columns))
-        batches = []
-        for table, own in sorted(built, key=lambda entry: entry[1].positions[0]):
-            target, batch, positions = table_name(self._schema, table.name), own.rows, own.positions
-            if len(own.conflicts):
-                key = ", ".join(table.find_key(keys))
-                reason = f"An earlier record of the request has the same key ({key}) but other values"
-                self.outcome.refuse(positions[own.conflicts], BadRequest(reason), table=target)
-                kept: np.ndarray = np.delete(np.arange(len(positions)), own.conflicts)
-                batch, positions = batch.take(kept), positions[kept]
-                batch = batch.select([name for name in batch.schema.names if batch[name].null_count < len(kept)])
-            batches.append(
-                TableBatch(
-                    table=target,
-                    build_template=table.build_template,
-                    rows=batch,
-                    on_duplicate=table.on_duplicate,
-                    positions=positions,
-                    derived=table.derived,
-                    flat=own.flat,
-                    is_repeated=table.is_repeated,
-                )
+            batch: Batch | None = self._make_tuples(rows) if is_small and not len(conflicts) else None
+            built.append(
+                (rows.positions[0], batch or self._make_batch(rows.table, _build_columns(rows, conflicts), keys))
             )
-        return batches
+        return [batch for _, batch in sorted(built, key=lambda entry: entry[0])]
+
+    def _make_batch(self, table: FixedTable, own: ColumnRows, keys: TableKeys) -> TableBatch:
+        """Return the batch of a table's rows, and refuse those that conflict with an earlier one."""
+        target, batch, positions = table_name(self._schema, table.name), own.rows, own.positions
+        if len(own.conflicts):
+            key = ", ".join(table.find_key(keys))
+            reason = f"An earlier record of the request has the same key ({key}) but other values"
+            self.outcome.refuse(positions[own.conflicts], BadRequest(reason), table=target)
+            self.outcome.repeated += len(own.conflicts)
+            kept: np.ndarray = np.delete(np.arange(len(positions)), own.conflicts)
+            batch, positions = batch.take(kept), positions[kept]
+            batch = batch.select([name for name in batch.schema.names if batch[name].null_count < len(kept)])
+        return TableBatch(
+            table=target,
+            build_template=table.build_template,
+            rows=batch,
+            on_duplicate=table.on_duplicate,
+            positions=positions,
+            derived=table.derived,
+            flat=own.flat,
+            is_repeated=table.is_repeated,
+        )
+
+    def _make_tuples(self, rows: _TableRows) -> TupleBatch | None:
+        """Return a table's rows as tuples, or None if they are merged or hold a NaN, whose bits may have a meaning."""
+        table = rows.table
+        if table.on_duplicate is not OnDuplicate.SKIP:
+            return None
+        merged = list(map(operator.or_, rows.shared, rows.own))
+        given = {name for row in merged for name, value in row.items() if value is not None}
+        names = tuple([name for name in table.columns if name in given])
+        tuples = [list(map(row.get, names)) for row in merged]
+        for place, name in enumerate(names):
+            if table.columns[name] is DOUBLE and any(row[place] != row[place] for row in tuples):
+                return None
+            for row in tuples if table.columns[name].arrow is TEXT.arrow else ():
+                if type(row[place]) is bytes:
+                    row[place] = row[place].decode()
+
+        def to_batch(indexes: Sequence[int]) -> TableBatch:
+            own, shared, positions = (
+                [part[index] for index in indexes] for part in (rows.own, rows.shared, rows.positions)
+            )
+            return self._make_batch(table, _build_columns(_TableRows(table, own, shared, positions), np.arange(0)), {})
+
+        return TupleBatch(
+            table=table_name(self._schema, table.name),
+            shape=(table.name, names),
+            list_columns=lambda: {name: table.columns[name].arrow for name in names},
+            rows=tuples,
+            to_batch=to_batch,
+        )
 
     def advance(self, count: int) -> int:
         """Count more records, and return the position of the last one."""
@@ -251,6 +293,10 @@ def _differs(row: Row, other: Row) -> bool:
 def name_enum(number: int, names: Sequence[str]) -> str:
     """Return the name of a member of a protobuf enum, or its number if a later version of the protocol has added it."""
     return names[number] if 0 <= number < len(names) else str(number)
+
+
+def _build_columns(rows: _TableRows, conflicts: np.ndarray) -> ColumnRows:
+    return ColumnRows(rows=_build_batch(rows), positions=np.array(rows.positions), conflicts=conflicts)
 
 
 def _build_batch(rows: _TableRows) -> pa.RecordBatch:

@@ -20,7 +20,7 @@ from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTrace
 from cratepy.caches import BulkCache
 from cratepy.errors import BadRequest
 from cratepy.protocols.ingest.allowances import Allowance
-from cratepy.protocols.ingest.batches import Outcome, TableBatch, series_id, shorten
+from cratepy.protocols.ingest.batches import Batch, Outcome, series_id, shorten
 from cratepy.protocols.ingest.fixed_tables import (
     ELEMENT_BYTES,
     JSON_FACTOR,
@@ -82,11 +82,13 @@ def decode_export_request(
     allowance: Allowance | None = None,
     keys: TableKeys | None = None,
     cache: BulkCache = NO_CACHE,
-) -> tuple[list[TableBatch], Outcome]:
+    tuples_max: int = 0,
+) -> tuple[list[Batch], Outcome]:
     """Return the batch for the signal's table in the schema, and an outcome that counts the invalid records.
 
-    ``signal`` is "logs", "traces" or "metrics". A log record without any time gets ``now_us``. Raises CrateError if the
-    decompressed body is bad as a whole, or if the allowance lacks the memory for it.
+    ``signal`` is "logs", "traces" or "metrics". A log record without any time gets ``now_us``. Up to ``tuples_max``
+    records may be returned as tuples. Raises CrateError if the decompressed body is bad as a whole, or if the allowance
+    lacks the memory for it.
     """
     records = RecordCollector(schema, _TABLES[signal], allowance or Allowance())
     reader = MessageReader(_SIGNALS[signal][0], body, allowance=records.allowance, is_json=is_json)
@@ -101,7 +103,7 @@ def decode_export_request(
         _check_signal(body, signal, is_json=is_json)
     if reader.has_repaired:
         records.outcome.warnings.append(REPAIR_WARNING)
-    return records.build_batches(keys or {}), records.outcome
+    return records.build_batches(keys or {}, tuples_max=tuples_max), records.outcome
 
 
 def _check_signal(body: bytes, signal: str, *, is_json: bool) -> None:

@@ -12,9 +12,9 @@ import pyarrow as pa
 
 from cratepy.protocols.ingest.allowances import Allowance
 from cratepy.protocols.ingest.batches import FlatRows, json_column
-from cratepy.protocols.ingest.fixed_tables import JSON_FACTOR, TIME, ColumnRows
+from cratepy.protocols.ingest.fixed_tables import JSON_FACTOR, TIME, ColumnRows, Row
 from cratepy.protocols.ingest.prometheus_messages import STALE_BITS
-from cratepy.protocols.ingest.series import SeriesColumns, unpack_series
+from cratepy.protocols.ingest.series import SeriesColumns, unpack_one_series, unpack_series
 
 #: The bits of a sample's value, its time, its start or 0, the index of its series, and its position in the request.
 _SAMPLE: Final = struct.Struct("=d4q")
@@ -53,6 +53,20 @@ class SampleCollector:
     def series(self) -> SeriesColumns:
         """The columns of all series. No more may be added after the first use."""
         return unpack_series(self._identities)
+
+    def list_rows(self) -> tuple[list[Row], list[int]] | None:
+        """Return the samples as rows with their positions, or None unless all were added one by one."""
+        if self._arrays or not self._singles:
+            return None
+        rows, positions = [], []
+        for value, time_ms, start_ms, series, position in _SAMPLE.iter_unpack(self._singles):
+            if value != value:
+                return None  # Only the bits tell a stale marker from other NaNs.
+            series_id, metric, _, labels = unpack_one_series(self._identities[series])
+            row = {"time": time_ms * 1000, "metric": metric.decode() or None, "labels": labels, "series_id": series_id}
+            rows.append(row | {"value": value, "is_stale": False, "start_time": start_ms * 1000 or None})
+            positions.append(position)
+        return rows, positions
 
     def build(self, key: Sequence[str]) -> ColumnRows | None:
         """Return the collected samples as columns, in the order of the request, or None if there are none.

@@ -18,7 +18,7 @@ from cratepy.caches import BulkCache
 from cratepy.errors import BodyTooLarge
 from cratepy.protocols.http.requests import BodyRefused, Refusal
 from cratepy.protocols.ingest.allowances import Allowance
-from cratepy.protocols.ingest.batches import OnDuplicate, Outcome, TableBatch, series_id
+from cratepy.protocols.ingest.batches import Batch, OnDuplicate, Outcome, series_id
 from cratepy.protocols.ingest.fixed_tables import (
     BIGINT,
     BOOLEAN,
@@ -125,8 +125,11 @@ def decode_write_request(
     allowance: Allowance | None = None,
     keys: TableKeys | None = None,
     cache: BulkCache = NO_CACHE,
-) -> tuple[list[TableBatch], Outcome]:
+    tuples_max: int = 0,
+) -> tuple[list[Batch], Outcome]:
     """Return the batches for the tables of the schema, and an outcome that counts the invalid records.
+
+    Up to ``tuples_max`` records may be returned as tuples.
 
     Raises CrateError if the decompressed body is bad as a whole or the allowance lacks the memory for it, and
     BodyRefused if it is of the other version.
@@ -135,11 +138,13 @@ def decode_write_request(
     reader = MessageReader(WriteRequest if version == 1 else WriteRequestV2, body, allowance=records.allowance)
     decoder, plain = _Decoder(reader, records, cache), open_plain(body, version=version, allowance=records.allowance)
     (decoder.add_version_1 if version == 1 else decoder.add_version_2)(plain)
-    if (samples := decoder.samples.build(SAMPLES.find_key(keys or {}))) is not None:
+    if records.count <= tuples_max and (few := decoder.samples.list_rows()) is not None:
+        records.add_rows(SAMPLES, *few)
+    elif (samples := decoder.samples.build(SAMPLES.find_key(keys or {}))) is not None:
         records.add_columns(SAMPLES, samples)
     if reader.has_repaired:
         records.outcome.warnings.append(REPAIR_WARNING)
-    return records.build_batches(keys or {}), records.outcome
+    return records.build_batches(keys or {}, tuples_max=tuples_max), records.outcome
 
 
 class _Decoder:

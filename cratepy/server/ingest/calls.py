@@ -17,22 +17,23 @@ import traceback
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Final, TypeVar
 from urllib.parse import parse_qsl
 
 import numpy as np
 import trio
 
 from cratepy import limits, machine
-from cratepy.caches import BulkCache, Cache, CacheName
+from cratepy.caches import BulkCache, CacheName
 from cratepy.errors import CrateError, TooManyRequests
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.protocols.http.requests import BodyRefused, Request
 from cratepy.protocols.ingest.allowances import Allowance, MemoryPool
-from cratepy.protocols.ingest.batches import Outcome, TableBatch, table_name
+from cratepy.protocols.ingest.batches import Batch, Outcome, TableBatch, TupleBatch, table_name
 from cratepy.protocols.ingest.compression import decompress
 from cratepy.protocols.ingest.slices import is_quick_to_plan, plan_write
 from cratepy.server.ingest.tables import check_may_write, session_catalog
+from cratepy.server.ingest.tuples import TupleWriter
 from cratepy.server.ingest.writer import write_batches
 from cratepy.server.session.session import Session
 from cratepy.types.memory_checks import NODE_MEMORY, share_of_memory
@@ -64,8 +65,7 @@ class IngestLoad:
             CacheName.SERIES,
             share_of_memory(limits.INGEST_SERIES_MEMORY_FRACTION, limits.INGEST_SERIES_CACHE_BYTES_MAX),
         )
-        #: The statements that ``few_points`` has prepared.
-        self.statements: Cache[tuple[Any, ...], Any] = Cache(CacheName.PLAN_DETAILS, limits.PLAN_CACHE_ENTRIES_MAX)
+        self.tuples = TupleWriter()
         #: Requests get their memory for work in the order in which they ask, so that a large one is not starved.
         self.work_queue = trio.StrictFIFOLock()
         #: Whether the decoders of line protocol have been imported, which takes too long for the event loop.
@@ -223,13 +223,20 @@ class Call:
             body = b""
             raise
 
-    async def write(self, batches: Sequence[TableBatch], outcome: Outcome | None = None) -> Outcome:
+    async def write(self, given: Sequence[Batch], outcome: Outcome | None = None) -> Outcome:
         """Write the batches durably, and count their rows in the outcome. See :func:`write_batches`.
 
         A row that the node can never have the memory to write is refused. Raises like :meth:`decode`.
         """
         self.outcome = outcome = outcome or Outcome()
-        outcome.total = outcome.refused + outcome.written + sum(batch.rows.num_rows for batch in batches)
+        outcome.total = outcome.refused + sum(len(batch.rows) for batch in given)
+        batches = [batch for batch in given if isinstance(batch, TableBatch)]
+        if len(batches) < len(given):
+            tuples = [batch for batch in given if isinstance(batch, TupleBatch)]
+            batches[:0] = await self.load.tuples.write(self.session, tuples, outcome)
+            if not batches:
+                outcome.is_complete = True
+                return outcome
         load, work = self.load, Allowance(self.load.work)
         make_plan = partial(plan_write, batches, bytes_max=work.bytes_max)
         is_quick = is_quick_to_plan(batches, bytes_max=work.bytes_max)

@@ -6,10 +6,9 @@ words "partial write", by which Telegraf knows not to send the batch again.
 
 from __future__ import annotations
 
-import importlib
 import re
-from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Callable, Sequence
+from typing import Any, Final
 from urllib.parse import unquote, unquote_plus
 
 import msgspec
@@ -22,12 +21,9 @@ from cratepy.model.catalog.roles import Access
 from cratepy.model.catalog.temporary_schemas import is_temporary
 from cratepy.model.cluster.state import ClusterState
 from cratepy.protocols.http.requests import Request
-from cratepy.protocols.ingest.batches import Outcome, TableBatch, shorten, table_name
+from cratepy.protocols.ingest.batches import Batch, Outcome, TableBatch, shorten, table_name
 from cratepy.server.ingest.calls import Call
 from cratepy.server.ingest.endpoint import Endpoint, Reply
-
-if TYPE_CHECKING:
-    from cratepy.protocols.ingest.few_lines import Measurement
 
 #: Clients choose their API by this version. Release 1.8 has the write endpoints of both InfluxDB 1 and 2.
 _VERSION: Final = "1.8.10"
@@ -85,16 +81,16 @@ async def _write(call: Call) -> Reply:
 
     unit_ns, now_ns, cache = _PRECISIONS[precision], now_us * 1000, call.load.series
 
-    def decode_few(body: bytes) -> tuple[list[Measurement], Outcome] | None:
+    def decode_few(body: bytes) -> tuple[Sequence[Batch], Outcome] | None:
         from cratepy.protocols.ingest.few_lines import decode_few_lines
 
         return decode_few_lines(body, schema=schema, unit_ns=unit_ns, now_ns=now_ns, is_questdb=is_questdb, cache=cache)
 
-    def decode(body: bytes) -> tuple[list[TableBatch], Outcome]:
+    def decode(body: bytes) -> tuple[Sequence[Batch], Outcome]:
         from cratepy.protocols.ingest.line_batches import decode_lines
 
         if not call.load.has_line_decoders:
-            importlib.import_module("cratepy.server.ingest.few_points")
+            decode_few(b"")
             call.load.has_line_decoders = True
         return decode_lines(
             body,
@@ -106,21 +102,17 @@ async def _write(call: Call) -> Reply:
             cache=cache,
         )
 
-    if call.load.has_line_decoders and (few := call.decode_nowait(decode_few)) is not None:
-        from cratepy.server.ingest.few_points import write_points
-
-        batches, outcome = await write_points(call, *few), few[1]
-    else:
-        batches, outcome = await call.decode(decode)
+    decoded = call.decode_nowait(decode_few) if call.load.has_line_decoders else None
+    batches, outcome = decoded or await call.decode(decode)
     if outcome.refused and query.get("accept_partial") == "false":
         reply = _describe_lines("parsing failed for write_lp endpoint", outcome)
         for batch in batches:
+            assert isinstance(batch, TableBatch), "only `decode_lines` refuses lines"
             assert batch.positions is not None
             outcome.refuse(batch.positions, BadRequest("Another line of the request is malformed"), table=batch.table)
         await call.write([], outcome)
         return reply
-    if not outcome.is_complete:
-        await call.write(batches, outcome)
+    await call.write(batches, outcome)
     if not outcome.refused:
         return Reply(204, headers=_HEADERS)
     if path == _V3_PATH:

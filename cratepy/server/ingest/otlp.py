@@ -9,9 +9,10 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
+from cratepy import limits
 from cratepy.errors import CrateError
 from cratepy.protocols.http.requests import BodyRefused, Refusal, Request
-from cratepy.protocols.ingest.batches import Outcome, TableBatch
+from cratepy.protocols.ingest.batches import Batch, Outcome, TableBatch
 from cratepy.protocols.ingest.otlp_replies import encode_export_response, encode_status
 from cratepy.server.ingest.calls import Call
 from cratepy.server.ingest.endpoint import Endpoint, Reply
@@ -31,8 +32,9 @@ async def _export(call: Call, *, signal: str, table: str, noun: str, rejected_fi
     is_json, schema = media_type == _JSON, call.query.get("schema") or named or _DEFAULT_SCHEMA
     call.check_may_write(schema)
     keys = call.find_keys(schema, [table])
+    may_lose_deltas = signal == "metrics" and "point_id" not in keys.get(table, ("point_id",))
 
-    def decode(body: bytes) -> tuple[list[TableBatch], Outcome]:
+    def decode(body: bytes) -> tuple[list[Batch], Outcome]:
         from cratepy.protocols.ingest.otlp import decode_export_request
 
         return decode_export_request(
@@ -44,11 +46,12 @@ async def _export(call: Call, *, signal: str, table: str, noun: str, rejected_fi
             allowance=call.allowance,
             keys=keys,
             cache=call.load.series,
+            tuples_max=0 if may_lose_deltas else limits.FEW_ROWS_MAX,
         )
 
     batches, outcome = await call.decode(decode, predict=None)
     await call.write(batches, outcome)
-    if outcome.skipped and signal == "metrics" and "point_id" not in keys.get(table, ("point_id",)):
+    if outcome.skipped and may_lose_deltas and isinstance(batches[0], TableBatch):
         from cratepy.server.ingest.lost_deltas import report_lost_deltas
 
         await report_lost_deltas(call.session, batches[0], outcome)

@@ -14,7 +14,7 @@ from cratepy import limits
 from cratepy.errors import BadRequest, MissingPrivilege, NotJoined
 from cratepy.model.catalog.roles import Access
 from cratepy.protocols.http.requests import BodyRefused, Refusal
-from cratepy.protocols.ingest.batches import Outcome, TableBatch, shorten, table_name
+from cratepy.protocols.ingest.batches import Batch, Outcome, shorten, table_name
 from cratepy.server.ingest.calls import Call
 from cratepy.server.ingest.endpoint import Endpoint, Reply, describe_as_text
 
@@ -36,11 +36,17 @@ async def _write(call: Call) -> Reply:
     call.check_may_write(schema)
     keys = call.find_keys(schema, _COUNTED_TABLES)
 
-    def decode(body: bytes) -> tuple[list[TableBatch], Outcome]:
+    def decode(body: bytes) -> tuple[list[Batch], Outcome]:
         from cratepy.protocols.ingest.prometheus_write import decode_write_request
 
         return decode_write_request(
-            body, schema=schema, version=version, allowance=call.allowance, keys=keys, cache=call.load.series
+            body,
+            schema=schema,
+            version=version,
+            allowance=call.allowance,
+            keys=keys,
+            cache=call.load.series,
+            tuples_max=limits.FEW_ROWS_MAX,
         )
 
     batches, outcome = await call.decode(decode, predict=None)
@@ -48,10 +54,12 @@ async def _write(call: Call) -> Reply:
     written, headers = {table.name: count for table, count in outcome.written_by_table.items()}, ""
     for table in _COUNTED_TABLES if version == 2 else ():
         headers += f"x-prometheus-remote-write-{table}-written: {written.get(table, 0)}\r\n"
-    for warning in outcome.warnings[:1]:
+    # Prometheus keeps the first of the samples with one time too, and its senders expect no error.
+    is_refused = outcome.refused > outcome.repeated
+    for warning in ([outcome.describe("sample")] if outcome.refused and not is_refused else outcome.warnings)[:1]:
         text = quote(shorten(warning), safe=" +,:;()", errors="replace")
         headers += f'warning: 299 - "{text}"\r\n'
-    if outcome.refused:
+    if is_refused:
         return replace(describe_as_text(call.request, 400, BadRequest(outcome.describe("sample"))), headers=headers)
     return Reply(204, headers=headers)
 

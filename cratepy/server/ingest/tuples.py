@@ -1,0 +1,186 @@
+"""Writes the few rows of a small request as tuples, without making Arrow arrays of them.
+
+That is possible for a table that has all their columns, with the types of their values, as one does that the protocol
+has created. The statement for given columns is prepared once for each user and cluster state. All other rows, and those
+that have an error or whose key exists, are handed back as batches for ``writer``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
+
+import orjson
+import pyarrow as pa
+
+from cratepy import limits
+from cratepy.caches import Cache, CacheName
+from cratepy.errors import CrateError
+from cratepy.execution.results import BatchResult
+from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
+from cratepy.model.plan.plans import CompiledStatement
+from cratepy.protocols.ingest.batches import PARTITION_COLUMN, Outcome, TableBatch, TupleBatch
+from cratepy.records import dataclass
+from cratepy.server.ingest.statuses import is_fault_of_rows
+from cratepy.server.ingest.tables import find_table
+from cratepy.server.ingest.writer import list_fixed_columns, write_insert_text
+from cratepy.server.session.session import Session
+from cratepy.types.data_types import (
+    BIGINT,
+    BOOLEAN,
+    DOUBLE,
+    INTEGER,
+    SMALLINT,
+    TEXT,
+    TIMESTAMPTZ_MICROS,
+    TypeKind,
+    array_of,
+    bounded_numeric,
+)
+
+#: The type of column that stores the values of each Arrow type unchanged, provided that they are within its range.
+_COLUMN_TYPES: Final = {
+    pa.float64(): DOUBLE,
+    pa.int64(): BIGINT,
+    pa.uint64(): BIGINT,
+    pa.int32(): INTEGER,
+    pa.int16(): SMALLINT,
+    pa.bool_(): BOOLEAN,
+    pa.string(): TEXT,
+    pa.timestamp("us", "UTC"): TIMESTAMPTZ_MICROS,
+    pa.decimal128(20, 0): bounded_numeric(20, 0),
+    pa.list_(pa.float64()): array_of(DOUBLE),
+    pa.list_(pa.int64()): array_of(BIGINT),
+    pa.list_(pa.uint64()): array_of(BIGINT),
+}
+
+
+@dataclass(frozen=True, slots=True)
+class _Prepared:
+    """The INSERT for rows with given columns. It has no statement if the rows need a batch."""
+
+    compiled: CompiledStatement | None = None
+    #: The indexes of the columns of objects.
+    objects: tuple[int, ...] = ()
+    #: True if several rows of one point may be written as one, because no rule of the table could tell.
+    may_join_rows: bool = False
+
+
+class TupleWriter:
+    """Writes the tuple batches of all agents of a node. Use it only on the event loop."""
+
+    def __init__(self) -> None:
+        self._prepared: Cache[tuple[Any, ...], _Prepared] = Cache(CacheName.PLAN_DETAILS, limits.PLAN_CACHE_ENTRIES_MAX)
+
+    async def write(self, session: Session, batches: Sequence[TupleBatch], outcome: Outcome) -> list[TableBatch]:
+        """Write what rows can be written as tuples and count them in the outcome. Return the others as batches.
+
+        Each batch must have a table of its own. If this raises CrateError, some rows may have been written.
+        """
+        state, view_key = session.services.cluster.state, session.view_key
+        version = state.version, state.master_id
+        statements, sent, rest = [], [], []
+        for batch in batches:
+            key = batch.table, batch.shape, view_key
+            prepared = self._prepared.get(key, version) or self._prepared.put(
+                key, await _prepare(session, batch), version
+            )
+            if prepared.compiled is None:
+                rest.append(batch.to_batch(range(len(batch.rows))))
+                continue
+            rows, sources = _join_rows(batch) if batch.has_gaps and prepared.may_join_rows else (batch.rows, None)
+            statements.append((prepared.compiled, _decode_objects(rows, prepared.objects)))
+            sent.append((batch, sources))
+        for (batch, sources), result in zip(sent, await session.insert_rows(statements), strict=True):
+            count = len(batch.rows)
+            if result is None or result.errors or result.skipped:
+                left = _list_unwritten(batch, sources, result, outcome)
+                rest.append(batch.to_batch(left))
+                count -= len(left)
+            outcome.written_by_table[batch.table] = count
+            outcome.written += count
+        return rest
+
+
+async def _prepare(session: Session, batch: TupleBatch) -> _Prepared:
+    """Compile the INSERT for a batch if its table stores the rows as they are."""
+    columns = batch.list_columns()
+    try:
+        table = find_table(session, batch.table)
+        if table is None or not all(_stores_unchanged(table.column(name), kind) for name, kind in columns.items()):
+            return _Prepared()
+        if batch.point_columns and not _takes_points_unchanged(table, batch.point_columns):
+            return _Prepared()
+        text = write_insert_text(batch.table, [*columns], ()) + (" ON CONFLICT DO NOTHING" if table.primary_key else "")
+        compiled = await session.compile(text, is_ingest=True)
+    except CrateError:
+        return _Prepared()  # The batch gets the same error.
+    objects = tuple(index for index, kind in enumerate(columns.values()) if kind is None)
+    return _Prepared(compiled, objects, _may_join_rows(table, columns, batch.point_columns))
+
+
+def _stores_unchanged(column: ColumnDefinition | None, arrow_type: pa.DataType | None) -> bool:
+    """Return True if a column takes the values of an Arrow type as they are, or objects if that is None."""
+    if column is None or column.generated_sql is not None:
+        return False
+    if arrow_type is None:
+        return column.type.kind == TypeKind.OBJECT
+    wanted = _COLUMN_TYPES.get(arrow_type)
+    if column.is_inferred:
+        return not column.type.is_timestamp and (column.type == wanted or (wanted, column.type) == (BIGINT, DOUBLE))
+    return column.type == wanted
+
+
+def _takes_points_unchanged(table: TableDefinition, point_columns: Sequence[str]) -> bool:
+    """Return True if a table has no declared column that a tag could fill, and no default for an absent field."""
+    declared = {column.name for column in table.columns if not (column.is_inferred or column.generated_sql)}
+    return declared.issubset(point_columns) and all(column.default_sql is None for column in table.columns)
+
+
+def _may_join_rows(table: TableDefinition, columns: Mapping[str, pa.DataType | None], point: Sequence[str]) -> bool:
+    """Return True if the table's key identifies a point, and no constraint or generated column reads its fields."""
+    others = [column for column in table.columns if column.name not in table.primary_key]
+    if table.checks or any(column.generated_sql or not column.is_nullable for column in others):
+        return False
+    return list_fixed_columns(table) - {PARTITION_COLUMN} == {name for name in point if columns[name] is not None}
+
+
+def _join_rows(batch: TupleBatch) -> tuple[Sequence[list[Any]], list[list[int]] | None]:
+    """Return one row for each point with the indexes of its sources, or all rows and None if a field is given twice.
+
+    Telegraf sends the fields of ``system`` and ``swap`` in several lines.
+    """
+    width, points = len(batch.point_columns), dict[tuple[Any, ...], tuple[list[Any], list[int]]]()
+    for index, row in enumerate(batch.rows):
+        joined, sources = points.setdefault(tuple(row[:width]), (row.copy(), []))
+        for place in range(width, len(row)) if sources else ():
+            if row[place] is not None:
+                if joined[place] is not None:
+                    return batch.rows, None
+                joined[place] = row[place]
+        sources.append(index)
+    return [joined for joined, _ in points.values()], [sources for _, sources in points.values()]
+
+
+def _decode_objects(rows: Sequence[list[Any]], places: Sequence[int]) -> list[list[Any]]:
+    """Return copies of the rows with objects in place of their JSON texts."""
+    copies = list(map(list.copy, rows))
+    for place in places:
+        for row in copies:
+            if row[place] is not None:
+                row[place] = orjson.loads(row[place])
+    return copies
+
+
+def _list_unwritten(
+    batch: TupleBatch, sources: Sequence[Sequence[int]] | None, result: BatchResult | None, outcome: Outcome
+) -> Sequence[int]:
+    """Return the indexes of the rows that a statement has not written, or raise an error that is not their fault."""
+    if result is None:
+        return range(len(batch.rows))
+    for error in result.errors.values():
+        if not is_fault_of_rows(error):
+            outcome.failed_table = batch.table
+            raise error
+    rows = result.skipped.union(result.errors)
+    return sorted(rows if sources is None else (source for row in rows for source in sources[row]))
