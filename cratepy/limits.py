@@ -92,8 +92,10 @@ TEMPLATES_CACHED_MAX: Final = 64
 #: A longer pattern of ``to_char`` or ``date_format`` is applied row by row, where the sizes of results are checked.
 PATTERN_KERNEL_PARTS_MAX: Final = 128
 PATTERN_KERNEL_CHARS_MAX: Final = 512
+#: A regular expression that is a choice of at most this many strings selects rows like an IN list.
+PATTERN_VALUES_MAX: Final = 2_048
 #: A longer query, or one whose plan has more nodes, does not share its plan with queries that have other literals.
-PLAN_TEMPLATE_CHARS_MAX: Final = 4_096
+PLAN_TEMPLATE_CHARS_MAX: Final = 16_384
 PLAN_TEMPLATE_NODES_MAX: Final = 4_096
 #: After this many attempts to make a plan template have failed, queries of that shape are just compiled.
 PLAN_TEMPLATE_FAILURES_MAX: Final = 4
@@ -116,6 +118,16 @@ PRIMARY_KEY_GETS_MAX: Final = 10_000
 GET_INLINE_KEYS: Final = 128
 #: The bytes that a lookup may unpack or index on the event loop, in about a millisecond; more on a worker thread.
 COLD_INLINE_BYTES: Final = 512 * KIB
+#: The estimated work, in nanoseconds, that one fragment of a query may do on the event loop; more on a worker thread.
+INLINE_FRAGMENT_WORK_NS: Final = 4_000_000
+#: After this much such work, the event loop serves its other tasks and sockets before the next fragment.
+INLINE_TURN_WORK_NS: Final = 8_000_000
+#: The turns of the event loop that a short fragment waits for, before it takes a worker thread instead.
+INLINE_TURNS_AWAITED_MAX: Final = 16
+#: The executions that stay on worker threads after a fragment has met values too large for the event loop.
+INLINE_PAUSE_RUNS: Final = 16
+#: The sets of applied conditions for which a bound program keeps its remaining operators.
+PROGRAM_VARIANTS_MAX: Final = 8
 
 #: Pairs of edges that may cross in one comparison of shapes: about a second, and far more than two countries need.
 SHAPE_CHECKS_MAX: Final = 300_000
@@ -392,6 +404,8 @@ RESUMABLE_ROWS_MAX: Final = 4_000_000
 RESUMABLE_BYTES_MAX: Final = 512 * MIB
 #: A larger batch on a data stream is split. This is far below TRANSPORT_FRAME_BYTES_MAX.
 STREAM_BATCH_BYTES: Final = 8 * MIB
+#: An encoded fragment takes one entry of its cache for each of this many bytes.
+KEPT_FRAGMENT_BYTES: Final = 4 * KIB
 #: A batch with more bytes than this is compacted for another node on a worker thread.
 COMPACT_INLINE_BYTES_MAX: Final = 128 * KIB
 #: Bytes that an exchange input may spill to its file.
@@ -497,6 +511,8 @@ UPDATE_BYTES: Final = 16 * MIB
 UPDATE_FIRST_ROWS: Final = 1024
 #: Batches up to this many rows are written on the event loop; larger ones on a worker thread.
 WRITE_INLINE_ROWS: Final = 16
+#: The same for the rows of one message from another node, which arrive complete.
+WRITE_REMOTE_INLINE_ROWS: Final = 250
 #: The rows, and the values, of an INSERT that is written as tuples on the event loop, at 15 to 30 µs a row.
 FEW_ROWS_MAX: Final = 64
 FEW_ROWS_VALUES_MAX: Final = 1_024
@@ -753,7 +769,7 @@ REPLICA_REPORT_RETRY_S: Final = 0.1
 #: The first and the longest delay between attempts to reach a replica.
 REPLICA_RETRY_FIRST_S: Final = 0.02
 REPLICA_RETRY_MAX_S: Final = 1.0
-#: The delay after which a replica is sent the global checkpoint when there are no new operations to carry it.
+#: The average delay after which a replica is sent the global checkpoint when no new operations carry it.
 REPLICA_NEWS_S: Final = 0.05
 #: Bytes of operations sent to a replica in one frame. A larger operation is sent alone.
 REPLICA_FRAME_BYTES: Final = 1 * MIB
@@ -1373,8 +1389,9 @@ PROMQL_QUERY_CHARS_MAX: Final = 256 * KIB
 PROMQL_TOKENS_MAX: Final = 5_000
 PROMQL_OPERATORS_MAX: Final = 128
 PROMQL_NESTING_MAX: Final = 50
-#: A query with more tokens is not parsed on the event loop while it is compiled.
+#: A query with more tokens or characters is not parsed on the event loop while it is compiled.
 PROMQL_INLINE_TOKENS_MAX: Final = 120
+PROMQL_INLINE_CHARS_MAX: Final = 1_000
 #: The characters of the queries whose syntax trees are kept.
 PROMQL_PARSED_CHARS_MAX: Final = 1 * MIB
 #: The steps of a query or of a subquery. The HTTP API allows fewer, as Prometheus does.
@@ -1450,6 +1467,8 @@ DICTIONARY_VALUES_MAX: Final = 500_000
 CACHE_ORDERS_MAX: Final = 2_048
 #: Values of an IN list that are looked up in block indexes.
 INDEX_VALUES_MAX: Final = 16
+#: Values of an IN list that are looked up in a block's posting lists. For more, comparing all rows is faster.
+POSTINGS_VALUES_MAX: Final = 256
 #: Fragments over more rows are throttled: one runs for each HEAVY_FRAGMENT_BYTES of the engine's pool, and at least
 #: two.
 HEAVY_FRAGMENT_ROWS: Final = 4_000_000
