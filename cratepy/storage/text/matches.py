@@ -1,16 +1,20 @@
 """Represents the rows that match a search, without scores or columns: their count and their positions in each block.
 
 The index counts a hit in a few nanoseconds but lists one in a few hundred. Large results are therefore listed lazily,
-only for the blocks that are requested.
+only for the blocks that are requested. A segment never changes, so each block's hits are then kept in the column cache:
+a dashboard that repeats its search lists only those of new blocks.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from functools import cache, partial
 from typing import TYPE_CHECKING, Final
 
+import msgspec
 import numpy as np
 
+from cratepy.model.catalog.full_text import TextQuery
 from cratepy.storage.segment.segment import LiveSegment
 from cratepy.storage.text.failures import translating_errors
 from cratepy.storage.text.hits import hit_count, matching_rows, rows_within
@@ -23,41 +27,50 @@ if TYPE_CHECKING:
 #: Below this average number of hits per block, a query per block costs more than listing all hits.
 _BLOCK_HITS_MIN: Final = 2_048
 _NO_ROWS: Final[np.ndarray] = np.empty(0, np.int64)
+#: Fewer hits are listed again in about the time that looking up their blocks in the cache would take.
+_CACHED_HITS_MIN: Final = 256
+#: The memory of a cache entry, apart from its positions and the text of its queries.
+_ENTRY_BYTES: Final = 512
+
+#: Returns the matching rows of a segment from a start to an end, relative to the start. Deleted rows may be included.
+_ListRows = Callable[[int, int, int], np.ndarray]
 
 
 class Matches:
     """The rows of a fixed list of segments that match a search. Usable on any thread."""
 
-    def __init__(self, segments: Sequence[LiveSegment]) -> None:
+    def __init__(self, segments: Sequence[LiveSegment], queries: tuple[TextQuery, ...] | None) -> None:
+        """``queries`` identify the search in the cache. They are None if a row's match depends on other rows."""
         self.segments = segments
         #: The number of matching live rows.
         self.count = 0
+        self._key = None if queries is None else msgspec.msgpack.encode(queries)
         self._ordinals = {id(live): ordinal for ordinal, live in enumerate(segments)}
-        self._listed: dict[int, np.ndarray] = {}
-        #: The segments whose hits are listed lazily, by ordinal: their group, its query, and whether most rows match.
-        self._unlisted: dict[int, tuple[SearchableGroup, BuiltQuery, bool]] = {}
-        self._whole: set[int] = set()
+        #: For each segment that may have matches, by ordinal: how to list them, or None if all its rows match.
+        self._listers: dict[int, _ListRows | None] = {}
 
     def add(self, group: SearchableGroup | None, ordinals: Sequence[int], query: BuiltQuery) -> None:
-        """Run the query on the segments ``ordinals``, record their matches and add their number to ``count``.
+        """Run the query on the segments ``ordinals``, and add the number of their matches to ``count``.
 
-        If there are many matches, they are only counted now, and :meth:`positions` lists them later. ``group`` is None
-        for segments without an index; all their live rows then match, unless the query is NOTHING.
+        The matches are usually only counted now, and :meth:`positions` lists them later. ``group`` is None for segments
+        without an index; all their live rows then match, unless the query is NOTHING.
         """
         if query is NOTHING:
             return
         if query is EVERYTHING or group is None:
-            self._whole.update(ordinals)
+            self._listers |= dict.fromkeys(ordinals)
             self.count += sum(self.segments[ordinal].live_count for ordinal in ordinals)
             return
         blocks = sum(len(self.segments[ordinal].segment.blocks) for ordinal in ordinals)
         count = hit_count(group, query)
         if group.honours_deletes and group.tie_bases and count >= _BLOCK_HITS_MIN * blocks:
-            self._unlisted |= dict.fromkeys(ordinals, (group, query, 2 * count > group.documents))
+            lister: _ListRows = partial(rows_within, group, query, is_common=2 * count > group.documents)
         else:
-            listed = matching_rows(group, self.segments, query, count)
-            self._listed |= listed
-            count = sum(map(len, listed.values()))
+            list_all = cache(partial(matching_rows, group, self.segments, query, count))
+            lister = partial(_pick_rows, list_all)
+            if not group.honours_deletes or count < _CACHED_HITS_MIN:
+                ordinals, count = list(list_all()), sum(map(len, list_all().values()))
+        self._listers |= dict.fromkeys(ordinals, lister)
         self.count += count
 
     def positions(self, block: LiveBlock) -> np.ndarray | None:
@@ -65,13 +78,24 @@ class Matches:
 
         None is returned only if the query matches the whole segment without a search. Raises TextIndexFailed.
         """
-        ordinal = self._ordinals[id(block.live)]
-        if ordinal in self._whole:
+        ordinal, key = self._ordinals[id(block.live)], self._key
+        if ordinal not in self._listers:
+            return np.empty(0, np.uint16)
+        if (lister := self._listers[ordinal]) is None:
             return None
-        start, end = block.live.segment.starts[block.index : block.index + 2]
-        if ordinal in self._unlisted:
-            group, query, is_common = self._unlisted[ordinal]
+
+        def list_positions() -> tuple[np.ndarray, int]:
             with translating_errors("the search failed"):
-                return block.live_positions(rows_within(group, query, ordinal, start, end, is_common=is_common))
-        rows = self._listed.get(ordinal, _NO_ROWS)
-        return block.live_positions(rows[rows.searchsorted(start) : rows.searchsorted(end)] - start)
+                found = block.live_positions(lister(ordinal, *block.live.segment.starts[block.index : block.index + 2]))
+            found.flags.writeable = False
+            return found, found.nbytes + len(key or b"") + _ENTRY_BYTES
+
+        if key is None or self.count < _CACHED_HITS_MIN:
+            return list_positions()[0]
+        return block.compute_cached("_seq_no", ("matches", key), list_positions)
+
+
+def _pick_rows(list_all: Callable[[], dict[int, np.ndarray]], ordinal: int, start: int, end: int) -> np.ndarray:
+    """Return a segment's matches from ``start`` to ``end``, relative to the start, from those of all segments."""
+    rows = list_all().get(ordinal, _NO_ROWS)
+    return rows[rows.searchsorted(start) : rows.searchsorted(end)] - start

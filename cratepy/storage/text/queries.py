@@ -325,6 +325,17 @@ class QueryBuilder:
         )
 
 
+def is_self_contained(query: TextQuery) -> bool:
+    """Return True if whether a row matches depends only on the query and the row's segment.
+
+    Words that are expanded to a limited number of terms depend on the other segments, and a named analyzer can change.
+    """
+    if not isinstance(query, MatchQuery):
+        return True
+    options = match_options(query.kind, query.options)
+    return options.fuzziness is None and options.kind != "phrase_prefix" and options.analyzer is None
+
+
 def _is_term(text: str) -> bool:
     """Return True if the text is short enough to be an index term."""
     return len(text) <= TERM_BYTES_MAX // 4 or len(text.encode()) <= TERM_BYTES_MAX

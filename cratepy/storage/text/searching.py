@@ -20,7 +20,7 @@ from cratepy.storage.text.fetching import ColumnFetcher
 from cratepy.storage.text.fields import text_fields
 from cratepy.storage.text.hits import BestHit, Hits, matching_rows, scored_rows, top_k_rows
 from cratepy.storage.text.matches import Matches
-from cratepy.storage.text.queries import EVERYTHING, NOTHING, Always, BuiltQuery, QueryBuilder
+from cratepy.storage.text.queries import EVERYTHING, NOTHING, Always, BuiltQuery, QueryBuilder, is_self_contained
 from cratepy.storage.text.top_k import SCORE
 from cratepy.storage.text.view import SearchableGroup, TextView
 
@@ -200,7 +200,8 @@ class _Search:
 
     def matches(self) -> Matches:
         """Return the rows of all segments that match the required queries."""
-        found = Matches(self._segments)
+        required = self._request.queries[: self._request.required]
+        found = Matches(self._segments, required if all(map(is_self_contained, required)) else None)
         for part in self._groups:
             found.add(part.group, part.ordinals, self._required_query(part)[0])
         return found

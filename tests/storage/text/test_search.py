@@ -443,3 +443,36 @@ def test_matches_are_the_rows_of_a_search(tmp_path, monkeypatch, hits_min, are_d
         blocks = shard.blocks_of(matches, ())
         assert [one for block in blocks for one in block.column("_id", matches.positions(block)).to_pylist()] == wanted
         assert matches.count == len(wanted)
+
+
+def _matching_ids(shard: Shard, query: MatchQuery) -> list[str]:
+    matches = shard.matches(SearchRequest(queries=(query,), required=1, sources=()))
+    blocks = shard.blocks_of(matches, ())
+    return [one for block in blocks for one in block.column("_id", matches.positions(block)).to_pylist()]
+
+
+@pytest.mark.parametrize("hits_min", [0, 2_048], ids=["block by block", "at once"])
+def test_the_hits_of_a_block_are_listed_once_and_follow_deletes(tmp_path, monkeypatch, hits_min):
+    monkeypatch.setattr("cratepy.storage.text.matches._BLOCK_HITS_MIN", hits_min)
+    monkeypatch.setattr("cratepy.storage.text.matches._CACHED_HITS_MIN", 0)
+    shard, chance = open_shard(tmp_path / "s", definition=fulltext()), random.Random(5)
+    for part in range(4):
+        shard.write(insert({f"{part}/{n}": (n, " ".join(chance.choices("aabc", k=2))) for n in range(30)}))
+        shard.write(delete(*sorted({f"{chance.randrange(part + 1)}/{chance.randrange(30)}" for _ in range(5)})))
+        shard.refresh()
+        wanted = {word: found(shard, match(word)) for word in "ab"}
+        assert {word: _matching_ids(shard, match(word)) for word in "ab"} == wanted
+        with monkeypatch.context() as patch:
+            for name in ("matching_rows", "rows_within"):
+                patch.setattr(f"cratepy.storage.text.matches.{name}", lambda *_, **__: pytest.fail("listed again"))
+            assert {word: _matching_ids(shard, match(word)) for word in "ab"} == wanted
+
+
+def test_the_hits_of_expanded_words_are_not_kept(tmp_path, monkeypatch):
+    monkeypatch.setattr("cratepy.storage.text.matches._CACHED_HITS_MIN", 0)
+    shard = shard_of(tmp_path, {"old": "abc"})
+    query = msgspec.structs.replace(match("a"), kind="phrase_prefix", options=(("max_expansions", "1"),))
+    assert _matching_ids(shard, query) == ["old"]
+    shard.write(insert({"new": (0, "aaa")}))
+    shard.refresh()
+    assert _matching_ids(shard, query) == found(shard, query) == ["new"]
