@@ -16,7 +16,7 @@ import pyarrow as pa
 from cratepy.records import dataclass
 from cratepy.types.arrow import from_arrow, to_arrow
 from cratepy.types.data_types import DataType
-from cratepy.types.fixed_width import is_fixed_width, view_numbers
+from cratepy.types.fixed_width import is_fixed_width, unpack_booleans, unpack_validity, view_numbers
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,6 +43,9 @@ def row_of_kernel(
 
 def to_mask(booleans: pa.Array) -> np.ndarray:
     """Convert a boolean Arrow array to a NumPy array, with NULL as False."""
+    if type(booleans) is pa.BooleanArray:
+        values, is_valid = unpack_booleans(booleans), unpack_validity(booleans)
+        return values if is_valid is None else values & is_valid
     found: np.ndarray = (booleans.fill_null(False) if booleans.null_count else booleans).to_numpy(zero_copy_only=False)
     return found
 
@@ -51,6 +54,8 @@ def to_numbers(array: pa.Array) -> np.ndarray:
     """Convert a numeric or timestamp Arrow array to a NumPy array, with NULL as 0 and timestamps as integers."""
     if is_fixed_width(array.type) and array.type != pa.date32() and not array.null_count:
         return view_numbers(array)
+    if isinstance(array, pa.Array) and is_fixed_width(array.type) and array.type != pa.date32():
+        return np.where(unpack_validity(array), view_numbers(array), 0)  # type: ignore[arg-type]
     plain = array.view(pa.int64()) if pa.types.is_timestamp(array.type) else array
     found: np.ndarray = (plain.fill_null(0) if plain.null_count else plain).to_numpy()
     return found

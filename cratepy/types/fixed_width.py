@@ -49,7 +49,25 @@ def is_constant(array: pa.Array) -> bool:
 
 def to_numpy(array: pa.Array) -> tuple[np.ndarray, np.ndarray | None]:
     """Return a fixed-width array's values, and a mask of those that are not NULL (None if all are)."""
-    return view_numbers(array), array.is_valid().to_numpy(zero_copy_only=False) if array.null_count else None
+    return view_numbers(array), unpack_validity(array)
+
+
+def unpack_validity(array: pa.Array) -> np.ndarray | None:
+    """Return a mask of the rows of any array that are not NULL, or None if all are."""
+    if not (nulls := array.null_count):
+        return None
+    return np.zeros(nulls, bool) if nulls == len(array) else _unpack_bits(array, 0)
+
+
+def unpack_booleans(array: pa.Array) -> np.ndarray:
+    """Return the values of a boolean array. A NULL has an arbitrary value."""
+    return _unpack_bits(array, 1) if len(array) else np.zeros(0, bool)
+
+
+def _unpack_bits(array: pa.Array, buffer_index: int) -> np.ndarray:
+    first, skipped = divmod(array.offset, 8)
+    bits = np.frombuffer(array.buffers()[buffer_index], np.uint8, offset=first)
+    return np.unpackbits(bits, count=skipped + len(array), bitorder="little")[skipped:].view(bool)
 
 
 def from_numpy(numbers: np.ndarray, kind: pa.DataType, is_valid: np.ndarray | None = None) -> pa.Array:

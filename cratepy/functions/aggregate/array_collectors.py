@@ -41,6 +41,7 @@ from cratepy.records import dataclass
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import arrow_type, from_arrow, to_arrow
 from cratepy.types.data_types import CONSTRUCTED_KINDS, DOUBLE, DataType, TypeKind
+from cratepy.types.fixed_width import from_numpy, view_numbers
 from cratepy.types.registry import ORDERED_AS_TEXT
 
 #: A function from a list array, with one list per group, to an array with one result per group.
@@ -60,6 +61,8 @@ COLLECTORS_OF_ALL_ARGUMENTS: Final[dict[str, Callable[..., Any]]] = {
     "rollup": lambda lists: _MERGERS[lists.type.value_type.value_type](lists),
 }
 
+#: A call for each group costs little beside sorting groups that are larger than this.
+_PADDED_WIDTH_MAX: Final = 128
 _NUMBERS: Final = frozenset(
     {TypeKind.BYTE, TypeKind.SMALLINT, TypeKind.INTEGER, TypeKind.BIGINT, TypeKind.REAL, TypeKind.DOUBLE}
 )
@@ -132,6 +135,9 @@ class _Groups:
 
 def _list_offsets(lists: Any) -> Any:
     """Return the offsets of the lists of a list array, starting at 0 and counting a NULL list as empty."""
+    if len(lists) and not lists.null_count:
+        offsets = view_numbers(lists.offsets)
+        return np.subtract(offsets, offsets[0], dtype=np.int64)
     lengths = pc.fill_null(pc.list_value_length(lists), 0).to_numpy(zero_copy_only=False)
     return np.concatenate(([0], np.cumsum(lengths, dtype=np.int64)))
 
@@ -166,7 +172,16 @@ def _null_lists_to_empty(lists: Any) -> Any:
 
 def _sort_groups(groups: _Groups) -> Any:
     """Return a NumPy array of the values with each group sorted in ascending order, NaN last."""
-    values = np.array(groups.values.to_numpy(zero_copy_only=False))
+    values, sizes = np.array(to_numbers(groups.values)), groups.sizes
+    if 0 < (width := int(sizes.max(initial=0))) <= _PADDED_WIDTH_MAX and width * groups.count <= 2 * len(values):
+        # Groups of similar sizes are sorted in one call, as the rows of a table that is padded with the greatest value.
+        table = np.full(
+            (groups.count, width), np.nan if values.dtype.kind == "f" else np.iinfo(values.dtype).max, values.dtype
+        )
+        is_used = np.arange(width) < sizes[:, None]
+        table[is_used] = values
+        table.sort(axis=1)
+        return table[is_used]
     for start, end in itertools.pairwise(groups.bounds.tolist()):
         if end - start > 1:
             values[start:end].sort()
@@ -187,9 +202,9 @@ def _make_percentile(wanted: Any, result: DataType) -> ArrayCollector:
         ordered, starts, sizes = _sort_groups(groups), groups.bounds[:-1], groups.sizes
         # Positions of empty groups lie anywhere in the values; they are masked below.
         places = [np.minimum((fraction * sizes).astype(np.int64), sizes - 1) for fraction in fractions]
-        picked = [ordered[np.clip(starts + place, 0, len(ordered) - 1)].astype(np.float64) for place in places]
+        picked = [ordered.take(starts + place, mode="clip").astype(np.float64) for place in places]
         if result.kind != TypeKind.ARRAY:
-            return pa.array(picked[0], mask=is_empty)
+            return from_numpy(picked[0], pa.float64(), ~is_empty)
         rows = np.stack(picked, axis=1)[~is_empty].ravel()
         ends = np.concatenate(([0], np.cumsum(np.where(is_empty, 0, len(fractions)))))
         return pa.ListArray.from_arrays(pa.array(ends, pa.int32()), pa.array(rows), mask=pa.array(is_empty))
@@ -214,7 +229,7 @@ def _median(lists: Any) -> Any:
     else:
         pairs = zip(ordered[low].tolist(), ordered[high].tolist(), strict=True)
         found[filled] = [(left + right) / 2 for left, right in pairs]
-    return pa.array(found, mask=sizes == 0)
+    return from_numpy(found, pa.float64(), sizes > 0)
 
 
 def _sort_values(groups: _Groups) -> Any:
@@ -223,7 +238,7 @@ def _sort_values(groups: _Groups) -> Any:
     if pa.types.is_timestamp(kind):
         return pa.array(_sort_groups(_Groups(groups.values.view(pa.int64()), groups.bounds))).view(kind)
     if pa.types.is_integer(kind) or pa.types.is_floating(kind):
-        return pa.array(_sort_groups(groups))
+        return from_numpy(_sort_groups(groups), kind)
     rows = pa.table({"group": np.arange(groups.count).repeat(groups.sizes), "value": groups.values})
     return groups.values.take(pc.sort_indices(rows, [("group", "ascending"), ("value", "ascending")]))
 
@@ -237,17 +252,17 @@ def _find_percentiles(wanted: Any, is_descending: bool, result: DataType, lists:
     starts, sizes = groups.bounds[:-1][is_filled, None], groups.sizes[is_filled, None]
     is_null, fractions = np.tile(np.isnan(fractions), len(sizes)), np.nan_to_num(fractions)
 
-    def pick(ranks: Any) -> Any:
-        positions = starts + (sizes - 1 - ranks if is_descending else ranks).astype(np.int64)
-        return ordered.take(pa.array(positions.ravel(), mask=is_null))
+    def locate(ranks: Any) -> Any:
+        return (starts + (sizes - 1 - ranks if is_descending else ranks).astype(np.int64)).ravel()
 
     if is_continuous:
         ranks = fractions * (sizes - 1)
-        low, high, shares = to_numbers(pick(np.floor(ranks))), to_numbers(pick(np.ceil(ranks))), ranks.ravel() % 1
+        numbers, shares = to_numbers(ordered), ranks.ravel() % 1
+        low, high = numbers.take(locate(np.floor(ranks))), numbers.take(locate(np.ceil(ranks)))
         with np.errstate(all="ignore"):
-            found = pa.array(np.where(shares == 0, low, low + shares * (high - low)), mask=is_null)
+            found = from_numpy(np.where(shares == 0, low, low + shares * (high - low)), pa.float64(), ~is_null)
     else:
-        found = pick(np.maximum(np.ceil(fractions * sizes) - 1, 0))
+        found = ordered.take(from_numpy(locate(np.maximum(np.ceil(fractions * sizes) - 1, 0)), pa.int64(), ~is_null))
     if not isinstance(wanted, list):
         return _spread_over_groups(found, is_filled) if wanted is not None else pa.nulls(len(lists), arrow_type(result))
     offsets = pa.array(np.append(0, (is_filled * len(fractions)).cumsum()), pa.int32())
@@ -273,7 +288,7 @@ def _find_modes(is_descending: bool, lists: Any) -> Any:
 
 def _spread_over_groups(values: Any, is_filled: Any) -> Any:
     """Return a value for each group, given those of the groups that ``is_filled`` marks. The others get NULL."""
-    return values.take(pa.array(is_filled.cumsum() - 1, mask=~is_filled))
+    return values if is_filled.all() else values.take(pa.array(is_filled.cumsum() - 1, mask=~is_filled))
 
 
 # --- partial moments -------------------------------------------------------------------------------------------------

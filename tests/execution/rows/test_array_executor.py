@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import math
 import random
+from collections import Counter
 from collections.abc import Iterator
+from decimal import ROUND_HALF_UP, Decimal
 from typing import Any
 
 import msgspec
@@ -27,8 +29,9 @@ from cratepy.execution.scan.sources import leaves
 from cratepy.model.plan.plans import NO_STATEMENT, StatementContext
 from cratepy.model.plan.relations import OutputColumn, Relation, output_columns
 from cratepy.sql.plan.optimizer import optimize
+from cratepy.storage.chunks.column_cache import take_rows
 from cratepy.types.arrow import to_arrow
-from cratepy.types.data_types import DataType, TypeKind, array_of
+from cratepy.types.data_types import TEXT, DataType, TypeKind, array_of
 from cratepy.types.memory_checks import TooLargeForEventLoop, call_on_event_loop
 from cratepy.types.registry import DEFINITIONS
 from tests import effort
@@ -241,6 +244,33 @@ def _run(sql: str, rows: list[Row], context: StatementContext = NO_STATEMENT) ->
     relation = _plan(sql)
     found = try_run_on_arrays(relation, _to_inputs(relation, rows), context)
     return None if found is None else [row for batch in found for row in rows_of_batch(batch, output_columns(relation))]
+
+
+@pytest.mark.parametrize("digits", [0, 2, 7, 14])
+def test_doubles_are_rounded_as_their_decimals_are(digits: int) -> None:
+    chance = random.Random(digits)
+    halves = [(chance.randrange(-(10**size), 10**size) + 0.5) / 10**digits for size in range(14) for _ in range(12)]
+    values = [math.nextafter(half, towards) for half in halves for towards in (-math.inf, half, math.inf)]
+    values += [0.0, -0.0, 1e-30, *(round(half, digits) for half in halves)]
+    found = _run(f"SELECT round(x::numeric, {digits}) FROM t", [{"x": value} for value in values])
+    step = Decimal(1).scaleb(-digits)
+    assert [Decimal(text) for (text,) in found or ()] == [
+        Decimal(repr(x)).quantize(step, ROUND_HALF_UP) for x in values
+    ]
+
+
+@pytest.mark.parametrize("distinct", [1, 40, 450, 3_000])
+def test_many_strings_are_grouped_by_their_bytes(distinct: int) -> None:
+    chance = random.Random(distinct)
+    texts = [f"{'a long prefix ' * (number % 2)}{chance.random():.6f}" for number in range(distinct)]
+    column = to_arrow(texts, TEXT)
+    rows = np.array(chance.choices(range(distinct), k=6_000))
+    # The halves have different views of the same strings.
+    halves = [pa.record_batch([take_rows(column, half)], ["w"]) for half in np.split(rows, 2)]
+    program = compile_arrays(_plan("SELECT w, count(*) FROM t GROUP BY 1"))
+    assert program is not None
+    found = program.run([pa.concat_batches(halves)], NO_STATEMENT).to_pydict().values()
+    assert list(zip(*found, strict=True)) == sorted(Counter(texts[row] for row in rows).items())
 
 
 def test_one_program_serves_equal_plans_and_all_values_of_their_parameters() -> None:

@@ -71,7 +71,7 @@ _SUMMARIES: Final = {
     **MOMENT_MERGERS,
     **{name: COLLECTORS_OF_ALL_ARGUMENTS[name] for name in ("counter_agg", "time_weight", "_merge_summary_parts")},
 }
-#: Some collectors sort each group with a call of its own, which takes the time of this share of a value in Python.
+#: Some collectors sort each group with a call of its own. This many take as long as one value in Python.
 _GROUPS_PER_PYTHON_VALUE: Final = 8
 
 

@@ -16,7 +16,7 @@ import numpy as np
 from cratepy import limits
 from cratepy.execution.batches import copied_bytes
 from cratepy.execution.engine.rendering.quantified import compares_like_python, membership_kernel
-from cratepy.execution.rows.arrays.operations import find_cast_operation, find_operation
+from cratepy.execution.rows.arrays.operations import find_cast_operation, find_operation, round_to_numerics
 from cratepy.execution.rows.arrays.row_calls import ComputeRows, call_by_rows, find_kernel, find_row_function
 from cratepy.execution.rows.arrays.vectors import (
     DTYPES,
@@ -61,7 +61,7 @@ from cratepy.model.plan.walk import (
     subexpressions,
 )
 from cratepy.types.arrow import arrow_type
-from cratepy.types.data_types import BOOLEAN, TypeKind
+from cratepy.types.data_types import BOOLEAN, DOUBLE, NUMERIC, TypeKind
 from cratepy.types.memory_checks import require_worker_thread
 from cratepy.types.value_sizes import value_bytes
 
@@ -75,6 +75,9 @@ _LINEAR_KERNELS: Final = frozenset({"op_~", "op_~*", "_postgres_match", "regexp_
 #: Any other function of numerics may work on thousands of digits, so that one of its rows counts as several.
 _CHEAP_ON_NUMERICS: Final = frozenset({"round", "trunc", "ceil", "floor", "abs", "op_+", "op_-", "op_/", "op_negate"})
 _NUMERIC_ROW_COST: Final = 8
+#: Doubles are rounded with NumPy to at most this many digits. A few rows of that count as one value in Python.
+_ROUNDED_DIGITS_MAX: Final = 14
+_ROUNDED_ROWS_PER_VALUE: Final = 4
 #: Bound operands become columns with ids below this one.
 _OPERAND_IDS: Final = -(2**60)
 #: An IN list of up to this many numbers is compared item by item.
@@ -114,6 +117,10 @@ def compile_expression(expression: Expression) -> Compute:
             return _compile_in_list(expression)
         case Call() if expression.function in _SPECIAL_FORMS:
             return _compile_special_form(expression)
+        case Call("round", (Cast(argument, is_try=False) as cast, Literal(int(digits)))) if (
+            argument.type == DOUBLE and cast.type == expression.type == NUMERIC and 0 <= digits <= _ROUNDED_DIGITS_MAX
+        ):
+            return _compile_rounding(expression, cast, digits)
         case Call() | Cast():
             return _compile_call(expression)
     raise NeedsEngine
@@ -345,6 +352,21 @@ def _compile_call(expression: Call | Cast) -> Compute:
             if (found := implementation(*arguments)) is not None:
                 return found
         return call_by_rows(by_rows, arguments, types, result=expression.type, cost=cost, run=batch.run)
+
+    return compute
+
+
+def _compile_rounding(call: Call, cast: Cast, digits: int) -> Compute:
+    """Compile the usual way to round a double for a chart, which would otherwise make two decimals for each row."""
+    compute_numbers = compile_expression(cast.argument)
+    compute_slowly = _compile_call(
+        Call(call.function, (Cast(Column(0, "", DOUBLE), NUMERIC), call.arguments[1]), NUMERIC)
+    )
+
+    def compute(batch: VectorBatch) -> Vector:
+        batch.run.spend_in_python(batch.count // _ROUNDED_ROWS_PER_VALUE)
+        numbers = compute_numbers(batch)
+        return round_to_numerics(digits, numbers) or compute_slowly(VectorBatch({0: numbers}, batch.count, batch.run))
 
     return compute
 

@@ -16,7 +16,6 @@ import pyarrow as pa
 from cratepy.errors import CrateError
 from cratepy.execution.batches import distinct_values
 from cratepy.execution.rows.arrays.ordering import (
-    RUN_ROWS_MIN,
     find_run_starts,
     invert_order,
     measure_runs,
@@ -30,8 +29,12 @@ from cratepy.functions.time_buckets import TimeBucket
 from cratepy.model.plan.plans import NO_STATEMENT
 from cratepy.types.fixed_width import from_numpy, view_numbers
 
+#: Runs of equal values are worth finding if they have this many rows on average.
+_RUN_ROWS_MIN: Final = 4
 #: An array with this many counters is cheaper than a hash table, however few rows there are.
 _DENSE_CODES_MIN: Final = 4_096
+#: Up to this many integers are sorted in less time than Arrow needs to hash them.
+_SORTED_NUMBERS_MAX: Final = 4_096
 
 
 class KeyCodes(msgspec.Struct, frozen=True):
@@ -122,13 +125,19 @@ def encode_key(vector: Vector) -> KeyCodes:
 def _rank_integers(numbers: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
     """Return the distinct 64-bit integers in ascending order, and each number's index among them.
 
-    Only the first number of a run is hashed, such as the buckets of rows in time order.
+    Only the first number of a run is looked at, such as the buckets of rows in time order.
     """
     starts, lengths = find_run_starts(numbers[1:] != numbers[:-1]), None
-    if len(starts) * RUN_ROWS_MIN <= len(numbers):
+    if len(starts) * _RUN_ROWS_MIN <= len(numbers):
         numbers, lengths = numbers.take(starts), measure_runs(starts, len(numbers))
     if (numbers[1:] > numbers[:-1]).all():
         distinct, ranks = numbers, np.arange(len(numbers))
+    elif len(numbers) <= _SORTED_NUMBERS_MAX:
+        order = numbers.argsort()
+        ordered, ranks = numbers.take(order), np.zeros(len(numbers), np.intp)
+        changes = ordered[1:] != ordered[:-1]
+        ranks[order[1:]] = changes.cumsum()
+        distinct = ordered.take(find_run_starts(changes))
     else:
         found, codes = distinct_values(from_numpy(np.ascontiguousarray(numbers), pa.int64()))
         order = view_numbers(found).argsort()

@@ -32,6 +32,7 @@ from cratepy.model.plan.expressions import Call, Cast
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import arrow_type
 from cratepy.types.data_types import DOUBLE, FLOAT_KINDS, TEXT, DataType, TypeKind
+from cratepy.types.sortable_numbers import encode_sortable
 
 Operation = Callable[..., Vector | None]
 
@@ -218,3 +219,19 @@ def find_cast_operation(cast: Cast) -> Operation | None:
         dtype = DTYPES[target.kind]
         return lambda value: Vector(value.values.astype(dtype, copy=False), value.is_valid)
     return None
+
+
+def round_to_numerics(digits: int, numbers: Vector) -> Vector | None:
+    """Compute ``round(x::numeric, digits)`` for doubles, if the results have at most 14 digits.
+
+    The cast gives the shortest decimal that identifies a double. That is at least the halfway point between two results
+    exactly if the double is at least the double of that point, because the point has at most 15 digits.
+    """
+    scale, magnitudes = 10.0**digits, np.abs(numbers.values)
+    whole = np.floor(magnitudes * scale)
+    if not whole.max(initial=0) < 1e14:
+        return None
+    whole += magnitudes >= (whole + 0.5) / scale
+    texts = map(repr, np.copysign(whole / scale, numbers.values).tolist())
+    found = from_array(pa.array(list(map(encode_sortable, texts)), pa.string_view()))
+    return found if numbers.is_valid is None else found.only_where(numbers.is_valid)

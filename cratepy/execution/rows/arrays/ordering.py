@@ -19,10 +19,13 @@ from cratepy.storage.chunks.column_cache import take_rows
 from cratepy.types import lazy_compute as pc
 from cratepy.types.fixed_width import view_numbers
 
-#: Runs of equal values are worth finding if they have this many rows on average.
-RUN_ROWS_MIN: Final = 4
 #: Leading rows are picked before a sort if they are at most one in this many.
 _TOP_SHARE: Final = 4
+#: From this many strings on, their views are compared before their bytes are, in a table with 2^n slots.
+_HASHED_VIEWS_MIN: Final = 1_024
+_SLOT_BITS: Final = 15
+#: 2^64 divided by the golden ratio, as a signed number (Knuth's multiplicative hashing).
+_MIXER: Final = 0x9E3779B97F4A7C15 - 2**64
 _INT64_MAX: Final = 2**63 - 1
 
 
@@ -67,27 +70,47 @@ def rank_values(vector: Vector) -> Vector:
 
 
 def number_values(vector: Vector) -> tuple[pa.Array, np.ndarray]:
-    """Return the distinct values of a vector that has rows and a dictionary, in no order, and each row's index there.
-
-    Only the first of several equal string views in a row is hashed, as in the rows of one series.
-    """
+    """Return the distinct values of a vector with rows and a dictionary, in no order, and each row's index there."""
     dictionary, rows = vector.dictionary, None if vector.array is not None else vector.values
     assert dictionary is not None
     if rows is not None and len(rows) < len(dictionary):
         dictionary, rows = take_rows(dictionary, rows), None
-    lengths = None
     if dictionary.type == pa.string_view() and not dictionary.null_count:
         views = np.frombuffer(dictionary.buffers()[1], np.int64, 2 * len(dictionary), 16 * dictionary.offset)
-        # Each view has two halves, whose two booleans are read as one number.
-        starts = find_run_starts((views[2:] != views[:-2]).view(np.uint16))
-        if len(starts) == 1:
+        if views[0] == views[-2] and views[1] == views[-1] and (views[2:] == views[:-2]).all():
             return dictionary.slice(0, 1), np.zeros(len(vector.values), np.intp)
-        if len(starts) * RUN_ROWS_MIN <= len(dictionary):
-            dictionary, lengths = take_rows(dictionary, starts), measure_runs(starts, len(dictionary))
+        if (repeats := _find_repeated_views(views[::2], views[1::2])) is not None:
+            dictionary, rows = take_rows(dictionary, repeats[0]), repeats[1] if rows is None else repeats[1].take(rows)
     encoded = flatten_strings(dictionary).dictionary_encode(null_encoding="encode")
     numbers = view_numbers(encoded.indices).astype(np.intp)
-    numbers = numbers if lengths is None else numbers.repeat(lengths)
     return encoded.dictionary, numbers if rows is None else numbers.take(rows)
+
+
+def _find_repeated_views(heads: np.ndarray, tails: np.ndarray) -> tuple[np.ndarray, np.ndarray] | None:
+    """Return a few rows that have all the string views, and each row's index among them, or None if that does not pay.
+
+    The arguments are the two halves of each view. Tags repeat their views, so only a few strings have to be hashed.
+    """
+    if len(heads) < _HASHED_VIEWS_MIN:
+        return None
+    sample = heads[:_HASHED_VIEWS_MIN] * _MIXER + tails[:_HASHED_VIEWS_MIN]
+    sample.sort()
+    if np.count_nonzero(sample[1:] != sample[:-1]) * 2 > len(sample):
+        return None
+    slots = heads * _MIXER
+    slots ^= slots >> 29
+    slots += tails
+    slots *= _MIXER
+    slots >>= 64 - _SLOT_BITS  # A negative slot counts from the end of the table.
+    table, positions = np.empty(1 << _SLOT_BITS, np.intp), np.arange(len(heads))
+    table[slots] = positions
+    owners = table.take(slots)
+    # A row whose slot holds another view stands for itself.
+    (others,) = ((heads[owners] != heads) | (tails[owners] != tails)).nonzero()
+    owners[others] = others
+    (kept,) = (owners == positions).nonzero()
+    positions[kept] = np.arange(len(kept))
+    return kept, positions.take(owners)
 
 
 def find_run_starts(changes: np.ndarray) -> np.ndarray:

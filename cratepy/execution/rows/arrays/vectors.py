@@ -21,7 +21,7 @@ from cratepy.execution.rows.executor import VALUES_MAX, NeedsEngine
 from cratepy.model.plan.plans import StatementContext
 from cratepy.storage.chunks.column_cache import take_rows
 from cratepy.types.data_types import FLOAT_KINDS, INTEGER_KINDS, TIMESTAMP_KINDS, DataType, TypeKind
-from cratepy.types.fixed_width import from_numpy, is_fixed_width, view_numbers
+from cratepy.types.fixed_width import from_numpy, is_fixed_width, unpack_booleans, unpack_validity, view_numbers
 from cratepy.types.memory_checks import require_worker_thread
 
 #: Kinds whose values are equal and ordered exactly as the integers that represent them.
@@ -151,22 +151,13 @@ def both(one: np.ndarray | None, other: np.ndarray | None) -> np.ndarray | None:
 
 def from_array(array: pa.Array) -> Vector:
     """Return an Arrow array in execution representation as a vector."""
-    kind, count = array.type, len(array)
-    is_valid = None
-    if array.null_count:
-        is_valid = np.zeros(count, bool) if array.null_count == count else _unpack_bits(array, 0)
+    kind, count, is_valid = array.type, len(array), unpack_validity(array)
     if is_fixed_width(kind):
         numbers = view_numbers(array)
         return Vector(numbers if is_valid is None else np.where(is_valid, numbers, 0), is_valid, array=array)
     if kind == _BOOLEAN:
-        return Vector(_unpack_bits(array, 1) if count else np.zeros(0, bool), is_valid, array=array)
+        return Vector(unpack_booleans(array), is_valid, array=array)
     return Vector(np.arange(count), is_valid, array if count else pa.nulls(1, kind), array=array)
-
-
-def _unpack_bits(array: pa.Array, buffer_index: int) -> np.ndarray:
-    first, skipped = divmod(array.offset, 8)
-    bits = np.frombuffer(array.buffers()[buffer_index], np.uint8, offset=first)
-    return np.unpackbits(bits, count=skipped + len(array), bitorder="little")[skipped:].view(bool)
 
 
 def from_value(value: Any, data_type: DataType) -> Vector:
@@ -191,6 +182,8 @@ def to_array(vector: Vector, kind: pa.DataType) -> pa.Array:
             None if one is None else pa.py_buffer(np.packbits(one, bitorder="little")) for one in (is_valid, values)
         ]
         return pa.Array.from_buffers(kind, len(values), bits)
+    if is_valid is None and len(values) == len(dictionary) == 1:
+        return dictionary
     if is_valid is not None:
         values = np.where(is_valid, values, len(dictionary))
         dictionary = pa.concat_arrays([dictionary, pa.nulls(1, dictionary.type)])
