@@ -497,6 +497,11 @@ UPDATE_BYTES: Final = 16 * MIB
 UPDATE_FIRST_ROWS: Final = 1024
 #: Batches up to this many rows are written on the event loop; larger ones on a worker thread.
 WRITE_INLINE_ROWS: Final = 16
+#: The rows, and the values, of an INSERT that is written as tuples on the event loop, at 15 to 30 µs a row.
+FEW_ROWS_MAX: Final = 64
+FEW_ROWS_VALUES_MAX: Final = 1_024
+#: Up to this many of them travel to other nodes one by one, which is cheaper than making a block of them.
+FEW_ROWS_SENT_SINGLY_MAX: Final = 8
 #: The warnings about converted values that one statement gives.
 WRITE_WARNINGS_MAX: Final = 20
 #: The largest batch, in bytes, that is written on the event loop.
@@ -524,9 +529,9 @@ ID_POOL_REFILL_IDS: Final = 8_192
 ID_POOLS_MAX: Final = 32
 #: Consecutive single rows that go to one shard. This must be a power of two.
 ID_TURN_ROWS_MAX: Final = 1_024
-#: Finding an id for that shard takes one try per shard on average. The most shards, and the most tries for one row.
+#: Ids for the other shards are kept for their turns. The most shards, and the ids that are generated at a time.
 ID_TURN_SHARDS_MAX: Final = 16
-ID_TURN_TRIES_MAX: Final = 64
+ID_TURN_REFILL_IDS: Final = 128
 #: Memory for the stored texts of objects that clients send repeatedly, and the columns that have such texts.
 OBJECT_CACHE_BYTES_MAX: Final = 16 * MIB
 OBJECT_CACHE_COLUMNS_MAX: Final = 64
@@ -641,8 +646,6 @@ INGEST_FEW_LINES_MAX: Final = 100
 INGEST_FEW_VALUES_MAX: Final = 1_000
 INGEST_FEW_TABLES_MAX: Final = 16
 INGEST_FEW_COLUMNS_MAX: Final = 300
-#: The most rows of an agent's batch that are written as single rows.
-INGEST_SINGLE_ROWS_MAX: Final = 8
 #: The smallest remote write whose series are decoded as arrays, and the bytes of it that are decoded at once.
 INGEST_PLAIN_BODY_BYTES_MIN: Final = 8 * KIB
 INGEST_PLAIN_RUN_BYTES: Final = 2 * MIB
@@ -674,6 +677,28 @@ REMOTE_READ_SERIES_MAX: Final = 200_000
 REMOTE_READ_LABEL_BYTES_MAX: Final = 64 * MIB
 #: The responses that a node builds at the same time. Further requests wait.
 REMOTE_READS_MAX: Final = 4
+#: Prometheus' HTTP API: the bytes of a form, the parameters of a request, and the selectors of a list of labels.
+PROMQL_API_FORM_BYTES_MAX: Final = MIB
+PROMQL_API_PARAMETERS_MAX: Final = 1_000
+PROMQL_API_SELECTORS_MAX: Final = 100
+#: The steps of a range query after its first. This is Prometheus' limit.
+PROMQL_API_POINTS_MAX: Final = 11_000
+#: The points that are printed on the event loop, and at once on a thread. A series counts as some points itself.
+PROMQL_API_INLINE_POINTS: Final = 4_000
+PROMQL_API_SLICE_POINTS: Final = 50_000
+PROMQL_API_SERIES_POINTS: Final = 16
+#: The bytes of a form that is parsed, and of a reply that is compressed, on the event loop.
+PROMQL_API_INLINE_FORM_BYTES: Final = 4 * KIB
+PROMQL_API_INLINE_REPLY_BYTES: Final = 96 * KIB
+#: A shorter reply is not compressed.
+PROMQL_API_GZIP_BYTES_MIN: Final = KIB
+#: A request's ``timeout`` beyond this is the same as none.
+PROMQL_API_TIMEOUT_MS_MAX: Final = 2**31 - 1
+#: The exemplars of one reply.
+PROMQL_API_EXEMPLARS_MAX: Final = 100_000
+#: The names of a selector, and the words of each, by which OpenTelemetry's metrics are narrowed before they are named.
+PROMQL_OTLP_NAMES_MAX: Final = 20
+PROMQL_OTLP_WORDS_MAX: Final = 10
 
 # --- storage ---------------------------------------------------------------------------------------------------------
 #: Bytes of rows not yet in a segment, over all shards of a node; writers wait above it.
@@ -853,8 +878,8 @@ SCRUB_CHUNK_BYTES: Final = 1 * MIB
 #: If a translog fsync takes this long while others wait, another thread starts syncing; and the most such threads.
 COMMIT_PATIENCE_S: Final = 0.005
 COMMIT_HELPERS_MAX: Final = 3
-#: After a commit for this many writers, the syncs of one turn of the event loop are requested together.
-COMMIT_SIBLINGS_MIN: Final = 3
+#: After this many turns without a write, the event loop stops looking for syncs to request at the end of each.
+COMMIT_IDLE_TURNS_MAX: Final = 200
 #: Callers waiting for group commits of a node.
 DURABILITY_WAITERS_MAX: Final = 65_536
 
