@@ -55,7 +55,7 @@ def to_numbers(array: pa.Array) -> np.ndarray:
     if is_fixed_width(array.type) and array.type != pa.date32() and not array.null_count:
         return view_numbers(array)
     if isinstance(array, pa.Array) and is_fixed_width(array.type) and array.type != pa.date32():
-        return np.where(unpack_validity(array), view_numbers(array), 0)  # type: ignore[arg-type]
+        return np.where(unpack_validity(array), view_numbers(array), 0)
     plain = array.view(pa.int64()) if pa.types.is_timestamp(array.type) else array
     found: np.ndarray = (plain.fill_null(0) if plain.null_count else plain).to_numpy()
     return found

@@ -167,7 +167,7 @@ def _number_groups(step: Aggregation, block: BlockRows) -> tuple[tuple[np.ndarra
         groups, keys = _find_groups(step, block)
     except NeedsEngine:
         return None, _ARRAY_BYTES  # The rows that cause this may not be among the selected ones.
-    numbers = groups.numbers.astype(np.uint16)
+    numbers: np.ndarray = groups.numbers.astype(np.uint16)
     return (numbers, keys), numbers.nbytes + sum(key.get_total_buffer_size() + _ARRAY_BYTES for key in keys)
 
 

@@ -259,12 +259,12 @@ def test_doubles_are_rounded_as_their_decimals_are(digits: int) -> None:
     ]
 
 
-@pytest.mark.parametrize("distinct", [1, 40, 450, 3_000])
-def test_many_strings_are_grouped_by_their_bytes(distinct: int) -> None:
+@pytest.mark.parametrize(("distinct", "run"), [(1, 1), (40, 1), (40, 50), (3_000, 1)])
+def test_many_strings_are_grouped_by_their_bytes(distinct: int, run: int) -> None:
     chance = random.Random(distinct)
     texts = [f"{'a long prefix ' * (number % 2)}{chance.random():.6f}" for number in range(distinct)]
     column = to_arrow(texts, TEXT)
-    rows = np.array(chance.choices(range(distinct), k=6_000))
+    rows = np.array(chance.choices(range(distinct), k=6_000 // run)).repeat(run)
     # The halves have different views of the same strings.
     halves = [pa.record_batch([take_rows(column, half)], ["w"]) for half in np.split(rows, 2)]
     program = compile_arrays(_plan("SELECT w, count(*) FROM t GROUP BY 1"))

@@ -133,7 +133,7 @@ def pick_positions(
     if counted is not None:
         known, known_before = _list_counted_rows(counted)
         starts, ends = known_before[starts], known_before[ends]
-    ranks = ends - 1 if numbers is None else starts + numbers - 1
+    ranks: np.ndarray = ends - 1 if numbers is None else starts + numbers - 1
     return known.take(ranks, mode="clip"), (ranks >= starts) & (ranks < ends)
 
 

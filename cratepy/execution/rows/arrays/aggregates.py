@@ -199,7 +199,7 @@ def bound_sum(numbers: np.ndarray) -> int:
 def _sum_integers(groups: Groups, vector: Vector) -> Vector:
     if bound_sum(vector.values) >= 2**63:
         raise NeedsEngine
-    sums = np.zeros(len(groups.sizes), np.int64)
+    sums: np.ndarray = np.zeros(len(groups.sizes), np.int64)
     np.add.at(sums, groups.numbers, vector.values.astype(np.int64, copy=False))
     return Vector(sums, _mask_filled(groups))
 
@@ -236,7 +236,8 @@ def _average(groups: Groups, vector: Vector) -> Vector:
 
 def _find_dispersions(groups: Groups, vector: Vector, *, is_sample: bool, is_root: bool) -> Vector:
     """Return variances or standard deviations. Measuring from a value of the group keeps those of equal values 0."""
-    numbers, count = vector.values.astype(np.float64), len(groups.sizes)
+    numbers: np.ndarray = vector.values.astype(np.float64)
+    count = len(groups.sizes)
     origins = np.zeros(count)
     origins[groups.numbers] = numbers
     numbers -= origins.take(groups.numbers)
@@ -244,7 +245,7 @@ def _find_dispersions(groups: Groups, vector: Vector, *, is_sample: bool, is_roo
     squares = np.bincount(groups.numbers, numbers * numbers, count)
     if not np.isfinite(squares).all():
         raise NeedsEngine
-    divisors = groups.sizes - is_sample
+    divisors: np.ndarray = groups.sizes - is_sample
     return Vector(np.sqrt(squares / divisors) if is_root else squares / divisors, divisors > 0)
 
 
@@ -278,7 +279,8 @@ def _call_collector(
     if not len(groups.sizes):
         return from_array(pa.nulls(0, kind))
     run.spend_in_python(len(groups.sizes) // _GROUPS_PER_PYTHON_VALUE)
-    order, offsets = sort_rows([groups.numbers]), np.zeros(len(groups.sizes) + 1, np.int32)
+    order = sort_rows([groups.numbers])
+    offsets: np.ndarray = np.zeros(len(groups.sizes) + 1, np.int32)
     groups.sizes.cumsum(out=offsets[1:])
     is_empty = None if groups.sizes.all() else to_array(Vector(groups.sizes == 0), pa.bool_())
     lists = []

@@ -206,7 +206,8 @@ def _compile_and_or(parts: Sequence[Expression], *, stops_at: bool) -> Compute:
     computes = [compile_for_some_rows(_as_boolean(part)) for part in parts]
 
     def compute(batch: VectorBatch) -> Vector:
-        is_open, are_known = np.ones(batch.count, bool), None
+        is_open: np.ndarray = np.ones(batch.count, bool)
+        are_known = None
         for part in computes:
             found = part(batch, is_open)
             goes_on = ~found.values if stops_at else found.values
@@ -229,7 +230,8 @@ def _compile_case(branches: Sequence[Branch], default: Expression) -> Compute:
     otherwise = compile_for_some_rows(default)
 
     def compute(batch: VectorBatch) -> Vector:
-        is_open, chosen = np.ones(batch.count, bool), []
+        is_open: np.ndarray = np.ones(batch.count, bool)
+        chosen = []
         for condition, value in pairs:
             mask = is_open & condition(batch, is_open).true_mask()
             chosen.append((mask, value(batch, mask)))

@@ -16,6 +16,7 @@ import pyarrow as pa
 from cratepy.errors import CrateError
 from cratepy.execution.batches import distinct_values
 from cratepy.execution.rows.arrays.ordering import (
+    RUN_ROWS_MIN,
     find_run_starts,
     invert_order,
     measure_runs,
@@ -29,8 +30,6 @@ from cratepy.functions.time_buckets import TimeBucket
 from cratepy.model.plan.plans import NO_STATEMENT
 from cratepy.types.fixed_width import from_numpy, view_numbers
 
-#: Runs of equal values are worth finding if they have this many rows on average.
-_RUN_ROWS_MIN: Final = 4
 #: An array with this many counters is cheaper than a hash table, however few rows there are.
 _DENSE_CODES_MIN: Final = 4_096
 #: Up to this many integers are sorted in less time than Arrow needs to hash them.
@@ -92,7 +91,7 @@ def drop_empty_groups(numbers: np.ndarray, count: int) -> tuple[Groups, np.ndarr
     (used,) = sizes.nonzero()
     if len(used) == count:
         return Groups(numbers, sizes), used
-    renumbered = np.empty(count, np.intp)
+    renumbered: np.ndarray = np.empty(count, np.intp)
     renumbered[used] = np.arange(len(used))
     return Groups(renumbered.take(numbers), sizes.take(used)), used
 
@@ -113,7 +112,7 @@ def encode_key(vector: Vector) -> KeyCodes:
             values = Vector((np.arange(high - low + 1) + low).astype(vector.values.dtype))
         else:
             distinct, numbers = _rank_integers(ordinals.astype(np.int64, copy=False))
-            rows = np.empty(len(distinct), np.intp)
+            rows: np.ndarray = np.empty(len(distinct), np.intp)
             rows[numbers] = np.arange(len(numbers))
             values = Vector(vector.values.take(rows))
     if vector.is_valid is None:
@@ -128,7 +127,7 @@ def _rank_integers(numbers: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
     Only the first number of a run is looked at, such as the buckets of rows in time order.
     """
     starts, lengths = find_run_starts(numbers[1:] != numbers[:-1]), None
-    if len(starts) * _RUN_ROWS_MIN <= len(numbers):
+    if len(starts) * RUN_ROWS_MIN <= len(numbers):
         numbers, lengths = numbers.take(starts), measure_runs(starts, len(numbers))
     if (numbers[1:] > numbers[:-1]).all():
         distinct, ranks = numbers, np.arange(len(numbers))

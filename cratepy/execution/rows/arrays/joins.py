@@ -111,7 +111,7 @@ def _list_pairs(
     check_row_count(total := int(partners.sum()))
     left_rows = np.arange(len(numbers)).repeat(partners)
     if sizes.max(initial=0) <= 1:
-        rows = np.zeros(len(sizes), np.intp)
+        rows: np.ndarray = np.zeros(len(sizes), np.intp)
         rows[right_numbers] = np.arange(len(right_numbers))
         return left_rows, rows.take(numbers.take(left_rows))
     shifts = sizes.cumsum().take(numbers) - partners.cumsum()
@@ -120,7 +120,7 @@ def _list_pairs(
 
 def _mask_rows(rows: np.ndarray, count: int) -> np.ndarray:
     """Return a mask of those of ``count`` rows that are listed. The position -1 stands for no row."""
-    mask = np.zeros(count + 1, bool)
+    mask: np.ndarray = np.zeros(count + 1, bool)
     mask[rows] = True
     return mask[:count]
 

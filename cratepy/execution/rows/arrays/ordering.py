@@ -21,11 +21,9 @@ from cratepy.types.fixed_width import view_numbers
 
 #: Leading rows are picked before a sort if they are at most one in this many.
 _TOP_SHARE: Final = 4
-#: From this many strings on, their views are compared before their bytes are, in a table with 2^n slots.
-_HASHED_VIEWS_MIN: Final = 1_024
-_SLOT_BITS: Final = 15
-#: 2^64 divided by the golden ratio, as a signed number (Knuth's multiplicative hashing).
-_MIXER: Final = 0x9E3779B97F4A7C15 - 2**64
+#: Runs of equal values are worth finding if they have this many rows on average, among the first rows.
+RUN_ROWS_MIN: Final = 4
+_SAMPLE_ROWS: Final = 256
 _INT64_MAX: Final = 2**63 - 1
 
 
@@ -64,59 +62,47 @@ def rank_values(vector: Vector) -> Vector:
         return vector
     distinct, numbers = number_values(vector)
     if len(distinct) > 1:
-        order = view_numbers(pc.sort_indices(distinct)).astype(np.intp)
-        distinct, numbers = distinct.take(order), invert_order(order).take(numbers)
-    return Vector(numbers, vector.is_valid, distinct.cast(dictionary.type), is_ranked=True)
+        order: np.ndarray = view_numbers(pc.sort_indices(distinct)).astype(np.intp)
+        distinct, numbers = take_rows(distinct.cast(dictionary.type), order), invert_order(order).take(numbers)
+    elif distinct.type != dictionary.type:
+        distinct = distinct.cast(dictionary.type)
+    return Vector(numbers, vector.is_valid, distinct, is_ranked=True)
 
 
 def number_values(vector: Vector) -> tuple[pa.Array, np.ndarray]:
-    """Return the distinct values of a vector with rows and a dictionary, in no order, and each row's index there."""
+    """Return the distinct values of a vector with rows and a dictionary, in no order, and each row's index there.
+
+    Only the first of several equal string views in a row is hashed, as in the rows of one series.
+    """
     dictionary, rows = vector.dictionary, None if vector.array is not None else vector.values
     assert dictionary is not None
     if rows is not None and len(rows) < len(dictionary):
         dictionary, rows = take_rows(dictionary, rows), None
+    lengths = None
     if dictionary.type == pa.string_view() and not dictionary.null_count:
         views = np.frombuffer(dictionary.buffers()[1], np.int64, 2 * len(dictionary), 16 * dictionary.offset)
-        if views[0] == views[-2] and views[1] == views[-1] and (views[2:] == views[:-2]).all():
-            return dictionary.slice(0, 1), np.zeros(len(vector.values), np.intp)
-        if (repeats := _find_repeated_views(views[::2], views[1::2])) is not None:
-            dictionary, rows = take_rows(dictionary, repeats[0]), repeats[1] if rows is None else repeats[1].take(rows)
+        sample = _find_view_changes(views[: 2 * _SAMPLE_ROWS])
+        if np.count_nonzero(sample) * RUN_ROWS_MIN <= len(sample):
+            starts = find_run_starts(_find_view_changes(views))
+            if len(starts) == 1:
+                return dictionary.slice(0, 1), np.zeros(len(vector.values), np.intp)
+            dictionary, lengths = take_rows(dictionary, starts), measure_runs(starts, len(dictionary))
     encoded = flatten_strings(dictionary).dictionary_encode(null_encoding="encode")
-    numbers = view_numbers(encoded.indices).astype(np.intp)
+    numbers = view_numbers(encoded.indices)
+    numbers = numbers if lengths is None else numbers.repeat(lengths)
     return encoded.dictionary, numbers if rows is None else numbers.take(rows)
 
 
-def _find_repeated_views(heads: np.ndarray, tails: np.ndarray) -> tuple[np.ndarray, np.ndarray] | None:
-    """Return a few rows that have all the string views, and each row's index among them, or None if that does not pay.
-
-    The arguments are the two halves of each view. Tags repeat their views, so only a few strings have to be hashed.
-    """
-    if len(heads) < _HASHED_VIEWS_MIN:
-        return None
-    sample = heads[:_HASHED_VIEWS_MIN] * _MIXER + tails[:_HASHED_VIEWS_MIN]
-    sample.sort()
-    if np.count_nonzero(sample[1:] != sample[:-1]) * 2 > len(sample):
-        return None
-    slots = heads * _MIXER
-    slots ^= slots >> 29
-    slots += tails
-    slots *= _MIXER
-    slots >>= 64 - _SLOT_BITS  # A negative slot counts from the end of the table.
-    table, positions = np.empty(1 << _SLOT_BITS, np.intp), np.arange(len(heads))
-    table[slots] = positions
-    owners = table.take(slots)
-    # A row whose slot holds another view stands for itself.
-    (others,) = ((heads[owners] != heads) | (tails[owners] != tails)).nonzero()
-    owners[others] = others
-    (kept,) = (owners == positions).nonzero()
-    positions[kept] = np.arange(len(kept))
-    return kept, positions.take(owners)
+def _find_view_changes(halves: np.ndarray) -> np.ndarray:
+    """Return whether each string view from the second on differs from the one before it, given their halves."""
+    changes: np.ndarray = (halves[2:] != halves[:-2]).view(np.uint16) != 0
+    return changes
 
 
 def find_run_starts(changes: np.ndarray) -> np.ndarray:
     """Return the first row of each run, given whether each row from the second on differs from the one before it."""
     (before,) = changes.nonzero()
-    starts = np.zeros(len(before) + 1, np.intp)
+    starts: np.ndarray = np.zeros(len(before) + 1, np.intp)
     np.add(before, 1, out=starts[1:])
     return starts
 
@@ -131,7 +117,7 @@ def measure_runs(starts: np.ndarray, count: int) -> np.ndarray:
 
 def invert_order(order: np.ndarray) -> np.ndarray:
     """Return the position of each row in a permutation of the rows."""
-    positions = np.empty(len(order), np.intp)
+    positions: np.ndarray = np.empty(len(order), np.intp)
     positions[order] = np.arange(len(order))
     return positions
 
@@ -165,7 +151,8 @@ def sort_rows(columns: Sequence[np.ndarray], *, wanted: int | None = None) -> np
 
 def _combine_columns(columns: Sequence[np.ndarray]) -> np.ndarray | None:
     """Return one integer for each row that orders it as the columns do, or None if that takes more than 63 bits."""
-    combined, size = np.zeros(len(columns[0]), np.int64), 1
+    combined: np.ndarray = np.zeros(len(columns[0]), np.int64)
+    size = 1
     for column in columns:
         low = int(column.min())
         span = int(column.max()) - low + 1

@@ -53,7 +53,7 @@ class _Runs:
     """The runs of sorted rows that are equal in some columns: the partitions, or the peers."""
 
     def __init__(self, columns: Sequence[np.ndarray], count: int) -> None:
-        changes = np.zeros(count - 1, bool)
+        changes: np.ndarray = np.zeros(count - 1, bool)
         for column in columns:
             changes |= column[1:] != column[:-1]
         #: The first row of each run, and its number of rows.
@@ -274,7 +274,7 @@ def _find_bounds(layout: _Layout, unit: str, offset: int, *, is_end: bool) -> np
         ):
             raise NeedsEngine
         keys = layout.partitions.numbers * (high - low + 1) + layout.order[0]
-    return keys.searchsorted(keys + offset, "right" if is_end else "left")
+    return np.asarray(keys.searchsorted(keys + offset, "right" if is_end else "left"))
 
 
 # --- aggregates over frames ------------------------------------------------------------------------------------------
@@ -310,7 +310,7 @@ def _compile_frame_aggregate(window: Window) -> _Function:
 
 def _sum_ranges(numbers: np.ndarray, starts: np.ndarray, ends: np.ndarray) -> np.ndarray:
     """Return the sum of the integers or booleans in each frame."""
-    before = np.zeros(len(numbers) + 1, np.int64)
+    before: np.ndarray = np.zeros(len(numbers) + 1, np.int64)
     numbers.cumsum(out=before[1:])
     sums: np.ndarray = before.take(ends) - before.take(starts)
     return sums
