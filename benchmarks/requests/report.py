@@ -266,8 +266,8 @@ def _query_spellings(bench: _Bench) -> Iterator[Claim]:
                     ) as plain:
                         reads.compare_answers(query, sides[-1], plain)
             with bench.profiling():
-                runs = 200 if bench.options.is_profiled else 8
-                times = clients.take_turns([side.asker for side in sides], rounds=max(3, bench.rounds), runs=runs)
+                runs = 200 if bench.options.is_profiled else 4
+                times = clients.take_turns([side.asker for side in sides], rounds=3 * bench.rounds + 2, runs=runs)
         costs = {side.name: (one.cpu_us, one.wall_ms * 1000) for side, one in zip(sides, times, strict=True)}
         yield _claim_spread(query.name, costs)
 
