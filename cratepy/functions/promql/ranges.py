@@ -49,7 +49,6 @@ def over_range(
     range_ms: int,
     arguments: Sequence[Scalar] = (),
     query_steps: Steps | None = None,
-    keep_name: bool = False,
 ) -> Vector:
     """Apply a function to the ranges that end at ``steps``, and drop the metric's name if the function does.
 
@@ -96,4 +95,4 @@ def over_range(
             cells.append(found)
             shapes.append((chunk.labels.count, steps.count))
     result = series.compact(Vector(samples.labels, values, present, histograms.concat_cells(cells, shapes)))
-    return result if keep_name or name == "last_over_time" else series.drop_name(result)
+    return result if name == "last_over_time" else series.drop_name(result)

@@ -41,7 +41,7 @@ def exact_sums(values: Floats, add: Adder, *, terms_max: int) -> tuple[Floats, F
     while largest or not slices:
         unit = math.ldexp(1, max(math.frexp(largest)[1] - bits, _LOWEST_EXPONENT))
         whole = rest / unit
-        slices.append(add(np.trunc(whole, out=whole)) * unit)
+        slices.append(add(np.trunc(whole, out=whole)) * unit + 0.0)  # No sum is -0.
         whole *= unit
         rest = np.subtract(rest, whole, out=whole)
         largest = _magnitude(rest)

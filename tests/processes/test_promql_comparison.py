@@ -1,0 +1,161 @@
+"""Random PromQL queries over random samples get the answers of Debian's Prometheus, on one node and on three.
+
+``tests/promql`` generates both. A failure shows the request; ``--seed`` repeats a nightly run.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import json
+import math
+import shutil
+import subprocess
+import urllib.error
+import urllib.parse
+import urllib.request
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+from harness.processes import START_TIMEOUT_S, free_ports, polls
+from harness.prometheus import HEADERS, compress
+from tests import effort
+from tests.promql import samples
+from tests.promql.queries import Generator, Request
+
+pytestmark = pytest.mark.processes
+
+SCHEMA = "promql_comparison"
+#: The samples are written in this many parts. All but the last are merged into segments.
+_PARTS = 3
+
+
+@pytest.fixture(scope="module")
+def prometheus(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    """The address of an empty Prometheus, whose look-back excludes its start as that of version 3 does."""
+    if (program := shutil.which("prometheus")) is None:
+        pytest.skip("needs Prometheus: apt-get install -y prometheus")
+    directory, address = tmp_path_factory.mktemp("prometheus"), f"127.0.0.1:{free_ports(1)[0]}"
+    (directory / "prometheus.yml").touch()
+    flags = (
+        *("--config.file=prometheus.yml", "--storage.tsdb.path=data", f"--web.listen-address={address}"),
+        *("--web.enable-remote-write-receiver", "--enable-feature=native-histograms"),
+        "--query.lookback-delta=299999ms",
+    )
+    with subprocess.Popen([program, *flags], cwd=directory, stderr=subprocess.DEVNULL) as process:
+        try:
+            for _ in polls(START_TIMEOUT_S, interval_s=0.05):
+                assert process.poll() is None
+                with contextlib.suppress(OSError), urllib.request.urlopen(f"http://{address}/-/ready", timeout=5):
+                    break
+            yield f"http://{address}"
+        finally:
+            process.kill()
+
+
+@pytest.fixture(scope="module")
+def datasets(prometheus: str) -> dict[int, samples.Dataset]:
+    """The samples of each seed, which Prometheus has."""
+    generated = {seed: samples.generate(seed) for seed in effort.seeds(short=2, long=16)}
+    for message in _encode_parts(generated):
+        _write(f"{prometheus}/api/v1/write", message)
+    return generated
+
+
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("size", ["_one_node", "_three_nodes"])
+def test_random_queries_get_the_answers_of_prometheus(
+    size: str, prometheus: str, datasets: dict[int, samples.Dataset], request: pytest.FixtureRequest
+) -> None:
+    nodes = request.getfixturevalue(size).nodes
+    tables = f"{SCHEMA}.samples, {SCHEMA}.histograms"
+    for number, message in enumerate(_encode_parts(datasets)):
+        if number:
+            nodes[0].sql(f"REFRESH TABLE {tables}")
+            nodes[0].sql(f"OPTIMIZE TABLE {tables}")
+        _write(f"{nodes[number % len(nodes)].url}/api/v1/write?schema={SCHEMA}", message)
+    nodes[0].sql(f"REFRESH TABLE {tables}")
+    failures, filled, count = [], 0, effort.choose(short=40, long=250)
+    for seed, dataset in datasets.items():
+        generator = Generator(dataset, seed * 10 + len(nodes))
+        for number in range(count):
+            asked = generator.request()
+            wanted = _ask(f"{prometheus}/api/v1/{asked.path}", asked)
+            found = _ask(f"{nodes[number % len(nodes)].url}/api/v1/{asked.path}?schema={SCHEMA}", asked)
+            filled += bool(wanted.get("data", {}).get("result"))
+            if problem := find_difference(found, wanted, is_ordered=asked.is_ordered):
+                failures.append(f"seed {seed}: {asked.form}: {problem}")
+    nodes[0].sql(f"DROP TABLE {tables}")
+    assert not failures, f"{len(failures)} answers differ:\n" + "\n".join(sorted(failures, key=len)[:10])
+    assert filled > count * len(datasets) / 2, "most queries should have a result"
+
+
+def test_differences_are_noticed() -> None:
+    def reply(*series: tuple[str, str]) -> dict[str, Any]:
+        result = [{"metric": {"job": job}, "value": [5, value]} for job, value in series]
+        return {"status": "success", "data": {"resultType": "vector", "result": result}}
+
+    wanted = reply(("a", "1"), ("b", "NaN"))
+    assert not find_difference(reply(("b", "NaN"), ("a", "1.0000000000001")), wanted, is_ordered=False)
+    assert find_difference(reply(("b", "NaN"), ("a", "1")), wanted, is_ordered=True)
+    for found in (
+        reply(("a", "1.0001"), ("b", "NaN")),
+        reply(("a", "1"), ("b", "+Inf")),
+        reply(("a", "1"), ("c", "NaN")),
+        reply(("a", "1")),
+        {"status": "error", "errorType": "execution", "error": ""},
+    ):
+        assert find_difference(found, wanted, is_ordered=False)
+
+
+def _encode_parts(datasets: dict[int, samples.Dataset]) -> Iterator[bytes]:
+    bounds = [samples.START_MS + samples.SPAN_MS * part // _PARTS for part in range(_PARTS + 1)]
+    for start, end in itertools.pairwise(bounds):
+        yield b"".join(dataset.encode(start, end) for dataset in datasets.values())
+
+
+def _write(url: str, message: bytes) -> None:
+    urllib.request.urlopen(urllib.request.Request(url, compress(message), HEADERS), timeout=120).close()
+
+
+def _ask(url: str, request: Request) -> dict[str, Any]:
+    try:
+        reply = urllib.request.urlopen(url, urllib.parse.urlencode(request.form).encode(), timeout=120)
+    except urllib.error.HTTPError as error:
+        reply = error
+    with reply:
+        return json.load(reply)
+
+
+def find_difference(found: dict[str, Any], wanted: dict[str, Any], *, is_ordered: bool) -> str | None:
+    """Return how one reply differs from another. Errors only have to be of the same type."""
+    assert wanted.get("errorType") != "bad_data", wanted
+    if "error" in (found["status"], wanted["status"]):
+        is_same = found.get("errorType") == wanted.get("errorType")
+        return None if is_same else f"{found.get('error', 'a result')} instead of {wanted.get('error', 'a result')}"
+    ours, theirs = found["data"], wanted["data"]
+    if theirs["resultType"] == ours["resultType"] != "scalar" and not is_ordered:
+        ours, theirs = (
+            side | {"result": sorted(side["result"], key=lambda series: sorted(series["metric"].items()))}
+            for side in (ours, theirs)
+        )
+    return _compare(ours, theirs, "data")
+
+
+def _compare(found: Any, wanted: Any, path: str) -> str | None:
+    if isinstance(wanted, dict) and isinstance(found, dict) and found.keys() == wanted.keys() and path[-6:] != "metric":
+        where = f"{wanted['metric']}" if "metric" in wanted else path
+        return next(filter(None, (_compare(found[key], wanted[key], f"{where}.{key}") for key in wanted)), None)
+    if isinstance(wanted, list) and isinstance(found, list) and len(found) == len(wanted):
+        pairs = enumerate(zip(found, wanted, strict=True))
+        return next(
+            filter(None, (_compare(*pair, f"{path}[{index}]") for index, pair in pairs if pair[0] != pair[1])), None
+        )
+    if found == wanted:
+        return None
+    if isinstance(wanted, str) and isinstance(found, str) and not path.endswith("resultType"):
+        if math.isclose(float(found), float(wanted), rel_tol=1e-7, abs_tol=1e-7):
+            return None
+    return f"{path} is {str(found)[:300]} instead of {str(wanted)[:300]}"
