@@ -92,8 +92,10 @@ TEMPLATES_CACHED_MAX: Final = 64
 #: A longer pattern of ``to_char`` or ``date_format`` is applied row by row, where the sizes of results are checked.
 PATTERN_KERNEL_PARTS_MAX: Final = 128
 PATTERN_KERNEL_CHARS_MAX: Final = 512
+#: A regular expression that is a choice of at most this many strings selects rows like an IN list.
+PATTERN_VALUES_MAX: Final = 2_048
 #: A longer query, or one whose plan has more nodes, does not share its plan with queries that have other literals.
-PLAN_TEMPLATE_CHARS_MAX: Final = 4_096
+PLAN_TEMPLATE_CHARS_MAX: Final = 16_384
 PLAN_TEMPLATE_NODES_MAX: Final = 4_096
 #: After this many attempts to make a plan template have failed, queries of that shape are just compiled.
 PLAN_TEMPLATE_FAILURES_MAX: Final = 4
@@ -116,6 +118,16 @@ PRIMARY_KEY_GETS_MAX: Final = 10_000
 GET_INLINE_KEYS: Final = 128
 #: The bytes that a lookup may unpack or index on the event loop, in about a millisecond; more on a worker thread.
 COLD_INLINE_BYTES: Final = 512 * KIB
+#: The estimated work, in nanoseconds, that one fragment of a query may do on the event loop; more on a worker thread.
+INLINE_FRAGMENT_WORK_NS: Final = 4_000_000
+#: After this much such work, the event loop serves its other tasks and sockets before the next fragment.
+INLINE_TURN_WORK_NS: Final = 8_000_000
+#: The turns of the event loop that a short fragment waits for, before it takes a worker thread instead.
+INLINE_TURNS_AWAITED_MAX: Final = 16
+#: The executions that stay on worker threads after a fragment has met values too large for the event loop.
+INLINE_PAUSE_RUNS: Final = 16
+#: The sets of applied conditions for which a bound program keeps its remaining operators.
+PROGRAM_VARIANTS_MAX: Final = 8
 
 #: Pairs of edges that may cross in one comparison of shapes: about a second, and far more than two countries need.
 SHAPE_CHECKS_MAX: Final = 300_000
@@ -1448,6 +1460,8 @@ DICTIONARY_VALUES_MAX: Final = 500_000
 CACHE_ORDERS_MAX: Final = 2_048
 #: Values of an IN list that are looked up in block indexes.
 INDEX_VALUES_MAX: Final = 16
+#: Values of an IN list that are looked up in a block's posting lists. For more, comparing all rows is faster.
+POSTINGS_VALUES_MAX: Final = 256
 #: Fragments over more rows are throttled: one runs for each HEAVY_FRAGMENT_BYTES of the engine's pool, and at least
 #: two.
 HEAVY_FRAGMENT_ROWS: Final = 4_000_000
