@@ -19,7 +19,6 @@ from cratepy.functions.promql.matchers import match_labels
 from cratepy.functions.promql.series import Context, Samples, Steps, Vector
 from cratepy.protocols.ingest.prometheus_write import HISTOGRAMS
 from cratepy.sql.promql.parser import parse_query
-from cratepy.types.arrow import arrow_type
 
 LOOKBACK_MS = 300_000
 STALE = "stale"
@@ -44,7 +43,7 @@ def to_samples(data: Sequence[Series]) -> Samples:
     samples = series.samples_from_rows(labels, column(floats, 0), column(floats, 1), values, is_stale)
     if not histograms:
         return samples
-    schema = pa.schema([(name, arrow_type(HISTOGRAMS.columns[name])) for name in native.COLUMNS])
+    schema = pa.schema([(name, HISTOGRAMS.columns[name].arrow) for name in native.COLUMNS])
     batch = pa.RecordBatch.from_pylist([value for _, _, value in histograms], schema)
     return series.merge_samples(
         [samples, native.from_rows(labels, column(histograms, 0), batch, column(histograms, 1))]
