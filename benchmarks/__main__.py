@@ -38,6 +38,7 @@ from benchmarks import (
 )
 from benchmarks.common import Claim, print_claims
 from benchmarks.machine_data import report as machine_data
+from benchmarks.promql import report as promql
 from benchmarks.requests import report as requests
 from benchmarks.scale import report as scale
 from benchmarks.series import report as series
@@ -47,6 +48,7 @@ BENCHMARKS = {
     "series": series.run,
     "requests": requests.run,
     "nodes": scale.run_small_requests,
+    "promql": promql.run,
     "agents": agents.run,
     "point_read": point_read.run,
     "single_insert": single_insert.run,

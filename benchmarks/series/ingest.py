@@ -63,7 +63,7 @@ def measure(server: Server, workload: Workload, *, is_profiled: bool = False, qu
             wall_s = time.perf_counter() - began
             server.refresh(workload)
             server.merge(workload)
-            _wait_until_quiet(server, pids, quiet_s)
+            wait_until_quiet(server, pids, quiet_s)
             cpu_merged_s = cpu_seconds(pids)
     merged_bytes = count_bytes(server.list_directories())
     server.drop_uncounted()
@@ -119,7 +119,7 @@ def count_bytes(directories: Iterable[Path]) -> int:
     return sum(sizes.values())
 
 
-def _wait_until_quiet(server: Server, pids: Sequence[int], quiet_s: float) -> None:
+def wait_until_quiet(server: Server, pids: Sequence[int], quiet_s: float) -> None:
     """Wait until the server's background merges have ended."""
     for _ in polls(TIMEOUT_S, interval_s=0):
         size, cpu_s = count_bytes(server.list_directories()), cpu_seconds(pids)

@@ -107,16 +107,21 @@ def encode_head(labels: bytes) -> bytes:
 
 def encode_requests(heads: Sequence[bytes], times_ms: np.ndarray, values: np.ndarray) -> list[bytes]:
     """Return the compressed bodies of remote writes, with one sample after each head."""
+    tails = encode_sample_fields(times_ms, values).view(f"V{_SAMPLE_BYTES}").ravel()
+    parts = (slice(first, first + AGENT_ROWS) for first in range(0, len(values), AGENT_ROWS))
+    pairs = (zip(heads[part], tails[part].tolist(), strict=True) for part in parts)
+    return [prometheus.compress(b"".join(itertools.chain.from_iterable(own))) for own in pairs]
+
+
+def encode_sample_fields(times_ms: np.ndarray, values: np.ndarray) -> np.ndarray:
+    """Return a row of bytes for each sample, which is a field of a series."""
     assert np.all((times_ms >= 2**35) & (times_ms < 2**42))
     fields = np.empty((len(values), _SAMPLE_BYTES), np.uint8)
     fields[:, :3], fields[:, 11] = (0x12, _SAMPLE_BYTES - 2, 0x09), 0x10
     fields[:, 3:11] = values.astype("<f8").view(np.uint8).reshape(-1, 8)
     for digit in range(6):
         fields[:, 12 + digit] = times_ms >> 7 * digit & 0x7F | (0x80 if digit < 5 else 0)
-    tails = fields.view(f"V{_SAMPLE_BYTES}").ravel()
-    parts = (slice(first, first + AGENT_ROWS) for first in range(0, len(values), AGENT_ROWS))
-    pairs = (zip(heads[part], tails[part].tolist(), strict=True) for part in parts)
-    return [prometheus.compress(b"".join(itertools.chain.from_iterable(own))) for own in pairs]
+    return fields
 
 
 def fleet(steps: int, *, hosts: int = 200) -> Samples:
