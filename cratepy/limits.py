@@ -404,6 +404,8 @@ RESUMABLE_ROWS_MAX: Final = 4_000_000
 RESUMABLE_BYTES_MAX: Final = 512 * MIB
 #: A larger batch on a data stream is split. This is far below TRANSPORT_FRAME_BYTES_MAX.
 STREAM_BATCH_BYTES: Final = 8 * MIB
+#: An encoded fragment takes one entry of its cache for each of this many bytes.
+KEPT_FRAGMENT_BYTES: Final = 4 * KIB
 #: A batch with more bytes than this is compacted for another node on a worker thread.
 COMPACT_INLINE_BYTES_MAX: Final = 128 * KIB
 #: Bytes that an exchange input may spill to its file.
@@ -509,6 +511,8 @@ UPDATE_BYTES: Final = 16 * MIB
 UPDATE_FIRST_ROWS: Final = 1024
 #: Batches up to this many rows are written on the event loop; larger ones on a worker thread.
 WRITE_INLINE_ROWS: Final = 16
+#: The same for the rows of one message from another node, which arrive complete.
+WRITE_REMOTE_INLINE_ROWS: Final = 250
 #: The rows, and the values, of an INSERT that is written as tuples on the event loop, at 15 to 30 µs a row.
 FEW_ROWS_MAX: Final = 64
 FEW_ROWS_VALUES_MAX: Final = 1_024
@@ -763,7 +767,7 @@ REPLICA_REPORT_RETRY_S: Final = 0.1
 #: The first and the longest delay between attempts to reach a replica.
 REPLICA_RETRY_FIRST_S: Final = 0.02
 REPLICA_RETRY_MAX_S: Final = 1.0
-#: The delay after which a replica is sent the global checkpoint when there are no new operations to carry it.
+#: The average delay after which a replica is sent the global checkpoint when no new operations carry it.
 REPLICA_NEWS_S: Final = 0.05
 #: Bytes of operations sent to a replica in one frame. A larger operation is sent alone.
 REPLICA_FRAME_BYTES: Final = 1 * MIB
@@ -1383,8 +1387,9 @@ PROMQL_QUERY_CHARS_MAX: Final = 256 * KIB
 PROMQL_TOKENS_MAX: Final = 5_000
 PROMQL_OPERATORS_MAX: Final = 128
 PROMQL_NESTING_MAX: Final = 50
-#: A query with more tokens is not parsed on the event loop while it is compiled.
+#: A query with more tokens or characters is not parsed on the event loop while it is compiled.
 PROMQL_INLINE_TOKENS_MAX: Final = 120
+PROMQL_INLINE_CHARS_MAX: Final = 1_000
 #: The characters of the queries whose syntax trees are kept.
 PROMQL_PARSED_CHARS_MAX: Final = 1 * MIB
 #: The steps of a query or of a subquery. The HTTP API allows fewer, as Prometheus does.
