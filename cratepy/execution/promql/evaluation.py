@@ -56,7 +56,10 @@ class Evaluator:
         self._context.check()
         if (part := as_part(node)) is not None:
             return self._finish_part(part, steps)
-        return self._compute(node, steps, lambda operand: self.evaluate(operand, steps))
+        value = self._compute(node, steps, lambda operand: self.evaluate(operand, steps))
+        # Each operator around this one may hold a value of the same size, and its own result needs as much again.
+        self._context.reserve((value.values.size if isinstance(value, Vector) else steps.count) * series.CELL_BYTES)
+        return value
 
     def evaluate_range(self, node: Node) -> Samples:
         """Return the range vector that is the result of an instant query."""

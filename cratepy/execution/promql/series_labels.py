@@ -11,6 +11,7 @@ import xxhash
 
 from cratepy import limits
 from cratepy.caches import Cache, CacheName
+from cratepy.errors import PromqlEvaluationError
 from cratepy.execution.promql.sample_rows import Runs, read_values
 from cratepy.functions.evaluate import evaluate_expression
 from cratepy.model.plan.expressions import Column
@@ -74,7 +75,10 @@ class SeriesNumbers:
 
     def _compute_labels(self, row: Mapping[int, Any]) -> LabelSet:
         given = evaluate_expression(self._given.labels, row, self._context)
-        given = msgspec.json.decode(given) if isinstance(given, str) else given
+        try:
+            given = msgspec.json.decode(given) if isinstance(given, str) else given
+        except (msgspec.DecodeError, RecursionError):
+            raise PromqlEvaluationError("The labels of a series must be an object, or a text with its JSON") from None
         pairs = given.items() if isinstance(given, dict) else ()
         labels = {name: _to_text(value) for name, value in pairs if value is not None}
         labels[NAME_LABEL] = evaluate_expression(self._given.name, row, self._context) or ""

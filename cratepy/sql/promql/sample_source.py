@@ -4,8 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import field
+from typing import Final
 
 from cratepy.records import dataclass
+
+#: The columns of a native histogram.
+HISTOGRAM_FIELDS: Final = (
+    *("count", "sum", "scale", "zero_threshold", "zero_count", "positive_indexes", "positive_counts"),
+    *("negative_indexes", "negative_counts", "custom_bounds", "reset_hint"),
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -13,7 +13,9 @@ A relation that the user may not read is left out, so it shows neither in a resu
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import replace
 from typing import Final
 
 from cratepy.errors import MissingPrivilege
@@ -25,8 +27,8 @@ from cratepy.model.plan.promql import NAME_LABEL, LabelMatcher
 from cratepy.sql.analyze.catalog import CatalogView
 from cratepy.sql.promql.line_sources import find_line_sources
 from cratepy.sql.promql.otlp_sources import describe_otlp_metrics
-from cratepy.sql.promql.sample_source import SampleSource
-from cratepy.types.data_types import TEXT, DataType
+from cratepy.sql.promql.sample_source import HISTOGRAM_FIELDS, SampleSource
+from cratepy.types.data_types import TEXT, DataType, TypeKind
 
 #: The schema in which agents create each of their tables unless they name another one.
 _DEFAULT_SCHEMAS: Final = dict.fromkeys(("samples", "histograms", "exemplars", "metadata"), "prometheus") | {
@@ -56,13 +58,19 @@ def find_sources(
 
     sources = [
         describe_series_table(catalog, name, columns, matchers)
-        for table, needed in (("samples", "value"), ("histograms", "scale"))
+        for table, needed in (("samples", ("value",)), ("histograms", HISTOGRAM_FIELDS))
         for name, columns in find(table)
-        if columns.keys() >= {*_SERIES_COLUMNS, needed}
+        if columns.keys() >= {*_SERIES_COLUMNS, *needed} and columns["labels"].kind != TypeKind.ARRAY
     ]
     for name, columns in find("metrics"):
         sources += describe_otlp_metrics(name, columns, matchers)
-    return sources + find_line_sources(catalog, schemas, matchers)
+    return _mark_shared_series(sources + find_line_sources(catalog, schemas, matchers))
+
+
+def _mark_shared_series(sources: Sequence[SampleSource]) -> list[SampleSource]:
+    """Mark the sources that are alike but for their schema. Each may have the same series, on another node."""
+    counts = Counter((one.name, one.is_histogram) for one in sources)
+    return [replace(one, has_unique_keys=False) if counts[one.name, one.is_histogram] > 1 else one for one in sources]
 
 
 def check_may_read(catalog: CatalogView, schemas: Sequence[str]) -> None:
@@ -97,13 +105,14 @@ def describe_series_table(
     if not (is_open and isinstance(table, TableDefinition) and keeps_undeclared_keys(table)):
         names &= {field.name for field in labels.fields if field.type == TEXT}
     is_histogram = name.name == "histograms"
+    # The query of a view may change the labels or make up the ids, and a user's own table may not fill them.
+    has_ids = isinstance(table, TableDefinition) and "series_id" in table.primary_key
     return SampleSource(
         relation=quoted_name(name.schema, name.name),
         time='"time"',
         value=None if is_histogram else "value",
         is_stale="is_stale" if "is_stale" in columns else None,
-        # The query of a view may change the labels, or make up the ids.
-        keys=("series_id",) if "series_id" in columns and isinstance(table, TableDefinition) else ("metric", "labels"),
+        keys=("series_id",) if has_ids else ("metric", "labels"),
         name="metric",
         labels="labels",
         label_columns={**{one: f"labels[{quote_literal(one)}]" for one in sorted(names)}, NAME_LABEL: "metric"},

@@ -74,10 +74,6 @@ PROMQL_FUNCTIONS: Final = {
     "promql_series": (LABEL_SETS, (_LABELS,), (3,)),
 }
 _LOOKBACK_MS: Final = 300_000
-_HISTOGRAM_FIELDS: Final = (
-    *("count", "sum", "scale", "zero_threshold", "zero_count", "positive_indexes", "positive_counts"),
-    *("negative_indexes", "negative_counts", "custom_bounds", "reset_hint"),
-)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -268,6 +264,7 @@ def _analyze_source(
 ) -> tuple[Relation, SeriesInput]:
     """Return the rows of a source that a selector may need, and how they are read as samples."""
     from cratepy.functions.promql.matchers import list_accepted
+    from cratepy.sql.promql.sample_source import HISTOGRAM_FIELDS
 
     context = a.context
     listed = [
@@ -277,7 +274,7 @@ def _analyze_source(
         if one.name in source.label_columns
         if (texts := list_accepted(one)) is not None and "" not in texts
     ]
-    fields = {name: f'"{name}"' for name in _HISTOGRAM_FIELDS} if source.is_histogram else {"value": str(source.value)}
+    fields = {name: f'"{name}"' for name in HISTOGRAM_FIELDS} if source.is_histogram else {"value": str(source.value)}
     is_stale = [] if source.is_stale is None or is_listing else [source.is_stale]
     outputs = [source.time, source.name, source.labels, *source.keys, *fields.values(), *is_stale]
     outputs += [column for column, _ in listed]

@@ -1,0 +1,70 @@
+"""Tests PromQL over tables that agents did not create as usual, and the memory of its intermediate results."""
+
+from __future__ import annotations
+
+import pytest
+
+from cratepy.errors import CircuitBreaking, PromqlEvaluationError
+from cratepy.execution.promql.evaluation import Evaluator
+from cratepy.execution.promql.parts import QueryTimes
+from cratepy.functions.promql.series import Context, Steps
+from cratepy.sql.promql.parser import parse_query
+from tests.simulation.nodes.scenarios import find_master, run_scenario, wait_all_started
+from tests.simulation.nodes.world import World
+
+_COLUMNS = '"time" TIMESTAMPTZ, metric TEXT, labels OBJECT, series_id BIGINT, value DOUBLE'
+
+
+async def _query_copies(world: World) -> None:
+    node = find_master(world)
+    for shift, schema in enumerate(("one", "two")):
+        await node.sql(
+            f'CREATE TABLE {schema}.samples ({_COLUMNS}, PRIMARY KEY (series_id, "time")) '
+            "CLUSTERED BY (series_id) INTO 2 SHARDS WITH (number_of_replicas = 0)"
+        )
+        rows = ", ".join(f"({1000 * shift}, 'a', {{host = '{n}'}}, {n + 100 * shift}, {1 + shift})" for n in range(12))
+        await node.sql(f"INSERT INTO {schema}.samples VALUES {rows}")
+    await node.sql("REFRESH TABLE one.samples, two.samples")
+    await wait_all_started(world)
+    for query, values in (("sum(a)", [24]), ("idelta(a[1m])", [1] * 12)):
+        found = await node.sql(f"SELECT value FROM promql('{query}', 2000, schema => ['one', 'two'])")
+        assert [value for (value,) in found] == values
+
+
+def test_a_series_in_two_schemas_is_one_series_on_a_cluster() -> None:
+    run_scenario(_query_copies, nodes=2)
+
+
+async def _query_own_tables(world: World) -> None:
+    node = find_master(world)
+    await node.sql(f"CREATE TABLE own.samples ({_COLUMNS}) CLUSTERED INTO 1 SHARDS")
+    await node.sql("INSERT INTO own.samples VALUES (0, 'a', {host = 'x'}, NULL, 1), (0, 'a', {host = 'y'}, NULL, 2)")
+    await node.sql("REFRESH TABLE own.samples")
+    await node.sql("CREATE VIEW own.histograms AS SELECT time, metric, labels, 1 AS scale FROM own.samples")
+    query = "SELECT labels['host'], value FROM promql('a', 0, schema => '{}')"
+    assert await node.sql(query.format("own")) == [("x", 1), ("y", 2)]
+    for schema, labels in (("list", "[1]"), ("broken", "'{'")):
+        await node.sql(f"CREATE VIEW {schema}.samples AS SELECT time, metric, {labels} labels, value FROM own.samples")
+    assert await node.sql(query.format("list")) == []
+    with pytest.raises(PromqlEvaluationError, match="JSON"):
+        await node.sql(query.format("broken"))
+
+
+def test_only_columns_that_have_the_usual_meaning_are_relied_on() -> None:
+    run_scenario(_query_own_tables, nodes=1)
+
+
+@pytest.mark.parametrize("operand", ["1", "time()", "vector(1)", "-vector(1)", "hour()"])
+def test_the_operands_that_wait_for_an_operator_are_reserved(operand: str) -> None:
+    steps, sizes = Steps(0, 1, 1000), []
+
+    def reserve(size: int) -> None:
+        sizes.append(size)
+        if sum(sizes) > 10 * 8 * steps.count:
+            raise CircuitBreaking("full")
+
+    times = QueryTimes(steps=steps, end_ms=999, lookback_ms=1)
+    evaluator = Evaluator(times, None, Context(reserve=reserve))  # type: ignore[arg-type]
+    with pytest.raises(CircuitBreaking):
+        evaluator.evaluate(parse_query(" + (".join([operand] * 20) + ")" * 19), steps)
+    assert max(sizes) <= 9 * steps.count
