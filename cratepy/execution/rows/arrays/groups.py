@@ -32,6 +32,8 @@ from cratepy.types.fixed_width import from_numpy, view_numbers
 
 #: An array with this many counters is cheaper than a hash table, however few rows there are.
 _DENSE_CODES_MIN: Final = 4_096
+#: Up to this many integers are sorted in less time than Arrow needs to hash them.
+_SORTED_NUMBERS_MAX: Final = 4_096
 
 
 class KeyCodes(msgspec.Struct, frozen=True):
@@ -89,7 +91,7 @@ def drop_empty_groups(numbers: np.ndarray, count: int) -> tuple[Groups, np.ndarr
     (used,) = sizes.nonzero()
     if len(used) == count:
         return Groups(numbers, sizes), used
-    renumbered = np.empty(count, np.intp)
+    renumbered: np.ndarray = np.empty(count, np.intp)
     renumbered[used] = np.arange(len(used))
     return Groups(renumbered.take(numbers), sizes.take(used)), used
 
@@ -110,7 +112,7 @@ def encode_key(vector: Vector) -> KeyCodes:
             values = Vector((np.arange(high - low + 1) + low).astype(vector.values.dtype))
         else:
             distinct, numbers = _rank_integers(ordinals.astype(np.int64, copy=False))
-            rows = np.empty(len(distinct), np.intp)
+            rows: np.ndarray = np.empty(len(distinct), np.intp)
             rows[numbers] = np.arange(len(numbers))
             values = Vector(vector.values.take(rows))
     if vector.is_valid is None:
@@ -122,13 +124,19 @@ def encode_key(vector: Vector) -> KeyCodes:
 def _rank_integers(numbers: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
     """Return the distinct 64-bit integers in ascending order, and each number's index among them.
 
-    Only the first number of a run is hashed, such as the buckets of rows in time order.
+    Only the first number of a run is looked at, such as the buckets of rows in time order.
     """
     starts, lengths = find_run_starts(numbers[1:] != numbers[:-1]), None
     if len(starts) * RUN_ROWS_MIN <= len(numbers):
         numbers, lengths = numbers.take(starts), measure_runs(starts, len(numbers))
     if (numbers[1:] > numbers[:-1]).all():
         distinct, ranks = numbers, np.arange(len(numbers))
+    elif len(numbers) <= _SORTED_NUMBERS_MAX:
+        order = numbers.argsort()
+        ordered, ranks = numbers.take(order), np.zeros(len(numbers), np.intp)
+        changes = ordered[1:] != ordered[:-1]
+        ranks[order[1:]] = changes.cumsum()
+        distinct = ordered.take(find_run_starts(changes))
     else:
         found, codes = distinct_values(from_numpy(np.ascontiguousarray(numbers), pa.int64()))
         order = view_numbers(found).argsort()
