@@ -105,11 +105,17 @@ def _run(script: Callable[[Table], Awaitable[None]], *, seed: int = 1) -> None:
 
 
 async def _assert_kept(table: Table, events: Events) -> None:
-    """Check the answers, and that they soon take only one message to each node and no task there."""
-    await table.check()
-    events.clear()
-    await table.check(_HOSTS)
-    assert events == {messages.FRAGMENT: 2 * _HOSTS}
+    """Check the answers, and that they soon take only one message to each node and no task there.
+
+    The handler node first has to learn that a new table is small, and a block that was just flushed needs a thread.
+    """
+    for _ in range(10):
+        events.clear()
+        await table.check(_HOSTS)
+        if events == {messages.FRAGMENT: 2 * _HOSTS}:
+            return
+        await trio.sleep(0.3)
+    pytest.fail(f"the queries still cause {events}")
 
 
 async def _add_and_drop_a_column(table: Table) -> None:
@@ -232,7 +238,7 @@ def test_a_kept_fragment_gives_no_privilege(events: Events) -> None:
         await handler.sql("REVOKE DQL ON TABLE t FROM reader")
         await table.check()
         events.clear()
-        with pytest.raises(CrateError, match="unknown|privilege"):
+        with pytest.raises(CrateError, match=r"unknown|privilege"):
             await read()
         assert not events
 

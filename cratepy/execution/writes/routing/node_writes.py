@@ -83,7 +83,8 @@ class NodeWriter:
         self, node_id: str, batches: Sequence[ShardBatch]
     ) -> tuple[NodeWrite, list[ShardBatch], list[ShardBatch]]:
         """Return a message for the node, the batches that are in it, and those that are not."""
-        sent, unsent, shard_writes, id_arrays = [], [], [], []
+        sent: list[ShardBatch] = []
+        unsent, shard_writes, id_arrays = [], [], []
         schema, size = None, 0
         for batch in batches:
             ids, rows = batch.writes.ids, batch.writes.rows
