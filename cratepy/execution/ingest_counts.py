@@ -7,22 +7,22 @@ counter without a table.
 
 from __future__ import annotations
 
-import dataclasses
 import logging
 import threading
 from collections.abc import Sequence
 from typing import Literal
 
+import msgspec
+from msgspec.structs import replace
+
 from cratepy import limits
 from cratepy.clock import Clock
 from cratepy.model.catalog.roles import Access
-from cratepy.records import dataclass
 
 _log = logging.getLogger(__name__)
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class IngestKey:
+class IngestKey(msgspec.Struct, frozen=True, kw_only=True):
     """What a counter counts. A name is empty if it is not known, as the table of a malformed line is not."""
 
     protocol: str
@@ -33,8 +33,7 @@ class IngestKey:
     reason: str = ""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class IngestCount:
+class IngestCount(msgspec.Struct, frozen=True):
     """One counter. ``rows`` leaves out the rows of requests that failed before they were decoded."""
 
     key: IngestKey
@@ -61,9 +60,7 @@ class IngestCounts:
     def add(self, key: IngestKey, rows: int, *, user: str = "", error: str = "", example: str = "") -> None:
         """Count the rows of one request."""
         now_ms = self._clock.wall_ms()
-        count = IngestCount(
-            key=key, rows=rows, requests=1, last_seen_ms=now_ms, user=user, error=error, example=example
-        )
+        count = IngestCount(key, rows, 1, now_ms, user, error, example)
         with self._lock:
             self._counts[key] = _add_up(count, self._counts.pop(key, None))
             while len(self._counts) > limits.INGEST_COUNTERS_MAX and self._fold_oldest():
@@ -122,13 +119,13 @@ def restrict_counts(counts: Sequence[IngestCount], access: Access) -> list[Inges
             if not may_know_names(access, key.schema, key.table):
                 count = _without_names(count)
             elif not (key.table and access.may("DQL", key.schema, key.table)):
-                count = dataclasses.replace(count, user="", error="", example="")
+                count = replace(count, user="", error="", example="")
         shown[count.key] = _add_up(count, shown.get(count.key))
     return list(shown.values())
 
 
 def _without_names(count: IngestCount) -> IngestCount:
-    key = dataclasses.replace(count.key, schema="", table="")
+    key = replace(count.key, schema="", table="")
     return IngestCount(key=key, rows=count.rows, requests=count.requests, last_seen_ms=count.last_seen_ms)
 
 
@@ -137,4 +134,4 @@ def _add_up(count: IngestCount, other: IngestCount | None) -> IngestCount:
     if other is None:
         return count
     later = other if other.last_seen_ms > count.last_seen_ms else count
-    return dataclasses.replace(later, rows=count.rows + other.rows, requests=count.requests + other.requests)
+    return replace(later, rows=count.rows + other.rows, requests=count.requests + other.requests)

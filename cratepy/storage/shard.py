@@ -598,6 +598,15 @@ class Shard:
         """Return the translog position up to which all writes are durable."""
         return self._core.log.synced_position
 
+    def begin_sync(self) -> None:
+        """Start the work of :meth:`sync` without waiting for the disk. That call reports a failure."""
+        core = self._core
+        if core.health.failure is None and not core.health.is_closed:
+            try:
+                core.log.begin_sync()
+            except OSError as error:
+                core.health.fail(error)
+
     def sync(self) -> None:
         """Fsync the translog, so that ``synced_position`` covers every write that returned before the call.
 

@@ -275,6 +275,9 @@ class SimulatedFile:
             raise SyncFailed(error.errno, error.strerror, self._path) from error
         self._disk.sync_file(self._path, self._inode)
 
+    def begin_sync(self) -> None:
+        """Do nothing: unsynced data may reach the disk at any time anyway."""
+
     def reserve(self, size: int, *, is_written: bool = False) -> bool:
         try:
             self._disk.watch("reserve", self._path)

@@ -178,6 +178,34 @@ def test_objects_are_stored_and_refused_as_on_the_general_path(node: Node, seed:
         twins.ask("DROP TABLE t")
 
 
+@pytest.mark.parametrize("seed", effort.seeds(short=2, long=12))
+def test_a_few_rows_get_the_values_ids_and_shards_of_the_general_path(node: Node, seed: int) -> None:
+    chance = random.Random(seed)
+    edges = [sign * 2**bits + step for sign in (1, -1) for bits in (7, 15, 31, 44, 53, 62) for step in (-1, 0, 1)]
+    types = ["BYTE", "SMALLINT", "INTEGER", "BIGINT", "TIMESTAMPTZ", "TIMESTAMPTZ(6)", "TIMESTAMP(0)"]
+    with contextlib.ExitStack() as stack:
+        twins = _Twins(node, stack, f"few{seed}")
+        columns = "a BIGINT, b INTEGER, p INTEGER, " + ", ".join(f"v{n} {kind}" for n, kind in enumerate(types))
+        layout = f"CLUSTERED {'BY (b) ' * (seed % 2)}INTO 2 SHARDS PARTITIONED BY (p)"
+        assert "error" not in twins.ask(f"CREATE TABLE t ({columns}, PRIMARY KEY (a, b, p)) {layout}")
+        for number in range(60):
+            keys = [
+                [chance.choice(edges), chance.randrange(-2, 2), chance.randrange(2)]
+                for _ in range(chance.choice((1, 3, 9)))
+            ]
+            values = [None, 0, 1_500, *chance.sample(edges, 2)]
+            insert = f"INSERT INTO t (a, b, p, v{number % len(types)}) VALUES (?, ?, ?, ?)"
+            twins.ask(insert + " ON CONFLICT DO NOTHING", bulk_args=[[*key, chance.choice(values)] for key in keys])
+            if number == 30:
+                twins.ask("DELETE FROM t WHERE p = 1")
+        twins.ask("REFRESH TABLE t")
+        stored = twins.ask("SELECT a, b, p, _id, v0, v1, v2, v3, v4, v5, v6 FROM t ORDER BY a, b, p")["rows"]
+        assert len(stored) > 30
+        for row in stored[::3]:  # A read by key asks only the shard that should have the row.
+            assert twins.ask("SELECT _id FROM t WHERE a = ? AND b = ? AND p = ?", args=row[:3])["rows"] == [row[3:4]]
+        twins.ask("DROP TABLE t")
+
+
 @pytest.mark.parametrize("cast", ["::text::object", "::text", "::varchar::json", "::jsonb", "::text::jsonb::object"])
 def test_objects_that_are_cast_from_text_are_stored_as_on_the_general_path(node: Node, cast: str) -> None:
     chance = random.Random(cast)

@@ -108,6 +108,20 @@ def test_a_repeated_request_is_stored_once_if_the_table_has_the_key(matched):
     assert select(matched, "prom_own.samples", "count(*)") == [[12]]
 
 
+@pytest.mark.parametrize("others", [0, 2 * limits.FEW_ROWS_MAX])
+def test_the_first_of_two_values_of_one_sample_stays_and_the_reply_warns(cluster, others):
+    node, schema = cluster.nodes[0], f"prom_twice_{others}"
+    for time_ms in (NOW, NOW + 1):  # The second request finds the table.
+        series = [({"__name__": "m"}, 1), *(({"__name__": f"o{n}"}, 0) for n in range(others)), ({"__name__": "m"}, 2)]
+        body = compress(b"".join(encode_series(labels, [(time_ms, value)]) for labels, value in series))
+        with contextlib.closing(http.client.HTTPConnection(node.host, node.http_port, timeout=60)) as connection:
+            connection.request("POST", f"/api/v1/write?schema={schema}", body, HEADERS)
+            reply = connection.getresponse()
+            assert (reply.status, "same key" in reply.headers["warning"]) == (204, True)
+    assert select(node, f"{schema}.samples", "count(*), sum(value)") == [[2 * (others + 1), 2]]
+    node.sql(f"DROP TABLE {schema}.samples")
+
+
 def test_label_names_beyond_the_limit_on_columns_are_kept_and_found(cluster):
     first, second, third = cluster.nodes
     series = [{"__name__": "m", **{f"l{name}": f"v{name}" for name in range(n, n + 10)}} for n in range(0, 5_000, 10)]

@@ -61,6 +61,9 @@ class SimulatedFile:
         self._inode.disk = bytearray(self._inode.cache)
         self._inode.dirty.clear()
 
+    def begin_sync(self) -> None:
+        """Do nothing: unsynced data may reach the disk at any time anyway."""
+
     def reserve(self, size: int, *, is_written: bool = False) -> bool:
         self._disk.tick()
         start = len(self._inode.cache)

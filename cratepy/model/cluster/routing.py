@@ -114,6 +114,8 @@ def vint(number: int) -> bytes:
     """Encode a variable-length integer: seven bits per byte, lowest first, with the high bit set on all but the last
     byte.
     """
+    if number < 0x80:
+        return _SHORT_VINTS[number]
     parts = bytearray()
     while number >= 0x80:
         parts.append(number & 0x7F | 0x80)
@@ -130,11 +132,17 @@ def composite_id(texts: Sequence[str], clustered_position: int | None) -> str:
     if clustered_position:
         texts = list(texts)
         texts.insert(0, texts.pop(clustered_position))
-    parts = [_SHORT_VINTS[len(texts)] if len(texts) < 0x80 else vint(len(texts))]
+    parts = [vint(len(texts))]
     for text in texts:
         data = text.encode()
-        parts += _SHORT_VINTS[len(data)] if len(data) < 0x80 else vint(len(data)), data
+        parts += vint(len(data)), data
     return binascii.b2a_base64(b"".join(parts), newline=False).decode()
+
+
+def composite_integer_id(numbers: Sequence[int]) -> str:
+    """Return :func:`composite_id` of integers of up to 64 bits, with the CLUSTERED BY value first, in half the time."""
+    encoded = b"".join([_SHORT_VINTS[len(digits := b"%d" % number)] + digits for number in numbers])
+    return binascii.b2a_base64(vint(len(numbers)) + encoded, newline=False).decode()
 
 
 def composite_ids(columns: Sequence[pa.StringArray], clustered_position: int | None) -> pa.StringArray:

@@ -215,8 +215,8 @@ class AccessPath(StrEnum):
     )
     SINGLE_WRITES = (
         "single_writes", _WRITES, "execution.writes.rows.program",
-        "INSERT, UPDATE and DELETE of one row by its key",
-        "The row is processed in Arrow columns.",
+        "INSERT of a few rows, and UPDATE and DELETE of one row by its key",
+        "The rows are processed in Arrow columns.",
     )
     KNOWN_OBJECTS = (
         "known_objects", _WRITES, "execution.writes.rows.known_objects",

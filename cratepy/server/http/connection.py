@@ -111,6 +111,8 @@ class HttpConnection:
         self._saved_state: str | None = None
         #: The state that the last statement's request has brought.
         self._given_state: str | None = None
+        #: What the last agent's session was made from, that session, and the version of its settings.
+        self._agent_session: tuple[tuple[str, str | None, int], Session, int] | None = None
         self._parser = RequestParser(body_bytes_max=settings.body_bytes_max)
         self._fast_path = HttpFastPath(
             client,
@@ -286,8 +288,7 @@ class HttpConnection:
             session = self._get_session(request, user)
             session.settings.use_request_zone(None)
         else:
-            session = self._open_session(request, user)
-            session.settings.set(COMPATIBILITY, CRATEDB)  # The statements are ours, whatever the user's default is.
+            session = self._resume_agent_session(request, user)
         try:
             reply = await serve(
                 endpoint,
@@ -303,6 +304,20 @@ class HttpConnection:
         if endpoint.uses_sql_session:
             extra += self._report_session()
         self._client.write(reply.encode(request, extra + state_header(self._services)))
+
+    def _resume_agent_session(self, request: Request, user: str) -> Session:
+        """Register and return a session for an agent's request. That of the last one serves if it would be the same."""
+        origin = user, request.headers.get("default-schema"), self._services.cluster.state.version
+        if self._agent_session is not None:
+            known_origin, session, settings_version = self._agent_session
+            if known_origin == origin and session.settings.version == settings_version:
+                session.id = self._services.sessions.add(session)
+                return session
+        session = self._open_session(request, user)
+        if session.settings.is_postgres:
+            session.settings.set(COMPATIBILITY, CRATEDB)  # The statements are ours, whatever the user's default is.
+        self._agent_session = origin, session, session.settings.version
+        return session
 
     # --- pages -------------------------------------------------------------------------------------------------------
 

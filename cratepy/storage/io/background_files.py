@@ -19,6 +19,15 @@ from cratepy import limits
 
 #: The ``sync_file_range`` flag that starts write-back of dirty pages without waiting for it.
 _SYNC_FILE_RANGE_WRITE: Final = 2
+#: The offset and the length that stand for all of a file.
+_WHOLE_FILE: Final = ctypes.c_int64(0)
+_sync_file_range: Final[Any] = getattr(ctypes.CDLL(None), "sync_file_range", None)
+
+
+def begin_writeback(descriptor: int) -> None:
+    """Start writing a file's dirty pages to the disk, if the system can. An error surfaces in the next sync."""
+    if _sync_file_range is not None:
+        _sync_file_range(descriptor, _WHOLE_FILE, _WHOLE_FILE, _SYNC_FILE_RANGE_WRITE)
 
 
 class BackgroundFiles:
@@ -55,11 +64,10 @@ class BackgroundFiles:
 
     def _run(self) -> None:
         """Close queued descriptors forever, first starting write-back where it was requested."""
-        begin_writing: Any = getattr(ctypes.CDLL(None), "sync_file_range", None)
         while True:
             descriptor, start_writeback = self._waiting.get()
-            if start_writeback and begin_writing is not None:
-                begin_writing(descriptor, ctypes.c_int64(0), ctypes.c_int64(0), _SYNC_FILE_RANGE_WRITE)
+            if start_writeback:
+                begin_writeback(descriptor)
             os.close(descriptor)
             self._waiting.task_done()
 

@@ -21,7 +21,7 @@ from typing import Final, Protocol, TypeVar
 import pyarrow as pa
 
 from cratepy import limits, portability
-from cratepy.storage.io.background_files import file_work
+from cratepy.storage.io.background_files import begin_writeback, file_work
 
 T = TypeVar("T")
 
@@ -58,6 +58,9 @@ class AppendFile(Protocol):
 
     def sync(self) -> None:
         """Make everything written before the call durable. Raises SyncFailed."""
+
+    def begin_sync(self) -> None:
+        """Hint that the write-back should start now, because ``sync`` will follow. Guarantees and reports nothing."""
 
     def reserve(self, size: int, *, is_written: bool = False) -> bool:
         """Preallocate the file to ``size`` bytes of zeros without moving the write position. Return False if that is
@@ -180,6 +183,10 @@ class _RealFile:
             portability.sync_data(self._descriptor)
         except OSError as error:
             raise SyncFailed(error.errno, error.strerror) from error
+
+    def begin_sync(self) -> None:
+        """Start the write-back without waiting for it."""
+        begin_writeback(self._descriptor)
 
     def reserve(self, size: int, *, is_written: bool = False) -> bool:
         """Preallocate the file to ``size`` bytes, writing zeros if ``is_written``.

@@ -15,7 +15,6 @@ import msgspec
 import pyarrow as pa
 
 from cratepy.decoders import make_msgpack_decoder
-from cratepy.records import dataclass
 from cratepy.storage.rows.cells import CellReader, read_null
 from cratepy.types.data_types import DataType, TypeKind
 from cratepy.types.temporal import TICKS_PER_DAY
@@ -27,8 +26,7 @@ _encode = msgspec.msgpack.Encoder().encode
 _decode = make_msgpack_decoder(list[Any]).decode
 
 
-@dataclass(frozen=True, slots=True)
-class TupleRow:
+class TupleRow(msgspec.Struct, frozen=True):
     """One row as a SQL value for each field of the storage schema ``schema``.
 
     An object is the UTF-8 bytes of its JSON text. Arrays of objects, dates or numerics are not allowed.

@@ -55,6 +55,8 @@ class ShardLog:
         self._schemas = replay.schemas
         self._last_schema: pa.Schema | None = None
         self._last_with_ids: pa.Schema | None = None
+        #: The schema of the last tuple row in this generation, and its ordinal.
+        self._row_schema: tuple[pa.Schema | None, int] = None, NO_SCHEMA
         self._older_bytes = replay.translog_bytes - self._writer.end
         #: The bytes that compression has saved in the older generations and in the current one.
         self._older_saved_bytes = self._saved_bytes = 0
@@ -183,10 +185,10 @@ class ShardLog:
     ) -> int:
         """Append a record of one tuple row and return its serialized size. A fast path for :meth:`append`."""
         body = row.serialize()
-        schemas = self._schemas
-        ordinal = len(schemas) - 1
-        if ordinal < 0 or schemas[ordinal] is not row.schema:
+        schema, ordinal = self._row_schema
+        if schema is not row.schema:
             ordinal = self._schema_ordinal(row.schema)
+            self._row_schema = row.schema, ordinal
         payload = encode_row(
             id, body, schema=ordinal, seq_no=seq_no, primary_term=primary_term, version=version, operation=operation
         )
@@ -227,6 +229,17 @@ class ShardLog:
             self.synced = tail
             self._is_dead = False
 
+    def begin_sync(self) -> None:
+        """Start writing to the disk what the next :meth:`sync` will wait for, unless the log is busy. Thread-safe."""
+        if self._lock.acquire(blocking=False):
+            try:
+                if not self._is_dead:
+                    self._is_dead = True
+                    self._writer.begin_sync()
+                    self._is_dead = False
+            finally:
+                self._lock.release()
+
     def sync_up_to(self, seq_no: int) -> None:
         """Sync the log unless the operation with this seq_no is already durable."""
         if self.synced[1] < seq_no:
@@ -255,7 +268,7 @@ class ShardLog:
             self.synced = self.tail = (self._base + new.end, self.tail[1])
             self._older_bytes += old.end
             self._older_saved_bytes, self._saved_bytes = self._older_saved_bytes + self._saved_bytes, 0
-            self._schemas = []
+            self._schemas, self._row_schema = [], (None, NO_SCHEMA)
             self._mark_end = new.end
             self._is_dead = False
         old.close()

@@ -180,6 +180,12 @@ class TranslogWriter:
             self.synced = 0
         self.sync()
 
+    def begin_sync(self) -> None:
+        """Write the buffered records and start their write-back. After an OSError the log is unusable."""
+        if self.end > self.synced:
+            self._write_buffered()
+            self._file.begin_sync()
+
     def sync(self) -> int:
         """Make everything appended before the call durable, and return that offset.
 

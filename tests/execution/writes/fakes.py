@@ -471,7 +471,7 @@ class NoSync(RealFileSystem):
 class Waiting:
     def __init__(self, file: AppendFile, may_sync: threading.Event) -> None:
         self.write, self.reserve, self.truncate, self.close = file.write, file.reserve, file.truncate, file.close
-        self._file, self._may_sync = file, may_sync
+        self._file, self._may_sync, self.begin_sync = file, may_sync, file.begin_sync
 
     def sync(self) -> None:
         self._may_sync.wait()

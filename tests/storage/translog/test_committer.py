@@ -19,6 +19,9 @@ class _Shard:
         self._up_to = syncs_up_to
         self._raises = raises
 
+    def begin_sync(self) -> None:
+        """Do nothing, as a file system without this hint does."""
+
     def sync(self) -> None:
         if self._raises is not None:
             raise self._raises
@@ -43,3 +46,29 @@ def test_waiters_of_a_broken_shard_get_its_error_and_other_shards_still_commit(
     committer.wait(sound, 5, answers.put)
     assert answers.get(timeout=10) is None
     committer.close()
+
+
+def test_shards_that_wait_together_all_begin_before_one_is_synced_and_none_is_answered_early() -> None:
+    committer, events = Committer(), queue.SimpleQueue[tuple[str, Any]]()
+
+    class Watched(_Shard):
+        def begin_sync(self) -> None:
+            events.put(("begin", self))
+
+        def sync(self) -> None:
+            events.put(("sync", self))
+            super().sync()
+
+    shards: list[Any] = [Watched(9) for _ in range(3)]
+
+    def queue_all(_: BaseException | None) -> None:  # It runs on the committer's thread, which is thus kept waiting.
+        for shard in shards:
+            committer.wait(shard, 5, lambda error, shard=shard: events.put((f"done: {error}", shard)))  # type: ignore[misc]
+
+    first: Any = _Shard(9)
+    committer.wait(first, 5, queue_all)
+    seen = [events.get(timeout=10) for _ in range(9)]
+    committer.close()
+    for shard in shards:
+        assert [kind for kind, one in seen if one is shard] == ["begin", "sync", "done: None"]
+    assert [kind for kind, _ in seen[:3]] == ["begin"] * 3

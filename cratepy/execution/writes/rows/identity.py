@@ -6,6 +6,7 @@ column (:mod:`cratepy.model.cluster.routing`).
 
 from __future__ import annotations
 
+import operator
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
@@ -17,14 +18,16 @@ from cratepy import limits
 from cratepy.execution.writes.rows.layout import TableLayout
 from cratepy.execution.writes.rows.row_block import PartitionedRows, RowBlock
 from cratepy.model.catalog.subcolumns import Subcolumn
-from cratepy.model.cluster.partitions import NO_SHARD, PartitionValues, make_shard_key, partitions_of, shard_key_of_row
+from cratepy.model.cluster.partitions import NO_SHARD, PartitionValues, make_shard_key, partitions_of
 from cratepy.model.cluster.routing import (
     composite_id,
     composite_ids,
+    composite_integer_id,
     key_array,
     key_text,
     key_texts,
     routing_hashes,
+    shard_router,
     shards_of,
     shards_of_hashes,
 )
@@ -54,6 +57,9 @@ def make_row_id_function(layout: TableLayout) -> Callable[[Sequence[Any]], str] 
         return lambda row: write(row[place])
     parts = list(zip(places, map(_make_key_writer, types), strict=True))
     parts.insert(0, parts.pop(layout.clustered_position or 0))
+    if all(write is str for _, write in parts):
+        read = operator.itemgetter(*(place for place, _ in parts))
+        return lambda row: composite_integer_id(read(row))
     return lambda row: composite_id([write(row[place]) for place, write in parts], None)
 
 
@@ -79,12 +85,21 @@ def make_row_router(layout: TableLayout) -> Callable[[ClusterState, str, TupleRo
             row_id if (value := row.values[routing]) is None else write_routing(value)
         )
     wanted = [(places[part.oid], _make_key_writer(part.type)) for part in layout.partitioned_by]
+    #: The version of the state and the partition values of the last row, its partition's first key, and its router.
+    last: tuple[int, list[str | None], int, Callable[[str], int]] = -1, [], NO_SHARD, layout.shard_of
 
     def place(state: ClusterState, row_id: str, row: TupleRow) -> int:
+        nonlocal last
         given = row.values
-        values = tuple([None if given[at] is None else write(given[at]) for at, write in wanted])
-        text = row_id if routing is None or given[routing] is None else write_routing(given[routing])
-        return shard_key_of_row(state, layout.definition, values, text)
+        values = [None if given[at] is None else write(given[at]) for at, write in wanted]
+        version, known_values, first_key, route = last
+        if state.version != version or values != known_values:
+            if (uuid := partitions_of(state, layout.definition.uuid).by_values.get(tuple(values))) is None:
+                return NO_SHARD
+            partition = state.tables[uuid].definition
+            first_key, route = make_shard_key(partition.oid, 0), shard_router(partition)
+            last = state.version, values, first_key, route
+        return first_key + route(row_id if routing is None or given[routing] is None else write_routing(given[routing]))
 
     return place
 

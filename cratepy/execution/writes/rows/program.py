@@ -8,6 +8,7 @@ columnar path, with the same outcome.
 
 from __future__ import annotations
 
+import contextlib
 import decimal
 import struct
 from collections.abc import Callable, Mapping, Sequence, Set
@@ -71,6 +72,7 @@ from cratepy.types.registry import definition_of
 _RAW_TYPES: Final = frozenset[type]({bool, int, float, decimal.Decimal, str, list, dict})
 #: The types whose columns store every value of a Python type as it is.
 _UNCHECKED_TYPES: Final[Mapping[DataType, type]] = {DOUBLE: float, BOOLEAN: bool}
+_INTEGER_BOUNDS: Final = tuple(2**bits - 1 for bits in (63, 53, 44, 31, 15, 7))
 #: The exceptions by which a single-row step signals that the row must take the columnar path.
 _FALLBACK_ERRORS: Final = (
     TooLargeForEventLoop,
@@ -275,6 +277,8 @@ class _RowValues(NamedTuple):
     literals: tuple[Any, ...]
     #: For each parameter: its position, its number, a Python type that is stored as it is, and its converter.
     parameters: tuple[tuple[int, int, type | None, ValueConverter], ...]
+    #: The same for parameters whose integers are stored as they are if their magnitude is at most a bound.
+    integers: tuple[tuple[int, int, int, ValueConverter], ...]
     #: For each other expression: its position, the expression, and its converter.
     computed: tuple[tuple[int, Expression, ValueConverter], ...]
 
@@ -311,11 +315,15 @@ class RowInsert:
         rows, object_bytes = [], 0
         try:
             for given in parameter_rows:
-                for literals, parameters, computed in self.values:
+                for literals, parameters, integers, computed in self.values:
                     row = list(literals)
                     for position, number, unchanged, fit in parameters:
                         value = given[number]
                         row[position] = value if type(value) is unchanged or value is None else fit(value)
+                    for position, number, bound, fit in integers:
+                        value = given[number]
+                        is_unchanged = (type(value) is int and -bound <= value <= bound) or value is None
+                        row[position] = value if is_unchanged else fit(value)
                     if computed:
                         _compute_values(row, computed, context.with_parameters(given))
                     for step in self.steps:
@@ -329,7 +337,7 @@ class RowInsert:
                             return None
                     if object_bytes > limits.WRITE_INLINE_BYTES:
                         return None
-                    rows.append(row)
+                    rows.append(tuple(row))  # The garbage collector stops visiting a tuple of plain values.
         except _FALLBACK_ERRORS:
             return None
         if self.objects:
@@ -440,7 +448,25 @@ def _compile_values(
                 parameters.append((position, index, None, partial(_fit_cast, source, expression, fit)))
             case _:
                 computed.append((position, expression, fit))
-    return _RowValues(tuple(literals), tuple(parameters), tuple(computed))
+    bounds = [_find_unchanged_bound(layout.columns[position].type, fit) for position, _, _, fit in parameters]
+    return _RowValues(
+        tuple(literals),
+        tuple(one for one, bound in zip(parameters, bounds, strict=True) if not bound),
+        tuple((one[0], one[1], bound, one[3]) for one, bound in zip(parameters, bounds, strict=True) if bound),
+        tuple(computed),
+    )
+
+
+def _find_unchanged_bound(data_type: DataType, fit: ValueConverter) -> int:
+    """Return a magnitude up to which a column of integers or timestamps stores an integer as it is, or 0.
+
+    Their converters scale a number or check its range, so one that keeps both ends of a range keeps all of it.
+    """
+    for bound in _INTEGER_BOUNDS if data_type.is_integer or data_type.is_timestamp else ():
+        with contextlib.suppress(*_FALLBACK_ERRORS):
+            if (fit(-bound), fit(bound)) == (-bound, bound):
+                return bound
+    return 0
 
 
 def _fit_parameter(data_type: DataType, exact: Set[type], fit: ValueConverter, value: Any) -> Any:
