@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Any, Final, TypeVar
@@ -15,6 +16,7 @@ from cratepy.execution.batches import batch_of_rows
 from cratepy.execution.multi_step import collect_rows
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.sql_text import quote_literal
+from cratepy.model.plan.compile_budget import CompileBudget, NeedsWorkerThread
 from cratepy.protocols.ingest.batches import table_name
 from cratepy.protocols.ingest.compression import decompress
 from cratepy.protocols.ingest.prometheus_messages import TIME_MS_MAX, TIME_MS_MIN
@@ -70,7 +72,9 @@ class ApiCall:
     async def parse(self, parser: Callable[[str], _T], text: str, *, parameter: str) -> _T:
         """Return what the parser makes of a parameter's value."""
         try:
-            return await run_step(partial(parser, text), is_quick=len(text) <= limits.PROMQL_API_INLINE_FORM_BYTES)
+            with contextlib.suppress(NeedsWorkerThread):
+                return CompileBudget(is_inline=True).run(partial(parser, text))
+            return await trio.to_thread.run_sync(parser, text)
         except ParsingError as error:
             raise invalid_parameter(parameter, error.message) from error
 

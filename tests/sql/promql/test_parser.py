@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 import random
+import threading
+from functools import partial
 
 import pytest
+import trio
 
 from cratepy import limits
 from cratepy.errors import CrateError, ParsingError, StatementTooComplex, UnsupportedFeature
 from cratepy.model.plan.compile_budget import CompileBudget, NeedsWorkerThread
 from cratepy.model.plan.promql import LabelMatcher, Negation, Number, Operation, Selector, String, Subquery, type_of
+from cratepy.server.promql.api_calls import ApiCall
 from cratepy.sql.promql.parser import parse_query, parse_selector
 from tests import effort
 
@@ -196,4 +200,11 @@ def test_patterns_and_long_texts_are_not_read_on_the_event_loop(text: str) -> No
     parse_query("abs(a)")
     with pytest.raises(NeedsWorkerThread):
         CompileBudget(is_inline=True).run(lambda: parse_query(text))
-    parse_query(text)
+
+    def find_thread(given: str) -> threading.Thread:
+        parse_query(given)
+        return threading.current_thread()
+
+    in_api = partial(ApiCall.parse, None, find_thread, text, parameter="query")  # type: ignore[arg-type]
+    assert trio.run(in_api) is not threading.current_thread()
+    assert trio.run(in_api) is threading.current_thread()
