@@ -58,7 +58,7 @@ class Evaluator:
             return self._finish_part(part, steps)
         value = self._compute(node, steps, lambda operand: self.evaluate(operand, steps))
         # Each operator around this one may hold a value of the same size, and its own result needs as much again.
-        self._context.reserve((value.values.size if isinstance(value, Vector) else steps.count) * series.CELL_BYTES)
+        self._context.reserve(_count_bytes(value))
         return value
 
     def evaluate_range(self, node: Node) -> Samples:
@@ -173,7 +173,10 @@ class Evaluator:
                 matching = operators.Matching(
                     names=node.labels, is_on=node.is_on, group=node.group, include=node.included
                 )
-                left, right = _as_operand(evaluate(node.left)), _as_operand(evaluate(node.right))
+                left = _as_operand(evaluate(node.left))
+                self._context.held_bytes += (size := _count_bytes(left))
+                right = _as_operand(evaluate(node.right))
+                self._context.held_bytes -= size
                 return operators.binary(
                     node.operator, left, right, self._context, matching=matching, returns_bool=node.returns_bool
                 )
@@ -206,6 +209,10 @@ def to_vector(value: Value) -> Vector:
         return value
     row = _as_scalar(value)[np.newaxis]
     return Vector(Labels(1, {}), row, np.ones(row.shape, np.bool_))
+
+
+def _count_bytes(value: Value) -> int:
+    return (value.values.size if isinstance(value, Vector) else len(value)) * series.CELL_BYTES
 
 
 def _sort_series(vector: Vector) -> Vector:

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import contextlib
 import itertools
-import math
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING
 
@@ -119,6 +118,7 @@ class SeriesFragment:
 
     def __init__(self, context: StatementContext, *, engine: Engine, workers: Workers) -> None:
         self._context, self._engine, self._workers = context, engine, workers
+        self._memory_bytes_max = engine.memory_limit(context)
 
     async def run_short(self, relation: Relation, inputs: Sequence[FragmentInput]) -> OperatorResult:
         """Return the complete result of a fragment that only picks columns of a PromQL query, or else its inputs."""
@@ -195,15 +195,20 @@ class SeriesFragment:
         """Connect an evaluation on this thread to the job's cancellation, the node's memory and the warnings."""
         from cratepy.functions.promql.series import Context
 
-        context = Context(check=trio.from_thread.check_cancelled, reserve=self._reserve)
+        context: Context = Context(
+            check=trio.from_thread.check_cancelled,
+            reserve=lambda size: self._reserve(size, held_bytes=size + context.held_bytes),
+        )
         with np.errstate(all="ignore"):
             yield context
         self._context.warnings.update(dict.fromkeys(sorted(context.warnings | context.infos)))
 
     def _reserve(self, size: int, *, held_bytes: int = 0) -> None:
-        """Raise CircuitBreaking if the node lacks the memory, or the user may not have that much."""
-        if max(size, held_bytes) > (ceiling := self._context.memory_bytes_max or math.inf):
-            raise CircuitBreaking(f"A PromQL query needs more memory than the user's limit of {ceiling} bytes")
+        """Raise CircuitBreaking if the node lacks the memory, or the statement may not have that much."""
+        if max(size, held_bytes) > self._memory_bytes_max:
+            raise CircuitBreaking(
+                f"A PromQL query needs more memory than the statement's limit of {self._memory_bytes_max} bytes"
+            )
         reserve("a PromQL query", 0, work_bytes=size)
 
 

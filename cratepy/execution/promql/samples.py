@@ -48,7 +48,7 @@ class SelectedSeries:
                 numbers += numbering.number_runs(runs)
                 self._parts.append((runs, one.given))
                 context.reserve(2 * count + 40 * len(runs.starts) + _SERIES_BYTES * (len(found) - known))
-        labels = label_sets.from_dicts(found)
+        labels = label_sets.from_dicts(found, lambda size: (context.check(), context.reserve(size)))
         kept = match_labels(labels, selector.matchers).nonzero()[0]
         labels = labels if len(kept) == labels.count else label_sets.take(labels, kept)
         ids, firsts = label_sets.group(labels)

@@ -130,7 +130,7 @@ def _run_first_stage(
 ) -> Iterator[pa.RecordBatch]:
     evaluator = Evaluator(times, _ScannedSamples((), statement, context), context)
     for part, steps in list_parts(operator.expression, times.steps, times):
-        for numbers, is_shared in _group_inputs(part, steps, operator.spreads, times):
+        for numbers, is_shared in _group_inputs(part, steps, operator.spreads, times, context):
             supply = _ScannedSamples([inputs[number] for number in numbers], statement, context)
             sent: list[pa.RecordBatch] = []
             chunks = _set_aside(
@@ -196,7 +196,7 @@ class _ReceivedSamples:
             context.warnings.add(note["text"])
 
     def read_chunks(self, part: Part, steps: Steps) -> Iterator[tuple[Samples, Mask | None]]:
-        for numbers, is_shared in _group_inputs(part, steps, self._spreads, self._times):
+        for numbers, is_shared in _group_inputs(part, steps, self._spreads, self._times, self._context):
             if batches := self._samples.pop(numbers[0], None):
                 self._context.reserve(4 * sum(batch.nbytes for batch in batches))
                 samples = series.merge_samples([exchange.samples_from_batch(batch) for batch in batches])
@@ -212,7 +212,7 @@ def _list_windows(part: Part, steps: Steps, times: QueryTimes) -> tuple[np.ndarr
 
 
 def _group_inputs(
-    part: Part, steps: Steps, spreads: Sequence[SeriesSpread], times: QueryTimes
+    part: Part, steps: Steps, spreads: Sequence[SeriesSpread], times: QueryTimes, context: Context
 ) -> Iterator[tuple[list[int], Mask]]:
     """Yield the numbers of a part's inputs that are spread alike, with the steps that no node can compute alone."""
     groups: dict[bytes, tuple[list[int], Mask]] = {}
@@ -220,12 +220,12 @@ def _group_inputs(
         if spread.selector == part.selector.number:
             is_shared = np.full(steps.count, spread.partitions is None or not part.is_local)
             for column in spread.partitions or ():
-                is_shared |= _find_crossings(column, *_list_windows(part, steps, times))
+                is_shared |= _find_crossings(column, *_list_windows(part, steps, times), context)
             groups.setdefault(is_shared.tobytes(), ([], is_shared))[0].append(number)
     yield from groups.values()
 
 
-def _find_crossings(partition: PartitionColumn, ends: np.ndarray, length_ms: int) -> Mask:
+def _find_crossings(partition: PartitionColumn, ends: np.ndarray, length_ms: int, context: Context) -> Mask:
     """Return which windows begin in one bucket of time and end in another. ``ends`` do not decrease."""
     bucket = partition.generated
     assert bucket is not None
@@ -238,6 +238,7 @@ def _find_crossings(partition: PartitionColumn, ends: np.ndarray, length_ms: int
 
     is_crossing, spans = np.zeros(len(ends), np.bool_), [(0, len(ends) - 1)]
     while spans:
+        context.check()
         first, last = spans.pop()
         begin = find_bucket(int(ends[first]) - length_ms + 1)
         if begin == find_bucket(int(ends[last])):

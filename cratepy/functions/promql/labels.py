@@ -6,7 +6,7 @@ As in Prometheus, a label with an empty value is the same as a missing label.
 from __future__ import annotations
 
 import json
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Final
 
 import numpy as np
@@ -23,6 +23,10 @@ EMPTY: Final = pa.scalar("", pa.string())
 #: UTF-8 never has this byte, so label values that are joined by it cannot be confused.
 _SEPARATOR: Final = pa.scalar(b"\xff", pa.binary())
 _END: Final = pa.scalar("\0", pa.string())
+#: With more names than this, most series lack most labels, and Python only visits those that they have.
+_DENSE_NAMES_MAX: Final = 40
+#: The memory that a series takes in a column and in its copies, even if it lacks that label.
+_CELL_BYTES: Final = 8
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,17 +53,39 @@ def from_columns(count: int, columns: Mapping[str, pa.Array | pa.ChunkedArray]) 
     return Labels(count, plain)
 
 
-def from_dicts(sets: Sequence[Mapping[str, str]]) -> Labels:
-    """Build label sets from a dictionary for each series."""
+def from_dicts(sets: Sequence[Mapping[str, str]], admit: Callable[[int], object] = lambda _: None) -> Labels:
+    """Build label sets from a dictionary for each series.
+
+    With many names, ``admit`` is called before each column with the bytes of those so far. It may raise to stop.
+    """
     names = sorted({name for one in sets for name in one})
-    return Labels(len(sets), {name: pa.array([one.get(name, "") for one in sets], pa.string()) for name in names})
+    if len(names) <= _DENSE_NAMES_MAX:
+        return Labels(len(sets), {name: pa.array([one.get(name, "") for one in sets], pa.string()) for name in names})
+    owners: dict[str, list[int]] = {name: [] for name in names}
+    for row, one in enumerate(sets):
+        for name in one:
+            owners[name].append(row)
+    columns = {}
+    for name, rows in owners.items():
+        admit(_CELL_BYTES * len(sets) * (len(columns) + 1))
+        positions = np.zeros(len(sets), np.int64)
+        positions[rows] = np.arange(1, len(rows) + 1)
+        values = pa.array(["", *(sets[row][name] for row in rows)], pa.string())
+        columns[name] = values.take(pa.array(positions, pa.int64()))
+    return Labels(len(sets), columns)
 
 
 def to_dicts(labels: Labels) -> list[dict[str, str]]:
     """Return a dictionary for each series, ordered by name and without the missing labels."""
     names = sorted(labels.columns)
-    if not names:
-        return [{} for _ in range(labels.count)]
+    if not 0 < len(names) <= _DENSE_NAMES_MAX:
+        sets: list[dict[str, str]] = [{} for _ in range(labels.count)]
+        for name in names:
+            owners = pc.binary_length(labels.columns[name]).to_numpy().nonzero()[0]
+            values = labels.columns[name].take(pa.array(owners, pa.int64())).to_pylist()
+            for row, value in zip(owners.tolist(), values, strict=True):
+                sets[row][name] = value
+        return sets
     rows = zip(*(labels.columns[name].to_pylist() for name in names), strict=True)
     return [{name: value for name, value in zip(names, row, strict=True) if value} for row in rows]
 

@@ -91,6 +91,8 @@ class Context:
 
     check: Callable[[], object] = lambda: None
     reserve: Callable[[int], object] = lambda _: None
+    #: The memory of the operands that wait for the other side of their operator.
+    held_bytes: int = 0
     warnings: set[str] = field(default_factory=set)
     infos: set[str] = field(default_factory=set)
 

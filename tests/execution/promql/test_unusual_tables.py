@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import pytest
 
+from cratepy import limits
 from cratepy.errors import CircuitBreaking, PromqlEvaluationError
 from cratepy.execution.promql.evaluation import Evaluator
 from cratepy.execution.promql.parts import QueryTimes
+from cratepy.functions.promql.labels import from_dicts, to_dicts
 from cratepy.functions.promql.series import Context, Steps
 from cratepy.sql.promql.parser import parse_query
 from tests.simulation.nodes.scenarios import find_master, run_scenario, wait_all_started
@@ -68,3 +70,37 @@ def test_the_operands_that_wait_for_an_operator_are_reserved(operand: str) -> No
     with pytest.raises(CircuitBreaking):
         evaluator.evaluate(parse_query(" + (".join([operand] * 20) + ")" * 19), steps)
     assert max(sizes) <= 9 * steps.count
+
+
+async def _exceed_a_limit(world: World) -> None:
+    node = find_master(world)
+    await node.sql(f"CREATE TABLE wide.samples ({_COLUMNS.replace('OBJECT', 'OBJECT(IGNORED)')})")
+    await node.sql(
+        "INSERT INTO wide.samples SELECT 0, 'a', format('{\"l%s\": \"x\"}', g)::object, g, 1 "
+        "FROM generate_series(1, 400) AS g"
+    )
+    await node.sql("REFRESH TABLE wide.samples")
+    await node.sql("CREATE USER small WITH (max_statement_memory = '1mb')")
+    await node.sql("GRANT DQL TO small")
+    query = "SELECT labels FROM promql('{}', 0, schema => 'wide')"
+    large = ("a", f"max_over_time(({'^'.join(['vector(1)'] * 10)})[5h:1s])")
+    for text in large:
+        assert await node.sql(query.format(text))
+    await node.sql('SET "memory.operation_limit" = 1')
+    with pytest.raises(CircuitBreaking, match="PromQL query needs more memory"):
+        await node.sql(query.format(f"max_over_time(vector(1)[{limits.OPERATION_MEMORY_BYTES_MIN}ms:17ms])"))
+    await node.sql('SET "memory.operation_limit" = 0')
+    await node.sql("SET SESSION AUTHORIZATION small")
+    assert await node.sql(query.format("max_over_time((vector(1) ^ 1)[5h:1s])"))
+    for text in large:
+        with pytest.raises(CircuitBreaking, match="PromQL query needs more memory"):
+            await node.sql(query.format(text))
+
+
+def test_the_limits_of_a_statement_cover_waiting_operands_and_the_columns_of_labels() -> None:
+    run_scenario(_exceed_a_limit, nodes=1)
+
+
+def test_many_names_of_labels_survive_their_columns() -> None:
+    sets = [{"all": str(row), f"l{row % 70}": "é" * (1 + row % 3)} for row in range(200)]
+    assert to_dicts(from_dicts([*sets, {"all": ""}])) == [*sets, {}]
