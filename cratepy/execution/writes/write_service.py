@@ -23,6 +23,7 @@ from cratepy.errors import (
     PrimaryResigned,
     RelationUnknown,
     RequestTimeout,
+    ShardFailed,
     ShardUnavailable,
     StaleRouting,
     UnsupportedFeature,
@@ -352,8 +353,8 @@ class WriteService:
     ) -> list[tuple[str, int]]:
         """Run ``work`` concurrently on worker threads for each of the shards on this node.
 
-        Return the shards that are not here, or that moved during the work. With ``may_be_abandoned``, cancellation does
-        not wait for the threads.
+        Return the shards that are not here, or that moved or were dropped during the work. With ``may_be_abandoned``,
+        cancellation does not wait for the threads.
         """
         missing = []
 
@@ -361,6 +362,10 @@ class WriteService:
             try:
                 await trio.to_thread.run_sync(work, copy, limiter=threads, abandon_on_cancel=may_be_abandoned)
             except (PrimaryResigned, StaleRouting):  # The shard moved during the work.
+                missing.append((copy.table_uuid, copy.shard))
+            except ShardFailed:
+                if not copy.is_closing:
+                    raise
                 missing.append((copy.table_uuid, copy.shard))
 
         async with trio.open_nursery() as nursery:
