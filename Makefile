@@ -14,7 +14,7 @@ PYTEST := $(BIN)/python -m pytest --dist loadfile --no-loadscope-reorder
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: nightly coverage client-tools docs costs privileges packages console reference clients drivers corpus fuzz netns crash-sim crash-kill bit-flips sim help demo demo-check test test-portable test-long test-quick chaos stress check lint types layers bench bench-storage bench-cluster clean setup
+.PHONY: nightly coverage client-tools docs costs privileges packages console reference clients drivers corpus fuzz netns crash-sim crash-kill bit-flips sim help demo demo-check test test-portable test-long test-quick chaos stress soak check lint types layers bench bench-storage bench-cluster clean setup
 
 help:  ## this list
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{printf "  make %-14s %s\n", $$1, $$2}'
@@ -83,6 +83,9 @@ chaos: $(COMPILED)  ## five nodes killed, frozen, cut off, filled, wiped, moved;
 
 stress: $(COMPILED)  ## every way of writing and dashboards at once, with frequent thread switches (ARGS="--nodes 3 --seconds 1800")
 	@$(BIN)/python -m tests.stress $(ARGS)
+
+soak: $(COMPILED)  ## an hour of agents, dashboards, rollups, retention and snapshots on three nodes that are killed in turn
+	@$(BIN)/python -m tests.soak $(ARGS)
 
 sim: $(STAMP)  ## simulated clusters: coordination, replication, whole nodes, mutants, replays (ARGS=nodes; SCALE=100 times test-long)
 	@$(BIN)/python -m tests.simulation $(ARGS)

@@ -17,8 +17,8 @@ from urllib.parse import urlencode
 
 from cratepy.library.launcher import tail
 from demo import flights, live
-from demo.agents import Agents
 from demo.printing import print_title
+from harness.agents import Agents
 from harness.processes import Cluster
 
 DATA_DIRECTORY: Final = Path(".demo")

@@ -12,8 +12,8 @@ from datetime import UTC, datetime
 from statistics import fmean
 from typing import Any, Final
 
-from demo.agents import Agents
 from demo.printing import print_rows, print_title
+from harness.agents import Agents
 from harness.answers import difference
 from harness.processes import Cluster, Node, polls
 from harness.shop import TICK_MS, TROUBLED_HOST, Tick

@@ -29,20 +29,11 @@ sys.exit(main(sys.argv[1:]))
 
 
 @dataclass
-class SwitchingNode(Node):
-    """A node in which a thread that waits for the interpreter's lock asks for it after a microsecond.
-
-    A thread also gives the lock up at every garbage collection, which can begin in the middle of native code.
-    """
+class WatchedNode(Node):
+    """A node whose process and log are checked for failures."""
 
     #: The number of bytes of the log that `find_failure` has read.
     log_offset: int = 0
-
-    def spawn(self, arguments: Sequence[str], log: IO[bytes]) -> subprocess.Popen[bytes]:
-        command = [sys.executable, "-c", _COMMAND, *arguments]
-        return subprocess.Popen(
-            command, cwd=ROOT, stdout=log, stderr=log, stdin=subprocess.DEVNULL, process_group=self.process_group
-        )
 
     def find_failure(self) -> str | None:
         """Describe the node's death, or an unexpected error that it has logged since the last call."""
@@ -56,6 +47,20 @@ class SwitchingNode(Node):
         if status is not None:
             return f"{self.name} died with status {status}:\n{excerpt.decode(errors='replace')}"
         return found and f"{self.name} logged:\n{excerpt.decode(errors='replace')}"
+
+
+@dataclass
+class SwitchingNode(WatchedNode):
+    """A node in which a thread that waits for the interpreter's lock asks for it after a microsecond.
+
+    A thread also gives the lock up at every garbage collection, which can begin in the middle of native code.
+    """
+
+    def spawn(self, arguments: Sequence[str], log: IO[bytes]) -> subprocess.Popen[bytes]:
+        command = [sys.executable, "-c", _COMMAND, *arguments]
+        return subprocess.Popen(
+            command, cwd=ROOT, stdout=log, stderr=log, stdin=subprocess.DEVNULL, process_group=self.process_group
+        )
 
 
 @dataclass

@@ -44,7 +44,7 @@ class Agents(threading.Thread):
                     return
                 overdue = int(time.time() * 1000 - first.time_ms) // TICK_MS
                 due = [first, *itertools.islice(ticks, max(0, min(overdue, _SENT_TICKS_MAX - 1)))]
-                for request in encode_requests(due):
+                for request in self.encode(due):
                     self._send(request)
                 with self._changed:
                     self._acknowledged.extend(due)
@@ -53,6 +53,10 @@ class Agents(threading.Thread):
             with self._changed:
                 self._failure = error
                 self._changed.notify_all()
+
+    def encode(self, ticks: Sequence[Tick]) -> list[Request]:
+        """Return the requests that carry these ticks."""
+        return encode_requests(ticks)
 
     def _send(self, request: Request) -> None:
         """Send a request to one node after the other until one accepts it, as real agents do."""

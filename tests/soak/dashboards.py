@@ -1,0 +1,61 @@
+"""Refreshes a dashboard on each node in turn, and notes its times and errors."""
+
+import http.client
+import itertools
+import threading
+import time
+
+from harness.processes import SqlError
+
+_RECENT = "time > now() - interval '5 minutes'"
+_PANELS = (
+    f"SELECT date_trunc('minute', time), max(\"user\") FROM fleet.cpu "
+    f"WHERE tags['host'] = 'h{{n}}' AND {_RECENT} GROUP BY 1",
+    f"SELECT tags['rack'], avg(idle) FROM fleet.cpu WHERE {_RECENT} GROUP BY 1",
+    "SELECT minute, sum(n) FROM fleet_by_minute WHERE minute > now() - interval '10 minutes' GROUP BY 1",
+    f"SELECT time, body FROM otel.logs WHERE MATCH(body, 'returned') AND {_RECENT} ORDER BY time DESC LIMIT 100",
+    "SELECT * FROM promql('sum by (route) (rate(http_requests_total[2m]))', "
+    "now() - interval '5 minutes', now(), '15s')",
+    f"SELECT count(*), sum(spans) FROM orders WHERE {_RECENT}",
+)
+_PAUSE_S = 0.3
+
+
+class Dashboards(threading.Thread):
+    """Only a node that is in ``absent`` may fail a query, or give an empty answer."""
+
+    def __init__(self, nodes, absent, findings):
+        super().__init__(daemon=True)
+        self._nodes, self._absent, self._findings = nodes, absent, findings
+        self._latencies_ms = []
+        self._is_stopped = threading.Event()
+        self.answered = 0
+
+    def run(self):
+        for number, node in enumerate(itertools.cycle(self._nodes)):
+            for panel in _PANELS:
+                if self._is_stopped.wait(_PAUSE_S):
+                    return
+                if node.name not in self._absent:
+                    self._ask(node, panel.replace("{n}", str(number % 200)))
+
+    def _ask(self, node, query):
+        started = time.perf_counter()
+        try:
+            problem = None if node.sql(query)["rows"] else "no rows"
+        except (OSError, http.client.HTTPException, SqlError) as error:
+            problem = repr(error)
+        if problem is None:
+            self._latencies_ms.append((time.perf_counter() - started) * 1000)
+            self.answered += 1
+        elif node.name not in self._absent:
+            self._findings.append(f"{time.strftime('%T')}: {node.name} answered {query} with {problem}")
+
+    def take_latencies_ms(self):
+        """Return the times of the answers since the last call."""
+        taken, self._latencies_ms = self._latencies_ms, []
+        return taken
+
+    def stop(self):
+        self._is_stopped.set()
+        self.join()

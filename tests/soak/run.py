@@ -1,0 +1,122 @@
+"""The schedule of the soak. All its periods are fractions of its length, so that a short run does the same."""
+
+import contextlib
+import time
+from dataclasses import dataclass
+
+from harness.processes import Cluster, polls
+from tests.soak import workload
+from tests.soak.dashboards import Dashboards
+from tests.soak.trends import measure
+from tests.stress.nodes import WatchedNode
+
+_STEPS = 60
+_FINDINGS_MAX = 20
+
+
+@dataclass
+class WatchedCluster(Cluster):
+    node_class = WatchedNode
+
+
+def run_soak(directory, *, seconds, kills=6, report=lambda line: None):
+    """Return the findings, and the measures of the one node that is never killed, where a leak would show."""
+    retention_s, findings, samples, absent = max(60, round(seconds / 4)), [], [], set()
+    with WatchedCluster(directory, settings=(f"path.repo={directory}",)) as cluster, contextlib.ExitStack() as stack:
+        survivor = next(node for node in cluster.nodes if node is not cluster.master())
+        workload.create_tables(survivor, retention_s=retention_s)
+        survivor.sql("SET GLOBAL cluster.retention.interval = 0")
+        senders = workload.Senders(cluster.nodes)
+        senders.start()
+        stack.callback(senders.stop)
+        senders.wait_until(time.time() * 1000)
+        _start_background_work(survivor, step_s=seconds / _STEPS)
+        dashboards = Dashboards(cluster.nodes, absent, findings)
+        dashboards.start()
+        stack.callback(dashboards.stop)
+        started, killed = time.monotonic(), 0
+        while (elapsed := time.monotonic() - started) < seconds and len(findings) < _FINDINGS_MAX:
+            if elapsed > (killed + 0.5) * seconds / kills:
+                others = [node for node in cluster.nodes if node is not survivor]
+                victim = others[killed % 2]
+                report(f"killing {victim.name}" + (", the master" if victim is cluster.master() else ""))
+                findings.extend(_kill_and_restart(cluster, victim, survivor, senders, absent, seconds / _STEPS / 2))
+                killed += 1
+            time.sleep(seconds / _STEPS - (time.monotonic() - started) % (seconds / _STEPS))
+            findings.extend(_check(survivor, senders, retention_s))
+            findings.extend(filter(None, (node.find_failure() for node in cluster.nodes)))
+            if latencies_ms := dashboards.take_latencies_ms():
+                samples.append(measure(survivor, latencies_ms))
+                report(f"{elapsed / 60:4.0f} min: " + ", ".join(f"{k} {v:.1f}" for k, v in samples[-1].items()))
+        findings.extend(_check_retention(survivor, retention_s))
+        findings.extend(_check_snapshot(survivor, senders, retention_s))
+        report(f"{killed} kills, {senders.retries} requests sent again, {dashboards.answered} queries answered")
+    return findings, samples
+
+
+def _start_background_work(node, *, step_s):
+    node.sql(f"REFRESH TABLE {workload.TABLES}")
+    workload.create_rollups(node)
+    node.sql(f"SET GLOBAL cluster.retention.interval = '{max(2, round(step_s))}s'")
+    node.sql("CREATE REPOSITORY backups TYPE fs WITH (location = 'backups')")
+    schedule = f"{max(10, round(4 * step_s))} seconds"
+    node.sql(f"CREATE SNAPSHOT POLICY often REPOSITORY backups ALL WITH (schedule = '{schedule}', keep_count = 3)")
+    _wait_for_copies(node)
+
+
+def _wait_for_copies(node):
+    for _ in polls(300, interval_s=0.5):
+        if node.sql("SELECT health FROM sys.cluster_health")["rows"] == [["GREEN"]]:
+            return
+    raise RuntimeError("Some shards still lack a replica")
+
+
+def _kill_and_restart(cluster, victim, survivor, senders, absent, outage_s):
+    """Kill a node, and bring it back once the others have accepted data for a while. Yield what it had logged."""
+    _wait_for_copies(survivor)
+    absent.add(victim.name)
+    if failure := victim.find_failure():
+        yield failure
+    victim.kill()
+    senders.wait_until((time.time() + outage_s) * 1000)
+    victim.start()
+    cluster.wait_ready()
+    _wait_for_copies(survivor)
+    absent.remove(victim.name)
+
+
+def _check(node, senders, retention_s):
+    """Compare the tables with the rows that cannot have expired, and the rollups with all that were ever sent."""
+    ticks = senders.wait_until(time.time() * 1000)
+    node.sql(f"REFRESH TABLE {workload.TABLES}")
+    young_ms = (time.time() - retention_s / 2) * 1000
+    yield from workload.find_lost_rows(node, [tick for tick in ticks if tick.time_ms > young_ms] or ticks[-1:])
+    yield from workload.find_wrong_rollups(node, ticks)
+
+
+def _check_retention(node, retention_s):
+    for _ in polls(120, interval_s=1):
+        if node.sql("SELECT count(*) FROM orders WHERE time < ?", [round(time.time() - 2 * retention_s) * 1000])[
+            "rows"
+        ] == [[0]]:
+            return
+    yield "Retention has not removed the old orders."
+
+
+def _check_snapshot(node, senders, retention_s):
+    """Restore a table from the policy's next snapshot, which must hold what was acknowledged before it began."""
+    node.sql("SET GLOBAL cluster.retention.interval = 0")
+    ticks = senders.wait_until(time.time() * 1000)
+    now_ms = round(time.time() * 1000)
+    node.sql("ALTER SNAPSHOT POLICY often RUN")
+    query = "SELECT last_success_snapshot FROM sys.snapshot_policies WHERE last_success > ?"
+    for _ in polls(300, interval_s=0.5):
+        if rows := node.sql(query, [now_ms])["rows"]:
+            break
+    else:
+        yield f"The policy takes no snapshot: {node.sql('SELECT last_error FROM sys.snapshot_policies')['rows']}"
+        return
+    options = "wait_for_completion = true, schema_rename_replacement = 'old_$1'"
+    node.sql(f'RESTORE SNAPSHOT backups."{rows[0][0]}" TABLE fleet.cpu WITH ({options})', timeout_s=300)
+    young = [tick for tick in ticks if tick.time_ms > now_ms - retention_s * 500]
+    yield from workload.find_lost_rows(node, young, tables=["fleet.cpu"], prefix="old_")

@@ -1,0 +1,99 @@
+"""The data of the soak: the shop, a fleet of Telegraf hosts and an application, and what the tables must then hold."""
+
+import json
+from collections import Counter, defaultdict
+
+from harness.agents import Agents
+from harness.shop import TICK_MS, Request
+
+_HOSTS = 200
+#: Each host flushes every ten seconds.
+_FLUSH_TICKS = 10_000 // TICK_MS
+_ORDER = "INSERT INTO orders (time, spans) VALUES (?, ?) ON CONFLICT DO NOTHING"
+TABLES = "telegraf.cpu, prometheus.samples, otel.spans, otel.logs, fleet.cpu, fleet.net, orders"
+#: The rollups, by the table that each one counts.
+_ROLLUPS = {"telegraf.cpu": "shop_by_minute", "fleet.cpu": "fleet_by_minute", "orders": "orders_by_minute"}
+
+
+def _flushing_hosts(tick):
+    return range(tick.time_ms // TICK_MS % _FLUSH_TICKS, _HOSTS, _FLUSH_TICKS)
+
+
+#: For each table, how its rows are counted and how many a tick has. A log record has no key, so one that is sent again
+#: after a lost reply may be stored twice.
+_COUNTS = {
+    "telegraf.cpu": ("count(*)", lambda tick: len(tick.usage)),
+    "prometheus.samples": ("count(*)", lambda tick: len(tick.counters)),
+    "otel.spans": ("count(*)", lambda tick: len(tick.spans)),
+    "otel.logs": ("count(DISTINCT span_id)", lambda tick: len(tick.logs)),
+    "fleet.cpu": ("count(*)", lambda tick: len(_flushing_hosts(tick))),
+    "fleet.net": ("count(*)", lambda tick: len(_flushing_hosts(tick))),
+    "orders": ("count(*)", lambda tick: 1),
+}
+
+
+class Senders(Agents):
+    """Sends a request for each host's flush and for each order, beside those of the shop."""
+
+    def encode(self, ticks):
+        lines = defaultdict(list)
+        for tick in ticks:
+            for host in _flushing_hosts(tick):
+                tags, seconds = f"host=h{host},rack=r{host % 10}", tick.time_ms // 1000
+                lines[host].append(f"cpu,{tags} user={(seconds + host) % 97},idle={host % 50}.5 {tick.time_ms}")
+                lines[host].append(f"net,{tags} bytes={seconds * host}i {tick.time_ms}")
+        orders = ({"stmt": _ORDER, "args": [tick.time_ms, len(tick.spans)]} for tick in ticks)
+        return [
+            *super().encode(ticks),
+            *(
+                Request("/write?db=fleet&precision=ms", "text/plain", "\n".join(some).encode())
+                for some in lines.values()
+            ),
+            *(Request("/_sql", "application/json", json.dumps(order).encode()) for order in orders),
+        ]
+
+
+def create_tables(node, *, retention_s):
+    """Let retention drop the partitions of the agents' tables, and delete the rows of the application's."""
+    period = f"'{retention_s} seconds'"
+    node.sql(f"SET GLOBAL ingest.partition_interval = 'hour', ingest.retention_period = {period}")
+    node.sql(
+        "CREATE TABLE orders (time TIMESTAMPTZ PRIMARY KEY, spans INTEGER) CLUSTERED INTO 2 SHARDS "
+        f"""WITH ("retention.column" = 'time', "retention.period" = {period})"""
+    )
+
+
+def create_rollups(node):
+    for table, name in _ROLLUPS.items():
+        host = "'all'" if table == "orders" else "tags['host']"
+        node.sql(
+            f"CREATE MATERIALIZED VIEW {name} AS SELECT date_trunc('minute', time) AS minute, {host} AS host, "
+            f"count(*) AS n FROM {table} GROUP BY 1, 2"
+        )
+
+
+def find_lost_rows(node, ticks, *, tables=tuple(_COUNTS), prefix=""):
+    """Describe each table that does not hold exactly the rows of these consecutive ticks."""
+    for table in tables:
+        count, count_of = _COUNTS[table]
+        # Spans and log records lie in the two seconds before their tick, and never exactly at it.
+        within = "time >= ? AND time < ?" if table.startswith("otel") else "time > ? AND time <= ?"
+        times = [ticks[0].time_ms - TICK_MS, ticks[-1].time_ms]
+        ((stored,),) = node.sql(f"SELECT {count} FROM {prefix}{table} WHERE {within}", times)["rows"]
+        if stored != (sent := sum(map(count_of, ticks))):
+            yield f"{prefix}{table} has {stored} rows between {times}, but {sent} were acknowledged."
+
+
+def find_wrong_rollups(node, ticks):
+    """Describe each rollup that miscounts a whole minute of these consecutive ticks, expired or not."""
+    first, last = ticks[0].time_ms, ticks[-1].time_ms - 60_000
+    for table, name in _ROLLUPS.items():
+        sent = Counter()
+        for tick in ticks:
+            if first <= (minute := tick.time_ms // 60_000 * 60_000) <= last:
+                sent[minute] += _COUNTS[table][1](tick)
+        query = f"SELECT minute, sum(n) FROM {name} WHERE minute BETWEEN ? AND ? GROUP BY 1"
+        stored = {minute: int(count) for minute, count in node.sql(query, [first, last])["rows"]}
+        if stored != sent:
+            wrong = {key: (stored.get(key), sent[key]) for key in {*stored, *sent} if stored.get(key) != sent[key]}
+            yield f"{name} has other counts than were acknowledged, by minute: {wrong}"
