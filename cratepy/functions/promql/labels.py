@@ -65,7 +65,7 @@ def from_dicts(sets: Sequence[Mapping[str, str]], admit: Callable[[int], object]
     for row, one in enumerate(sets):
         for name in one:
             owners[name].append(row)
-    columns = {}
+    columns: dict[str, pa.Array] = {}
     for name, rows in owners.items():
         admit(_CELL_BYTES * len(sets) * (len(columns) + 1))
         positions = np.zeros(len(sets), np.int64)

@@ -129,13 +129,15 @@ def test_every_copy_has_a_sample_a_second_after_its_acknowledgement(setting: str
 async def _query_many_hours(world: World) -> None:
     node = find_master(world)
     await node.sql(f"CREATE TABLE prometheus.samples ({_COLUMNS}{_LAYOUTS['hours']} WITH (number_of_replicas = 0)")
-    await node.sql("INSERT INTO prometheus.samples (\"time\", metric, series_id, value) VALUES (0, 'a', 1, 1)")
+    rows = ", ".join(f"({hour * _HOUR}, 'a', 1, 1)" for hour in range(3))
+    await node.sql(f'INSERT INTO prometheus.samples ("time", metric, series_id, value) VALUES {rows}')
     await wait_all_started(world)
-    await node.sql("SELECT * FROM promql('a', 0, '1970-01-10', '1h')")
-
-
-def test_the_search_for_windows_across_partitions_can_be_cancelled(monkeypatch: pytest.MonkeyPatch) -> None:
-    checks, check = [], trio.from_thread.check_cancelled
-    monkeypatch.setattr(trio.from_thread, "check_cancelled", lambda: checks.append(check()))
-    run_scenario(_query_many_hours, nodes=2)
+    checks = []
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(trio.from_thread, "check_cancelled", lambda: checks.append(None))
+        await node.sql("SELECT * FROM promql('a', 0, '1970-01-10', '1h')")
     assert len(checks) > 9 * 24
+
+
+def test_the_search_for_windows_across_partitions_can_be_cancelled() -> None:
+    run_scenario(_query_many_hours, nodes=3)

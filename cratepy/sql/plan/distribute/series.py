@@ -13,7 +13,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from cratepy.functions.time_buckets import as_time_bucket
-from cratepy.model.plan.expressions import Column
+from cratepy.model.plan.expressions import Cast, Column
 from cratepy.model.plan.relations import (
     OutputColumn,
     PartitionColumn,
@@ -77,7 +77,11 @@ def _find_partitions(
         return None
     time_source = next((column.source for column in scan.columns if column.id == given.time.id), None)
     for column in scan.partition_columns:
-        bucket = None if column.generated is None else as_time_bucket(column.generated)
+        generated = column.generated
+        # A bucket of microseconds is cast to the milliseconds of its column, which keeps the order of the buckets.
+        if isinstance(generated, Cast) and generated.type.kind == generated.argument.type.kind:
+            generated = generated.argument
+        bucket = None if generated is None else as_time_bucket(generated)
         if bucket is None or bucket.has_zone or f"c{bucket.column.id}" != time_source:
             return None
     return scan.partition_columns
