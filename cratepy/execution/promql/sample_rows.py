@@ -22,9 +22,12 @@ from cratepy.types.fixed_width import is_fixed_width, to_numpy
 
 #: Rows whose series changes more often than once in this many are sorted by series.
 _RUN_ROWS_MIN: Final = 8
+_ENTRY_BYTES: Final = 512
 
 #: Positions of rows, or None for all rows.
 Positions = np.ndarray | None
+#: The positions at which a column's value changes, with 0 and the number of rows, and the value of each run.
+Repeats = tuple[np.ndarray, np.ndarray]
 
 
 class SampleRows(Protocol):
@@ -42,6 +45,9 @@ class SampleRows(Protocol):
 
     def codes(self, column: Column, positions: Positions) -> np.ndarray:
         """Return numbers that are equal for the rows whose values are."""
+
+    def repeats(self, column: Column) -> Repeats | None:
+        """Return a column of integers as runs of equal values, or None unless those are long and cheap to find."""
 
     def may_be_true(self, column: Column) -> bool:
         """Return False if a boolean column is known to be true in no row."""
@@ -62,7 +68,22 @@ class StoredRows:
         return self.block.column(self.sources[column.id], positions)
 
     def numbers(self, column: Column, positions: Positions) -> tuple[np.ndarray, np.ndarray | None]:
-        return self.block.numbers(self.sources[column.id], positions)
+        table = self.block.value_table(self.sources[column.id])
+        assert table is not None, "the column has a fixed width"
+        return table.pick(slice(None) if positions is None else positions)
+
+    def repeats(self, column: Column) -> Repeats | None:
+        block, source = self.block, self.sources[column.id]
+
+        def make() -> tuple[list[Repeats], int]:
+            values, is_valid = to_numpy(block.column_once(source))
+            bounds = _find_bounds([values], len(values))
+            if is_valid is not None or len(bounds) > 2 + len(values) // _RUN_ROWS_MIN:
+                return [], _ENTRY_BYTES
+            return [(bounds, values[bounds[:-1]])], _ENTRY_BYTES + 2 * bounds.nbytes
+
+        found = block.compute_cached(source, "repeats", make) if column.type == BIGINT else []
+        return found[0] if found else None
 
     def codes(self, column: Column, positions: Positions) -> np.ndarray:
         if (codes := self.block.codes(self.sources[column.id])) is None:
@@ -93,6 +114,9 @@ class ComputedRows:
 
     def codes(self, column: Column, positions: Positions) -> np.ndarray:
         return _encode(self.array(column, positions))
+
+    def repeats(self, column: Column) -> None:
+        return None
 
     def may_be_true(self, column: Column) -> bool:
         return True
@@ -126,6 +150,8 @@ class Runs:
     #: Where each run starts in ``positions``, and how long it is.
     starts: np.ndarray
     lengths: np.ndarray
+    #: The key of each run, if it is an integer that is already known.
+    keys: list[Any] | None = None
 
     @property
     def first_positions(self) -> np.ndarray:
@@ -135,6 +161,11 @@ class Runs:
 
 def find_runs(rows: SampleRows, positions: Positions, count: int, keys: Sequence[Column]) -> Runs:
     """Arrange ``count`` rows by their keys. Rows that are sorted by series, as after a merge, stay as they are."""
+    if len(keys) == 1 and (repeats := rows.repeats(keys[0])) is not None:
+        bounds = repeats[0] if positions is None else positions.searchsorted(repeats[0])
+        lengths = bounds[1:] - bounds[:-1]
+        used = lengths.nonzero()[0]
+        return Runs(rows, positions, bounds[used], lengths[used], repeats[1][used].tolist())
     codes = [rows.codes(key, positions) for key in keys]
     bounds = _find_bounds(codes, count)
     if len(bounds) > 2 + count // _RUN_ROWS_MIN:

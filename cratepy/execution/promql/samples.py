@@ -27,6 +27,8 @@ from cratepy.model.plan.relations import SeriesInput
 
 #: The memory of a sample while a chunk is put together, and of a series while its labels are.
 _SAMPLE_BYTES, _SERIES_BYTES = 48, 600
+#: Runs of this many samples on average are copied as slices, which is then faster than an index for each sample.
+_SLICED_RUN_ROWS_MIN = 80
 
 
 class SelectedSeries:
@@ -85,8 +87,9 @@ class SelectedSeries:
         self._context.reserve(_SAMPLE_BYTES * int(lengths.sum()))
         cuts = wanted.searchsorted(self._offsets)
         floats, is_float, others = [], np.ones(len(wanted), np.bool_), []
-        for part in (cuts[1:] > cuts[:-1]).nonzero()[0].tolist():
-            (runs, given), own = self._parts[part], slice(cuts[part], cuts[part + 1])
+        used, ends = (cuts[1:] > cuts[:-1]).nonzero()[0].tolist(), cuts.tolist()
+        for part in used:
+            (runs, given), own = self._parts[part], slice(ends[part], ends[part + 1])
             positions = runs.positions
             if own.stop - own.start < len(runs.starts):
                 rows = expand_runs(runs.starts[wanted[own] - self._offsets[part]], lengths[own])
@@ -162,11 +165,20 @@ def _arrange(
     order = np.lexsort((times[bounds[:-1]], series))
     if (order[1:] < order[:-1]).any():
         series, lengths = series[order], lengths[order]
-        rows = expand_runs(bounds[order], lengths)
-        times, values, bounds = times[rows], values[rows], to_offsets(lengths)
+        times, values = _move_runs((times, values), bounds[order], lengths)
+        bounds = to_offsets(lengths)
     offsets = bounds[series.searchsorted(np.arange(labels.count + 1))]
     is_late = times[1:] <= times[:-1]
     is_late[offsets[(offsets > 0) & (offsets < len(times))] - 1] = False
     if is_late.any():
         return samples_from_rows(labels, np.repeat(series, lengths), times, values)
     return Samples(labels, offsets, times, values)
+
+
+def _move_runs(columns: Sequence[np.ndarray], starts: np.ndarray, lengths: np.ndarray) -> list[np.ndarray]:
+    """Return each column with its runs in the given order."""
+    if len(columns[0]) < _SLICED_RUN_ROWS_MIN * len(starts):
+        rows = expand_runs(starts, lengths)
+        return [column[rows] for column in columns]
+    slices = list(map(slice, starts.tolist(), (starts + lengths).tolist()))
+    return [np.concatenate([column[one] for one in slices]) for column in columns]

@@ -50,13 +50,16 @@ class SeriesNumbers:
 
     def number_runs(self, runs: Runs) -> list[int]:
         """Return the number of each run's series."""
-        firsts, numbers = runs.first_positions, self._numbers
-        columns = [_as_hashable(read_values(runs.rows, key, firsts), key) for key in self._keys]
-        keys: list[Hashable] = columns[0] if len(columns) == 1 else list(zip(*columns, strict=True)) or [()]
+        numbers, keys = self._numbers, runs.keys or self._read_keys(runs)
         if new := {key: index for index, key in enumerate(keys) if key not in numbers}:
             numbers.update(zip(new, range(len(self._label_sets), len(self._label_sets) + len(new)), strict=True))
-            self._label_sets += self._find_labels(runs, new, firsts)
+            self._label_sets += self._find_labels(runs, new, runs.first_positions)
         return [numbers[key] for key in keys]
+
+    def _read_keys(self, runs: Runs) -> list[Any]:
+        firsts = runs.first_positions
+        columns = [_as_hashable(read_values(runs.rows, key, firsts), key) for key in self._keys]
+        return columns[0] if len(columns) == 1 else list(zip(*columns, strict=True)) or [()]
 
     def _find_labels(self, runs: Runs, wanted: Mapping[Hashable, int], firsts: np.ndarray) -> list[LabelSet]:
         """Return the labels of some series, each of which is given by its key and the index of one of its runs."""

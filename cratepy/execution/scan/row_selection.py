@@ -43,6 +43,7 @@ from cratepy.storage.read.column_index import (
 )
 from cratepy.storage.read.scanning import LiveBlock
 from cratepy.storage.segment.runs import find_run
+from cratepy.storage.segment.stored_blocks import StoredBlock
 from cratepy.types import lazy_compute as pc
 
 #: Comparing a dictionary code is this many times as fast as comparing a number.
@@ -271,13 +272,21 @@ def _has_dictionary(block: LiveBlock, source: str) -> bool:
 
 def _undecided(block: BlockRows, wanted: ColumnRange) -> ColumnRange | None:
     """Return the range without the bounds that the block's statistics satisfy, or None if all its rows are in it."""
-    chunk: Any = None if wanted.values else block.statistics(wanted.source)
+    if wanted.values:
+        return None if _is_text(wanted) and _is_constant_among(block.block, wanted) else wanted
+    chunk: Any = block.statistics(wanted.source)
     # A chunk with NaN has no maximum.
     if chunk is None or chunk.null_count or chunk.minimum is None or not isinstance(chunk.maximum, int | float):
         return wanted
     low = None if wanted.minimum is None or wanted.minimum <= chunk.minimum else wanted.minimum
     high = None if wanted.maximum is None or wanted.maximum >= chunk.maximum else wanted.maximum  # type: ignore[operator]
     return None if low is None and high is None else ColumnRange(wanted.source, low, high, is_null=False)
+
+
+def _is_constant_among(block: LiveBlock, wanted: ColumnRange) -> bool:
+    """Return True if all rows of a block have one of the range's strings, as is usual in the column that sorts it."""
+    chunk = block.stored.chunk_metadata(wanted.source) if isinstance(block.stored, StoredBlock) else None
+    return chunk is not None and not chunk.null_count and chunk.minimum == chunk.maximum in wanted.values
 
 
 def _weigh_rows(block: BlockRows, wanted: ColumnRange) -> int:

@@ -75,9 +75,13 @@ class ValueTable(msgspec.Struct, frozen=True, gc=False):
     is_valid: np.ndarray | None
     #: The buffers that the views of strings point into.
     buffers: Sequence[pa.Buffer] = ()
+    #: If this is set, ``values`` are distances from it, which take half the memory of times.
+    base: np.int64 | None = None
 
-    def pick(self, positions: np.ndarray) -> tuple[np.ndarray, np.ndarray | None]:
+    def pick(self, positions: np.ndarray | slice) -> tuple[np.ndarray, np.ndarray | None]:
         """Return the values of some rows, and a mask of those that are not NULL (None if all are)."""
+        if self.base is not None:
+            return np.add(self.values[positions], self.base, dtype=np.int64), None
         # Unlike ``take``, indexing does not hand the interpreter's lock to another thread for a few rows.
         if self.codes is not None:
             positions = self.codes[positions].astype(np.intp)
@@ -135,6 +139,14 @@ class LiveBlock:
         except SegmentDamaged as error:
             raise self.fail_as_corrupt(error) from error
         return whole if positions is None else take_rows(whole, positions)
+
+    def column_once(self, source: str) -> pa.Array:
+        """Return all live rows of a column for a caller that caches its own form of them, without adding an entry."""
+        key = _column_key(self.live, self.index, self.selection, source, self.layout)
+        was_cached, whole = self.cache.peek(key) is not None, self.column(source)
+        if not was_cached:
+            self.cache.remove(key)
+        return whole
 
     def _estimate_decoding(self, source: str, rows: int) -> int:
         """Return the time in nanoseconds that decoding so many rows of a column may take."""
@@ -244,13 +256,18 @@ class LiveBlock:
         if codes is not None:
             values = codes.with_numbers(np.arange(codes.count)).decode()
         elif is_fixed_width(kind):
-            values = self.column(source)
+            values = self.column_once(source)  # The cache would otherwise count its memory twice.
         else:
             return False, _ENTRY_BYTES
         numbers = None if codes is None else codes.numbers
-        size = values.get_total_buffer_size() + len(values) + (0 if numbers is None else numbers.nbytes) + _ENTRY_BYTES
+        size = values.get_total_buffer_size() + (0 if numbers is None else numbers.nbytes) + _ENTRY_BYTES
+        size += len(values) if values.null_count else 0
         if is_fixed_width(values.type):
             table, is_valid = to_numpy(values)
+            if codes is None and is_valid is None and self.layout.type_of(source).is_timestamp:
+                if int(table.max()) - int(base := table.min()) < 2**32:
+                    distances = (table - base).astype(np.uint32)
+                    return ValueTable(distances, None, None, base=base), distances.nbytes + _ENTRY_BYTES
             return ValueTable(table, numbers, is_valid), size
         if values.type != pa.string_view():
             return False, _ENTRY_BYTES
