@@ -19,10 +19,11 @@ from cratepy.storage.chunks.column_cache import take_rows
 from cratepy.types import lazy_compute as pc
 from cratepy.types.fixed_width import view_numbers
 
-#: Runs of equal values are worth finding if they have this many rows on average.
-RUN_ROWS_MIN: Final = 4
 #: Leading rows are picked before a sort if they are at most one in this many.
 _TOP_SHARE: Final = 4
+#: Runs of equal values are worth finding if they have this many rows on average, among the first rows.
+RUN_ROWS_MIN: Final = 4
+_SAMPLE_ROWS: Final = 256
 _INT64_MAX: Final = 2**63 - 1
 
 
@@ -61,13 +62,15 @@ def rank_values(vector: Vector) -> Vector:
         return vector
     distinct, numbers = number_values(vector)
     if len(distinct) > 1:
-        order = view_numbers(pc.sort_indices(distinct)).astype(np.intp)
-        distinct, numbers = distinct.take(order), invert_order(order).take(numbers)
-    return Vector(numbers, vector.is_valid, distinct.cast(dictionary.type), is_ranked=True)
+        order: np.ndarray = view_numbers(pc.sort_indices(distinct)).astype(np.intp)
+        distinct, numbers = take_rows(distinct.cast(dictionary.type), order), invert_order(order).take(numbers)
+    elif distinct.type != dictionary.type:
+        distinct = distinct.cast(dictionary.type)
+    return Vector(numbers, vector.is_valid, distinct, is_ranked=True)
 
 
 def number_values(vector: Vector) -> tuple[pa.Array, np.ndarray]:
-    """Return the distinct values of a vector that has rows and a dictionary, in no order, and each row's index there.
+    """Return the distinct values of a vector with rows and a dictionary, in no order, and each row's index there.
 
     Only the first of several equal string views in a row is hashed, as in the rows of one series.
     """
@@ -78,22 +81,28 @@ def number_values(vector: Vector) -> tuple[pa.Array, np.ndarray]:
     lengths = None
     if dictionary.type == pa.string_view() and not dictionary.null_count:
         views = np.frombuffer(dictionary.buffers()[1], np.int64, 2 * len(dictionary), 16 * dictionary.offset)
-        # Each view has two halves, whose two booleans are read as one number.
-        starts = find_run_starts((views[2:] != views[:-2]).view(np.uint16))
-        if len(starts) == 1:
-            return dictionary.slice(0, 1), np.zeros(len(vector.values), np.intp)
-        if len(starts) * RUN_ROWS_MIN <= len(dictionary):
+        sample = _find_view_changes(views[: 2 * _SAMPLE_ROWS])
+        if np.count_nonzero(sample) * RUN_ROWS_MIN <= len(sample):
+            starts = find_run_starts(_find_view_changes(views))
+            if len(starts) == 1:
+                return dictionary.slice(0, 1), np.zeros(len(vector.values), np.intp)
             dictionary, lengths = take_rows(dictionary, starts), measure_runs(starts, len(dictionary))
     encoded = flatten_strings(dictionary).dictionary_encode(null_encoding="encode")
-    numbers = view_numbers(encoded.indices).astype(np.intp)
+    numbers = view_numbers(encoded.indices)
     numbers = numbers if lengths is None else numbers.repeat(lengths)
     return encoded.dictionary, numbers if rows is None else numbers.take(rows)
+
+
+def _find_view_changes(halves: np.ndarray) -> np.ndarray:
+    """Return whether each string view from the second on differs from the one before it, given their halves."""
+    changes: np.ndarray = (halves[2:] != halves[:-2]).view(np.uint16) != 0
+    return changes
 
 
 def find_run_starts(changes: np.ndarray) -> np.ndarray:
     """Return the first row of each run, given whether each row from the second on differs from the one before it."""
     (before,) = changes.nonzero()
-    starts = np.zeros(len(before) + 1, np.intp)
+    starts: np.ndarray = np.zeros(len(before) + 1, np.intp)
     np.add(before, 1, out=starts[1:])
     return starts
 
@@ -108,7 +117,7 @@ def measure_runs(starts: np.ndarray, count: int) -> np.ndarray:
 
 def invert_order(order: np.ndarray) -> np.ndarray:
     """Return the position of each row in a permutation of the rows."""
-    positions = np.empty(len(order), np.intp)
+    positions: np.ndarray = np.empty(len(order), np.intp)
     positions[order] = np.arange(len(order))
     return positions
 
@@ -142,7 +151,8 @@ def sort_rows(columns: Sequence[np.ndarray], *, wanted: int | None = None) -> np
 
 def _combine_columns(columns: Sequence[np.ndarray]) -> np.ndarray | None:
     """Return one integer for each row that orders it as the columns do, or None if that takes more than 63 bits."""
-    combined, size = np.zeros(len(columns[0]), np.int64), 1
+    combined: np.ndarray = np.zeros(len(columns[0]), np.int64)
+    size = 1
     for column in columns:
         low = int(column.min())
         span = int(column.max()) - low + 1
