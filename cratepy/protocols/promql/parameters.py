@@ -136,11 +136,16 @@ def _parse_time(text: str) -> int | None:
         return None
 
 
-def _parse_duration(text: str) -> int | None:
+def parse_units_ms(text: str) -> int | None:
+    """Return the milliseconds of a duration such as ``1h30m``, or None if the text has another form."""
     if (found := _DURATION.fullmatch(text)) is None:
+        return None
+    return sum(int(count) * unit for count, unit in zip(found.groups("0"), _UNITS_MS.values(), strict=True))
+
+
+def _parse_duration(text: str) -> int | None:
+    if (total := parse_units_ms(text)) is None:
         total = _parse_seconds(text)
-    else:
-        total = sum(int(count) * unit for count, unit in zip(found.groups("0"), _UNITS_MS.values(), strict=True))
     return total if total is not None and abs(total) < MILLISECONDS_MAX else None
 
 

@@ -34,6 +34,7 @@ from cratepy.model.plan.promql import (
     Subquery,
     type_of,
 )
+from cratepy.protocols.promql.parameters import parse_units_ms
 from cratepy.sql.promql.tokens import ADDED_LABEL, NAME_PREFIX, MaskedQuery, mask_literals
 
 #: The step of a subquery that gives none, which is Prometheus' default for ``evaluation_interval``.
@@ -42,7 +43,8 @@ _DEFAULT_STEP_MS: Final = 60_000
 _DURATION_MS_MAX: Final = (2**63 - 1) // 1_000_000
 #: A time after ``@`` that is further from 1970 is taken to be this far. No sample is near it, and no sum overflows.
 _TIME_MS_MAX: Final = 2**60
-_ZERO_DURATION: Final = re.compile(r"[-+]?(?:0+(?:ms|[smhdwy]))+")
+#: The end of a duration, which no hexadecimal number has.
+_UNIT: Final = re.compile(r"^[^xX]*[smhdwy]$")
 _MATCH_OPERATORS: Final = {"Equal": "=", "NotEqual": "!=", "Re": "=~", "NotRe": "!~"}
 _GROUPS: Final[dict[str, Literal["left", "right"]]] = {"ManyToOne": "left", "OneToMany": "right"}
 _PARSED: Final[Cache[str, Node]] = Cache(CacheName.PROMQL_QUERIES, limits.PROMQL_PARSED_CHARS_MAX)
@@ -155,7 +157,12 @@ class _Converter:
         import promql_parser
 
         text = self._masked.numbers[round(abs(position)) - 1]
-        literal: Any = promql_parser.parse("0" if _ZERO_DURATION.fullmatch(text) else text)
+        if _UNIT.search(text):
+            # The library takes a count of 2**32 or more for 0, such as 50 days in milliseconds.
+            if (millis := parse_units_ms(text.lstrip("+-"))) is None:
+                raise ValueError(f"bad number or duration syntax: {text}")
+            return (-millis if (text[0] == "-") != (position < 0) else millis) / 1000
+        literal: Any = promql_parser.parse(text)
         if type(literal).__name__ != "NumberLiteral":
             raise ValueError(f"bad number or duration syntax: {text}")
         return float(-literal.val if position < 0 else literal.val)

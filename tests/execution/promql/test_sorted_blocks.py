@@ -8,6 +8,7 @@ from functools import partial
 import pytest
 
 from cratepy import limits
+from cratepy.execution.promql import samples
 from tests import effort
 from tests.simulation.nodes.scenarios import find_master, run_scenario
 from tests.simulation.nodes.world import World
@@ -31,12 +32,12 @@ async def _compare_samples(world: World, *, seed: int, interval_ms: int) -> None
         for series in ids
     ]
     await node.sql(_CREATE)
-    for part in (rows[: len(rows) // 2], rows[len(rows) // 2 :]):
+    for part, statement in ((rows[:-300], "OPTIMIZE"), (rows[-300:], "REFRESH")):
         values = (
             f"({at}, '{name}', {{host = '{host}'}}, {ids[name, host]}, {value})" for name, host, at, value in part
         )
         await node.sql(f"INSERT INTO prometheus.samples VALUES {', '.join(values)}")
-        await node.sql("OPTIMIZE TABLE prometheus.samples")
+        await node.sql(f"{statement} TABLE prometheus.samples")
     for _ in range(2):
         for metric in metrics:
             for hosts in ("y", "x|z", "x|y|z"):
@@ -56,4 +57,5 @@ async def _compare_samples(world: World, *, seed: int, interval_ms: int) -> None
 def test_a_range_vector_has_the_written_samples(seed: int, interval_ms: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """With the longer interval, the times of a block are too far apart for distances of four bytes."""
     monkeypatch.setattr(limits, "SEGMENT_BLOCK_ROWS", (256, 64)[seed % 2])
+    monkeypatch.setattr(samples, "_SLICED_RUN_ROWS_MIN", 10)
     run_scenario(partial(_compare_samples, seed=seed, interval_ms=interval_ms), seed=seed, nodes=1)

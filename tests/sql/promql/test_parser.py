@@ -44,6 +44,8 @@ def test_strings_have_the_meaning_that_go_gives_them(written: str, value: str) -
         ("a @ 1m40s offset -1.5", {"at": 100_000, "offset_ms": -1500}),
         ("a offset 0s", {}),
         ("a[1.5] @ end()", {"range_ms": 1500, "at": "end"}),
+        ("a[8000000000ms] offset 1d5000000000ms", {"range_ms": 8_000_000_000, "offset_ms": 5_086_400_000}),
+        ("a @ -5m offset -1h", {"at": -300_000, "offset_ms": -3_600_000}),
         ("a[1h1ms] offset 1_0", {"range_ms": 3_600_001, "offset_ms": 10_000}),
         ('{"a"} # "a comment', {}),
     ],
