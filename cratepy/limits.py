@@ -714,9 +714,6 @@ PROMQL_API_GZIP_BYTES_MIN: Final = KIB
 PROMQL_API_TIMEOUT_MS_MAX: Final = 2**31 - 1
 #: The exemplars of one reply.
 PROMQL_API_EXEMPLARS_MAX: Final = 100_000
-#: The names of a selector, and the words of each, by which OpenTelemetry's metrics are narrowed before they are named.
-PROMQL_OTLP_NAMES_MAX: Final = 20
-PROMQL_OTLP_WORDS_MAX: Final = 10
 
 # --- storage ---------------------------------------------------------------------------------------------------------
 #: Bytes of rows not yet in a segment, over all shards of a node; writers wait above it.

@@ -49,7 +49,7 @@ from cratepy.functions.scalar.time import (
     zones,
 )
 from cratepy.functions.signatures import CONSTRUCTED, Binding, Declaration, Signature, TableFunctionDeclaration, bind
-from cratepy.functions.time_series import buckets, gaps, otlp_metrics, sketches, summary_accessors
+from cratepy.functions.time_series import buckets, gaps, sketches, summary_accessors
 from cratepy.functions.user_functions import USER_FUNCTION, user_declaration
 from cratepy.model.plan.compile_budget import leave_event_loop
 from cratepy.types.cast_rules import can_cast
@@ -88,7 +88,6 @@ SCALARS: Final[tuple[Declaration, ...]] = (
     *gaps.DECLARATIONS,
     *summary_accessors.DECLARATIONS,
     *sketches.DECLARATIONS,
-    *otlp_metrics.DECLARATIONS,
     *zones.DECLARATIONS,
     *constructors.DECLARATIONS,
     *interval_functions.DECLARATIONS,

@@ -91,6 +91,23 @@ def test_a_series_of_otlp_goes_on_when_its_resource_changes_and_ends_with_a_mark
     assert api.query("orders_total", START + 80) == {}
 
 
+def test_the_buckets_of_a_series_may_change(node):
+    bounds = [[1, 2], [1, 2], [1, 3], [1], []]
+    points = (
+        point(n, count=9, explicit_bounds=one, bucket_counts=[n] * (len(one) + 1)) for n, one in enumerate(bounds)
+    )
+    write_metrics(node, "src", {}, metric("h", "histogram", *points))
+    for _ in ("buffered", "merged"):
+        result = Api(node, "src").ask("query", query="h_bucket[1m]", time=START + 9)["result"]
+        assert {one["metric"]["le"]: [(t - START, int(v)) for t, v in one["values"]] for one in result} == {
+            "1": [(0, 0), (1, 1), (2, 2), (3, 3)],
+            "2": [(0, 0), (1, 2)],
+            "3": [(2, 4)],
+            "+Inf": [(n, 9) for n in range(5)],
+        }
+        node.sql("OPTIMIZE TABLE src.metrics")
+
+
 def test_deltas_keep_their_values(node):
     points = (point(seconds, as_int=2) for seconds in (0, 10, 20))
     write_metrics(node, "src", {}, metric("orders", "sum", *points, is_monotonic=True, aggregation_temporality=1))

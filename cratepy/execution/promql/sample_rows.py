@@ -5,13 +5,14 @@ Only the keys of the series are read for every row. A name and labels are comput
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Mapping, Sequence
+from collections.abc import Callable, Hashable, Mapping, Sequence
 from typing import Any, Final, Protocol
 
 import numpy as np
 import pyarrow as pa
 
-from cratepy.model.plan.expressions import Column
+from cratepy.functions.promql.arrays import expand_runs, to_offsets
+from cratepy.model.plan.expressions import Column, Expression
 from cratepy.model.plan.relations import SeriesInput
 from cratepy.records import dataclass
 from cratepy.storage.chunks.column_cache import take_rows
@@ -44,7 +45,13 @@ class SampleRows(Protocol):
         """Return numbers that are equal for the rows whose values are."""
 
     def may_be_true(self, column: Column) -> bool:
-        """Return False if a boolean column is known to be true in no row."""
+        """Return False if a boolean column is known to be true in no row, or an integer to be 0 or NULL in all."""
+
+    def may_be_null(self, column: Column) -> bool:
+        """Return False if a column is known to be NULL in no row."""
+
+    def texts(self, column: Column, positions: Positions) -> tuple[np.ndarray, Mapping[str | None, int]]:
+        """Return a code for each row's text, and the code of each text. Codes count from 0, and some may be unused."""
 
 
 @dataclass(slots=True)
@@ -73,6 +80,15 @@ class StoredRows:
         chunk = self.block.chunk_metadata(self.sources[column.id])
         return chunk is None or chunk.maximum is None or bool(chunk.maximum)
 
+    def may_be_null(self, column: Column) -> bool:
+        chunk = self.block.chunk_metadata(self.sources[column.id])
+        return chunk is None or chunk.null_count > 0
+
+    def texts(self, column: Column, positions: Positions) -> tuple[np.ndarray, Mapping[str | None, int]]:
+        if (coded := self.block.codes_by_value(self.sources[column.id])) is None:
+            return _encode_texts(self.array(column, positions))
+        return coded[0] if positions is None else coded[0][positions], coded[1]
+
 
 @dataclass(slots=True)
 class ComputedRows:
@@ -97,6 +113,49 @@ class ComputedRows:
     def may_be_true(self, column: Column) -> bool:
         return True
 
+    def may_be_null(self, column: Column) -> bool:
+        return bool(self.array(column, None).null_count)
+
+    def texts(self, column: Column, positions: Positions) -> tuple[np.ndarray, Mapping[str | None, int]]:
+        return _encode_texts(self.array(column, positions))
+
+
+@dataclass(slots=True)
+class DerivedRows:
+    """Other rows with further columns. ``computed`` has the function for each of those by its id.
+
+    The runs of such rows must have positions, which the functions are given in any order.
+    """
+
+    rows: SampleRows
+    computed: Mapping[int, Callable[[np.ndarray], pa.Array]]
+
+    @property
+    def origin(self) -> None:
+        return None
+
+    def array(self, column: Column, positions: Positions) -> pa.Array:
+        if column.id not in self.computed:
+            return self.rows.array(column, positions)
+        assert positions is not None
+        return self.computed[column.id](positions)
+
+    def numbers(self, column: Column, positions: Positions) -> tuple[np.ndarray, np.ndarray | None]:
+        is_computed = column.id in self.computed
+        return to_numpy(self.array(column, positions)) if is_computed else self.rows.numbers(column, positions)
+
+    def codes(self, column: Column, positions: Positions) -> np.ndarray:
+        return _encode(self.array(column, positions))
+
+    def may_be_true(self, column: Column) -> bool:
+        return True
+
+    def may_be_null(self, column: Column) -> bool:
+        return True
+
+    def texts(self, column: Column, positions: Positions) -> tuple[np.ndarray, Mapping[str | None, int]]:
+        return _encode_texts(self.array(column, positions))
+
 
 @dataclass(frozen=True, slots=True)
 class InputRows:
@@ -107,6 +166,17 @@ class InputRows:
     parts: Sequence[tuple[SampleRows, Positions, int]]
     #: The names of stored columns by their ids.
     sources: Mapping[int, str]
+
+
+def as_column(expression: Expression) -> Column:
+    """Return an expression of an input that is known to be a column."""
+    assert isinstance(expression, Column)
+    return expression
+
+
+def _encode_texts(texts: pa.Array) -> tuple[np.ndarray, Mapping[str | None, int]]:
+    encoded = texts.cast(pa.large_string()).dictionary_encode(null_encoding="encode")
+    return encoded.indices.to_numpy(), {text: code for code, text in enumerate(encoded.dictionary.to_pylist())}
 
 
 def _encode(values: pa.Array) -> np.ndarray:
@@ -131,6 +201,28 @@ class Runs:
     def first_positions(self) -> np.ndarray:
         """The position of the first row of each run."""
         return self.starts if self.positions is None else self.positions[self.starts]
+
+    @property
+    def all_positions(self) -> np.ndarray:
+        """The positions of all rows, even if none is left out."""
+        return np.arange(self.lengths.sum()) if self.positions is None else self.positions
+
+    def take(self, indexes: np.ndarray) -> Runs:
+        """Return the runs with these ascending indexes."""
+        if len(indexes) == len(self.starts):
+            return self
+        rows, lengths = expand_runs(self.starts[indexes], self.lengths[indexes]), self.lengths[indexes]
+        positions = rows if self.positions is None else self.positions[rows]
+        return Runs(self.rows, positions, to_offsets(lengths)[:-1], lengths)
+
+
+def keep_runs_with_values(runs: Runs, column: Column) -> tuple[Runs, np.ndarray]:
+    """Return the runs in which a column of numbers is not always NULL, and their indexes."""
+    is_valid = runs.rows.numbers(column, runs.positions)[1] if runs.rows.may_be_null(column) else None
+    if is_valid is None:
+        return runs, np.arange(len(runs.starts))
+    indexes = np.logical_or.reduceat(is_valid, runs.starts).nonzero()[0]
+    return runs.take(indexes), indexes
 
 
 def find_runs(rows: SampleRows, positions: Positions, count: int, keys: Sequence[Column]) -> Runs:

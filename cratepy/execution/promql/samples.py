@@ -13,17 +13,26 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy import limits
-from cratepy.execution.promql.sample_rows import InputRows, Positions, Runs, SampleRows, find_runs, read_array
+from cratepy.execution.promql.field_series import split_fields
+from cratepy.execution.promql.otlp_series import OtlpSeries
+from cratepy.execution.promql.sample_rows import (
+    InputRows,
+    Positions,
+    Runs,
+    SampleRows,
+    as_column,
+    find_runs,
+    read_array,
+)
 from cratepy.execution.promql.series_labels import LabelSet, SeriesNumbers
 from cratepy.functions.promql import labels as label_sets
 from cratepy.functions.promql.arrays import expand_runs, to_offsets
 from cratepy.functions.promql.labels import Labels
 from cratepy.functions.promql.matchers import match_labels
 from cratepy.functions.promql.series import STALE, Context, Samples, merge_samples, samples_from_rows
-from cratepy.model.plan.expressions import Column, Expression
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.promql import Selector
-from cratepy.model.plan.relations import SeriesInput
+from cratepy.model.plan.relations import METRIC_FIELDS, OTLP_POINTS, SeriesInput
 
 #: The memory of a sample while a chunk is put together, and of a series while its labels are.
 _SAMPLE_BYTES, _SERIES_BYTES = 48, 600
@@ -40,14 +49,14 @@ class SelectedSeries:
         self._parts: list[tuple[Runs, SeriesInput]] = []
         numbers: list[int] = []
         for one in inputs:
-            numbering = SeriesNumbers(one.given, one.sources, statement, found)
-            keys = [_as_column(key) for key in one.given.keys]
-            for rows, positions, count in one.parts:
+            known = len(found)
+            for runs, given, own in _split_input(one, selector, statement, found):
                 context.check()
-                known, runs = len(found), find_runs(rows, positions, count, keys)
-                numbers += numbering.number_runs(runs)
-                self._parts.append((runs, one.given))
-                context.reserve(2 * count + 40 * len(runs.starts) + _SERIES_BYTES * (len(found) - known))
+                numbers += own
+                self._parts.append((runs, given))
+                position_bytes = 0 if runs.positions is None else runs.positions.nbytes
+                context.reserve(position_bytes + 40 * len(own) + _SERIES_BYTES * (len(found) - known))
+                known = len(found)
         labels = label_sets.from_dicts(found, lambda size: (context.check(), context.reserve(size)))
         kept = match_labels(labels, selector.matchers).nonzero()[0]
         labels = labels if len(kept) == labels.count else label_sets.take(labels, kept)
@@ -105,20 +114,31 @@ class SelectedSeries:
         )
 
 
-def _as_column(expression: Expression) -> Column:
-    assert isinstance(expression, Column)
-    return expression
+def _split_input(
+    one: InputRows, selector: Selector, statement: StatementContext, label_sets: list[LabelSet]
+) -> Iterator[tuple[Runs, SeriesInput, list[int]]]:
+    """Yield runs of an input, how their samples are read, and the index of each run's labels, which are appended."""
+    if one.given.layout == METRIC_FIELDS:
+        yield from split_fields(one, statement, label_sets)
+    elif one.given.layout == OTLP_POINTS:
+        yield from OtlpSeries(one, selector, label_sets).split()
+    else:
+        numbering = SeriesNumbers(one.given, one.sources, statement, label_sets)
+        keys = list(map(as_column, one.given.keys))
+        for rows, positions, count in one.parts:
+            runs = find_runs(rows, positions, count, keys)
+            yield runs, one.given, numbering.number_runs(runs)
 
 
 def _read_times(rows: SampleRows, positions: Positions, given: SeriesInput) -> np.ndarray:
     """Return the times of rows in milliseconds. The scan's filter has left none that is NULL."""
-    times = rows.numbers(_as_column(given.time), positions)[0]
+    times = rows.numbers(as_column(given.time), positions)[0]
     return times // 1000 if given.time.type.has_micros else times
 
 
 def _read_staleness(rows: SampleRows, positions: Positions, given: SeriesInput) -> np.ndarray | None:
     """Return which rows are staleness markers, or None if none is."""
-    if given.is_stale is None or not rows.may_be_true(column := _as_column(given.is_stale)):
+    if given.is_stale is None or not rows.may_be_true(column := as_column(given.is_stale)):
         return None
     flags = read_array(rows, column, positions)
     return flags.fill_null(False).to_numpy(zero_copy_only=False) if flags.true_count else None
@@ -128,7 +148,7 @@ def _read_floats(
     rows: SampleRows, positions: Positions, given: SeriesInput
 ) -> tuple[np.ndarray, np.ndarray, np.ndarray | None]:
     """Return the times and the values of rows, and which of them are samples (None if all)."""
-    values, is_valid = rows.numbers(_as_column(given.fields[0].expression), positions)
+    values, is_valid = rows.numbers(as_column(given.fields[0].expression), positions)
     values = values.astype(np.float64, copy=False)
     if (is_stale := _read_staleness(rows, positions, given)) is not None:
         # An export as text loses the bits of a NaN, so the column has the last word.
@@ -141,7 +161,7 @@ def _read_histograms(
 ) -> Samples:
     from cratepy.functions.promql import native
 
-    columns = {item.name: read_array(rows, _as_column(item.expression), positions) for item in given.fields}
+    columns = {item.name: read_array(rows, as_column(item.expression), positions) for item in given.fields}
     if (is_stale := _read_staleness(rows, positions, given)) is not None:
         columns["is_stale"] = pa.array(is_stale, pa.bool_())
     return native.from_rows(labels, series, pa.record_batch(columns), _read_times(rows, positions, given))

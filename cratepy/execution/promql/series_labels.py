@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Mapping
+from collections.abc import Hashable, Mapping, Sequence
 from typing import Any, Final
 
 import msgspec
@@ -52,8 +52,7 @@ class SeriesNumbers:
     def number_runs(self, runs: Runs) -> list[int]:
         """Return the number of each run's series."""
         firsts, numbers = runs.first_positions, self._numbers
-        columns = [_as_hashable(read_values(runs.rows, key, firsts), key) for key in self._keys]
-        keys: list[Hashable] = columns[0] if len(columns) == 1 else list(zip(*columns, strict=True)) or [()]
+        keys = read_keys(runs, self._keys)
         if new := {key: index for index, key in enumerate(keys) if key not in numbers}:
             numbers.update(zip(new, range(len(self._label_sets), len(self._label_sets) + len(new)), strict=True))
             self._label_sets += self._find_labels(runs, new, firsts)
@@ -83,6 +82,12 @@ class SeriesNumbers:
         labels = {name: _to_text(value) for name, value in pairs if value is not None}
         labels[NAME_LABEL] = evaluate_expression(self._given.name, row, self._context) or ""
         return labels
+
+
+def read_keys(runs: Runs, keys: Sequence[Column]) -> list[Hashable]:
+    """Return the key of each run's series."""
+    columns = [_as_hashable(read_values(runs.rows, key, runs.first_positions), key) for key in keys]
+    return columns[0] if len(columns) == 1 else list(zip(*columns, strict=True)) or [()]
 
 
 def _as_hashable(values: list[Any], column: Column) -> list[Any]:

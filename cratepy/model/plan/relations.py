@@ -361,6 +361,10 @@ class RecursiveReference(msgspec.Struct, frozen=True, tag_field="$", tag="ref"):
     columns: tuple[OutputColumn, ...]
 
 
+#: Each field is the value of the metric that it is named after; or the fields are the columns of OTLP's data points.
+METRIC_FIELDS, OTLP_POINTS = "fields", "otlp"
+
+
 class SeriesInput(msgspec.Struct, frozen=True, kw_only=True):
     """Says how the rows of one input of a SeriesEvaluation are samples. The expressions refer to that input."""
 
@@ -376,6 +380,8 @@ class SeriesInput(msgspec.Struct, frozen=True, kw_only=True):
     labels: Expression
     #: True if each label set has only one key.
     has_unique_keys: bool = True
+    #: How rows with equal keys hold several series: METRIC_FIELDS, OTLP_POINTS, or empty if they hold one.
+    layout: str = ""
 
 
 class SeriesSpread(msgspec.Struct, frozen=True):

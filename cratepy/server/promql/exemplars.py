@@ -12,22 +12,24 @@ import trio
 from cratepy import limits
 from cratepy.errors import BadRequest
 from cratepy.functions.promql.matchers import list_accepted, select_values
-from cratepy.functions.time_series.otlp_metrics import label_point, name_metric, print_attribute, print_bound
+from cratepy.functions.promql.otlp_names import label_point, make_metric_test, name_metric, print_attribute, print_bound
 from cratepy.model.catalog.names import RelationName, quoted_name
 from cratepy.model.catalog.sql_text import quote_literal
 from cratepy.model.plan.promql import NAME_LABEL, LabelMatcher, list_selectors
+from cratepy.protocols.ingest.prometheus_messages import TIME_MS_MAX
 from cratepy.protocols.promql.numbers import print_value
 from cratepy.protocols.promql.replies import TRUNCATED, print_seconds
 from cratepy.server.ingest.endpoint import Reply
-from cratepy.server.promql.api_calls import ApiCall
-from cratepy.sql.promql.otlp_sources import NEEDED_COLUMNS, complete_relation, list_names, narrow_points
+from cratepy.server.promql.api_calls import ApiCall, Arguments
+from cratepy.sql.promql.otlp_sources import NEEDED_COLUMNS, select_column
 from cratepy.sql.promql.parser import parse_query
 from cratepy.sql.promql.sources import Columns, describe_series_table
 from cratepy.types.data_types import TIMESTAMPTZ_MICROS
 
 _COLUMNS: Final = frozenset({"time", "metric", "labels", "value", "exemplar_labels"})
 #: An exemplar of OTLP is looked for in the points up to this long after it.
-_POINT_DELAY: Final = "INTERVAL '10 minutes'"
+_POINT_DELAY_MS: Final = 600_000
+_OF_POINTS: Final = ("metric", "kind", "unit", "is_monotonic", "attributes", "resource", "bucket_bounds")
 
 _Labels = tuple[tuple[str, str], ...]
 #: The labels of an exemplar's series, and its time, its value as text and its own labels.
@@ -41,15 +43,17 @@ async def query_exemplars(api: ApiCall) -> Reply:
         raise BadRequest("end timestamp must not be before start timestamp")
     tree = await api.parse(parse_query, api.parameters.text("query"), parameter="query")
     selectors = list(dict.fromkeys(selector.matchers for selector, _ in list_selectors(tree)))
-    period, found = [(TIMESTAMPTZ_MICROS, start_ms * 1000), (TIMESTAMPTZ_MICROS, end_ms * 1000)], set[_Exemplar]()
+    found: set[_Exemplar] = set()
     for table, write, convert in (
         ("exemplars", _select_written, _convert_written),
         ("metrics", _select_otlp, _convert_otlp),
     ):
         for name, columns in await api.find_tables(table):
             for matchers in selectors:
-                if (text := write(api, name, columns, matchers)) and len(found) <= limits.PROMQL_API_EXEMPLARS_MAX:
-                    rows = await api.select(f"{text} LIMIT {limits.PROMQL_API_EXEMPLARS_MAX + 1}", period)
+                if (text := await write(api, name, columns, matchers)) and len(
+                    found
+                ) <= limits.PROMQL_API_EXEMPLARS_MAX:
+                    rows = await api.select(f"{text} LIMIT {limits.PROMQL_API_EXEMPLARS_MAX + 1}", _read_period(api))
                     found |= await trio.to_thread.run_sync(_keep_matching, (convert(*row) for row in rows), matchers)
                     if max(len(rows), len(found)) > limits.PROMQL_API_EXEMPLARS_MAX:
                         api.annotations.append(TRUNCATED)
@@ -58,7 +62,14 @@ async def query_exemplars(api: ApiCall) -> Reply:
     return await api.reply_with_list(reply)
 
 
-def _select_written(api: ApiCall, name: RelationName, columns: Columns, matchers: Sequence[LabelMatcher]) -> str:
+def _read_period(api: ApiCall) -> Arguments:
+    """Return the start and the end. A point is looked for after the end, so that has to leave room."""
+    return [
+        (TIMESTAMPTZ_MICROS, min(time_ms, TIME_MS_MAX - _POINT_DELAY_MS) * 1000) for time_ms in api.read_period_ms()
+    ]
+
+
+async def _select_written(api: ApiCall, name: RelationName, columns: Columns, matchers: Sequence[LabelMatcher]) -> str:
     """Return a query for at least the matching exemplars of remote write, or nothing if the table is not theirs."""
     if not columns.keys() >= _COLUMNS:
         return ""
@@ -76,17 +87,24 @@ def _convert_written(metric: str | None, labels: Any, time_ms: int, value: float
     return _sort_labels({**(labels or {}), NAME_LABEL: metric}), time_ms, print_value(value), _sort_labels(own or {})
 
 
-def _select_otlp(_api: ApiCall, name: RelationName, columns: Columns, matchers: Sequence[LabelMatcher]) -> str:
-    """Return a query for at least the matching exemplars of OTLP's points, or nothing if the table has none."""
+async def _select_otlp(api: ApiCall, name: RelationName, columns: Columns, matchers: Sequence[LabelMatcher]) -> str:
+    """Return a query for at least the matching exemplars of OTLP's points, or nothing if there are none."""
     if not columns.keys() >= {*NEEDED_COLUMNS, "exemplars"}:
         return ""
-    names = list_names(matchers)
-    stems = names and [*names, *(one.removesuffix("_bucket") for one in names if one.endswith("_bucket"))]
-    series = "metric, kind, unit, is_monotonic, attributes, resource, bucket_bounds"
+    delay = f"INTERVAL '{_POINT_DELAY_MS // 1000} seconds'"
+    points = f'{quoted_name(name.schema, name.name)} WHERE "time" BETWEEN $1 AND $2 + {delay}'
+    rows, may_match = (
+        await api.select(f"SELECT DISTINCT metric FROM {points}", _read_period(api)),
+        make_metric_test(matchers),
+    )
+    metrics = await trio.to_thread.run_sync(sorted, (metric for (metric,) in rows if metric and may_match(metric)))
+    if not metrics:
+        return ""
+    outputs = ", ".join(f"{select_column(column, columns)} AS {column}" for column in _OF_POINTS)
     return (
-        f"SELECT {series}, one['time']::bigint, one['value'], one FROM (SELECT {series}, unnest(exemplars) AS one"
-        f' FROM {complete_relation(name, columns)} WHERE "time" >= $1 AND "time" - {_POINT_DELAY} <= $2'
-        f" AND {narrow_points(columns, stems, matchers)}) AS exemplars"
+        f"SELECT {', '.join(_OF_POINTS)}, one['time']::bigint, one['value'], one"
+        f" FROM (SELECT {outputs}, unnest(exemplars) AS one FROM {points}"
+        f" AND metric IN ({', '.join(map(quote_literal, metrics))})) AS exemplars"
         " WHERE one['time'] BETWEEN $1 AND $2 AND one['value'] IS NOT NULL"
     )
 

@@ -7,17 +7,19 @@ from typing import Any, Final
 
 import trio
 
-from cratepy.functions.time_series.otlp_metrics import name_metric, name_unit
+from cratepy.functions.promql.otlp_names import name_metric, name_unit
 from cratepy.model.catalog.names import quoted_name
 from cratepy.protocols.promql.replies import encode_data
 from cratepy.server.ingest.endpoint import Reply
 from cratepy.server.promql.api_calls import ApiCall
-from cratepy.sql.promql.otlp_sources import NEEDED_COLUMNS, complete_relation
+from cratepy.sql.promql.otlp_sources import NEEDED_COLUMNS, select_column
+from cratepy.sql.promql.sources import Columns
 from cratepy.types.data_types import TIMESTAMPTZ_MICROS
 
 _FIELDS: Final = ("type", "help", "unit")
 #: OpenTelemetry's metrics are those that have a point at most this long before the table's last one.
 _RECENT_MS: Final = 3_600_000
+_DESCRIBING: Final = ("metric", "kind", "unit", "is_monotonic", "temporality", "description")
 _TYPES: Final = {"gauge": "gauge", "sum": "gauge", "summary": "summary"} | dict.fromkeys(
     ("histogram", "exponential_histogram"), "histogram"
 )
@@ -41,7 +43,7 @@ async def list_metadata(api: ApiCall) -> Reply:
     points: list[tuple[Any, ...]] = []
     for name, columns in await api.find_tables("metrics"):
         if columns.keys() >= NEEDED_COLUMNS:
-            points += await _select_recent(api, complete_relation(name, columns))
+            points += await _select_recent(api, quoted_name(name.schema, name.name), columns)
 
     def encode() -> Reply:
         found = _group([*entries, *(_describe_point(*point) for point in points)], metric)
@@ -53,13 +55,13 @@ async def list_metadata(api: ApiCall) -> Reply:
     return await trio.to_thread.run_sync(encode)
 
 
-async def _select_recent(api: ApiCall, relation: str) -> list[tuple[Any, ...]]:
+async def _select_recent(api: ApiCall, relation: str, columns: Columns) -> list[tuple[Any, ...]]:
     """Return the descriptions of the metrics with recent points, even if another point lies in the future."""
     ((last_ms,),) = await api.select(f'SELECT max("time")::bigint FROM {relation}')
     if last_ms is None:
         return []
     first_ms = min(last_ms, api.session.services.clock.wall_ms()) - _RECENT_MS
-    outputs = "metric, kind, unit, is_monotonic, temporality, description"
+    outputs = ", ".join(select_column(name, columns) for name in _DESCRIBING)
     return await api.select(
         f'SELECT DISTINCT {outputs} FROM {relation} WHERE "time" >= $1', [(TIMESTAMPTZ_MICROS, first_ms * 1000)]
     )

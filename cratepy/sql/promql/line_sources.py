@@ -5,7 +5,9 @@ The tags are the labels. A table that a user has declared without ``tags`` has t
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import Final
 from urllib.parse import unquote
 
@@ -16,9 +18,10 @@ from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 from cratepy.model.catalog.sql_text import quote_literal
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.promql import NAME_LABEL, LabelMatcher
+from cratepy.model.plan.relations import METRIC_FIELDS
 from cratepy.sql.analyze.catalog import CatalogView
 from cratepy.sql.promql.sample_source import SampleSource
-from cratepy.types.data_types import BOOLEAN, NUMERIC_KINDS, TEXT, TIMESTAMP_KINDS, TypeKind
+from cratepy.types.data_types import BIGINT, BOOLEAN, DOUBLE, NUMERIC_KINDS, TEXT, TIMESTAMP_KINDS, TypeKind
 
 #: The schema to which Telegraf writes by default.
 _TELEGRAF: Final = "telegraf"
@@ -28,7 +31,7 @@ _TAGS, _SERIES, _NANOS = "tags", "series_id", "time_nanos"
 def find_line_sources(
     catalog: CatalogView, schemas: Sequence[str], matchers: Sequence[LabelMatcher]
 ) -> list[SampleSource]:
-    """Return a source for each field that the user may read and that can have series for the matchers."""
+    """Return the sources with the fields that the user may read and that can have series for the matchers."""
     of_names = tuple(matcher for matcher in matchers if matcher.name == NAME_LABEL)
     sources = []
     # The plan is kept for as long as this answer stays the same, whichever other tables change.
@@ -37,7 +40,9 @@ def find_line_sources(
             table = catalog.find((name.schema, name.name))
             assert isinstance(table, TableDefinition)
             sources += _describe_fields(table, matchers)
-    return sources
+    counts = Counter(metric for source in sources for metric in source.fields)
+    # The series of a metric that several tables have may be in several of them.
+    return [replace(one, has_unique_keys=all(counts[metric] == 1 for metric in one.fields)) for one in sources]
 
 
 def _list_measurements(
@@ -95,7 +100,7 @@ def _name_fields(table: TableDefinition) -> dict[str, ColumnDefinition]:
 
 
 def _describe_fields(table: TableDefinition, matchers: Sequence[LabelMatcher]) -> list[SampleSource]:
-    """Return a source for each of the table's fields that can have series for the matchers."""
+    """Return the sources with those of the table's fields that can have series for the matchers."""
     time, tags, fields = _find_time(table), _find_tags(table), _name_fields(table)
     assert time is not None
     keys: tuple[str, ...]
@@ -112,16 +117,26 @@ def _describe_fields(table: TableDefinition, matchers: Sequence[LabelMatcher]) -
     of_missing = [one for one in matchers if one.name != NAME_LABEL and one.name not in known]
     if not has_others and not all(matches_missing_label(matcher) for matcher in of_missing):
         return []
+    # The columns that are read as they are stored get a scan of their own, so that the others do not slow it down.
+    stored, converted = {}, {}
+    for metric in select_values([one for one in matchers if one.name == NAME_LABEL], list(fields)):
+        name, kind = quoted_name(fields[metric].name), fields[metric].type
+        if kind in (DOUBLE, BIGINT):
+            stored[metric] = name
+        else:
+            converted[metric] = f"{name}::integer::bigint" if kind == BOOLEAN else f"{name}::double precision"
     return [
         SampleSource(
             relation=quoted_name(table.name.schema, table.name.name),
             time=quoted_name(time.name),
-            value=quoted_name(fields[metric].name) + "::integer" * (fields[metric].type == BOOLEAN),
-            is_sparse=True,
+            value=None,
+            layout=METRIC_FIELDS,
+            fields=own,
             keys=keys,
-            name=quote_literal(metric),
+            name="''",
             labels=labels,
             label_columns={name: text for name, (text, kind) in known.items() if kind == TEXT and name != NAME_LABEL},
         )
-        for metric in select_values([one for one in matchers if one.name == NAME_LABEL], list(fields))
+        for own in (stored, converted)
+        if own
     ]

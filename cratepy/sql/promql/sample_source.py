@@ -28,10 +28,11 @@ class SampleSource:
     relation: str
     condition: str = "true"
     time: str
-    #: A number. A row with NULL is no sample. It is None if ``is_histogram`` is set.
+    #: A number. A row with NULL is no sample. It is None if ``is_histogram`` or ``layout`` is set.
     value: str | None
-    #: True if some series of the rows may have no value at all, so that a list of series has to look for one.
-    is_sparse: bool = False
+    #: See :attr:`SeriesInput.layout`. With one, ``fields`` has the expressions for its fields by their names.
+    layout: str = ""
+    fields: Mapping[str, str] = field(default_factory=dict)
     is_stale: str | None = None
     #: Expressions that are cheap to read, and that together determine ``name`` and ``labels``.
     keys: tuple[str, ...]

@@ -26,7 +26,7 @@ from cratepy.model.catalog.sql_text import quote_literal
 from cratepy.model.plan.promql import NAME_LABEL, LabelMatcher
 from cratepy.sql.analyze.catalog import CatalogView
 from cratepy.sql.promql.line_sources import find_line_sources
-from cratepy.sql.promql.otlp_sources import describe_otlp_metrics
+from cratepy.sql.promql.otlp_sources import NEEDED_COLUMNS, describe_otlp_metrics
 from cratepy.sql.promql.sample_source import HISTOGRAM_FIELDS, SampleSource
 from cratepy.types.data_types import TEXT, DataType, TypeKind
 
@@ -62,15 +62,17 @@ def find_sources(
         for name, columns in find(table)
         if columns.keys() >= {*_SERIES_COLUMNS, *needed} and columns["labels"].kind != TypeKind.ARRAY
     ]
+    sources = _mark_shared_series(sources)
     for name, columns in find("metrics"):
-        sources += describe_otlp_metrics(name, columns, matchers)
-    return _mark_shared_series(sources + find_line_sources(catalog, schemas, matchers))
+        if columns.keys() >= NEEDED_COLUMNS:
+            sources.append(describe_otlp_metrics(name, columns, has_ids=_has_series_ids(catalog, name)))
+    return sources + find_line_sources(catalog, schemas, matchers)
 
 
 def _mark_shared_series(sources: Sequence[SampleSource]) -> list[SampleSource]:
     """Mark the sources that are alike but for their schema. Each may have the same series, on another node."""
-    counts = Counter((one.name, one.is_histogram) for one in sources)
-    return [replace(one, has_unique_keys=False) if counts[one.name, one.is_histogram] > 1 else one for one in sources]
+    counts = Counter(one.is_histogram for one in sources)
+    return [replace(one, has_unique_keys=False) if counts[one.is_histogram] > 1 else one for one in sources]
 
 
 def check_may_read(catalog: CatalogView, schemas: Sequence[str]) -> None:
@@ -105,16 +107,23 @@ def describe_series_table(
     if not (is_open and isinstance(table, TableDefinition) and keeps_undeclared_keys(table)):
         names &= {field.name for field in labels.fields if field.type == TEXT}
     is_histogram = name.name == "histograms"
-    # The query of a view may change the labels or make up the ids, and a user's own table may not fill them.
-    has_ids = isinstance(table, TableDefinition) and "series_id" in table.primary_key
     return SampleSource(
         relation=quoted_name(name.schema, name.name),
         time='"time"',
         value=None if is_histogram else "value",
         is_stale="is_stale" if "is_stale" in columns else None,
-        keys=("series_id",) if has_ids else ("metric", "labels"),
+        keys=("series_id",) if _has_series_ids(catalog, name) else ("metric", "labels"),
         name="metric",
         labels="labels",
         label_columns={**{one: f"labels[{quote_literal(one)}]" for one in sorted(names)}, NAME_LABEL: "metric"},
         is_histogram=is_histogram,
     )
+
+
+def _has_series_ids(catalog: CatalogView, name: RelationName) -> bool:
+    """Return True if ``series_id`` tells series apart.
+
+    The query of a view may change the labels or make up the ids, and a user's own table may not fill them.
+    """
+    table = catalog.find((name.schema, name.name))
+    return isinstance(table, TableDefinition) and "series_id" in table.primary_key

@@ -275,27 +275,28 @@ def _analyze_source(
         if (texts := list_accepted(one)) is not None and "" not in texts
     ]
     fields = {name: f'"{name}"' for name in HISTOGRAM_FIELDS} if source.is_histogram else {"value": str(source.value)}
+    fields = dict(source.fields) or fields
     is_stale = [] if source.is_stale is None or is_listing else [source.is_stale]
     outputs = [source.time, source.name, source.labels, *source.keys, *fields.values(), *is_stale]
     outputs += [column for column, _ in listed]
-    condition = source.condition + (f" AND {source.value} IS NOT NULL" if is_listing and source.is_sparse else "")
-    project = _analyze_select(context, f"SELECT {', '.join(outputs)} FROM {source.relation} WHERE {condition}")
+    project = _analyze_select(context, f"SELECT {', '.join(outputs)} FROM {source.relation} WHERE {source.condition}")
     analyzed = (item.expression for item in project.items)
     time, name, labels = next(analyzed), next(analyzed), next(analyzed)
     time = time if time.type.is_timestamp else cast_to(context, time, TIMESTAMPTZ)
     keys = tuple(next(analyzed) for _ in source.keys)
     values = tuple(Item(context.next_id(), field, next(analyzed)) for field in fields)
-    if not source.is_histogram and values[0].expression.type not in (DOUBLE, BIGINT):
+    if source.value is not None and values[0].expression.type not in (DOUBLE, BIGINT):
         values = (Item(values[0].id, "value", Cast(values[0].expression, DOUBLE)),)
     given = SeriesInput(
         selector=selector.number,
         time=time,
-        fields=() if is_listing else values,
+        fields=() if is_listing and not source.layout else values,
         is_stale=cast_to(context, next(analyzed), BOOLEAN) if is_stale else None,
         keys=keys,
         name=cast_to(context, name, TEXT),
         labels=labels,
         has_unique_keys=source.has_unique_keys,
+        layout=source.layout,
     )
     conditions = [_is_among(a, call, next(analyzed), texts) for _, texts in listed]
     conditions += [compare(a, ">=", time, bounds[0], call), compare(a, "<", time, bounds[1], call)]

@@ -1,12 +1,11 @@
 """Tests the names of "Prometheus and OpenMetrics Compatibility" in OpenTelemetry's specification."""
 
 import random
-import re
 
 import pytest
 
-from cratepy.functions.time_series.otlp_metrics import name_label, name_metric
-from cratepy.sql.promql.otlp_sources import narrow_points
+from cratepy.functions.promql.otlp_names import make_metric_test, name_label, name_metric
+from cratepy.model.plan.promql import LabelMatcher
 
 
 @pytest.mark.parametrize(
@@ -33,11 +32,11 @@ def test_a_label_has_only_the_characters_of_prometheus_2():
     assert {key: name_label(key) for key in keys} == keys
 
 
-def test_the_condition_for_a_name_keeps_every_metric_that_has_it():
+def test_the_test_for_a_name_passes_every_metric_that_has_it():
     chance, parts = random.Random(1), ["a", "b1", "9", "total", "ratio", "totals", "seconds", ":", *"..._-/ü\n"]
     for _ in range(500):
         metric = "".join(chance.choices(parts, k=chance.randint(1, 30)))
         name = name_metric(metric, chance.choice(["sum", "gauge"]), chance.choice([None, "1", "s", "By/s"]), True)
-        (pattern,) = re.findall("'(.*)'", narrow_points({}, [name], ()))
-        assert re.fullmatch(pattern, metric), (metric, name)
-        assert not re.fullmatch(pattern, "other.metric")
+        may_match = make_metric_test([LabelMatcher("__name__", "=", name + chance.choice(["", "_bucket"]))])
+        assert may_match(metric), (metric, name)
+        assert not may_match("other.metric")
