@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Mapping
+from collections.abc import Hashable, Mapping, Sequence
 from typing import Any, Final
 
 import msgspec
@@ -51,16 +51,12 @@ class SeriesNumbers:
 
     def number_runs(self, runs: Runs) -> list[int]:
         """Return the number of each run's series."""
-        numbers, keys = self._numbers, runs.keys or self._read_keys(runs)
+        firsts, numbers = runs.first_positions, self._numbers
+        keys = read_keys(runs, self._keys)
         if new := {key: index for index, key in enumerate(keys) if key not in numbers}:
             numbers.update(zip(new, range(len(self._label_sets), len(self._label_sets) + len(new)), strict=True))
-            self._label_sets += self._find_labels(runs, new, runs.first_positions)
+            self._label_sets += self._find_labels(runs, new, firsts)
         return [numbers[key] for key in keys]
-
-    def _read_keys(self, runs: Runs) -> list[Any]:
-        firsts = runs.first_positions
-        columns = [_as_hashable(read_values(runs.rows, key, firsts), key) for key in self._keys]
-        return columns[0] if len(columns) == 1 else list(zip(*columns, strict=True)) or [()]
 
     def _find_labels(self, runs: Runs, wanted: Mapping[Hashable, int], firsts: np.ndarray) -> list[LabelSet]:
         """Return the labels of some series, each of which is given by its key and the index of one of its runs."""
@@ -86,6 +82,14 @@ class SeriesNumbers:
         labels = {name: _to_text(value) for name, value in pairs if value is not None}
         labels[NAME_LABEL] = evaluate_expression(self._given.name, row, self._context) or ""
         return labels
+
+
+def read_keys(runs: Runs, keys: Sequence[Column]) -> list[Hashable]:
+    """Return the key of each run's series."""
+    if runs.keys is not None:
+        return runs.keys
+    columns = [_as_hashable(read_values(runs.rows, key, runs.first_positions), key) for key in keys]
+    return columns[0] if len(columns) == 1 else list(zip(*columns, strict=True)) or [()]
 
 
 def _as_hashable(values: list[Any], column: Column) -> list[Any]:

@@ -32,7 +32,7 @@ async def _compare_samples(world: World, *, seed: int, interval_ms: int) -> None
         for series in ids
     ]
     await node.sql(_CREATE)
-    for part, statement in ((rows[:-300], "OPTIMIZE"), (rows[-300:], "REFRESH")):
+    for part, statement in ((rows[:750], "REFRESH"), (rows[750:1500], "OPTIMIZE"), (rows[1500:], "REFRESH")):
         values = (
             f"({at}, '{name}', {{host = '{host}'}}, {ids[name, host]}, {value})" for name, host, at, value in part
         )
