@@ -204,3 +204,18 @@ def test_samples_may_be_an_own_table_or_a_view(node):
     write_samples(node, "src", *(encode_series({"__name__": "m", "n": str(n)}, [(START * 1000, n)]) for n in (1, 2)))
     check_selectors(Api(node, "src,src_other"), {"m{n=1}": 1, "m{n=2}": 2})
     check_selectors(Api(node, "src_view"), {"m{n=2}": 4})
+
+
+@pytest.mark.parametrize(
+    ("close", "reopen"), [("CLOSE", "OPEN"), ('SET ("blocks.read" = true)', 'RESET ("blocks.read")')]
+)
+def test_a_table_that_is_closed_to_reads_does_not_fail_the_others(node, close, reopen):
+    write_lines(node, "src", f"kept v=1 {START}", f"shut v=2 {START}")
+    write_metrics(node, "src", {}, metric("g", "gauge", point(as_int=3)))
+    api, everything = Api(node, "src"), {"kept_v{}": 1, "shut_v{}": 2, "g{}": 3}
+    for action, expected in ((reopen, everything), (close, {"kept_v{}": 1}), (reopen, everything)):
+        for table in ("shut", "metrics"):
+            node.sql(f"ALTER TABLE src.{table} {action}")
+        assert api.query(ALL) == expected
+        assert len(api.ask("label/__name__/values")) == len(expected)
+        assert ("g" in api.ask("metadata")) == ("g{}" in expected)

@@ -84,3 +84,8 @@ def check_replication(definition: TableDefinition, operation: str) -> None:
         f'The relation "{definition.name}" doesn\'t allow {operation} operations, because it is included in a logical '
         f"replication {part}."
     )
+
+
+def is_read_protected(definition: TableDefinition) -> bool:
+    """Return True if a user has closed the table or partition, or has blocked its reads."""
+    return definition.is_closed or definition.settings.get("blocks.read") is True

@@ -16,6 +16,7 @@ from cratepy.model.catalog.kept_conflicts import keeps_undeclared_keys
 from cratepy.model.catalog.names import RelationName, quoted_name
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 from cratepy.model.catalog.sql_text import quote_literal
+from cratepy.model.catalog.table_blocks import is_read_protected
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.promql import NAME_LABEL, LabelMatcher
 from cratepy.model.plan.relations import METRIC_FIELDS
@@ -56,7 +57,7 @@ def _list_measurements(
             table, metric, is_chosen=bool(schemas)
         ):
             continue
-        if select_values(matchers, list(_name_fields(table))):
+        if not is_read_protected(table) and select_values(matchers, list(_name_fields(table))):
             found.append(table.name)
     return tuple(sorted(found, key=lambda name: (name.schema, name.name)))
 

@@ -8,7 +8,8 @@ Relation                            Default schemas         Described by
 a measurement of line protocol      all                     ``line_sources``
 ==================================  ======================  =======================
 
-A relation that the user may not read is left out, so it shows neither in a result nor in an error.
+A relation that the user may not read is left out, so it shows neither in a result nor in an error. So is a table
+that is closed to reads, because it would fail the queries for the metrics of all other tables.
 """
 
 from __future__ import annotations
@@ -23,6 +24,7 @@ from cratepy.model.catalog.kept_conflicts import keeps_undeclared_keys, undeclar
 from cratepy.model.catalog.names import RelationName, quoted_name
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.sql_text import quote_literal
+from cratepy.model.catalog.table_blocks import is_read_protected
 from cratepy.model.plan.promql import NAME_LABEL, LabelMatcher
 from cratepy.sql.analyze.catalog import CatalogView
 from cratepy.sql.promql.line_sources import find_line_sources
@@ -92,7 +94,8 @@ def list_readable(catalog: CatalogView, schemas: Sequence[str], table: str) -> l
     return [
         RelationName(schema, table)
         for schema in schemas or (_DEFAULT_SCHEMAS[table],)
-        if catalog.access.may("DQL", schema, table) and catalog.find((schema, table)) is not None
+        if catalog.access.may("DQL", schema, table) and (found := catalog.find((schema, table))) is not None
+        if not (isinstance(found, TableDefinition) and is_read_protected(found))
     ]
 
 
