@@ -219,3 +219,10 @@ def test_a_table_that_is_closed_to_reads_does_not_fail_the_others(node, close, r
         assert api.query(ALL) == expected
         assert len(api.ask("label/__name__/values")) == len(expected)
         assert ("g" in api.ask("metadata")) == ("g{}" in expected)
+
+
+def test_an_own_measurement_need_not_fill_its_series_ids(node):
+    node.sql("CREATE TABLE src.m (time TIMESTAMPTZ, tags OBJECT, series_id BIGINT, v BIGINT) CLUSTERED INTO 1 SHARDS")
+    node.sql("INSERT INTO src.m VALUES ($1, {host = 'a'}, NULL, 1), ($1, {host = 'b'}, NULL, 2)", [START * 1000])
+    refresh(node, "src")
+    check_selectors(Api(node, "src"), {"m_v{host=a}": 1, "m_v{host=b}": 2})

@@ -113,7 +113,7 @@ def _describe_fields(table: TableDefinition, matchers: Sequence[LabelMatcher]) -
         labels = "{" + ", ".join(f"{quoted_name(name)} = {text}" for name, (text, _) in known.items()) + "}"
     else:
         known = {field.name: (f"{_TAGS}[{quote_literal(field.name)}]", field.type) for field in tags.type.fields}
-        keys, labels = (_TAGS if table.column(_SERIES) is None else _SERIES,), _TAGS
+        keys, labels = (_SERIES if _SERIES in table.primary_key else _TAGS,), _TAGS
     has_others = tags is not None and (tags.type.policy == "ignored" or keeps_undeclared_keys(table))
     of_missing = [one for one in matchers if one.name != NAME_LABEL and one.name not in known]
     if not has_others and not all(matches_missing_label(matcher) for matcher in of_missing):
