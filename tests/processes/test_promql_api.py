@@ -98,6 +98,8 @@ def test_lists_have_what_the_matching_series_of_the_period_have(api):
     assert api.ask("label/__name__/values", end=START - 86_400) == ["old"]
     assert api.ask("label/job/values", match=['{zone=~".+"}', "old"]) == ["b"]
     assert api.ask("label/unknown/values") == []
+    for path in ("labels", "label/job/values", "series"):
+        assert api.ask(path, match="up", start=START + 60, end=START - 60) == []
     assert api.ask("series", match=["up", '{job="b"}', "old"]) == [OLD, UP_A, UP_B]
     assert api.send("label/job/values", limit=1)[1] == {"status": "success", "data": ["a"], "warnings": TRUNCATED}
 

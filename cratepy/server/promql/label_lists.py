@@ -52,7 +52,7 @@ async def list_values(api: ApiCall, name: str) -> Reply:
 async def _list_items(api: ApiCall, extract: _Extract, encode: Callable[[str], bytes]) -> Reply:
     """Return the distinct items of the series that match the request, in order."""
     reply, found = api.start_list(), set[str]()
-    period = [(TIMESTAMPTZ, time_ms) for time_ms in api.read_period_ms()]
+    start_ms, end_ms = api.read_period_ms()
 
     def add(batch: pa.RecordBatch) -> None:
         new = set(extract(batch.column(0).to_pylist())) - found
@@ -66,7 +66,8 @@ async def _list_items(api: ApiCall, extract: _Extract, encode: Callable[[str], b
 
     for selector in await _read_selectors(api):
         text = f"SELECT labels FROM promql_series({quote_literal(selector)}, $1, $2{api.schema_option})"
-        await api.stream(text, period, consume)
+        if start_ms <= end_ms:  # As in Prometheus, a period that ends before its start is empty.
+            await api.stream(text, [(TIMESTAMPTZ, start_ms), (TIMESTAMPTZ, end_ms)], consume)
     await run_step(lambda: reply.extend(list(map(encode, _sort(found)))), is_quick=len(found) <= _INLINE_SERIES)
     return await api.reply_with_list(reply)
 
