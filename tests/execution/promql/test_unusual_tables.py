@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from cratepy import limits
-from cratepy.errors import CircuitBreaking, PromqlEvaluationError
+from cratepy.errors import CircuitBreaking, PromqlEvaluationError, StatementTooComplex
 from cratepy.execution.promql.evaluation import Evaluator
 from cratepy.execution.promql.parts import QueryTimes
 from cratepy.functions.promql.labels import from_dicts, to_dicts
@@ -104,3 +104,21 @@ def test_the_limits_of_a_statement_cover_waiting_operands_and_the_columns_of_lab
 def test_many_names_of_labels_survive_their_columns() -> None:
     sets = [{"all": str(row), f"l{row % 70}": "é" * (1 + row % 3)} for row in range(200)]
     assert to_dicts(from_dicts([*sets, {"all": ""}])) == [*sets, {}]
+
+
+async def _list_many_measurements(world: World) -> None:
+    node = find_master(world)
+    for name in "abc":
+        await node.sql(
+            f"CREATE TABLE telegraf.{name} (time TIMESTAMPTZ, tags OBJECT, v BIGINT) CLUSTERED INTO 1 SHARDS"
+        )
+        await node.sql(f"INSERT INTO telegraf.{name} VALUES (0, {{}}, 1)")
+        await node.sql(f"REFRESH TABLE telegraf.{name}")
+    assert await node.sql("SELECT count(*) FROM promql_series('{}', 0, 1)") == [(3,)]
+    with pytest.raises(StatementTooComplex):
+        await node.sql("SELECT * FROM promql('{__name__=~\".+\"}', 0)")
+
+
+def test_series_are_listed_from_more_tables_than_a_query_may_scan(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "PROMQL_SCANS_MAX", 2)
+    run_scenario(_list_many_measurements, nodes=1)

@@ -111,7 +111,8 @@ def analyze_promql(context: Context, call: tree.Function) -> SeriesEvaluation:
             for source in find_sources(
                 context.catalog, arguments.schemas, selector.matchers, partial(_describe, context)
             ):
-                if len(scans) >= limits.PROMQL_SCANS_MAX:
+                # A list has one selector, so the number of tables bounds its scans.
+                if output != LABEL_SETS and len(scans) >= limits.PROMQL_SCANS_MAX:
                     raise StatementTooComplex(f"A PromQL query may scan {limits.PROMQL_SCANS_MAX} tables")
                 scans.append(_analyze_source(a, call, source, selector, bounds, is_listing=output == LABEL_SETS))
     return SeriesEvaluation(
