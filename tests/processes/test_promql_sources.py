@@ -5,9 +5,10 @@ The names follow "Prometheus and OpenMetrics Compatibility" in OpenTelemetry's s
 
 import pytest
 
-from harness.prometheus import encode_series
+from harness.prometheus import HEADERS, compress, encode_series
 from tests.processes.promql_api import START, Api, metric, point, refresh, write_lines, write_metrics, write_samples
 from tests.processes.test_otlp import to_pairs
+from tests.processes.web import request
 
 pytestmark = pytest.mark.one_node
 
@@ -226,3 +227,11 @@ def test_an_own_measurement_need_not_fill_its_series_ids(node):
     node.sql("INSERT INTO src.m VALUES ($1, {host = 'a'}, NULL, 1), ($1, {host = 'b'}, NULL, 2)", [START * 1000])
     refresh(node, "src")
     check_selectors(Api(node, "src"), {"m_v{host=a}": 1, "m_v{host=b}": 2})
+
+
+def test_the_url_of_a_schema_also_takes_remote_writes(node):
+    body = compress(encode_series({"__name__": "recorded"}, [(START * 1000, 1)]))
+    assert request(node, "POST", "/schemas/src/api/v1/write", body, **HEADERS) == (204, b"")
+    refresh(node, "src")
+    assert Api(node, "src").query("recorded") == {"recorded{}": 1}
+    assert request(node, "POST", "/schemas/src,src2/api/v1/write", body, **HEADERS)[0] == 405

@@ -27,4 +27,6 @@ def find_endpoint(request: Request) -> Endpoint | None:
     """Return the endpoint that serves the request, or None if the connection has to."""
     if arrow.is_stream_upload(request):
         return arrow.INSERT
+    if prometheus.WRITE_IN_SCHEMA.fullmatch(request.path):
+        return prometheus.WRITE
     return ENDPOINTS.get(request.path) or find_api_endpoint(request)

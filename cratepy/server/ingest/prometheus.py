@@ -6,6 +6,7 @@ of that reply, and does not send the request again.
 
 from __future__ import annotations
 
+import re
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 from urllib.parse import quote
@@ -22,6 +23,8 @@ if TYPE_CHECKING:
     from cratepy.server.ingest.remote_read import RemoteRead
 
 _DEFAULT_SCHEMA: Final = "prometheus"
+#: A client such as vmalert appends its own path to the URL that it queries, which may choose a schema.
+WRITE_IN_SCHEMA: Final = re.compile(r"/schemas/(?P<schema>[^/,]+)/api/v1/write")
 _PROTOBUF: Final = "application/x-protobuf"
 #: The version of remote write by the name of its message.
 _VERSIONS: Final = {"prometheus.WriteRequest": 1, "io.prometheus.write.v2.Request": 2}
@@ -32,7 +35,7 @@ _COUNTED_TABLES: Final = ("samples", "histograms", "exemplars")
 async def _write(call: Call) -> Reply:
     """Write the records of one request. The status is 400 if some of them were refused."""
     version = _read_version(call.request.headers.get("content-type") or _PROTOBUF)
-    schema = call.query.get("schema") or _DEFAULT_SCHEMA
+    schema = _choose_schema(call)
     call.check_may_write(schema)
     keys = call.find_keys(schema, _COUNTED_TABLES)
 
@@ -76,7 +79,7 @@ def _read_version(content_type: str) -> int:
 
 async def _read(call: Call) -> Reply:
     """Answer the queries of one request from the table of samples."""
-    name = table_name(call.query.get("schema") or _DEFAULT_SCHEMA, "samples")
+    name = table_name(_choose_schema(call), "samples")
     cluster, user = call.session.services.cluster, call.session.user
     if not cluster.is_joined:
         raise NotJoined("node has not joined the cluster yet")
@@ -95,3 +98,9 @@ async def _read(call: Call) -> Reply:
 
 WRITE: Final = Endpoint(handle=_write, protocol="remote_write")
 READ: Final = Endpoint(handle=_read, body_bytes_max=limits.REMOTE_READ_REQUEST_BYTES_MAX)
+
+
+def _choose_schema(call: Call) -> str:
+    """Return the schema that the path or the parameter names, or the default one."""
+    in_path = WRITE_IN_SCHEMA.fullmatch(call.request.path)
+    return in_path["schema"] if in_path else call.query.get("schema") or _DEFAULT_SCHEMA
