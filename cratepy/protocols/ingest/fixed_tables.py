@@ -193,7 +193,7 @@ class RecordCollector:
         is_small = self.count <= tuples_max and self.allowance.used_bytes <= limits.INGEST_TUPLES_BYTES_MAX
         built: list[tuple[int, Batch]] = []
         for table, columns in self._columns:
-            built.append((columns.positions[0], self._make_batch(table, columns, keys)))
+            built.append((int(columns.positions[0]), self._make_batch(table, columns, keys)))
         for rows in self._tables.values():
             conflicts = np.array(sorted(_find_conflicts(rows, rows.table.find_key(keys))), np.int64)
             batch: Batch | None = self._make_tuples(rows) if is_small and not len(conflicts) else None
@@ -241,9 +241,8 @@ class RecordCollector:
                     row[place] = row[place].decode()
 
         def to_batch(indexes: Sequence[int]) -> TableBatch:
-            own, shared, positions = (
-                [part[index] for index in indexes] for part in (rows.own, rows.shared, rows.positions)
-            )
+            own, shared = ([part[index] for index in indexes] for part in (rows.own, rows.shared))
+            positions = [rows.positions[index] for index in indexes]
             return self._make_batch(table, _build_columns(_TableRows(table, own, shared, positions), np.arange(0)), {})
 
         return TupleBatch(
