@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from harness.processes import Cluster
-from tests.processes.examples import find_examples
+from tests.processes.examples import check_page, find_examples
 from tests.processes.web import request
 
 ROOT = Path(__file__).parents[2]
@@ -46,6 +46,7 @@ def test_an_installed_node_serves_everything(programs, source, tmp_path, monkeyp
         assert b"5000050000" in subprocess.check_output(
             [programs / "cratepy", "shell", "--url", node.url, "-c", script]
         )
+        check_page((ROOT / "README.md").read_text(), node, tmp_path)
         if source == "wheel":
             check_python_interface(programs, node)
     assert b"memory.limit" in subprocess.check_output([programs / "cratepy", "config"])
