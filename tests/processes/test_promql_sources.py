@@ -5,9 +5,10 @@ The names follow "Prometheus and OpenMetrics Compatibility" in OpenTelemetry's s
 
 import pytest
 
-from harness.prometheus import encode_series
+from harness.prometheus import HEADERS, compress, encode_series
 from tests.processes.promql_api import START, Api, metric, point, refresh, write_lines, write_metrics, write_samples
 from tests.processes.test_otlp import to_pairs
+from tests.processes.web import request
 
 pytestmark = pytest.mark.one_node
 
@@ -89,6 +90,23 @@ def test_a_series_of_otlp_goes_on_when_its_resource_changes_and_ends_with_a_mark
     assert api.query("orders_total", START + 60) == {"orders_total{job=shop}": 100}
     assert api.query("count_over_time(orders_total[5m])", START + 80) == {"{job=shop}": 6}
     assert api.query("orders_total", START + 80) == {}
+
+
+def test_the_buckets_of_a_series_may_change(node):
+    bounds = [[1, 2], [1, 2], [1, 3], [1], []]
+    points = (
+        point(n, count=9, explicit_bounds=one, bucket_counts=[n] * (len(one) + 1)) for n, one in enumerate(bounds)
+    )
+    write_metrics(node, "src", {}, metric("h", "histogram", *points))
+    for _ in ("buffered", "merged"):
+        result = Api(node, "src").ask("query", query="h_bucket[1m]", time=START + 9)["result"]
+        assert {one["metric"]["le"]: [(t - START, int(v)) for t, v in one["values"]] for one in result} == {
+            "1": [(0, 0), (1, 1), (2, 2), (3, 3)],
+            "2": [(0, 0), (1, 2)],
+            "3": [(2, 4)],
+            "+Inf": [(n, 9) for n in range(5)],
+        }
+        node.sql("OPTIMIZE TABLE src.metrics")
 
 
 def test_deltas_keep_their_values(node):
@@ -187,3 +205,33 @@ def test_samples_may_be_an_own_table_or_a_view(node):
     write_samples(node, "src", *(encode_series({"__name__": "m", "n": str(n)}, [(START * 1000, n)]) for n in (1, 2)))
     check_selectors(Api(node, "src,src_other"), {"m{n=1}": 1, "m{n=2}": 2})
     check_selectors(Api(node, "src_view"), {"m{n=2}": 4})
+
+
+@pytest.mark.parametrize(
+    ("close", "reopen"), [("CLOSE", "OPEN"), ('SET ("blocks.read" = true)', 'RESET ("blocks.read")')]
+)
+def test_a_table_that_is_closed_to_reads_does_not_fail_the_others(node, close, reopen):
+    write_lines(node, "src", f"kept v=1 {START}", f"shut v=2 {START}")
+    write_metrics(node, "src", {}, metric("g", "gauge", point(as_int=3)))
+    api, everything = Api(node, "src"), {"kept_v{}": 1, "shut_v{}": 2, "g{}": 3}
+    for action, expected in ((reopen, everything), (close, {"kept_v{}": 1}), (reopen, everything)):
+        for table in ("shut", "metrics"):
+            node.sql(f"ALTER TABLE src.{table} {action}")
+        assert api.query(ALL) == expected
+        assert len(api.ask("label/__name__/values")) == len(expected)
+        assert ("g" in api.ask("metadata")) == ("g{}" in expected)
+
+
+def test_an_own_measurement_need_not_fill_its_series_ids(node):
+    node.sql("CREATE TABLE src.m (time TIMESTAMPTZ, tags OBJECT, series_id BIGINT, v BIGINT) CLUSTERED INTO 1 SHARDS")
+    node.sql("INSERT INTO src.m VALUES ($1, {host = 'a'}, NULL, 1), ($1, {host = 'b'}, NULL, 2)", [START * 1000])
+    refresh(node, "src")
+    check_selectors(Api(node, "src"), {"m_v{host=a}": 1, "m_v{host=b}": 2})
+
+
+def test_the_url_of_a_schema_also_takes_remote_writes(node):
+    body = compress(encode_series({"__name__": "recorded"}, [(START * 1000, 1)]))
+    assert request(node, "POST", "/schemas/src/api/v1/write", body, **HEADERS) == (204, b"")
+    refresh(node, "src")
+    assert Api(node, "src").query("recorded") == {"recorded{}": 1}
+    assert request(node, "POST", "/schemas/src,src2/api/v1/write", body, **HEADERS)[0] == 405
