@@ -99,7 +99,8 @@ def test_exports_are_loaded_again(node, readings, tmp_path):
 
 
 def test_an_inferred_type_widens_or_refuses(node, tmp_path):
-    (*accepted, refused), copying = sql_blocks("inferred-types.md")
+    ((*accepted, refused),) = sql_blocks("inferred-types.md")
+    (copying,) = sql_blocks("operations/upgrading.md")
     run(node, accepted, tmp_path)
     with pytest.raises(SqlError, match="n/a"):
         node.sql(refused)
