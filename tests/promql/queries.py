@@ -181,8 +181,10 @@ class Generator:
             forms += [("changes({})", EXACT), ("resets({})", EXACT), ("irate({})", SAME)]
             forms += [(f"quantile_over_time({self._quantile()}, {{}})", CLOSE)]
         if precision is EXACT:
-            names = ("stddev_over_time({})", "stdvar_over_time({})", "deriv({})", "predict_linear({}, 90)")
+            names = ("stddev_over_time({})", "stdvar_over_time({})", "deriv({})")
             forms += [(name, CLOSE) for name in names]
+            # Prometheus 2 moves the range of predict_linear from step to step in spite of "@", and version 3 does not.
+            forms += [] if "@" in str(operand) else [("predict_linear({}, 90)", CLOSE)]
         form, precision = self._choose(forms)
         return Expression(form.format(operand), precision)
 
