@@ -78,7 +78,7 @@ def _build_arrays(samples: Samples, context: Context) -> list[pa.Array]:
 
 def _build_points(samples: Samples, context: Context) -> list[pa.Array]:
     """Return the columns of ``promql``. The value of a native histogram is NULL."""
-    rows = np.repeat(np.arange(samples.labels.count), np.diff(samples.offsets))
+    rows: np.ndarray = np.repeat(np.arange(samples.labels.count), np.diff(samples.offsets))
     names = pa.array([name or None for name in samples.labels.column(NAME).to_pylist()], pa.string_view())
     labels = _to_json(label_sets.drop(samples.labels, (NAME,)))
     is_float = None if samples.histograms is None else samples.histograms.slots < 0

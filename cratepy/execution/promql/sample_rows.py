@@ -257,7 +257,7 @@ def keep_runs_with_values(runs: Runs, column: Column) -> tuple[Runs, np.ndarray]
 def find_runs(rows: SampleRows, positions: Positions, count: int, keys: Sequence[Column]) -> Runs:
     """Arrange ``count`` rows by their keys. Rows that are sorted by series, as after a merge, stay as they are."""
     if len(keys) == 1 and (repeats := rows.repeats(keys[0])) is not None:
-        bounds = repeats[0] if positions is None else positions.searchsorted(repeats[0])
+        bounds: np.ndarray = repeats[0] if positions is None else positions.searchsorted(repeats[0])
         lengths = bounds[1:] - bounds[:-1]
         used = lengths.nonzero()[0]
         return Runs(rows, positions, bounds[used], lengths[used], repeats[1][used].tolist())
@@ -274,7 +274,7 @@ def find_runs(rows: SampleRows, positions: Positions, count: int, keys: Sequence
 
 def _find_bounds(codes: Sequence[np.ndarray], count: int) -> np.ndarray:
     """Return the indexes at which any of the codes changes, with 0 and ``count``."""
-    changes = np.zeros(count + 1, np.bool_)
+    changes: np.ndarray = np.zeros(count + 1, np.bool_)
     changes[0] = changes[-1] = True
     for one in codes:
         changes[1:-1] |= one[1:] != one[:-1]

@@ -236,7 +236,8 @@ def _find_crossings(partition: PartitionColumn, ends: np.ndarray, length_ms: int
         ticks = max(TIME_MS_MIN, min(time_ms, TIME_MS_MAX)) * per_ms
         return evaluate_expression(bucket, {time.id: ticks}, NO_STATEMENT)
 
-    is_crossing, spans = np.zeros(len(ends), np.bool_), [(0, len(ends) - 1)]
+    spans = [(0, len(ends) - 1)]
+    is_crossing: np.ndarray = np.zeros(len(ends), np.bool_)
     while spans:
         context.check()
         first, last = spans.pop()

@@ -17,7 +17,7 @@ exchange these states.
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Final, TypeAlias
 
 import numpy as np
 
@@ -47,7 +47,7 @@ AGGREGATIONS: Final = MERGEABLE | {"quantile"}
 #: A part of a large group has at least this many rows.
 _PART_ROWS_MIN: Final = 64
 
-Parameter = Scalar | str | None
+Parameter: TypeAlias = Scalar | str | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -135,7 +135,8 @@ def _reduce_floats(
     sizes, step_count = np.bincount(ids), present.shape[1]
     if sizes.max() > (size := max(_PART_ROWS_MIN, limits.PROMQL_CHUNK_CELLS // step_count)):
         # Large groups are reduced in parts, because arrays with few steps in a row are slow.
-        part_counts, part_ids = -(-sizes // size), np.empty(len(ids), np.int64)
+        part_counts = -(-sizes // size)
+        part_ids: np.ndarray = np.empty(len(ids), np.int64)
         positions = expand_runs(to_offsets(part_counts)[:-1] * size, sizes)
         part_ids[np.argsort(ids, kind="stable")] = positions // size
         states, has_state = _reduce_floats(name, planes, present, part_ids, context, is_state=is_state)

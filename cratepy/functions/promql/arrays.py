@@ -3,20 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import TypeAlias
 
 import numpy as np
 from numpy.typing import NDArray
 
 from cratepy import limits
 
-Floats = NDArray[np.float64]
-Indexes = NDArray[np.int64]
-Mask = NDArray[np.bool_]
+Floats: TypeAlias = NDArray[np.float64]
+Indexes: TypeAlias = NDArray[np.int64]
+Mask: TypeAlias = NDArray[np.bool_]
 
 
 def to_offsets(lengths: Indexes) -> Indexes:
     """Return where each of consecutive runs with these lengths starts, followed by the end of the last."""
-    offsets = np.zeros(len(lengths) + 1, np.int64)
+    offsets: np.ndarray = np.zeros(len(lengths) + 1, np.int64)
     np.cumsum(lengths, out=offsets[1:])
     return offsets
 

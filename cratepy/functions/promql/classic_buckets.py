@@ -52,7 +52,8 @@ def _evaluate(vector: Vector, context: Context, compute: Callable[[_Buckets, Ind
     keys = label_sets.take(label_sets.drop(vector.labels, {BOUND}), rows)
     ids, firsts = label_sets.group(keys)
     shape = (len(firsts), vector.step_count)
-    values, is_found = np.empty(shape), np.empty(shape, np.bool_)
+    values = np.empty(shape)
+    is_found: np.ndarray = np.empty(shape, np.bool_)
     for groups, positions, steps in padded_groups(ids, step_count=vector.step_count):
         context.check()
         members = rows[positions.T]
@@ -104,7 +105,8 @@ def _quantile(buckets: _Buckets, fractions: Floats, context: Context) -> Floats:
     total = at(counts, last)
     rank = fractions * total
     # The search is binary, as in Prometheus, which matters if a count is NaN.
-    found, high = np.zeros(len(last), np.int64), last
+    high = last
+    found: np.ndarray = np.zeros(len(last), np.int64)
     for _ in range(len(counts).bit_length()):
         middle = (found + high) >> 1
         is_reached = (at(counts, middle) >= rank) | (found >= high)

@@ -29,7 +29,7 @@ def extrapolated_change(windows: Windows, *, is_counter: bool, is_rate: bool) ->
 
 def _add_resets(windows: Windows, change: Floats) -> None:
     """Add to each window what the counter had reached before each of its resets."""
-    falls = np.zeros(len(windows.values) + 1, np.bool_)
+    falls: np.ndarray = np.zeros(len(windows.values) + 1, np.bool_)
     np.less(windows.values[1:], windows.values[:-1], out=falls[1:-1])
     falls[windows.offsets] = False
     resets = falls.nonzero()[0]

@@ -103,7 +103,7 @@ def _from_batch(batch: pa.RecordBatch, width: int) -> Vector:
 def _read_labels(names: pa.Array, texts: pa.Array) -> Labels:
     encoded, values = names.flatten().dictionary_encode(), texts.flatten().cast(pa.string())
     # The empty string after the last value stands for every missing label.
-    positions = np.full((len(encoded.dictionary), len(names)), len(values), np.int64)
+    positions: np.ndarray = np.full((len(encoded.dictionary), len(names)), len(values), np.int64)
     positions[encoded.indices.to_numpy(), owners_of(names.value_lengths().to_numpy())] = np.arange(len(values))
     taken = pa.concat_arrays([values, pa.repeat(EMPTY, 1)]).take(pa.array(positions.reshape(-1), pa.int64()))
     count = len(names)
@@ -134,6 +134,6 @@ def _unpack(packed: pa.Array, width: int) -> HistogramCells:
     table = Histograms(
         headers[2:].copy(), to_offsets(headers[1].astype(np.int64)), buckets[0::2].copy(), buckets[1::2].copy()
     )
-    slots = np.full((len(packed), width), -1, np.int64)
+    slots: np.ndarray = np.full((len(packed), width), -1, np.int64)
     slots[np.repeat(rows, counts), headers[0].astype(np.int64)] = np.arange(len(table))
     return HistogramCells(slots, table)

@@ -195,7 +195,7 @@ def _merge_buckets(fields: Floats, owners: Indexes, keys: Floats, counts: Floats
 def combine_pairs(table: Histograms, *, left: Indexes, right: Indexes, sign: float) -> tuple[Histograms, Mask]:
     """Return the sums or, with the sign -1, the differences of pairs of histograms, and which of them are valid."""
     pairs = np.arange(len(left))
-    signs = np.repeat([1.0, sign], len(left))
+    signs: np.ndarray = np.repeat([1.0, sign], len(left))
     return add_up(table, np.concatenate([left, right]), targets=np.concatenate([pairs, pairs]), signs=signs)
 
 

@@ -116,7 +116,8 @@ def call(name: str, arguments: Sequence[Any], steps: Steps, context: Context) ->
     Raises UnsupportedFeature for another function, and PromqlEvaluationError.
     """
     context.check()
-    match name, *arguments:
+    named: list[Any] = [name, *arguments]
+    match named:
         case ("time",):
             return steps.times / 1000
         case ("pi",):
@@ -160,7 +161,8 @@ def _sort(vector: Vector, *, is_descending: bool) -> Vector:
 
 def _compute(name: str, arguments: Sequence[Any], steps: Steps, context: Context) -> Vector:
     """Apply one of the functions that drop the metric's name, without dropping it yet."""
-    match name, *arguments:
+    named: list[Any] = [name, *arguments]
+    match named:
         case "clamp", vector, low, high:
             return series.restrict(_map(vector, _MATH[name], (low, high), context), ~(high < low))
         case _, vector, *scalars if name in _MATH:

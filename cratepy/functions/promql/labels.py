@@ -68,7 +68,7 @@ def from_dicts(sets: Sequence[Mapping[str, str]], admit: Callable[[int], object]
     columns: dict[str, pa.Array] = {}
     for name, rows in owners.items():
         admit(_CELL_BYTES * len(sets) * (len(columns) + 1))
-        positions = np.zeros(len(sets), np.int64)
+        positions: np.ndarray = np.zeros(len(sets), np.int64)
         positions[rows] = np.arange(1, len(rows) + 1)
         values = pa.array(["", *(sets[row][name] for row in rows)], pa.string())
         columns[name] = values.take(pa.array(positions, pa.int64()))
@@ -141,7 +141,7 @@ def group(labels: Labels) -> tuple[Indexes, Indexes]:
     columns = [column.view(pa.binary()) for column in labels.columns.values()]
     keys = columns[0] if len(columns) == 1 else pc.binary_join_element_wise(*columns, _SEPARATOR)
     ids = keys.dictionary_encode().indices.to_numpy().astype(np.int64)
-    is_first = np.ones(labels.count, np.bool_)
+    is_first: np.ndarray = np.ones(labels.count, np.bool_)
     np.greater(ids[1:], np.maximum.accumulate(ids)[:-1], out=is_first[1:])
     return ids, is_first.nonzero()[0]
 

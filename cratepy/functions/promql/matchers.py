@@ -29,7 +29,7 @@ _ESCAPE: Final = re.compile(r"\\(.)")
 
 def match_labels(labels: Labels, matchers: Sequence[LabelMatcher]) -> Mask:
     """Return which label sets satisfy all matchers."""
-    is_match = np.ones(labels.count, np.bool_)
+    is_match: np.ndarray = np.ones(labels.count, np.bool_)
     for matcher in matchers if labels.count else ():
         is_match &= _test_values(labels.column(matcher.name), matcher)
     return is_match
@@ -71,7 +71,8 @@ def list_values(matcher: LabelMatcher) -> list[str] | None:
     pattern = matcher.value
     if pattern.startswith("(") and pattern.endswith(")"):
         pattern = pattern[1:-1]  # Grafana writes the values of a variable so.
-    values, position = [], 0
+    position = 0
+    values: list[str] = []
     while position <= len(pattern):
         found = _ALTERNATIVE.match(pattern, position)
         if found is None or len(values) >= limits.PROMQL_LISTED_VALUES_MAX:

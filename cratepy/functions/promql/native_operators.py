@@ -19,7 +19,8 @@ def complete(
     assert both is not None
     table, (left_slots, right_slots) = both.table, both.slots.reshape(2, -1)
     values, present = floats.values.flatten(), floats.present.flatten()
-    slots, tables, base = np.full(len(values), -1, np.int64), list[Histograms](), 0
+    tables, base = list[Histograms](), 0
+    slots: np.ndarray = np.full(len(values), -1, np.int64)
     for types, is_pair in (
         (("histogram", "histogram"), (left_slots >= 0) & (right_slots >= 0)),
         (("histogram", "float"), (left_slots >= 0) & right.present.ravel()),

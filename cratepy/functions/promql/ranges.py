@@ -79,7 +79,8 @@ def over_range(
         kernel, needed = _KERNELS[name]
         return kernel(windows), windows.ends - windows.starts >= needed
 
-    values, present = np.zeros(shape), np.zeros(shape, np.bool_)
+    values = np.zeros(shape)
+    present: np.ndarray = np.zeros(shape, np.bool_)
     cells: list[HistogramCells | None] = []
     shapes = []
     with np.errstate(all="ignore"):

@@ -20,7 +20,8 @@ def select_instant(
     """
     shape, times = (samples.labels.count, steps.count), steps.times
     context.reserve(shape[0] * shape[1] * CELL_BYTES)
-    values, present, cells = np.zeros(shape), np.zeros(shape, np.bool_), None
+    values, cells = np.zeros(shape), None
+    present: np.ndarray = np.zeros(shape, np.bool_)
     if samples.histograms is not None and not timestamps:
         cells = HistogramCells(np.full(shape, -1, np.int64), samples.histograms.table)
     for rows, chunk in split_series(samples, steps.count, context):
@@ -43,5 +44,5 @@ def select_range(samples: Samples, *, end_ms: int, range_ms: int) -> Samples:
     is_within = (samples.times > end_ms - range_ms) & (samples.times <= end_ms)
     kept = series.without_markers(series.filter_samples(samples, is_within))
     rows = np.diff(kept.offsets).nonzero()[0]
-    offsets = np.append(kept.offsets[rows], len(kept.times))
+    offsets: np.ndarray = np.append(kept.offsets[rows], len(kept.times))
     return Samples(label_sets.take(kept.labels, rows), offsets, kept.times, kept.values, kept.histograms)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import field
-from typing import Final
+from typing import Final, TypeAlias
 
 import numpy as np
 
@@ -18,7 +18,7 @@ from cratepy.records import dataclass
 from cratepy.types import lazy_compute as pc
 
 #: A number for each step.
-Scalar = Floats
+Scalar: TypeAlias = Floats
 
 #: The NaN that marks the end of a series.
 STALE_BITS: Final = 0x7FF0000000000002

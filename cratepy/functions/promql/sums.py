@@ -37,7 +37,8 @@ def exact_sums(values: Floats, add: Adder, *, terms_max: int) -> tuple[Floats, F
         special = np.where(above, np.inf, 0) + np.where(below, -np.inf, 0)
         return np.where(above | below, special, total), np.where(above | below, 0, error)
     bits = _MANTISSA_BITS - terms_max.bit_length()
-    rest, slices = values, []
+    rest = values
+    slices: list[Floats] = []
     while largest or not slices:
         unit = math.ldexp(1, max(math.frexp(largest)[1] - bits, _LOWEST_EXPONENT))
         whole = rest / unit

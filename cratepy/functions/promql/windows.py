@@ -111,7 +111,7 @@ def _search(samples: Samples, rows: Indexes, wanted: Indexes, *, first: Indexes,
     if len(rows) * rounds * _BISECTION_COST > len(times):
         # With the series laid end to end in time, one search covers them all.
         shifts = to_offsets(np.where(lengths > 0, last - first + 1, 0))[:-1] - first
-        line = np.repeat(shifts, lengths)
+        line: np.ndarray = np.repeat(shifts, lengths)
         line += times
         return line.searchsorted(wanted + shifts[rows], "right")
     found, lasts = samples.offsets[rows], samples.offsets[rows + 1] - 1

@@ -19,7 +19,7 @@ from cratepy.protocols.promql.replies import print_seconds
 
 def count_points(batch: pa.RecordBatch) -> np.ndarray:
     """Return the work of printing each series, as a number of floats."""
-    counts = _count_items(batch.column(1)) + limits.PROMQL_API_SERIES_POINTS
+    counts: np.ndarray = _count_items(batch.column(1)) + limits.PROMQL_API_SERIES_POINTS
     if batch.num_columns > 3:
         counts += limits.PROMQL_API_SERIES_POINTS * _count_items(batch.column(3))
     return counts
