@@ -257,7 +257,7 @@ def keep_runs_with_values(runs: Runs, column: Column) -> tuple[Runs, np.ndarray]
 def find_runs(rows: SampleRows, positions: Positions, count: int, keys: Sequence[Column]) -> Runs:
     """Arrange ``count`` rows by their keys. Rows that are sorted by series, as after a merge, stay as they are."""
     if len(keys) == 1 and (repeats := rows.repeats(keys[0])) is not None:
-        bounds: np.ndarray = repeats[0] if positions is None else positions.searchsorted(repeats[0])
+        bounds = repeats[0] if positions is None else np.asarray(positions.searchsorted(repeats[0]))
         lengths = bounds[1:] - bounds[:-1]
         used = lengths.nonzero()[0]
         return Runs(rows, positions, bounds[used], lengths[used], repeats[1][used].tolist())

@@ -94,7 +94,7 @@ class SelectedSeries:
         """Read the runs with these ascending indexes, which are all those of some series."""
         series, lengths = self._series[wanted] - first_series, self._lengths[wanted]
         self._context.reserve(_SAMPLE_BYTES * int(lengths.sum()))
-        cuts: np.ndarray = wanted.searchsorted(self._offsets)
+        cuts = np.asarray(wanted.searchsorted(self._offsets))
         floats, others = [], []
         is_float: np.ndarray = np.ones(len(wanted), np.bool_)
         used, ends = (cuts[1:] > cuts[:-1]).nonzero()[0].tolist(), cuts.tolist()
