@@ -126,6 +126,8 @@ INLINE_TURN_WORK_NS: Final = 8_000_000
 INLINE_TURNS_AWAITED_MAX: Final = 16
 #: The executions that stay on worker threads after a fragment has met values too large for the event loop.
 INLINE_PAUSE_RUNS: Final = 16
+#: The searches whose number of hits is kept for each searcher of a shard. A long query counts as several.
+TEXT_HIT_COUNTS_MAX: Final = 64
 #: The sets of applied conditions for which a bound program keeps its remaining operators.
 PROGRAM_VARIANTS_MAX: Final = 8
 

@@ -45,6 +45,9 @@ _CHARACTER_NS: Final = 50
 _TOO_LONG: Final = Declined(
     "the plan is new, its blocks are not cached, or this or its last execution is too much work"
 )
+_UNBOUNDED: Final = Declined(
+    "the query may use a text index, reads more than tables, or calls a costly, volatile or user-defined function"
+)
 _BUSY: Final = Declined("other queries keep the event loop busy")
 
 
@@ -120,6 +123,8 @@ def _bind_and_measure(
     program = bind_fragment(relation)
     if program.may_run_inline:
         take_path(AccessPath.EVENT_LOOP, context, unless=_TOO_LONG.reason)
+    elif program.scans:
+        take_path(AccessPath.EVENT_LOOP, context, unless=_UNBOUNDED.reason)
     return _run_and_measure(program, read, context)
 
 

@@ -395,6 +395,9 @@ def lines(node, duck):
         "SELECT * FROM lines WHERE {} ORDER BY n DESC LIMIT 5",
         "SELECT * FROM lines WHERE {} AND n % 100000 < 30 ORDER BY n LIMIT 50",
         "SELECT * FROM lines WHERE {} ORDER BY line, n LIMIT 5",
+        "SELECT * FROM lines WHERE {} AND k = 1 AND n < 150000 AND n IS NOT NULL ORDER BY n DESC LIMIT 40",
+        "SELECT min(n), max(n) FROM lines WHERE {} AND n > 1000",
+        "SELECT k, max(n) FROM lines WHERE {} GROUP BY 1",
     ],
 )
 @pytest.mark.sampled(3)
@@ -404,6 +407,14 @@ def test_match_gives_the_same_answers_with_counting_and_late_materialization(ses
         session.execute(f"SET closed_access_paths = '{closed}'")
         found = session.execute(sql.format(f"MATCH(line, '{word}')")).fetchall()
         assert not difference(found, wanted, is_ordered="ORDER" in sql), closed
+
+
+@pytest.mark.usefixtures("lines")
+def test_the_newest_matches_are_found_in_one_short_fragment(session):
+    sql = "EXPLAIN ANALYZE SELECT * FROM lines WHERE MATCH(line, 'usual') AND n > 9 ORDER BY n DESC LIMIT 5"
+    plan = "\n".join(row[0] for row in session.execute(sql).fetchall())
+    assert "leading_rows: taken (rows=5," in plan
+    assert "became a stream" not in plan
 
 
 @pytest.mark.usefixtures("lines")

@@ -6,8 +6,9 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 import pyarrow as pa
+from msgspec.structs import replace
 
-from cratepy.execution.scan.block_rows import BlockRows, list_block_rows
+from cratepy.execution.scan.block_rows import BlockRows, list_block_rows, select_unsearched_rows
 from cratepy.execution.scan.programs import ScanProgram
 from cratepy.execution.scan.pruning import FilterBounds
 from cratepy.model.plan.plans import StatementContext
@@ -19,13 +20,20 @@ from cratepy.storage.read.time_slices import TimeSlicer
 
 if TYPE_CHECKING:
     from cratepy.storage.shard import Shard
+    from cratepy.storage.text.matches import Matches
 
 
 class BlockScan:
     """A scan of this node's shards. A shard's blocks are listed when a step first asks for them, and only once."""
 
     def __init__(
-        self, program: ScanProgram, shards: Sequence[Shard], context: StatementContext, *, has_peers: bool = False
+        self,
+        program: ScanProgram,
+        shards: Sequence[Shard],
+        context: StatementContext,
+        *,
+        has_peers: bool = False,
+        matches: Sequence[Matches] = (),
     ) -> None:
         self.program, self.plan, self.shards, self.context = program, program.plan, shards, context
         #: What the filter demands of the columns, with the values of this execution.
@@ -33,6 +41,8 @@ class BlockScan:
         self.ranges = self.bounds.ranges
         #: True if this node and others will compare the sort keys of their first rows.
         self.has_peers = has_peers
+        #: For each shard, the rows that match the scan's full-text search. It is empty if there is no search.
+        self.matches = matches
         #: The conditions that the kept rows are known to satisfy, as a mask.
         self.applied = 0
         #: The number of rows that is enough, if it is known. With a filter, it is not until that is applied.
@@ -58,7 +68,10 @@ class BlockScan:
 
     def list_shard(self, index: int) -> list[BlockRows]:
         """Return the blocks of one shard that the ranges do not rule out. Raise StaleRouting after a widening."""
-        if index not in self.listed:
+        if index not in self.listed and self.matches:
+            unsearched = select_unsearched_rows(self.plan, self.shards[index], self.matches[index], self.ranges)
+            self.listed[index] = [replace(one.all_rows, number=number) for number, one in enumerate(unsearched)]
+        elif index not in self.listed:
             listed = list_block_rows(self.plan, [self.shards[index]], self.ranges, self._schema)
             self.listed[index] = self._slice_by_time(listed) if len(listed) > 1 else listed
         return self.listed[index]

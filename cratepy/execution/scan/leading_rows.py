@@ -17,6 +17,7 @@ apply the filter or the order, :mod:`late_materialization` does the search inste
 from __future__ import annotations
 
 import heapq
+import math
 from collections.abc import Sequence
 from functools import partial
 from typing import Final
@@ -27,7 +28,7 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.execution.engine.direct_kernels import evaluate_with_kernels
-from cratepy.execution.scan.block_rows import BlockRows
+from cratepy.execution.scan.block_rows import BlockRows, UnsearchedRows
 from cratepy.execution.scan.block_scan import BlockScan
 from cratepy.execution.scan.cutoffs import SAMPLE_BLOCKS_MAX, Cutoff, GroupCutoffs, can_rank_blocks, has_bounds
 from cratepy.execution.scan.programs import ScanProgram
@@ -202,13 +203,16 @@ class _Search:
     def run(self, cutoff: Cutoff | GroupCutoffs, spare_blocks: int) -> _Found | Declined:
         """Return the rows that pass the filter and do not rank behind the cutoff, which tightens as they are read.
 
-        Blocks that are reached after the budget of work is spent are returned whole and unfiltered.
+        Blocks that are reached after the budget of work is spent are returned whole and unfiltered. A text index is
+        asked only about the blocks that are visited.
         """
         scan, rows_left = self._scan, spare_blocks * limits.SEGMENT_BLOCK_ROWS
         found: dict[tuple[int, int], tuple[BlockRows, np.ndarray | None]] = {}
         # A heap of (best rank, shard index, block number, block). A shard whose blocks are not listed yet has no block.
         waiting: list[tuple[float, int, int, BlockRows | None]]
-        waiting = sorted((cutoff.rank_shard(shard), index, -1, None) for index, shard in enumerate(scan.shards))
+        # Matches are those of earlier segments, for which the bounds of a shard may no longer hold.
+        ranks = [-math.inf] * len(scan.shards) if scan.matches else map(cutoff.rank_shard, scan.shards)
+        waiting = sorted((rank, index, -1, None) for index, rank in enumerate(ranks))
         while waiting and not cutoff.excludes_all(waiting[0][0]):
             bound, index, number, block = heapq.heappop(waiting)
             if block is None:
@@ -220,9 +224,15 @@ class _Search:
             elif isinstance(cutoff, GroupCutoffs) and cutoff.excludes_groups(block.block, bound):
                 continue
             elif rows_left <= 0:
+                if scan.matches:
+                    return Declined("the first rows that match lie in too many blocks")
                 found[index, number], self.has_applied_filter = (block, None), False
             else:
-                block, cost = self._select(block, cutoff)
+                if scan.matches:
+                    # Asking the index about a block costs as much as testing all its rows.
+                    rows_left -= block.row_count
+                    block = UnsearchedRows(block, scan.matches[index]).search()
+                block, cost = self._select(block, cutoff) if block.row_count else (block, 0)
                 rows_left -= cost
                 found[index, number] = cutoff.add(block) if block.row_count else (block, None)
         return {place: block if ranks is None else cutoff.trim(block, ranks) for place, (block, ranks) in found.items()}
@@ -247,7 +257,7 @@ class _Search:
         if not scan.is_filtered and self._selection is None:
             if may_try(AccessPath.ROW_SELECTION, scan.context):
                 self._selection = plan_row_selection(scan, blocks)
-            if self._selection is None or self._selection.conditions != scan.program.all_conditions:
+            if self._selection is None or self._selection.conditions | scan.applied != scan.program.all_conditions:
                 return Declined("a search by the bounds of blocks would need the engine for the filter")
         if isinstance(cutoff, GroupCutoffs) and not pays(scan.context, cutoff.is_promising(blocks)):
             return Declined("the blocks overlap in the sorted column, or have too many groups")

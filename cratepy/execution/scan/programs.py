@@ -7,6 +7,7 @@ therefore valid for as long as the plan is, and a new plan gets a new program. D
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Sequence
 from enum import Enum, auto
 from functools import cached_property
@@ -61,6 +62,11 @@ _PLAIN_AGGREGATES: Final = frozenset({"count", "min", "max", "sum", "avg"})
 _NEVER_INLINE: Final = frozenset(
     one.name for one in SCALARS if one.is_costly or one.has_side_effect or one.volatility is Volatility.VOLATILE
 )
+_ONLY_COSTLY: Final = frozenset(
+    one.name
+    for one in SCALARS
+    if one.is_costly and not one.has_side_effect and one.volatility is not Volatility.VOLATILE
+)
 
 Leaf = Scan | SystemScan | ExchangeInput
 
@@ -93,6 +99,8 @@ class ScanProgram:
         #: The conjuncts of the filter.
         self.conditions = conjuncts(plan.filter)
         self.all_conditions = (1 << len(self.conditions)) - 1
+        #: The conditions that are a costly function of a column. Row selection makes some cheap, as ``c ~ '^(a|b)$'``.
+        self.costly_conditions = sum(1 << index for index, one in enumerate(self.conditions) if _is_costly_test(one))
         #: The operators above the scan, the nearest first.
         self.parents = _list_parents(plan, fragment)
         self.is_aggregated = any(isinstance(one, Aggregation) for one in self.parents)
@@ -151,7 +159,10 @@ class FragmentProgram:
         """Return True if the fragment's work is announced before it is done, and an attempt may be repeated."""
         if not self.leaves or any(scan.may_use_text_index for scan in self.scans.values()):
             return False
-        calls = {one.function for one in self._parts if type(one) is Call}
+        # A scan announces its costly conditions itself, unless it has applied them.
+        tests = [one for scan in self.scans.values() for one in scan.conditions if _is_costly_test(one)]
+        uses = Counter(one.function for one in self._parts if type(one) is Call)
+        calls = (uses - Counter(one.function for one in tests if type(one) is Call)).keys()
         is_repeatable = calls.isdisjoint(_NEVER_INLINE) and not any(name.startswith(USER_FUNCTION) for name in calls)
         return is_repeatable and all(type(leaf) in (Scan, ExchangeInput) for leaf in self.leaves)
 
@@ -207,6 +218,10 @@ def narrow_scan(scan: Scan, remaining_filter: Expression | None, fragment: Relat
     # The engine cannot represent rows without columns, so keep a narrow one.
     kept = [column for column in scan.columns if column.id in used] or [min(scan.columns, key=lambda c: c.type == TEXT)]
     return rest if len(kept) == len(scan.columns) else msgspec.structs.replace(rest, columns=tuple(kept))
+
+
+def _is_costly_test(condition: Expression) -> bool:
+    return type(condition) is Call and condition.function in _ONLY_COSTLY and has_columns(condition)
 
 
 def _orders_rows(step: Relation) -> bool:

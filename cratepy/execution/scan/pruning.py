@@ -39,7 +39,8 @@ class FilterBounds:
     def list_exact(self) -> list[tuple[ColumnRange, int]]:
         """Return ranges that hold exactly the rows for which some conditions are true, with the mask of those.
 
-        A column has at most one. It is a list of values or has an end; for strings it is a list.
+        A column has at most one. It is a list of values or has an end; for strings it is a list. A range that only
+        excludes NULL selects little, so it is returned only beside others.
         """
         columns = self._columns
         found: dict[int, tuple[Bounds, int]] = {}
@@ -50,6 +51,8 @@ class FilterBounds:
                     earlier, conditions = found.get(key, (None, 0))
                     if not (both := bounds if earlier is None else intersect_bounds((earlier, bounds))).is_empty:
                         found[key] = both, conditions | 1 << index
+        if not any(_is_bounded(both.domains[key]) for key, (both, _) in found.items()):
+            return []
         return [(_to_range(columns[key], both.domains[key]), conditions) for key, (both, conditions) in found.items()]
 
 
@@ -81,8 +84,14 @@ def _columns_with_statistics(scan: Scan | ExternalScan) -> dict[int, ScanColumn]
 
 
 def _is_selectable(kind: TypeKind, domain: Domain) -> bool:
-    is_range = kind != TypeKind.TEXT and (domain.low is not None or domain.high is not None)
-    return kind in _SELECTABLE and not domain.allows_null and (is_range or domain.values is not None)
+    if kind not in _SELECTABLE or domain.allows_null:
+        return False
+    is_any_value = domain.has_values and not domain.alternatives
+    return domain.values is not None or (kind != TypeKind.TEXT and (_is_bounded(domain) or is_any_value))
+
+
+def _is_bounded(domain: Domain) -> bool:
+    return domain.values is not None or domain.low is not None or domain.high is not None
 
 
 def _to_range(column: ScanColumn, domain: Domain) -> ColumnRange:

@@ -49,7 +49,8 @@ _MANY_EXPRESSIONS: Final = 8
 #: The memory overhead of a cache entry, in addition to its rows.
 _CACHE_ENTRY_OVERHEAD_BYTES: Final = 1_024
 
-_ScanStep = tuple[AccessPath, Callable[[BlockScan], Sequence[BlockRows] | Declined | None]]
+_ChooseRows = Callable[[BlockScan], Sequence[BlockRows] | Declined | None]
+_ScanStep = tuple[AccessPath, _ChooseRows]
 #: The second item is the class of the operators that the step replaces, or None if it replaces the whole fragment.
 _FragmentStep = tuple[AccessPath, type | None, Callable[[Any, PreExecution], Awaitable[Relation | Declined | None]]]
 
@@ -124,11 +125,21 @@ _FRAGMENT_STEPS: Final[Sequence[_FragmentStep]] = (
 def choose_blocks(scan: BlockScan) -> Sequence[BlockRows]:
     """Run the steps that need only the shards, and return the rows that they keep. Call it on a worker thread."""
     for path, step in _SCAN_STEPS:
-        if (kept := run_path(path, scan.context, step, scan)) is not None:
-            scan.kept = kept
-            if scan.context.is_profiled:
-                note_path(path, scan.context, rows=row_count(kept), blocks=len(kept))
+        _run_scan_step(path, step, scan)
     return scan.list_blocks()
+
+
+def choose_leading_rows(scan: BlockScan) -> Sequence[BlockRows] | None:
+    """Run the only step that can ask a text index. Return the rows that it keeps, or None if it does not apply."""
+    _run_scan_step(AccessPath.LEADING_ROWS, select_leading_rows, scan)
+    return scan.kept
+
+
+def _run_scan_step(path: AccessPath, step: _ChooseRows, scan: BlockScan) -> None:
+    if (kept := run_path(path, scan.context, step, scan)) is not None:
+        scan.kept = kept
+        if scan.context.is_profiled:
+            note_path(path, scan.context, rows=row_count(kept), blocks=len(kept))
 
 
 async def reduce_scans(

@@ -295,6 +295,8 @@ def _test_numbers(block: LiveBlock, positions: np.ndarray | None, wanted: Column
     flags: np.ndarray
     if wanted.values:
         flags = _is_among(numbers, [typed(value) for value in wanted.values])
+    elif high is None and low is None:
+        flags = np.ones(len(numbers), bool)
     elif high is None:
         flags = ~(numbers < typed(low))  # NaN sorts above all numbers.
     else:

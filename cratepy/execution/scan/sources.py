@@ -31,11 +31,12 @@ from cratepy.execution.scan.block_scan import BlockScan, narrow_blocks
 from cratepy.execution.scan.index_scans import ScanReader, build_scan_reader
 from cratepy.execution.scan.materialized_rows import MaterializedRows
 from cratepy.execution.scan.nearest import build_knn_reader
-from cratepy.execution.scan.programs import FragmentProgram, bind_fragment
+from cratepy.execution.scan.programs import FragmentProgram, ScanProgram, bind_fragment
 from cratepy.execution.scan.pruning import column_ranges
-from cratepy.execution.scan.reduction import choose_blocks
+from cratepy.execution.scan.reduction import choose_blocks, choose_leading_rows
 from cratepy.functions.evaluate import limit_end
 from cratepy.model.catalog.rollups import shard_key
+from cratepy.model.plan.expressions import Column
 from cratepy.model.plan.plans import Phase, StatementContext
 from cratepy.model.plan.relations import (
     NEAREST,
@@ -52,7 +53,7 @@ from cratepy.model.plan.relations import (
 from cratepy.model.plan.walk import referenced_column_ids
 from cratepy.model.settings.access_paths import pays
 from cratepy.records import dataclass
-from cratepy.storage.chunks.cold_reads import spend_work
+from cratepy.storage.chunks.cold_reads import TOO_SLOW, spend_work
 from cratepy.types.arrow import arrow_type
 
 if TYPE_CHECKING:
@@ -60,6 +61,7 @@ if TYPE_CHECKING:
     from cratepy.shards.lifecycle.searchable_copies import SearchableCopies
     from cratepy.storage.operations import SearchRequest
     from cratepy.storage.shard import Shard
+    from cratepy.storage.text.matches import Matches
 
 #: The time in nanoseconds that a scan spends on a shard without any block to read.
 _SHARD_NS: Final = 15_000
@@ -118,9 +120,10 @@ def read_leaf(leaf: Scan | SystemScan, phase: Phase, context: StatementContext, 
         batch = sources.system_tables.read_table(leaf.table, leaf.columns, context, view)
         return FragmentInput(columns, [[batch]])
     program = bind_fragment(phase.relation)
-    if program.scans[id(leaf)].may_use_text_index:
+    if (scan := program.scans[id(leaf)]).may_use_text_index:
         shards = local_shards(leaf, phase, sources)
-        if (found := _read_by_index(leaf, shards, context, sources.engine)) is not None:
+        has_peers = _has_peers(phase, context)
+        if (found := _read_by_index(scan, shards, context, sources.engine, has_peers=has_peers)) is not None:
             return found
     return read_scan(program, leaf, phase, context, sources.shards, sources.node_id)
 
@@ -135,17 +138,30 @@ def read_scan(
     """
     program, shards = fragment.scans[id(scan)], _list_shards(scan, phase, opened, node_id)
     spend_work(_SHARD_NS * len(shards))
-    has_peers = len(phase.nodes) > 1 and (count_late_values(phase, context) or 0) >= limits.TOP_K_PEER_VALUES_MIN
-    state = BlockScan(program, shards, context, has_peers=has_peers)
-    blocks, rest = choose_blocks(state), program.narrow(state.applied)
+    state = BlockScan(program, shards, context, has_peers=_has_peers(phase, context))
+    blocks = choose_blocks(state)
+    if program.costly_conditions & ~state.applied:
+        spend_work(TOO_SLOW)
+    return _read_kept(state, blocks)
+
+
+def _has_peers(phase: Phase, context: StatementContext) -> bool:
+    """Return True if the nodes of the phase will compare the sort keys of their first rows."""
+    return len(phase.nodes) > 1 and (count_late_values(phase, context) or 0) >= limits.TOP_K_PEER_VALUES_MIN
+
+
+def _read_kept(scan: BlockScan, blocks: Sequence[BlockRows]) -> FragmentInput:
+    """Return the input for the rows that a scan's steps have kept, with only the columns that are still needed."""
+    rest = scan.program.narrow(scan.applied)
     blocks = narrow_blocks(rest.plan, rest.schema, blocks)
-    return _as_input(rest.columns, blocks, state.limit, context, rest.plan if state.applied else None)
+    return _as_input(rest.columns, blocks, scan.limit, scan.context, rest.plan if scan.applied else None)
 
 
 def _read_by_index(
-    scan: Scan, shards: Sequence[Shard], context: StatementContext, engine: Engine
+    program: ScanProgram, shards: Sequence[Shard], context: StatementContext, engine: Engine, *, has_peers: bool
 ) -> FragmentInput | None:
     """Return the input of a scan whose rows a text or vector index finds, or None if no shard would use one."""
+    scan = program.plan
     ranges = column_ranges(scan, context)
     if any(match.kind == NEAREST for match in scan.matches):
         reader = build_knn_reader(scan, context, ranges, engine)
@@ -153,8 +169,14 @@ def _read_by_index(
         reader = build_scan_reader(scan, context, ranges)
     # With a filter, only the engine can decide how many rows are enough.
     limit = scan.limit if scan.filter is None else None
-    if reader.match_request is not None:
-        return _read_matches(scan, reader.match_request, shards, limit, context)
+    if (request := reader.match_request) is not None:
+        matches = [shard.matches(request) for shard in shards]
+        if request.sources and not has_peers:
+            state = BlockScan(program, shards, context, matches=matches)
+            state.applied = program.analyze(_find_required_matches)
+            if (leading := choose_leading_rows(state)) is not None:
+                return _read_kept(state, leading)
+        return _read_matches(scan, request, shards, matches, limit, context)
     if not all(map(reader.bypasses_index, shards)):
         return FragmentInput(output_columns(scan), [_read_shards(scan, reader, shards, limit)])
     return None
@@ -175,15 +197,26 @@ def count_late_values(phase: Phase, context: StatementContext) -> int | None:
     return None
 
 
+def _find_required_matches(program: ScanProgram) -> int:
+    """Return the conditions that are true in every row that the text index finds, as a mask."""
+    required = {match.source for match in program.plan.matches if match.is_required}
+    flags = {column.id for column in program.plan.columns if column.source in required}
+    return sum(1 << index for index, one in enumerate(program.conditions) if type(one) is Column and one.id in flags)
+
+
 def _read_matches(
-    scan: Scan, request: SearchRequest, shards: Sequence[Shard], limit: int | None, context: StatementContext
+    scan: Scan,
+    request: SearchRequest,
+    shards: Sequence[Shard],
+    matches: Sequence[Matches],
+    limit: int | None,
+    context: StatementContext,
 ) -> FragmentInput:
     """Return the input for the rows that match a full-text request.
 
     If many match, defer finding them within each block.
     """
-    matches, columns = [shard.matches(request) for shard in shards], output_columns(scan)
-    count = sum(one.count for one in matches)
+    columns, count = output_columns(scan), sum(one.count for one in matches)
     if not request.sources:
         return FragmentInput(columns, [_match_flag_batches(scan, count if limit is None else min(count, limit))])
     blocks = [

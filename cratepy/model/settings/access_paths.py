@@ -57,10 +57,10 @@ class AccessPath(StrEnum):
 
     # fmt: off
     EVENT_LOOP = (
-        "event_loop", _BOTH, "execution.fast_path",
-        "Key lookups, constants, short full-text searches and single-row writes. They finish, or start on the row's "
-        "node, in the socket's read callback.",
-        "The statement runs in a task.",
+        "event_loop", _BOTH, "execution.fast_path, execution.short_fragments",
+        "Key lookups, constants, short full-text searches, scans whose last execution was short, and small writes. "
+        "They finish, or start on the row's node, in the socket's read callback.",
+        "The statement runs in a task, and its scans on a thread.",
     )
     KEY_READS = (
         "key_reads", _READS, "sql.plan.direct_reads, execution.scan.key_reads",
@@ -92,8 +92,9 @@ class AccessPath(StrEnum):
     )
     SMALL_BATCHES = (
         "small_batches", _BOTH, "execution.rows.array_executor, execution.engine.direct_kernels",
-        "Simple aggregations, sorts, limits and unions over up to 65,536 rows, or twice as many that are only "
-        "grouped, and the expressions of a write, such as `date_trunc('day', ts)`. NumPy and Arrow compute them.",
+        "Filters, aggregations, windows, equi-joins, sorts, limits and unions over up to 65,536 rows, or twice as many "
+        "that are only grouped, and the expressions of a write, such as `date_trunc('day', ts)`. NumPy and Arrow "
+        "compute them.",
         "The engine runs them.",
     )
     SHORT_FRAGMENTS = (

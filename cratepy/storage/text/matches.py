@@ -62,7 +62,7 @@ class Matches:
             self.count += sum(self.segments[ordinal].live_count for ordinal in ordinals)
             return
         blocks = sum(len(self.segments[ordinal].segment.blocks) for ordinal in ordinals)
-        count = hit_count(group, query)
+        count = self._count_hits(group, query)
         if group.honours_deletes and group.tie_bases and count >= _BLOCK_HITS_MIN * blocks:
             lister: _ListRows = partial(rows_within, group, query, is_common=2 * count > group.documents)
         else:
@@ -72,6 +72,12 @@ class Matches:
                 ordinals, count = list(list_all()), sum(map(len, list_all().values()))
         self._listers |= dict.fromkeys(ordinals, lister)
         self.count += count
+
+    def _count_hits(self, group: SearchableGroup, query: BuiltQuery) -> int:
+        """Return the number of hits. Counting those of a common word takes longer than finding its newest rows."""
+        if (key := self._key) is None:
+            return hit_count(group, query)
+        return group.hit_counts.get_or_build(key, lambda: (hit_count(group, query), 1 + len(key) // _ENTRY_BYTES))
 
     def positions(self, block: LiveBlock) -> np.ndarray | None:
         """Return the ascending positions of the matches among a block's live rows, or None for all of them.

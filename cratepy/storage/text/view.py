@@ -16,6 +16,7 @@ Each open index has a thread that polls ``meta.json``; normally a shard has one 
 
 from __future__ import annotations
 
+import dataclasses
 import itertools
 import os
 import shutil
@@ -26,6 +27,8 @@ from typing import Any, Final
 import google_crc32c
 import tantivy
 
+from cratepy import limits
+from cratepy.caches import Cache, CacheName
 from cratepy.functions.analysis.index_analyzers import get_analyzer
 from cratepy.records import dataclass
 from cratepy.storage.io.filesystem import FileSystem
@@ -68,6 +71,10 @@ class SearchableGroup:
     honours_deletes: bool
     #: The number of documents that the searcher can return.
     documents: int
+    #: The number of hits of recent searches, by their encoded queries. A searcher's documents never change.
+    hit_counts: Cache[bytes, int] = dataclasses.field(
+        default_factory=lambda: Cache(CacheName.TEXT_QUERIES, limits.TEXT_HIT_COUNTS_MAX), compare=False
+    )
 
 
 @dataclass(frozen=True, slots=True)
