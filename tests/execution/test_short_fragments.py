@@ -128,6 +128,33 @@ def test_programs_answer_as_plain_python_does_while_the_table_changes(seed: int)
     on_node(test, f"{CREATE} WITH (sort_key = '{sort_key}')")
 
 
+def test_a_regular_expression_runs_on_the_event_loop_only_if_it_lists_values() -> None:
+    async def test(client: Client) -> None:
+        rows = draw_rows(random.Random(0), range(0, DAY, DAY // 300), 9)
+        await client.insert(rows)
+        text, wanted = "SELECT count(*) FROM m WHERE host ~ $1", [(sum(row[1] in ("h1", "h2") for row in rows),)]
+        assert await client.ask_until_inline(text, "^(h1|h2)$") == wanted
+        for _ in range(3):
+            assert await client.ask(text, "h[1-2]+") == wanted
+            assert not client.was_inline
+
+    on_node(test)
+
+
+def test_a_scan_drops_nulls_beside_another_condition() -> None:
+    async def test(client: Client) -> None:
+        rows = draw_rows(random.Random(0), range(0, 2 * DAY, DAY // 300), 9)
+        await client.insert(rows)
+        text = "SELECT ts FROM m WHERE v IS NOT NULL AND ts IS NOT NULL AND device = 1 ORDER BY ts DESC LIMIT 40"
+        wanted = [row[:1] for row in rows[::-1] if row[2] == 1 and row[4] is not None][:40]
+        for change in ("REFRESH TABLE m", "OPTIMIZE TABLE m"):
+            await client.ask(change)
+            assert await client.ask(text) == wanted
+            assert (AccessPath.LEADING_ROWS, TAKEN) in client.node.services.execution.jobs.jobs_log()[-1].paths
+
+    on_node(test)
+
+
 def test_a_plan_is_bound_once_for_all_its_values(monkeypatch: pytest.MonkeyPatch) -> None:
     bound: list[object] = []
     bind = programs.FragmentProgram
