@@ -259,8 +259,9 @@ def test_a_callback_gets_only_results_that_it_can_encode() -> None:
     text = "SELECT host FROM m WHERE device = $1"
 
     async def test(client: Client) -> None:
+        # The long strings get a partition of their own, because they make every row of their block look costly.
         await client.insert(
-            [*((n, "a", 1, "r", 2.0) for n in range(9)), (9, "x" * limits.ENCODE_INLINE_BYTES, 2, "r", 0)] * 5
+            [*((n, "a", 1, "r", 2.0) for n in range(9)), (DAY, "x" * limits.ENCODE_INLINE_BYTES, 2, "r", 0)] * 5
         )
         await client.ask_until_inline(text, 1)
         compiled = await client.session.compile(text)
