@@ -33,7 +33,7 @@ def test_promtool_runs_each_kind_of_query(node):
         return output_of(command, node).splitlines()
 
     period = (f"--start={START + 60}", f"--end={START + 120}")
-    assert query("instant", f"--time={START + 120}", "sum(rate(hits_total[1m]))") == [f"{{}} => 4 @[{START + 120}]"]
+    assert query("instant", f"--time={START + 120}", "sum(irate(hits_total[1m]))") == [f"{{}} => 4 @[{START + 120}]"]
     assert query("instant", f"--time={START}", "1 + 1") == [f"scalar: 2 @[{START}]"]
     assert query("range", *period, "--step=1m", 'hits_total{job="a"}') == [
         'hits_total{job="a"} =>',
