@@ -86,6 +86,8 @@ class SeriesNumbers:
 
 def read_keys(runs: Runs, keys: Sequence[Column]) -> list[Hashable]:
     """Return the key of each run's series."""
+    if runs.keys is not None:
+        return runs.keys
     columns = [_as_hashable(read_values(runs.rows, key, runs.first_positions), key) for key in keys]
     return columns[0] if len(columns) == 1 else list(zip(*columns, strict=True)) or [()]
 
