@@ -124,7 +124,7 @@ class OtlpSeries:
         wanted = [code for metric, code in by_metric.items() if self._may_match(metric or "")]
         if len(wanted) in (0, len(by_metric)):
             return positions, count if wanted else 0
-        is_wanted = np.zeros(len(by_metric), np.bool_)
+        is_wanted: np.ndarray = np.zeros(len(by_metric), np.bool_)
         is_wanted[wanted] = True
         kept = is_wanted[codes].nonzero()[0]
         return kept if positions is None else positions[kept], len(kept)
@@ -157,7 +157,7 @@ class OtlpSeries:
 
     def _split_targets(self, runs: Runs, series: Sequence[_Series]) -> Iterator[_Piece]:
         """Yield the runs of ``target_info``. Most series of a resource have the same times, and one of them will do."""
-        times = runs.rows.numbers(as_column(self._input.given.time), runs.positions)[0].view(np.int64)
+        times: np.ndarray = runs.rows.numbers(as_column(self._input.given.time), runs.positions)[0].view(np.int64)
         spans = (times[runs.starts].tolist(), np.add.reduceat(times, runs.starts).tolist(), runs.lengths.tolist())
         distinct = {key: index for index, key in enumerate(zip((one.target for one in series), *spans, strict=True))}
         if chosen := sorted(index for key, index in distinct.items() if key[0]):
@@ -273,7 +273,7 @@ class OtlpSeries:
     ) -> tuple[Runs, SeriesInput]:
         """Return the runs and the input whose fields are these stored or computed columns."""
         computed: dict[int, _Derive] = {}
-        items = []
+        items: list[Item] = []
         for name, field in fields.items():
             if not isinstance(field, Column):
                 computed[-2 - len(items)], field = field, Column(-2 - len(items), name, DOUBLE)

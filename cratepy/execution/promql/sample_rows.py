@@ -274,7 +274,7 @@ def find_runs(rows: SampleRows, positions: Positions, count: int, keys: Sequence
 
 def _find_bounds(codes: Sequence[np.ndarray], count: int) -> np.ndarray:
     """Return the indexes at which any of the codes changes, with 0 and ``count``."""
-    changes = np.zeros(count + 1, np.bool_)
+    changes: np.ndarray = np.zeros(count + 1, np.bool_)
     changes[0] = changes[-1] = True
     for one in codes:
         changes[1:-1] |= one[1:] != one[:-1]

@@ -19,7 +19,7 @@ from cratepy.protocols.promql.replies import print_seconds
 
 def count_points(batch: pa.RecordBatch) -> np.ndarray:
     """Return the work of printing each series, as a number of floats."""
-    counts = _count_items(batch.column(1)) + limits.PROMQL_API_SERIES_POINTS
+    counts: np.ndarray = _count_items(batch.column(1)) + limits.PROMQL_API_SERIES_POINTS
     if batch.num_columns > 3:
         counts += limits.PROMQL_API_SERIES_POINTS * _count_items(batch.column(3))
     return counts
@@ -40,7 +40,7 @@ def print_series(batch: pa.RecordBatch, *, is_instant: bool) -> list[bytes]:
 
 
 def _count_items(lists: pa.Array) -> np.ndarray:
-    counts = np.diff(lists.offsets.to_numpy()).astype(np.int64)
+    counts: np.ndarray = np.diff(lists.offsets.to_numpy()).astype(np.int64)
     return counts * lists.is_valid().to_numpy(zero_copy_only=False) if lists.null_count else counts
 
 
