@@ -16,6 +16,7 @@ from cratepy.model.catalog.kept_conflicts import keeps_undeclared_keys
 from cratepy.model.catalog.names import RelationName, quoted_name
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 from cratepy.model.catalog.sql_text import quote_literal
+from cratepy.model.catalog.table_blocks import is_read_protected
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.promql import NAME_LABEL, LabelMatcher
 from cratepy.model.plan.relations import METRIC_FIELDS
@@ -56,7 +57,7 @@ def _list_measurements(
             table, metric, is_chosen=bool(schemas)
         ):
             continue
-        if select_values(matchers, list(_name_fields(table))):
+        if not is_read_protected(table) and select_values(matchers, list(_name_fields(table))):
             found.append(table.name)
     return tuple(sorted(found, key=lambda name: (name.schema, name.name)))
 
@@ -112,7 +113,7 @@ def _describe_fields(table: TableDefinition, matchers: Sequence[LabelMatcher]) -
         labels = "{" + ", ".join(f"{quoted_name(name)} = {text}" for name, (text, _) in known.items()) + "}"
     else:
         known = {field.name: (f"{_TAGS}[{quote_literal(field.name)}]", field.type) for field in tags.type.fields}
-        keys, labels = (_TAGS if table.column(_SERIES) is None else _SERIES,), _TAGS
+        keys, labels = (_SERIES if _SERIES in table.primary_key else _TAGS,), _TAGS
     has_others = tags is not None and (tags.type.policy == "ignored" or keeps_undeclared_keys(table))
     of_missing = [one for one in matchers if one.name != NAME_LABEL and one.name not in known]
     if not has_others and not all(matches_missing_label(matcher) for matcher in of_missing):
