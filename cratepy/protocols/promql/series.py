@@ -40,7 +40,7 @@ def print_series(batch: pa.RecordBatch, *, is_instant: bool) -> list[bytes]:
 
 
 def _count_items(lists: pa.Array) -> np.ndarray:
-    counts = np.diff(lists.offsets.to_numpy()).astype(np.int64)
+    counts: np.ndarray = np.diff(lists.offsets.to_numpy()).astype(np.int64)
     return counts * lists.is_valid().to_numpy(zero_copy_only=False) if lists.null_count else counts
 
 
