@@ -126,6 +126,8 @@ INLINE_TURN_WORK_NS: Final = 8_000_000
 INLINE_TURNS_AWAITED_MAX: Final = 16
 #: The executions that stay on worker threads after a fragment has met values too large for the event loop.
 INLINE_PAUSE_RUNS: Final = 16
+#: The searches whose number of hits is kept for each searcher of a shard. A long query counts as several.
+TEXT_HIT_COUNTS_MAX: Final = 64
 #: The sets of applied conditions for which a bound program keeps its remaining operators.
 PROGRAM_VARIANTS_MAX: Final = 8
 
@@ -714,9 +716,6 @@ PROMQL_API_GZIP_BYTES_MIN: Final = KIB
 PROMQL_API_TIMEOUT_MS_MAX: Final = 2**31 - 1
 #: The exemplars of one reply.
 PROMQL_API_EXEMPLARS_MAX: Final = 100_000
-#: The names of a selector, and the words of each, by which OpenTelemetry's metrics are narrowed before they are named.
-PROMQL_OTLP_NAMES_MAX: Final = 20
-PROMQL_OTLP_WORDS_MAX: Final = 10
 
 # --- storage ---------------------------------------------------------------------------------------------------------
 #: Bytes of rows not yet in a segment, over all shards of a node; writers wait above it.

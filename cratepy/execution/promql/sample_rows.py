@@ -5,13 +5,14 @@ Only the keys of the series are read for every row. A name and labels are comput
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Mapping, Sequence
+from collections.abc import Callable, Hashable, Mapping, Sequence
 from typing import Any, Final, Protocol
 
 import numpy as np
 import pyarrow as pa
 
-from cratepy.model.plan.expressions import Column
+from cratepy.functions.promql.arrays import expand_runs, to_offsets
+from cratepy.model.plan.expressions import Column, Expression
 from cratepy.model.plan.relations import SeriesInput
 from cratepy.records import dataclass
 from cratepy.storage.chunks.column_cache import take_rows
@@ -22,9 +23,12 @@ from cratepy.types.fixed_width import is_fixed_width, to_numpy
 
 #: Rows whose series changes more often than once in this many are sorted by series.
 _RUN_ROWS_MIN: Final = 8
+_ENTRY_BYTES: Final = 512
 
 #: Positions of rows, or None for all rows.
 Positions = np.ndarray | None
+#: The positions at which a column's value changes, with 0 and the number of rows, and the value of each run.
+Repeats = tuple[np.ndarray, np.ndarray]
 
 
 class SampleRows(Protocol):
@@ -43,8 +47,17 @@ class SampleRows(Protocol):
     def codes(self, column: Column, positions: Positions) -> np.ndarray:
         """Return numbers that are equal for the rows whose values are."""
 
+    def repeats(self, column: Column) -> Repeats | None:
+        """Return a column of integers as runs of equal values, or None unless those are long and cheap to find."""
+
     def may_be_true(self, column: Column) -> bool:
-        """Return False if a boolean column is known to be true in no row."""
+        """Return False if a boolean column is known to be true in no row, or an integer to be 0 or NULL in all."""
+
+    def may_be_null(self, column: Column) -> bool:
+        """Return False if a column is known to be NULL in no row."""
+
+    def texts(self, column: Column, positions: Positions) -> tuple[np.ndarray, Mapping[str | None, int]]:
+        """Return a code for each row's text, and the code of each text. Codes count from 0, and some may be unused."""
 
 
 @dataclass(slots=True)
@@ -62,7 +75,22 @@ class StoredRows:
         return self.block.column(self.sources[column.id], positions)
 
     def numbers(self, column: Column, positions: Positions) -> tuple[np.ndarray, np.ndarray | None]:
-        return self.block.numbers(self.sources[column.id], positions)
+        table = self.block.value_table(self.sources[column.id])
+        assert table is not None, "the column has a fixed width"
+        return table.pick(slice(None) if positions is None else positions)
+
+    def repeats(self, column: Column) -> Repeats | None:
+        block, source = self.block, self.sources[column.id]
+
+        def make() -> tuple[list[Repeats], int]:
+            values, is_valid = to_numpy(block.column_once(source))
+            bounds = _find_bounds([values], len(values))
+            if is_valid is not None or len(bounds) > 2 + len(values) // _RUN_ROWS_MIN:
+                return [], _ENTRY_BYTES
+            return [(bounds, values[bounds[:-1]])], _ENTRY_BYTES + 2 * bounds.nbytes
+
+        found = block.compute_cached(source, "repeats", make) if column.type == BIGINT else []
+        return found[0] if found else None
 
     def codes(self, column: Column, positions: Positions) -> np.ndarray:
         if (codes := self.block.codes(self.sources[column.id])) is None:
@@ -72,6 +100,15 @@ class StoredRows:
     def may_be_true(self, column: Column) -> bool:
         chunk = self.block.chunk_metadata(self.sources[column.id])
         return chunk is None or chunk.maximum is None or bool(chunk.maximum)
+
+    def may_be_null(self, column: Column) -> bool:
+        chunk = self.block.chunk_metadata(self.sources[column.id])
+        return chunk is None or chunk.null_count > 0
+
+    def texts(self, column: Column, positions: Positions) -> tuple[np.ndarray, Mapping[str | None, int]]:
+        if (coded := self.block.codes_by_value(self.sources[column.id])) is None:
+            return _encode_texts(self.array(column, positions))
+        return coded[0] if positions is None else coded[0][positions], coded[1]
 
 
 @dataclass(slots=True)
@@ -94,8 +131,57 @@ class ComputedRows:
     def codes(self, column: Column, positions: Positions) -> np.ndarray:
         return _encode(self.array(column, positions))
 
+    def repeats(self, column: Column) -> None:
+        return None
+
     def may_be_true(self, column: Column) -> bool:
         return True
+
+    def may_be_null(self, column: Column) -> bool:
+        return bool(self.array(column, None).null_count)
+
+    def texts(self, column: Column, positions: Positions) -> tuple[np.ndarray, Mapping[str | None, int]]:
+        return _encode_texts(self.array(column, positions))
+
+
+@dataclass(slots=True)
+class DerivedRows:
+    """Other rows with further columns. ``computed`` has the function for each of those by its id.
+
+    The runs of such rows must have positions, which the functions are given in any order.
+    """
+
+    rows: SampleRows
+    computed: Mapping[int, Callable[[np.ndarray], pa.Array]]
+
+    @property
+    def origin(self) -> None:
+        return None
+
+    def array(self, column: Column, positions: Positions) -> pa.Array:
+        if column.id not in self.computed:
+            return self.rows.array(column, positions)
+        assert positions is not None
+        return self.computed[column.id](positions)
+
+    def numbers(self, column: Column, positions: Positions) -> tuple[np.ndarray, np.ndarray | None]:
+        is_computed = column.id in self.computed
+        return to_numpy(self.array(column, positions)) if is_computed else self.rows.numbers(column, positions)
+
+    def codes(self, column: Column, positions: Positions) -> np.ndarray:
+        return _encode(self.array(column, positions))
+
+    def repeats(self, column: Column) -> None:
+        return None
+
+    def may_be_true(self, column: Column) -> bool:
+        return True
+
+    def may_be_null(self, column: Column) -> bool:
+        return True
+
+    def texts(self, column: Column, positions: Positions) -> tuple[np.ndarray, Mapping[str | None, int]]:
+        return _encode_texts(self.array(column, positions))
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,6 +193,17 @@ class InputRows:
     parts: Sequence[tuple[SampleRows, Positions, int]]
     #: The names of stored columns by their ids.
     sources: Mapping[int, str]
+
+
+def as_column(expression: Expression) -> Column:
+    """Return an expression of an input that is known to be a column."""
+    assert isinstance(expression, Column)
+    return expression
+
+
+def _encode_texts(texts: pa.Array) -> tuple[np.ndarray, Mapping[str | None, int]]:
+    encoded = texts.cast(pa.large_string()).dictionary_encode(null_encoding="encode")
+    return encoded.indices.to_numpy(), {text: code for code, text in enumerate(encoded.dictionary.to_pylist())}
 
 
 def _encode(values: pa.Array) -> np.ndarray:
@@ -126,15 +223,44 @@ class Runs:
     #: Where each run starts in ``positions``, and how long it is.
     starts: np.ndarray
     lengths: np.ndarray
+    #: The key of each run, if it is an integer that is already known.
+    keys: list[Hashable] | None = None
 
     @property
     def first_positions(self) -> np.ndarray:
         """The position of the first row of each run."""
         return self.starts if self.positions is None else self.positions[self.starts]
 
+    @property
+    def all_positions(self) -> np.ndarray:
+        """The positions of all rows, even if none is left out."""
+        return np.arange(self.lengths.sum()) if self.positions is None else self.positions
+
+    def take(self, indexes: np.ndarray) -> Runs:
+        """Return the runs with these ascending indexes."""
+        if len(indexes) == len(self.starts):
+            return self
+        rows, lengths = expand_runs(self.starts[indexes], self.lengths[indexes]), self.lengths[indexes]
+        positions = rows if self.positions is None else self.positions[rows]
+        return Runs(self.rows, positions, to_offsets(lengths)[:-1], lengths)
+
+
+def keep_runs_with_values(runs: Runs, column: Column) -> tuple[Runs, np.ndarray]:
+    """Return the runs in which a column of numbers is not always NULL, and their indexes."""
+    is_valid = runs.rows.numbers(column, runs.positions)[1] if runs.rows.may_be_null(column) else None
+    if is_valid is None:
+        return runs, np.arange(len(runs.starts))
+    indexes = np.logical_or.reduceat(is_valid, runs.starts).nonzero()[0]
+    return runs.take(indexes), indexes
+
 
 def find_runs(rows: SampleRows, positions: Positions, count: int, keys: Sequence[Column]) -> Runs:
     """Arrange ``count`` rows by their keys. Rows that are sorted by series, as after a merge, stay as they are."""
+    if len(keys) == 1 and (repeats := rows.repeats(keys[0])) is not None:
+        bounds = repeats[0] if positions is None else np.asarray(positions.searchsorted(repeats[0]))
+        lengths = bounds[1:] - bounds[:-1]
+        used = lengths.nonzero()[0]
+        return Runs(rows, positions, bounds[used], lengths[used], repeats[1][used].tolist())
     codes = [rows.codes(key, positions) for key in keys]
     bounds = _find_bounds(codes, count)
     if len(bounds) > 2 + count // _RUN_ROWS_MIN:
@@ -148,7 +274,7 @@ def find_runs(rows: SampleRows, positions: Positions, count: int, keys: Sequence
 
 def _find_bounds(codes: Sequence[np.ndarray], count: int) -> np.ndarray:
     """Return the indexes at which any of the codes changes, with 0 and ``count``."""
-    changes = np.zeros(count + 1, np.bool_)
+    changes: np.ndarray = np.zeros(count + 1, np.bool_)
     changes[0] = changes[-1] = True
     for one in codes:
         changes[1:-1] |= one[1:] != one[:-1]
