@@ -170,7 +170,11 @@ class ClusterService:
 
     @property
     def is_master(self) -> bool:
-        return self._master.id == self.node_id
+        """True if this node is the master and has applied a state of its own term.
+
+        Until then its state may lack what the previous master committed, so it must not begin that master's work anew.
+        """
+        return self._master.id == self.node_id and self._state.coordination.term == self._master.term
 
     @property
     def state_reserve_bytes(self) -> int:
@@ -345,7 +349,7 @@ class ClusterService:
         A master steps down first.
         """
         with trio.move_on_after(limits.LEAVE_TIMEOUT_S):
-            if self.is_master and len(self._state.nodes) > 1:
+            if self._master.id == self.node_id and len(self._state.nodes) > 1:
                 self._post(StepDown())
                 await self._master.wait_until_none_of(None, self.node_id)
             leader_id = self._master.id
