@@ -44,6 +44,8 @@ from cratepy.types.arrow import arrow_schema, is_text
 
 #: A program counts as one entry of the cache for each this many bytes of its encoded plan.
 _ENTRY_BYTES: Final = 4 * limits.KIB
+#: About how many copies of its input a program holds at a time.
+_MEMORY_PER_INPUT_BYTE: Final = 4
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -69,6 +71,9 @@ class ArrayProgram:
         """
         if sum([batch.num_rows for batch in batches]) * self.weight > limits.ARRAY_EXECUTOR_VALUES_MAX:
             raise NeedsEngine
+        ceiling = context.memory_bytes_max
+        if ceiling and sum(batch.nbytes for batch in batches) * _MEMORY_PER_INPUT_BYTE > ceiling:
+            raise NeedsEngine  # Only the engine counts memory against a user's ceiling.
         try:
             with np.errstate(all="ignore"):
                 found = self.produce(iter(batches), Run(context))
