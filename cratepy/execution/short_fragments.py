@@ -107,6 +107,8 @@ class ShortFragments:
             done, program.threaded_runs_left = None, limits.INLINE_PAUSE_RUNS
         finally:
             self._spent += limits.INLINE_FRAGMENT_WORK_NS - budget.left
+            if self.is_busy:  # Otherwise the next query would be declined, however much later it came.
+                trio.lowlevel.spawn_system_task(self.wait_for_turn)
         if done is None:
             program.pace = Pace.LONG
             for key in context.path_notes.keys() - notes.keys():
