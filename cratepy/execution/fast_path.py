@@ -250,15 +250,15 @@ class FastPath:
             return None
         answer: Callable[[QueryPlan, StatementContext], Rows | pa.RecordBatch | None]
         if is_constant_query(plan):
-            answer = partial(run_path, AccessPath.EVENT_LOOP, context, _try_answer, _compute_constant_row)
+            answer = partial(_answer_on_event_loop, _compute_constant_row)
         elif self._cluster.refuses_reads:
             return None
         elif key_read(plan) is not None:
-            answer = partial(run_path, AccessPath.EVENT_LOOP, context, _try_answer, self._key_reads.read_nowait)
+            answer = partial(_answer_on_event_loop, self._key_reads.read_nowait)
         elif self._phases.is_short(plan):
             answer = partial(self._run_program, inline_rows())
         elif self._searches.is_search(plan):
-            answer = partial(run_path, AccessPath.EVENT_LOOP, context, _try_answer, self._searches.try_search)
+            answer = partial(_answer_on_event_loop, self._searches.try_search)
         else:
             return None
         started = self._clock.monotonic()
@@ -302,6 +302,12 @@ def is_constant_query(plan: Plan) -> bool:
 
 def _compute_constant_row(plan: QueryPlan, context: StatementContext) -> Rows | None:
     return try_run_in_python(plan.phases[0].relation, (), context)
+
+
+def _answer_on_event_loop(
+    answer: Callable[[QueryPlan, StatementContext], Rows | None], plan: QueryPlan, context: StatementContext
+) -> Rows | None:
+    return run_path(AccessPath.EVENT_LOOP, context, _try_answer, answer, plan, context)
 
 
 def _try_answer(

@@ -52,6 +52,7 @@ from cratepy.execution.pending_jobs import Answer, CountInlineRows, OnAnswer, Un
 from cratepy.execution.plan_executor import MaterializedViews, PlanExecutor, RollupHistory
 from cratepy.execution.results import BatchResult, BulkItem, Result, run_length_encode
 from cratepy.execution.routing_retry import Recompile, RoutingRetrier
+from cratepy.execution.row_statements import RowStatements
 from cratepy.execution.scan.inline_searches import InlineSearches
 from cratepy.execution.scan.key_reads import KeyReads
 from cratepy.execution.scan.row_reader import RowReader
@@ -60,7 +61,6 @@ from cratepy.execution.system.load_history import LoadHistory
 from cratepy.execution.system.tables import SystemTables
 from cratepy.execution.writes.admission import WriteAdmission
 from cratepy.execution.writes.inserts import StaleInBulk
-from cratepy.execution.writes.row_statements import RowStatements
 from cratepy.execution.writes.write_service import WriteService
 from cratepy.functions.evaluate import evaluate_expression
 from cratepy.model.catalog.names import RelationName

@@ -233,7 +233,7 @@ def _pick_strings(blocks: Sequence[BlockRows], source: str) -> pa.Array | None:
         buffers += table.buffers
     views, is_valid = parts[0] if len(parts) == 1 else _concatenate(parts)
     if firsts[-1]:
-        words = views.view(np.int32).reshape(-1, 4)
+        words: np.ndarray = views.view(np.int32).reshape(-1, 4)
         words[:, 2] += np.array(firsts, np.int32).repeat([len(own) for own, _ in parts]) * (words[:, 0] > 12)
     validity = None if is_valid is None else pa.py_buffer(np.packbits(is_valid, bitorder="little"))
     return pa.Array.from_buffers(_STRINGS, len(views), [validity, pa.py_buffer(views), *buffers])

@@ -40,8 +40,8 @@ from cratepy.execution.distributed.rollup_reads import RollupReads
 from cratepy.execution.local_view import JobProgress
 from cratepy.execution.pending_jobs import Answer, CountInlineRows, OnAnswer, Unanswered
 from cratepy.execution.results import BatchResult, BulkItem, Result
+from cratepy.execution.row_statements import RowStatement, RowStatements
 from cratepy.execution.sequences import Sequences
-from cratepy.execution.writes.row_statements import RowStatement, RowStatements
 from cratepy.functions.catalog.pg_functions import visible_catalog
 from cratepy.model.catalog.cut_keys import WarningText
 from cratepy.model.catalog.dump_escapes import unescape_dumped

@@ -130,7 +130,8 @@ class IndexSearch:
             index = _find_index(block, source, build, at_once=self._at_once)
         if isinstance(index, _Postings):
             spend_work(_LOOKUP_NS * len(wanted.values))
-            runs = [run for run in map(index.find, wanted.values) if len(run)]
+            values: Collection[Any] = wanted.values
+            runs: list[Any] = [run for run in map(index.find, values) if len(run)]
         elif index is not None:
             spend_work(_SEARCH_NS * len(spans))
             read = stored.reader(source, block.layout.type_of(source))
