@@ -296,10 +296,11 @@ def _insert_together(client: Client, _directory: Path) -> str:
     client.run("CREATE TABLE IF NOT EXISTS together (n int)")
     client.run("DELETE FROM together")
     sql = "INSERT INTO paths.together (n) VALUES (?)"
+    rows = limits.FEW_ROWS_MAX + 1
     with ThreadPoolExecutor(8) as threads:
-        list(threads.map(lambda n: client.node.sql(sql, bulk_args=[[n], [n]]), range(40)))
+        list(threads.map(lambda n: client.node.sql(sql, bulk_args=[[n]] * rows), range(40)))
     client.run("REFRESH TABLE together")
-    assert client.run("SELECT count(*), sum(n) FROM together") == [(80, 1560)]
+    assert client.run("SELECT count(*), sum(n) FROM together") == [(40 * rows, 780 * rows)]
     return sql
 
 

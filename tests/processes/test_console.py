@@ -307,7 +307,7 @@ def test_a_user_sees_only_permitted_views_and_tables(page, node):
         page.get_by_label("Password").fill(password)
         press(page, "Log in")
         sees(page, text, picture)
-    expect(page.locator("nav a")).to_have_text(["SQL", "Tables", "Import"])
+    expect(page.locator("nav a")).to_have_text(["SQL", "Explore", "Tables", "Import"])
     press(page, "Tables", "link")
     expect(page.locator("tbody a")).to_have_text(["doc.hers"])
     press(page, "Import", "link")

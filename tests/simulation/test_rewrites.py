@@ -188,7 +188,8 @@ async def stalled_write(node: LocalNode, statement: str) -> AsyncIterator[trio.E
             await may_go_on.wait()
         return await write(*arguments, **options)
 
-    with mock.patch.object(WriteRouter, "write", stall):
+    # A few rows would otherwise be written at once, with no moment at which to stop them.
+    with mock.patch.object(WriteRouter, "write", stall), mock.patch.object(limits, "FEW_ROWS_MAX", 1):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(node.sql, statement)
             await is_stalled.wait()

@@ -40,7 +40,7 @@ OTHER_CLIENTS = [
 
 
 class _Socket:
-    peer_address, is_encrypted, certified_name = "127.0.0.1", False, None
+    peer_address, is_encrypted, certified_name, is_other_user = "127.0.0.1", False, None, False
 
 
 def _log_in(*requests: dict[str, str]) -> str:
