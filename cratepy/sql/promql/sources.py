@@ -68,7 +68,11 @@ def find_sources(
     for name, columns in find("metrics"):
         if columns.keys() >= NEEDED_COLUMNS:
             sources.append(describe_otlp_metrics(name, columns, has_ids=_has_series_ids(catalog, name)))
-    return sources + find_line_sources(catalog, schemas, matchers)
+    measurements = find_line_sources(catalog, schemas, matchers)
+    if measurements and any(not one.is_histogram for one in sources):
+        # Telegraf gives its metrics the same names and labels when it sends them by remote write.
+        return [one if one.is_histogram else replace(one, has_unique_keys=False) for one in sources + measurements]
+    return sources + measurements
 
 
 def _mark_shared_series(sources: Sequence[SampleSource]) -> list[SampleSource]:
