@@ -62,11 +62,13 @@ class Cluster:
         await self.agree(3)
 
     async def agree(self, members: int) -> ClusterState:
-        """Wait until all running nodes see that many members and the same master."""
+        """Wait until all running nodes see that many members and the same master, which has begun its work."""
         states = [
             await service.wait_for(lambda s: len(s.nodes) == members and s.master_id is not None, timeout_s=30)
             for service in self.services.values()
         ]
+        for service in self.services.values():
+            await service.wait_for(lambda s, one=service: s.master_id != one.node_id or one.is_master, timeout_s=30)
         return states[0]
 
     @property

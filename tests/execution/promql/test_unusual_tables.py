@@ -75,10 +75,9 @@ def test_the_operands_that_wait_for_an_operator_are_reserved(operand: str) -> No
 async def _exceed_a_limit(world: World) -> None:
     node = find_master(world)
     await node.sql(f"CREATE TABLE wide.samples ({_COLUMNS.replace('OBJECT', 'OBJECT(IGNORED)')})")
-    await node.sql(
-        "INSERT INTO wide.samples SELECT 0, 'a', format('{\"l%s\": \"x\"}', g)::object, g, 1 "
-        "FROM generate_series(1, 400) AS g"
-    )
+    for first in range(0, 400, 50):  # Small statements need no engine, which the simulation cannot run.
+        rows = ", ".join(f"(0, 'a', {{l{n} = 'x'}}, {n}, 1)" for n in range(first, first + 50))
+        await node.sql(f"INSERT INTO wide.samples VALUES {rows}")
     await node.sql("REFRESH TABLE wide.samples")
     await node.sql("CREATE USER small WITH (max_statement_memory = '1mb')")
     await node.sql("GRANT DQL TO small")
