@@ -15,7 +15,7 @@ from typing import Any, Final
 from demo.printing import print_rows, print_title
 from harness.agents import Agents
 from harness.answers import difference
-from harness.processes import Cluster, Node, polls
+from harness.processes import Cluster, Node
 from harness.shop import TICK_MS, TROUBLED_HOST, Tick
 
 TABLES: Final = "telegraf.cpu, prometheus.samples, otel.spans, otel.logs"
@@ -109,7 +109,7 @@ def _show_search(node: Node, ticks: list[Tick]) -> bool:
 def _kill_a_node(cluster: Cluster, agents: Agents) -> list[bool]:
     """Kill a node, and check that the others hold everything that was acknowledged before and meanwhile."""
     node, *_, victim = cluster.nodes
-    _wait_for_copies(node)
+    node.wait_for_copies(120)
     print_title("A node dies", f"every shard has a copy on two nodes, and now {victim.name} is killed (kill -9)")
     victim.kill()
     ticks = agents.wait_until(time.time() * 1000 + _OUTAGE_MS)
@@ -130,13 +130,6 @@ def _kill_a_node(cluster: Cluster, agents: Agents) -> list[bool]:
     print_rows(("table", "acknowledged", "stored"), rows)
     victim.start()
     cluster.wait_ready()
-    _wait_for_copies(node)
+    node.wait_for_copies(120)
     print(f"   {victim.name} is back.")
     return [sent == stored for _, sent, stored in rows]
-
-
-def _wait_for_copies(node: Node) -> None:
-    for _ in polls(120, interval_s=0.1):
-        if node.sql("SELECT health FROM sys.cluster_health")["rows"] == [["GREEN"]]:
-            return
-    raise RuntimeError("Some shards still lack a replica")

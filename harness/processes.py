@@ -100,6 +100,13 @@ class Node(launcher.Node):
             return False
         return True
 
+    def wait_for_copies(self, timeout_s: float) -> None:
+        """Wait until every shard of the cluster has all its replicas. Raises RuntimeError after the timeout."""
+        for _ in polls(timeout_s, interval_s=0.1):
+            if self.sql("SELECT health FROM sys.cluster_health")["rows"] == [["GREEN"]]:
+                return
+        raise RuntimeError("Some shards still lack a replica")
+
     def list_processes(self) -> list[psutil.Process]:
         """Return the started process and then its children, or nothing if it is not running."""
         if self.process is None or self.process.poll() is not None:

@@ -61,19 +61,12 @@ def _start_background_work(node, *, step_s):
     node.sql("CREATE REPOSITORY backups TYPE fs WITH (location = 'backups')")
     schedule = f"{max(10, round(4 * step_s))} seconds"
     node.sql(f"CREATE SNAPSHOT POLICY often REPOSITORY backups ALL WITH (schedule = '{schedule}', keep_count = 3)")
-    _wait_for_copies(node)
-
-
-def _wait_for_copies(node):
-    for _ in polls(300, interval_s=0.5):
-        if node.sql("SELECT health FROM sys.cluster_health")["rows"] == [["GREEN"]]:
-            return
-    raise RuntimeError("Some shards still lack a replica")
+    node.wait_for_copies(300)
 
 
 def _kill_and_restart(cluster, victim, survivor, senders, absent, outage_s):
     """Kill a node, and bring it back once the others have accepted data for a while. Yield what it had logged."""
-    _wait_for_copies(survivor)
+    survivor.wait_for_copies(300)
     absent.add(victim.name)
     if failure := victim.find_failure():
         yield failure
@@ -81,7 +74,7 @@ def _kill_and_restart(cluster, victim, survivor, senders, absent, outage_s):
     senders.wait_until((time.time() + outage_s) * 1000)
     victim.start()
     cluster.wait_ready()
-    _wait_for_copies(survivor)
+    survivor.wait_for_copies(300)
     absent.remove(victim.name)
 
 
