@@ -192,7 +192,7 @@ class OtlpSeries:
             yield *self._derive(runs, {"value": self._columns[name]}), self._number_all(series, ending)
 
     def _split_lists(self, kind: str, runs: Runs, series: Sequence[_Series]) -> Iterator[_Piece]:
-        """Yield the runs of each bucket or quantile."""
+        """Split the points of histograms or summaries into one series for each bucket or quantile."""
         if not series:
             return
         ending, label, bounds_name, values_name = _LISTS[kind]

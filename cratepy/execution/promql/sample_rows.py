@@ -39,7 +39,7 @@ class SampleRows(Protocol):
         """Identifies immutable data in which equal keys have equal labels, or is None if that is not known."""
 
     def array(self, column: Column, positions: Positions) -> pa.Array:
-        """Return the values at ascending positions."""
+        """Return a column's values for the rows at these positions, which must be in ascending order."""
 
     def numbers(self, column: Column, positions: Positions) -> tuple[np.ndarray, np.ndarray | None]:
         """Return the values of a fixed-width column, and which of them are not NULL (None if all)."""

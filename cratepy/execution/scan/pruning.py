@@ -25,7 +25,7 @@ _SELECTABLE: Final = ORDERED_KINDS.keys() - {TypeKind.DATE, TypeKind.BOOLEAN}
 
 
 class FilterBounds:
-    """The bounds of a scan's filter in one execution. Each condition is evaluated once."""
+    """The ranges of column values that a scan's filter allows, computed once for the parameters of an execution."""
 
     __slots__ = ("_columns", "_parts", "ranges")
 
