@@ -143,6 +143,8 @@ class FewRowsWriter:
 
     def _send_singly(self, started: StartedRows, shard_key: int, indexes: list[int]) -> int:
         """Start single-row writes of a shard's rows, up to the first that has to wait. Return their number."""
+        if len({started.rows[index][0] for index in indexes}) < len(indexes):
+            return 0  # One request can overtake another, and only a block keeps the order of the rows of one key.
         definition = started.insert.layout.definition
         for sent, index in enumerate(indexes):
             try:

@@ -13,10 +13,13 @@ import trio.testing
 
 from cratepy import limits
 from cratepy.errors import DiskFull, InternalError, TooManyRequests
+from cratepy.model.plan.expressions import Column
 from cratepy.model.plan.plans import ConflictAction
+from cratepy.model.plan.relations import Item
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.shards.primary.write_requests import WRITE, WRITE_BATCHES
 from cratepy.storage.shard import Shard
+from cratepy.types.data_types import TEXT
 from tests.execution.writes.fakes import Cluster, context, error_of, open_cluster, table, values_plan
 
 #: Rows that are written on the event loop, on a thread, and with their ids in an array.
@@ -166,4 +169,23 @@ def test_a_message_is_bounded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, l
         assert 0 < max(sum(len(one.ids) for one in request.writes) for request in sent) <= 25
 
     monkeypatch.setattr(limits, limit, value)
+    _run(tmp_path, check)
+
+
+@pytest.mark.parametrize(("is_upsert", "kept"), [(False, "first"), (True, "last")])
+def test_a_few_rows_with_one_key_are_applied_in_their_order(tmp_path: Path, is_upsert: bool, kept: str) -> None:
+    async def check(cluster: Cluster) -> None:
+        handlers = cluster.nodes[1].transport.handlers
+        request_type, handler = handlers[WRITE]
+
+        async def delay_first_row(source: str, request: Any) -> Any:
+            await trio.sleep(1 if b"first" in request.rows else 0)
+            return await handler(source, request).wait()
+
+        handlers[WRITE] = request_type, delay_first_row
+        conflict = ConflictAction(assignments=(Item(2, "a", Column(-2, "a", TEXT)),) if is_upsert else ())
+        plan = values_plan([(1, "first", 0), (1, "last", 0)], cluster.definition, conflict=conflict)
+        await cluster.first.writes.insert(plan, context())
+        assert cluster.rows() == [(1, kept, 0)]
+
     _run(tmp_path, check)
