@@ -336,3 +336,17 @@ def test_an_array_argument_of_mixed_types_needs_a_cast(node: Node) -> None:
     with pytest.raises(SqlError, match="values of mixed types; cast it"):
         node.sql("SELECT * FROM unnest(?)", [[1, "x"]])
     assert node.sql("SELECT * FROM unnest(?::text[])", [[1, "x"]])["rows"] == [["1"], ["x"]]
+
+
+@pytest.mark.parametrize("repeats", [1, 30])
+def test_integers_among_the_floats_of_a_bulk_request_keep_their_digits_as_text(node: Node, repeats: int) -> None:
+    texts = {2.5: "2.5", 3: "3", 4.0: "4.0", 1_700_000_000_000: "1700000000000", None: None}
+    rows = list(enumerate([*texts] * repeats))
+    with contextlib.ExitStack() as stack:
+        twins = _Twins(node, stack, f"mixed{repeats}")
+        twins.ask("CREATE TABLE t (id INTEGER PRIMARY KEY, a TEXT, b TEXT, c VARCHAR(13), d DOUBLE PRECISION)")
+        twins.ask("INSERT INTO t (id, a, b, d) VALUES ($1, $2, lower($2::text), $2 / 2)", bulk_args=rows)
+        twins.ask("UPDATE t SET c = $2 WHERE id = $1", bulk_args=rows)
+        twins.ask("REFRESH TABLE t")
+        expected = [[*[texts[value]] * 3, value and value / 2] for _, value in rows]
+        assert twins.ask("SELECT a, b, c, d FROM t ORDER BY id")["rows"] == expected

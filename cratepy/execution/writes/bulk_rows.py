@@ -36,13 +36,24 @@ from cratepy.model.plan.expressions import Cast, Expression, Literal, Parameter
 from cratepy.model.plan.parameter_columns import ObjectTexts, ParameterColumn, columns_of_rows, values_of_column
 from cratepy.model.plan.plans import InsertPlan, StatementContext
 from cratepy.model.plan.relations import Item
-from cratepy.model.plan.walk import subexpressions
+from cratepy.model.plan.walk import replace_subexpressions, subexpressions
 from cratepy.records import dataclass
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import from_arrow
 from cratepy.types.canonical_strings import parse_jsonb
 from cratepy.types.casts import has_time_form
-from cratepy.types.data_types import FLOAT_KINDS, INTEGER_KINDS, TIMESTAMP_KINDS, UNDEFINED, DataType, TypeKind
+from cratepy.types.data_types import (
+    CHARACTER_KINDS,
+    DOUBLE,
+    FLOAT_KINDS,
+    INTEGER_KINDS,
+    TEXT,
+    TIMESTAMP_KINDS,
+    UNDEFINED,
+    DataType,
+    TypeKind,
+)
+from cratepy.types.input_casts import convert_parameter
 
 _NUMBER_KINDS: Final = INTEGER_KINDS | FLOAT_KINDS | TIMESTAMP_KINDS
 
@@ -267,6 +278,7 @@ class _BulkEvaluator:
 
     def _evaluate(self, expression: Expression) -> pa.Array:
         """Evaluate an expression for all parameter rows with the engine, and return an array."""
+        expression, given = _format_mixed_numbers(expression, self.given)
         named = {part.index: part.type for part in subexpressions(expression) if isinstance(part, Parameter)}
         if not named:
             # A volatile expression, such as a random value or a new id, differs in each row.
@@ -276,11 +288,31 @@ class _BulkEvaluator:
             ]
             return column_of_values(values * (self.count // len(values)), expression.type)
         arrays = {
-            parameter_column_id(index): column_of_raw_values(self.given[index], data_type, self.errors)
+            parameter_column_id(index): column_of_raw_values(given[index], data_type, self.errors)
             for index, data_type in named.items()
         }
         item = Item(1, "value", with_columns_for_parameters(expression))
         return evaluate(self.engine, (item,), arrays, self.count, self.context, self.errors)[0]
+
+
+def _format_mixed_numbers(
+    expression: Expression, given: Sequence[ParameterColumn]
+) -> tuple[Expression, Sequence[ParameterColumn]]:
+    """Return the expression and its parameters, with a further one of strings for each cast of mixed numbers to text.
+
+    A column of JSON integers and floats has the type double, in which 1700000000 would be written as ``1.7E9``.
+    """
+    columns = list(given)
+
+    def use_strings(part: Expression) -> Expression | None:
+        match part:
+            case Cast(Parameter(index, source), target) if source == DOUBLE and target.kind in CHARACTER_KINDS:
+                if isinstance(values := given[index], list | tuple) and int in map(type, values):
+                    columns.append([None if value is None else convert_parameter(value, TEXT) for value in values])
+                    return replace(part, argument=Parameter(len(columns) - 1, TEXT))
+        return None
+
+    return replace_subexpressions(expression, use_strings), columns
 
 
 def _check_parameters(expressions: Sequence[Expression], given: int) -> None:
