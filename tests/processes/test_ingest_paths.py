@@ -350,3 +350,15 @@ def test_integers_among_the_floats_of_a_bulk_request_keep_their_digits_as_text(n
         twins.ask("REFRESH TABLE t")
         expected = [[*[texts[value]] * 3, value and value / 2] for _, value in rows]
         assert twins.ask("SELECT a, b, c, d FROM t ORDER BY id")["rows"] == expected
+
+
+def test_an_upsert_that_fails_midway_does_not_deny_the_rows_it_has_written(node: Node) -> None:
+    with contextlib.ExitStack() as stack:
+        twins = _Twins(node, stack, "midway")
+        twins.ask("CREATE TABLE t (id INTEGER PRIMARY KEY) WITH (column_policy = 'dynamic')")
+        twins.ask("INSERT INTO t (id, n) VALUES (1, 1)")
+        # The first change widens the column, which the second still reads as an integer.
+        reply = twins.ask("INSERT INTO t VALUES (1, 0), (1, 0) ON CONFLICT (id) DO UPDATE SET n = t.n + 0.5")
+        assert "changed its type" in reply["error"]["message"]
+        assert "0 of 2" not in reply["error"]["message"]
+        assert twins.ask("SELECT n FROM t WHERE id = 1")["rows"] == [[1.5]]

@@ -19,7 +19,7 @@ from typing import Any
 from cratepy import limits
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import CrateError, DuplicateKey, OutcomeUnknown, StaleRouting
-from cratepy.execution.writes.block_writer import DUPLICATE_KEY_MESSAGE, BlockOutcome, BlockWriter
+from cratepy.execution.writes.block_writer import DUPLICATE_KEY_MESSAGE, BlockOutcome, BlockWriter, first_error
 from cratepy.execution.writes.routing.pending import PendingWrite, resolve_outcome
 from cratepy.execution.writes.routing.router import WriteRouter
 from cratepy.execution.writes.rows.identity import set_ids
@@ -169,7 +169,10 @@ class FewRowsWriter:
             started.positions.clear()
 
     async def finish(self, started: StartedRows) -> BlockOutcome:
-        """Wait until the rows are durable, write those that are left, and return the outcome of each."""
+        """Wait until the rows are durable, write those that are left, and return the outcome of each.
+
+        Raises CrateError if an upsert fails midway, so that the outcomes are not known.
+        """
         outcome = BlockOutcome(len(started.rows), started.insert.layout)
         duplicates, unwritten = started.duplicates, started.unwritten
         if started.positions:
@@ -206,6 +209,8 @@ class FewRowsWriter:
             rest = await self._blocks.write(insert_program(started.plan), block, started.context)
         except CrateError as error:  # The caller has to learn that the other rows were written.
             outcome.errors.update(dict.fromkeys(indexes, error))
+            if started.insert.change is not None:  # It may have written some of these rows, so no count is right.
+                raise first_error(outcome.errors) from None
         else:
             outcome.errors.update({indexes[row]: error for row, error in rest.errors.items()})
             outcome.skipped.update(indexes[row] for row in rest.skipped)
