@@ -20,6 +20,8 @@ from cratepy.storage.chunks.dictionary_codes import Codes
 
 #: A dictionary is worthwhile if the scan has at least this many rows per value.
 _ROWS_PER_VALUE_MIN: Final = 8
+#: Even a forced dictionary has only this many more numbers than the scan has rows. Two times can be millions apart.
+_UNUSED_NUMBERS_MAX: Final = 4_096
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,7 +58,7 @@ def build_scan_dictionary(blocks: Sequence[BlockRows], source: str, context: Sta
     frames = [codes for codes in all_codes if codes.dictionary is None]
     least = min((codes.base for codes in frames), default=0)
     span = max((codes.base + codes.count for codes in frames), default=0) - least
-    if span > values_left:
+    if span > min(values_left, row_count(blocks) + _UNUSED_NUMBERS_MAX):
         return None
     kind = all_codes[0].type
     values = [Codes(np.arange(span), span, kind, base=least).decode()] if frames else []

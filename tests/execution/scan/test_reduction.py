@@ -20,6 +20,9 @@ _SETUP: Final = (
     "REFRESH TABLE t",
     "DELETE FROM t WHERE n = 2999",
     "REFRESH TABLE t",
+    "CREATE TABLE spread (part int, n bigint) CLUSTERED INTO 1 SHARDS PARTITIONED BY (part)",
+    "INSERT INTO spread SELECT g % 2, g % 2 * 100000 + g * g % 97 FROM generate_series(0, 99) AS s (g)",
+    "OPTIMIZE TABLE spread WITH (only_expunge_deletes = true)",
 )
 _BY_MINUTE: Final = "SELECT date_trunc('minute', {}), count(*), sum(n) FROM t WHERE {} GROUP BY 1 ORDER BY 1 {}"
 _JOIN: Final = "SELECT count(*) FROM t a JOIN (SELECT {0} FROM t WHERE n % 1000 = 1) b USING ({0})"
@@ -44,6 +47,7 @@ _FORCED: Final = {
     "SELECT sum(n) FROM t WHERE host = 'the name of host 3'": "row_selection: taken (rows=300, blocks=6",
     "SELECT sum(n) FROM t WHERE host LIKE '%3'": "row_selection: taken (rows=300, blocks=6",
     "SELECT sum(n) FROM t WHERE n > flag": "row_selection: declined because no condition is a plain comparison",
+    "SELECT sum(n) FROM spread WHERE n % 7 = 0": "row_selection: declined because the columns of the remaining",
     "SELECT host, flag, sum(n) FROM t GROUP BY 1, 2 ORDER BY 1, 2": "code_groups: taken (rows=10,",
     "SELECT flag, sum(n + 1) FROM t GROUP BY 1 ORDER BY 1": "code_groups: declined because an aggregate is not",
     _JOIN.format("n"): "join_filters: taken",
