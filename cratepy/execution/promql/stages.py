@@ -18,6 +18,7 @@ from typing import Final
 
 import numpy as np
 import pyarrow as pa
+from msgspec.structs import replace
 
 from cratepy.errors import BadRequest
 from cratepy.execution.promql.evaluation import Evaluator, to_vector
@@ -32,7 +33,7 @@ from cratepy.functions.promql.arrays import Mask
 from cratepy.functions.promql.series import Context, Samples, Steps, Vector
 from cratepy.model.plan.expressions import Column, Expression
 from cratepy.model.plan.plans import NO_STATEMENT, StatementContext
-from cratepy.model.plan.promql import MATRIX, TIME_MS_MAX, TIME_MS_MIN, Selector, type_of
+from cratepy.model.plan.promql import MATRIX, TIME_MS_MAX, TIME_MS_MIN, Selector, bind_label_values, type_of
 from cratepy.model.plan.relations import LABEL_SETS, PartitionColumn, SeriesEvaluation, SeriesSpread
 from cratepy.model.plan.walk import subexpressions
 from cratepy.types.fixed_width import to_numpy
@@ -46,7 +47,7 @@ def run_on_samples(
     operator: SeriesEvaluation, inputs: Sequence[InputRows], statement: StatementContext, context: Context
 ) -> list[pa.RecordBatch]:
     """Return the result of an evaluation, or of its first stage, over the rows of its inputs."""
-    times = _evaluate_times(operator, statement)
+    operator, times = _bind_labels(operator, statement), _evaluate_times(operator, statement)
     supply = _ScannedSamples(inputs, statement, context)
     if operator.output == LABEL_SETS:
         assert isinstance(operator.expression, Selector)
@@ -64,12 +65,21 @@ def run_second_stage(
     operator: SeriesEvaluation, batches: Iterable[pa.RecordBatch], statement: StatementContext, context: Context
 ) -> list[pa.RecordBatch]:
     """Return the result of an evaluation, given the rows of its first stage from all nodes."""
-    times = _evaluate_times(operator, statement)
+    operator, times = _bind_labels(operator, statement), _evaluate_times(operator, statement)
     supply = _ReceivedSamples(batches, operator.spreads, times, context)
     if operator.output == LABEL_SETS:
         labels = exchange.from_batches(supply.results.get(0, ()), 1).labels
         return build_label_batches(label_sets.take(labels, label_sets.group(labels)[1]), operator.columns)
     return _evaluate(operator, Evaluator(times, supply, context), times, context)
+
+
+def _bind_labels(operator: SeriesEvaluation, statement: StatementContext) -> SeriesEvaluation:
+    """Return the operator with the label values of this execution. Raises BadRequest."""
+    values = [evaluate_expression(one, NO_COLUMNS, statement) for one in operator.label_values]
+    if not all(values):
+        # The scans have left out the series without the label, which an empty string would select.
+        raise BadRequest('The label_values of a PromQL query must not be NULL or empty. Write label="" instead')
+    return replace(operator, expression=bind_label_values(operator.expression, values)) if values else operator
 
 
 def _evaluate_times(operator: SeriesEvaluation, statement: StatementContext) -> QueryTimes:

@@ -5,10 +5,11 @@ An expression has been checked, and has no parentheses. All times and durations 
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Final, Literal, assert_never
 
 import msgspec
+from msgspec.structs import replace
 
 NAME_LABEL: Final = "__name__"
 SCALAR, VECTOR, MATRIX, STRING = "scalar", "vector", "matrix", "string"
@@ -24,6 +25,8 @@ class LabelMatcher(msgspec.Struct, frozen=True):
     name: str
     operator: str
     value: str
+    #: For ``$1`` and so on, the index of the label value that replaces ``value``. Neither of the two is empty.
+    parameter: int | None = None
 
 
 class Number(msgspec.Struct, frozen=True, tag_field="$", tag="num"):
@@ -32,6 +35,8 @@ class Number(msgspec.Struct, frozen=True, tag_field="$", tag="num"):
 
 class String(msgspec.Struct, frozen=True, tag_field="$", tag="str"):
     value: str
+    #: That of the matcher from which ``absent`` has the string.
+    parameter: int | None = None
 
 
 class Selector(msgspec.Struct, frozen=True, tag_field="$", tag="sel", kw_only=True):
@@ -148,3 +153,29 @@ def list_selectors(node: Node, around: tuple[Subquery, ...] = ()) -> Iterator[tu
         yield node, around
     for operand in operands_of(node):
         yield from list_selectors(operand, (*around, node) if isinstance(node, Subquery) else around)
+
+
+def bind_label_values(node: Node, values: Sequence[str]) -> Node:
+    """Return the expression with these label values in place of its parameters."""
+    operands = tuple([bind_label_values(operand, values) for operand in operands_of(node)])
+    match node:
+        case Number():
+            return node
+        case String():
+            return node if node.parameter is None else String(values[node.parameter])
+        case Selector():
+            matchers = [
+                one if one.parameter is None else LabelMatcher(one.name, one.operator, values[one.parameter])
+                for one in node.matchers
+            ]
+            return replace(node, matchers=tuple(matchers))
+        case Subquery() | Negation():
+            return replace(node, operand=operands[0])
+        case FunctionCall():
+            return replace(node, arguments=operands)
+        case SeriesAggregate():
+            return replace(node, operand=operands[-1], parameter=None if node.parameter is None else operands[0])
+        case Operation():
+            return replace(node, left=operands[0], right=operands[1])
+        case _:
+            assert_never(node)

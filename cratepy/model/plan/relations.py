@@ -417,6 +417,8 @@ class SeriesEvaluation(msgspec.Struct, frozen=True, tag_field="$", tag="promql",
     output: str
     columns: tuple[OutputColumn, ...]
     spreads: tuple[SeriesSpread, ...] = ()
+    #: The strings for the parameters of ``expression``. They refer to no columns.
+    label_values: tuple[Expression, ...] = ()
 
     @property
     def is_partial(self) -> bool:

@@ -381,6 +381,7 @@ def map_expressions(relation: Relation, change: ExpressionMap) -> Relation:
             return _replace_if_changed(relation, count=count, offset=offset)
         case SeriesEvaluation():
             inputs = tuple([_map_series_input(one, change) for one in relation.inputs])
+            texts = tuple(map(change, relation.label_values))
             return _replace_if_changed(
                 relation,
                 inputs=relation.inputs if _are_same(inputs, relation.inputs) else inputs,
@@ -388,6 +389,7 @@ def map_expressions(relation: Relation, change: ExpressionMap) -> Relation:
                 end=change(relation.end),
                 step=_map_optional(relation.step, change),
                 lookback=change(relation.lookback),
+                label_values=relation.label_values if _are_same(texts, relation.label_values) else texts,
             )
         case _:
             assert_never(relation)

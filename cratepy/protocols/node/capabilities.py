@@ -51,6 +51,7 @@ class Capability(IntEnum):
     NODE_WRITES = 10  # Answers ``shard/write_batches``.
     KEPT_FRAGMENTS = 10  # Answers ``job/fragment``.
     PROMQL = 10  # Runs the operator ``SeriesEvaluation``.
+    PROMQL_PARAMETERS = 11  # Fills in the label values of that operator.
 
 
 #: The protocol level of this node.

@@ -9,6 +9,7 @@ from typing import Any, Final, TypeVar
 
 import pyarrow as pa
 import trio
+from msgspec.structs import replace
 
 from cratepy import limits
 from cratepy.errors import BadRequest, BodyTooLarge, CircuitBreaking, NotJoined, ParsingError
@@ -83,10 +84,15 @@ class ApiCall:
         text: str,
         arguments: Arguments,
         consume: Callable[[pa.RecordBatch], Awaitable[bool]],
+        *,
+        shown: str = "",
     ) -> None:
-        """Run a query, and pass its batches to ``consume`` for as long as that returns True."""
+        """Run a query, and pass its batches to ``consume`` for as long as that returns True.
+
+        ``shown`` is the text for ``sys.jobs``. It must be equivalent, because it is compiled if the routing changes.
+        """
         compiled = await self.session.compile(text, tuple(kind for kind, _ in arguments))
-        result = await self.session.execute(compiled, [value for _, value in arguments])
+        result = await self.session.execute(replace(compiled, text=shown or text), [value for _, value in arguments])
         try:
             if result.rows:
                 await consume(await trio.to_thread.run_sync(batch_of_rows, result.rows, result.columns or ()))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
 from functools import partial
 
 import pyarrow as pa
@@ -9,6 +10,7 @@ import pyarrow as pa
 from cratepy import limits
 from cratepy.model.catalog.sql_text import quote_literal
 from cratepy.model.plan.promql import String, type_of
+from cratepy.protocols.node.capabilities import Capability
 from cratepy.protocols.promql.numbers import print_value
 from cratepy.protocols.promql.parameters import invalid_parameter
 from cratepy.protocols.promql.replies import ListReply, encode_data, print_seconds
@@ -16,7 +18,8 @@ from cratepy.protocols.promql.series import count_points, print_series, slice_se
 from cratepy.server.ingest.endpoint import Reply
 from cratepy.server.promql.api_calls import ApiCall, Arguments, run_step
 from cratepy.sql.promql.parser import parse_query
-from cratepy.types.data_types import DOUBLE, TIMESTAMPTZ
+from cratepy.sql.promql.tokens import extract_label_values
+from cratepy.types.data_types import DOUBLE, TEXT, TIMESTAMPTZ
 
 
 async def query_instant(api: ApiCall) -> Reply:
@@ -24,7 +27,7 @@ async def query_instant(api: ApiCall) -> Reply:
     time_ms = api.parameters.time_ms("time", default=api.session.services.clock.wall_ms())
     tree = await api.parse(parse_query, api.parameters.text("query"), parameter="query")
     items = api.start_list(result_type=(kind := type_of(tree)))
-    text, arguments = _write_statement(api, [(TIMESTAMPTZ, time_ms)])
+    times = [(TIMESTAMPTZ, time_ms)]
     if isinstance(tree, String):
         value = tree.value
     elif kind == "scalar":
@@ -34,10 +37,10 @@ async def query_instant(api: ApiCall) -> Reply:
             values.extend(batch.column(2).flatten().to_pylist())
             return True
 
-        await api.stream(text, arguments, keep)
+        await _run_query(api, times, keep)
         value = print_value(values[0])
     else:
-        await api.stream(text, arguments, partial(_add_series, items, is_instant=kind == "vector"))
+        await _run_query(api, times, partial(_add_series, items, is_instant=kind == "vector"))
         return await api.reply_with_list(items)
     data = {"resultType": kind, "result": (print_seconds(time_ms), value)}
     return api.reply_with(encode_data(data, api.annotations))
@@ -53,19 +56,30 @@ async def query_range(api: ApiCall) -> Reply:
         raise invalid_parameter("query", reason)
     items = api.start_list(result_type="matrix")
     times = [(TIMESTAMPTZ, start_ms), (TIMESTAMPTZ, end_ms), (DOUBLE, step_ms / 1000)]
-    await api.stream(*_write_statement(api, times), partial(_add_series, items, is_instant=False))
+    await _run_query(api, times, partial(_add_series, items, is_instant=False))
     return await api.reply_with_list(items)
 
 
-def _write_statement(api: ApiCall, times: Arguments) -> tuple[str, Arguments]:
-    """Return the statement for the request's query, and its arguments. The text is the same for all times."""
+async def _run_query(api: ApiCall, times: Arguments, consume: Callable[[pa.RecordBatch], Awaitable[bool]]) -> None:
+    """Run the request's query. Its times and label values are parameters, so one plan serves a panel of any host."""
     arguments, placeholders = list(times), ", ".join(f"${number + 1}" for number in range(len(times)))
     # As in Prometheus, a look-back that is not positive means the default.
     if (lookback_ms := api.parameters.duration_ms("lookback_delta", default=0)) > 0:
         arguments.append((DOUBLE, lookback_ms / 1000))
         placeholders += f", lookback => ${len(arguments)}"
-    query = quote_literal(api.parameters.text("query"))
-    return f"SELECT * FROM promql_arrays({query}, {placeholders}{api.schema_option})", arguments
+
+    def write_statement(query: str, options: str = "") -> str:
+        return f"SELECT * FROM promql_arrays({quote_literal(query)}, {placeholders}{api.schema_option}{options})"
+
+    query = api.parameters.text("query")
+    text = shown = write_statement(query)
+    is_quick = len(query) <= limits.PROMQL_INLINE_CHARS_MAX
+    generic, values = await run_step(partial(extract_label_values, query), is_quick=is_quick)
+    if values and api.session.services.compiler.protocol_level() >= Capability.PROMQL_PARAMETERS:
+        listed = ", ".join(f"${len(arguments) + 1 + index}" for index in range(len(values)))
+        text = write_statement(generic, f", label_values => [{listed}]")
+        arguments += [(TEXT, value) for value in values]
+    await api.stream(text, arguments, consume, shown=shown)
 
 
 async def _add_series(items: ListReply, batch: pa.RecordBatch, *, is_instant: bool) -> bool:

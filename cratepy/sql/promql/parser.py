@@ -47,17 +47,17 @@ _TIME_MS_MAX: Final = 2**60
 _UNIT: Final = re.compile(r"^[^xX]*[smhdwy]$")
 _MATCH_OPERATORS: Final = {"Equal": "=", "NotEqual": "!=", "Re": "=~", "NotRe": "!~"}
 _GROUPS: Final[dict[str, Literal["left", "right"]]] = {"ManyToOne": "left", "OneToMany": "right"}
-_PARSED: Final[Cache[str, Node]] = Cache(CacheName.PROMQL_QUERIES, limits.PROMQL_PARSED_CHARS_MAX)
+_PARSED: Final[Cache[tuple[str, int], Node]] = Cache(CacheName.PROMQL_QUERIES, limits.PROMQL_PARSED_CHARS_MAX)
 
 
-def parse_query(text: str) -> Node:
-    """Return the checked tree of a query."""
-    return _PARSED.get_or_build(text, lambda: (_parse(text), len(text) + 100))
+def parse_query(text: str, parameter_count: int = 0) -> Node:
+    """Return the checked tree of a query, in which so many parameters may stand for label values."""
+    return _PARSED.get_or_build((text, parameter_count), lambda: (_parse(text, parameter_count), len(text) + 100))
 
 
-def parse_selector(text: str) -> Selector:
+def parse_selector(text: str, parameter_count: int = 0) -> Selector:
     """Parse a selector of series, without a range or modifiers. ``{}`` selects all series."""
-    node = Selector(number=0, matchers=()) if text == "{}" else parse_query(text)
+    node = Selector(number=0, matchers=()) if text == "{}" else parse_query(text, parameter_count)
     if not isinstance(node, Selector) or node != Selector(number=0, matchers=node.matchers):
         raise ParsingError('parse error: expected a selector of series, such as up{job="node"}')
     return node
@@ -69,9 +69,9 @@ def leave_event_loop_if_costly(text: str) -> None:
         leave_event_loop()
 
 
-def _parse(text: str) -> Node:
+def _parse(text: str, parameter_count: int) -> Node:
     leave_event_loop_if_costly(text)
-    masked = mask_literals(text)
+    masked = mask_literals(text, parameter_count)
     if masked.token_count > limits.PROMQL_INLINE_TOKENS_MAX or "cratepy.functions.promql.instant" not in sys.modules:
         leave_event_loop()
     import promql_parser
@@ -131,7 +131,8 @@ class _Converter:
             name, value = self._masked.unmask(one.name), self._masked.unmask(one.value)
             if name == NAME_LABEL and metric is not None:
                 raise ValueError(f'metric name must not be set twice: "{metric}" or "{value}"')
-            matchers.append(LabelMatcher(name, _MATCH_OPERATORS[_name_of(one.op)], value))
+            parameter = self._masked.parameters.get(one.value)
+            matchers.append(LabelMatcher(name, _MATCH_OPERATORS[_name_of(one.op)], value, parameter))
         if all([matches_missing_label(one) for one in matchers]):  # noqa: C419 - this also checks each pattern
             raise ValueError("vector selector must contain at least one non-empty matcher")
         self._selectors += 1
@@ -244,15 +245,15 @@ class _Converter:
 
 def _list_absent_labels(node: Node) -> list[String]:
     """Return the names and values, in turn, of the labels that ``absent`` derives from the matchers of a selector."""
-    labels: dict[str, str] = {}
+    labels: dict[str, String] = {}
     seen = {NAME_LABEL}
     for one in node.matchers if isinstance(node, Selector) else ():
         if one.operator == "=" and one.name not in seen:
-            labels[one.name] = one.value
+            labels[one.name] = String(one.value, one.parameter)
             seen.add(one.name)
         else:
             labels.pop(one.name, None)
-    return [String(text) for pair in labels.items() if pair[1] for text in pair]
+    return [one for name, given in labels.items() if given.value for one in (String(name), given)]
 
 
 def _name_of(member: Any) -> str:

@@ -15,6 +15,7 @@ from typing import Final
 
 from cratepy import limits
 from cratepy.errors import ParsingError, StatementTooComplex, UnsupportedFeature
+from cratepy.model.plan.promql import NAME_LABEL
 from cratepy.protocols.ingest.allowances import Allowance
 from cratepy.protocols.ingest.invalid_text import repair_utf8
 from cratepy.records import dataclass
@@ -24,6 +25,7 @@ _TOKEN: Final = re.compile(
     rf"""(?P<space>[ \t\r\n]+|\#[^\r\n]*)
     |(?P<string>"[^"\\\n]*(?:\\.[^"\\\n]*)*"|'[^'\\\n]*(?:\\.[^'\\\n]*)*'|`[^`]*`)
     |(?P<number>{_NUMBER})
+    |(?P<parameter>\$[1-9]\d{{0,3}}\b)
     |(?P<word>[a-zA-Z_:][\w:]*)
     |(?P<sign>=~|!~|[=!<>]=|[\s\S])""",
     re.VERBOSE | re.ASCII,
@@ -58,6 +60,8 @@ class MaskedQuery:
     strings: tuple[str, ...]
     #: The numbers and durations, with their sign only after ``@``. The text has their positions, counted from 1.
     numbers: tuple[str, ...]
+    #: The index of the label value for each placeholder of a string that stands for ``$1`` and so on.
+    parameters: dict[str, int]
     token_count: int
 
     def unmask(self, text: str) -> str:
@@ -65,13 +69,14 @@ class MaskedQuery:
         return _PLACEHOLDER.sub(lambda found: self.strings[int(found[1])], text)
 
 
-def mask_literals(query: str) -> MaskedQuery:
+def mask_literals(query: str, parameter_count: int = 0) -> MaskedQuery:
     """Replace the literals and labels of a query. Raises ParsingError, StatementTooComplex or UnsupportedFeature."""
     tokens = _split(query)
     _check_structure(tokens)
     strings: list[str] = []
     numbers: list[str] = []
     written: list[str] = []
+    parameters: dict[str, int] = {}
     # Within braces or a list of labels, this is what may follow the name of a label.
     after_label: tuple[str, ...] = ()
     for (kind, token), (_, following) in zip(tokens, [*tokens[1:], ("", "")], strict=False):
@@ -79,6 +84,14 @@ def mask_literals(query: str) -> MaskedQuery:
         if kind == "string" or is_label:
             written.append(f'"{_MARK}{len(strings)}"')
             strings.append(token if is_label else _decode_string(token))
+        elif kind == "parameter" and parameter_count:
+            if int(token[1:]) > parameter_count:
+                raise ParsingError(f"parse error: label_values has no item for {token}")
+            if written[-1:] != ["="] or strings[-1:] == [NAME_LABEL]:
+                raise ParsingError(f"parse error: {token} must follow the = of a label other than {NAME_LABEL}")
+            parameters[f"{_MARK}{len(strings)}"] = int(token[1:]) - 1
+            written.append(f'"{_MARK}{len(strings)}"')
+            strings.append(token)
         elif after_label:
             written.append(token)
             after_label = () if token in (")", "}") else after_label
@@ -97,7 +110,29 @@ def mask_literals(query: str) -> MaskedQuery:
             written.append(NAME_PREFIX + token)
         else:
             written.append(token)
-    return MaskedQuery(text=" ".join(written), strings=tuple(strings), numbers=tuple(numbers), token_count=len(tokens))
+    return MaskedQuery(
+        text=" ".join(written),
+        strings=tuple(strings),
+        numbers=tuple(numbers),
+        parameters=parameters,
+        token_count=len(tokens),
+    )
+
+
+def extract_label_values(query: str) -> tuple[str, list[str]]:
+    """Return a valid query with ``$1`` and so on for the values that its labels must equal, and those values."""
+    written: list[str] = []
+    values: list[str] = []
+    for kind, token in _split(query):
+        if kind == "string" and written[-1:] == ["="] and (value := _decode_string(token)):
+            label = written[-2] if written[-2].isidentifier() else _decode_string(written[-2])
+            if label != NAME_LABEL:
+                values.append(value)
+                written.append(f"${len(values)}")
+                continue
+        written.append(token)
+    text = " ".join(written)
+    return (text, values) if values and len(text) <= limits.PLAN_CACHE_TEXT_CHARS_MAX else (query, [])
 
 
 def _split(query: str) -> list[tuple[str, str]]:

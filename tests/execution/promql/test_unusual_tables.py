@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from cratepy import limits
-from cratepy.errors import CircuitBreaking, PromqlEvaluationError, StatementTooComplex
+from cratepy.errors import BadRequest, CircuitBreaking, ParsingError, PromqlEvaluationError, StatementTooComplex
 from cratepy.execution.promql.evaluation import Evaluator
 from cratepy.execution.promql.parts import QueryTimes
 from cratepy.functions.promql.labels import from_dicts, to_dicts
@@ -121,3 +121,31 @@ async def _list_many_measurements(world: World) -> None:
 def test_series_are_listed_from_more_tables_than_a_query_may_scan(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "PROMQL_SCANS_MAX", 2)
     run_scenario(_list_many_measurements, nodes=1)
+
+
+async def _pass_label_values(world: World) -> None:
+    node = find_master(world)
+    await node.sql(f"CREATE TABLE prometheus.samples ({_COLUMNS}) WITH (number_of_replicas = 0)")
+    for number, host in enumerate(("'x'", """'"}$2'""", "NULL"), 1):
+        await node.sql(f"INSERT INTO prometheus.samples VALUES (0, 'a', {{host = {host}}}, {number}, {number})")
+    await node.sql("REFRESH TABLE prometheus.samples")
+    form = "SELECT labels, value FROM promql('{}', 0, label_values => [{}])"
+    for query, wanted in {
+        "a{host=$1}": [({"host": "x"}, 1)],
+        "sum(a{host=$2}) * 10 + -max(last_over_time(a{host=$1}[1m:1s]))": [({}, 19)],
+        "topk(scalar(a{host=$1}), a{host=$2})": [({"host": '"}$2'}, 2)],
+        'a{host="$1"} or a{host=$1, host=$2} or a{zone=$1}': [],
+        'absent(a{zone=$1, rack="$1"})': [({"zone": "x", "rack": "$1"}, 1)],
+    }.items():
+        assert await node.sql(form.format(query, """'x', '"}$2'""")) == wanted, query
+    for query in ("a{host=$2}", "a{host=$0}", "a{host=~$1}", "{__name__=$1}", "{$1}", "a + $1"):
+        with pytest.raises(ParsingError):
+            await node.sql(form.format(query, "'x'"))
+    for value in ("''", "NULL"):
+        with pytest.raises(BadRequest, match="NULL or empty"):
+            await node.sql(form.format("a{host=$1}", value))
+
+
+@pytest.mark.parametrize("nodes", [1, 2])
+def test_label_values_are_data(nodes: int) -> None:
+    run_scenario(_pass_label_values, nodes=nodes)

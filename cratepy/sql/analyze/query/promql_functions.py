@@ -2,7 +2,7 @@
 
 Each selector reads the sources that can have its series. A source is analyzed like a query of the user, so the user's
 privileges apply. Its filter has the selector's equalities, and the times that the selector needs as expressions of the
-function's arguments. One plan therefore serves every range of time.
+function's arguments. One plan therefore serves every range of time, and all label values that are arguments.
 """
 
 from __future__ import annotations
@@ -78,7 +78,7 @@ _LOOKBACK_MS: Final = 300_000
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Arguments:
-    """The arguments of a call. The expressions are milliseconds."""
+    """The arguments of a call. The times and durations are milliseconds."""
 
     text: str
     start: Expression
@@ -86,6 +86,7 @@ class _Arguments:
     step: Expression | None
     lookback: Expression
     schemas: tuple[str, ...]
+    label_values: tuple[Expression, ...]
 
 
 def analyze_promql(context: Context, call: tree.Function) -> SeriesEvaluation:
@@ -98,7 +99,7 @@ def analyze_promql(context: Context, call: tree.Function) -> SeriesEvaluation:
     output, columns, _ = PROMQL_FUNCTIONS[call.name[-1]]
     arguments = _analyze_arguments(context, call)
     leave_event_loop_if_costly(arguments.text)
-    expression = parse_selector(arguments.text) if output == LABEL_SETS else parse_query(arguments.text)
+    expression = (parse_selector if output == LABEL_SETS else parse_query)(arguments.text, len(arguments.label_values))
     kind = promql.type_of(expression)
     if kind == promql.STRING or (kind == promql.MATRIX and arguments.step is not None):
         shown, query = "range vector" if kind == promql.MATRIX else kind, "range query" if arguments.step else "rows"
@@ -114,7 +115,9 @@ def analyze_promql(context: Context, call: tree.Function) -> SeriesEvaluation:
                 # A list has one selector, so the number of tables bounds its scans.
                 if output != LABEL_SETS and len(scans) >= limits.PROMQL_SCANS_MAX:
                     raise StatementTooComplex(f"A PromQL query may scan {limits.PROMQL_SCANS_MAX} tables")
-                scans.append(_analyze_source(a, call, source, selector, bounds, is_listing=output == LABEL_SETS))
+                scans.append(
+                    _analyze_source(a, call, source, selector, bounds, arguments, is_listing=output == LABEL_SETS)
+                )
     return SeriesEvaluation(
         children=tuple(child for child, _ in scans),
         inputs=tuple(given for _, given in scans),
@@ -124,6 +127,7 @@ def analyze_promql(context: Context, call: tree.Function) -> SeriesEvaluation:
         end=arguments.end,
         step=arguments.step,
         lookback=arguments.lookback,
+        label_values=arguments.label_values,
         output=output,
         columns=tuple(OutputColumn(context.next_id(), name, kind) for name, kind in columns),
     )
@@ -139,8 +143,10 @@ def _analyze_arguments(context: Context, call: tree.Function) -> _Arguments:
     for argument in call.arguments:
         match argument:
             case tree.Binary("=>", tree.Name((option,)), value):
-                if option not in ("schema", "lookback") or option in options:
-                    raise SQLParseError(f"The options of {name} are schema and lookback, each at most once: {option}")
+                if option not in ("schema", "lookback", "label_values") or option in options:
+                    raise SQLParseError(
+                        f"The options of {name} are schema, lookback and label_values, each at most once: {option}"
+                    )
                 options[option] = value
             case _:
                 written.append(argument)
@@ -158,7 +164,15 @@ def _analyze_arguments(context: Context, call: tree.Function) -> _Arguments:
         step=_analyze_duration(a, written[3]) if len(written) > 3 else None,
         lookback=Literal(_LOOKBACK_MS, BIGINT) if lookback is None else _analyze_duration(a, lookback),
         schemas=_evaluate_schemas(context, options["schema"]) if "schema" in options else (),
+        label_values=_analyze_label_values(a, options["label_values"]) if "label_values" in options else (),
     )
+
+
+def _analyze_label_values(a: ExpressionAnalyzer, node: tree.Node) -> tuple[Expression, ...]:
+    a.context.require(Capability.PROMQL_PARAMETERS, "The option label_values")
+    if not isinstance(node, tree.ArrayNode):
+        raise SQLParseError("The option label_values is a list of strings or parameters, such as [?, 'node']")
+    return tuple(cast_to(a.context, _analyze_constant(a, item), TEXT) for item in node.items)
 
 
 def _evaluate_query(context: Context, name: str, node: tree.Node) -> str:
@@ -181,7 +195,7 @@ def _analyze_constant(a: ExpressionAnalyzer, node: tree.Node) -> Expression:
     """Analyze an argument that has one value in the statement."""
     expression = a.analyze(node)
     if a.applies or not is_constant(expression):
-        raise UnsupportedFeature("The times of a PromQL query cannot have a subquery or a volatile function")
+        raise UnsupportedFeature("The arguments of a PromQL query cannot have a subquery or a volatile function")
     return expression
 
 
@@ -260,11 +274,11 @@ def _analyze_source(
     source: SampleSource,
     selector: promql.Selector,
     bounds: tuple[Expression, Expression],
+    arguments: _Arguments,
     *,
     is_listing: bool,
 ) -> tuple[Relation, SeriesInput]:
     """Return the rows of a source that a selector may need, and how they are read as samples."""
-    from cratepy.functions.promql.matchers import list_accepted
     from cratepy.sql.promql.sample_source import HISTOGRAM_FIELDS
 
     context = a.context
@@ -273,7 +287,7 @@ def _analyze_source(
         # Statistics rule out the blocks of other metrics, so the name is the least useful condition within a block.
         for one in sorted(selector.matchers, key=lambda one: one.name == promql.NAME_LABEL)
         if one.name in source.label_columns
-        if (texts := list_accepted(one)) is not None and "" not in texts
+        if (texts := _list_required_values(one, arguments))
     ]
     fields = {name: f'"{name}"' for name in HISTOGRAM_FIELDS} if source.is_histogram else {"value": str(source.value)}
     fields = dict(source.fields) or fields
@@ -304,6 +318,18 @@ def _analyze_source(
     return Filter(project.child, conjunction(conditions)), given
 
 
-def _is_among(a: ExpressionAnalyzer, call: tree.Function, label: Expression, values: Sequence[str]) -> Expression:
-    label, literals = cast_to(a.context, label, TEXT), tuple(Literal(value, TEXT) for value in values)
-    return compare(a, "=", label, literals[0], call) if len(literals) == 1 else InList(label, literals)
+def _list_required_values(matcher: promql.LabelMatcher, arguments: _Arguments) -> tuple[Expression, ...]:
+    """Return the values of which a label must have one, or none if the matcher accepts others or a missing label."""
+    from cratepy.functions.promql.matchers import list_accepted
+
+    if matcher.parameter is not None:
+        return (arguments.label_values[matcher.parameter],)
+    texts = list_accepted(matcher)
+    return () if texts is None or "" in texts else tuple(Literal(text, TEXT) for text in texts)
+
+
+def _is_among(
+    a: ExpressionAnalyzer, call: tree.Function, label: Expression, values: tuple[Expression, ...]
+) -> Expression:
+    label = cast_to(a.context, label, TEXT)
+    return compare(a, "=", label, values[0], call) if len(values) == 1 else InList(label, values)
