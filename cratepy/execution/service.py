@@ -352,6 +352,8 @@ class ExecutionService:
         With ``stops_at_error``, rows after the first failure are not written, and their items are meaningless or
         omitted.
         """
+        if compiled.literals:
+            parameter_rows = [compiled.literals] * len(parameter_rows)
         await self._check_master(compiled.plan)
         job = self._jobs.start(context, classification=classify_plan(compiled.plan), timeout_s=timeout_s)
 

@@ -70,8 +70,8 @@ class AccessPath(StrEnum):
     PLAN_TEMPLATES = (
         "plan_templates", _BOTH,
         "server.session.plan_templates, sql.parse.literal_slots, sql.plan.generic_plans",
-        "A query that differs from known ones only in the literals of its conditions, or a statement that differs "
-        "only in its comments",
+        "A query that differs from known ones only in the literals of its conditions, an INSERT of a few rows that "
+        "differs only in their values, or a statement that differs only in its comments",
         "Each text is compiled.",
     )
     ROW_COUNTS = (

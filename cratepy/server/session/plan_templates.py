@@ -1,4 +1,4 @@
-"""Reuses the plan of a statement for others that differ from it only in comments and in the values of conditions.
+"""Reuses the plan of a statement for others that differ from it only in comments, or in compared or inserted values.
 
 Dashboards and clients of the simple query protocol write keys and time ranges into the SQL text, and compiling such a
 query costs more than running it. When a second text of the same shape arrives, it is compiled once more with
@@ -25,47 +25,43 @@ from cratepy import limits
 from cratepy.caches import Cache, CacheName
 from cratepy.errors import CrateError
 from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
-from cratepy.model.catalog.cut_keys import has_finer_digits
 from cratepy.model.cluster.state import ClusterState
-from cratepy.model.plan.expressions import Expression, Literal
+from cratepy.model.plan.expressions import Expression
 from cratepy.model.plan.plans import NO_STATEMENT, CompiledStatement, DeletePlan, InsertPlan, QueryPlan, UpdatePlan
 from cratepy.model.settings.access_paths import TAKEN, AccessPath, Declined
-from cratepy.sql.analyze.expression.literals import number_literal
-from cratepy.sql.analyze.expression.postgres_casts import COMPACT_DATE
-from cratepy.sql.analyze.expression.time_calls import is_interval_string
+from cratepy.server.session.literal_values import (
+    NUMBER_TYPES,
+    Converter,
+    choose_converter,
+    has_operator,
+    is_added_interval,
+    without_finer_digits,
+)
 from cratepy.sql.parse.literal_slots import Kind, SplitText, has_real_comments, kind_of, replace_literals
-from cratepy.sql.plan.generic_plans import Unsuitable, extract_constants, fill_in, is_equivalent
+from cratepy.sql.plan.generic_plans import (
+    Unsuitable,
+    check_inserted_values,
+    extract_constants,
+    fill_in,
+    fold_inserted_values,
+    is_equivalent,
+)
 from cratepy.sql.session_view import SessionView
-from cratepy.types import intervals
-from cratepy.types.casts import convert
 from cratepy.types.data_types import (
-    BIGINT,
-    DATETIME_KINDS,
     DOUBLE,
-    FLOAT_KINDS,
-    INTEGER,
-    INTEGER_KINDS,
     INTERVAL,
     TEXT,
-    TIMESTAMP_KINDS,
     DataType,
     TypeKind,
 )
-from cratepy.types.time_zones import UTC, TimeZone
-from cratepy.types.values import INTEGER_RANGES
-from cratepy.types.zoned_casts import convert_in_zone
 
 #: The plans that hold nothing of their statement's text, so that its comments do not matter.
 SHARED_PLANS: Final = (QueryPlan, InsertPlan, UpdatePlan, DeletePlan)
-_NUMBER_TYPES: Final = {Kind.INTEGER: INTEGER, Kind.BIGINT: BIGINT, Kind.DOUBLE: DOUBLE, Kind.LARGE_DOUBLE: DOUBLE}
-_AFTER_SIGN: Final = re.compile(r"[-+]\s{0,9}\Z")
 _IN_TO_TIMESTAMP: Final = re.compile(r"to_timestamp\s{0,9}\(\s{0,9}\Z", re.IGNORECASE)
 _NEEDS_VALUES: Final = "the plan depends on the values of the literals"
 
 #: Compiles a text with these parameter types.
 Compile = Callable[[str, Sequence[DataType | None]], list[CompiledStatement]]
-#: Converts the text of a literal to a SQL value. Returns None if only the compiler can tell what it means.
-_Converter = Callable[[str], Any]
 
 
 class Refusal(NamedTuple):
@@ -81,7 +77,7 @@ class PlanTemplate:
 
     compiled: CompiledStatement
     #: For each run of literals that has become parameters: the index of its token, and the converter of each literal.
-    slots: tuple[tuple[int, tuple[_Converter, ...]], ...]
+    slots: tuple[tuple[int, tuple[Converter, ...]], ...]
     #: The index and the text of each run that is a constant of the plan.
     fixed: tuple[tuple[int, str], ...]
     #: The values of the further parameters, which are computed from those of the literals.
@@ -196,6 +192,8 @@ class PlanTemplates:
         blamed = set(template.tokens)
         if not blamed and shape.failures == limits.PLAN_TEMPLATE_FAILURES_MAX:
             blamed = {index for index in shape.varied if not split.places[index].is_operand}
+        if split.is_insert and not split.comments:
+            return  # Inserted values rarely repeat, and a shape for each of them would crowd out the others.
         if blamed and (len(blamed) < len(split.places) or split.comments):
             shape.pinned = tuple(blamed)
 
@@ -222,23 +220,35 @@ def make_template(
         return PlanTemplate(compiled, (), fixed)
     if compiled.parameter_types:
         return Refusal("it has parameters beside the literals that vary", varied)
-    if type(compiled.plan) is not QueryPlan:
-        return Refusal("it changes rows", varied)
+    if type(compiled.plan) is not QueryPlan and not (type(compiled.plan) is InsertPlan and compiled.plan.rows):
+        return Refusal("it changes rows, and is no INSERT of a few", varied)
     literals = [(index, one) for index in sorted(varied) for one in split.list_literals(index)]
     try:
         generic = _compile_with_parameters(split, literals, compile_text, view)
-        assert isinstance(generic.plan, QueryPlan)
-        converters: dict[int, list[_Converter]] = {index: [] for index, _ in literals}
+        if not isinstance(generic.plan, QueryPlan | InsertPlan):
+            raise Unsuitable(_NEEDS_VALUES)
+        converters: dict[int, list[Converter]] = {index: [] for index, _ in literals}
         for number, ((index, literal), target) in enumerate(zip(literals, generic.parameter_types, strict=True)):
-            if (converter := _choose_converter(split, index, literal, target, view)) is None:
+            if (converter := choose_converter(split, index, literal, target, view)) is None:
                 raise Unsuitable("the meaning of a literal of this type depends on its value", [number])
-            converters[index].append(converter)
+            converters[index].append(without_finer_digits(converter) if number in generic.key_parameters else converter)
         plan, constants = extract_constants(generic.plan, generic.parameter_types)
-        shared = replace(generic, plan=plan, parameter_types=(), cuts_intervals=False, path_notes=compiled.path_notes)
+        if isinstance(plan, InsertPlan):
+            check_inserted_values(plan)
+        shared = replace(
+            generic,
+            plan=plan,
+            parameter_types=(),
+            raw_parameters=frozenset(),
+            key_parameters={},
+            cuts_intervals=False,
+            path_notes=compiled.path_notes,
+        )
         template = PlanTemplate(shared, tuple((key, tuple(own)) for key, own in converters.items()), fixed, constants)
         if (bound := template.bind(split)) is None:
             return Refusal("a literal does not convert exactly to the type of its parameter")
-        if is_equivalent(replace(bound, plan=fill_in(plan, bound.literals, state), literals=()), compiled):
+        filled = replace(bound, plan=fill_in(plan, bound.literals, state), literals=())
+        if is_equivalent(fold_inserted_values(filled), fold_inserted_values(compiled)):
             return template
         if bound.columns != compiled.columns:
             return Refusal("the name or type of a result column depends on a literal that varies")
@@ -257,98 +267,22 @@ def _compile_with_parameters(
     types: list[DataType | None] = []
     for index, literal in literals:
         kind, is_operand, before = kind_of(literal), split.places[index].is_operand, split.pieces[index]
-        if kind is Kind.TEXT:
-            types.append(INTERVAL if _is_added_interval(before, literal) else None)
-        elif (own_type := _NUMBER_TYPES[kind]) != DOUBLE:
+        if split.places[index].is_stored:
+            types.append(None)
+        elif kind is Kind.TEXT:
+            types.append(INTERVAL if is_added_interval(before, literal) else None)
+        elif (own_type := NUMBER_TYPES[kind]) != DOUBLE:
             types.append(None if is_operand else own_type)  # An operand takes the type of the other side.
         elif is_operand or not view.is_postgres or _IN_TO_TIMESTAMP.search(before):
             types.append(DOUBLE)
         else:
             raise Unsuitable("a decimal literal that varies is part of a computation", [len(types)])
-        replacements.setdefault(index, []).append(f"{'-' * _has_operator(split, index, literal)}${len(types)}")
+        replacements.setdefault(index, []).append(f"{'-' * has_operator(split, index, literal)}${len(types)}")
     generic, *others = compile_text(text := replace_literals(split, replacements), types)
-    is_query = type(generic.plan) is QueryPlan and generic.is_cacheable
-    if others or not is_query or len(generic.parameter_types) != len(types):
+    if others or not generic.is_cacheable or len(generic.parameter_types) != len(types):
         raise Unsuitable(_NEEDS_VALUES)
     # Unlike a parameter, a string does not take the length of the varchar that it is compared with.
     unbounded = [TEXT if one.kind == TypeKind.TEXT and one.length else None for one in generic.parameter_types]
     if any(unbounded):
         return compile_text(text, [own or other for own, other in zip(types, unbounded, strict=True)])[0]
     return generic
-
-
-def _has_operator(split: SplitText, index: int, literal: str) -> bool:
-    """Return True if the literal's minus sign may be a subtraction, so that it has to stay in the text."""
-    return literal[0] == "-" and not split.places[index].is_operand
-
-
-def _is_added_interval(before: str, literal: str) -> bool:
-    """Return True for a string that is an interval because it follows a sign, as in ``now() - '1 hour'``."""
-    return _AFTER_SIGN.search(before) is not None and _may_be_added(literal)
-
-
-def _choose_converter(
-    split: SplitText, index: int, literal: str, target: DataType, view: SessionView
-) -> _Converter | None:
-    """Return the converter from literals of this one's kind and place to a parameter's type.
-
-    The converter returns None for a literal that the compiler must handle itself. There is none for a pair of types for
-    which the analyzer's choices depend on the value.
-    """
-    if (kind := kind_of(literal)) is Kind.TEXT:
-        return _choose_text_converter(split.pieces[index], target, view)
-    start = int(_has_operator(split, index, literal))
-    if _NUMBER_TYPES[kind] == DOUBLE:
-        return (lambda text: _convert_double(text[start:])) if target == DOUBLE else None
-    if target.kind in INTEGER_KINDS:
-        # The magnitude is checked, because the analyzer may see the sign as an operator.
-        largest = INTEGER_RANGES[target.kind][1]
-        return lambda text: value if abs(value := int(text[start:])) <= largest else None
-    if target.kind in TIMESTAMP_KINDS | FLOAT_KINDS:
-        return lambda text: convert(int(text[start:]), BIGINT, target, is_implicit=True)
-    return None
-
-
-def _choose_text_converter(before: str, target: DataType, view: SessionView) -> _Converter | None:
-    """Return the converter for the strings that follow this text."""
-    zone = view.zone
-    if target == TEXT:
-        return _unquote
-    if target.kind in INTEGER_KINDS | {TypeKind.IP, TypeKind.UUID}:
-        return lambda text: convert(_unquote(text), TEXT, target, is_implicit=True)
-    if target.element is not None and (target.element == TEXT or target.element.is_integer):
-        # Further braces can add a dimension to the type.
-        return lambda text: convert(_unquote(text), TEXT, target, is_implicit=True) if text.rfind("{") == 1 else None
-    if target == INTERVAL:
-        is_added, zone = _AFTER_SIGN.search(before) is not None, zone or (UTC if view.is_postgres else None)
-        return lambda text: _convert_interval(text, zone) if not is_added or _may_be_added(text) else None
-    if target.is_timestamp and not (view.has_exact_times or target.has_micros):
-        return lambda text: None if has_finer_digits([text]) else _convert_time(_unquote(text), target, zone)
-    if target.kind in DATETIME_KINDS:
-        return lambda text: _convert_time(_unquote(text), target, zone)
-    return None
-
-
-def _convert_double(literal: str) -> float | None:
-    """Return the value of a decimal, or None if a double does not hold all of its digits."""
-    return float(literal) if number_literal(literal.lstrip("-")).written is None else None
-
-
-def _may_be_added(literal: str) -> bool:
-    return is_interval_string(Literal(_unquote(literal), TEXT))
-
-
-def _convert_interval(literal: str, zone: TimeZone | None) -> Any:
-    """Convert a string to an interval. Return None if it has microseconds, which change the type of a sum."""
-    value = convert_in_zone(_unquote(literal), TEXT, INTERVAL, zone)
-    return None if intervals.has_micros(value) else value
-
-
-def _convert_time(text: str, target: DataType, zone: TimeZone | None) -> Any:
-    """Convert a string to a timestamp or a date. Return None if its meaning depends on the session's compatibility."""
-    return None if COMPACT_DATE.match(text) else convert_in_zone(text, TEXT, target, zone, is_implicit=True)
-
-
-def _unquote(literal: str) -> str:
-    """Return the value of a single-quoted SQL string literal."""
-    return literal[1:-1].replace("''", "'")

@@ -1,8 +1,8 @@
 """Cuts the text of a statement at its literals and comments, so that texts which differ only there are recognized.
 
-Texts with the same *shape* differ only in their comments, and in literals of the same kinds that stand in conditions.
-The shape takes microseconds to find, because it comes from regular expressions and not from the grammar. It is
-therefore only a proposal, which :mod:`cratepy.server.session.plan_templates` checks by compiling.
+Texts with the same *shape* differ only in their comments, and in literals of the same kinds that stand in conditions or
+in the rows of an INSERT. The shape takes microseconds to find, because it comes from regular expressions and not from
+the grammar. It is therefore only a proposal, which :mod:`cratepy.server.session.plan_templates` checks by compiling.
 
 Literals that follow each other with commas are one *run*. The items of IN and ``= ANY`` are a set, which does not
 change if the last one is repeated. Sets are filled up to a power of two in that way, so that few shapes cover all
@@ -45,7 +45,8 @@ _UNUSUAL: Final = re.compile(r"[\0\ud800-\udfff]|\$\w*+\$")
 #: A comment that may nest, or that the tokenizer or the analyzer looks into.
 _MEANINGFUL_COMMENT: Final = re.compile(r"/\*(?:[+/]|.*/\*| compatibility=)", re.DOTALL)
 _BEFORE_STATEMENT: Final = re.compile(r"(?>[\s;]++|--[^\r\n]*+|/\*.*?\*/)*+", re.DOTALL)
-_QUERY: Final = re.compile(r"[\s(]*+(?:select|with)\b", re.IGNORECASE)
+_QUERY_OR_INSERT: Final = re.compile(r"[\s(]*+(?:select|with|(?P<insert>insert))\b", re.IGNORECASE)
+_INSERT_PART: Final = re.compile(r"[][(){}]|\b(?:values|select|on|returning)\b", re.IGNORECASE)
 
 _CLAUSE: Final = re.compile(
     r"(?P<open>(?P<range>time_bucket_gapfill|generate_series)?\()|\)|(?<![\w.])"
@@ -95,6 +96,8 @@ class Place(NamedTuple):
     is_set: bool
     #: False in a select list or in ORDER BY, where the literals after the first are other items of the clause.
     may_be_run: bool
+    #: True for whole values in a row of an INSERT. Their columns decide their types, so all numbers have one shape.
+    is_stored: bool = False
 
 
 @dataclass(slots=True)
@@ -109,11 +112,12 @@ class SplitText:
     tokens: list[str]
     #: The places of the runs that may differ within the shape, by the index of their token.
     places: dict[int, Place]
-    #: The literals of those of the runs that have several. A set is filled up.
+    #: The literals of those of the runs that have several, or are stored. A set is filled up.
     runs: dict[int, list[str]]
     #: The indexes of the comments that may differ within the shape.
     comments: list[int]
     shape: tuple[Any, ...]
+    is_insert: bool
 
     def list_literals(self, index: int) -> list[str]:
         """Return the literals of the run that is the token with this index."""
@@ -125,10 +129,10 @@ class SplitText:
 
 
 def split_text(text: str, *, masks_literals: bool = True) -> SplitText | None:
-    """Cut a text at its tokens. Return None if no other text has its shape. Only literals of queries may differ."""
+    """Cut a text at its tokens. Return None if no other text has its shape."""
     has_comments = "/*" in text or "--" in text
-    masks_literals = masks_literals and _QUERY.match(text, _find_start(text) if has_comments else 0) is not None
-    if not (masks_literals or has_comments) or len(text) > limits.PLAN_TEMPLATE_CHARS_MAX:
+    start = _QUERY_OR_INSERT.match(text, _find_start(text) if has_comments else 0) if masks_literals else None
+    if not (start or has_comments) or len(text) > limits.PLAN_TEMPLATE_CHARS_MAX:
         return None
     if ("$" in text or "\0" in text or not text.isascii()) and _UNUSUAL.search(text):
         return None
@@ -139,10 +143,14 @@ def split_text(text: str, *, masks_literals: bool = True) -> SplitText | None:
     pieces, tokens = tuple(parts[::2]), parts[1::2]
     masked: list[Any] = tokens.copy()
     places, runs = {}, {}
-    for index, place in _find_places(pieces) if masks_literals else ():
+    is_insert = bool(start and start["insert"])
+    for index, place in (_find_inserted_places if is_insert else _find_places)(pieces) if start else ():
         if (token := tokens[index]).startswith(('"', "/", "--")):
             continue
-        if "," not in token or len(literals := _ITEM.findall(token)) == 1:
+        if place.is_stored:
+            runs[index] = _ITEM.findall(token)
+            places[index], masked[index] = place, (len(runs[index]), token[0] == "'")
+        elif "," not in token or len(literals := _ITEM.findall(token)) == 1:
             places[index], masked[index] = place, (kind_of(token), token[0] == "-")
         elif place.may_be_run:
             places[index] = place
@@ -150,7 +158,9 @@ def split_text(text: str, *, masks_literals: bool = True) -> SplitText | None:
     comments = [index for index, token in enumerate(tokens) if _is_idle_comment(token)] if has_comments else []
     for index in comments:
         masked[index] = None
-    return SplitText(text, pieces, tokens, places, runs, comments, (pieces, *masked)) if places or comments else None
+    if not (places or comments):
+        return None
+    return SplitText(text, pieces, tokens, places, runs, comments, (pieces, *masked), is_insert)
 
 
 def kind_of(literal: str) -> Kind:
@@ -206,6 +216,23 @@ def _find_places(pieces: tuple[str, ...]) -> tuple[tuple[int, Place], ...]:
         is_set = _CLOSING.match(after) and (_IN_LIST.search(before) or _ARRAY.search(before))
         is_operand = is_left or (is_compared and not _ARITHMETIC_AFTER.match(after))
         found.append((index, Place(bool(is_operand), bool(is_set), is_in_list or in_condition[-1])))
+    return tuple(found)
+
+
+@functools.lru_cache(limits.PLAN_CACHE_ENTRIES_MAX)
+def _find_inserted_places(pieces: tuple[str, ...]) -> tuple[tuple[int, Place], ...]:
+    """Return the tokens that seem to be in the VALUES of an INSERT, by their indexes, given the text around them."""
+    found, depth, is_in_values = [], 0, False
+    for index, (piece, after) in enumerate(itertools.pairwise(pieces)):
+        for part in _INSERT_PART.findall(piece):
+            if part.isalpha():
+                is_in_values = part.lower() == "values" and not depth
+            else:
+                depth += 1 if part in "([{" else -1
+        before = piece[-_LOOK_BEHIND_CHARS:]
+        if is_in_values and not _NO_VALUE.search(before) and not _INTERVAL_UNIT.match(after):
+            is_whole = depth == 1 and before.rstrip().endswith(("(", ",")) and after.lstrip().startswith((",", ")"))
+            found.append((index, Place(is_operand=is_whole, is_set=False, may_be_run=True, is_stored=is_whole)))
     return tuple(found)
 
 

@@ -1,4 +1,4 @@
-"""Compares the plan of a query that has parameters with the plan of the same query with literals.
+"""Compares the plan of a statement that has parameters with the plan of the same statement with literals.
 
 The compiler folds ``to_timestamp(5)``, but it cannot fold ``to_timestamp($1)``. :func:`extract_constants` therefore
 replaces each such expression with a further parameter, whose value is computed before the plan runs. The two plans are
@@ -8,12 +8,13 @@ then the same, except that one has parameters where the other has literals.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 import msgspec
 from msgspec.structs import astuple, replace
 
 from cratepy import limits
+from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
 from cratepy.functions.registry import declaration_of
 from cratepy.functions.shard_pruning import prune_phases
 from cratepy.functions.volatility import is_foldable_function
@@ -31,12 +32,12 @@ from cratepy.model.plan.expressions import (
     Parameter,
     conjuncts,
 )
-from cratepy.model.plan.plans import QueryPlan
+from cratepy.model.plan.plans import NO_STATEMENT, CompiledStatement, InsertPlan, QueryPlan
 from cratepy.model.plan.relations import Aggregation, Item, KeyRead, Scan, ScanColumn, TextMatch
 from cratepy.model.plan.walk import has_columns, subexpressions
 from cratepy.sql.plan.rules.constants import simplify_node
 from cratepy.types.arrow import is_text
-from cratepy.types.data_types import DataType, TypeKind, innermost
+from cratepy.types.data_types import BOOLEAN, DOUBLE, TEXT, DataType, TypeKind, innermost
 
 #: The fields that do not change what a plan returns: names that only EXPLAIN shows, and estimates.
 _DISPLAYED_NAMES: Final = (Column, Item, ScanColumn, TextMatch)
@@ -45,6 +46,8 @@ _LOGIC: Final = frozenset({"op_and", "op_or", "op_not"})
 _COMPARISONS: Final = frozenset(
     {*MIRRORED_COMPARISONS, "op_<>", "op_is_distinct_from", "op_like", "op_ilike", "op_~", "op_~*", "_postgres_match"}
 )
+
+_Plan = TypeVar("_Plan", bound=QueryPlan | InsertPlan)
 
 
 class Unsuitable(Exception):
@@ -55,7 +58,7 @@ class Unsuitable(Exception):
         self.parameters = parameters
 
 
-def extract_constants(plan: QueryPlan, types: Sequence[DataType]) -> tuple[QueryPlan, list[Expression]]:
+def extract_constants(plan: _Plan, types: Sequence[DataType]) -> tuple[_Plan, list[Expression]]:
     """Return the plan with further parameters for what is computed from its parameters, and their expressions.
 
     Raise Unsuitable unless every parameter is used, with its one type. In the filter of a scan and in the keys of
@@ -81,10 +84,47 @@ def extract_constants(plan: QueryPlan, types: Sequence[DataType]) -> tuple[Query
             constants.append(node)
         return Parameter(len(types) + constants.index(node), node.type)
 
-    extracted: QueryPlan = _Rewriter(before=extract).rewrite(plan)
+    extracted: _Plan = _Rewriter(before=extract).rewrite(plan)
     if unused := sorted(set(range(len(types))) - used):
         raise Unsuitable("a literal that varies is not a value in the plan", unused)
     return extracted, constants
+
+
+def check_inserted_values(plan: InsertPlan) -> None:
+    """Raise Unsuitable unless the writer stores the parameters in an INSERT's rows as it would store literals."""
+    if plan.rows is None:
+        raise Unsuitable("its rows come from a query")
+    if plan.new_columns:
+        raise Unsuitable("its values decide the type of a column")
+    # The writer reads a parameter for an object or for an inferred type as if a client had sent it as JSON.
+    raw = {one.name for one in plan.table_columns if one.is_inferred or innermost(one.type).kind == TypeKind.OBJECT}
+    for row in plan.rows:
+        for name, value in zip(plan.targets, row, strict=True):
+            if name in raw and not all(is_plain_json(one.type) for one in _list_parameters(value)):
+                raise Unsuitable("a value for an object or an inferred column has a type that JSON lacks")
+
+
+def fold_inserted_values(statement: CompiledStatement) -> CompiledStatement:
+    """Return an INSERT with the constants of its rows computed, which its plan leaves to the writer.
+
+    Any other statement is returned as it is. Raises CrateError.
+    """
+
+    def fold(node: Any) -> Literal | None:
+        if isinstance(node, Call | Cast | InList | Case) and all(map(_is_computable, subexpressions(node))):
+            return Literal(evaluate_expression(node, NO_COLUMNS, NO_STATEMENT), node.type)
+        return None
+
+    if not isinstance(plan := statement.plan, InsertPlan):
+        return statement
+    return replace(statement, plan=replace(plan, rows=_Rewriter(before=fold).rewrite(plan.rows)))
+
+
+def is_plain_json(kind: DataType) -> bool:
+    """Return True if the type has only strings, booleans, integers and doubles, in any arrays and objects."""
+    if (kind := innermost(kind)).kind == TypeKind.OBJECT:
+        return all(is_plain_json(field.type) for field in kind.fields)
+    return kind.is_integer or kind in (TEXT, BOOLEAN, DOUBLE)
 
 
 def _list_parameters(expression: Expression) -> list[Parameter]:
@@ -116,7 +156,7 @@ def _refuse_constant_arguments(expressions: Sequence[Expression]) -> None:
         raise Unsuitable("a literal that varies is an argument of a function of columns", blamed)
 
 
-def fill_in(plan: QueryPlan, values: Sequence[Any], state: ClusterState) -> QueryPlan:
+def fill_in(plan: QueryPlan | InsertPlan, values: Sequence[Any], state: ClusterState) -> QueryPlan | InsertPlan:
     """Return the plan with literals for its parameters, simplified and without the shards that they rule out."""
 
     def fill(node: Any) -> Any:
@@ -124,7 +164,8 @@ def fill_in(plan: QueryPlan, values: Sequence[Any], state: ClusterState) -> Quer
             return Literal(values[node.index], node.type)
         return simplify_node(node) if isinstance(node, Call | Case) else node
 
-    return _prune_shards(_Rewriter(after=fill).rewrite(plan), state)
+    plan = _Rewriter(after=fill).rewrite(plan)
+    return _prune_shards(plan, state) if isinstance(plan, QueryPlan) else plan
 
 
 def _prune_shards(plan: QueryPlan, state: ClusterState) -> QueryPlan:

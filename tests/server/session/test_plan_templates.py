@@ -20,7 +20,7 @@ from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.schema import ViewDefinition
 from cratepy.model.cluster.commands import CreatePartitions, NewPartition
 from cratepy.model.cluster.state import ClusterState, NodeInfo, ShardCopy, ShardRouting
-from cratepy.model.plan.plans import CompiledStatement, QueryPlan, key_read
+from cratepy.model.plan.plans import CompiledStatement, key_read
 from cratepy.model.plan.relations import KeyRead
 from cratepy.model.settings.access_paths import CLOSED_PATHS, normalize_closed_paths
 from cratepy.server.session.compiling import Compiler
@@ -69,7 +69,6 @@ def with_literals(compiled: CompiledStatement, state: ClusterState) -> CompiledS
     """Return a statement with the values that a template has bound in place of its parameters."""
     if not compiled.literals:
         return compiled
-    assert isinstance(compiled.plan, QueryPlan)
     return msgspec.structs.replace(compiled, plan=fill_in(compiled.plan, compiled.literals, state), literals=())
 
 
