@@ -209,6 +209,8 @@ class StatementServices:
         work = partial(self._compile, compiled.text, view, compiled.parameter_types, hide_created(compiled.plan, state))
         (again,) = await self.for_sessions.compiler.run(compiled.text, work)
         again = msgspec.structs.replace(again, plan=keep_created(compiled.plan, again.plan, state))
+        if session is not None:
+            session.record_written_tables(again.plan)  # A rewrite gives a table another uuid.
         for outdated in compiled.path_notes:
             context.path_notes.pop(outdated, None)
         add_notes(context.path_notes, again.path_notes)

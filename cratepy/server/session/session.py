@@ -669,12 +669,13 @@ class Session:
                 self.temporary_relations.record(plan.command, self.services.cluster.state)
 
     def _record_write(self, plan: Plan) -> None:
-        """Record the tables that a plan writes, for read-your-writes and for the transaction block.
-
-        An HTTP session only counts the write in an open block, and records no tables.
-        """
+        """Count a write in the open transaction block, and record its tables."""
         if self.transaction_status != "I":
             self.transaction_block.writes += 1
+        self.record_written_tables(plan)
+
+    def record_written_tables(self, plan: Plan) -> None:
+        """Record the tables that a plan writes, for read-your-writes. An HTTP session records none."""
         if self.protocol == "http":
             # Otherwise an HTTP client that writes a lot would pay for a refresh on each query. There, a request asks
             # for one.
@@ -684,10 +685,10 @@ class Session:
             if self.transaction_status != "I":
                 self.transaction_block.written.add(plan.table_uuid)
         elif isinstance(plan, CreateTableAsPlan):
-            self._record_write(plan.insert)
+            self.record_written_tables(plan.insert)
         elif isinstance(plan, MultiStepPlan):
             for step in plan.steps:
-                self._record_write(step)
+                self.record_written_tables(step)
 
     async def execute_bulk(
         self,

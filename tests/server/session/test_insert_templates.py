@@ -102,7 +102,6 @@ def test_a_bound_insert_can_be_repeated_in_bulk_and_outlives_its_table(tmp_path)
         assert [item.rowcount for item in await session.execute_bulk(bound, [(), ()])] == [2, 2]
         await session.execute(await session.compile("ALTER TABLE t ALTER COLUMN n TYPE double precision"))
         await session.execute(bound)
-        await run(session, "REFRESH TABLE t")
         rows = await collect_rows(await session.execute(await session.compile("SELECT * FROM t ORDER BY id")))
         assert rows == [(0, 171), (1, -1), (2, -2), (3, -3), (4, -84)]
 
