@@ -6,29 +6,29 @@ version is installed with the dependencies that it declares.
 
 from __future__ import annotations
 
-import os
 import statistics
-import subprocess
 import tempfile
 import time
 from collections.abc import Callable, Iterator, Mapping
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import duckdb
 
 from benchmarks import clicks, copy_csv, engines, tpch
 from benchmarks.common import Claim
+from benchmarks.series.report import EARLIER
 from harness.installs import InstalledCluster
 from harness.processes import Cluster, Node
 
-LATEST_RELEASE = "d204bc2"
-COMMIT = os.environ.get("BENCH_COMMIT", LATEST_RELEASE)
 ROUNDS = 7
 LOADED_ROWS = 300_000
 SLOWDOWN_MAX = 1.05
 
 
 def run() -> list[Claim]:
+    tpch.files(1)  # The files are generated before two nodes load them at once.
+    clicks.file_of(clicks.ROWS)
     return [
         *_compare("TPC-H", tpch.load, tpch.queries()),
         *_compare("clicks", lambda node: clicks.load(node, clicks.ROWS), clicks.QUERIES),
@@ -81,19 +81,16 @@ def _load(node: Node, statements: list[str]) -> float:
 
 def _clusters(directory: Path) -> tuple[Cluster, Cluster]:
     """Return a node of the earlier version and one of the current version, not yet started."""
-    earlier = InstalledCluster(directory / "earlier", size=1, commit=COMMIT)
-    # A node opens only a data directory of its own cluster.
-    return earlier, InstalledCluster(directory / "current", size=1, name=earlier.name)
+    earlier = InstalledCluster(directory / "earlier", size=1, commit=EARLIER)
+    return earlier, InstalledCluster(directory / "current", size=1)
 
 
 def _compare(name: str, load: Callable[[Node], None], queries: Mapping[str, str]) -> list[Claim]:
     with tempfile.TemporaryDirectory(prefix="bench-") as temporary:
         directory = Path(temporary)
         earlier, current = _clusters(directory)
-        with earlier:
-            load(earlier.nodes[0])
-        # Both versions read the same segments.
-        subprocess.run(["cp", "-a", directory / "earlier", directory / "current"], check=True)
+        with earlier, current, ThreadPoolExecutor() as threads:
+            list(threads.map(load, [*earlier.nodes, *current.nodes]))  # Each version reads its own format.
         with earlier, current:
             times = _measure(engines.cratepy(current.nodes[0]), engines.cratepy(earlier.nodes[0]), queries)
     return _claims(name, *times)
@@ -105,7 +102,7 @@ def _print_times(label: str, now_ms: float, before_ms: float) -> None:
 
 def _claims(name: str, ours: list[float], theirs: list[float]) -> list[Claim]:
     return [
-        Claim(f"{name}, {kind} of {len(ours)}", total(ours), total(theirs), "ms", COMMIT, SLOWDOWN_MAX, True)
+        Claim(f"{name}, {kind} of {len(ours)}", total(ours), total(theirs), "ms", EARLIER, SLOWDOWN_MAX, True)
         for kind, total in {"sum": sum, "geometric mean": statistics.geometric_mean}.items()
     ]
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import statistics
 import tempfile
 from collections.abc import Callable, Iterator, Sequence
@@ -15,10 +16,11 @@ from benchmarks.common import Claim
 from benchmarks.machine_data import dashboards, ingest, soak
 from benchmarks.machine_data.servers import Cost, running
 from benchmarks.machine_data.workload import OF_ONE_HOST, QUERIES, ROWS_PER_HOUR
-from benchmarks.regression import COMMIT
 from harness.installs import InstalledCluster
 from harness.processes import Node
 
+#: The aims of this benchmark are ratios to release 0.1.0.
+COMMIT = os.environ.get("BENCH_COMMIT", "d204bc2")
 _Run = TypeVar("_Run")
 
 FULL_HOURS: Final = 28
