@@ -17,6 +17,7 @@ from functools import partial, update_wrapper
 from typing import Final
 
 from cratepy import limits
+from cratepy.functions.time_bounds import round_time_bounds
 from cratepy.model.plan.relations import Relation, output_columns
 from cratepy.model.plan.walk import balance_chains, map_all_expressions, unused_ids
 from cratepy.model.settings.access_paths import AccessPath, PlanningScope, run_path
@@ -104,7 +105,8 @@ def optimize(
     bound: dict[Rule, Rule] = {rule: _as_path(rule, paths) for rule in _PATHS} | {order_joins: by_size}
     rules = tuple([bound.get(rule, rule) for rule in RULES])
     steps: list[Step] = []
-    relation = map_all_expressions(relation, balance_chains)
+    # A cast of a column to microseconds can fail, which would keep its condition above a join.
+    relation = map_all_expressions(relation, lambda expression: round_time_bounds(balance_chains(expression)))
     current = _record_step(relation, fold_constants(relation, fold), "fold_constants", steps)
     current = _record_step(current, split_disjunctions(current), "split_disjunctions", steps)
     subqueries = Subqueries(unused_ids(current).__next__)

@@ -18,6 +18,7 @@ from cratepy.errors import (
     UnsupportedFeature,
 )
 from cratepy.functions import registry
+from cratepy.functions.time_bounds import round_time_bound
 from cratepy.model.plan.compile_budget import spend
 from cratepy.model.plan.expressions import (
     Call,
@@ -73,7 +74,7 @@ from cratepy.sql.analyze.expression.subscripts import (
     build_attribute_access,
 )
 from cratepy.sql.analyze.expression.time_calls import as_moments, build_time_call
-from cratepy.sql.analyze.expression.time_comparisons import align_with_time, round_time_bound
+from cratepy.sql.analyze.expression.time_comparisons import align_with_time
 from cratepy.sql.analyze.expression.timestamp_precision import (
     follows_postgres,
     operand_type,

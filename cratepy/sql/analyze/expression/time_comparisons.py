@@ -10,8 +10,6 @@ those that as seconds would lie beyond the year 9999, such as ``extract(epoch FR
 
 from __future__ import annotations
 
-from typing import Final
-
 from msgspec.structs import replace
 
 from cratepy.errors import ConversionError
@@ -20,23 +18,17 @@ from cratepy.model.plan.walk import has_columns, subexpressions
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.coercion import cast_to
 from cratepy.sql.analyze.expression.postgres_casts import decimals_as_doubles
-from cratepy.types import intervals
 from cratepy.types.data_types import (
     DOUBLE,
     FLOAT_KINDS,
-    INTERVAL,
     TIMESTAMPTZ,
     DataType,
     TypeKind,
     innermost,
     with_element,
     with_micros,
-    with_millis,
 )
-from cratepy.types.temporal import FLOAT_SECONDS_MAX, MILLIS, TICKS_PER_DAY
-
-_MIRRORED: Final = {"<": ">", "<=": ">=", ">": "<", ">=": "<="}
-_ALMOST_A_MILLISECOND: Final = Literal(intervals.pack(0, 0, MILLIS.micros - 1), INTERVAL)
+from cratepy.types.temporal import FLOAT_SECONDS_MAX, TICKS_PER_DAY
 
 
 def align_with_time(context: Context, left: Expression, right: Expression) -> tuple[Expression, Expression]:
@@ -94,24 +86,6 @@ def cast_to_time(context: Context, number: Expression, other: DataType) -> Expre
     except ConversionError:
         return number  # An infinite or huge constant is beyond every time in either unit.
     return cast
-
-
-def round_time_bound(operator: str, left: Expression, right: Expression) -> tuple[Expression, Expression]:
-    """Return both sides of ``<``, ``<=``, ``>`` or ``>=``, in milliseconds if only a constant has microseconds.
-
-    The constant is rounded in the direction that keeps the result: for a column of milliseconds, ``ts >= 1.2 ms`` is
-    ``ts >= 2 ms``. The column then needs no cast, so statistics and rollups can answer the comparison.
-    """
-    if not has_columns(left):
-        return round_time_bound(_MIRRORED[operator], right, left)[::-1] if has_columns(right) else (left, right)
-    if not (isinstance(left, Cast) and left.type == right.type == with_micros(left.type)) or has_columns(right):
-        return left, right
-    time, millis = left.argument, with_millis(left.type)
-    if not left.type.is_timestamp or not time.type.is_timestamp or time.type.has_micros:
-        return left, right
-    if operator in ("<", ">="):
-        right = Call("op_+", (right, _ALMOST_A_MILLISECOND), right.type)
-    return time if time.type == millis else replace(left, type=millis), Cast(right, millis)
 
 
 def note_milliseconds(context: Context, column_id: int, expression: Expression) -> None:
