@@ -30,6 +30,8 @@ def round_time_bound(operator: str, left: Expression, right: Expression) -> tupl
         return round_time_bound(_MIRRORED[operator], right, left)[::-1] if has_columns(right) else (left, right)
     if not (isinstance(left, Cast) and left.type == right.type == with_micros(left.type)) or has_columns(right):
         return left, right
+    if left.is_try:
+        return left, right  # It is NULL for a time that microseconds cannot hold.
     time, millis = left.argument, with_millis(left.type)
     if not left.type.is_timestamp or not time.type.is_timestamp or time.type.has_micros:
         return left, right
