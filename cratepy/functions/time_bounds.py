@@ -6,10 +6,11 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from cratepy.model.plan.expressions import Call, Cast, Expression, Literal
+from cratepy.model.plan.expressions import Branch, Call, Case, Cast, Expression, Literal
 from cratepy.model.plan.walk import has_columns, map_child_expressions
 from cratepy.types import intervals
 from cratepy.types.data_types import (
+    BOOLEAN,
     INTERVAL,
     with_micros,
     with_millis,
@@ -17,7 +18,9 @@ from cratepy.types.data_types import (
 from cratepy.types.temporal import MILLIS
 
 _MIRRORED: Final = {"<": ">", "<=": ">=", ">": "<", ">=": "<="}
-_ALMOST_A_MILLISECOND: Final = Literal(intervals.pack(0, 0, MILLIS.micros - 1), INTERVAL)
+_MICROS_MIN: Final = -(2**63)
+_MICROSECOND: Final = Literal(intervals.pack(0, 0, 1), INTERVAL)
+_MILLISECOND: Final = Literal(intervals.pack(0, 0, MILLIS.micros), INTERVAL)
 
 
 def round_time_bound(operator: str, left: Expression, right: Expression) -> tuple[Expression, Expression]:
@@ -35,9 +38,16 @@ def round_time_bound(operator: str, left: Expression, right: Expression) -> tupl
     time, millis = left.argument, with_millis(left.type)
     if not left.type.is_timestamp or not time.type.is_timestamp or time.type.has_micros:
         return left, right
-    if operator in ("<", ">="):
-        right = Call("op_+", (right, _ALMOST_A_MILLISECOND), right.type)
-    return time if time.type == millis else replace(left, type=millis), Cast(right, millis)
+    bound = _round_up(right) if operator in ("<", ">=") else Cast(right, millis)
+    return time if time.type == millis else replace(left, type=millis), bound
+
+
+def _round_up(time: Expression) -> Expression:
+    """Return the first millisecond that is not before a time, without overflowing at either end of its type."""
+    kind, millis = time.type, with_millis(time.type)
+    is_earliest = Call("op_=", (time, Literal(_MICROS_MIN, kind)), BOOLEAN)
+    rounded = Call("op_+", (Cast(Call("op_-", (time, _MICROSECOND), kind), millis), _MILLISECOND), millis)
+    return Case((Branch(is_earliest, Literal(_MICROS_MIN // MILLIS.micros + 1, millis)),), rounded, millis)
 
 
 def round_time_bounds(condition: Expression) -> Expression:
