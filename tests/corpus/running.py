@@ -19,10 +19,10 @@ from tests.corpus.setups import in_shards, rewrite_insert
 
 _READS = re.compile(r"[(\s]*(select|with|values|table|show|explain)\b", re.IGNORECASE)
 _WRITES = re.compile(r"\s*(insert|update|delete|copy|create\s+table\b.*\bas)\b", re.IGNORECASE | re.DOTALL)
-#: Statements that neither create, rename nor drop a relation.
 #: Where the rows of a setup are when the records run. Merged segments are sorted and packed. With "both", the rows of
 #: the last statement are buffered and the others are merged.
 _STORAGE = ("segments", "buffer", "both", "merged")
+#: Statements that neither create, rename nor drop a relation.
 _KEEPS_RELATIONS = re.compile(r"[(\s]*(select|with|values|insert|update|delete|refresh)\b", re.IGNORECASE)
 #: Statements that change session state. They are replayed on each session that is used, which is then discarded.
 _SESSION_STATEMENT = re.compile(
@@ -32,7 +32,7 @@ _SESSION_STATEMENT = re.compile(
     ),
     re.IGNORECASE,
 )
-_ANALYZER = re.compile(r"\s*create\s+analyzer\s+(\S+)", re.IGNORECASE)
+_OTHER_OBJECT = re.compile(r"\s*create\s+((?:analyzer|type|sequence)\s+\S+)", re.IGNORECASE)
 
 #: The maximum number of queries in one group. They run sequentially, while other groups run concurrently.
 _GROUP_MAX = 20
@@ -264,7 +264,7 @@ class _Run:
         drops += [f"DROP VIEW {name}" for name in self._list_relations(writer, "VIEW")]
         drops += [f"DROP TABLE {name}" for name in self._list_relations(writer, "BASE TABLE")]
         texts = (*self._setup, self._group[0].record.sql)
-        drops += [f"DROP ANALYZER {match[1]}" for text in texts if (match := _ANALYZER.match(text))]
+        drops += [f"DROP {match[1]}" for text in reversed(texts) if (match := _OTHER_OBJECT.match(text))]
         for sql in drops:
             writer.ask(sql)
 
