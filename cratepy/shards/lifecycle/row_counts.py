@@ -12,6 +12,7 @@ count may be seconds old or missing. It only affects where rows are sent, never 
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Callable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
@@ -19,6 +20,7 @@ import msgspec
 import trio
 
 from cratepy import limits
+from cratepy.errors import ShardFailed, StaleRouting
 from cratepy.model.cluster.partitions import tables_with_shards
 from cratepy.shards.lifecycle.busy_nodes import BusyNodes, LoadMeter
 
@@ -226,8 +228,11 @@ class RowCounts:
 
     def _count_local_rows(self, table_uuid: str) -> tuple[int, int]:
         """Return the number of rows and of healthy shard copies that this node has of a table."""
-        shards = [shard for shard in self._store.shards_of(table_uuid) if shard.failure is None and not shard.is_closed]
-        return sum(shard.row_count() for shard in shards), len(shards)
+        counts = []
+        for shard in self._store.shards_of(table_uuid):
+            with contextlib.suppress(ShardFailed, StaleRouting):  # A worker thread can close a copy at any moment.
+                counts.append(shard.row_count())
+        return sum(counts), len(counts)
 
     def _on_counts(self, source: str, request: RowCountReport) -> Any:
         """Record the row counts and load (percentage of busy time) that the node with the id ``source`` reports."""

@@ -8,7 +8,9 @@ from types import SimpleNamespace
 from typing import Any
 
 import msgspec
+import pytest
 
+from cratepy.errors import ShardFailed, StaleRouting
 from cratepy.shards.lifecycle.row_counts import RowCountReport, RowCounts
 
 
@@ -84,6 +86,17 @@ def test_a_lone_node_assumes_that_other_shards_are_like_its_own() -> None:
     node = FakeNode("n1", shards=[100, 200], shards_of_table=4)
     _started(node)
     assert node.counts.rows["t"] == 600
+
+
+@pytest.mark.parametrize("error", [ShardFailed, StaleRouting])
+def test_a_copy_that_is_closed_during_a_round_is_not_counted(error: type[Exception]) -> None:
+    def refuse() -> int:
+        raise error("closed")
+
+    node = FakeNode("n1", shards=[100, 200], shards_of_table=4)
+    node.shards[1].row_count = refuse
+    _started(node)
+    assert node.counts.rows["t"] == 400
 
 
 def test_nodes_exchange_counts_when_they_connect() -> None:
