@@ -87,6 +87,8 @@ class TimeQueries:
     def __init__(self, chance: random.Random, number: int, is_postgres: bool = False) -> None:
         self.chance, self.is_postgres = chance, is_postgres
         self.zone, self.change = setting(number)
+        #: In UTC, CrateDB's meaning prints no offset, and prefers a timestamp without a zone (docs/moving.md).
+        self.drops_zones = self.zone == "UTC" and not is_postgres
 
     def statement(self) -> str:
         forms = (self._select, self._select, self._select, self._grouped, self._joined, self._buckets, self._gaps)
@@ -117,9 +119,10 @@ class TimeQueries:
         value, time = self.instant(1), self.chance.choice(("ms", "us"))
         name, direction = self.chance.choice((("first", ""), ("last", " DESC")))
         # Rows with equal times have equal values here, so the choice among them does not matter.
+        shown = f"{time}::timestamp" if self.drops_zones else time
         edge = differing(
             f"{name}(CAST({time} AS TEXT), {time})",
-            f"(array_agg(CAST({time} AS TEXT) ORDER BY {time}{direction} NULLS LAST))[1]",
+            f"(array_agg(CAST({shown} AS TEXT) ORDER BY {time}{direction} NULLS LAST))[1]",
         )
         items = optional(f", min({value})") + optional(f", count(DISTINCT {self.local(1)})") + optional(f", {edge}")
         return f"SELECT {key}, count(*){items} FROM {TABLE} GROUP BY 1"
@@ -128,6 +131,8 @@ class TimeQueries:
         left, right = (self.chance.choice(("ms", "us", "local_ms", "local_us")) for _ in range(2))
         if self.chance.random() < 0.3:
             operator = self.chance.choice(("UNION", "INTERSECT", "EXCEPT ALL"))
+            if self.drops_zones and "local" in left + right:
+                left, right = (differing(one, f"{one}::timestamp") for one in (left, right))
             return f"SELECT {left} FROM {TABLE} {operator} SELECT {right} FROM {TABLE}"
         operator = self.chance.choice(("=", "=", "<", ">="))
         return (
