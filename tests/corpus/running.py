@@ -203,7 +203,7 @@ class _Run:
                 self._set_up(writer)
                 for one in self._group:
                     if _reads_by_key(writer, one.record):
-                        open_ = [ask for ask in asks(one.number) if AccessPath.KEY_READS not in ask.closed]
+                        open_ = [ask for ask in asks(one.number) if not self._closes_key_read(ask, one.record)]
                         self._ask(one.record, open_, ", before REFRESH")
                 self._refresh(writer, builds_segments=self._storage in ("segments", "merged"))
                 for one in self._group:
@@ -213,6 +213,13 @@ class _Run:
                     found.append(f"[{self._place}] {failed}")
             finally:
                 self._drop(writer)
+
+    def _closes_key_read(self, ask: SessionOptions, record: Record) -> bool:
+        """Return True if a key lookup becomes a scan. A key inside an object is found only as a sub-column."""
+        if AccessPath.KEY_READS in ask.closed or AccessPath.OBJECT_PARTS not in ask.closed:
+            return AccessPath.KEY_READS in ask.closed
+        with self._sessions.client(0, ask, self._schema) as client:
+            return "['" in record.sql and not _reads_by_key(client, record)
 
     def _ask(self, record: Record, asks: Iterable[SessionOptions], note: str = "") -> None:
         self._forget_relations_changed_by(record.sql)

@@ -116,7 +116,7 @@ class AccessPath(StrEnum):
     OBJECT_PARTS = (
         "object_parts", _READS, "sql.plan.optimizer",
         "Sub-columns of objects, read from their own stored columns",
-        "They are extracted from the whole objects.",
+        "They are extracted from the whole objects. A primary key inside an object is read as without `key_reads`.",
     )
     BLOCK_STATISTICS = (
         "block_statistics", _READS, "execution.scan.pruning",
