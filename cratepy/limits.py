@@ -97,6 +97,8 @@ PATTERN_VALUES_MAX: Final = 2_048
 #: A longer query, or one whose plan has more nodes, does not share its plan with queries that have other literals.
 PLAN_TEMPLATE_CHARS_MAX: Final = 16_384
 PLAN_TEMPLATE_NODES_MAX: Final = 4_096
+#: The literals of a longer INSERT are converted column by column, which is then faster than a template.
+INSERT_TEMPLATE_CHARS_MAX: Final = 2_048
 #: After this many attempts to make a plan template have failed, queries of that shape are just compiled.
 PLAN_TEMPLATE_FAILURES_MAX: Final = 4
 #: Columns of a table; CrateDB's ``mapping.total_fields.limit``.

@@ -419,6 +419,11 @@ def close_inline_paths(settings: Mapping[str, SettingValue]) -> dict[str, Settin
     ``closed_access_paths``.
     """
     paths = AccessPath.EVENT_LOOP, AccessPath.FEW_ROWS, AccessPath.SINGLE_WRITES, AccessPath.UNNESTED_ARRAYS
+    return close_paths(settings, *paths)
+
+
+def close_paths(settings: Mapping[str, SettingValue], *paths: AccessPath) -> dict[str, SettingValue]:
+    """Return a copy of the settings in which these paths are closed too."""
     return {**settings, CLOSED_PATHS: normalize_closed_paths(",".join((*paths, str(settings.get(CLOSED_PATHS, "")))))}
 
 

@@ -28,7 +28,7 @@ from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.expressions import Expression
 from cratepy.model.plan.plans import NO_STATEMENT, CompiledStatement, DeletePlan, InsertPlan, QueryPlan, UpdatePlan
-from cratepy.model.settings.access_paths import TAKEN, AccessPath, Declined
+from cratepy.model.settings.access_paths import TAKEN, AccessPath, Declined, close_paths
 from cratepy.server.session.literal_values import (
     NUMBER_TYPES,
     Converter,
@@ -60,8 +60,8 @@ SHARED_PLANS: Final = (QueryPlan, InsertPlan, UpdatePlan, DeletePlan)
 _IN_TO_TIMESTAMP: Final = re.compile(r"to_timestamp\s{0,9}\(\s{0,9}\Z", re.IGNORECASE)
 _NEEDS_VALUES: Final = "the plan depends on the values of the literals"
 
-#: Compiles a text with these parameter types.
-Compile = Callable[[str, Sequence[DataType | None]], list[CompiledStatement]]
+#: Compiles a text with a sequence of parameter types, and optionally for another ``view``.
+Compile = Callable[..., list[CompiledStatement]]
 
 
 class Refusal(NamedTuple):
@@ -211,6 +211,13 @@ def make_template(
     ``compiled`` is what the compiler made of the text itself, and ``compile_text`` compiles for ``view``. Refuse if the
     statement is unsuitable, or if filling the template with the text's own literals does not give an equivalent plan.
     """
+    if (AccessPath.LITERAL_ROWS, TAKEN) in compiled.path_notes:
+        # That path gives columns of values, which cannot be compared with rows of parameters.
+        by_grammar = replace(view, settings=close_paths(view.settings, AccessPath.LITERAL_ROWS))
+        try:
+            (compiled,) = compile_text(split.text, (), view=by_grammar)
+        except CrateError:
+            return Refusal(_NEEDS_VALUES)
     if compiled.text != split.get_statement() or (split.comments and not has_real_comments(split)):
         return Refusal("its comments cannot be told from its other text")
     notes = {key: None for key in compiled.path_notes if key[0] != AccessPath.PLAN_TEMPLATES}
@@ -220,8 +227,8 @@ def make_template(
         return PlanTemplate(compiled, (), fixed)
     if compiled.parameter_types:
         return Refusal("it has parameters beside the literals that vary", varied)
-    if type(compiled.plan) is not QueryPlan and not (type(compiled.plan) is InsertPlan and compiled.plan.rows):
-        return Refusal("it changes rows, and is no INSERT of a few", varied)
+    if not isinstance(compiled.plan, QueryPlan | InsertPlan):
+        return Refusal("it updates or deletes rows", varied)
     literals = [(index, one) for index in sorted(varied) for one in split.list_literals(index)]
     try:
         generic = _compile_with_parameters(split, literals, compile_text, view)

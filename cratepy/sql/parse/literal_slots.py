@@ -132,6 +132,9 @@ def split_text(text: str, *, masks_literals: bool = True) -> SplitText | None:
     """Cut a text at its tokens. Return None if no other text has its shape."""
     has_comments = "/*" in text or "--" in text
     start = _QUERY_OR_INSERT.match(text, _find_start(text) if has_comments else 0) if masks_literals else None
+    is_insert = bool(start and start["insert"])
+    if is_insert and len(text) > limits.INSERT_TEMPLATE_CHARS_MAX:
+        start = None
     if not (start or has_comments) or len(text) > limits.PLAN_TEMPLATE_CHARS_MAX:
         return None
     if ("$" in text or "\0" in text or not text.isascii()) and _UNUSUAL.search(text):
@@ -143,7 +146,6 @@ def split_text(text: str, *, masks_literals: bool = True) -> SplitText | None:
     pieces, tokens = tuple(parts[::2]), parts[1::2]
     masked: list[Any] = tokens.copy()
     places, runs = {}, {}
-    is_insert = bool(start and start["insert"])
     for index, place in (_find_inserted_places if is_insert else _find_places)(pieces) if start else ():
         if (token := tokens[index]).startswith(('"', "/", "--")):
             continue

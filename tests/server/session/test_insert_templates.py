@@ -92,6 +92,16 @@ def test_rows_errors_and_warnings_are_those_of_the_compiled_text(setting, tmp_pa
     run_local_script(script, tmp_path)
 
 
+def test_a_long_row_gets_a_template_too(tmp_path):
+    async def script(node):
+        session, rows = open_session(node), [(number, "x" * 500 + str(number)) for number in range(3)]
+        await run(session, "CREATE TABLE t (id integer, line text)")
+        assert [(await run(session, f"INSERT INTO t VALUES {row};"))[1] for row in rows] == [False, False, True]
+        assert await collect_rows(await session.execute(await session.compile("SELECT * FROM t ORDER BY id"))) == rows
+
+    run_local_script(script, tmp_path)
+
+
 def test_a_bound_insert_can_be_repeated_in_bulk_and_outlives_its_table(tmp_path):
     async def script(node):
         session = open_session(node)
