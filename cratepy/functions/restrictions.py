@@ -179,7 +179,9 @@ def _build_term(written: Expression, is_constant: IsConstant, *, is_negated: boo
         return Term(condition, "", written, is_negated)
     column, bucket = _find_column(operand), None
     if column is None and operator in MIRRORED_COMPARISONS and (bucket := as_time_bucket(operand)) is not None:
-        column = bucket.column
+        # try_cast makes NULL of a time that its type cannot hold, which a range of the column would not leave out.
+        has_try_cast = any(isinstance(part, Cast) and part.is_try for part in subexpressions(operand))
+        column, bucket = (None, None) if has_try_cast else (bucket.column, bucket)
     if not all(_are_alike(innermost(kind), operand.type) for kind in {value.type for value in values}):
         column = bucket = None
     return Term(condition, operator, operand, is_reversed, values, is_array, column, bucket)
