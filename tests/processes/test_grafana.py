@@ -111,4 +111,7 @@ def test_the_log_panels_run_with_their_macros_expanded(grafana):
 
 def test_the_statements_about_promql_run(grafana):
     results = [[grafana.node.sql(statement) for statement in block][-1]["rows"] for block in sql_blocks("promql.md")]
-    assert json.dumps(results) == '[[["search", 1.0], ["shop", 2.0]], [["requests_total", {"host": "a"}, 120.0]]]'
+    assert (
+        json.dumps(results)
+        == '[[["search", 1.0], ["shop", 2.0]], [[60.0]], [["requests_total", {"host": "a"}, 120.0]]]'
+    )
