@@ -84,7 +84,7 @@ def without_finer_digits(converter: Converter) -> Converter:
 
 
 def _convert_stored_number(target: DataType, literal: str, *, is_postgres: bool) -> Any:
-    """Convert an integer or a decimal to the type of its column. Return None if the analyzer has a rule for it."""
+    """Convert an integer or a decimal to the type of its column. Return None if the INSERT has to be compiled."""
     number = _convert_double(literal) if "." in literal else int(literal)
     if number is None or (not number and literal[0] == "-"):
         return None
