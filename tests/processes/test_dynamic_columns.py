@@ -302,3 +302,14 @@ def test_the_definition_of_a_table_with_keys_that_have_no_type_yet_can_be_run(ob
     objects.sql("INSERT INTO untyped_copy SELECT * FROM untyped_keys")
     objects.sql("REFRESH TABLE untyped_copy")
     assert rows(objects, "SELECT o FROM untyped_copy") == [[{"a": None, "b": [], "c": {"d": [None]}, "e": 1}]]
+
+
+def test_the_definition_of_a_table_with_a_column_that_has_no_type_yet_can_be_run(objects: Node) -> None:
+    objects.sql("CREATE TABLE only_empty (id INTEGER) WITH (column_policy = 'dynamic')")
+    objects.sql("INSERT INTO only_empty (id, tags) VALUES (1, [])")
+    [[definition]] = rows(objects, "SHOW CREATE TABLE only_empty")
+    objects.sql(definition.replace("only_empty", "empty_copy"))
+    objects.sql("REFRESH TABLE only_empty")
+    objects.sql("INSERT INTO empty_copy (id, tags) SELECT id, tags FROM only_empty")
+    objects.sql("REFRESH TABLE empty_copy")
+    assert rows(objects, "SELECT id, tags FROM empty_copy") == [[1, []]]
