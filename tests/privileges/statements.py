@@ -31,7 +31,8 @@ SETUP = (
     "CREATE VIEW vault.recap AS SELECT id, id AS recap_column FROM own.decoy",
     f"CREATE TABLE own.feed (id int) {_ONE_SHARD}",
     "INSERT INTO own.feed VALUES (1)",
-    f"CREATE MATERIALIZED VIEW vault.digest {_ONE_SHARD} AS SELECT id, 'digest_value' AS digest_column FROM own.feed",
+    f"CREATE MATERIALIZED VIEW vault.synopsis {_ONE_SHARD} AS"
+    " SELECT id, 'synopsis_value' AS synopsis_column FROM own.feed",
     f"CREATE TABLE own.events (ts timestamptz) {_ONE_SHARD}",
     f"CREATE MATERIALIZED VIEW vault.tally {_ONE_SHARD} WITH (\"refresh.every\" = 'never') AS"
     " SELECT date_trunc('day', ts) AS tally_day, count(*) AS tally_rows FROM own.events GROUP BY 1",
@@ -69,7 +70,7 @@ PROTECTED = (
     "vault",
     "blob.scans",
     *(f"vault.{name}" for name in ("wages", "shifts", "recap", "tickets", "motive", "couple", "formula", "abroad")),
-    *("vault.former", "vault.bygone", "vault.digest", "vault.tally"),
+    *("vault.former", "vault.bygone", "vault.synopsis", "vault.tally"),
 )
 _RESTORE = "RESTORE SNAPSHOT store.everything"
 
@@ -103,9 +104,9 @@ _TEMPLATES: dict[str, tuple[str, ...]] = {
         f"{_RESTORE} TABLE vault.shifts [PARTITION (day = 2)] WITH ({WAIT}, schema_rename_replacement = 'own')",
     ),
     "DQL vault.recap": ("SELECT * FROM vault.recap",),
-    "DQL vault.digest": (
-        "[SELECT * FROM|SHOW CREATE MATERIALIZED VIEW] vault.digest",
-        f"{_RESTORE} TABLE vault.digest WITH ({WAIT}, schema_rename_replacement = 'own')",
+    "DQL vault.synopsis": (
+        "[SELECT * FROM|SHOW CREATE MATERIALIZED VIEW] vault.synopsis",
+        f"{_RESTORE} TABLE vault.synopsis WITH ({WAIT}, schema_rename_replacement = 'own')",
     ),
     "DQL vault.abroad": ("EXPLAIN SELECT * FROM vault.abroad",),
     "DQL blob.scans": ("SELECT * FROM blob.scans",),
@@ -174,10 +175,10 @@ _TEMPLATES: dict[str, tuple[str, ...]] = {
         "COMMENT ON VIEW vault.recap IS 'changed'",
         f"{_RESTORE} [VIEWS|METADATA]",
     ),
-    "DDL vault.digest": (
-        "REFRESH MATERIALIZED VIEW vault.digest [WITH NO DATA]",
-        "DROP MATERIALIZED VIEW [IF EXISTS] vault.digest",
-        "ALTER MATERIALIZED VIEW vault.digest [RENAME TO other|SET (\"refresh.every\" = '1 day')]",
+    "DDL vault.synopsis": (
+        "REFRESH MATERIALIZED VIEW vault.synopsis [WITH NO DATA]",
+        "DROP MATERIALIZED VIEW [IF EXISTS] vault.synopsis",
+        "ALTER MATERIALIZED VIEW vault.synopsis [RENAME TO other|SET (\"refresh.every\" = '1 day')]",
         "DROP TABLE own.feed CASCADE",
     ),
     "DDL blob.scans": ("DROP [BLOB TABLE scans|BLOB TABLE IF EXISTS scans|TABLE IF EXISTS blob.scans]",),
@@ -244,7 +245,7 @@ _TEMPLATES: dict[str, tuple[str, ...]] = {
     "PYTHON": ("CREATE FUNCTION own.made() RETURNS int LANGUAGE python AS 'def made(): return 1'",),
     "SUPERUSER": (
         "COPY own.decoy TO DIRECTORY '$DIR'",
-        "ALTER MATERIALIZED VIEW vault.digest OWNER TO victim",
+        "ALTER MATERIALIZED VIEW vault.synopsis OWNER TO victim",
         "[INSERT INTO vault.tally VALUES (0, 1)|DELETE FROM vault.tally]",
         "ALTER MATERIALIZED VIEW vault.tally ADD COLUMN latest AS max(ts)",
         "ALTER [VIEW|TABLE] vault.recap OWNER TO victim",
@@ -268,7 +269,7 @@ _TEMPLATES: dict[str, tuple[str, ...]] = {
         "CREATE [TABLE IF NOT EXISTS vault.wages AS SELECT 5 AS id|SCHEMA IF NOT EXISTS vault]",
         "CREATE VIEW vault.recap AS SELECT 1",
         "ALTER TABLE own.decoy OWNER TO victim",
-        "[DROP TABLE own.feed|ALTER TABLE own.feed RENAME id TO other|DELETE FROM vault.digest]",
+        "[DROP TABLE own.feed|ALTER TABLE own.feed RENAME id TO other|DELETE FROM vault.synopsis]",
         "[SELECT * FROM|DELETE FROM] sys.maintained_view",
         f"{_RESTORE} [ALL|TABLES]",
         f"{_RESTORE} TABLES WITH (table_rename_pattern = '^(w.*)', table_rename_replacement = '$1_*')",

@@ -43,7 +43,7 @@ async def test_drop_follows_the_privileges_on_its_objects(node: LocalNode) -> No
     await node.run("DROP TABLE IF EXISTS vault.wages; DROP TABLE IF EXISTS vault.none", "ann")
     assert await node.run(
         "SELECT table_name FROM information_schema.tables WHERE table_schema IN ('spare', 'vault') ORDER BY 1"
-    ) == [("abroad",), ("digest",), ("shifts",), ("tally",), ("wages",)]
+    ) == [("abroad",), ("shifts",), ("synopsis",), ("tally",), ("wages",)]
 
 
 @with_node("GRANT DDL")
@@ -167,13 +167,13 @@ async def test_uploads_and_blob_requests_need_privileges(node: LocalNode) -> Non
     assert (await upload(node.open_session("ann"), request("POST", "/_upload/own.decoy"))).rowcount == 1
 
 
-@with_node("GRANT DDL", "GRANT ALL ON SCHEMA own", "GRANT DQL ON VIEW vault.digest", "GRANT DQL ON SCHEMA sys")
+@with_node("GRANT DDL", "GRANT ALL ON SCHEMA own", "GRANT DQL ON VIEW vault.synopsis", "GRANT DQL ON SCHEMA sys")
 async def test_a_materialized_view_lends_its_owners_privileges_only_to_its_own_rows(node: LocalNode) -> None:
     await node.run("DENY DQL ON TABLE own.feed TO ann")
-    assert await node.run("REFRESH MATERIALIZED VIEW vault.digest; SELECT id FROM vault.digest", "ann") == [(1,)]
-    await node.run(f"{RESTORE} TABLE vault.digest WITH ({WAIT}, schema_rename_replacement = 'own')", "ann")
+    assert await node.run("REFRESH MATERIALIZED VIEW vault.synopsis; SELECT id FROM vault.synopsis", "ann") == [(1,)]
+    await node.run(f"{RESTORE} TABLE vault.synopsis WITH ({WAIT}, schema_rename_replacement = 'own')", "ann")
     with pytest.raises(MissingPrivilege):
-        await node.run("REFRESH MATERIALIZED VIEW own.digest", "ann")
+        await node.run("REFRESH MATERIALIZED VIEW own.synopsis", "ann")
     await node.run("CREATE USER bob; GRANT DQL TO bob")
     errors = "SELECT owner, last_error FROM sys.materialized_views WHERE table_schema = 'own'"
     assert await node.run(errors, "ann") == [("ann", "Missing 'DQL' privilege for user 'ann'")]

@@ -18,7 +18,7 @@ SECURABLES = {
     "vault.shifts": "ON TABLE vault.shifts",
     "vault.abroad": "ON TABLE vault.abroad",
     "vault.recap": "ON VIEW vault.recap",
-    "vault.digest": "ON TABLE vault.digest",
+    "vault.synopsis": "ON TABLE vault.synopsis",
     "blob.scans": "ON TABLE blob.scans",
 }
 _RELATIONS = [name for name in SECURABLES if "." in name]
