@@ -1,4 +1,4 @@
-"""``python -m tests.privileges`` checks random users, then that each statement has an effect if it is allowed."""
+"""``python -m tests.privileges`` checks that each statement has an effect if it is allowed, then random users."""
 
 from __future__ import annotations
 
@@ -50,8 +50,8 @@ async def _run(seeds: range, *, checks_traces: bool) -> int:
     faults = 0
     users = [*FIXED_USERS, *map(draw_user, seeds)]
     scripts = [script for needs, script in STATEMENTS if checks_traces and needs]
-    checks = [(_check_user, user) for user in users]
-    checks += [(_check_trace, script) for script in scripts if not script.startswith(_WITHOUT_TRACE)]
+    checks = [(_check_trace, script) for script in scripts if not script.startswith(_WITHOUT_TRACE)]
+    checks += [(_check_user, user) for user in users]
     for check, subject in checks:
         for fault in await check(subject):
             faults += 1
