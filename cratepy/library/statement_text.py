@@ -7,9 +7,9 @@ import re
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
-#: One token. A quote or a comment that is never closed takes the rest of the text, which the node then refuses.
+#: One token. A quote that is never closed takes the rest of the text, which the node then refuses.
 _TOKEN: Final = re.compile(
-    r"""(?P<comment>--[^\r\n]*|/\*.*?(?:\*/|\Z))
+    r"""(?P<comment>--[^\r\n]*|/\*)
     |[eE]'(?:[^'\\]|\\.|'')*'?
     |(?P<string>'[^']*(?:''[^']*)*')|'.*|"[^"]*"?
     |(?P<tag>\$(?:[^\W\d]\w*)?\$).*?(?:(?P=tag)|\Z)
@@ -18,6 +18,13 @@ _TOKEN: Final = re.compile(
     |\w[\w$]*|\S""",
     re.DOTALL | re.VERBOSE,
 )
+_COMMENT_MARK: Final = re.compile(r"/\*|\*/")
+#: The tokens that a value follows. After any other, ``?`` is the operator that looks for a key in JSON.
+_BEFORE_VALUE: Final = re.compile(
+    r"[^\w)\]}]|select|distinct|where|having|on|by|and|or|not|in|i?like|between|case|when|then|else|from|for|to"
+    r"|limit|offset|returning",
+    re.IGNORECASE,
+)
 _FILE_FUNCTION: Final = re.compile(r"read_(?:csv|json|parquet|file)", re.IGNORECASE)
 _ADDRESS: Final = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*:/")
 
@@ -25,21 +32,31 @@ _ADDRESS: Final = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*:/")
 def number_parameters(statement: str, named: Mapping[str, Any]) -> tuple[str, list[Any]]:
     """Replace each ``:name`` and ``$name`` by ``$n``, and return the values in that order. Raises TypeError."""
     numbers: dict[str, int] = {}
-
-    def replace(token: re.Match[str]) -> str:
-        name = token["name"]
-        if token["position"] and token[0] != "?":
+    pieces, end, before = [], 0, ""
+    for token in _read_tokens(statement):
+        if token["position"] and (token[0] != "?" or _BEFORE_VALUE.fullmatch(before)):
             raise TypeError(f"{token[0]} needs a list or a tuple of parameters. With a dict, write :name")
-        if name is None or (name not in named and statement[token.start() - 1] == "["):  # a slice such as a[:n]
-            return token[0]
-        if name not in named:
+        name = token["name"]
+        if name is not None and name in named:
+            pieces += [statement[end : token.start()], f"${numbers.setdefault(name, len(numbers) + 1)}"]
+            end = token.end()
+        elif name is not None and before != "[":  # a[:n] is a slice
             raise TypeError(f"The parameters have no value for {token[0]}")
-        return f"${numbers.setdefault(name, len(numbers) + 1)}"
+        before = token[0]
+    return "".join(pieces) + statement[end:], [named[name] for name in numbers]
 
-    text = _TOKEN.sub(replace, statement)
-    if named and not numbers and "?" in statement:
-        raise TypeError("? needs a list or a tuple of parameters. With a dict, write :name")
-    return text, [named[name] for name in numbers]
+
+def _read_tokens(statement: str) -> Iterator[re.Match[str]]:
+    """Yield the tokens outside comments, which can be nested."""
+    end = 0
+    while token := _TOKEN.search(statement, end):
+        end, depth = token.end(), int(token[0] == "/*")
+        while depth:
+            if (mark := _COMMENT_MARK.search(statement, end)) is None:
+                return
+            end, depth = mark.end(), depth + (1 if mark[0] == "/*" else -1)
+        if not token["comment"]:
+            yield token
 
 
 def resolve_paths(statement: str) -> str:
@@ -58,7 +75,7 @@ def resolve_paths(statement: str) -> str:
 
 def _find_paths(statement: str) -> Iterator[re.Match[str]]:
     """Yield the string literals that are the first argument of a file function, or an element of it."""
-    tokens = [token for token in _TOKEN.finditer(statement) if not token["comment"]]
+    tokens = list(_read_tokens(statement))
     words = ["", "", *(token[0].lower() for token in tokens), ""]
     is_in_list = False
     for place, token in enumerate(tokens):

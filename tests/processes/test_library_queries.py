@@ -92,6 +92,14 @@ def test_named_parameters_are_found_only_outside_quotes_and_comments(db):
             db.sql(wrong, {"a": 1})
 
 
+def test_a_question_mark_beside_a_dict_is_refused_only_as_a_placeholder(db):
+    assert db.sql("""SELECT 'why?', '{"k": 1}'::jsonb ? 'k' -- so?""", {"a": 1}).rows() == [("why?", True)]
+    assert db.sql("""SELECT /* /* */ :b isn't */ '{"k": 1}'::jsonb ? :a""", {"a": "k"}).rows() == [(True,)]
+    for wrong in ("SELECT :a, ?", "SELECT :a WHERE 1 = ?", "SELECT :a LIMIT ?"):
+        with pytest.raises(TypeError, match="list"):
+            db.sql(wrong, {"a": 1})
+
+
 def test_relative_paths_start_at_the_current_directory(db, tmp_path, monkeypatch):
     (folder := tmp_path / "it's").mkdir()
     for name in "ab":
