@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import glob
 import os
 import re
 from collections.abc import Iterator, Mapping
+from pathlib import PurePath
 from typing import Any, Final
 
 #: One token. A quote that is never closed takes the rest of the text, which the node then refuses.
@@ -26,6 +28,9 @@ _BEFORE_VALUE: Final = re.compile(
     re.IGNORECASE,
 )
 _FILE_FUNCTION: Final = re.compile(r"read_(?:csv|json|parquet|file)", re.IGNORECASE)
+#: The words that end a list of tables, and the functions whose FROM does not begin one.
+_AFTER_TABLES: Final = frozenset({"select", "values", "where", "by", "having", "set", "returning", "then"})
+_FUNCTIONS_WITH_FROM: Final = frozenset({"extract", "overlay", "substring", "trim"})
 _ADDRESS: Final = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*:/")
 
 
@@ -67,20 +72,52 @@ def resolve_paths(statement: str) -> str:
     for token in _find_paths(statement):
         path = token[0][1:-1].replace("''", "'")
         if path and not path.startswith("/") and not _ADDRESS.match(path):
-            absolute = os.path.abspath(os.path.expanduser(path)).replace("'", "''")
+            absolute = _make_absolute(path).replace("'", "''")
             pieces += [statement[end : token.start()], f"'{absolute}'"]
             end = token.end()
     return "".join(pieces) + statement[end:]
+
+
+def _make_absolute(path: str) -> str:
+    """Return an absolute path or pattern, in which only the wildcards of ``path`` itself count."""
+    folder, parts = ".", list(PurePath(path).parts)
+    if os.path.expanduser(path) != path:
+        folder = os.path.expanduser(parts.pop(0))
+    while ".." in parts and os.path.isdir(os.path.join(folder, parts[0])):
+        folder = os.path.join(folder, parts.pop(0))
+    folder = os.path.realpath(folder)  # After a symbolic link, ``..`` is the parent of its target.
+    whole = os.path.join(folder, *parts)
+    return whole if os.path.isfile(whole) else os.path.join(glob.escape(folder), *parts)
+
+
+def _find_table_places(words: list[str]) -> Iterator[int]:
+    """Yield the indexes of the words that stand where a table is named. Elsewhere a function is the user's own."""
+    levels = [("", False)]  # For each open bracket: the word before it, and whether a comma in it separates tables.
+    is_table = False
+    for place, word in enumerate(words[:-1]):
+        before, (opener, is_listing) = words[place - 1], levels[-1]
+        if is_table:
+            yield place
+        if word in ("(", "[", "{"):
+            levels.append((before, is_table))
+        elif word in ("from", "join", "using") and before != "distinct" and opener not in _FUNCTIONS_WITH_FROM:
+            levels[-1], is_table = (opener, True), True
+        elif word not in (".", "lateral") and words[place + 1] != ".":
+            is_table = word == "," and is_listing
+            if word in _AFTER_TABLES:
+                levels[-1] = opener, False
+        if word in (")", "]", "}") and len(levels) > 1:
+            levels.pop()
 
 
 def _find_paths(statement: str) -> Iterator[re.Match[str]]:
     """Yield the string literals that are the first argument of a file function, or an element of it."""
     tokens = list(_read_tokens(statement))
     words = ["", "", *(token[0].lower() for token in tokens), ""]
-    is_in_list = False
+    tables, is_in_list = set(_find_table_places(words)), False
     for place, token in enumerate(tokens):
         earlier, before, word, after = words[place : place + 4]
-        is_first = before == "(" and _FILE_FUNCTION.fullmatch(earlier) is not None
+        is_first = place in tables and before == "(" and _FILE_FUNCTION.fullmatch(earlier) is not None
         if token["string"] and (is_first or (is_in_list and before in ("[", ","))) and after in (",", ")", "]"):
             yield token
         is_in_list = (is_in_list and word not in ("]", "(", ")")) or (is_first and word in ("[", "array"))

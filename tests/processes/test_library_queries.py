@@ -10,6 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 import cratepy
+from cratepy.library.statement_text import resolve_paths
 from harness.processes import polls
 
 ENDLESS = "SELECT n FROM generate_series(1, 9000000000000) AS endless(n)"
@@ -113,6 +114,32 @@ def test_relative_paths_start_at_the_current_directory(db, tmp_path, monkeypatch
     ):
         rows = db.sql(f"SELECT name, 'read_csv(''a.csv'')' FROM {source} ORDER BY 1").rows()
         assert rows == [(name, "read_csv('a.csv')") for name in names]
+
+
+def test_relative_paths_name_the_files_that_open_would_read(db, tmp_path, monkeypatch):
+    for number, name in enumerate(("run [1]", "run 1")):
+        (tmp_path / name / "inner").mkdir(parents=True)
+        (tmp_path / name / "a.csv").write_text(f"name,n\na,{number}\n")
+    (tmp_path / "run [1]/link").symlink_to(tmp_path / "run 1/inner")
+    monkeypatch.chdir(tmp_path / "run [1]")
+    monkeypatch.setenv("HOME", str(tmp_path / "run [1]"))
+    for path, number in {"a.csv": 0, "*.csv": 0, "~/*.csv": 0, "link/../a.csv": 1}.items():
+        assert db.sql(f"SELECT n FROM read_csv('{path}')").rows() == [(number,)], path
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "SELECT read_json('text'), my.read_file('text') FROM doc.read_csv('path') ORDER BY 1, read_json('text')",
+        "SELECT 1 FROM (read_csv('path') a JOIN read_csv('path') b ON f(1, read_json('text'))), read_csv(['path'])",
+        "SELECT trim('x' FROM read_json('text')), a IS DISTINCT FROM read_json('text'), read_json('text')",
+        "SELECT 1 FROM (SELECT 1, read_json('text') FROM t, LATERAL read_csv('path')) s, unnest(read_json('text'))",
+        "MERGE INTO t USING read_csv('path') s ON true WHEN NOT MATCHED THEN INSERT VALUES (1, read_json('text'))",
+    ],
+)
+def test_the_argument_of_a_users_function_is_not_a_path(statement, monkeypatch):
+    monkeypatch.chdir("/")
+    assert resolve_paths(statement) == statement.replace("'path'", "'/path'")
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can become another user")
