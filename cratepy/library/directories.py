@@ -29,7 +29,7 @@ def prepare_cluster(path: Path | None, size: int | None, settings: tuple[str, ..
     """
     if path is None:
         return Cluster(Path(tempfile.mkdtemp(prefix="cratepy-")), size or 1, settings, is_temporary=True)
-    path.mkdir(parents=True, exist_ok=True)
+    path.mkdir(mode=0o700, parents=True, exist_ok=True)
     name, found = _read_record(path) or _create_record(path, size or 1)
     if size not in (None, found):
         raise StartFailed(f"{path} holds a cluster with nodes={found}, so it cannot be opened with nodes={size}")

@@ -10,6 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 import cratepy
+from cratepy.library.directories import prepare_cluster
 from cratepy.library.statement_text import resolve_paths
 from harness.processes import polls
 
@@ -140,6 +141,14 @@ def test_relative_paths_name_the_files_that_open_would_read(db, tmp_path, monkey
 def test_the_argument_of_a_users_function_is_not_a_path(statement, monkeypatch):
     monkeypatch.chdir("/")
     assert resolve_paths(statement) == statement.replace("'path'", "'/path'")
+
+
+def test_a_new_data_directory_is_private_and_an_existing_one_keeps_its_mode(tmp_path):
+    prepare_cluster(path := tmp_path / "data", 1, ())
+    assert path.stat().st_mode & 0o777 == 0o700
+    path.chmod(0o750)
+    prepare_cluster(path, 1, ())
+    assert path.stat().st_mode & 0o777 == 0o750
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can become another user")
