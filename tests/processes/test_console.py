@@ -495,3 +495,27 @@ def test_metrics_have_all_series_and_sql_from_a_link_waits_for_the_user(page, no
     page.get_by_role("textbox", name="SQL query").fill("SELECT count(*) AS n FROM telegraf.cpu WHERE time >= $from")
     press(page, "Draw")
     expect(page.get_by_role("cell")).to_have_text(str(len(HOSTS) * len(shop)))
+
+
+@pytest.fixture
+def create_events(node):
+    """A function that creates the table ``events``, with a row in each second from the start of the shop."""
+
+    def create(columns, *rows):
+        options = 'CLUSTERED INTO 1 SHARDS WITH ("mapping.keep_conflicts" = true)'
+        node.sql(f"CREATE TABLE events (ts TIMESTAMP, {columns}) {options}")
+        for second, row in enumerate(rows):
+            node.sql(f"INSERT INTO events VALUES (?{', ?' * len(row)})", [SHOP_START_MS + 1000 * second, *row])
+
+    yield create
+    node.sql("DROP TABLE IF EXISTS events")
+
+
+def test_explore_follows_new_tables_and_renamed_columns(page, node, create_events):
+    explore(page, node)
+    sees(page, "Metrics in SQL")
+    create_events("weight INTEGER", [7])
+    explore(page, node, schema="doc", table="events")
+    sees(page, "weight=7")
+    node.sql('ALTER TABLE events RENAME COLUMN weight TO "weight [kg]"')
+    sees(page, "weight [kg]=7")

@@ -7,6 +7,7 @@ import { Metrics } from "../explore/metrics.jsx";
 import { RANGES, readRange } from "../explore/queries.js";
 
 const LIVE_MS = 3000;
+const CATALOG_MS = 10_000;
 const MODES = { logs: "Logs", sql: "Metrics in SQL", promql: "PromQL" };
 /** The parts of the state that belong to one table. */
 const OF_TABLE = { time: null, text: null, filter: null, trace: null, limit: null, sql: null };
@@ -18,7 +19,7 @@ async function fetchTables() {
   const rows = await select(
     `SELECT table_schema AS schema, table_name AS name, array_agg({name = column_name, type = data_type,
     position = ordinal_position, generated = is_generated}) AS columns FROM information_schema.columns
-    WHERE column_name NOT LIKE '%[%' AND table_schema <> ALL(?) GROUP BY 1, 2 ORDER BY 1, 2`,
+    WHERE column_name = column_details['name'] AND table_schema <> ALL(?) GROUP BY 1, 2 ORDER BY 1, 2`,
     [SYSTEM_SCHEMAS],
   );
   for (const { columns } of rows) {
@@ -26,6 +27,31 @@ async function fetchTables() {
     for (const column of columns) column.isDerivedTime = isTimestamp(column) && column.generated == "ALWAYS";
   }
   return rows.filter((table) => table.columns.some(isTimestamp));
+}
+
+/** Returns the tables, which agents and users change meanwhile. They are also read when a link names another one. */
+function useCatalog(query) {
+  const [catalog, setCatalog] = useState({});
+  useEffect(() => {
+    let timer, isStopped;
+    async function poll(isFirst) {
+      const next =
+        (isFirst || !document.hidden) &&
+        (await fetchTables().then(
+          (tables) => ({ tables }),
+          (error) => ({ error }),
+        ));
+      if (isStopped) return;
+      if (next) setCatalog((last) => ({ ...last, ...next }));
+      timer = setTimeout(poll, CATALOG_MS);
+    }
+    poll(true);
+    return () => {
+      isStopped = true;
+      clearTimeout(timer);
+    };
+  }, [query.get("schema"), query.get("table")]);
+  return catalog;
 }
 
 function chooseTable(tables, query, mode) {
@@ -51,18 +77,10 @@ const TimeInput = ({ label, ms, onChange }) => (
 );
 
 export function Explore({ query }) {
-  const [{ tables, error }, setCatalog] = useState({});
+  const { tables, error } = useCatalog(query);
   const [round, setRound] = useState(0);
   const isLoading = useRef(false);
   const refresh = () => setRound((last) => last + 1);
-  useEffect(
-    () =>
-      void fetchTables().then(
-        (tables) => setCatalog({ tables }),
-        (error) => setCatalog({ error }),
-      ),
-    [],
-  );
   const range = useMemo(() => readRange(query), [String(query), round]);
   const isLive = query.has("live") && Boolean(range.name);
   useEffect(() => {
@@ -171,7 +189,7 @@ export function Explore({ query }) {
       {mode != "logs" ? (
         <Metrics key={mode} isPromql={mode == "promql"} {...shared} />
       ) : table ? (
-        <Logs key={tables.indexOf(table)} {...shared} />
+        <Logs key={JSON.stringify(table)} {...shared} />
       ) : (
         <p class="quiet">No table has a column of timestamps yet. Send logs from an agent, or import a file.</p>
       )}
