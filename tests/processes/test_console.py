@@ -519,3 +519,22 @@ def test_explore_follows_new_tables_and_renamed_columns(page, node, create_event
     sees(page, "weight=7")
     node.sql('ALTER TABLE events RENAME COLUMN weight TO "weight [kg]"')
     sees(page, "weight [kg]=7")
+
+
+def test_a_click_on_any_value_finds_its_record(page, node, create_events):
+    create_events(
+        "r REAL, o OBJECT AS (seen TIMESTAMPTZ), loose OBJECT(IGNORED), shape GEO_SHAPE",
+        [0.2, {"code": 200}, {"n": 1.5, "mixed": "text"}, None],
+        [0.1, {"code": "timeout", "seen": 0}, {"n": 1, "mixed": True}, "POINT (1 2)"],
+    )
+    explore(page, node, schema="doc", table="events")
+    page.locator(".record summary").first.click()
+    sees(page, "1970-01-01T00:00:00.000Z")
+    expect(page.get_by_role("button", name="Only shape")).to_have_count(0)
+    for field in ("r = 0.1", "o.code = timeout", "loose.n = 1", "loose.mixed = true"):
+        press(page, f"Only {field}")
+        expect(page.locator(".record time")).to_have_text(["2026-01-01 00:00:31.000"])
+        page.locator(".chip").click()
+        expect(page.locator(".record")).to_have_count(2)
+    press(page, "Exclude o.code = timeout")
+    expect(page.locator(".record time")).to_have_text(["2026-01-01 00:00:30.000"])

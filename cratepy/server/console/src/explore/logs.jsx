@@ -2,7 +2,7 @@
 import { useEffect, useMemo, useState } from "preact/hooks";
 import { ExactNumber, select } from "../api.js";
 import { ErrorMessage, LineChart } from "../components.jsx";
-import { formatNumber, formatValue, isTime, plural, quoteName } from "../format.js";
+import { formatNumber, formatValue, isTime, plural, quoteName, TIMESTAMPTZ, typeName } from "../format.js";
 import { chooseStep, countsQuery, quotePath, readFilters, readSearch, recordsQuery } from "./queries.js";
 import { ShownSql, useResult } from "./results.jsx";
 import { Trace } from "./trace.jsx";
@@ -33,6 +33,29 @@ function useIndexedColumns({ schema, name, columns }) {
   return indexed;
 }
 
+/** Returns the names of the types of a table's sub-columns, by their quoted paths. */
+function useKeyTypes({ schema, name }) {
+  const [types, setTypes] = useState(new Map());
+  useEffect(() => {
+    select(
+      `SELECT column_details AS key, data_type AS type FROM information_schema.columns
+      WHERE table_schema = ? AND table_name = ?`,
+      [schema, name],
+    )
+      .catch(() => []) // Filters then compare JSON, which is only slower.
+      .then((rows) => setTypes(new Map(rows.map(({ key, type }) => [quotePath([key.name, ...key.path]), type]))));
+  }, []);
+  return types;
+}
+
+/** Returns true if a sub-column of this type holds the value. An object can also keep values of other types. */
+function fitsKey(value, type) {
+  if (!type || /object|array|json|geo/i.test(type)) return false;
+  const isNumeric = /^(byte|smallint|integer|bigint|real|double|numeric|timestamp|date)/.test(type);
+  const kind = value instanceof ExactNumber ? "number" : typeof value;
+  return kind == (isNumeric ? "number" : type == "boolean" ? type : "string");
+}
+
 /** Splits the HTML of highlight() into texts, of which every second one is a match. It is never parsed as HTML. */
 const splitHighlight = (html) =>
   html.split(/<\/?mark>/).map((part) => part.replace(/&(amp|lt|gt|quot|#39);/g, (entity) => ENTITIES[entity]));
@@ -46,17 +69,25 @@ function splitAtTerms(text, terms) {
 /** Returns each value of a record that is not NULL or an object, with its path. */
 function listFields(path, value, type) {
   if (value == null) return [];
+  if (typeName(type) == "geo_shape") return [{ path, value, type }];
   if (typeof value != "object" || Array.isArray(value) || value instanceof ExactNumber) return [{ path, value, type }];
   return Object.entries(value).flatMap(([key, part]) => listFields([...path, key], part));
 }
 
-function Fields({ fields, onFilter, onTrace }) {
+function Fields({ fields, keyTypes, onFilter, onTrace }) {
   return (
     <dl>
-      {fields.slice(0, FIELDS_MAX).map(({ path, value, type }) => {
+      {fields.slice(0, FIELDS_MAX).map(({ path, value, type: columnType }) => {
+        const keyType = keyTypes.get(quotePath(path));
+        const isJson = path.length > 1 && !fitsKey(value, keyType);
+        const type = columnType ?? (!isJson && /^(timestamp|date)/.test(keyType) ? TIMESTAMPTZ : null);
         const [name, text] = [path.join("."), formatValue(value, type)];
-        const given = value instanceof ExactNumber ? text : value;
-        const canFilter = !Array.isArray(value) && !isTime(type) && text.length <= LINE_CHARS_MAX;
+        // A quoted number gets the type of its column, whereas 0.1 is a double that no real equals.
+        const isQuoted = value instanceof ExactNumber || typeName(type) == "real";
+        const filter = isJson
+          ? { path, value: JSON.stringify(value), isJson }
+          : { path, value: isQuoted ? text : value };
+        const canFilter = (isQuoted || typeof value != "object") && !isTime(type) && text.length <= LINE_CHARS_MAX;
         return (
           <div>
             <dt title={quotePath(path)}>{name}</dt>
@@ -66,14 +97,14 @@ function Fields({ fields, onFilter, onTrace }) {
                   <button
                     title="Show only such records"
                     aria-label={`Only ${name} = ${text}`}
-                    onClick={() => onFilter({ path, value: given })}
+                    onClick={() => onFilter(filter)}
                   >
                     {text || "''"}
                   </button>
                   <button
                     class="action"
                     aria-label={`Exclude ${name} = ${text}`}
-                    onClick={() => onFilter({ path, value: given, isExcluded: true })}
+                    onClick={() => onFilter({ ...filter, isExcluded: true })}
                   >
                     Exclude
                   </button>
@@ -161,6 +192,7 @@ function Histogram({ result, details: { range, step }, onZoom }) {
 
 export function Logs({ table, time, tables, query, range, round, change, onZoom, onLoading }) {
   const indexed = useIndexedColumns(table);
+  const keyTypes = useKeyTypes(table);
   const texts = table.columns.filter(({ type }) => /^(text|character)( varying)?$/.test(type)).map(({ name }) => name);
   const choose = (...names) => names.find((name) => texts.includes(name));
   const text = choose(query.get("text"), ...(indexed ?? []), "body", "message", "msg", "line", "name", ...texts);
@@ -258,6 +290,7 @@ export function Logs({ table, time, tables, query, range, round, change, onZoom,
             types={records.result.col_types}
             source={records.details}
             columns={columns}
+            keyTypes={keyTypes}
             {...actions}
           />
         ))}

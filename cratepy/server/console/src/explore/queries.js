@@ -37,13 +37,13 @@ export function chooseStep({ from, to }, count) {
   return (STEPS_S.find((seconds) => seconds * 1000 >= least) ?? Math.ceil(least / DAY_MS) * 86_400) * 1000;
 }
 
-/** Returns the filters of a URL, each as {path, value, isExcluded}. Those that cannot be read are left out. */
+/** Returns the filters of a URL, each as {path, value, isExcluded, isJson}, except those that cannot be read. */
 export function readFilters(query) {
   return query.getAll("filter").flatMap((text) => {
     try {
-      const { path, value, isExcluded } = JSON.parse(text);
+      const { path, value, isExcluded, isJson } = JSON.parse(text);
       const isValid = path.length > 0 && path.every((key) => typeof key == "string") && typeof value != "object";
-      return isValid ? [{ path, value, isExcluded: Boolean(isExcluded), text }] : [];
+      return isValid ? [{ path, value, isExcluded: Boolean(isExcluded), isJson, text }] : [];
     } catch {
       return [];
     }
@@ -64,14 +64,20 @@ function searchConditions({ text, isIndexed, search }) {
   return [`MATCH(${quoteName(text)}, ${quoteText(terms.join(" "))}) USING ${method}`];
 }
 
+/** With `isJson`, the value is JSON text. That finds the values of an object that no sub-column holds. */
+function filterCondition({ path, value, isExcluded, isJson }) {
+  const operator = isExcluded ? "IS DISTINCT FROM" : "=";
+  if (!isJson) return `${quotePath(path)} ${operator} ${quoteValue(value)}`;
+  const steps = [`${quoteName(path[0])}::jsonb`, ...path.slice(1).map(quoteText)];
+  return `${steps.join(" -> ")} ${operator} ${quoteText(value)}::jsonb`;
+}
+
 function fromAndWhere(source) {
   const { table, time, range, filters } = source;
   const conditions = [
     `${quoteName(time)} >= ${quoteTime(range.from)} AND ${quoteName(time)} < ${quoteTime(range.to)}`,
     ...searchConditions(source),
-    ...filters.map(
-      (one) => `${quotePath(one.path)} ${one.isExcluded ? "IS DISTINCT FROM" : "="} ${quoteValue(one.value)}`,
-    ),
+    ...filters.map(filterCondition),
   ];
   return `FROM ${quoteName(table.schema, table.name)}\nWHERE ${conditions.join("\n  AND ")}`;
 }
