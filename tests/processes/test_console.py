@@ -538,3 +538,21 @@ def test_a_click_on_any_value_finds_its_record(page, node, create_events):
         expect(page.locator(".record")).to_have_count(2)
     press(page, "Exclude o.code = timeout")
     expect(page.locator(".record time")).to_have_text(["2026-01-01 00:00:30.000"])
+
+
+@pytest.mark.parametrize("index", ["", "INDEX USING FULLTEXT"])
+def test_a_search_mixes_phrases_and_words_and_shows_a_late_match(page, node, create_events, index):
+    texts = ("disk full on db", "full disk on db", "disk full -> api", "wordy " * 200 + "needle")
+    create_events(f"message TEXT {index}", *([text] for text in texts))
+    for search, found in {'"disk full" db': texts[0], "->": texts[2], '"on db" "full disk"': texts[1]}.items():
+        explore(page, node, schema="doc", table="events", search=search)
+        expect(page.locator(".record summary > span")).to_have_text([found])
+    explore(page, node, schema="doc", table="events", search="needle")
+    expect(page.locator("mark", has_text="needle")).to_be_in_viewport()
+
+
+def test_a_record_without_a_message_shows_its_values(page, node, create_events):
+    create_events("level TEXT, n INTEGER", ["CRITICAL", 7])
+    explore(page, node, schema="doc", table="events")
+    expect(page.locator(".record summary > span")).to_have_text(["n=7"])
+    assert page.locator(".record b").evaluate("level => level.scrollWidth <= level.clientWidth")

@@ -11,6 +11,7 @@ const BARS_MAX = 120;
 const PAGE_RECORDS = 100;
 const RECORDS_MAX = 1000;
 const LINE_CHARS_MAX = 400;
+const LEAD_CHARS_MAX = 80;
 const FIELD_CHARS_MAX = 20_000;
 const FIELDS_MAX = 500;
 const LEVELS = { error: "#e04b4b", warning: "#c98a00", other: "#2b7de9" };
@@ -63,7 +64,20 @@ const splitHighlight = (html) =>
 /** Splits a text in the same way at the terms of a search. */
 function splitAtTerms(text, terms) {
   const pattern = terms.map((term) => term.replace(/[\\^$.*+?()[\]{}|]/g, "\\$&")).join("|");
-  return terms.length ? text.split(new RegExp(`(${pattern})`, "i")) : [text];
+  return terms.length ? text.split(new RegExp(`(${pattern})`, "i"), LINE_CHARS_MAX) : [text];
+}
+
+/** Cuts split text down to one line that shows its first match. */
+function fitLine([lead, ...others]) {
+  const first = others.length && lead.length > LEAD_CHARS_MAX ? "…" + lead.slice(-LEAD_CHARS_MAX / 2) : lead;
+  const parts = [];
+  let room = LINE_CHARS_MAX;
+  for (const part of [first, ...others]) {
+    if (room <= 0) break;
+    parts.push(part.slice(0, room));
+    room -= part.length;
+  }
+  return parts;
 }
 
 /** Returns each value of a record that is not NULL or an object, with its path. */
@@ -141,8 +155,10 @@ function Record({ row, types, source, columns, ...actions }) {
       .map(({ path, value, type }) => `${path.at(-1)}=${formatValue(value, type)}`)
       .join(" ");
   const marked = row[columns.length];
-  const line = (textOf(source.text) || summarize()).slice(0, LINE_CHARS_MAX);
-  const parts = marked ? splitHighlight(marked) : splitAtTerms(line, readSearch(source.search).terms);
+  // The level and the service have their own places, so the line would only repeat them.
+  const isRepeated = [source.level, source.service].includes(source.text);
+  const line = (!isRepeated && textOf(source.text)) || summarize();
+  const parts = fitLine(marked ? splitHighlight(marked) : splitAtTerms(line, readSearch(source.search).terms));
   return (
     <details class={`record ${classify(textOf(source.level))}`} onToggle={(event) => setOpen(event.target.open)}>
       <summary>

@@ -50,18 +50,30 @@ export function readFilters(query) {
   });
 }
 
-/** Returns what has to be in a text: the phrase between quotation marks, or else each word. */
+/** Returns what has to be in a text: each phrase between quotation marks, and each other word. */
 export function readSearch(search) {
-  const phrase = search.match(/^\s*"(.*\S.*)"\s*$/)?.[1];
-  return { isPhrase: Boolean(phrase), terms: phrase ? [phrase] : search.split(/\s+/).filter(Boolean) };
+  const found = [...search.matchAll(/"(\s*[^"\s][^"]*)"(?!\S)|\S+/g)];
+  const phrases = found.map(([, phrase]) => phrase).filter(Boolean);
+  const words = found.filter(([, phrase]) => !phrase).map(([word]) => word);
+  return { phrases, words, terms: [...phrases, ...words] };
 }
 
-function searchConditions({ text, isIndexed, search }) {
-  const { isPhrase, terms } = readSearch(search);
-  if (!text || !terms.length) return [];
-  if (!isIndexed) return terms.map((term) => `strpos(lower(${quoteName(text)}), lower(${quoteText(term)})) > 0`);
-  const method = isPhrase ? "phrase" : "best_fields WITH (operator = 'and')";
-  return [`MATCH(${quoteName(text)}, ${quoteText(terms.join(" "))}) USING ${method}`];
+/** Returns true if a term is looked up in the index, which does not hold bare punctuation. */
+const usesIndex = ({ isIndexed }, term) => isIndexed && /[\p{L}\p{N}]/u.test(term);
+
+function searchConditions(source) {
+  if (!source.text) return [];
+  const { phrases, words, terms } = readSearch(source.search);
+  const column = quoteName(source.text);
+  const isLookedUp = (term) => usesIndex(source, term);
+  const match = (text, method) => text && `MATCH(${column}, ${quoteText(text)}) USING ${method}`;
+  return [
+    ...phrases.filter(isLookedUp).map((phrase) => match(phrase, "phrase")),
+    match(words.filter(isLookedUp).join(" "), "best_fields WITH (operator = 'and')"),
+    ...terms
+      .filter((term) => !isLookedUp(term))
+      .map((term) => `strpos(lower(${column}), lower(${quoteText(term)})) > 0`),
+  ].filter(Boolean);
 }
 
 /** With `isJson`, the value is JSON text. That finds the values of an object that no sub-column holds. */
@@ -84,7 +96,7 @@ function fromAndWhere(source) {
 
 /** Returns the query of the newest records. After the columns comes the marked text, if an index is searched. */
 export function recordsQuery(source, columns, limit) {
-  const isMarked = source.isIndexed && searchConditions(source).length > 0;
+  const isMarked = readSearch(source.search).terms.some((term) => usesIndex(source, term));
   const items = columns.map((name) => quoteName(name));
   if (isMarked) items.push(`highlight(${quoteName(source.text)}, ${LINE_CHARS})`);
   return `SELECT ${items.join(", ")}\n${fromAndWhere(source)}\nORDER BY ${quoteName(source.time)} DESC LIMIT ${limit}`;
