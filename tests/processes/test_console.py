@@ -556,3 +556,13 @@ def test_a_record_without_a_message_shows_its_values(page, node, create_events):
     explore(page, node, schema="doc", table="events")
     expect(page.locator(".record summary > span")).to_have_text(["n=7"])
     assert page.locator(".record b").evaluate("level => level.scrollWidth <= level.clientWidth")
+
+
+def test_a_range_is_in_utc_and_may_begin_before_1970(page, node, create_events):
+    create_events("n INTEGER")
+    node.sql("INSERT INTO events VALUES ('1969-07-20T20:17:40', 11)")
+    with page.context.browser.new_context(timezone_id="Asia/Kolkata") as context:
+        abroad = context.new_page()
+        explore(abroad, node, schema="doc", table="events", **{"from": "1969-07-20T20:00", "to": "1969-07-20 21:00"})
+        sees(abroad, "1 record ")
+        sees(abroad, "1969-07-20 20:17:40")

@@ -12,6 +12,7 @@ export const RANGES = {
   "30d": 2_592_000,
 };
 const STEPS_S = [1, 2, 5, 10, 15, 30, 60, 120, 300, 600, 900, 1800, 3600, 7200, 10_800, 21_600, 43_200, 86_400];
+export const TIME_MIN_MS = -62_135_596_800_000;
 const TIME_MAX_MS = 253_402_300_799_999;
 export const SPANS_MAX = 2000;
 const LINE_CHARS = 400;
@@ -22,10 +23,13 @@ const quoteTime = (ms) => quoteText(new Date(ms).toISOString());
 const quoteValue = (value) => (typeof value == "boolean" || Number.isFinite(value) ? String(value) : quoteText(value));
 export const quotePath = ([column, ...keys]) => quoteName(column) + keys.map((key) => `[${quoteText(key)}]`).join("");
 
+/** Reads a time in ISO 8601. One without an offset is in UTC, and not in the browser's zone. */
+const parseTime = (text) => Date.parse(text?.replace(/^([\d-]+)[T ]([\d:.]+)$/, "$1T$2Z"));
+
 /** Returns the times that a URL asks for: fixed ones, or a range that ends now. */
 export function readRange(query) {
-  const [from, to] = ["from", "to"].map((name) => Date.parse(query.get(name)));
-  if (from >= 0 && from < to && to <= TIME_MAX_MS) return { from, to };
+  const [from, to] = ["from", "to"].map((name) => parseTime(query.get(name)));
+  if (from >= TIME_MIN_MS && from < to && to <= TIME_MAX_MS) return { from, to };
   const name = Object.hasOwn(RANGES, query.get("range")) ? query.get("range") : "15m";
   const now = Math.ceil(Date.now() / 1000) * 1000;
   return { name, from: now - RANGES[name] * 1000, to: now };

@@ -4,7 +4,7 @@ import { select, SYSTEM_SCHEMAS } from "../api.js";
 import { ErrorMessage } from "../components.jsx";
 import { Logs } from "../explore/logs.jsx";
 import { Metrics } from "../explore/metrics.jsx";
-import { RANGES, readRange } from "../explore/queries.js";
+import { RANGES, readRange, TIME_MIN_MS } from "../explore/queries.js";
 
 const LIVE_MS = 3000;
 const CATALOG_MS = 10_000;
@@ -179,7 +179,7 @@ export function Explore({ query }) {
               ms={range.to}
               onChange={(to) => onZoom(Math.min(range.from, to - 1000), to)}
             />
-            <button onClick={() => onZoom(Math.max(0, range.from - half), range.to + half)}>Zoom out</button>
+            <button onClick={() => onZoom(Math.max(TIME_MIN_MS, range.from - half), range.to + half)}>Zoom out</button>
           </>
         )}
       </div>
