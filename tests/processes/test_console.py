@@ -13,6 +13,7 @@ import pytest
 from axe_playwright_python.base import AXE_SCRIPT, AxeResults
 from playwright.sync_api import expect, sync_playwright
 
+import cratepy
 from harness.processes import Cluster, SqlError
 from harness.shop import HOSTS, TROUBLED_HOST, encode_requests, observe
 from tests import effort
@@ -566,3 +567,13 @@ def test_a_range_is_in_utc_and_may_begin_before_1970(page, node, create_events):
         explore(abroad, node, schema="doc", table="events", **{"from": "1969-07-20T20:00", "to": "1969-07-20 21:00"})
         sees(abroad, "1 record ")
         sees(abroad, "1969-07-20 20:17:40")
+
+
+def test_the_suggested_query_draws_integers_of_each_series_in_any_zone(page, node, create_events):
+    rows = (["used", {"disk": disk}, 1, used] for disk, used in zip("abab", (5, 70, 5, 70), strict=True))
+    create_events("metric TEXT, attributes OBJECT, id INTEGER, used BIGINT", *rows)
+    explore(page, node, mode="sql", schema="doc", table="events")
+    expect(page.locator(".u-label")).to_have_text(["time", "used, disk=a", "used, disk=b"])
+    with cratepy.connect(node.url) as db:
+        db.sql("SET TIME ZONE 'Asia/Kolkata'")
+        assert sorted(row[-1] for row in db.sql(page.locator(".shown-sql pre").text_content())) == [5, 5, 70, 70]

@@ -136,15 +136,25 @@ export const fillRange = (text, { from, to }, step) =>
 /** Returns a first query of a table's numbers, for the user to edit. */
 export function suggestQuery(table, time) {
   const named = (pattern) => table.columns.find(({ name, type }) => pattern.test(`${name} ${type}`))?.name;
-  const value = named(/^value double/) ?? named(/ (double precision|real)$/);
+  // The integers of logs and spans are codes, so those tables are counted.
+  const isEvents = named(/^(body|message|span_id) /);
+  const value =
+    named(/^value double/) ??
+    named(/ (double precision|real|numeric)$/) ??
+    (!isEvents && named(/(?<!^id|_id) (bigint|integer|smallint)$/));
+  const metric = named(/^metric text/);
   const series = [
-    named(/^metric text/),
-    named(/^(tags|labels) object/) ?? named(/^(service|host|device|sensor)\w* text/),
+    metric,
+    named(/^(tags|labels) object/) ?? named(/^(service|host|device|sensor)\w* (text|character varying)$/),
+    ...(metric ? [named(/^attributes object$/), named(/^resource object$/)] : []),
   ];
+  // The user's own time zone must not move the range.
+  const hasNoZone = table.columns.some(({ name, type }) => name == time && type.includes("without"));
+  const [from, to] = ["$from", "$to"].map((end) => (hasNoZone ? `${end} AT TIME ZONE 'UTC'` : end));
   const keys = series.filter(Boolean).map((name) => `${quoteName(name)}, `);
   return (
     `SELECT date_bin($step, ${quoteName(time)}, 0) AS time, ${keys.join("")}${value ? `avg(${quoteName(value)})` : "count(*)"}\n` +
-    `FROM ${quoteName(table.schema, table.name)} WHERE ${quoteName(time)} >= $from AND ${quoteName(time)} < $to\n` +
+    `FROM ${quoteName(table.schema, table.name)} WHERE ${quoteName(time)} >= ${from} AND ${quoteName(time)} < ${to}\n` +
     `GROUP BY ${[1, ...keys.map((_, index) => index + 2)].join(", ")}`
   );
 }
