@@ -14,7 +14,7 @@ from axe_playwright_python.base import AXE_SCRIPT, AxeResults
 from playwright.sync_api import expect, sync_playwright
 
 import cratepy
-from harness.processes import Cluster, SqlError
+from harness.processes import Cluster, SqlError, polls
 from harness.shop import HOSTS, TROUBLED_HOST, encode_requests, observe
 from tests import effort
 from tests.processes.web import request
@@ -577,3 +577,12 @@ def test_the_suggested_query_draws_integers_of_each_series_in_any_zone(page, nod
     with cratepy.connect(node.url) as db:
         db.sql("SET TIME ZONE 'Asia/Kolkata'")
         assert sorted(row[-1] for row in db.sql(page.locator(".shown-sql pre").text_content())) == [5, 5, 70, 70]
+
+
+def test_a_value_without_neighbours_is_drawn(page, node):
+    query = """SELECT $from + n * INTERVAL '1 second', CASE WHEN n = 150 THEN 9 END FROM generate_series(0, 359) g(n)"""
+    explore(page, node, mode="sql", sql=query)
+    press(page, "Draw")
+    has_blue = """canvas => canvas.getContext('2d').getImageData(0, 0, canvas.width, canvas.height).data
+        .some((red, at, all) => at % 4 == 0 && all[at + 2] > red + 150 && all[at + 3] > 200)"""
+    assert any(page.locator("main canvas").evaluate(has_blue) for _ in polls(10, interval_s=0.5))

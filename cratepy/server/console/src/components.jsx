@@ -145,7 +145,11 @@ export function LineChart(props) {
     const style = (index) =>
       barColors
         ? { ...bars, fill: barColors[index] }
-        : { width: names.length > COLORS.length ? 1 : 2, stroke: colors?.[index] ?? colorOf(index) };
+        : {
+            width: names.length > COLORS.length ? 1 : 2,
+            stroke: colors?.[index] ?? colorOf(index),
+            points: { filter: findLonePoints },
+          };
     const series = [{ label: x }, ...names.map((label, index) => ({ label, ...style(index) }))];
     const tzDate = (ms) => uPlot.tzDate(new Date(ms), "Etc/UTC");
     const range = (_, min, max) => latest.current.xRange ?? (isTime && min == max ? [min - 60_000, max] : [min, max]);
@@ -197,6 +201,16 @@ export function LineChart(props) {
       <div ref={container} />
     </figure>
   );
+}
+
+/** Returns the positions of a series' values that no line reaches, or null if all or none of its points are drawn. */
+function findLonePoints(chart, series, areAllDrawn) {
+  if (areAllDrawn) return null;
+  const ys = chart.data[series];
+  const given = [...ys.keys()].filter((position) => ys[position] !== undefined);
+  const isValue = (index) => ys[given[index]] != null;
+  const lone = given.filter((_, index) => isValue(index) && !isValue(index - 1) && !isValue(index + 1));
+  return lone.length ? lone : null;
 }
 
 const formatTick = (value) =>
