@@ -11,6 +11,7 @@ import signal
 import sys
 import tempfile
 import time
+import urllib.request
 from pathlib import Path
 from typing import Final
 from urllib.parse import urlencode
@@ -33,6 +34,8 @@ def main() -> int:
     tours = [arguments.tour] if arguments.tour else TOURS if arguments.check else TOURS[:1]
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     sys.stdout.reconfigure(line_buffering=True)  # type: ignore[union-attr]
+    # The nodes are on this machine, where a proxy from the environment or the system's settings cannot reach them.
+    urllib.request.install_opener(urllib.request.build_opener(urllib.request.ProxyHandler({})))
     DATA_DIRECTORY.mkdir(exist_ok=True)
     try:
         results = [result for tour in tours for result in _run(tour, stays_up=not arguments.check)]
