@@ -101,6 +101,10 @@ def test_the_bundle_is_small_and_built_from_the_current_sources():
     assert sum(path.stat().st_size for path in CONSOLE.glob("static/*.gz")) <= 300_000
 
 
+def test_the_bundle_comes_with_the_licences_of_its_libraries():
+    assert {"preact", "uplot", "@codemirror/view"} <= set((CONSOLE / "static/LICENSES.txt").read_text().splitlines())
+
+
 def test_only_browsers_get_the_page(node):
     assert request(node, "GET", "/", accept="text/html", user_agent="Mozilla/5.0")[1].startswith(b"<!doctype")
     for headers in (

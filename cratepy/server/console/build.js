@@ -13,6 +13,7 @@ const { outputFiles, metafile } = buildSync({
   minify: true,
   write: false,
   metafile: true,
+  preserveSymlinks: true, // The licences are found by paths that begin with node_modules, which may be a link.
   jsx: "automatic",
   jsxImportSource: "preact",
   target: "es2022",
