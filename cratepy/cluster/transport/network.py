@@ -80,8 +80,7 @@ class TcpStream:
 
     def __init__(self, sock: socket.socket) -> None:
         sock.setblocking(False)
-        if _is_tcp(sock):
-            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        _enable_tcp_option(sock, socket.IPPROTO_TCP, socket.TCP_NODELAY)
         self._socket = sock
         self.send = sock.send
         self.sendmsg = sock.sendmsg
@@ -93,7 +92,7 @@ class TcpStream:
         """Enable TCP keepalive, and make the connection fail when data stays unacknowledged for ``timeout_s``."""
         if _is_tcp(self._socket):
             portability.limit_unacknowledged_time(self._socket, timeout_s)
-            self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        _enable_tcp_option(self._socket, socket.SOL_SOCKET, socket.SO_KEEPALIVE)
 
     def close(self) -> None:
         trio.lowlevel.notify_closing(self._socket)
@@ -156,6 +155,13 @@ class TcpNetwork:
         except ValueError as error:  # a malformed host name, such as a..b
             raise socket.gaierror(socket.EAI_NONAME, f"not a host name: {error}") from error
         return TcpStream(socket.socket(fileno=stream.socket.detach()))
+
+
+def _enable_tcp_option(sock: socket.socket, level: int, option: int) -> None:
+    """Enable an option of a TCP connection. macOS refuses that after a reset, which the next read then reports."""
+    if _is_tcp(sock):
+        with contextlib.suppress(OSError):
+            sock.setsockopt(level, option, 1)
 
 
 def _is_tcp(sock: socket.socket) -> bool:
