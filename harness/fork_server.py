@@ -82,6 +82,8 @@ class ForkServers:
 
     def can_start(self, settings: Sequence[str]) -> bool:
         """Return True if a forked node with these settings would be the same as one that is started afresh."""
+        if sys.platform != "linux":  # macOS has no SOCK_SEQPACKET, and its system libraries do not survive a fork.
+            return False
         # The memory limit configures the allocators, which read their options when they are imported.
         return _get_surroundings() == self._surroundings and not any(one.startswith("memory.limit") for one in settings)
 
