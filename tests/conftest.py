@@ -42,6 +42,8 @@ MEMORY_FILE_SYSTEM = "/dev/shm"
 MEMORY_FILE_SYSTEM_BYTES_MIN = 8 << 30
 #: So many consecutive records of the corpus go to the same share, because neighbours often have the same setup.
 RECORDS_PER_SHARE = 50
+#: So many consecutive histories of the rollups' model go to the same share. They alternate between one and three nodes.
+HISTORIES_PER_SHARE = 4
 
 
 @pytest.hookimpl(tryfirst=True)  # before Hypothesis reads its option
@@ -118,7 +120,9 @@ def _is_in_gate(item: pytest.Item, cases: Mapping[str, Iterator[int]]) -> bool:
 
 
 def _hash_for_share(item: pytest.Item) -> int:
-    """Return a number that all tests of a file have in common. Only the records of the corpus are divided further."""
+    """Return a number that all tests of a file have in common. Only the two longest files are divided further."""
+    if item.path.name == "test_rollup_model.py":
+        return item.callspec.indices["seed"] // HISTORIES_PER_SHARE
     if item.path.name == "test_corpus.py" and hasattr(item, "callspec"):
         return item.callspec.indices.get("record", 0) // RECORDS_PER_SHARE
     return zlib.crc32(item.nodeid.partition("::")[0].encode())

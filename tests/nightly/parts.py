@@ -23,6 +23,7 @@ PART_MINUTES_MAX: Final = 40
 
 _TEST_SHARES: Final = 4
 _CORPUS_SHARES: Final = 6
+_ROLLUP_SHARES: Final = 4
 #: The tests that have parts of their own.
 _CLIENTS, _COSTS, _ROLLUP_MODEL = "tests/clients", "tests/costs", "tests/processes/test_rollup_model.py"
 #: The compatibility, the number of nodes and the number of queries of each part of the fuzzer.
@@ -66,7 +67,7 @@ def list_parts(run_seed: int, scale: float = 1.0) -> list[Part]:
     ``scale`` multiplies the counts and time budgets of the parts that have any.
     """
     sizes = _Sizes(run_seed, scale)
-    suites = (_tests, _fuzz, _corpus, _chaos, _stress, _simulations, _storage, _single_suites)
+    suites = (_tests, _fuzz, _corpus, _rollup_model, _chaos, _stress, _simulations, _storage, _single_suites)
     numbered = [(turn, part) for suite in suites for turn, part in enumerate(suite(sizes))]
     return [part for turn, part in sorted(numbered, key=lambda one: (one[1].cores, one[0]))]
 
@@ -126,6 +127,12 @@ def _corpus(sizes: _Sizes) -> Iterator[Part]:
         yield sizes.pytest(f"corpus-{share}", selection, minutes=12, options="--every-way --timeout 1800")
 
 
+def _rollup_model(sizes: _Sizes) -> Iterator[Part]:
+    for share in range(1, _ROLLUP_SHARES + 1):
+        selection = f"{_ROLLUP_MODEL} --share {share}/{_ROLLUP_SHARES}"
+        yield sizes.pytest(f"rollup-model-{share}", selection, minutes=14, cores=1, needs=(_needs_postgres,))
+
+
 def _fuzz(sizes: _Sizes) -> Iterator[Part]:
     """Yield the random queries and expressions, and then the part that adds up what the queries have reached."""
     reports, total = [], 0
@@ -171,7 +178,6 @@ def _storage(sizes: _Sizes) -> Iterator[Part]:
 
 
 def _single_suites(sizes: _Sizes) -> Iterator[Part]:
-    yield sizes.pytest("rollup-model", _ROLLUP_MODEL, minutes=18, cores=1, needs=(_needs_postgres,))
     yield sizes.pytest("costs", _COSTS, minutes=12, cores=1)
     yield sizes.program("privileges", f"tests.privileges --users {sizes.count(200)}", minutes=10, cores=1)
     yield sizes.pytest("clients", _CLIENTS, minutes=8, cores=1)
