@@ -1247,6 +1247,8 @@ ENUM_LABEL_BYTES_MAX: Final = 63
 #: Attributes of a composite type, including nested types, and its depth. Each level doubles the quotes in a value.
 COMPOSITE_ATTRIBUTES_MAX: Final = 1_600
 COMPOSITE_DEPTH_MAX: Final = 6
+#: The time for a function's process to import its libraries. It has a low priority, so a busy machine delays it a lot.
+FUNCTION_START_S: Final = 120.0
 #: For a user-defined function: the time for one batch, the memory of its process, and the size of its result.
 FUNCTION_CALL_S: Final = 10.0
 FUNCTION_MEMORY_BYTES: Final = 512 * MIB

@@ -50,21 +50,21 @@ class _Process:
         """Return True if the process is still running and has not exceeded its lifetime."""
         return time.monotonic() < self.used_until and self._process.poll() is None
 
-    def call(self, request: bytes, check: Check) -> bytes:
+    def call(self, request: bytes, check: Check, *, is_start: bool = False) -> bytes:
         """Send one request and return the reply's payload.
 
         Raises ScriptFailed for an error in the function, and ScriptStopped if it exceeds a limit.
         """
-        deadline, head = time.monotonic() + limits.FUNCTION_CALL_S, bytearray(4)
+        limit_s = limits.FUNCTION_START_S if is_start else limits.FUNCTION_CALL_S
+        deadline, head = time.monotonic() + limit_s, bytearray(4)
 
         def transfer(move: Callable[[memoryview], int], data: bytes | bytearray) -> None:
             rest = memoryview(data)
             while rest:
                 check()
                 if time.monotonic() > deadline:
-                    raise ScriptStopped(
-                        f"it took more than the limit of {limits.FUNCTION_CALL_S:g} s for a batch of rows"
-                    )
+                    purpose = "to start" if is_start else "for a batch of rows"
+                    raise ScriptStopped(f"it took more than the limit of {limit_s:g} s {purpose}")
                 with contextlib.suppress(TimeoutError):
                     if not (count := move(rest)):
                         raise ConnectionResetError
@@ -112,7 +112,8 @@ class ProcessPool:
         try:
             if process is None:
                 process = _Process(definition)
-                process.call(definition, check)
+                process.call(definition, check, is_start=True)
+                process.call(b"load", check)
             try:
                 reply = b"" if request is None else process.call(request, check)
             except ScriptFailed as error:

@@ -1,7 +1,8 @@
 """Runs one user-defined function in a sandboxed process. This program imports nothing from cratepy.
 
-Messages go over standard input and output, each with a four-byte length prefix. The first is the definition and the
-rest are batches of arguments. A reply starts with ``+`` for a result or ``-`` for an error.
+Messages go over standard input and output, each with a four-byte length prefix. The first is the definition, the
+second asks to load it, and the rest are batches of arguments. A reply starts with ``+`` for a result or ``-`` for an
+error.
 
 Before the user's code is loaded, a seccomp(2) filter blocks every system call that computation does not need. From then
 on no file, socket or process can be opened.
@@ -65,11 +66,24 @@ def _confine(definition: dict[str, Any]) -> None:
     rules.load()
 
 
+def _import_libraries(definition: dict[str, Any]) -> None:
+    """Read every file that the function may need, which is impossible once the process is confined."""
+    if definition["language"] != "python":
+        importlib.import_module("quickjs")
+        return
+    import pyarrow as pa
+
+    modules = {name: importlib.import_module(name) for name in _MODULES.split()}
+    pa.array([0]).cast(pa.float64()).to_numpy()  # Loads what Arrow loads at its first use.
+    for zone in ("UTC", *_ZONE_NAME.findall(definition["source"])):  # Arrow reads a zone's file at its first use.
+        with contextlib.suppress(pa.ArrowInvalid):
+            modules["pyarrow.compute"].strftime(pa.array([0], pa.timestamp("s", zone)))
+
+
 def _load_javascript(definition: dict[str, Any]) -> Run:
-    """Confine the process, load a JavaScript function, and return a callable that runs it on a serialized batch."""
+    """Load a JavaScript function, and return a callable that runs it on a serialized batch."""
     import quickjs
 
-    _confine(definition)
     context, name = quickjs.Context(), definition["name"]
     context.eval(definition["source"])
     if context.eval(f"typeof {name}") != "function":
@@ -79,16 +93,10 @@ def _load_javascript(definition: dict[str, Any]) -> Run:
 
 
 def _load_python(definition: dict[str, Any]) -> Run:
-    """Confine the process, load a Python function, and return a callable that runs it on a serialized batch."""
+    """Load a Python function, and return a callable that runs it on a serialized batch."""
     import pyarrow as pa
 
-    modules = {name: importlib.import_module(name) for name in _MODULES.split()}
-    pa.array([0]).cast(pa.float64()).to_numpy()  # Loads what Arrow loads at its first use.
-    for zone in ("UTC", *_ZONE_NAME.findall(definition["source"])):  # Arrow reads a zone's file at its first use.
-        with contextlib.suppress(pa.ArrowInvalid):
-            modules["pyarrow.compute"].strftime(pa.array([0], pa.timestamp("s", zone)))
-    _confine(definition)
-    names: dict[str, Any] = {"pa": pa, "pc": modules["pyarrow.compute"], "np": modules["numpy"]}
+    names: dict[str, Any] = {"pa": pa, "pc": sys.modules["pyarrow.compute"], "np": sys.modules["numpy"]}
     exec(compile(definition["source"], "<source>", "exec"), names)
     function = names.get(definition["name"])
     if not callable(function):
@@ -126,24 +134,26 @@ def _describe_error(error: BaseException) -> str:
 
 
 def main() -> None:
-    """Load the function from the first request on stdin, then answer calls until idle or end of input."""
+    """Confine the process, load the function, and then answer calls until idle or end of input."""
     source, sink = sys.stdin.buffer, os.fdopen(os.dup(1), "wb")
     os.dup2(2, 1)  # Discard whatever the function prints.
     waiting = select.poll()
     waiting.register(source, select.POLLIN)
+    confined_for: dict[str, Any] | None = None
     run: Run | None = None
     idle_ms = None
     while waiting.poll(idle_ms) and (request := source.read(int.from_bytes(source.read(4)))):
         try:
-            if run is None:
+            reply = b"+"
+            if confined_for is None:
                 definition = json.loads(request)
-                run, idle_ms = (
-                    (_load_python if definition["language"] == "python" else _load_javascript)(definition),
-                    definition["life"] * 1000,
-                )
-                reply = b"+"
+                _import_libraries(definition)
+                _confine(definition)
+                confined_for, idle_ms = definition, definition["life"] * 1000
+            elif run is None:
+                run = (_load_python if confined_for["language"] == "python" else _load_javascript)(confined_for)
             else:
-                reply = b"+" + run(request)
+                reply += run(request)
         except Exception as error:
             reply = b"-" + _describe_error(error)[:1000].encode(errors="replace")
         sink.write(len(reply).to_bytes(4) + reply)
