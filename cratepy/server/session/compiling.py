@@ -281,8 +281,10 @@ class Compiler:
         if basis.versions == self._versions:
             return True
         resized = {} if self._row_counts is None else self._row_counts.table_versions
+        level, busy_nodes = self._describe_cluster()
         if (
-            basis.cluster != self._describe_cluster()
+            basis.cluster[0] != level
+            or (basis.cluster[1] != busy_nodes and _has_replicas(basis.reads))
             or max(map(resized.get, basis.reads.tables[0], repeat(0)), default=0) > basis.versions[2]
             or not basis.reads.hold_in(self._cluster.state, ignores_refreshes=basis.follows_refreshes)
         ):
@@ -342,6 +344,11 @@ class Compiler:
             estimates={} if self._row_counts is None else self._row_counts.rows,
             busy_nodes=frozenset() if self._row_counts is None else self._row_counts.busy_nodes,
         )
+
+
+def _has_replicas(reads: StateReads) -> bool:
+    """Return True if a plan may have chosen between copies of a shard, which depends on the busy nodes."""
+    return any(table is not None and table.definition.replicas != "0" for table in reads.tables[1])
 
 
 def _for_state(compiled: CompiledStatement, state: ClusterState) -> CompiledStatement:

@@ -474,3 +474,18 @@ def test_a_plan_is_outdated_by_what_it_would_now_find(text: str, change: str) ->
     assert (
         first.plan != again.plan == node.compile_anew(text, SessionView(search_path=session.settings.search_path)).plan
     )
+
+
+@pytest.mark.parametrize(
+    ("table", "replicated", "compilations"),
+    [("a", "c", 1), ("a", "a", 2), ("b", "c", 1), ("b", "b PARTITION (day = 0)", 2)],
+)
+def test_a_busy_node_outdates_only_the_plans_that_could_avoid_it(table: str, replicated: str, compilations: int):
+    node = Node()
+    node.run(f"ALTER TABLE {table} SET (number_of_replicas = 0)")
+    node.run(f"ALTER TABLE {replicated} SET (number_of_replicas = 1)")
+    session, text = node.connect(), f"SELECT v FROM {table}"
+    trio.run(session.compile, text)
+    node.switch_busy_node()
+    assert trio.run(session.compile, text).plan == node.compile_anew(text, SessionView()).plan
+    assert node.compilations == compilations
