@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 import pyarrow as pa
 import pytest
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
@@ -118,6 +118,7 @@ _objects = st.none() | st.fixed_dictionaries(
 
 @settings(max_examples=60, deadline=None)
 @given(st.lists(_objects, min_size=1, max_size=8))
+@example([{"a": 10**15, "d": 2.0**53}])
 def test_shredding_gives_what_the_subscript_gives(values: list[Any]) -> None:
     leaves = list(subcolumns_of(OBJECT))
     column = json_column(values)
@@ -125,7 +126,11 @@ def test_shredding_gives_what_the_subscript_gives(values: list[Any]) -> None:
         # Compare reprs, so that NaN equals NaN.
         assert repr(from_arrow(array, leaf.type)) == repr([subscript(value, leaf) for value in values])
     if not any(value and "NaN" in value.values() for value in values):
-        one, *others = (make(column, leaves) for make in (_shred_with_arrow, _shred_with_python, _shred_sparse))
+        one, others = _shred_with_python(column, leaves), [_shred_sparse(column, leaves)]
+        try:
+            others.append(_shred_with_arrow(column, leaves))
+        except ValueError:  # Arrow's reader declines if a large double could have been an integer.
+            assert any(abs(value.get("d") or 0) >= 2**53 for value in values if value)
         for other in others:
             assert all(left.equals(right) for left, right in zip(one, other, strict=True))
 
