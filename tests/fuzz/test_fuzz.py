@@ -51,6 +51,7 @@ def test_random_queries_give_the_same_answer_everywhere(fuzzer: Fuzzer, grammar:
     assert fuzzer.counts["answers compared"] > count // 3
 
 
+@pytest.mark.timeout(effort.choose(short=300, long=1_200))
 def test_dashboards_give_the_same_answers_and_take_their_paths(fuzzer: Fuzzer) -> None:
     before, count = fuzzer.count_paths().copy(), effort.choose(short=80, long=1_000)
     assert_no_failures(fuzzer, DASHBOARDS, range(count))
