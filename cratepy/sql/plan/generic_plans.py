@@ -76,6 +76,8 @@ def extract_constants(plan: _Plan, types: Sequence[DataType]) -> tuple[_Plan, li
             return None
         if any(types[one.index] != one.type for one in found):
             raise Unsuitable("a literal is used with several types")
+        if isinstance(node, Call) and _is_comparison(node) and any(map(_is_widened_column, node.arguments)):
+            raise Unsuitable("the size of a literal decides whether a column is cast")
         if isinstance(node, Parameter) or not all(map(_is_computable, subexpressions(node))):
             used.update([node.index] if isinstance(node, Parameter) else ())
             return None
@@ -146,6 +148,12 @@ def _is_computable(node: Expression) -> bool:
 
 def _is_comparison(call: Call) -> bool:
     return call.function in _COMPARISONS or call.function in _LOGIC or call.function.startswith(("op_any", "op_all"))
+
+
+def _is_widened_column(node: Expression) -> bool:
+    """Return True for the cast that a narrow integer column needs only beside a constant that it cannot hold."""
+    is_cast = isinstance(node, Cast) and node.is_implicit and node.type.kind == TypeKind.INTEGER
+    return is_cast and has_columns(node)
 
 
 def _refuse_constant_arguments(expressions: Sequence[Expression]) -> None:

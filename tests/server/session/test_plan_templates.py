@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 import pytest
 import trio
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from cratepy import limits
@@ -384,6 +384,7 @@ FORMS = st.builds(
     view=st.sampled_from(VIEWS),
 )
 @settings(max_examples=effort.choose(short=150, long=1500), deadline=None)
+@example(form="SELECT * FROM m WHERE s = ANY([{}])", literals=[0, 0, 32768, 1], view=VIEWS[0])
 def test_a_reused_plan_equals_the_compiled_plan(form: str, literals: list[object], view: SessionView) -> None:
     compiler = CountingCompiler()
     for literal in literals:
