@@ -193,3 +193,7 @@ def test_strings_are_read_as_in_postgres(postgres):
                 for one in pairs
                 if one[1] != one[2] and not (result == DATE and one[2] != "error" and one[2] > 9 * 10**15)
             ] == [], (template, zone)
+
+
+def test_spaces_may_follow_the_comma_of_a_year():
+    assert compute("to_date", (TEXT, TEXT), DATE, ["1, 970-1-2"], "Y,YYY-MM-DD") == [86_400_000]

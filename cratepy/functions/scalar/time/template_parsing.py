@@ -60,7 +60,7 @@ _KERNEL_KEYWORDS: Final = frozenset(
 )
 _SPACES: Final = re.compile(r"\s*+", re.ASCII)
 _INTEGER: Final = re.compile(r"[+-]?[0-9]++")
-_YEAR_WITH_COMMA: Final = re.compile(r"([0-9]{1,6}),([0-9]{1,3})")
+_YEAR_WITH_COMMA: Final = re.compile(r"([0-9]{1,6}),\s*+([0-9]{1,3})", re.ASCII)
 _SEPARATOR: Final = re.compile(r"[\s!-/:-@\[-`{-~]", re.ASCII)
 
 
