@@ -28,7 +28,7 @@ from typing import Final, NamedTuple, assert_never
 #: The end time of a call whose outcome is unknown. It may still take effect at any time.
 NEVER: Final = math.inf
 #: The value of a row after an unknown write whose value no call has seen.
-_UNSEEN: Final = -1
+_UNSEEN: Final = -(2**63)
 #: The number of configurations after which the search gives up, which takes about a minute.
 CONFIGURATIONS_MAX: Final = 2_000_000
 
@@ -269,6 +269,13 @@ def _with_known_outcomes(calls: Sequence[Call]) -> list[Call]:
                 written.add(value)
             case _:
                 pass
+    # If the value of a compare-and-set was seen, then that call has seen the value that it expected.
+    unknown = (call.operation for call in calls if call.ended == NEVER)
+    replaced = {one.value: one.expected for one in unknown if isinstance(one, CompareAndSet)}
+    for value, ended in list(seen.items()):
+        earlier = replaced.get(value)
+        while earlier is not None and ended < seen.get(earlier, NEVER):
+            seen[earlier], earlier = ended, replaced.get(earlier)
     return [_with_known_outcome(call, seen) if call.ended == NEVER else call for call in calls]
 
 

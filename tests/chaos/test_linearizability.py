@@ -28,6 +28,7 @@ ACCEPTED = {
     "or the new one": [(0, 1, Write(1)), (2, 9, Write(2)), (3, 4, Read(2)), (5, 6, Read(2))],
     "an unknown write is never done": [(0, 1, Write(1)), (2, NEVER, Write(2)), (100, 101, Read(1))],
     "or much later": [(0, 1, Write(1)), (2, NEVER, Write(2)), (100, 101, Read(1)), (200, 201, Read(2))],
+    "only an unknown call saw it": [(0, NEVER, Write(1)), (1, NEVER, CompareAndSet(1, 2)), (2, 3, Read(2))],
     "one of two wins": [(0, 1, Write(1)), (2, 9, CompareAndSet(1, 2)), (3, 8, CompareAndSet(1, 3, False))],
     "an unknown write is why another is refused": [
         (0, 1, Write(1)), (2, NEVER, Write(2)), (3, 4, CompareAndSet(1, 3, False)), (5, 6, Delete(True)),
