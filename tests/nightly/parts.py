@@ -118,13 +118,13 @@ def _tests(sizes: _Sizes) -> Iterator[Part]:
     others = " ".join(f"--ignore {path}" for path in (_CLIENTS, _COSTS, _ROLLUP_MODEL))
     for share in range(1, _TEST_SHARES + 1):
         selection = f"{others} --share {share}/{_TEST_SHARES} -n 3 --dist loadfile --no-loadscope-reorder"
-        yield sizes.pytest(f"tests-{share}", selection, minutes=11)
+        yield sizes.pytest(f"tests-{share}", selection, minutes=13)
 
 
 def _corpus(sizes: _Sizes) -> Iterator[Part]:
     for share in range(1, _CORPUS_SHARES + 1):
         selection = f"tests/corpus/test_corpus.py --share {share}/{_CORPUS_SHARES}"
-        yield sizes.pytest(f"corpus-{share}", selection, minutes=12, options="--every-way --timeout 1800")
+        yield sizes.pytest(f"corpus-{share}", selection, minutes=9, options="--every-way --timeout 1800")
 
 
 def _rollup_model(sizes: _Sizes) -> Iterator[Part]:
@@ -178,8 +178,8 @@ def _storage(sizes: _Sizes) -> Iterator[Part]:
 
 
 def _single_suites(sizes: _Sizes) -> Iterator[Part]:
-    yield sizes.pytest("costs", _COSTS, minutes=12, cores=1)
-    yield sizes.program("privileges", f"tests.privileges --users {sizes.count(200)}", minutes=10, cores=1)
+    yield sizes.pytest("costs", _COSTS, minutes=6, cores=1)
+    yield sizes.program("privileges", f"tests.privileges --users {sizes.count(200)}", minutes=16, cores=1)
     yield sizes.pytest("clients", _CLIENTS, minutes=8, cores=1)
     packages = "tests/packages/installs.py tests/packages/upgrades.py"
     yield sizes.pytest("packages", packages, minutes=8, cores=1, needs=(_needs_history,))
