@@ -2,7 +2,7 @@
 
 import asyncpg
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 from psycopg import errors
 
@@ -16,13 +16,11 @@ TEXTS = st.none() | st.text(' a,"\\(){}\nNUL')
 KEYS = st.tuples(st.floats(allow_nan=False) | st.integers(), st.text(max_size=3), st.lists(st.integers(-11, 11)))
 
 
-@settings(derandomize=True)
 @given(st.lists(KEYS))
 def test_sort_strings_order_like_their_keys(keys):
     assert sorted(keys, key=encode_sort_key) == sorted(keys)
 
 
-@settings(derandomize=True)
 @given(TEXTS, st.lists(TEXTS))
 def test_a_composite_value_round_trips_through_its_text_form(text, texts):
     kind = row_of([TEXT, array_of(TEXT)])

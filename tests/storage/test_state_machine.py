@@ -261,6 +261,6 @@ def _matches(wanted: list[str], text: str | None, kind: str) -> bool:
 
 
 TestSearchMachine = SearchMachine.TestCase
-TestSearchMachine.settings = settings(max_examples=15, stateful_step_count=30, deadline=None, derandomize=True)
+TestSearchMachine.settings = settings(max_examples=15, stateful_step_count=30, deadline=None)
 TestShardMachine = ShardMachine.TestCase
-TestShardMachine.settings = settings(max_examples=40, stateful_step_count=40, deadline=None, derandomize=True)
+TestShardMachine.settings = settings(max_examples=40, stateful_step_count=40, deadline=None)
