@@ -74,7 +74,9 @@ def build_text_index(
         target = directory / segment_name(segment.number)
         entry = write_file(files, target, META, [encode_meta(meta)])
         (stem,) = {path.stem for path in scratch.glob(f"*.{EXTENSIONS[0]}")}
-        (scratch / f"{stem}.store").write_bytes(encode_unused_store())
+        store = scratch / f"{stem}.store"
+        store.unlink()  # Overwriting it would end the process with SIGBUS if a thread of tantivy has it mapped.
+        store.write_bytes(encode_unused_store())
         copied = [_copy(files, scratch / f"{stem}.{kind}", target / f"{PREFIX}{kind}") for kind in EXTENSIONS]
     return (entry, *copied)
 
@@ -93,6 +95,7 @@ def _build(scratch: Path, segment: Segment, fields: Sequence[TextField], check: 
     for field in fields:
         builder.add_text_field(field.source, stored=False, tokenizer_name=field.source, index_option="position")
     index = tantivy.Index(builder.build(), str(scratch))
+    index.config_reader("manual")  # By default, a background thread opens the files of each commit.
     for field, made in zip(fields, analyzers, strict=True):
         index.register_tokenizer(field.source, made.native)
     writer = index.writer(_HEAP_BYTES, num_threads=1)

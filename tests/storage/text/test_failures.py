@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import threading
 from pathlib import Path
@@ -390,3 +391,23 @@ def test_scores_count_deleted_rows_until_they_are_merged_away(tmp_path: Path) ->
     shard.optimize(max_num_segments=1)
     left = {row_id: text for row_id, text in texts.items() if row_id not in ("i0", "i1", "i3")}
     assert dict(found(shard, match("x"), sources=("_id", "_score"))) == pytest.approx(bm25(left, "x"), rel=1e-5)
+
+
+def test_a_build_shortens_no_file_that_tantivy_may_have_mapped(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    build, contents = building._build, {}
+
+    def build_and_open(directory: Path, *arguments: Any) -> Any:
+        meta = build(directory, *arguments)
+        for kind in EXTENSIONS:
+            (path,) = directory.glob(f"*.{kind}")
+            contents[stack.enter_context(path.open("rb"))] = path.read_bytes()
+        return meta
+
+    monkeypatch.setattr(building, "_build", build_and_open)
+    with (
+        contextlib.ExitStack() as stack,
+        contextlib.closing(open_shard(tmp_path / "s", definition=fulltext())) as shard,
+    ):
+        shard.write(insert({"a": (1, "x")}))
+        shard.refresh()
+        assert [file.read() == built for file, built in contents.items()] == [True] * len(EXTENSIONS)
