@@ -34,7 +34,8 @@ async def release_memory_periodically(engine: Engine) -> None:
         if has_changed or (is_due and worked_s - before_s < limits.TRIM_INTERVAL_S * _IDLE_SHARE):
             settled, is_due = memory, has_changed
             for _ in range(1 if has_changed else _IDLE_ROUNDS):
-                await trio.to_thread.run_sync(_trim, engine, abandon_on_cancel=True)
+                # It is not abandoned, because a query of the engine that outlasts the interpreter crashes the process.
+                await trio.to_thread.run_sync(_trim, engine)
                 await trio.sleep(_PURGE_DELAY_S)
 
 
