@@ -42,6 +42,7 @@ MOVED: Final = "moved"
 #: The reason for an unassigned copy that was missing from the cluster state until its node reported it after the
 #: primary was lost.
 FOUND: Final = "found on disk"
+_DISPLACED: Final = "its node is needed for the primary"
 #: After this many failures on one node, a replica is recreated from scratch, on another node if possible.
 _SAME_NODE_ATTEMPTS: Final = 2
 
@@ -248,7 +249,13 @@ def force_primary(routing: ShardRouting, copy: ShardCopy | None, node_id: str, p
 
 
 def _promote(routing: ShardRouting, old: ShardCopy, new: ShardCopy) -> ShardRouting:
-    """Return the routing with the copy ``old`` replaced by ``new``, which becomes the primary under the next term."""
+    """Return the routing with the copy ``old`` replaced by ``new``, which becomes the primary under the next term.
+
+    A replica that was being created on the same node gives way.
+    """
+    for copy in routing.copies:
+        if copy is not old and copy.node_id == new.node_id:
+            routing = fail_copy(routing, copy.allocation_id, term=routing.primary_term, reason=_DISPLACED)
     others = [
         replace(copy, is_primary=False) if copy.is_primary else copy for copy in routing.copies if copy is not old
     ]

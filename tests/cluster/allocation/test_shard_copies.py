@@ -173,7 +173,8 @@ def _check(before: ShardRouting, after: ShardRouting) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("replicas", ["0", "1", "2", "0-all"])
 def test_only_in_sync_copies_become_primary_in_random_histories(replicas: str) -> None:
-    for seed in effort.seeds(short=60, long=180):
+    # With the first seed, the only in-sync copy is on the disk of a node that has been given a new replica.
+    for seed in (93291524, *effort.seeds(short=60, long=180)):
         chance = random.Random(f"{replicas}/{seed}")
         state = table(with_nodes(THREE, *(node(n) for n in "abcd")), replicas)
         for _ in range(80):
