@@ -36,7 +36,7 @@ class Generator:
         #: An HTTP header can put a plain schema on the search path. The views then name their sources without it.
         self.is_on_path = self.random.random() < 0.5
         self.schema = f"awkward{seed}_{'' if self.is_on_path else self.make_relation_name()}"
-        self.owners = [self.make_name(), self.make_name()]
+        self.owners = [f"{self.make_name()}_{seed}" for _ in range(2)]
         self.relations = []
         self.tables = []
 
@@ -355,3 +355,9 @@ def test_views_of_a_missing_owner_are_restored_but_cannot_be_read(cluster, payro
     assert b"FROM payroll.salaries" in again
     payroll.execute("CREATE USER ann; GRANT DQL ON SCHEMA payroll TO ann; REFRESH MATERIALIZED VIEW stored")
     assert bob.execute("SELECT * FROM all_pay, stored").fetchall() == [(100, 100)]
+
+
+def test_a_script_is_split_with_the_comments_that_the_parser_sees(connect):
+    session = connect()
+    assert session.execute("SELECT 1 /* logs/*.txt */, 'a */; SELECT 2 --'").fetchall() == [(1, "a */; SELECT 2 --")]
+    assert session.execute("SELECT 1 /* a /* b */; SELECT 2 */ + 2").fetchall() == [(3,)]

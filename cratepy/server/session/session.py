@@ -122,6 +122,7 @@ from cratepy.server.session.splitting import split_statements
 from cratepy.server.session.temporary_relations import TemporaryRelations
 from cratepy.server.session.transactions import TransactionBlock
 from cratepy.server.session.unrefreshed_writes import UnrefreshedWrites
+from cratepy.sql.parse.parser import is_valid_without_nested_comments
 from cratepy.sql.session_view import SessionView
 from cratepy.types import intervals
 from cratepy.types.data_types import INTERVAL, DataType
@@ -528,6 +529,9 @@ class Session:
             if translated is not None:
                 return translated
         pieces = split_statements(text)
+        unnested = split_statements(text, do_comments_nest=False) if text.count("/*") > 1 else pieces
+        if unnested != pieces and await self._compile_as_job(text, lambda: is_valid_without_nested_comments(text)):
+            return unnested
         if len(pieces) > 1:
             try:
                 await self.services.compiler.check_syntax(text, self._compile_as_job)

@@ -30,13 +30,12 @@ def is_blank(text: str) -> bool:
     return leading[0].count("/*") > 1 and _BLANK.fullmatch(blank_nested_comments(text)) is not None
 
 
-def split_statements(text: str) -> list[tuple[int, str]]:
+def split_statements(text: str, *, do_comments_nest: bool = True) -> list[tuple[int, str]]:
     """Return the non-blank statements of the text as (offset, statement) pairs."""
     if ";" not in text or ";" not in text.rstrip().removesuffix(";"):
         return [] if is_blank(text) else [(0, text)]
     found: list[tuple[int, str]] = []
     start = position = 0
-    do_comments_nest = True
     while (match := _TOKEN.search(text, position)) is not None:
         token = match.group()
         position = match.end()

@@ -41,6 +41,17 @@ def parse(text: str, paths: PlanningScope | None = None) -> list[ParsedStatement
     return [_parse_one_statement(cursor) for cursor in tokenize_statements(blanked)]
 
 
+def is_valid_without_nested_comments(text: str) -> bool:
+    """Return True if :func:`parse` ends each comment of the text at its first ``*/``."""
+    count_text(len(text))
+    try:
+        for cursor in tokenize_statements(text):
+            parse_statement(cursor)
+    except ParsingError:
+        return False
+    return True
+
+
 def parse_to_cursor(text: str) -> Cursor:
     """Parse one stored statement, and return its cursor, on which the grammar has noted where it found names."""
     (cursor,) = tokenize_statements(text)
