@@ -121,6 +121,9 @@ class DashboardChecker:
         self._number, self._changes, self._history = None, 0, []
         self._tables = Tables(number)
         *self._ours, self.writer = self._sessions[kind]
+        # As in PostgreSQL, a prepared statement fails once its columns have other types.
+        for session in self._ours:
+            session.connection.execute("DEALLOCATE ALL", prepare=False)
         self._write_files()
         if self.postgres:
             for statement in self._tables.define(is_ours=False):
