@@ -120,7 +120,9 @@ def _is_in_gate(item: pytest.Item, cases: Mapping[str, Iterator[int]]) -> bool:
 
 
 def _hash_for_share(item: pytest.Item) -> int:
-    """Return a number that all tests of a file have in common. Only the two longest files are divided further."""
+    """Return a number that all tests of a file have in common. Only the longest files are divided further."""
+    if item.path.name == "test_awkward_dumps.py" and "seed" in item.fixturenames:
+        return item.callspec.indices["seed"]
     if item.path.name == "test_rollup_model.py":
         return item.callspec.indices["seed"] // HISTORIES_PER_SHARE
     if item.path.name == "test_corpus.py" and hasattr(item, "callspec"):
