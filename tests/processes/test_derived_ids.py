@@ -40,7 +40,7 @@ def test_ids_of_every_key_type_take_no_space_and_still_find_their_rows(cluster):
     node.sql("REFRESH TABLE keyed")
     written = node.sql("SELECT _id, n FROM keyed ORDER BY n")["rows"]
     node.sql("OPTIMIZE TABLE keyed WITH (max_num_segments = 1)")
-    ((size,),) = node.sql("SELECT size FROM sys.segments WHERE table_name = 'keyed'")["rows"]
+    ((size,),) = node.sql("SELECT size FROM sys.segments WHERE table_name = 'keyed' AND \"primary\"")["rows"]
     assert size < 8 * 2_000
     assert node.sql(fill)["rowcount"] == 0
     node.sql("ALTER TABLE keyed RENAME COLUMN o['host'] TO o['name']")

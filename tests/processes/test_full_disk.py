@@ -6,6 +6,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import random
 import subprocess
 import time
 from collections.abc import Iterator
@@ -55,11 +56,14 @@ def count(node: Node) -> int:
 
 
 def fill_up(node: Node) -> None:
-    """Insert ever smaller rows until none fits on the disk."""
+    """Insert ever smaller rows until none fits on the disk. They are random, so that they stay large in segments."""
+    chance = random.Random(0)
     for size in (200_000, 20_000, 2_000):
         for number in range(10_000):
             try:
-                node.sql("INSERT INTO filled VALUES (?, ?)", [size * 10_000 + number, f"{number}" * (size // 4)])
+                node.sql(
+                    "INSERT INTO filled VALUES (?, ?)", [size * 10_000 + number, chance.randbytes(size // 2).hex()]
+                )
             except SqlError:
                 break
 

@@ -69,7 +69,9 @@ def test_a_statement_keeps_the_job_id_of_its_compilation(cluster: Cluster) -> No
     subqueries = ", ".join(f"(SELECT max(height) + {n} FROM sys.summits WHERE false)" for n in range(300))
     running = Running(lambda: node.sql(f"SELECT 1 AS same_job, nothing FROM (SELECT {subqueries}, 1 AS nothing) s"))
     seen = {wait_running(node, "same_job")}
-    while found := jobs_like(node, "same_job"):
+    for _ in polls(60):
+        if not (found := jobs_like(node, "same_job")):
+            break
         seen.update(found)
     assert running.result() is None
     assert node.sql("SELECT id FROM sys.jobs_log WHERE stmt LIKE 'SELECT 1 AS same_job%'")["rows"] == [[*seen]]

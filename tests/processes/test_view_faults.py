@@ -153,9 +153,11 @@ def test_a_table_and_its_view_from_different_snapshots_count_no_row_twice(node):
     for first, second in itertools.permutations(("raw TABLE p", "late TABLE daily")):
         node.sql("DROP TABLE p CASCADE")
         node.sql(f"RESTORE SNAPSHOT store.{first} WITH ({WAIT})")
-        with pytest.raises(SqlError, match="would count them twice"):
-            node.sql(f"RESTORE SNAPSHOT store.{second} WITH ({WAIT})")
-    node.sql("DROP MATERIALIZED VIEW daily")
+        node.sql(f"RESTORE SNAPSHOT store.{second} WITH ({WAIT})")
+        # The first row is now in the table and among the view's expired rows. The late row is in neither.
+        node.sql("REFRESH MATERIALIZED VIEW daily")
+        assert node.sql("SELECT n, (SELECT count(*) FROM p) FROM daily")["rows"] == [[1, 1]]
+    node.sql("DROP TABLE p CASCADE")
     node.sql(f"RESTORE SNAPSHOT store.late TABLES WITH ({WAIT})")
     assert node.sql("SELECT n FROM daily")["rows"] == [[2]]
     node.sql("DROP TABLE p CASCADE")

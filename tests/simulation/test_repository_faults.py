@@ -24,6 +24,8 @@ from tests.simulation.nodes.world import World
 WAIT = "WITH (wait_for_completion = true)"
 #: Even the short outage makes a snapshot's claim too old to rely on.
 OUTAGE_S = choose(short=100, long=600)
+#: The number of data files in a snapshot of the table ``t``.
+DATA_FILES = 5
 
 
 class _Faults:
@@ -101,7 +103,7 @@ async def _check_rows(node: Process, table: str) -> None:
         assert await fetch(node, f"SELECT id FROM {table} WHERE id = {row}") == [(row,)]
 
 
-@pytest.mark.parametrize("transfers_before", choose(short=[2], long=[0, 2, 6]))
+@pytest.mark.parametrize("transfers_before", choose(short=[2], long=[0, 2, DATA_FILES]))
 def test_a_snapshot_and_a_restore_outlast_an_outage_and_transfer_no_file_twice(transfers_before: int) -> None:
     async def script(world: World, faults: _Faults) -> None:
         node = world.living[0]
@@ -125,6 +127,7 @@ def test_a_snapshot_and_a_restore_outlast_an_outage_and_transfer_no_file_twice(t
         assert not node.cluster.state.restores[restore.id].reason
         await _check_rows(node, "u")
         assert set(faults.transfers.values()) == {1}
+        assert len(_stored(world, "data")) == DATA_FILES
 
     _run(script)
 
