@@ -25,6 +25,8 @@ from tests.simulation.kernel import KernelExplorer
 from tests.simulation.mutants import MUTANTS, Mutant
 from tests.simulation.nodes import history as nodes_history
 from tests.simulation.nodes import mutants as nodes_mutants
+from tests.simulation.nodes.races import RACES
+from tests.simulation.nodes.scenarios import run_scenario
 from tests.simulation.nodes.world import World
 from tests.simulation.trio_host import explore_on_trio
 
@@ -120,6 +122,8 @@ def detect_nodes_mutant(name: str, seeds: int) -> tuple[int | None, str]:
     with nodes_mutants.broken(name) as disk_faults:
         for seed in range(seeds):
             try:
+                if name in RACES:
+                    run_scenario(RACES[name], seed=seed)
                 nodes_history.explore(World(seed, disk_faults=disk_faults), seconds=NODES_S)
             except Exception as error:
                 return seed, repr(cause_of(error))
