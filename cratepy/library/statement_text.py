@@ -9,9 +9,11 @@ from collections.abc import Iterator, Mapping
 from pathlib import PurePath
 from typing import Any, Final
 
-#: One token. A quote that is never closed takes the rest of the text, which the node then refuses.
+from cratepy.nested_comments import blank_nested_comments
+
+#: One token. A quote or a comment that is never closed takes the rest of the text, which the node then refuses.
 _TOKEN: Final = re.compile(
-    r"""(?P<comment>--[^\r\n]*|/\*)
+    r"""(?P<comment>--[^\r\n]*|/\*.*?(?:\*/|\Z))
     |[eE]'(?:[^'\\]|\\.|'')*'?
     |(?P<string>'[^']*(?:''[^']*)*')|'.*|"[^"]*"?
     |(?P<tag>\$(?:[^\W\d]\w*)?\$).*?(?:(?P=tag)|\Z)
@@ -20,7 +22,6 @@ _TOKEN: Final = re.compile(
     |\w[\w$]*|\S""",
     re.DOTALL | re.VERBOSE,
 )
-_COMMENT_MARK: Final = re.compile(r"/\*|\*/")
 #: The tokens that a value follows. After any other, ``?`` is the operator that looks for a key in JSON.
 _BEFORE_VALUE: Final = re.compile(
     r"[^\w)\]}]|select|distinct|where|having|on|by|and|or|not|in|i?like|between|case|when|then|else|from|for|to"
@@ -52,16 +53,8 @@ def number_parameters(statement: str, named: Mapping[str, Any]) -> tuple[str, li
 
 
 def _read_tokens(statement: str) -> Iterator[re.Match[str]]:
-    """Yield the tokens outside comments, which can be nested."""
-    end = 0
-    while token := _TOKEN.search(statement, end):
-        end, depth = token.end(), int(token[0] == "/*")
-        while depth:
-            if (mark := _COMMENT_MARK.search(statement, end)) is None:
-                return
-            end, depth = mark.end(), depth + (1 if mark[0] == "/*" else -1)
-        if not token["comment"]:
-            yield token
+    """Return the tokens outside comments, which can be nested."""
+    return (token for token in _TOKEN.finditer(blank_nested_comments(statement)) if not token["comment"])
 
 
 def resolve_paths(statement: str) -> str:

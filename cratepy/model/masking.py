@@ -12,9 +12,9 @@ from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
 from cratepy import limits
-from cratepy.model.nested_comments import blank_nested_comments
 from cratepy.model.settings.session_settings import DEFINITIONS, MAX_STATEMENT_MEMORY, MAX_STATEMENT_TIME
 from cratepy.model.token_secrets import TOKEN_PREFIX, TOKEN_SECRET
+from cratepy.nested_comments import blank_nested_comments
 
 _STARS: Final = "********"
 MASK: Final = f"'{_STARS}'"

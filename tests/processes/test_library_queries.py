@@ -161,3 +161,7 @@ def test_another_system_user_needs_a_password_and_cannot_join(is_portable, monke
         command = [sys.executable, "-c", STRANGER, *map(str, ports), db.dsn]
         done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
     assert done.stdout.split() == ["401", "200", "refused", "b''"], done.stderr
+
+
+def test_a_named_parameter_may_follow_a_comment_that_holds_a_wildcard(db):
+    assert db.sql("SELECT /* logs/*.txt */ :a /* last */", {"a": 1}).rows() == [(1,)]

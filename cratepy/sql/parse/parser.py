@@ -12,9 +12,9 @@ tokens of its parser generator.
 from __future__ import annotations
 
 from cratepy.errors import ParsingError
-from cratepy.model.nested_comments import blank_nested_comments
 from cratepy.model.plan.compile_budget import count_text
 from cratepy.model.settings.access_paths import AccessPath, PlanningScope, run_path
+from cratepy.nested_comments import blank_nested_comments
 from cratepy.sql.parse.grammar.statements import parse_statement
 from cratepy.sql.parse.literal_rows import scan_insert
 from cratepy.sql.parse.other_systems import explain_syntax_error
