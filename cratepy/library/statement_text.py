@@ -15,7 +15,7 @@ from cratepy.nested_comments import blank_nested_comments
 _TOKEN: Final = re.compile(
     r"""(?P<comment>--[^\r\n]*|/\*.*?(?:\*/|\Z))
     |[eE]'(?:[^'\\]|\\.|'')*'?
-    |(?P<string>'[^']*(?:''[^']*)*')|'.*|"[^"]*"?
+    |(?P<string>'[^']*(?:''[^']*)*')|"[^"]*"|(?P<unclosed>['"].*)
     |(?P<tag>\$(?:[^\W\d]\w*)?\$).*?(?:(?P=tag)|\Z)
     |(?P<position>\?|\$\d+)
     |::|(?:\$|(?<![\w\])'"]):)(?P<name>[^\W\d]\w*)
@@ -53,8 +53,11 @@ def number_parameters(statement: str, named: Mapping[str, Any]) -> tuple[str, li
 
 
 def _read_tokens(statement: str) -> Iterator[re.Match[str]]:
-    """Return the tokens outside comments, which can be nested."""
-    return (token for token in _TOKEN.finditer(blank_nested_comments(statement)) if not token["comment"])
+    """Return the tokens outside comments. Comments nest unless that would leave a quote unclosed."""
+    blanked = blank_nested_comments(statement)
+    if blanked != statement and not any(token["unclosed"] for token in _TOKEN.finditer(blanked)):
+        statement = blanked
+    return (token for token in _TOKEN.finditer(statement) if not token["comment"])
 
 
 def resolve_paths(statement: str) -> str:

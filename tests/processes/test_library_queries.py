@@ -165,3 +165,4 @@ def test_another_system_user_needs_a_password_and_cannot_join(is_portable, monke
 
 def test_a_named_parameter_may_follow_a_comment_that_holds_a_wildcard(db):
     assert db.sql("SELECT /* logs/*.txt */ :a /* last */", {"a": 1}).rows() == [(1,)]
+    assert db.sql("SELECT /* logs/*.txt */ :a, '*/ :a'", {"a": 1}).rows() == [(1, "*/ :a")]

@@ -173,3 +173,18 @@ def test_a_node_that_cannot_start_names_the_setting_or_port(tmp_path, setting, m
     assert done.returncode != 0
     assert message.format(port=port) in done.stdout + done.stderr
     assert "Traceback" not in done.stdout + done.stderr
+
+
+@pytest.mark.parametrize(
+    ("script", "rows"),
+    [
+        ("SELECT 1 /* logs/*.txt */, 'a */; SELECT 2; --'; SELECT 3", [[1, "a */; SELECT 2; --"], [3]]),
+        ("/* a /* b */ SELECT 1; */ SELECT 2; SELECT 3", [[2], [3]]),
+        ("SELECT 1 /* logs/*.txt */, 'a */; SELECT 2; --';\nSELEC 3", []),
+    ],
+)
+def test_no_part_of_a_string_or_a_comment_runs_as_a_statement(shell, script, rows):
+    done = subprocess.run([*shell, "--json", "-c", script], capture_output=True, text=True)
+    assert [json.loads(line)["rows"][0] for line in done.stdout.splitlines()] == rows
+    assert (done.returncode == 0) == bool(rows)
+    assert "Traceback" not in done.stderr

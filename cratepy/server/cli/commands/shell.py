@@ -14,6 +14,7 @@ from typing import Any, Final
 import msgspec
 
 from cratepy import limits
+from cratepy.errors import CrateError
 from cratepy.server.cli.commands.client import NodeClient, RequestFailed
 from cratepy.server.cli.commands.terminal import Progress, print_records, print_table
 from cratepy.server.monitoring.logs import escape_unprintable
@@ -117,7 +118,7 @@ class Shell:
         """Run a backslash command or the statements of a script. Raise EOFError if the command is to quit."""
         match _parse_command(text):
             case None:
-                for _, statement in split_statements(text):
+                for _, statement in split_statements(text, do_comments_nest=_do_comments_nest(text)):
                     self._run_statement(statement)
             case ("\\dt" | "\\d", ""):
                 self._run_statement(_TABLES_QUERY)
@@ -157,6 +158,24 @@ def _parse_command(text: str) -> tuple[str, str] | None:
     return (name, argument.strip()) if name.startswith("\\") else None
 
 
+def _do_comments_nest(text: str) -> bool:
+    """Return True unless nesting comments would split the text in other places than a node does.
+
+    Raise RequestFailed if the places depend on it and the text is invalid in both ways, so that no guess is run.
+    """
+    if text.count("/*") < 2 or split_statements(text) == split_statements(text, do_comments_nest=False):
+        return True
+    from cratepy.sql.parse.parser import is_valid_without_nested_comments, parse
+
+    try:
+        if is_valid_without_nested_comments(text):
+            return False
+        parse(text)
+    except CrateError as error:
+        raise RequestFailed(str(error)) from error
+    return True
+
+
 def _read_lines() -> str:
     """Read one statement without line editing, for when the output is redirected."""
     text = input(_PROMPTS[0])
@@ -171,8 +190,13 @@ def _is_complete(text: str) -> bool:
     The latter holds if an appended word would start a new statement, even a word that closes a quotation.
     """
     words = ("next", "next'", 'next"', "next$$")
+    do_comments_nest = True
+    with contextlib.suppress(RequestFailed):  # More lines may make the text valid.
+        do_comments_nest = _do_comments_nest(text)
     return _parse_command(text) is not None or all(
-        is_blank(last.removesuffix(word)) for word in words for _, last in split_statements(f"{text}\n{word}")[-1:]
+        is_blank(last.removesuffix(word))
+        for word in words
+        for _, last in split_statements(f"{text}\n{word}", do_comments_nest=do_comments_nest)[-1:]
     )
 
 
