@@ -134,7 +134,11 @@ class Generator:
 
     def _subquery(self, operand: Expression) -> str:
         span, step = self._choose(("1m", "3m", "10m")), self._choose(("", "20s", "45s", "1m", "2m"))
-        return f"({operand.text})[{span}250ms:{step}]{self._modifiers()}"
+        modifiers = self._modifiers()
+        # If a subquery is moved so that its first step is that of the query, Prometheus misplaces an "@" inside it.
+        if "@" in operand.text and ("@" in modifiers or "-" in modifiers):
+            modifiers = ""
+        return f"({operand.text})[{span}250ms:{step}]{modifiers}"
 
     def _metric(self) -> tuple[str, Precision]:
         metric = self._choose(("gauge", "gauge", "other", "total", "odd"))

@@ -7,6 +7,7 @@ import math
 import random
 from collections.abc import Callable
 from decimal import Decimal
+from fractions import Fraction
 
 import numpy as np
 import pytest
@@ -41,6 +42,13 @@ _GROUPINGS = {
 }
 
 
+def _round_tie(values: list[float]) -> set[float]:
+    """Return the rounded sum, or both neighbours if it is nearer to their middle than a state's two floats can tell."""
+    if not all(map(math.isfinite, values)):
+        return set()
+    return {float(sum(map(Fraction, values)) * (1 + Fraction(sign, 2**100))) for sign in (-1, 1)}
+
+
 def _label_of(value: float) -> str:
     names = {"nan": "NaN", "inf": "+Inf", "-inf": "-Inf"}
     return names.get(repr(value)) or f"{Decimal(repr(value)).normalize():f}"
@@ -72,6 +80,10 @@ def test_every_aggregation_agrees_with_a_loop(seed: int, monkeypatch: pytest.Mon
             for names, value in compute(key, members).items() if members else ():
                 wanted[names][time] = value
         found = ask(f"{name} {grouping} ({parameter} m)", data, steps, parts=parts)
+        if name == "sum":
+            for (key, time), members in groups.items():
+                if members and found[key][time] in _round_tie([value for _, value in members]):
+                    wanted[key][time] = found[key][time]
         assert_same(found, wanted, tolerance=0 if name == "sum" else 1e-12)
 
     for name, reduce in _REDUCERS.items():

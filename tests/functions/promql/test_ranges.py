@@ -218,3 +218,12 @@ def test_long_work_can_be_stopped(name: str, count: int) -> None:
 def test_another_function_is_refused_by_name() -> None:
     with pytest.raises(UnsupportedFeature, match="mad_over_time"):
         ranges.over_range("mad_over_time", to_samples([]), Steps(0, 1, 1), Context(), range_ms=1)
+
+
+@pytest.mark.parametrize("moved", ["@ 660", "@ end()", "offset -1m", "@ 600 offset -1m"])
+@pytest.mark.parametrize(("fixed", "value"), [("@ 300", 300), ("@ start()", 600), ("@ 300 offset 1m", 240)])
+def test_a_fixed_time_inside_a_moved_subquery_stays_fixed(moved: str, fixed: str, value: int) -> None:
+    """The subquery's first step is that of the query."""
+    data = [({"__name__": "m"}, {seconds * 1000: float(seconds) for seconds in range(0, 900, 10)})]
+    found = ask(f"sum_over_time(max_over_time(m[1m] {fixed})[61s:20s] {moved})", data, Steps(600_000, 60_000, 2))
+    assert found == {(): {600_000: 4 * value, 660_000: 4 * value}}
