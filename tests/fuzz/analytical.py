@@ -59,7 +59,7 @@ class AnalyticalQueries(Queries):
     def _grouping_sets(self, kinds: Sequence[str]) -> tuple[str, Sequence[str]]:
         table, columns = self._table((), 1)
         rows = Scope(columns)
-        keys = tuple(self._key(rows) for _ in range(3))
+        keys = tuple(self._unfoldable_key(rows) for _ in range(3))
         a, b, c = (key for _, key in keys)
         grouping = self.chance.choice(
             (
@@ -77,6 +77,14 @@ class AnalyticalQueries(Queries):
         kind, statistic = self._statistic(rows)
         items = f"{self._values(kinds, scope)}, {a}, grouping({c}, {a}), {statistic}"
         return f"SELECT {items} FROM {table}{where} GROUP BY {grouping}{having}", [*kinds, keys[0][0], "integer", kind]
+
+    def _unfoldable_key(self, rows: Scope) -> tuple[str, str]:
+        """Return a key that is no constant in disguise, whose value PostgreSQL 15 would also use in the totals."""
+        kind, key = self._key(rows)
+        if any(word in key for word in ("COALESCE", "CASE", " AND ", " OR ")):
+            _, column = rows.columns[0]
+            key = f"CASE WHEN {column} IS NULL OR {column} IS NOT NULL THEN {key} END"
+        return kind, key
 
     def _statistic(self, rows: Scope) -> tuple[str, str]:
         """Return the kind and SQL of an ordered-set aggregate or a statistic of pairs."""
