@@ -270,3 +270,24 @@ def test_a_mirror_rejects_rows_of_a_widened_key_until_it_has_the_new_type(tmp_pa
         assert await fetch(node, "SELECT o['k'] FROM t ORDER BY id") == [(1,), (0.5,)]
 
     run_local_script(script, tmp_path)
+
+
+@pytest.mark.parametrize("condition", ["id = 7", "n = 7", "MATCH(m, 'w7')", "MATCH(m, 'w7') ORDER BY _score DESC"])
+def test_rows_that_were_read_before_have_the_wider_type_in_searches(tmp_path: Path, condition: str) -> None:
+    async def script(node: LocalNode) -> None:
+        await node.sql(
+            "CREATE TABLE t (id INT PRIMARY KEY, m TEXT INDEX USING FULLTEXT, o OBJECT) CLUSTERED INTO 1 SHARDS "
+            "WITH (column_policy = 'dynamic', number_of_replicas = 0)"
+        )
+        rows = ", ".join(f"({row}, 'w{row}', {row}, {{k = {row}}})" for row in range(800))
+        await node.sql(f"INSERT INTO t (id, m, n, o) VALUES {rows}")
+        await node.sql("OPTIMIZE TABLE t")
+        query = f"SELECT n, o['k'] FROM t WHERE {condition} LIMIT 2"
+        assert repr(await fetch(node, query)) == "[(7, 7)]"
+        await node.sql("INSERT INTO t (id, n, o) VALUES (-1, 0.5, {k = 0.5})")
+        await node.sql("REFRESH TABLE t")
+        assert repr(await fetch(node, query)) == "[(7.0, 7.0)]"
+        ((document,),) = await fetch(node, f"SELECT _doc FROM t WHERE {condition} LIMIT 2")
+        assert repr(document["n"]) == "7.0"
+
+    run_local_script(script, tmp_path)

@@ -42,7 +42,7 @@ from cratepy.storage.segment.shredding import subcolumn_reader
 from cratepy.storage.segment.stored_blocks import StoredBlock
 from cratepy.storage.segment.wanted_keys import WantedIds, parse_key
 from cratepy.types.arrow import stored_type
-from cratepy.types.data_types import TypeKind, innermost
+from cratepy.types.data_types import TypeKind
 from cratepy.types.temporal import TICKS_PER_DAY
 
 #: Up to this many ids are looked up one by one; more are looked up as a batch.
@@ -227,36 +227,13 @@ def get_rows(
     are found too. Raises StaleRouting for an unknown source.
     """
     rows = _stored_rows(state, ids, sources, layout)
-    if layout.inferred_numerics and not layout.inferred_numerics.isdisjoint(sources):
-        scales = [innermost(layout.types[one]).scale if one in layout.inferred_numerics else None for one in sources]
-        rows = [row and tuple(map(_pad_to_scale, row, scales)) for row in rows]
-    doubles = layout.inferred_doubles
-    if not doubles or doubles.isdisjoint(sources):
+    if not layout.widenings or layout.widenings.keys().isdisjoint(sources):
         return rows
-    # Rows that were written before a column was widened hold integers, and so do the readers that their blocks keep.
-    are_doubles = [source in doubles for source in sources]
+    widenings = list(map(layout.widenings.get, sources))
     return [
-        row
-        and tuple(_as_double(value) if is_double else value for value, is_double in zip(row, are_doubles, strict=True))
+        row and tuple(widen(value) if widen else value for value, widen in zip(row, widenings, strict=True))
         for row in rows
     ]
-
-
-def _pad_to_scale(value: Any, scale: int | None) -> Any:
-    """Append the zeros that a numeric lacks if it was written before its column was widened, also inside lists."""
-    if scale is None or value is None:
-        return value
-    if type(value) is list:
-        return [_pad_to_scale(item, scale) for item in value]
-    whole, _, fraction = value.partition(".")
-    return f"{whole}.{fraction.ljust(scale, '0')}"
-
-
-def _as_double(value: Any) -> Any:
-    """Convert integers to floats, also inside nested lists, and leave other values unchanged."""
-    if type(value) is list:
-        return [_as_double(item) for item in value]
-    return float(value) if type(value) is int else value
 
 
 def _stored_rows(

@@ -326,9 +326,8 @@ class LiveBlock:
         )
         spend_work(_CALL_NS // 4 + cell_ns * len(positions))
         try:
-            return list(
-                map(stored.reader(source, self.layout.type_of(source)), self.stored_positions(positions).tolist())
-            )
+            read = stored.reader(source, self.layout.type_of(source))
+            return self.layout.widen(source, list(map(read, self.stored_positions(positions).tolist())))
         except SegmentDamaged as error:
             raise self.fail_as_corrupt(error) from error
 
@@ -435,7 +434,7 @@ def _documents(live: SearchableSegment, index: int, selection: np.ndarray | None
             array = array if selection is None else array.take(pa.array(selection))
             has_nulls = has_nulls or array.null_count > 0
             names.append(name)
-            values = from_arrow(array, kind := layout.types[source])
+            values = layout.widen(source, from_arrow(array, kind := layout.types[source]))
             columns.append([to_json_value(value, kind) for value in values] if has_time_form(kind) else values)
     rows = block.row_count if selection is None else len(selection)
     cells: Iterator[tuple[Any, ...]] = zip(*columns, strict=True) if columns else iter([()] * rows)

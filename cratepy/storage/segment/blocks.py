@@ -7,7 +7,8 @@ segments both use blocks to answer ``get``.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import partial
 from typing import Any, Final, Protocol
 from weakref import WeakValueDictionary
 
@@ -26,6 +27,7 @@ from cratepy.model.catalog.subcolumns import (
 )
 from cratepy.storage.rows.cells import CellReader, cast_stored_column, cell_reader, read_null
 from cratepy.storage.rows.missing_values import fill_missing, repeat_value, stored_field
+from cratepy.storage.rows.widening import as_double, pad_to_scale
 from cratepy.storage.segment.key_recipes import find_key_recipe
 from cratepy.storage.segment.shredding import shred, subcolumn_reader
 from cratepy.types.arrow import arrow_type
@@ -100,10 +102,11 @@ class _ColumnLayout:
         self.inferred_doubles = _find_inferred_doubles(definition)
         #: The value, in an array of one, that a column has in blocks that lack it. It is NULL for any other source.
         self.missing: Mapping[str, pa.Array] = _find_missing_values(definition)
-        #: The numeric columns whose older rows may have been stored with fewer digits after the point.
-        self.inferred_numerics = frozenset(
-            f"c{one.oid}" for one in definition.columns if one.is_inferred and innermost(one.type).scale
-        )
+        #: The conversions of the columns whose older rows may have integers, or fewer digits after the point.
+        self.widenings: dict[str, Callable[[Any], Any]] = dict.fromkeys(self.inferred_doubles, as_double)
+        for column in definition.columns:
+            if column.is_inferred and (scale := innermost(column.type).scale):
+                self.widenings[f"c{column.oid}"] = partial(pad_to_scale, scale=scale)
         #: The sources for which a column index may be built.
         self.indexed = frozenset(
             source
@@ -129,13 +132,13 @@ class Layout:
         "has_sealed_times",
         "indexed",
         "inferred_doubles",
-        "inferred_numerics",
         "is_sealed",
         "is_synchronous",
         "key_recipe",
         "missing",
         "subcolumns",
         "types",
+        "widenings",
     )
 
     def __init__(self, definition: TableDefinition) -> None:
@@ -155,7 +158,7 @@ class Layout:
         self._shared = shared
         self.subcolumns, self.types, self.columns = shared.subcolumns, shared.types, shared.columns
         self.inferred_doubles, self.indexed, self.missing = shared.inferred_doubles, shared.indexed, shared.missing
-        self.inferred_numerics = shared.inferred_numerics
+        self.widenings = shared.widenings
 
     @property
     def is_compacted(self) -> bool:
@@ -212,6 +215,11 @@ class Layout:
         key = (get_key_column(self.definition, name).source for name in self.definition.primary_key)
         wanted = {*key, *self.sort_sources}
         return {source: leaf for source, leaf in self.subcolumns.items() if leaf.base not in chosen or source in wanted}
+
+    def widen(self, source: str, cells: list[Any]) -> list[Any]:
+        """Return the values of a cell reader in the column's type. Blocks keep their readers when it is widened."""
+        convert = self.widenings.get(source)
+        return cells if convert is None else list(map(convert, cells))
 
     def type_of(self, source: str) -> DataType:
         """Return the SQL type of the column whose storage name is ``source``, such as ``c3``.
@@ -320,7 +328,7 @@ def read_document(block: ReadableBlock, row: int, layout: Layout) -> dict[str, A
     document = {}
     for name, source in layout.columns:
         if (value := column_reader(block, source, layout)(row)) is not None:
-            document[name] = to_document_value(value, layout.types[source])
+            document[name] = to_document_value(layout.widen(source, [value])[0], layout.types[source])
     return document
 
 

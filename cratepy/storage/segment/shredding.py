@@ -60,7 +60,7 @@ _SAMPLE_ROWS: Final = 16
 _DISTINCT_ROWS_MIN: Final = 64
 _DISTINCT_SHARE_MAX: Final = 0.75
 #: Matches a JSON integer that a double may not represent exactly.
-_LONG_INTEGER: Final = r"[:,\[]-?\d{16,}[,\]}]"
+_LONG_INTEGER: Final = r"[:,\[]\s*-?\d{16,}\s*[,\]}]"
 #: The key under which each object is wrapped for Arrow's reader.
 _ROOT: Final = "v"
 

@@ -92,4 +92,5 @@ class Cells:
             return [self._gatherer.docid(ordinal, row) for ordinal, row in self._rows]
         if source in ("_doc", "_raw"):
             return [to_raw_json(read_document(block, position, self._layout)) for block, position in self._positions]
-        return [column_reader(block, source, self._layout)(position) for block, position in self._positions]
+        cells = [column_reader(block, source, self._layout)(position) for block, position in self._positions]
+        return self._layout.widen(source, cells)

@@ -76,9 +76,8 @@ def read_hit_values(
             columns.append([score for score, _ in hits])
             continue
         source = "_id" if source == "_uid" else source
-        columns.append(
-            [(block.readers.get(source) or column_reader(block, source, layout))(row) for block, row in cells]
-        )
+        values = [(block.readers.get(source) or column_reader(block, source, layout))(row) for block, row in cells]
+        columns.append(layout.widen(source, values))
     return list(zip(*columns, strict=True)) if columns else [()] * len(hits)
 
 

@@ -69,7 +69,10 @@ def object_type(*, is_widened: bool = False, has_late_keys: bool = False) -> Dat
 
 
 def define(data_type: DataType, **more: Any) -> TableDefinition:
-    return table([("o", data_type)], **more)
+    """Return a table of one object column. Its key ``w`` is inferred, because only such a key can be widened."""
+    definition = table([("o", data_type)], **more)
+    column = msgspec.structs.replace(definition.columns[0], inferred_keys=(("w",),))
+    return msgspec.structs.replace(definition, columns=(column,))
 
 
 def random_text(rng: random.Random, *, oddness: float) -> str | None:
@@ -214,6 +217,12 @@ def test_splitting_and_searching_give_the_values_of_the_text(seed: int) -> None:
         expected = repr([expected_value(text, leaf) for text in texts])
         assert repr(from_arrow(array, leaf.type)) == expected, leaf.source
         assert repr(from_arrow(shred(column, [leaf])[0], leaf.type)) == expected, leaf.source
+
+
+@pytest.mark.parametrize("text", ['{"d":%d}', '{"d": %d}', '{"d":%d }', '{"d":\t-%d ,"n":1}'])
+def test_an_integer_that_no_double_holds_is_never_rounded(text: str) -> None:
+    leaf = Layout(define(object_type())).subcolumns["c1['d']"]
+    assert shred(pa.array([text % (2**53 + 1)]), [leaf])[0].to_pylist() == [None]
 
 
 def test_ordinary_values_leave_one_shape_and_others_stay_in_it() -> None:
