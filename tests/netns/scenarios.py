@@ -135,6 +135,8 @@ def silent_cuts(path: Path) -> str:
         at_home = {net.home(0, f"t{n}"): f"t{n}" for n in range(3)}
         assert len(at_home) == 3, at_home
         for n, table in at_home.items():
+            # The balancer would otherwise move it when a node returns.
+            net.nodes[n].sql(f"""ALTER TABLE {table} SET ("routing.allocation.require._name" = 'n{n}')""")
             net.nodes[n].sql(f"INSERT INTO {table} (a) VALUES (7)")
             net.nodes[n].sql(f"REFRESH TABLE {table}")
         took: list[float] = []
