@@ -301,7 +301,7 @@ class OutgoingConnection:
                 await self.wire.run_reader(self._on_frame)
                 nursery.cancel_scope.cancel()
         finally:
-            self.wire.close("this node is stopping")
+            self.wire.close("this node no longer needs it")  # The peer was removed, or this node is stopping.
             waiting, self._waiting = self._waiting, {}
             for one in waiting.values():
                 self._deliver(one, outcome.Error(PeerUnavailable(self.peer_id, sent=True)))
