@@ -142,7 +142,7 @@ def test_explain_analyze_names_the_paths_of_a_dashboard_query(client: Client, qu
     for sql in texts[:-1]:
         client.run(sql)
     taken = _assert_same_paths(client, texts[-1])
-    assert (AccessPath.PLAN_TEMPLATES in taken) == (len(set(texts)) > 1)
+    assert (AccessPath.PLAN_TEMPLATES in taken) == (len(set(texts)) > 1), client.logged(texts[-1])
     assert taken - {AccessPath.PLAN_TEMPLATES, AccessPath.OBJECT_PARTS, AccessPath.TABLE_SIZES}, "none at execution"
 
 

@@ -11,7 +11,9 @@ import math
 from collections.abc import Sequence
 from typing import Final
 
+from cratepy import limits
 from cratepy.functions.bounds import compute_bounds
+from cratepy.functions.bucket_boundaries import find_time_bucket
 from cratepy.functions.restrictions import (
     INEQUALITIES,
     AnyOf,
@@ -77,7 +79,7 @@ def estimate_cardinality(relation: Relation, estimates: Estimates) -> float | No
             return _estimate_join(relation, estimates)
         case Aggregation(child=child, keys=keys) if keys:
             below = estimate_cardinality(child, estimates)
-            groups = math.prod(_estimate_distinct(key.expression, child, estimates) or math.inf for key in keys)
+            groups = math.prod(_estimate_key_values(key.expression, child, estimates) or math.inf for key in keys)
             return None if below is None else min(below, groups)
         case _:
             rows = estimates.rows(relation)
@@ -192,6 +194,20 @@ def _term_selectivity(term: Term, relation: Relation, estimates: Estimates) -> f
     else:
         passing = EQUALITY_SELECTIVITY if term.operator in ("op_like", "op_ilike") else DEFAULT_SELECTIVITY
     return max(EQUALITY_SELECTIVITY, 1 - passing) if term.is_negated else passing
+
+
+def _estimate_key_values(key: Expression, relation: Relation, estimates: Estimates) -> float | None:
+    """Estimate the distinct values of a group key, which for a time bucket follow from the range of its column."""
+    # The groups of fewer rows are merged on one node anyway, so their buckets are not worth fetching statistics.
+    if (estimates.rows(relation) or 0) <= limits.GATHERED_GROUPS_MAX or (found := find_time_bucket(key)) is None:
+        return _estimate_distinct(key, relation, estimates)
+    bucketing, _ = found
+    origin = _find_source_column(bucketing.column, relation)
+    known = None if origin is None else _statistics(*origin, estimates)
+    if known is None or known.bounds is None:
+        return None
+    least, most = known.bounds
+    return (most - least) / max(1, bucketing.width) + 1
 
 
 def _estimate_distinct(expression: Expression, relation: Relation, estimates: Estimates) -> float | None:
