@@ -102,12 +102,27 @@ class CountingCompiler:
         try:
             # The notes say whether a template was used.
             compiled = msgspec.structs.replace(self.compile(text, view), path_notes={})
-            return _without_estimates(msgspec.to_builtins(compiled))
+            return _without_estimates(_without_repeated_key(msgspec.to_builtins(compiled)))
         except CrateError as error:
             return type(error), error.message
 
 
 _LISTS = {"in": ["items"], "lit": ["value"], KeyRead.__struct_config__.tag: ["keys"]}
+
+
+def _without_repeated_key(statement: Any) -> Any:
+    """Drop a filter that only repeats the key of a lookup. A template cannot know that two values will be equal."""
+    for phase in statement["plan"].get("phases", ()):
+        relation = phase["relation"]
+        while "child" in relation:
+            relation = relation["child"]
+        match relation:
+            case {"$": "key", "keys": [[key]], "filter": {"function": "op_=", "arguments": [{"name": "id"}, value]}}:
+                if key == value:
+                    relation["filter"] = None
+        if relation.get("filter") is None:
+            relation.pop("filter", None)
+    return statement
 
 
 def _without_estimates(value: Any) -> Any:
@@ -385,6 +400,7 @@ FORMS = st.builds(
 )
 @settings(max_examples=effort.choose(short=150, long=1500), deadline=None)
 @example(form="SELECT * FROM m WHERE s = ANY([{}])", literals=[0, 0, 32768, 1], view=VIEWS[0])
+@example(form="SELECT * FROM seven WHERE id = - {}", literals=[-1, -1, -2, -7], view=VIEWS[0])
 def test_a_reused_plan_equals_the_compiled_plan(form: str, literals: list[object], view: SessionView) -> None:
     compiler = CountingCompiler()
     for literal in literals:
