@@ -79,7 +79,7 @@ class AnalyticalQueries(Queries):
         return f"SELECT {items} FROM {table}{where} GROUP BY {grouping}{having}", [*kinds, keys[0][0], "integer", kind]
 
     def _unfoldable_key(self, rows: Scope) -> tuple[str, str]:
-        """Return a key that is no constant in disguise, whose value PostgreSQL 15 would also use in the totals."""
+        """Return a key that PostgreSQL 15 cannot fold to a constant, which would wrongly not be NULL in the totals."""
         kind, key = self._key(rows)
         if any(word in key for word in ("COALESCE", "CASE", " AND ", " OR ")):
             _, column = rows.columns[0]

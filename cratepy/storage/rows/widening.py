@@ -6,7 +6,7 @@ from typing import Any
 
 
 def pad_to_scale(value: Any, scale: int) -> Any:
-    """Append the zeros that a numeric lacks, also inside lists."""
+    """Pad the text of a numeric, or of each one in a list, with zeros to ``scale`` digits after the point."""
     if value is None:
         return value
     if type(value) is list:

@@ -217,7 +217,7 @@ class Layout:
         return {source: leaf for source, leaf in self.subcolumns.items() if leaf.base not in chosen or source in wanted}
 
     def widen(self, source: str, cells: list[Any]) -> list[Any]:
-        """Return the values of a cell reader in the column's type. Blocks keep their readers when it is widened."""
+        """Convert a column's values to its current type, since rows from before a widening have the earlier one."""
         convert = self.widenings.get(source)
         return cells if convert is None else list(map(convert, cells))
 

@@ -159,9 +159,9 @@ def _parse_command(text: str) -> tuple[str, str] | None:
 
 
 def _do_comments_nest(text: str) -> bool:
-    """Return True unless nesting comments would split the text in other places than a node does.
+    """Return whether block comments must nest for the text to be split into the statements that a node would find.
 
-    Raise RequestFailed if the places depend on it and the text is invalid in both ways, so that no guess is run.
+    Raise RequestFailed if nesting changes the statements and the text is invalid both with and without it.
     """
     if text.count("/*") < 2 or split_statements(text) == split_statements(text, do_comments_nest=False):
         return True
