@@ -12,7 +12,8 @@ from collections.abc import Callable, Iterable, Sequence
 from enum import StrEnum, auto
 from itertools import compress, islice, repeat
 from operator import mod, not_
-from typing import Final, Generic, TypeVar
+from typing import Any, Final, Generic, TypeVar
+from weakref import WeakSet
 from zlib import crc32
 
 from cratepy import limits
@@ -79,6 +80,7 @@ class _Entry(Generic[_V]):
     version: object
     size: int
     is_used: bool = False
+    idle_sweeps: int = 0
 
 
 class _CountedCache:
@@ -100,11 +102,14 @@ class _CountedCache:
 class Cache(_CountedCache, Generic[_K, _V]):
     """A cache whose entries' sizes add up to at most ``size_limit``, in the unit of its name. Any thread may use it."""
 
-    __slots__ = ("_entries",)
+    __slots__ = ("__weakref__", "_entries")
 
     def __init__(self, name: CacheName, size_limit: int) -> None:
         super().__init__(name, size_limit)
         self._entries: OrderedDict[_K, _Entry[_V]] = OrderedDict()
+        if name is CacheName.PLAN_DETAILS:
+            with _SWEPT_LOCK:
+                _SWEPT.add(self)
 
     def get(self, key: _K, version: object = None) -> _V | None:
         """Return the value of a key, or None if there is none or it was stored with another version."""
@@ -153,7 +158,7 @@ class Cache(_CountedCache, Generic[_K, _V]):
             while self.size + size > self.size_limit:
                 oldest_key, oldest = next(iter(entries.items()))
                 if oldest.is_used and chances:
-                    oldest.is_used, chances = False, chances - 1
+                    oldest.is_used, oldest.idle_sweeps, chances = False, 0, chances - 1
                     entries.move_to_end(oldest_key)
                 else:
                     del entries[oldest_key]
@@ -174,9 +179,32 @@ class Cache(_CountedCache, Generic[_K, _V]):
         with self._lock:
             self._grow(-sum(self._entries.pop(key).size for key in list(filter(is_dead, self._entries))))
 
+    def sweep(self) -> None:
+        """Remove the entries that ``CACHE_IDLE_SWEEPS_MAX`` sweeps in a row have found unused."""
+        with self._lock:
+            entries = list(self._entries.items())
+        # The entries are freed one at a time and outside the lock, so that the event loop can run in between.
+        while entries:
+            key, entry = entries.pop()
+            entry.is_used, entry.idle_sweeps = False, 0 if entry.is_used else entry.idle_sweeps + 1
+            if entry.idle_sweeps >= limits.CACHE_IDLE_SWEEPS_MAX:
+                self.remove(key)
+
     def _grow(self, size: int) -> None:
         self.size += size
         self._counters.size += size
+
+
+_SWEPT: Final = WeakSet[Cache[Any, Any]]()
+_SWEPT_LOCK: Final = threading.Lock()
+
+
+def sweep_plan_details() -> None:
+    """Sweep all caches of plan details. Their entries keep their plans alive, even those that can never run again."""
+    with _SWEPT_LOCK:
+        swept = list(_SWEPT)
+    for cache in swept:
+        cache.sweep()
 
 
 class BulkCache(_CountedCache):

@@ -68,6 +68,8 @@ MERGED_EXPRESSION_DEPTH_MAX: Final = 32
 PARAMETERS_MAX: Final = 65_535
 #: The recently used entries that a full cache passes over to make room for one, which bounds the time that it takes.
 CACHE_SECOND_CHANCES_MAX: Final = 256
+#: The details of a plan are dropped when this many sweeps in a row find them unused, which takes ten minutes.
+CACHE_IDLE_SWEEPS_MAX: Final = 30
 #: A full BulkCache admits one in this many new entries, and makes room by evicting its entries divided by this.
 BULK_CACHE_ADMISSION_STEP: Final = 8
 BULK_CACHE_EVICTED_FRACTION: Final = 128
@@ -1488,6 +1490,8 @@ OPERATION_MEMORY_BYTES_MIN: Final = 1 * MIB
 #: How often a node checks its memory use, and the change after which it returns free memory to the system.
 TRIM_INTERVAL_S: Final = 2.0
 TRIM_CHANGE_BYTES: Final = 96 * MIB
+#: How often a node sweeps its caches and returns free memory, whatever its load.
+SWEEP_INTERVAL_S: Final = 20.0
 #: A node with at most this much memory returns freed memory immediately, which slows large aggregations and joins.
 TIGHT_MEMORY_BYTES: Final = 4_096 * MIB
 #: Statements for which a node keeps EXPLAIN ANALYZE metrics.

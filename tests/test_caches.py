@@ -37,6 +37,22 @@ def test_the_oldest_entry_goes_unless_it_was_used(counters: CacheCounters) -> No
     assert counters == CacheCounters(hits=1, misses=1, evictions=2, size=3, size_limit=3)
 
 
+def test_sweeps_drop_only_the_plan_details_that_stay_unused():
+    details, other = Cache[str, int](CacheName.PLAN_DETAILS, 9), Cache[str, int](NAME, 9)
+    for key in "abc":
+        details.put(key, 1, size=2)
+        other.put(key, 1)
+    for _ in range(limits.CACHE_IDLE_SWEEPS_MAX - 1):
+        caches.sweep_plan_details()
+    assert _keys(details) == "abc"
+    details.get("b")
+    for _ in range(limits.CACHE_IDLE_SWEEPS_MAX):
+        caches.sweep_plan_details()
+        assert (_keys(details), details.size) == ("b", 2)
+    caches.sweep_plan_details()
+    assert (_keys(details), _keys(other)) == ("", "abc")
+
+
 def test_a_new_entry_is_kept_when_all_others_were_used(monkeypatch: pytest.MonkeyPatch) -> None:
     for chances, expected in (3, "bcd"), (1, "acd"):
         monkeypatch.setattr(limits, "CACHE_SECOND_CHANCES_MAX", chances)

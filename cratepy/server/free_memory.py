@@ -10,6 +10,7 @@ from typing import Final
 import trio
 
 from cratepy import limits, machine
+from cratepy.caches import sweep_plan_details
 from cratepy.execution.engine.engine import Engine
 from cratepy.types.memory_checks import release_free_memory
 
@@ -37,6 +38,21 @@ async def release_memory_periodically(engine: Engine) -> None:
                 # It is not abandoned, because a query of the engine that outlasts the interpreter crashes the process.
                 await trio.to_thread.run_sync(_trim, engine)
                 await trio.sleep(_PURGE_DELAY_S)
+
+
+async def sweep_periodically() -> None:
+    """Release what collects under a steady load, where memory changes slowly and the node is never idle.
+
+    The engine keeps its free memory, which the next statement needs. Runs until cancelled.
+    """
+    while True:
+        await trio.sleep(limits.SWEEP_INTERVAL_S)
+        await trio.to_thread.run_sync(_sweep)
+
+
+def _sweep() -> None:
+    sweep_plan_details()
+    release_free_memory()
 
 
 def _trim(engine: Engine) -> None:

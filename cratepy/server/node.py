@@ -50,7 +50,7 @@ from cratepy.server.auth.authentication import Authenticator
 from cratepy.server.auth.client_tls import ClientCertificates, ClientTls
 from cratepy.server.auth.first_user import create_first_user, read_first_user
 from cratepy.server.auth.host_based import Rule, get_exposure_warning, read_rules
-from cratepy.server.free_memory import release_memory_periodically
+from cratepy.server.free_memory import release_memory_periodically, sweep_periodically
 from cratepy.server.http.listener import HttpServer
 from cratepy.server.monitoring.metrics import MachineMetrics, Metrics
 from cratepy.server.monitoring.slow_statements import log_if_slow
@@ -395,6 +395,7 @@ class _Node:
         nursery.start_soon(self._metrics.watch_event_loop)
         nursery.start_soon(self._execution.load_history.run)
         nursery.start_soon(release_memory_periodically, self._statements.engine)
+        nursery.start_soon(sweep_periodically)
         nursery.start_soon(self._preload_engine)
         nursery.start_soon(RetentionSchedule(self._cluster, services, self._statements.views).run)
         nursery.start_soon(self._statements.backups.run)
