@@ -18,7 +18,8 @@ HISTORY_MS: Final = 15 * 60_000
 #: The most ticks in one request, and the most that are remembered, which are those of an hour.
 _SENT_TICKS_MAX: Final = 150
 _KEPT_TICKS_MAX: Final = 1800
-_ATTEMPTS_MAX: Final = 60
+#: How often a request is offered to every node, and the pause after all of them have refused it.
+_ROUNDS_MAX: Final = 60
 _RETRY_S: Final = 0.5
 _TIMEOUT_S: Final = 60
 
@@ -29,6 +30,7 @@ class Agents(threading.Thread):
     def __init__(self, nodes: Sequence[Node]) -> None:
         super().__init__(daemon=True)
         self._urls = itertools.cycle([node.url for node in nodes])
+        self._node_count = len(nodes)
         self._changed = threading.Condition()
         self._acknowledged: deque[Tick] = deque(maxlen=_KEPT_TICKS_MAX)
         self._is_stopped = threading.Event()
@@ -63,12 +65,12 @@ class Agents(threading.Thread):
         headers = {"Content-Type": request.content_type}
         if request.content_type.endswith("protobuf"):
             headers["Content-Encoding"] = "snappy"
-        for attempts_left in reversed(range(_ATTEMPTS_MAX)):
+        for attempts_left in reversed(range(_ROUNDS_MAX * self._node_count)):
             try:
                 sent = urllib.request.Request(next(self._urls) + request.path, request.body, headers)
                 urllib.request.urlopen(sent, timeout=_TIMEOUT_S).close()
             except (OSError, http.client.HTTPException):
-                if not attempts_left or self._is_stopped.wait(_RETRY_S):
+                if not attempts_left or self._is_stopped.wait(0 if attempts_left % self._node_count else _RETRY_S):
                     raise
                 self.retries += 1
             else:

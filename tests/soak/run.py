@@ -1,6 +1,7 @@
 """The schedule of the soak. All its periods are fractions of its length, so that a short run does the same."""
 
 import contextlib
+import socket
 import time
 from dataclasses import dataclass
 
@@ -12,6 +13,8 @@ from tests.stress.nodes import WatchedNode
 
 _STEPS = 60
 _FINDINGS_MAX = 20
+#: In a run of an hour, the longer outages last until the node's replicas have been allocated elsewhere.
+_OUTAGE_STEPS = (1.5, 0.5, 1.5)
 
 
 @dataclass
@@ -40,7 +43,8 @@ def run_soak(directory, *, seconds, kills=6, report=lambda line: None):
                 others = [node for node in cluster.nodes if node is not survivor]
                 victim = others[killed % 2]
                 report(f"killing {victim.name}" + (", the master" if victim is cluster.master() else ""))
-                findings.extend(_kill_and_restart(cluster, victim, survivor, senders, absent, seconds / _STEPS / 2))
+                outage_s = _OUTAGE_STEPS[killed % len(_OUTAGE_STEPS)] * seconds / _STEPS
+                findings.extend(_kill_and_restart(cluster, victim, survivor, senders, absent, outage_s))
                 killed += 1
             time.sleep(seconds / _STEPS - (time.monotonic() - started) % (seconds / _STEPS))
             findings.extend(_check(survivor, senders, retention_s))
@@ -71,11 +75,23 @@ def _kill_and_restart(cluster, victim, survivor, senders, absent, outage_s):
     if failure := victim.find_failure():
         yield failure
     victim.kill()
-    senders.wait_until((time.time() + outage_s) * 1000)
+    with _reserving_ports(victim):
+        senders.wait_until((time.time() + outage_s) * 1000)
     victim.start()
     cluster.wait_ready()
     survivor.wait_for_copies(300)
     absent.remove(victim.name)
+
+
+@contextlib.contextmanager
+def _reserving_ports(node):
+    """Keep the kernel from giving a stopped node's ports to another process. Connections to them are still refused."""
+    with contextlib.ExitStack() as stack:
+        for port in (node.http_port, node.psql_port, node.transport_port):
+            holder = stack.enter_context(socket.socket())
+            holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            holder.bind((node.host, port))
+        yield
 
 
 def _check(node, senders, retention_s):
