@@ -15,11 +15,22 @@ from cratepy.library.statement_text import resolve_paths
 from harness.processes import polls
 
 ENDLESS = "SELECT n FROM generate_series(1, 9000000000000) AS endless(n)"
-#: Becomes another user, and prints the statuses of two logins and whether the transport port stays open.
+#: Greets the transport port, becomes another user, tries three logins, and greets the port again.
 STRANGER = """
 import base64, encodings.idna, http.client, os, socket, sys
-import psycopg
+import msgspec, psycopg
+from cratepy.protocols.node.frames import Kind, encode_header
+from cratepy.protocols.node.messages import Hello
 http_port, transport_port, dsn = int(sys.argv[1]), int(sys.argv[2]), sys.argv[3]
+def greet():
+    hello = msgspec.msgpack.encode(Hello(cluster_name="other", node_id="n", ephemeral_id="e"))
+    with socket.create_connection(("127.0.0.1", transport_port)) as peer:
+        try:
+            peer.sendall(encode_header(Kind.HELLO, 0, hello) + hello)
+            return "answered" if peer.recv(1) else "closed"
+        except ConnectionError:
+            return "closed"
+print(greet())
 os.setuid(65534)
 for login in (b"crate:", b"guest:secret"):
     connection = http.client.HTTPConnection("127.0.0.1", http_port)
@@ -29,7 +40,7 @@ try:
     psycopg.connect(dsn, password="none", sslmode="disable")
 except psycopg.OperationalError as error:
     print("refused" if "authentication failed" in str(error) else error)
-print(socket.create_connection(("127.0.0.1", transport_port), timeout=4).recv(1))
+print(greet())
 """
 
 
@@ -160,7 +171,7 @@ def test_another_system_user_needs_a_password_and_cannot_join(is_portable, monke
         [ports] = db.sql("SELECT port['http'], port['transport'] FROM sys.nodes")
         command = [sys.executable, "-c", STRANGER, *map(str, ports), db.dsn]
         done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
-    assert done.stdout.split() == ["401", "200", "refused", "b''"], done.stderr
+    assert done.stdout.split() == ["answered", "401", "200", "refused", "closed"], done.stderr
 
 
 def test_a_named_parameter_may_follow_a_comment_that_holds_a_wildcard(db):

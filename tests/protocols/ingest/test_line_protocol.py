@@ -172,6 +172,7 @@ def random_body(chance: random.Random) -> bytes:
     return bytes(body)
 
 
+@pytest.mark.timeout(effort.choose(short=300, long=1200))
 def test_random_bodies_give_the_points_and_bad_lines_of_the_reference() -> None:
     good = bad = 0
     for seed in map(effort.seed, range(BODIES)):
