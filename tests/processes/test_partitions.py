@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from harness.processes import Cluster, Node, SqlError, polls
-from tests.processes.waiting import wait_until_green
+from tests.processes.waiting import wait_for, wait_until_green
 
 WRITERS = 6
 #: The rows per writer and partition. One writer starts the next partition while others still write to this one.
@@ -119,15 +119,16 @@ def test_each_partition_has_settings_replicas_and_shards_of_its_own(cluster: Clu
             other.sql("INSERT INTO cut VALUES (4, 'at')")
         assert refused.value.code == 4035
         wait_until_green(node)
-        found = other.sql(
+        query = (
             "SELECT p.\"values\"['land']::text, p.number_of_shards, p.number_of_replicas, "
             "p.settings['translog']['sync_interval'], "
             "p.settings['blocks']['write'], (SELECT count(*) FROM sys.shards s "
             "WHERE s.partition_ident = p.partition_ident "
             "AND s.table_name = 'cut' AND s.primary) FROM information_schema.table_partitions p "
             "WHERE table_name = 'cut' ORDER BY 1"
-        )["rows"]
-        assert found == [["at", 2, "1", 5000, True, 2], ["ch", 3, "0", 500, False, 3], ["de", 2, "0", 5000, False, 2]]
+        )
+        expected = [["at", 2, "1", 5000, True, 2], ["ch", 3, "0", 500, False, 3], ["de", 2, "0", 5000, False, 2]]
+        wait_for(other, query, expected)  # sys.shards can miss a primary at the moment when the balancer moves it.
         node.sql("ALTER TABLE cut PARTITION (land = 'de') CLOSE")
         node.sql("REFRESH TABLE cut")
         assert other.sql("SELECT id FROM cut ORDER BY id")["rows"] == [[1], [3]]
