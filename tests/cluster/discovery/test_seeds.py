@@ -40,6 +40,12 @@ def only_loopback(monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.delenv(name, raising=False)
 
 
+@pytest.fixture(autouse=True)
+def patient_providers(monkeypatch):
+    """Give botocore the time to load its model of EC2 on a busy machine. The tests of timeouts set their own."""
+    monkeypatch.setattr(limits, "SEED_PROVIDER_TIMEOUT_S", 60)
+
+
 class DnsServer:
     """Serves SRV records over UDP and TCP on one loopback port.
 
