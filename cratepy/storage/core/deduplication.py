@@ -1,8 +1,8 @@
 """Remembers the outcome of recent write requests, so that a write retried after the loss of its primary is not applied
 twice.
 
-A shard copy knows only the requests applied since it was opened, up to a limit. For a known request it returns the
-original result. For an unknown one it can say whether the request may have been forgotten.
+A shard copy knows only the requests applied since it was opened, up to a number and an age. For a known request it
+returns the original result. For an unknown one it can say whether the request may have been forgotten.
 """
 
 from __future__ import annotations
@@ -66,13 +66,23 @@ class RequestDeduplicator:
     ) -> None:
         """Record the outcome of a request that wrote ``count`` rows, not counting the refused ones.
 
-        The oldest outcome is forgotten once there are more than ``WRITE_OPERATIONS_REMEMBERED``.
+        Up to two old outcomes are forgotten in exchange, so that the table shrinks again after a burst.
         """
-        self._known[request_id] = _RequestOutcome(
-            first_seq_no, primary_term, count, versions, refused, self._clock.monotonic()
-        )
-        if len(self._known) > limits.WRITE_OPERATIONS_REMEMBERED:
-            self._forgotten_until = self._known.popitem(last=False)[1].at
+        now = self._clock.monotonic()
+        self._known[request_id] = _RequestOutcome(first_seq_no, primary_term, count, versions, refused, now)
+        if self._forget_oldest(now):
+            self._forget_oldest(now)
+
+    def _forget_oldest(self, now: float) -> bool:
+        """Forget the oldest outcome if the table is full or no retry can ask for it any more. Return True if so."""
+        size, oldest_at = len(self._known), next(iter(self._known.values())).at
+        has_expired = size > limits.WRITE_OUTCOMES_KEPT_MIN and now - oldest_at > limits.WRITE_OUTCOME_KEPT_S
+        if not has_expired and size <= limits.WRITE_OPERATIONS_REMEMBERED:
+            return False
+        # The time is set first, because ``may_have_forgotten`` takes no lock.
+        self._forgotten_until = max(self._forgotten_until, oldest_at)
+        self._known.popitem(last=False)
+        return True
 
     def has(self, request_id: str) -> bool:
         """Return True if the outcome of this request is remembered."""
