@@ -581,10 +581,10 @@ WRITE_RETRY_MAX_S: Final = 1.0
 WRITE_REPEAT_MARGIN_S: Final = 1.0
 #: Results of remote write requests that are kept to deduplicate retries.
 WRITE_OPERATIONS_REMEMBERED: Final = 10_000
-#: A shard copy forgets a result after this time, which is far longer than a write is retried. It keeps the newest ones
-#: at any age, because their retries may still be on their way after a pause of the process.
+#: A shard copy forgets a result after this time of further writes, which is far longer than a write is retried.
 WRITE_OUTCOME_KEPT_S: Final = 10 * WRITE_RETRY_TIMEOUT_S
-WRITE_OUTCOMES_KEPT_MIN: Final = 512
+#: The most that a pause between two writes counts toward that time.
+WRITE_PAUSE_COUNTED_S: Final = 1.0
 #: Rounds of an optimistic update in which no row made progress.
 WRITE_CONFLICT_ROUNDS_MAX: Final = 50
 #: Rounds of adding columns for new keys of dynamic objects, for one batch.

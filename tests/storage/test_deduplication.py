@@ -29,5 +29,9 @@ def test_a_burst_is_bounded_and_later_requests_free_it():
     assert len(_record(burst + [1] * 11_000)) == 601
 
 
-def test_the_newest_outcomes_outlast_any_pause():
-    assert _record([3600] * 1000) == list(range(1000 - limits.WRITE_OUTCOMES_KEPT_MIN, 1000))
+def test_a_suspended_process_forgets_nothing_that_a_waiting_retry_could_ask_for():
+    assert _record([0.01] * 2000 + [3600] + [0.01] * 2000) == list(range(4001))
+
+
+def test_a_slow_writer_leaves_a_bounded_number_of_outcomes():
+    assert _record([10] * 1000) == list(range(1000 - 601, 1000))

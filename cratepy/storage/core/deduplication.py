@@ -26,6 +26,8 @@ class _RequestOutcome:
     versions: Sequence[int] | int
     refused: Sequence[tuple[int, Refusal]]
     at: float
+    #: The table's writing time when the request was recorded.
+    writing_s: float
 
 
 class RequestDeduplicator:
@@ -39,6 +41,10 @@ class RequestDeduplicator:
         self._known: OrderedDict[str, _RequestOutcome] = OrderedDict()
         #: Requests applied before this time may be missing from the table.
         self._forgotten_until = float("-inf")
+        #: Outcomes age by this time, which leaves out pauses between requests. The process may have been suspended
+        #: during a pause, and a retry that has waited in a socket meanwhile does not know its own age.
+        self._writing_s = 0.0
+        self._recorded_at = float("-inf")
 
     def forget(self) -> None:
         """Forget the outcomes of all requests, and record that earlier requests may have been applied unnoticed.
@@ -69,18 +75,21 @@ class RequestDeduplicator:
         Up to two old outcomes are forgotten in exchange, so that the table shrinks again after a burst.
         """
         now = self._clock.monotonic()
-        self._known[request_id] = _RequestOutcome(first_seq_no, primary_term, count, versions, refused, now)
-        if self._forget_oldest(now):
-            self._forget_oldest(now)
+        self._writing_s += min(now - self._recorded_at, limits.WRITE_PAUSE_COUNTED_S)
+        self._recorded_at = now
+        outcome = _RequestOutcome(first_seq_no, primary_term, count, versions, refused, now, self._writing_s)
+        self._known[request_id] = outcome
+        if self._forget_oldest():
+            self._forget_oldest()
 
-    def _forget_oldest(self, now: float) -> bool:
-        """Forget the oldest outcome if the table is full or no retry can ask for it any more. Return True if so."""
-        size, oldest_at = len(self._known), next(iter(self._known.values())).at
-        has_expired = size > limits.WRITE_OUTCOMES_KEPT_MIN and now - oldest_at > limits.WRITE_OUTCOME_KEPT_S
-        if not has_expired and size <= limits.WRITE_OPERATIONS_REMEMBERED:
+    def _forget_oldest(self) -> bool:
+        """Forget the oldest outcome if it has expired or the table is full. Return True if so."""
+        oldest = next(iter(self._known.values()))
+        has_expired = self._writing_s - oldest.writing_s > limits.WRITE_OUTCOME_KEPT_S
+        if not has_expired and len(self._known) <= limits.WRITE_OPERATIONS_REMEMBERED:
             return False
         # The time is set first, because ``may_have_forgotten`` takes no lock.
-        self._forgotten_until = max(self._forgotten_until, oldest_at)
+        self._forgotten_until = max(self._forgotten_until, oldest.at)
         self._known.popitem(last=False)
         return True
 
