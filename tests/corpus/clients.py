@@ -90,6 +90,9 @@ class PostgresClient:
         return self._answer(self._connection.exec_(sql.encode()))
 
     def write(self, sql: str, rows: Sequence[Sequence[Any]]) -> Answer:
+        # A statement keeps the types of its parameters, but another record's table of that name may have other types.
+        if (name := self._prepared.pop(sql, None)) is not None:
+            self._connection.close_prepared(name)
         for row in rows:
             answer = self.ask(sql, row)
             if isinstance(answer, Failure):
