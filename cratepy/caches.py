@@ -200,7 +200,7 @@ _SWEPT_LOCK: Final = threading.Lock()
 
 
 def sweep_plan_details() -> None:
-    """Sweep all caches of plan details. Their entries keep their plans alive, even those that can never run again."""
+    """Drop the cached details of plans that have not run for a while, so that those plans can be freed too."""
     with _SWEPT_LOCK:
         swept = list(_SWEPT)
     for cache in swept:

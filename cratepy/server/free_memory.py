@@ -41,7 +41,7 @@ async def release_memory_periodically(engine: Engine) -> None:
 
 
 async def sweep_periodically() -> None:
-    """Release what collects under a steady load, where memory changes slowly and the node is never idle.
+    """Drop unused plan details and return free memory at a fixed interval, since a busy node may never be idle.
 
     The engine keeps its free memory, which the next statement needs. Runs until cancelled.
     """

@@ -128,6 +128,7 @@ def test_each_partition_has_settings_replicas_and_shards_of_its_own(cluster: Clu
             "WHERE table_name = 'cut' ORDER BY 1"
         )
         expected = [["at", 2, "1", 5000, True, 2], ["ch", 3, "0", 500, False, 3], ["de", 2, "0", 5000, False, 2]]
+        assert [row[:-1] for row in other.sql(query)["rows"]] == [row[:-1] for row in expected]
         wait_for(other, query, expected)  # sys.shards can miss a primary at the moment when the balancer moves it.
         node.sql("ALTER TABLE cut PARTITION (land = 'de') CLOSE")
         node.sql("REFRESH TABLE cut")

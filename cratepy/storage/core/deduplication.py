@@ -26,7 +26,7 @@ class _RequestOutcome:
     versions: Sequence[int] | int
     refused: Sequence[tuple[int, Refusal]]
     at: float
-    #: The table's writing time when the request was recorded.
+    #: The seconds for which the shard copy had been written when this was recorded, not counting long pauses.
     writing_s: float
 
 
