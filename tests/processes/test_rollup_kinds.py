@@ -183,6 +183,26 @@ def test_a_view_with_a_join_follows_both_tables(client):
     client.run("DROP TABLE tags CASCADE")
 
 
+@pytest.mark.parametrize(
+    ("block", "undo"), [("CLOSE", "OPEN"), ('SET ("blocks.read" = true)', 'RESET ("blocks.read")')]
+)
+def test_a_view_is_readable_while_its_joined_table_is_not(client, block, undo):
+    queries = ("SELECT * FROM v0 ORDER BY 1, 2", "SELECT * FROM v1 WHERE id = 1 ORDER BY 1")
+    check_views(client, create_views(client, (JOINS[0], JOINS[2])))
+    expected = [client.run(query) for query in queries]
+    assert all(expected)
+    client.run(f"ALTER TABLE devices {block}")
+    try:
+        for mode in "fresh", "stored":
+            client.run(f"SET materialized_view_reads = {mode}")
+            assert [client.run(query) for query in queries] == expected
+        for query in JOINS[0], "SELECT * FROM v0 JOIN devices USING (site)":
+            with pytest.raises(psycopg.Error, match="doesn't support or allow READ"):
+                client.run(query)
+    finally:
+        client.run(f"ALTER TABLE devices {undo}")
+
+
 def test_the_owner_of_a_view_must_still_read_the_joined_table(client, cluster):
     client.run(
         "CREATE USER joiner WITH (password = 'pw')",

@@ -134,10 +134,13 @@ class RollupReads:
         """Return the plan without the shards that its filters rule out.
 
         Raise StaleRouting if a partition is gone. It must not just be left out, because the plan's rollups count on it.
+        A table that a rollup only joins may be closed.
         """
         state = self._cluster.state
+        tracked = {uuid for read in plan.rollups for uuid in (read.base_uuid, read.view_uuid)}
         for source in (source for phase in plan.phases for source in phase.shards):
-            if source.table_uuid not in state.tables or state.tables[source.table_uuid].definition.is_closed:
+            table = state.tables.get(source.table_uuid)
+            if table is None or (table.definition.is_closed and source.scanned_uuid in tracked):
                 raise StaleRouting("a table or partition was dropped or closed since the statement was planned")
         return replace(plan, phases=prune_phases(plan.phases, state, context))
 

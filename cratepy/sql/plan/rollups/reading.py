@@ -278,14 +278,14 @@ class _Rewriter:
         """Describe a rollup whose source is about to be read, after checking that its owner may still read that.
 
         A refresh does not read the joined tables, so it can take over expiring rows without a privilege on those.
+        A reader ignores their blocks: the join stands in for stored columns, which no block of a source would hide.
         """
         assert table.materialized is not None
         rollup = self._catalog.describe(table)
         for source in table.materialized.sources[: None if reads_joined else 1]:
             Access(self._state.roles, table.materialized.owner).require("DQL", source.name.schema, source.name.name)
-        joined = rollup.join.scans if reads_joined and rollup.join is not None else ()
-        for scan in (rollup.groups.scan, *joined) if reads_first else joined:
-            check_blocks(self._state.tables[scan.table_uuid].definition, "READ")
+        if reads_first:
+            check_blocks(self._state.tables[rollup.groups.scan.table_uuid].definition, "READ")
         return rollup
 
     def _recompute(self, scan: Scan, rollup: Rollup) -> Relation:
