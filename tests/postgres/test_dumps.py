@@ -129,6 +129,30 @@ def test_dump_of_own_features_restores_them_with_every_acknowledged_row(cluster,
     session.execute("DROP SCHEMA own CASCADE")
 
 
+@pytest.mark.parametrize(
+    "flags",
+    [
+        ("-t", "chosen.t"),
+        ("-t", "chosen.t", "--format=custom"),
+        ("-n", "chosen", "-T", "chosen.other"),
+        ("-n", "chosen", "--exclude-table-data", "chosen.other"),
+    ],
+)
+def test_dump_with_table_patterns_restores_exactly(cluster, connect, flags):
+    session = connect(dbname="chosen")
+    session.execute("DROP SCHEMA IF EXISTS chosen CASCADE")
+    session.execute("""
+        CREATE TABLE t (ts TIMESTAMPTZ(6)) CLUSTERED INTO 1 SHARDS; CREATE TABLE other (n INT) CLUSTERED INTO 1 SHARDS;
+        INSERT INTO t VALUES ('2024-01-05 01:02:03.456789')
+    """)
+    dumped = run("pg_dump", "--no-owner", *flags, cluster.nodes[0].dsn).stdout
+    session.execute("DROP SCHEMA chosen CASCADE")
+    restore(cluster.nodes[0].dsn, dumped)
+    session.execute("REFRESH TABLE t")
+    assert [ts.microsecond for (ts,) in session.execute("SELECT ts FROM t")] == [456789]
+    session.execute("DROP SCHEMA chosen CASCADE")
+
+
 def test_postgresql_restores_the_rows_of_types_that_it_lacks(postgres, cluster, connect):
     session = connect(dbname="lacking")
     session.execute("""

@@ -140,6 +140,9 @@ class SessionSettings:
                 notice = f"{name} is not a known setting and has no effect{suggestion}"
         if name == "search_path":
             self._has_empty_search_path = not text
+            if not text and self._values.get(DUMP_MODE) == DUMP:
+                # pg_dump empties the path again after it has matched table patterns, and its script repeats the path.
+                self._values[name] = _DUMP_MODE_SETTINGS[DUMP][name]
         elif name == DUMP_MODE:
             self._values |= _DUMP_MODE_SETTINGS.get(text, {})
         elif name in _DUMP_MODE_MARKERS and self._has_empty_search_path and DUMP_MODE not in self._values:
