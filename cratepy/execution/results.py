@@ -88,6 +88,8 @@ class Result:
         self._warnings = warnings
         #: Returns the warnings that arise while the rows are being read.
         self.late_warnings: Callable[[], tuple[str, ...]] = tuple
+        #: The warnings that the client gets among the notices, and that :attr:`warnings` therefore leaves out.
+        self.early_warnings: tuple[str, ...] = ()
         self._ready = deque(batches)
         self._source = source
         if rows is not None:
@@ -99,7 +101,8 @@ class Result:
     @property
     def warnings(self) -> tuple[str, ...]:
         """Return the warnings so far. For a stream they are complete only after the last batch has been received."""
-        return self._warnings + self.late_warnings()
+        warnings = self._warnings + self.late_warnings()
+        return tuple(one for one in warnings if one not in self.early_warnings) if self.early_warnings else warnings
 
     @warnings.setter
     def warnings(self, warnings: tuple[str, ...]) -> None:

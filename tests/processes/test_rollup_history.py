@@ -138,6 +138,7 @@ def test_the_stored_rows_are_read_with_a_warning_while_the_table_cannot_be(db, b
         db.notices.clear()
         assert db.run(f"SELECT sum(total) FROM {view}") == [(15,)]
         assert "shows the rows of its last refresh" in db.notices[0]
+        assert len(db.notices) == 1
         with pytest.raises(psycopg.Error, match="doesn't support or allow READ"):
             db.run(f"REFRESH MATERIALIZED VIEW {view}")
     db.run(f"ALTER TABLE readings {undo}")

@@ -600,7 +600,8 @@ class Session:
                 raise
             self._apply_effects(context, compiled.plan)
             if context.warnings:
-                result.notices += tuple(map(WarningText, context.warnings))
+                result.early_warnings = tuple(map(WarningText, context.warnings))
+                result.notices += result.early_warnings
         if compiled.notices:
             result.notices = tuple(dict.fromkeys((*compiled.notices, *result.notices)))
         if is_restoring:
