@@ -224,6 +224,7 @@ def test_create_says_why_a_join_or_a_bucket_is_not_incremental(client):
     create_views(client, JOINS[:1])
     client.run("CREATE TABLE inferred (v INT) CLUSTERED INTO 1 SHARDS WITH (column_policy = 'dynamic')")
     client.run("INSERT INTO inferred (v, t) VALUES (1, 1)")
+    client.run("CREATE TABLE notes (device INT, body TEXT INDEX USING FULLTEXT) CLUSTERED INTO 1 SHARDS")
     joined = "FROM readings r JOIN devices d ON d.id = r.device"
     for number, (query, words) in enumerate(
         (
@@ -234,6 +235,10 @@ def test_create_says_why_a_join_or_a_bucket_is_not_incremental(client):
             (f"SELECT {DAY}, count(*) FROM readings r RIGHT JOIN devices d ON d.id = device GROUP BY 1", "joins keep"),
             (f"SELECT {DAY}, count(*) FROM readings r FULL JOIN devices d ON d.id = device GROUP BY 1", "FULL"),
             (f"SELECT {DAY}, count(*) {joined} GROUP BY 1 OFFSET 0", "LIMIT"),
+            (
+                f"SELECT {DAY}, count(*) FROM readings JOIN notes USING (device) WHERE match(body, 'a') GROUP BY 1",
+                "MATCH",
+            ),
             ("SELECT time_bucket('1 week', b) AS b, count(*) FROM v0 GROUP BY 1", "whose rows change"),
             ("SELECT time_bucket(10, t) AS b, count(*) FROM inferred GROUP BY 1", "was inferred"),
             ("SELECT time_bucket('7 hours', ts)::date AS b, count(*) FROM readings GROUP BY 1", "does not group by"),
@@ -242,7 +247,7 @@ def test_create_says_why_a_join_or_a_bucket_is_not_incremental(client):
     ):
         client.run(f"CREATE MATERIALIZED VIEW full{number} CLUSTERED INTO 1 SHARDS AS {query} WITH NO DATA")
         assert words in client.notices[-1], query
-    client.run("DROP TABLE inferred CASCADE")
+    client.run("DROP TABLE inferred CASCADE", "DROP TABLE notes CASCADE")
 
 
 def test_expired_buckets_are_kept_and_joined_to_the_current_devices(client, retention):  # noqa: F811

@@ -109,7 +109,9 @@ def has_join(aggregation: Aggregation) -> bool:
 def split_join(aggregation: Aggregation, new_id: Callable[[], int]) -> tuple[Aggregation, RollupJoin]:
     """Return the aggregation of the time series alone, and the rest of the query. Raises NotIncremental."""
     leaves = list(_list_leaves(aggregation.child, is_kept=True))
-    scans = [leaf for leaf, _ in leaves if isinstance(leaf, Scan) and not leaf.matches]
+    scans = [leaf for leaf, _ in leaves if isinstance(leaf, Scan)]
+    if any(scan.matches for scan in scans):
+        raise NotIncremental("it has both a join and MATCH")
     if len(scans) < len(leaves) or len({scan.table_uuid for scan in scans}) < len(scans):
         raise NotIncremental("it joins a table to itself or to anything but tables, or has a FULL or ASOF join")
     if not all(is_immutable(one) for step in operators(aggregation) for one in expressions_of(step)):
