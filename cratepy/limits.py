@@ -193,6 +193,18 @@ DESCRIPTORS_KEPT: Final = 64
 CONNECTION_LINGER_S: Final = 1.0
 #: How long closing a connection may take to cancel the client's running work.
 CONNECTION_CLOSE_TIMEOUT_S: Final = 5.0
+#: The node's memory is divided by these for the requests that it has received or is receiving, and for unsent replies.
+REQUESTS_MEMORY_FRACTION: Final = 8
+REPLIES_MEMORY_FRACTION: Final = 8
+#: A request or reply up to this size never waits for memory.
+SMALL_TRANSFER_BYTES: Final = 64 * KIB
+#: How long a larger one waits before it is refused.
+CLIENT_MEMORY_WAIT_S: Final = 20.0
+#: A client is slow once it is CLIENT_BEHIND_S behind the pace that would move all it holds in CLIENT_TRANSFER_S.
+CLIENT_TRANSFER_S: Final = 30.0
+CLIENT_BEHIND_S: Final = 3.0
+#: How often slow clients are looked for while memory is short.
+CLIENT_PACE_CHECK_S: Final = 0.25
 #: The values and bytes of a batch that is encoded on the event loop, in about 2 ms. A value that Python has to format
 #: counts ENCODE_BY_VALUE_COST times more. Larger batches go to a worker thread, in slices of ENCODE_SLICE_ROWS.
 ENCODE_INLINE_VALUES: Final = 12_288

@@ -8,7 +8,6 @@ from __future__ import annotations
 import logging
 import traceback
 from collections.abc import Callable
-from dataclasses import field
 from functools import partial
 from typing import assert_never
 from urllib.parse import parse_qsl
@@ -77,7 +76,7 @@ class HttpSettings:
     body_bytes_max: int
     metrics: Callable[[str], bytes]
     ingest_counts: IngestCounts
-    ingest_load: IngestLoad = field(default_factory=IngestLoad)
+    ingest_load: IngestLoad
 
 
 class _ResponseAborted(Exception):

@@ -18,6 +18,7 @@ from cratepy.protocols.http import replies
 from cratepy.server.auth.authentication import Authenticator
 from cratepy.server.auth.client_tls import ClientTls
 from cratepy.server.http.connection import HttpConnection, HttpSettings
+from cratepy.server.ingest.calls import IngestLoad
 from cratepy.server.net.listening import ClientListener
 from cratepy.server.net.sockets import ClientSocket
 from cratepy.server.session.session import SessionServices, default_authenticator
@@ -55,6 +56,7 @@ class HttpServer(ClientListener):
             body_bytes_max=body_bytes_max,
             metrics=metrics,
             ingest_counts=ingest_counts or IngestCounts(services.clock),
+            ingest_load=IngestLoad(services.client_memory),
         )
         self._tls = tls
         self._authenticator = authenticator or default_authenticator(services)

@@ -12,7 +12,6 @@ It waits for one kind only while it holds none of that kind, so requests cannot 
 
 from __future__ import annotations
 
-import sys
 import traceback
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager
@@ -23,20 +22,21 @@ from urllib.parse import parse_qsl
 import numpy as np
 import trio
 
-from cratepy import limits, machine
+from cratepy import limits
 from cratepy.caches import BulkCache, CacheName
 from cratepy.errors import CrateError, TooManyRequests
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.protocols.http.requests import BodyRefused, Request
-from cratepy.protocols.ingest.allowances import Allowance, MemoryPool
+from cratepy.protocols.ingest.allowances import Allowance
 from cratepy.protocols.ingest.batches import Batch, Outcome, TableBatch, TupleBatch, table_name
 from cratepy.protocols.ingest.compression import decompress
 from cratepy.protocols.ingest.slices import is_quick_to_plan, plan_write
+from cratepy.server.client_memory import ClientMemory
 from cratepy.server.ingest.tables import check_may_write, session_catalog
 from cratepy.server.ingest.tuples import TupleWriter
 from cratepy.server.ingest.writer import write_batches
 from cratepy.server.session.session import Session
-from cratepy.types.memory_checks import NODE_MEMORY, share_of_memory
+from cratepy.types.memory_checks import share_of_memory
 
 #: The memory for decoding a byte of text, a blank or control character, and each separator, as line protocol takes it.
 _TEXT_FACTOR, _BLANK_BYTES = 5, 35
@@ -50,16 +50,12 @@ _T = TypeVar("_T")
 class IngestLoad:
     """Counts the requests of agents on a node and their memory. It makes them wait, or refuses more than can wait."""
 
-    def __init__(self) -> None:
+    def __init__(self, memory: ClientMemory | None = None) -> None:
+        memory = memory or ClientMemory()
         self.turns = trio.CapacityLimiter(limits.INGEST_REQUESTS_MAX)
         self.threads = trio.CapacityLimiter(limits.INGEST_DECODE_THREADS_MAX)
         self.reads = trio.CapacityLimiter(limits.REMOTE_READS_MAX)
-        self.decoded = MemoryPool(
-            share_of_memory(limits.INGEST_DECODED_MEMORY_FRACTION, sys.maxsize), is_node_full=_is_node_full
-        )
-        self.work = MemoryPool(
-            share_of_memory(limits.INGEST_WORK_MEMORY_FRACTION, sys.maxsize), is_node_full=_is_node_full
-        )
+        self.decoded, self.work = memory.decoded, memory.work
         #: The identities of the series that agents send. See ``protocols.ingest.series``.
         self.series = BulkCache(
             CacheName.SERIES,
@@ -114,10 +110,6 @@ class IngestLoad:
         """Wait until the allowance holds the bytes, or all of its pool if that is less."""
         while not allowance.try_reserve(size_bytes):
             await self._released.wait()
-
-
-def _is_node_full() -> bool:
-    return 0 < NODE_MEMORY.limit_bytes * limits.INGEST_FULL_MEMORY_SHARE < machine.private_memory_bytes()
 
 
 def predict_text_bytes(body: bytes) -> int:

@@ -111,6 +111,7 @@ from cratepy.protocols.ingest.batches import FlatRows
 from cratepy.records import dataclass
 from cratepy.server.auth.authentication import Authenticator
 from cratepy.server.auth.logins import admit_by_secret
+from cratepy.server.client_memory import ClientMemory
 from cratepy.server.session.compiling import ClusterView, Compiler
 from cratepy.server.session.cursors import Cursor
 from cratepy.server.session.dumps import plan_refresh, warn_of_losses
@@ -271,6 +272,7 @@ class SessionServices:
     #: The tables that this node's sessions have written in committed transaction blocks.
     committed: UnrefreshedWrites = field(default_factory=UnrefreshedWrites)
     sessions: SessionRegistry = field(default_factory=SessionRegistry)
+    client_memory: ClientMemory = field(default_factory=ClientMemory)
 
 
 def default_authenticator(services: SessionServices) -> Authenticator:

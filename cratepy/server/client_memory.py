@@ -1,0 +1,248 @@
+"""Accounts for the memory of a node's clients, from the first byte of a request until its reply has left.
+
+    first byte ──► has arrived ──► is decoded ──► is written ──► has a reply ──► last byte sent
+    ├─ requests ─────────────────────────────────────────────────────┤
+                                   ├─ decoded ───────────────────────┤
+                                                  ├─ work ─────┤
+                                                                     ├─ replies ───────────┤
+
+The node alone decides how long ``decoded`` and ``work`` are held, and any thread takes from them through an
+``Allowance``. How long ``requests`` and ``replies`` are held depends on the client, so they are each a :class:`Share`,
+which takes memory back from slow clients. ``ClientSocket`` uses those two for every route. See decision 0094.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable
+
+import trio
+
+from cratepy import limits, machine
+from cratepy.errors import TooManyRequests
+from cratepy.protocols.ingest.allowances import MemoryPool
+from cratepy.records import dataclass
+from cratepy.types.memory_checks import NODE_MEMORY, share_of_memory
+
+
+class ClientMemory:
+    """The account of one node, which both protocols share."""
+
+    def __init__(self) -> None:
+        self.requests = Share(share_of_memory(limits.REQUESTS_MEMORY_FRACTION, sys.maxsize))
+        self.replies = Share(share_of_memory(limits.REPLIES_MEMORY_FRACTION, sys.maxsize))
+        #: What is decoded from the bodies of agents, and results while they are built.
+        self.decoded = MemoryPool(
+            share_of_memory(limits.INGEST_DECODED_MEMORY_FRACTION, sys.maxsize), is_node_full=_is_node_full
+        )
+        #: What it takes to write decoded rows.
+        self.work = MemoryPool(
+            share_of_memory(limits.INGEST_WORK_MEMORY_FRACTION, sys.maxsize), is_node_full=_is_node_full
+        )
+
+
+def _is_node_full() -> bool:
+    return 0 < NODE_MEMORY.limit_bytes * limits.INGEST_FULL_MEMORY_SHARE < machine.private_memory_bytes()
+
+
+class Pace:
+    """Measures how far one client has fallen behind in sending or reading, and can evict it while it is waited for.
+
+    A client keeps pace if it would move all that it holds within ``limits.CLIENT_TRANSFER_S``.
+    """
+
+    __slots__ = ("_behind_s", "_since", "evict")
+
+    def __init__(self) -> None:
+        #: Makes the connection give up its memory. It is set only while the node waits for the client.
+        self.evict: Callable[[], None] | None = None
+        self._behind_s = self._since = 0.0
+
+    def begin_wait(self, evict: Callable[[], None]) -> None:
+        """Note that the node has begun to wait for the client."""
+        self.evict, self._since = evict, trio.current_time()
+
+    def end_wait(self) -> None:
+        """Note that the wait is over."""
+        self.evict = None
+        self._behind_s += trio.current_time() - self._since
+
+    def advance(self, fraction: float) -> None:
+        """Note that the client has sent or read this fraction of what it holds."""
+        self._behind_s = max(self._behind_s - fraction * limits.CLIENT_TRANSFER_S, 0.0)
+
+    def reset(self) -> None:
+        """Forget the delays so far, because the transfer is complete."""
+        self._behind_s = 0.0
+
+    def seconds_behind(self, now: float) -> float:
+        """Return the client's delay, or 0 if the node is not waiting for it."""
+        return 0.0 if self.evict is None else self._behind_s + now - self._since
+
+
+@dataclass(slots=True, kw_only=True)
+class _Waiter:
+    """A wait for memory, which ends when ``is_decided`` is set."""
+
+    wanted_bytes: int
+    since: float
+    is_decided: trio.Event
+    is_granted: bool = False
+
+
+class Holding:
+    """The bytes that one connection holds in a share."""
+
+    __slots__ = ("pace", "share", "size_bytes")
+
+    def __init__(self, share: Share, pace: Pace) -> None:
+        self.share, self.pace = share, pace
+        self.size_bytes = 0
+
+    def hold(self, size_bytes: int) -> None:
+        """Count this many bytes from now on, whether or not there is room. Zero releases the holding."""
+        if size_bytes != self.size_bytes:
+            self.share.resize(self, size_bytes)
+
+    def try_reserve(self, size_bytes: int) -> bool:
+        """Hold this many bytes and return True, or return False if that would take waiting."""
+        if size_bytes > max(self.size_bytes, limits.SMALL_TRANSFER_BYTES) and not self.share.admits(self, size_bytes):
+            return False
+        self.hold(size_bytes)
+        return True
+
+    async def reserve(self, size_bytes: int, *, present_bytes: int) -> None:
+        """Wait until this many bytes are held, of which ``present_bytes`` exist already. Raises TooManyRequests."""
+        if not self.try_reserve(size_bytes):
+            self.hold(min(present_bytes, size_bytes))
+            await self.share.wait_granted(self, size_bytes)
+
+
+class Share:
+    """A part of the node's memory for bytes that come from clients or go to them. Use it only on the event loop.
+
+    Holdings that do not wait have the capacity together, and those that wait have half as much again. One holding at a
+    time may overdraw the share by any amount. So a request that is larger than the capacity is still served, and
+    requests that have arrived in part cannot block each other.
+    """
+
+    def __init__(self, capacity_bytes: int) -> None:
+        self.capacity_bytes = capacity_bytes
+        self.held_bytes = 0
+        #: How many holdings were refused memory, and how many lost it because their clients were slow.
+        self.refusals = self.evictions = 0
+        self._holdings: dict[Holding, None] = {}
+        self._waiters: dict[Holding, _Waiter] = {}
+        self._waiting_bytes = 0
+        self._overdrawn: Holding | None = None
+        self._checked_at = self._evicted_at = -float("inf")
+
+    @property
+    def waiting(self) -> int:
+        """The number of connections that wait for memory."""
+        return len(self._waiters)
+
+    @property
+    def is_full(self) -> bool:
+        """True if small holdings, which never wait, have taken the share beyond its capacity."""
+        return self._active_bytes > self.capacity_bytes
+
+    @property
+    def _active_bytes(self) -> int:
+        return self.held_bytes - self._waiting_bytes - (0 if self._overdrawn is None else self._overdrawn.size_bytes)
+
+    def admits(self, holding: Holding, size_bytes: int) -> bool:
+        """Return True if the holding may grow to this size. The caller must then resize it."""
+        own_bytes = 0 if holding in self._waiters else holding.size_bytes
+        if holding is self._overdrawn or self._active_bytes - own_bytes + size_bytes <= self.capacity_bytes:
+            return True
+        if self._overdrawn is None:
+            self._overdrawn = holding
+        return holding is self._overdrawn
+
+    def resize(self, holding: Holding, size_bytes: int) -> None:
+        """Change the size of a holding that does not wait, and pass on the memory that this frees."""
+        has_grown = size_bytes > holding.size_bytes
+        self._set_size(holding, size_bytes)
+        if has_grown:
+            if self.is_full:
+                self._evict_slow()
+            return
+        if holding is self._overdrawn and (not size_bytes or self._active_bytes + size_bytes <= self.capacity_bytes):
+            self._overdrawn = None
+        if self._waiters:
+            self._grant()
+
+    def _set_size(self, holding: Holding, size_bytes: int) -> None:
+        self.held_bytes += size_bytes - holding.size_bytes
+        holding.size_bytes = size_bytes
+        if size_bytes:
+            self._holdings[holding] = None
+        else:
+            del self._holdings[holding]
+
+    async def wait_granted(self, holding: Holding, size_bytes: int) -> None:
+        """Wait until the holding has this size. Raises TooManyRequests after too long, or to make way for others."""
+        waiter = _Waiter(wanted_bytes=size_bytes, since=trio.current_time(), is_decided=trio.Event())
+        self._waiters[holding] = waiter
+        self._waiting_bytes += holding.size_bytes
+        try:
+            self._grant()
+            while self._waiting_bytes > self.capacity_bytes // 2 and len(self._waiters) > 1:
+                self._end_wait(next(iter(self._waiters)))
+            while not waiter.is_decided.is_set() and trio.current_time() < waiter.since + limits.CLIENT_MEMORY_WAIT_S:
+                self._evict_slow()
+                with trio.move_on_after(limits.CLIENT_PACE_CHECK_S):
+                    await waiter.is_decided.wait()
+        finally:
+            if holding in self._waiters:
+                self._end_wait(holding)
+        if not waiter.is_granted:
+            self.refusals += 1
+            raise TooManyRequests("The node holds too much data of other clients. Try again later.")
+
+    def _end_wait(self, holding: Holding) -> None:
+        self._waiters.pop(holding).is_decided.set()
+        self._waiting_bytes -= holding.size_bytes
+
+    def _grant(self) -> None:
+        """Give memory to the waiters that fit, the oldest first.
+
+        After an eviction the newest come first, because the older ones are probably more of the same slow clients.
+        """
+        waiters = list(self._waiters.items())
+        if trio.current_time() < self._evicted_at + limits.CLIENT_BEHIND_S:
+            waiters.reverse()
+        for holding, waiter in waiters:
+            if self.admits(holding, waiter.wanted_bytes):
+                waiter.is_granted = True
+                self._end_wait(holding)
+                self._set_size(holding, waiter.wanted_bytes)
+
+    def _evict_slow(self) -> None:
+        """Evict the slowest clients until the slow ones hold at most half of the capacity.
+
+        A slow client that overdraws the share is evicted only if there is no other, and somebody has waited for long.
+        """
+        now = trio.current_time()
+        if now < self._checked_at + limits.CLIENT_PACE_CHECK_S:
+            return
+        self._checked_at = now
+        # Thousands of small holdings can arrive within the usual patience.
+        is_flooded = self._active_bytes > 2 * self.capacity_bytes
+        patience_s = limits.CLIENT_PACE_CHECK_S if is_flooded else limits.CLIENT_BEHIND_S
+        slow = [one for one in self._holdings if one.pace.seconds_behind(now) > patience_s]
+        others = sorted((one for one in slow if one is not self._overdrawn), key=lambda h: h.pace.seconds_behind(now))
+        slow_bytes, evicted = sum(one.size_bytes for one in others), []
+        while slow_bytes > self.capacity_bytes // 2:
+            evicted.append(others.pop())
+            slow_bytes -= evicted[-1].size_bytes
+        oldest = next(iter(self._waiters.values()), None)
+        if not evicted and oldest is not None and now > oldest.since + limits.CLIENT_BEHIND_S:
+            evicted = [one for one in slow if one is self._overdrawn]
+        for holding in evicted:
+            evict, holding.pace.evict = holding.pace.evict, None
+            assert evict is not None
+            evict()
+            self.evictions += 1
+            self._evicted_at = now
