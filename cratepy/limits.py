@@ -1419,6 +1419,12 @@ PROMQL_PARSED_CHARS_MAX: Final = 1 * MIB
 PROMQL_STEPS_MAX: Final = 2_000_000
 #: The scans of one query: one for each selector and each table that may have its series.
 PROMQL_SCANS_MAX: Final = 512
+#: The metrics of one table that are compared with those of other schemas.
+PROMQL_METRIC_NAMES_MAX: Final = 200_000
+#: How long after its last sample a metric still belongs to its schema, so that an alert on its absence goes on firing.
+PROMQL_METRIC_MEMORY_MS: Final = 31 * 86_400_000
+#: The same for a selector that does not list its metrics, for which the names of all rows have to be read.
+PROMQL_PATTERN_MEMORY_MS: Final = 86_400_000
 #: The samples, or the values of series at steps, that are computed together unless one series has more.
 PROMQL_CHUNK_VALUES: Final = 500_000
 #: The partial results of an aggregation are combined whenever there are this many.

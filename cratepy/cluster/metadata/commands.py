@@ -25,6 +25,7 @@ from cratepy.cluster.metadata import (
 )
 from cratepy.cluster.metadata.catalog_objects import drop_objects, put_objects
 from cratepy.cluster.metadata.publications import change_publications, publish_new_tables
+from cratepy.cluster.metadata.schema_limits import check_schema_limits
 from cratepy.cluster.metadata.sequences import change_sequences
 from cratepy.cluster.metadata.subscriptions import change_subscriptions
 from cratepy.cluster.metadata.verifications import end_verification
@@ -139,6 +140,7 @@ def apply(state: ClusterState, command: Command, avoided: Collection[str] = ()) 
     ``avoided`` lists nodes that have stopped responding to the master. They get new shards only if no other node can.
     """
     changed = _dispatch(state, command, avoided)
+    check_schema_limits(state, changed, command)
     if isinstance(command, _CHANGES_OF_SOURCES):
         changed = materialized_views.notify_broken_views(state, changed)
     changed = allocation.reroute_after_change(state, changed, avoided)

@@ -15,6 +15,7 @@ from cratepy.model.catalog.roles import has_agent_credentials
 from cratepy.model.catalog.schema import has_missing_values
 from cratepy.model.cluster.new_types import find_new_type, has_low_precision
 from cratepy.model.cluster.rollup_sources import has_new_history
+from cratepy.model.cluster.schema_shards import has_shard_limits
 from cratepy.model.cluster.state import ClusterState, TableState
 from cratepy.model.cluster.view_dependencies import has_materialized_views, list_materialized_views
 from cratepy.protocols.node.capabilities import Capability
@@ -96,6 +97,7 @@ FEATURES: Final = (
     ),
     StateFeature(Capability.SNAPSHOT_POLICIES, "snapshot policies", lambda state: bool(state.snapshot_policies)),
     StateFeature(Capability.SEGMENT_FORMAT_3, "segments of format 3", has_newest_format),
+    StateFeature(Capability.SCHEMA_ISOLATION, "limits on the shards of schemas", has_shard_limits, marks_log=False),
 )
 
 

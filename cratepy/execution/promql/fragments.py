@@ -143,10 +143,15 @@ class SeriesFragment:
         ]
         if not isinstance(relation, SeriesEvaluation):
             return with_children(relation, [child for child, _ in below]), [one for _, own in below for one in own]
+        omitted = await self._workers.compute(self._decide_contests, relation) if relation.contests else {}
         if relation.spreads and not relation.inputs:
             batches = await self._workers.compute(self._finish, relation, below[0][1][0])
         else:
-            rows = [await self._prepare_rows(*pair, given) for pair, given in zip(below, relation.inputs, strict=True)]
+            rows = []
+            for number, (pair, given) in enumerate(zip(below, relation.inputs, strict=True)):
+                names = omitted.get(number, frozenset())
+                own = InputRows(given, (), {}) if names is None else await self._prepare_rows(*pair, given)
+                rows.append(InputRows(own.given, own.parts, own.sources, names) if names else own)
             batches = await self._workers.compute(self._evaluate, relation, rows)
         return ExchangeInput(0, relation.columns), [FragmentInput(relation.columns, [batches])]
 
@@ -176,6 +181,11 @@ class SeriesFragment:
                 self._reserve(item[1].nbytes, held_bytes=size)
                 batches.append(item[1])
         return batches
+
+    def _decide_contests(self, operator: SeriesEvaluation) -> dict[int, frozenset[str] | None]:
+        from cratepy.execution.promql.contests import decide_contests
+
+        return decide_contests(operator, self._context)
 
     def _evaluate(self, operator: SeriesEvaluation, rows: Sequence[InputRows]) -> list[pa.RecordBatch]:
         from cratepy.execution.promql.stages import run_on_samples

@@ -193,6 +193,8 @@ class InputRows:
     parts: Sequence[tuple[SampleRows, Positions, int]]
     #: The names of stored columns by their ids.
     sources: Mapping[int, str]
+    #: The metrics that other schemas supply instead.
+    omitted: frozenset[str] = frozenset()
 
 
 def as_column(expression: Expression) -> Column:

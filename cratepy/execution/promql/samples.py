@@ -31,7 +31,7 @@ from cratepy.functions.promql.labels import Labels
 from cratepy.functions.promql.matchers import match_labels
 from cratepy.functions.promql.series import STALE, Context, Samples, merge_samples, samples_from_rows
 from cratepy.model.plan.plans import StatementContext
-from cratepy.model.plan.promql import Selector
+from cratepy.model.plan.promql import NAME_LABEL, Selector
 from cratepy.model.plan.relations import METRIC_FIELDS, OTLP_POINTS, SeriesInput
 
 #: The memory of a sample while a chunk is put together, and of a series while its labels are.
@@ -50,8 +50,9 @@ class SelectedSeries:
         found: list[LabelSet] = []
         self._parts: list[tuple[Runs, SeriesInput]] = []
         numbers: list[int] = []
+        omitted: list[int] = []
         for one in inputs:
-            known = len(found)
+            first = known = len(found)
             for runs, given, own in _split_input(one, selector, statement, found):
                 context.check()
                 numbers += own
@@ -59,8 +60,13 @@ class SelectedSeries:
                 position_bytes = 0 if runs.positions is None else runs.positions.nbytes
                 context.reserve(position_bytes + 40 * len(own) + _SERIES_BYTES * (len(found) - known))
                 known = len(found)
+            if one.omitted:
+                omitted += [index for index in range(first, len(found)) if found[index][NAME_LABEL] in one.omitted]
         labels = label_sets.from_dicts(found, lambda size: (context.check(), context.reserve(size)))
-        kept = match_labels(labels, selector.matchers).nonzero()[0]
+        is_kept = match_labels(labels, selector.matchers)
+        if omitted:
+            is_kept[omitted] = False
+        kept = is_kept.nonzero()[0]
         labels = labels if len(kept) == labels.count else label_sets.take(labels, kept)
         ids, firsts = label_sets.group(labels)
         self.labels: Labels = labels if len(firsts) == labels.count else label_sets.take(labels, firsts)

@@ -22,6 +22,7 @@ from cratepy.execution.system.information_schema import entries_with_shards
 from cratepy.execution.system.view import Provider, Row, SystemView
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.machines import count_data_machines, count_machines
+from cratepy.model.cluster.schema_shards import count_schema_shards, find_shard_limit, has_shard_limits
 from cratepy.model.cluster.snapshot_policies import BackupOutcomes
 from cratepy.model.cluster.state import ClusterState, NodeInfo
 from cratepy.model.cluster.table_health import table_health, tolerated_node_failures, wanted_replicas
@@ -58,6 +59,7 @@ def cluster_checks(state: ClusterState) -> tuple[Check, ...]:
         _check_min_voters(state),
         _check_zones(state),
         _check_same_version(state),
+        *([_check_schema_shards(state)] if has_shard_limits(state) else ()),
     )
 
 
@@ -73,6 +75,17 @@ def _check_partition_count(state: ClusterState) -> Check:
         f"{PARTITIONS_RECOMMENDED_MAX}. A large amount of shards can significantly reduce performance."
     )
     return Check(2, MEDIUM, text, max(counts.values(), default=0) <= PARTITIONS_RECOMMENDED_MAX)
+
+
+def _check_schema_shards(state: ClusterState) -> Check:
+    """Check that no schema is close to its limit on shards. The text names none, because any user may read it."""
+    usage = ((copies, find_shard_limit(state, schema)) for schema, copies in count_schema_shards(state).items())
+    is_near = any(allowed is not None and copies >= SHARDS_WARNING_FRACTION * allowed for copies, allowed in usage)
+    text = (
+        "No schema should have reached 90 % of its limit on shards, at which its new tables and partitions are "
+        "refused. See sys.schema_shards."
+    )
+    return Check(118, MEDIUM, text, not is_near)
 
 
 def _voters(state: ClusterState) -> tuple[str, ...]:

@@ -30,6 +30,7 @@ from cratepy.execution.system import (
     pg_types,
     retention,
     roles,
+    schema_shards,
     snapshots,
     summits,
     sys_cluster,
@@ -71,6 +72,7 @@ PROVIDERS: Final[Mapping[RelationName, Provider]] = {
         ("sys", retention.PROVIDERS),
         ("sys", object_conflicts.PROVIDERS),
         ("sys", ingest_counts.PROVIDERS),
+        ("sys", schema_shards.PROVIDERS),
         ("sys", summits.PROVIDERS),
         ("sys", mirror_tables.SYS),
     )

@@ -48,6 +48,19 @@ def name_metric(metric: str | None, kind: str | None, unit: str | None, is_monot
     return f"_{name}" if name[:1].isdigit() else name
 
 
+def list_series_names(metric: str | None, *described: str | None) -> list[str]:
+    """Return the names that the series of a metric may have.
+
+    A metric of OTLP is described by its kind, its unit, and whether it is monotonic as text. Others keep their names.
+    """
+    if not described:
+        return [metric or ""]
+    kind, unit, is_monotonic = described
+    name = name_metric(metric, kind, unit, is_monotonic in ("t", "true"))
+    endings = {"histogram": ("_bucket", "_sum", "_count"), "summary": ("", "_sum", "_count")}.get(kind or "", ("",))
+    return [TARGET_INFO, *(name + ending for ending in endings)]
+
+
 def make_metric_test(matchers: Sequence[LabelMatcher]) -> Callable[[str], bool]:
     """Return a function that is False for a metric of OTLP if none of its series can have a name that matches.
 

@@ -109,6 +109,14 @@ class Operation(msgspec.Struct, frozen=True, tag_field="$", tag="op", kw_only=Tr
 Node = Number | String | Selector | Subquery | FunctionCall | SeriesAggregate | Negation | Operation
 
 
+def describe_omission(schema: str) -> str:
+    """Return the warning that metrics of a schema were left out in favor of another schema."""
+    return (
+        f"Metrics of the schema '{schema}' were left out, because another schema has precedence for a selector. "
+        "Name the schemas in the query to see them."
+    )
+
+
 def type_of(node: Node) -> str:
     """Return SCALAR, VECTOR, MATRIX or STRING."""
     match node:

@@ -384,6 +384,19 @@ class SeriesInput(msgspec.Struct, frozen=True, kw_only=True):
     layout: str = ""
 
 
+class SeriesContest(msgspec.Struct, frozen=True, kw_only=True):
+    """Says that an input of a SeriesEvaluation supplies no metric that certain tables of other schemas have."""
+
+    input: int
+    selector: int
+    schema: str
+    #: Indexes of :attr:`SeriesEvaluation.metric_lists`, for the input's own metrics and for those of the other tables.
+    own: int
+    rivals: tuple[int, ...]
+    #: True if the input supplies nothing as soon as the other tables have any metric that the selector accepts.
+    is_exclusive: bool
+
+
 class SeriesSpread(msgspec.Struct, frozen=True):
     """Says where the samples of each series of an input are, if several nodes read them."""
 
@@ -419,6 +432,10 @@ class SeriesEvaluation(msgspec.Struct, frozen=True, tag_field="$", tag="promql",
     spreads: tuple[SeriesSpread, ...] = ()
     #: The strings for the parameters of ``expression``. They refer to no columns.
     label_values: tuple[Expression, ...] = ()
+    contests: tuple[SeriesContest, ...] = ()
+    #: Arrays of metrics, each of which is an array with the arguments of ``otlp_names.list_series_names``. The analyzer
+    #: may give the column of a further child instead, which the planner turns into a subquery that runs first.
+    metric_lists: tuple[Expression, ...] = ()
 
     @property
     def is_partial(self) -> bool:

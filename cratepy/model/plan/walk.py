@@ -382,6 +382,7 @@ def map_expressions(relation: Relation, change: ExpressionMap) -> Relation:
         case SeriesEvaluation():
             inputs = tuple([_map_series_input(one, change) for one in relation.inputs])
             texts = tuple(map(change, relation.label_values))
+            lists = tuple(map(change, relation.metric_lists))
             return _replace_if_changed(
                 relation,
                 inputs=relation.inputs if _are_same(inputs, relation.inputs) else inputs,
@@ -390,6 +391,7 @@ def map_expressions(relation: Relation, change: ExpressionMap) -> Relation:
                 step=_map_optional(relation.step, change),
                 lookback=change(relation.lookback),
                 label_values=relation.label_values if _are_same(texts, relation.label_values) else texts,
+                metric_lists=relation.metric_lists if _are_same(lists, relation.metric_lists) else lists,
             )
         case _:
             assert_never(relation)

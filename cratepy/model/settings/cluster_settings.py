@@ -12,6 +12,12 @@ from typing import Final
 from cratepy.model.settings.session_settings import COMPATIBILITY, CRATEDB, POSTGRES
 from cratepy.settings import Setting, SettingScope
 
+SHARDS_PER_SCHEMA: Final = "cluster.max_shards_per_schema"
+#: The name of a schema follows.
+SHARDS_OF_SCHEMA: Final = "cluster.max_shards_of_schema."
+TIME_AHEAD: Final = "ingest.max_time_ahead"
+SCHEMA_ORDER: Final = "promql.schema_order"
+
 _declare: Final = partial(Setting, SettingScope.CLUSTER)
 _declare_without_effect: Final = partial(_declare, has_effect=False)
 
@@ -38,9 +44,17 @@ _DECLARATIONS: Final = (
         "The largest number of partitions of one table. A write that would create more fails.", minimum=1,
     ),
     _declare(
+        f"{SHARDS_OF_SCHEMA}*", "integer", None,
+        f"Replaces {SHARDS_PER_SCHEMA} for the schema with this name.", minimum=-1,
+    ),
+    _declare(
         "cluster.max_shards_per_node", "integer", "10000",
         "The largest number of shard copies for each data node. Creating a table or partition beyond that fails.",
         minimum=1,
+    ),
+    _declare(
+        SHARDS_PER_SCHEMA, "integer", "-1",
+        "The largest number of shard copies, primaries and replicas, of each schema. -1 is no limit.", minimum=-1,
     ),
     _declare(
         "cluster.no_master_block", ("write", "all"), "write",
@@ -168,6 +182,10 @@ _DECLARATIONS: Final = (
         "Data from agents creates no table in a schema that has this many. With 0, agents create no tables.", minimum=0,
     ),
     _declare(
+        TIME_AHEAD, "age", None,
+        "How far in the future, such as '1 hour', the time of a row from an agent may lie. Unset, any time is taken.",
+    ),
+    _declare(
         "ingest.number_of_replicas", "replicas", "0-1",
         "The number_of_replicas of the tables that data from agents creates.",
     ),
@@ -187,6 +205,11 @@ _DECLARATIONS: Final = (
     _declare(
         "memory.operation_limit", "size", "0",
         "The memory that one part of a query may use on a node, unless the session sets it. 0 leaves it to the node.",
+    ),
+    _declare(
+        SCHEMA_ORDER, "text", "prometheus,otel,telegraf",
+        "The schemas that come first when several have a metric and a PromQL query names none. Those of the default "
+        "follow if they are omitted.",
     ),
     _declare(
         "statement_max_length", "integer", "262144",

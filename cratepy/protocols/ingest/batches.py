@@ -20,6 +20,8 @@ from cratepy.records import dataclass
 
 #: The generated column by which a table with a time column is partitioned.
 PARTITION_COLUMN: Final = "time_partition"
+#: The column in which every decoder of an agent's protocol puts the time of a row.
+TIME_COLUMN: Final = "time"
 #: A percent sign is encoded only where it would be mistaken for an encoded character.
 AMBIGUOUS_PERCENT: Final = r"%(?=[0-9A-F]{2})"
 _NOT_IN_TABLE_NAMES: Final = re.compile(rf'[\\/*?"<>| ,#.\x00]|{AMBIGUOUS_PERCENT}')
@@ -83,6 +85,8 @@ class TableBatch:
     flat: FlatRows | None = None
     #: Whether senders repeat these rows, which have no NULLs, so that a merge usually finds them unchanged.
     is_repeated: bool = False
+    #: The columns to which ``ingest.max_time_ahead`` applies, if the rows have them.
+    time_columns: tuple[str, ...] = (TIME_COLUMN,)
 
 
 @dataclass(slots=True, kw_only=True)

@@ -52,6 +52,7 @@ class Capability(IntEnum):
     KEPT_FRAGMENTS = 10  # Answers ``job/fragment``.
     PROMQL = 10  # Runs the operator ``SeriesEvaluation``.
     PROMQL_PARAMETERS = 11  # Fills in the label values of that operator.
+    SCHEMA_ISOLATION = 12  # Keeps the metrics of schemas apart in PromQL, and applies the limits of schemas.
 
 
 #: The protocol level of this node.

@@ -42,7 +42,6 @@ from cratepy.protocols.http.service_info import root_body
 from cratepy.protocols.http.statements import SqlRequest, has_query_flag, parse_body
 from cratepy.records import dataclass
 from cratepy.server.auth.authentication import Authenticator
-from cratepy.server.auth.host_based import is_local
 from cratepy.server.console.serving import console_reply, is_for_console
 from cratepy.server.http.arguments import (
     BulkArguments,
@@ -363,9 +362,6 @@ class HttpConnection:
         if level not in LEVELS:
             return 400, None, f"level must be one of {', '.join(LEVELS)}".encode()
         reason = unready_reason(self._services.cluster, level)
-        if reason is not None and not is_local(self._client.peer_address):
-            # The reason may name a table, and this endpoint needs no login.
-            reason = "see GET /health/ready on the node's machine"
         if reason is None and not self._settings.is_ready():
             reason = "the node is starting"
         if reason is None:

@@ -8,6 +8,8 @@ Each level includes the ones before it:
 - ``master``: it knows a master, so it accepts writes and schema changes.
 - ``primaries``: every shard has a started primary, so every row can be read.
 - ``green``: every table has all its replicas, so ``sys.health`` has nothing YELLOW or RED.
+
+The check needs no login, and a proxy makes every caller look local, so a reason never names a table.
 """
 
 from __future__ import annotations
@@ -49,10 +51,10 @@ def unready_reason(cluster: ClusterFacts, level: str) -> str | None:
         for table in state.tables.values():
             for shard in table.routing:
                 if shard.primary is None and not table.definition.is_hidden:
-                    return f"shard [{table.definition.name}][{shard.shard}] has no started primary"
+                    return "a shard has no started primary: see sys.health"
     if wanted >= 3:
         for uuid, table in state.tables.items():
             health = table_health(state, uuid)
             if health.missing_replicas and not table.definition.is_hidden:
-                return f"table {table.definition.name} is missing {health.missing_replicas} replicas"
+                return "a table is missing replicas: see sys.health"
     return None

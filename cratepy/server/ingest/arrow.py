@@ -16,8 +16,9 @@ import pyarrow as pa
 from cratepy.errors import BadRequest, CrateError
 from cratepy.functions.catalog.pg_functions import split_qualified_name
 from cratepy.model.catalog.dump_hints import format_dumped_type, format_hint
-from cratepy.model.catalog.inferred_types import types_by_keys
+from cratepy.model.catalog.inferred_types import may_reference, types_by_keys
 from cratepy.model.catalog.names import quoted_name
+from cratepy.model.catalog.schema import TableDefinition
 from cratepy.protocols.http import replies
 from cratepy.protocols.http.requests import Request
 from cratepy.protocols.http.statements import has_query_flag
@@ -48,11 +49,14 @@ async def _insert(call: Call) -> Reply:
     policy = call.query.get("on_conflict", OnDuplicate.FAIL)
     if policy not in tuple(OnDuplicate):
         raise BadRequest(f"on_conflict has to be one of {', '.join(OnDuplicate)}")
-    if find_table(session, name) is None:
+    if (table := find_table(session, name)) is None:
         check_may_write(session, name.schema)
     rows, warnings = await call.decode(partial(_decode, call=call), predict=None)
     build_template = partial(_build_template, rows, call.query.get("time_column"))
-    batch = TableBatch(table=name, build_template=build_template, rows=rows, on_duplicate=OnDuplicate(policy))
+    times = (call.query.get("time_column", ""),) if table is None else _list_partitioning_columns(table)
+    batch = TableBatch(
+        table=name, build_template=build_template, rows=rows, on_duplicate=OnDuplicate(policy), time_columns=times
+    )
     outcome = await call.write([batch])
     if has_query_flag(call.request.query, "refresh") and (table := find_table(session, name)) is not None:
         await session.services.execution.refresh_best_effort([table.uuid])
@@ -83,6 +87,13 @@ def _decode(body: bytes, *, call: Call) -> tuple[pa.RecordBatch, list[str]]:
         if time_column not in rows.schema.names or not pa.types.is_timestamp(rows.schema.field(time_column).type):
             raise BadRequest("time_column has to name a timestamp column of the stream")
     return rows, [f'The nanoseconds of column "{name}" are cut off' for name in find_nanoseconds(rows)]
+
+
+def _list_partitioning_columns(table: TableDefinition) -> tuple[str, ...]:
+    """Return the columns that decide a row's partition, directly or through a generated column."""
+    texts = [one.generated_sql for one in table.columns if one.name in table.partitioned_by and one.generated_sql]
+    sources = (one.name for one in table.columns if any(may_reference(text, one.name) for text in texts))
+    return (*table.partitioned_by, *sources)
 
 
 def _build_template(rows: pa.RecordBatch, time_column: str | None) -> TableTemplate:

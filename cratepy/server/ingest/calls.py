@@ -32,6 +32,7 @@ from cratepy.protocols.ingest.batches import Batch, Outcome, TableBatch, TupleBa
 from cratepy.protocols.ingest.compression import decompress
 from cratepy.protocols.ingest.slices import is_quick_to_plan, plan_write
 from cratepy.server.client_memory import ClientMemory
+from cratepy.server.ingest.future_rows import refuse_future_rows
 from cratepy.server.ingest.tables import check_may_write, session_catalog
 from cratepy.server.ingest.tuples import TupleWriter
 from cratepy.server.ingest.writer import write_batches
@@ -222,6 +223,7 @@ class Call:
         """
         self.outcome = outcome = outcome or Outcome()
         outcome.total = outcome.refused + sum(len(batch.rows) for batch in given)
+        given = await refuse_future_rows(self.session, given, outcome)
         batches = [batch for batch in given if isinstance(batch, TableBatch)]
         if len(batches) < len(given):
             tuples = [batch for batch in given if isinstance(batch, TupleBatch)]

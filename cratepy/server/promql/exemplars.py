@@ -21,6 +21,7 @@ from cratepy.protocols.promql.numbers import print_value
 from cratepy.protocols.promql.replies import TRUNCATED, print_seconds
 from cratepy.server.ingest.endpoint import Reply
 from cratepy.server.promql.api_calls import ApiCall, Arguments
+from cratepy.server.promql.omitted_metrics import drop_omitted
 from cratepy.sql.promql.otlp_sources import NEEDED_COLUMNS, select_column
 from cratepy.sql.promql.parser import parse_query
 from cratepy.sql.promql.sources import Columns, describe_series_table
@@ -54,12 +55,17 @@ async def query_exemplars(api: ApiCall) -> Reply:
                     found
                 ) <= limits.PROMQL_API_EXEMPLARS_MAX:
                     rows = await api.select(f"{text} LIMIT {limits.PROMQL_API_EXEMPLARS_MAX + 1}", _read_period(api))
-                    found |= await trio.to_thread.run_sync(_keep_matching, (convert(*row) for row in rows), matchers)
+                    own = await trio.to_thread.run_sync(_keep_matching, (convert(*row) for row in rows), matchers)
+                    found.update(await drop_omitted(api, name, list(own), _name_series, matchers=matchers))
                     if max(len(rows), len(found)) > limits.PROMQL_API_EXEMPLARS_MAX:
                         api.annotations.append(TRUNCATED)
     reply = api.start_list()
     await trio.to_thread.run_sync(lambda: reply.extend(_print_by_series(found)))
     return await api.reply_with_list(reply)
+
+
+def _name_series(exemplar: _Exemplar) -> list[str]:
+    return [value for name, value in exemplar[0] if name == NAME_LABEL]
 
 
 def _read_period(api: ApiCall) -> Arguments:

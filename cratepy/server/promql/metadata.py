@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
+from itertools import starmap
 from typing import Any, Final
 
 import trio
@@ -12,6 +13,7 @@ from cratepy.model.catalog.names import quoted_name
 from cratepy.protocols.promql.replies import encode_data
 from cratepy.server.ingest.endpoint import Reply
 from cratepy.server.promql.api_calls import ApiCall
+from cratepy.server.promql.omitted_metrics import drop_omitted
 from cratepy.sql.promql.otlp_sources import NEEDED_COLUMNS, select_column
 from cratepy.sql.promql.sources import Columns
 from cratepy.types.data_types import TIMESTAMPTZ_MICROS
@@ -39,20 +41,27 @@ async def list_metadata(api: ApiCall) -> Reply:
                 "metric::text, coalesce(type::text, 'unknown'), coalesce(help::text, ''), coalesce(unit::text, '')"
             )
             table = quoted_name(name.schema, name.name)
-            entries += await api.select(f"SELECT {outputs} FROM {table} WHERE metric IS NOT NULL")
-    points: list[tuple[Any, ...]] = []
+            rows = await api.select(f"SELECT {outputs} FROM {table} WHERE metric IS NOT NULL")
+            entries += await drop_omitted(api, name, rows, _name_series)
     for name, columns in await api.find_tables("metrics"):
         if columns.keys() >= NEEDED_COLUMNS:
-            points += await _select_recent(api, quoted_name(name.schema, name.name), columns)
+            points = await _select_recent(api, quoted_name(name.schema, name.name), columns)
+            described = await trio.to_thread.run_sync(list[_Entry], starmap(_describe_point, points))
+            entries += await drop_omitted(api, name, described, _name_series)
 
     def encode() -> Reply:
-        found = _group([*entries, *(_describe_point(*point) for point in points)], metric)
+        found = _group(entries, metric)
         kept = list(found.items())[: limit if limit >= 0 else None]
         return api.reply_with(
-            encode_data({name: own[: entries_max if entries_max > 0 else None] for name, own in kept})
+            encode_data({name: own[: entries_max if entries_max > 0 else None] for name, own in kept}, api.annotations)
         )
 
     return await trio.to_thread.run_sync(encode)
+
+
+def _name_series(entry: Sequence[str]) -> list[str]:
+    """Return the names that the series of a described metric may have."""
+    return [entry[0] + ending for ending in ("", "_total", "_bucket", "_sum", "_count")]
 
 
 async def _select_recent(api: ApiCall, relation: str, columns: Columns) -> list[tuple[Any, ...]]:

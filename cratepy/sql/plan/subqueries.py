@@ -45,6 +45,7 @@ from cratepy.model.plan.relations import (
     RecursiveReference,
     Relation,
     Scan,
+    SeriesEvaluation,
     children,
     output_columns,
     with_children,
@@ -117,7 +118,19 @@ def rewrite_subqueries(relation: Relation, subqueries: Subqueries) -> Relation:
         left = rewrite_subqueries(relation.left, subqueries)
         right = rewrite_subqueries(relation.right, subqueries)
         return _rewrite_value(with_children(relation, [left, right]), subqueries)
-    return with_children(relation, [rewrite_subqueries(child, subqueries) for child in children(relation)])
+    relation = with_children(relation, [rewrite_subqueries(child, subqueries) for child in children(relation)])
+    return _precompute_metric_lists(relation, subqueries) if isinstance(relation, SeriesEvaluation) else relation
+
+
+def _precompute_metric_lists(evaluation: SeriesEvaluation, subqueries: Subqueries) -> SeriesEvaluation:
+    """Turn the children that list metrics into subqueries, whose values every node gets."""
+    count = len(evaluation.inputs)
+    values: dict[int, Expression] = {}
+    for child in evaluation.children[count:]:
+        (column,) = output_columns(child)
+        values[column.id] = SubqueryValue(subqueries.add("array", child), array_of(column.type))
+    lists = tuple(substitute(one, values) for one in evaluation.metric_lists)
+    return msgspec.structs.replace(evaluation, children=evaluation.children[:count], metric_lists=lists)
 
 
 def _has_volatile_operand(apply: Apply) -> bool:

@@ -5,9 +5,7 @@ The tags are the labels. A table that a user has declared without ``tags`` has t
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Sequence
-from dataclasses import replace
 from typing import Final
 from urllib.parse import unquote
 
@@ -29,21 +27,23 @@ _TELEGRAF: Final = "telegraf"
 _TAGS, _SERIES, _NANOS = "tags", "series_id", "time_nanos"
 
 
-def find_line_sources(
+def find_measurements(
     catalog: CatalogView, schemas: Sequence[str], matchers: Sequence[LabelMatcher]
-) -> list[SampleSource]:
-    """Return the sources with the fields that the user may read and that can have series for the matchers."""
+) -> dict[RelationName, list[str]]:
+    """Return the tables that the user may read, each with those of its metrics that the selector's name accepts."""
     of_names = tuple(matcher for matcher in matchers if matcher.name == NAME_LABEL)
-    sources = []
     # The plan is kept for as long as this answer stays the same, whichever other tables change.
-    for name in catalog.state.look_up(_list_measurements, tuple(schemas), of_names):
-        if catalog.access.may("DQL", name.schema, name.name):
-            table = catalog.find((name.schema, name.name))
-            assert isinstance(table, TableDefinition)
-            sources += _describe_fields(table, matchers)
-    counts = Counter(metric for source in sources for metric in source.fields)
-    # The series of a metric that several tables have may be in several of them.
-    return [replace(one, has_unique_keys=all(counts[metric] == 1 for metric in one.fields)) for one in sources]
+    return {
+        name: select_values(of_names, list(_name_fields(_get_table(catalog, name))))
+        for name in catalog.state.look_up(_list_measurements, tuple(schemas), of_names)
+        if catalog.access.may("DQL", name.schema, name.name)
+    }
+
+
+def _get_table(catalog: CatalogView, name: RelationName) -> TableDefinition:
+    table = catalog.find((name.schema, name.name))
+    assert isinstance(table, TableDefinition)
+    return table
 
 
 def _list_measurements(
@@ -100,8 +100,11 @@ def _name_fields(table: TableDefinition) -> dict[str, ColumnDefinition]:
     }
 
 
-def _describe_fields(table: TableDefinition, matchers: Sequence[LabelMatcher]) -> list[SampleSource]:
-    """Return the sources with those of the table's fields that can have series for the matchers."""
+def describe_fields(
+    catalog: CatalogView, relation: RelationName, metrics: Sequence[str], matchers: Sequence[LabelMatcher]
+) -> list[SampleSource]:
+    """Return the sources for some metrics of a measurement, or none if its tags cannot satisfy the matchers."""
+    table = _get_table(catalog, relation)
     time, tags, fields = _find_time(table), _find_tags(table), _name_fields(table)
     assert time is not None
     keys: tuple[str, ...]
@@ -120,7 +123,7 @@ def _describe_fields(table: TableDefinition, matchers: Sequence[LabelMatcher]) -
         return []
     # The columns that are read as they are stored get a scan of their own, so that the others do not slow it down.
     stored, converted = {}, {}
-    for metric in select_values([one for one in matchers if one.name == NAME_LABEL], list(fields)):
+    for metric in metrics:
         name, kind = quoted_name(fields[metric].name), fields[metric].type
         if kind in (DOUBLE, BIGINT):
             stored[metric] = name
@@ -128,7 +131,7 @@ def _describe_fields(table: TableDefinition, matchers: Sequence[LabelMatcher]) -
             converted[metric] = f"{name}::integer::bigint" if kind == BOOLEAN else f"{name}::double precision"
     return [
         SampleSource(
-            relation=quoted_name(table.name.schema, table.name.name),
+            table=table.name,
             time=quoted_name(time.name),
             value=None,
             layout=METRIC_FIELDS,

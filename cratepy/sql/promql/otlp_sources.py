@@ -34,7 +34,7 @@ def describe_otlp_metrics(table: RelationName, columns: Mapping[str, DataType], 
     """Return the source for a relation with the NEEDED_COLUMNS. ``has_ids`` says that ``series_id`` is reliable."""
     fields = {name: select_column(name, columns) for name in _TYPES if name in columns}
     return SampleSource(
-        relation=quoted_name(table.schema, table.name),
+        table=table,
         time='"time"',
         value=None,
         layout=OTLP_POINTS,

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from dataclasses import field
 from typing import Final
 
+from cratepy.model.catalog.names import RelationName, quoted_name
 from cratepy.records import dataclass
 
 #: The columns of a native histogram.
@@ -24,8 +25,7 @@ class SampleSource:
     equalities, lists and ranges. Anything else goes through the engine first.
     """
 
-    #: An item of FROM.
-    relation: str
+    table: RelationName
     condition: str = "true"
     time: str
     #: A number. A row with NULL is no sample. It is None if ``is_histogram`` or ``layout`` is set.
@@ -45,3 +45,8 @@ class SampleSource:
     label_columns: Mapping[str, str] = field(default_factory=dict)
     #: True if the rows are native histograms, with the columns that remote write gives them.
     is_histogram: bool = False
+
+    @property
+    def relation(self) -> str:
+        """The item of FROM."""
+        return quoted_name(self.table.schema, self.table.name)

@@ -9,7 +9,8 @@ a measurement of line protocol      all                     ``line_sources``
 ==================================  ======================  =======================
 
 A relation that the user may not read is left out, so it shows neither in a result nor in an error. So is a table
-that is closed to reads, because it would fail the queries for the metrics of all other tables.
+that is closed to reads, because it would fail the queries for the metrics of all other tables. If a query names
+no schema, ``precedence`` decides between the schemas that have the same metric.
 """
 
 from __future__ import annotations
@@ -25,10 +26,14 @@ from cratepy.model.catalog.names import RelationName, quoted_name
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.sql_text import quote_literal
 from cratepy.model.catalog.table_blocks import is_read_protected
-from cratepy.model.plan.promql import NAME_LABEL, LabelMatcher
+from cratepy.model.cluster.state import ClusterState
+from cratepy.model.plan.promql import NAME_LABEL, LabelMatcher, describe_omission
+from cratepy.model.plan.relations import METRIC_FIELDS
+from cratepy.records import dataclass
 from cratepy.sql.analyze.catalog import CatalogView
-from cratepy.sql.promql.line_sources import find_line_sources
+from cratepy.sql.promql.line_sources import describe_fields, find_measurements
 from cratepy.sql.promql.otlp_sources import NEEDED_COLUMNS, describe_otlp_metrics
+from cratepy.sql.promql.precedence import MetricQuery, group_by_precedence, write_metric_query
 from cratepy.sql.promql.sample_source import HISTOGRAM_FIELDS, SampleSource
 from cratepy.types.data_types import TEXT, DataType, TypeKind
 
@@ -42,43 +47,115 @@ _SERIES_COLUMNS: Final = frozenset({"time", "metric", "labels"})
 Columns = Mapping[str, DataType]
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Contest:
+    """The metrics of a source, and those of other schemas to which it yields. Each is a query or a list of names."""
+
+    own: MetricQuery | tuple[str, ...]
+    rivals: tuple[MetricQuery | tuple[str, ...], ...]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FoundSources:
+    """The sources of a selector. One has a contest if only the rows of tables can tell what it may supply."""
+
+    sources: list[tuple[SampleSource, Contest | None]]
+    #: The tables that yield to others, even if nothing has to be left out.
+    yielding: set[RelationName]
+    warnings: list[str]
+
+
 def find_sources(
-    catalog: CatalogView, schemas: Sequence[str], matchers: Sequence[LabelMatcher], describe: Callable[[str], Columns]
-) -> list[SampleSource]:
+    catalog: CatalogView,
+    schemas: Sequence[str],
+    matchers: Sequence[LabelMatcher],
+    describe: Callable[[str], Columns],
+    *,
+    is_exclusive: bool,
+) -> FoundSources:
     """Return the sources in these schemas, or in the default ones, that can have series for the matchers.
 
-    ``describe`` returns the columns of a view. Raises MissingPrivilege if the user could read no source at all.
+    ``describe`` returns the columns of a view. With ``is_exclusive``, a table yields all its metrics to one that has
+    any that the selector accepts. Raises MissingPrivilege if the user could read no source at all.
     """
     check_may_read(catalog, schemas)
+    stored = {source.table: (source, columns) for source, columns in _find_stored(catalog, schemas, matchers, describe)}
+    measurements = find_measurements(catalog, schemas, matchers)
+    tables = list(dict.fromkeys((*stored, *measurements)))
+    found = FoundSources(sources=[], yielding=set(), warnings=[])
+    for group, rivals in [(tables, [])] if schemas else group_by_precedence(catalog, tables):
+        taken = {metric for rival in rivals for metric in measurements.get(rival, ())}
+        queries = tuple(write_metric_query(one, stored[one][1], matchers) for one in rivals if one in stored)
+        found.yielding.update(group if rivals else ())
+        for table in group:
+            is_unplaced = catalog.state.look_up(_has_unplaced_shard, table) if rivals else False
+            if is_unplaced:
+                found.warnings.append(f"The table {table} was left out, because one of its shards has never started")
+                continue
+            if table in stored:
+                source, columns = stored[table]
+                contest = Contest(
+                    own=write_metric_query(table, columns, matchers),
+                    rivals=(*queries, tuple(sorted(taken))) if taken else queries,
+                )
+                found.sources.append((source, contest if rivals else None))
+            if metrics := measurements.get(table):
+                kept = [] if is_exclusive and taken else [metric for metric in metrics if metric not in taken]
+                if len(kept) < len(metrics) and describe_fields(catalog, table, metrics, matchers):
+                    found.warnings.append(describe_omission(table.schema))
+                for source in describe_fields(catalog, table, kept, matchers):
+                    found.sources.append((source, Contest(own=(*source.fields,), rivals=queries) if queries else None))
+    return replace(found, sources=_mark_shared_series(found.sources))
 
-    def find(table: str) -> Iterator[tuple[RelationName, Columns]]:
+
+def _find_stored(
+    catalog: CatalogView, schemas: Sequence[str], matchers: Sequence[LabelMatcher], describe: Callable[[str], Columns]
+) -> Iterator[tuple[SampleSource, Columns]]:
+    """Yield the sources whose rows hold the names of their metrics, each with the columns of its relation."""
+    for table, needed in (("samples", ("value",)), ("histograms", HISTOGRAM_FIELDS), ("metrics", ())):
         for name in list_readable(catalog, schemas, table):
             if isinstance(found := catalog.find((name.schema, name.name)), TableDefinition):
-                yield name, {column.name: column.type for column in found.columns}
+                columns: Columns = {column.name: column.type for column in found.columns}
             else:
-                yield name, describe(quoted_name(name.schema, name.name))
+                columns = describe(quoted_name(name.schema, name.name))
+            if table == "metrics":
+                if columns.keys() >= NEEDED_COLUMNS:
+                    yield describe_otlp_metrics(name, columns, has_ids=_has_series_ids(catalog, name)), columns
+            elif columns.keys() >= {*_SERIES_COLUMNS, *needed} and columns["labels"].kind != TypeKind.ARRAY:
+                yield describe_series_table(catalog, name, columns, matchers), columns
 
-    sources = [
-        describe_series_table(catalog, name, columns, matchers)
-        for table, needed in (("samples", ("value",)), ("histograms", HISTOGRAM_FIELDS))
-        for name, columns in find(table)
-        if columns.keys() >= {*_SERIES_COLUMNS, *needed} and columns["labels"].kind != TypeKind.ARRAY
-    ]
-    sources = _mark_shared_series(sources)
-    for name, columns in find("metrics"):
-        if columns.keys() >= NEEDED_COLUMNS:
-            sources.append(describe_otlp_metrics(name, columns, has_ids=_has_series_ids(catalog, name)))
-    measurements = find_line_sources(catalog, schemas, matchers)
-    if measurements and any(not one.is_histogram for one in sources):
+
+def _has_unplaced_shard(state: ClusterState, name: RelationName) -> bool:
+    """Return True if a table has a new shard that no node takes, which its own settings can cause."""
+    return any(
+        not shard.in_sync and shard.opening is None and shard.primary is None
+        for table in state.tables.values()
+        if table.definition.name == name and not table.definition.is_hidden
+        for shard in table.routing
+    )
+
+
+def _mark_shared_series(
+    sources: Sequence[tuple[SampleSource, Contest | None]],
+) -> list[tuple[SampleSource, Contest | None]]:
+    """Mark the sources whose series may also be in another source, and so on another node."""
+    written = Counter(one.is_histogram for one, _ in sources if not one.layout)
+    fields = Counter(metric for one, _ in sources if one.layout == METRIC_FIELDS for metric in one.fields)
+    samples = {one.table for one, _ in sources if not one.layout and not one.is_histogram}
+
+    def may_repeat_samples(source: SampleSource, contest: Contest | None) -> bool:
         # Telegraf gives its metrics the same names and labels when it sends them by remote write.
-        return [one if one.is_histogram else replace(one, has_unique_keys=False) for one in sources + measurements]
-    return sources + measurements
+        rivals = {one.table for one in contest.rivals if isinstance(one, MetricQuery)} if contest else set()
+        return source.layout == METRIC_FIELDS and bool(samples - rivals)
 
+    are_samples_repeated = any(may_repeat_samples(*pair) for pair in sources)
 
-def _mark_shared_series(sources: Sequence[SampleSource]) -> list[SampleSource]:
-    """Mark the sources that are alike but for their schema. Each may have the same series, on another node."""
-    counts = Counter(one.is_histogram for one in sources)
-    return [replace(one, has_unique_keys=False) if counts[one.is_histogram] > 1 else one for one in sources]
+    def is_shared(source: SampleSource, contest: Contest | None) -> bool:
+        if source.layout == METRIC_FIELDS:
+            return may_repeat_samples(source, contest) or any(fields[metric] > 1 for metric in source.fields)
+        return written[source.is_histogram] > 1 or (are_samples_repeated and not source.is_histogram)
+
+    return [(replace(one, has_unique_keys=False) if is_shared(one, own) else one, own) for one, own in sources]
 
 
 def check_may_read(catalog: CatalogView, schemas: Sequence[str]) -> None:
@@ -115,7 +192,7 @@ def describe_series_table(
         names &= {field.name for field in labels.fields if field.type == TEXT}
     is_histogram = name.name == "histograms"
     return SampleSource(
-        relation=quoted_name(name.schema, name.name),
+        table=name,
         time='"time"',
         value=None if is_histogram else "value",
         is_stale="is_stale" if "is_stale" in columns else None,

@@ -46,7 +46,7 @@ def test_a_level_includes_those_before_it(facts: Facts, ready: int) -> None:
     assert [unready_reason(facts, level) is None for level in LEVELS] == [True] * ready + [False] * (4 - ready)
 
 
-def test_the_reason_names_the_shard_or_the_table() -> None:
-    assert unready_reason(Facts(STARTING), "green") == "shard [doc.t][0] has no started primary"
+def test_the_reason_names_no_table() -> None:
+    assert unready_reason(Facts(STARTING), "green") == "a shard has no started primary: see sys.health"
     two_nodes = Facts(with_nodes(STARTED, node("a"), node("b")))  # with two nodes, 0-1 replicas means 1
-    assert unready_reason(two_nodes, "green") == "table doc.t is missing 1 replicas"
+    assert unready_reason(two_nodes, "green") == "a table is missing replicas: see sys.health"

@@ -27,6 +27,7 @@ from cratepy.model.plan.plans import (
     SetPlan,
     TransactionPlan,
 )
+from cratepy.model.settings.cluster_settings import SCHEMA_ORDER, SHARDS_OF_SCHEMA, SHARDS_PER_SCHEMA, TIME_AHEAD
 from cratepy.model.settings.session_settings import COMPATIBILITY
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.admin.roles import check_role
@@ -167,6 +168,9 @@ def _set_global(context: Context, node: statement_tree.SetStatement) -> SetClust
             settings[key] = parse_cluster_value(key, part)
     if COMPATIBILITY in settings:
         context.require(Capability.POSTGRES_COMPATIBILITY, f"The cluster setting {COMPATIBILITY}")
+    for name, value in settings.items():
+        if value is not None and name.startswith((SHARDS_PER_SCHEMA, SHARDS_OF_SCHEMA, TIME_AHEAD, SCHEMA_ORDER)):
+            context.require(Capability.SCHEMA_ISOLATION, f"The cluster setting {name}")
     context.is_cacheable = False
     return SetClusterSettings(settings=settings, is_persistent=node.scope == "global persistent")
 

@@ -13,7 +13,7 @@ from cratepy.errors import SQLParseError, UnsupportedFeature, suggest_name
 from cratepy.model.catalog.retention import parse_age_ms
 from cratepy.model.catalog.schema import SettingValue, TableDefinition
 from cratepy.model.catalog.sort_keys import SORT_KEY
-from cratepy.model.settings.cluster_settings import CLUSTER_SETTINGS
+from cratepy.model.settings.cluster_settings import CLUSTER_PREFIXES, CLUSTER_SETTINGS, SHARDS_OF_SCHEMA
 from cratepy.model.settings.table_settings import TABLE_SETTINGS
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.settings import Setting
@@ -26,7 +26,8 @@ _POSTGRES_STORAGE = re.compile(r"fillfactor|parallel_workers|(?:toast[._]|(?:log
 _ALLOCATION: Final = re.compile(r"routing\.allocation\.(include|require|exclude)\.[\w.-]+\Z")
 #: Cluster settings whose names end in an arbitrary suffix.
 _WILDCARD_CLUSTER_SETTINGS: Final = re.compile(
-    r"(?:logger(?:\..+)?|cluster\.routing\.allocation\.(?:include|exclude|require|awareness\.force)\..+)\Z"
+    r"(?:logger(?:\..+)?|cluster\.routing\.allocation\.(?:include|exclude|require|awareness\.force)\..+"
+    r"|cluster\.max_shards_of_schema\.[^.]+)\Z"
 )
 _LEVELS: Final = frozenset({"trace", "debug", "info", "warn", "error", "off", "all"})
 _TIME: Final = re.compile(r"(-?\d+(?:\.\d+)?)\s*(ms|s|m|h|d|micros|nanos)?\Z")
@@ -230,7 +231,8 @@ def parse_cluster_value(name: str, value: Any) -> SettingValue:
         if value is not None and text_value(value).lower() not in _LEVELS:
             raise SQLParseError(f"Unknown level constant [{text_value(value).upper()}].")
         return value if value is None else text_value(value)
-    known = CLUSTER_SETTINGS.get(name)
+    is_of_schema = name.startswith(SHARDS_OF_SCHEMA) and _WILDCARD_CLUSTER_SETTINGS.match(name)
+    known = CLUSTER_PREFIXES[SHARDS_OF_SCHEMA] if is_of_schema else CLUSTER_SETTINGS.get(name)
     if known is None:
         if not _WILDCARD_CLUSTER_SETTINGS.match(name):
             raise SQLParseError(f"Setting '{name}' is not supported{suggest_name(name, CLUSTER_SETTINGS)}")

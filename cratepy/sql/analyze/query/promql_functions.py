@@ -9,25 +9,31 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from cratepy import limits
 from cratepy.errors import SQLParseError, StatementTooComplex, UnsupportedFeature
 from cratepy.functions.volatility import is_constant
+from cratepy.model.catalog.cut_keys import WarningText
 from cratepy.model.plan import promql
-from cratepy.model.plan.expressions import Call, Cast, Expression, InList, Literal
+from cratepy.model.plan.expressions import Call, Cast, Column, Expression, InList, Literal
 from cratepy.model.plan.relations import (
     ARRAYS,
     LABEL_SETS,
     POINTS,
+    Aggregation,
     Filter,
     Item,
+    Limit,
     OutputColumn,
     Project,
     Relation,
+    SeriesContest,
     SeriesEvaluation,
     SeriesInput,
+    output_columns,
 )
 from cratepy.model.plan.walk import conjunction
 from cratepy.protocols.node.capabilities import Capability
@@ -53,6 +59,7 @@ from cratepy.types.data_types import (
 )
 
 if TYPE_CHECKING:
+    from cratepy.sql.promql.precedence import MetricQuery
     from cratepy.sql.promql.sample_source import SampleSource
 
 #: The declared keys tell this type from that of other objects. A table that is made from it can take any label.
@@ -92,6 +99,7 @@ class _Arguments:
 def analyze_promql(context: Context, call: tree.Function) -> SeriesEvaluation:
     """Return the operator for a call of one of the PROMQL_FUNCTIONS."""
     from cratepy.sql.promql.parser import leave_event_loop_if_costly, parse_query, parse_selector
+    from cratepy.sql.promql.precedence import list_names
     from cratepy.sql.promql.sources import find_sources
 
     context.require(Capability.PROMQL, "PromQL")
@@ -104,23 +112,54 @@ def analyze_promql(context: Context, call: tree.Function) -> SeriesEvaluation:
     if kind == promql.STRING or (kind == promql.MATRIX and arguments.step is not None):
         shown, query = "range vector" if kind == promql.MATRIX else kind, "range query" if arguments.step else "rows"
         raise SQLParseError(f'invalid expression type "{shown}" for {query}, must be Scalar or instant Vector')
+    is_listing = output == LABEL_SETS
     scans: list[tuple[Relation, SeriesInput]] = []
+    contests: list[SeriesContest] = []
     with _as_generated_sql(context):
         a = ExpressionAnalyzer(context, Scope(), clause="a function in FROM")
+        lists = _MetricLists(a, call)
+        wanted = []
         for selector, around in promql.list_selectors(expression):
-            bounds = _bound_times(a, call, arguments, selector, around, is_listing=output == LABEL_SETS)
-            for source in find_sources(
-                context.catalog, arguments.schemas, selector.matchers, partial(_describe, context)
-            ):
-                # A list has one selector, so the number of tables bounds its scans.
-                if output != LABEL_SETS and len(scans) >= limits.PROMQL_SCANS_MAX:
-                    raise StatementTooComplex(f"A PromQL query may scan {limits.PROMQL_SCANS_MAX} tables")
-                scans.append(
-                    _analyze_source(a, call, source, selector, bounds, arguments, is_listing=output == LABEL_SETS)
+            bounds = _bound_times(a, call, arguments, selector, around, is_listing=is_listing)
+            # A further metric would change what is computed from a selector that does not list its metrics.
+            is_exclusive = selector is not expression and list_names(selector.matchers) is None
+            found = find_sources(
+                context.catalog,
+                arguments.schemas,
+                selector.matchers,
+                partial(_describe, context),
+                is_exclusive=is_exclusive,
+            )
+            context.notices += map(WarningText, found.warnings)
+            wanted += [(one[0].table in found.yielding, *one, selector, bounds, is_exclusive) for one in found.sources]
+        if any(one[2] for one in wanted) and not context.all_nodes_have(Capability.SCHEMA_ISOLATION):
+            # Older nodes decide no contests, so the tables are merged and any series may be in several.
+            wanted = [(one[0], replace(one[1], has_unique_keys=False), None, *one[3:]) for one in wanted]
+        for is_yielding, source, contest, selector, bounds, is_exclusive in sorted(wanted, key=lambda one: one[0]):
+            # A list has one selector, so the number of tables bounds its scans.
+            if not is_listing and len(scans) >= limits.PROMQL_SCANS_MAX:
+                too_many = f"A PromQL query may scan {limits.PROMQL_SCANS_MAX} tables"
+                if not is_yielding:
+                    raise StatementTooComplex(too_many)
+                context.notices.append(WarningText(f"{too_many}, so some of '{source.table.schema}' were left out"))
+                continue
+            if contest is not None:
+                contests.append(
+                    SeriesContest(
+                        input=len(scans),
+                        selector=selector.number,
+                        schema=source.table.schema,
+                        own=lists.add(contest.own, bounds, looks_back=False),
+                        rivals=tuple(lists.add(rival, bounds, looks_back=True) for rival in contest.rivals),
+                        is_exclusive=is_exclusive,
+                    )
                 )
+            scans.append(_analyze_source(a, call, source, selector, bounds, arguments, is_listing=is_listing))
     return SeriesEvaluation(
-        children=tuple(child for child, _ in scans),
+        children=(*(child for child, _ in scans), *lists.queries),
         inputs=tuple(given for _, given in scans),
+        contests=tuple(contests),
+        metric_lists=tuple(lists.expressions),
         expression=expression,
         text=" ".join(arguments.text.split()),
         start=arguments.start,
@@ -259,13 +298,14 @@ def _bound_times(
         before, after = before + node.offset_ms + (node.range_ms or 0), after + node.offset_ms
     if selector.range_ms is None and not is_listing:
         first = a.call("op_-", [first, arguments.lookback], call)
+    return _shift_time(a, call, first, before), _shift_time(a, call, last, after - 1)
 
-    def shift(time: Expression, back_ms: int) -> Expression:
-        moved = a.call("op_-", [time, Literal(back_ms, BIGINT)], call) if back_ms else time
-        late_enough = Call("greatest", (moved, Literal(promql.TIME_MS_MIN, BIGINT)), BIGINT)
-        return Cast(Call("least", (late_enough, Literal(promql.TIME_MS_MAX, BIGINT)), BIGINT), TIMESTAMPTZ)
 
-    return shift(first, before), shift(last, after - 1)
+def _shift_time(a: ExpressionAnalyzer, call: tree.Function, time_ms: Expression, back_ms: int) -> Expression:
+    """Return the timestamp so long before a time, within the times that a table can hold."""
+    moved = a.call("op_-", [time_ms, Literal(back_ms, BIGINT)], call) if back_ms else time_ms
+    late_enough = Call("greatest", (moved, Literal(promql.TIME_MS_MIN, BIGINT)), BIGINT)
+    return Cast(Call("least", (late_enough, Literal(promql.TIME_MS_MAX, BIGINT)), BIGINT), TIMESTAMPTZ)
 
 
 def _analyze_source(
@@ -316,6 +356,46 @@ def _analyze_source(
     conditions = [_is_among(a, call, next(analyzed), texts) for _, texts in listed]
     conditions += [compare(a, ">=", time, bounds[0], call), compare(a, "<", time, bounds[1], call)]
     return Filter(project.child, conjunction(conditions)), given
+
+
+class _MetricLists:
+    """Collects the lists of metrics that the contests of one evaluation compare, each of them once."""
+
+    def __init__(self, a: ExpressionAnalyzer, call: tree.Function) -> None:
+        self._a, self._call = a, call
+        self._keys: list[object] = []
+        self.expressions: list[Expression] = []
+        self.queries: list[Relation] = []
+
+    def add(
+        self, metrics: MetricQuery | tuple[str, ...], bounds: tuple[Expression, Expression], *, looks_back: bool
+    ) -> int:
+        """Return the index of the list for some names, or for the rows within the bounds and perhaps before them."""
+        if (key := metrics if isinstance(metrics, tuple) else (metrics, bounds, looks_back)) not in self._keys:
+            self._keys.append(key)
+            if isinstance(metrics, tuple):
+                self.expressions.append(Literal([[name] for name in metrics], array_of(array_of(TEXT))))
+            else:
+                self.expressions.append(self._add_query(metrics, bounds, metrics.memory_ms if looks_back else 0))
+        return self._keys.index(key)
+
+    def _add_query(self, query: MetricQuery, bounds: tuple[Expression, Expression], back_ms: int) -> Column:
+        a, call, context = self._a, self._call, self._a.context
+        rows = _analyze_select(
+            context, f'SELECT "time", {", ".join(query.outputs)} FROM {query.relation} WHERE {query.condition}'
+        )
+        time, *outputs = rows.items
+        at = time.expression if time.expression.type.is_timestamp else cast_to(context, time.expression, TIMESTAMPTZ)
+        first = _shift_time(a, call, Cast(bounds[0], BIGINT), back_ms) if back_ms else bounds[0]
+        within = conjunction([compare(a, ">=", at, first, call), compare(a, "<", at, bounds[1], call)])
+        found: Relation = Project(Filter(rows.child, within), tuple(outputs))
+        if query.rows_max > 1:
+            keys = (Item(context.next_id(), one.name, Column(one.id, one.name, TEXT)) for one in outputs)
+            found = Aggregation(found, tuple(keys), ())
+        columns = tuple(Column(one.id, one.name, TEXT) for one in output_columns(found))
+        item = Item(context.next_id(), "metric", Call("_array", columns, array_of(TEXT)))
+        self.queries.append(Project(Limit(found, Literal(query.rows_max, BIGINT)), (item,)))
+        return Column(item.id, item.name, item.expression.type)
 
 
 def _list_required_values(matcher: promql.LabelMatcher, arguments: _Arguments) -> tuple[Expression, ...]:

@@ -46,7 +46,8 @@ def distribute_series(evaluation: SeriesEvaluation, inputs: Sequence[Fragment], 
     if len(nodes) > 1 and not all(one.is_row_local or is_empty_relation(one.relation) for one in inputs):
         inputs, nodes = [builder.move_to_handler(fragment) for fragment in inputs], (builder.handler_id,)
     whole, shards = with_children(evaluation, [one.relation for one in inputs]), merge_shard_sources(inputs)
-    if len(nodes) == 1:
+    # Only the handler node can warn of the metrics that a contest has left out.
+    if len(nodes) == 1 and (nodes == (builder.handler_id,) or not evaluation.contests):
         return Fragment(relation=whole, nodes=nodes, shards=shards)
     spreads = tuple(
         SeriesSpread(given.selector, _find_partitions(given, fragment, builder))

@@ -1,0 +1,46 @@
+"""Refuses a command that would take a schema beyond its limit on shards (decision 0098)."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from cratepy.errors import BadRequest
+from cratepy.model.catalog.retention import PERIOD
+from cratepy.model.cluster import commands
+from cratepy.model.cluster.schema_shards import count_schema_shards, find_shard_limit, has_shard_limits
+from cratepy.model.cluster.state import ClusterState
+from cratepy.model.cluster.view_dependencies import find_filled_view
+from cratepy.model.settings.cluster_settings import SHARDS_OF_SCHEMA, SHARDS_PER_SCHEMA
+
+#: The commands that can add shards to a schema. Those that finish what one of these has begun are never refused.
+_GROWING: Final = (
+    *(commands.CreateTable, commands.CreatePartitions, commands.AlterTableSettings, commands.ChangeTable),
+    *(commands.RenameTable, commands.SwapTables, commands.BeginResize, commands.BeginRewrite, commands.BeginRefresh),
+    *(commands.BeginRestore, commands.CreateSubscription, commands.SyncSubscription),
+)
+
+
+def check_schema_limits(before: ClusterState, after: ClusterState, command: commands.Command) -> None:
+    """Raise BadRequest if the command has added shards to a schema that then has more than its limit."""
+    if not isinstance(command, _GROWING) or after.tables is before.tables or not has_shard_limits(before):
+        return
+    if isinstance(command, commands.CreatePartitions) and _may_hold_back_retention(before, command.table_uuid):
+        return
+    counts = count_schema_shards(before)
+    for schema, added in sorted((count_schema_shards(after) - counts).items()):
+        if (allowed := find_shard_limit(before, schema)) is not None and counts[schema] + added > allowed:
+            own = SHARDS_OF_SCHEMA + schema
+            raise BadRequest(
+                f"Schema '{schema}' has [{counts[schema]}] shard copies, and [{added}] more would exceed its limit of "
+                f"[{allowed}] ({SHARDS_PER_SCHEMA if before.setting(own) is None else own})"
+            )
+
+
+def _may_hold_back_retention(state: ClusterState, table_uuid: str) -> bool:
+    """Return True for a rollup whose source has rows that expire. They are kept until the rollup has counted them."""
+    view = find_filled_view(state, table_uuid)
+    while view is not None and view.rollup is not None and (source := state.table(view.sources[0].name)) is not None:
+        if source.definition.settings.get(PERIOD) is not None:
+            return True
+        view = source.definition.materialized
+    return False

@@ -1,0 +1,69 @@
+"""Finds the metrics whose metadata and exemplars a schema may not supply, because another schema has their samples.
+
+:mod:`cratepy.sql.promql.precedence` has the rule.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import TypeVar
+
+import trio
+
+from cratepy.functions.promql.otlp_names import list_series_names
+from cratepy.model.catalog.names import RelationName
+from cratepy.model.plan.promql import TIME_MS_MIN, LabelMatcher, describe_omission
+from cratepy.server.promql.api_calls import ApiCall
+from cratepy.sql.promql.line_sources import find_measurements
+from cratepy.sql.promql.precedence import MetricQuery, group_by_precedence, write_metric_query
+from cratepy.sql.promql.sources import list_readable
+from cratepy.types.data_types import TIMESTAMPTZ
+
+_T = TypeVar("_T")
+
+
+async def drop_omitted(
+    api: ApiCall,
+    table: RelationName,
+    items: list[_T],
+    list_names: Callable[[_T], Sequence[str]],
+    *,
+    matchers: Sequence[LabelMatcher] = (),
+) -> list[_T]:
+    """Return the items from a table that have no name of a metric to which it yields, and warn of the others."""
+    if api.schemas or not items or not (taken := await _list_taken(api, table, matchers)):
+        return items
+    kept = await trio.to_thread.run_sync(lambda: [item for item in items if taken.isdisjoint(list_names(item))])
+    if len(kept) < len(items):
+        api.annotations.append(describe_omission(table.schema))
+    return kept
+
+
+async def _list_taken(api: ApiCall, table: RelationName, matchers: Sequence[LabelMatcher]) -> set[str]:
+    """Return at least the matching metrics of the tables to which this one yields."""
+    catalog = api.catalog
+    stored = [name for kind in ("samples", "histograms", "metrics") for name in list_readable(catalog, (), kind)]
+    measurements = await trio.to_thread.run_sync(find_measurements, catalog, (), matchers)
+    groups = group_by_precedence(catalog, list(dict.fromkeys((table, *stored, *measurements))))
+    rivals = await trio.to_thread.run_sync(lambda: next(earlier for group, earlier in groups if table in group))
+    taken = {metric for rival in rivals for metric in measurements.get(rival, ())}
+    for kind in sorted({rival.name for rival in rivals if rival in stored}):
+        for name, columns in await api.find_tables(kind):
+            if name in rivals and columns.keys() >= {"time", "metric"}:
+                taken |= await _select_names(api, write_metric_query(name, columns, matchers))
+    return taken
+
+
+async def _select_names(api: ApiCall, query: MetricQuery) -> set[str]:
+    """Return the metrics of a table's last rows. If the request has an earlier start, they count from then on."""
+    ((last_ms,),) = await api.select(f'SELECT max("time")::bigint FROM {query.relation}')
+    if last_ms is None:
+        return set()
+    start_ms = api.read_period_ms()[0] if api.parameters.text("start") else last_ms
+    first_ms = max(min(start_ms, last_ms, api.session.services.clock.wall_ms()) - query.memory_ms, TIME_MS_MIN)
+    rows = await api.select(
+        f"SELECT {'DISTINCT ' if query.rows_max > 1 else ''}{', '.join(query.outputs)} FROM {query.relation}"
+        f' WHERE "time" >= $1 AND ({query.condition}) LIMIT {query.rows_max}',
+        [(TIMESTAMPTZ, first_ms)],
+    )
+    return await trio.to_thread.run_sync(lambda: {name for row in rows for name in list_series_names(*row)})
