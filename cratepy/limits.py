@@ -158,6 +158,10 @@ HTTP_ROW_DECODERS_MAX: Final = 64
 #: A PostgreSQL message before authentication, as in CrateDB.
 PG_STARTUP_BYTES_MAX: Final = 10_000
 PG_MESSAGE_BYTES_MAX: Final = 256 * MIB
+#: A message that is larger than the node's memory divided by this is refused, because decoding copies it twice.
+PG_MESSAGE_MEMORY_FRACTION: Final = 3
+#: The characters of its last statement that a session keeps for ``sys.sessions`` and ``pg_stat_activity``.
+LAST_STATEMENT_CHARS_MAX: Final = 16_384
 #: Named statements and portals of one session.
 PG_STATEMENTS_MAX: Final = 4_096
 PG_PORTALS_MAX: Final = 4_096
@@ -191,11 +195,17 @@ ACCEPT_ERROR_TOLD_S: Final = 60.0
 DESCRIPTORS_KEPT: Final = 64
 #: How long the server keeps reading after it rejects a request, so that a client that is still sending sees the reply.
 CONNECTION_LINGER_S: Final = 1.0
+#: How long it goes on discarding a refused body that keeps arriving.
+REFUSED_BODY_LINGER_S: Final = 60.0
 #: How long closing a connection may take to cancel the client's running work.
 CONNECTION_CLOSE_TIMEOUT_S: Final = 5.0
 #: The node's memory is divided by these for the requests that it has received or is receiving, and for unsent replies.
 REQUESTS_MEMORY_FRACTION: Final = 8
 REPLIES_MEMORY_FRACTION: Final = 8
+#: A request up to this size is part of the fixed cost of a connection, and is not counted.
+UNCOUNTED_REQUEST_BYTES: Final = 16 * KIB
+#: A body of unknown size reserves this many times what it has so far, whenever it outgrows its reservation.
+UNKNOWN_SIZE_FACTOR: Final = 8
 #: A request or reply up to this size never waits for memory.
 SMALL_TRANSFER_BYTES: Final = 64 * KIB
 #: How long a larger one waits before it is refused.
@@ -211,6 +221,8 @@ ENCODE_INLINE_VALUES: Final = 12_288
 ENCODE_INLINE_BYTES: Final = 512 * KIB
 ENCODE_BY_VALUE_COST: Final = 16
 ENCODE_SLICE_ROWS: Final = 8_192
+#: The bytes of the values of a slice. Its encoded form waits in memory until the client has read it.
+ENCODE_SLICE_BYTES: Final = 2 * MIB
 #: The slices of a result that is sent as Arrow. Encoding fewer rows would cost less than the change of threads.
 ENCODE_ARROW_ROWS: Final = 32_768
 #: Parameter bytes of the Bind/Execute pairs that are combined into one bulk write.
@@ -626,14 +638,12 @@ KEY_TEXT_BYTES_MAX: Final = 32_766
 # --- data from agents ------------------------------------------------------------------------------------------------
 #: The body of a request after decompression. InfluxDB allows 25 MB. An Arrow stream may be as large as any HTTP body.
 INGEST_BODY_BYTES_MAX: Final = 32 * MIB
-#: The requests that a node serves at once, while others wait, and the bytes of bodies above which it defers more.
+#: The requests that a node serves at once, while others wait.
 INGEST_REQUESTS_MAX: Final = 256
-INGEST_HELD_BYTES_MAX: Final = 256 * MIB
 #: The requests that may wait for their turn, and the seconds that one may wait in all.
 INGEST_WAITING_MAX: Final = 10_000
 INGEST_WAIT_S: Final = 20.0
-#: The node's memory is divided by these for the bodies of requests, for their decoded data, and for writing that.
-INGEST_BODIES_MEMORY_FRACTION: Final = 8
+#: The node's memory is divided by these for the decoded data of requests, and for writing that.
 INGEST_DECODED_MEMORY_FRACTION: Final = 3
 INGEST_WORK_MEMORY_FRACTION: Final = 5
 #: Large requests take turns while the process uses more than this share of the node's memory.

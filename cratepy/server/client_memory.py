@@ -156,7 +156,7 @@ class Share:
         own_bytes = 0 if holding in self._waiters else holding.size_bytes
         if holding is self._overdrawn or self._active_bytes - own_bytes + size_bytes <= self.capacity_bytes:
             return True
-        if self._overdrawn is None:
+        if self._overdrawn is None or self.held_bytes - self._waiting_bytes <= self.capacity_bytes:
             self._overdrawn = holding
         return holding is self._overdrawn
 
@@ -168,7 +168,8 @@ class Share:
             if self.is_full:
                 self._evict_slow()
             return
-        if holding is self._overdrawn and (not size_bytes or self._active_bytes + size_bytes <= self.capacity_bytes):
+        is_small = size_bytes <= limits.SMALL_TRANSFER_BYTES
+        if holding is self._overdrawn and (is_small or self._active_bytes + size_bytes <= self.capacity_bytes):
             self._overdrawn = None
         if self._waiters:
             self._grant()
@@ -220,7 +221,7 @@ class Share:
                 self._set_size(holding, waiter.wanted_bytes)
 
     def _evict_slow(self) -> None:
-        """Evict the slowest clients until the slow ones hold at most half of the capacity.
+        """Evict slow clients, the largest first, until they hold at most half of the capacity.
 
         A slow client that overdraws the share is evicted only if there is no other, and somebody has waited for long.
         """
@@ -232,7 +233,7 @@ class Share:
         is_flooded = self._active_bytes > 2 * self.capacity_bytes
         patience_s = limits.CLIENT_PACE_CHECK_S if is_flooded else limits.CLIENT_BEHIND_S
         slow = [one for one in self._holdings if one.pace.seconds_behind(now) > patience_s]
-        others = sorted((one for one in slow if one is not self._overdrawn), key=lambda h: h.pace.seconds_behind(now))
+        others = sorted((one for one in slow if one is not self._overdrawn), key=lambda one: one.size_bytes)
         slow_bytes, evicted = sum(one.size_bytes for one in others), []
         while slow_bytes > self.capacity_bytes // 2:
             evicted.append(others.pop())

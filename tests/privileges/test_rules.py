@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 
 import msgspec
 import pytest
-import trio
+import trio.lowlevel
 
 from cratepy.cluster.metadata.commands import apply
 from cratepy.errors import CrateError, MissingPrivilege, SQLParseError, TypeUnknown
@@ -151,9 +151,11 @@ async def test_uploads_and_blob_requests_need_privileges(node: LocalNode) -> Non
         return Request(method=method, path=path, query="", headers={}, body=body, is_kept_alive=True, is_http_1_0=False)
 
     async def ask_blob(user: str, method: str) -> bytes:
-        return (await handle_blob_request(node.services.for_sessions, user, request(method, "/_blobs/scans/{}"), ""))[
-            9:12
-        ]
+        async def reserve(_size_bytes: int) -> None:
+            pass
+
+        asked = request(method, "/_blobs/scans/{}")
+        return (await handle_blob_request(node.services.for_sessions, user, asked, "", reserve=reserve))[0][9:12]
 
     assert await ask_blob("crate", "PUT") == b"201"
     await node.run("GRANT DQL ON TABLE vault.shifts TO ann")

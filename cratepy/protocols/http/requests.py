@@ -13,6 +13,7 @@ Clients repeat the head of their last request, apart from its Content-Length. Su
 from __future__ import annotations
 
 import base64
+import io
 import re
 import zlib
 from collections.abc import Mapping
@@ -106,8 +107,10 @@ class RequestParser:
         self._repeated = ""
         self._is_in_head = True
         self._has_upgrade = False
-        self._body: list[bytes] = []
-        self._body_bytes = 0
+        #: Unlike joined pieces, its content becomes ``bytes`` without a copy.
+        self._body = io.BytesIO()
+        #: The bytes of the current body that have arrived, and its Content-Length or 0.
+        self.body_bytes = self.announced_bytes = 0
 
     def feed(self, data: bytes) -> list[Event]:
         """Parse more bytes and return the events that they complete. Check :attr:`refusal` after handling them."""
@@ -166,12 +169,16 @@ class RequestParser:
         """Return the current request without its body if that is incomplete and too large for an unauthenticated
         client, else None.
         """
-        return self._build_request(b"") if self._body_bytes > limits.LOGIN_MESSAGE_BYTES_MAX else None
+        return self._build_request(b"") if self.body_bytes > limits.LOGIN_MESSAGE_BYTES_MAX else None
 
     @property
     def oversized_request(self) -> Request | None:
         """Return the current request without its body if it was refused for the size of that, else None."""
         return self._build_request(b"") if self.refusal is not None and self.refusal.status == 413 else None
+
+    def discard(self) -> None:
+        """Drop what has arrived of the current request. The parser must not be fed afterwards."""
+        self._reset()
 
     def _parse(self, data: bytes) -> None:
         """Feed bytes to the parser. A request that offers a protocol upgrade is reparsed without the offer."""
@@ -238,7 +245,8 @@ class RequestParser:
         if self._url.startswith(_INFLUX_1_TARGETS) and "authorization" not in self._headers:
             self._headers.update(_query_credentials(self._url))
         length = self._headers.get("content-length", "0")
-        if length.isdigit() and int(length) > self._body_bytes_max:
+        self.announced_bytes = int(length) if length.strip().isdigit() else 0
+        if self.announced_bytes > self._body_bytes_max:
             self._refuse(413, _too_large_text(self._body_bytes_max))
         expected = self._headers.get("expect")
         if expected is not None and not is_http_1_0:
@@ -255,18 +263,18 @@ class RequestParser:
 
     def on_body(self, data: bytes) -> None:
         """Append a fragment of the body, and refuse the request if it grows too large (httptools callback)."""
-        self._body_bytes += len(data)
+        self.body_bytes += len(data)
         self._pending_bytes -= len(data)
-        if self._body_bytes > self._body_bytes_max:
+        if self.body_bytes > self._body_bytes_max:
             self._refuse(413, _too_large_text(self._body_bytes_max))
-        self._body.append(data)
+        self._body.write(data)
 
     def on_message_complete(self) -> None:
         """Queue the finished request, unless it offers an upgrade and will be reparsed (httptools callback)."""
         self._pending_bytes = 0
         if self._has_upgrade:
             return
-        request = self._build_request(b"".join(self._body))
+        request = self._build_request(self._body.getvalue())
         self._events.append(request)
         self._remember_head(request)
         # After a request that closes the connection, httptools has to refuse all further bytes.
@@ -378,20 +386,20 @@ def inflate(body: bytes, encoding: str, *, bytes_max: int = limits.HTTP_BODY_BYT
 
 def _inflate(body: bytes, window_bits: int, bytes_max: int) -> bytes:
     """Decompress all members of a body, up to ``bytes_max``. Gzip files may be concatenated (RFC 1952, 2.2)."""
-    pieces: list[bytes] = []
-    remaining, members, is_open = bytes_max, 0, False
+    result, members, is_open = io.BytesIO(), 0, False
+    remaining = bytes_max
     for start in range(0, len(body), limits.HTTP_INFLATE_STEP_BYTES):
         data = body[start : start + limits.HTTP_INFLATE_STEP_BYTES]
         while data:
             if not is_open:
                 members += 1
                 decompressor, is_open = zlib.decompressobj(wbits=window_bits), True
-            pieces.append(decompressor.decompress(data, remaining + 1))
-            remaining -= len(pieces[-1])
+            remaining -= result.write(decompressor.decompress(data, remaining + 1))
             if remaining < 0 or members > limits.HTTP_GZIP_MEMBERS_MAX:
+                result.close()  # The traceback would keep it.
                 raise BodyRefused(Refusal(413, _too_large_text(bytes_max)))
             is_open = not decompressor.eof
             data = decompressor.unused_data
-    if is_open or not pieces:
+    if is_open or not members:
         raise zlib.error("incomplete")
-    return b"".join(pieces)
+    return result.getvalue()

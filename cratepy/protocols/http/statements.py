@@ -67,7 +67,7 @@ class SqlRequest:
 
 def parse_body(body: bytes) -> SqlRequest:
     """Parse and validate the JSON body of ``POST /_sql``. Raise SQLParseError or RequestError if it is invalid."""
-    if not body.strip():
+    if not body or body.isspace():
         raise SQLParseError("Missing request body")
     reserve_for_parsing("the body of the request", body, b",[{")
     if len(body) >= limits.HTTP_OBJECT_TEXTS_BYTES_MIN and (found := parse_with_object_texts(body)) is not None:

@@ -33,7 +33,7 @@ def decompress(body: bytes, encoding: str, *, bytes_max: int, allowance: Allowan
     encoding, allowance = encoding.strip().lower(), allowance or Allowance()
     if encoding in ("", "identity"):
         if len(body) > bytes_max:
-            raise _too_large(bytes_max)
+            raise body_too_large(bytes_max)
         return body
     if encoding not in _DECOMPRESSORS:
         raise BodyRefused(Refusal(415, f"Content-Encoding must be {', '.join(_DECOMPRESSORS)} or identity"))
@@ -50,7 +50,7 @@ def decompress(body: bytes, encoding: str, *, bytes_max: int, allowance: Allowan
             allowance.take(len(result))
             return result
         if guess == ceiling:
-            raise _too_large(bytes_max) if ceiling == bytes_max else too_large_for_memory(allowance.bytes_max)
+            raise body_too_large(bytes_max) if ceiling == bytes_max else too_large_for_memory(allowance.bytes_max)
 
 
 def _inflate(encoding: str, body: bytes, bytes_max: int) -> bytes | None:
@@ -108,7 +108,8 @@ def _decompress_snappy_stream(body: bytes, bytes_max: int) -> bytes | None:
     raise BodyTooLarge(f"The body has more than {limits.INGEST_SNAPPY_CHUNKS_MAX:,} chunks. Send smaller batches.")
 
 
-def _too_large(bytes_max: int) -> BodyTooLarge:
+def body_too_large(bytes_max: int) -> BodyTooLarge:
+    """Return the error for a body that exceeds its endpoint's limit."""
     return BodyTooLarge(f"The body has more than {bytes_max:,} bytes after decompression. Send smaller batches.")
 
 

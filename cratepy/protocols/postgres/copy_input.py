@@ -29,6 +29,10 @@ _CONTROLS: Final = {b"b": b"\b", b"f": b"\f", b"n": b"\n", b"r": b"\r", b"t": b"
 class CopyInput(Protocol):
     """An incremental parser of COPY data. The caller calls :meth:`end` after feeding the last chunk."""
 
+    @property
+    def unfinished_bytes(self) -> int:
+        """The bytes that are kept of a row whose end has not arrived."""
+
     def feed(self, data: bytes) -> list[Row]:
         """Add a chunk of data and return the rows that it completes. Raise BadCopyData if it is malformed."""
 
@@ -74,6 +78,10 @@ class _LineInput:
         self._whole_csv_row = re.compile(b"(?>[^" + re.escape(self._quote) + b"]++|" + quoted + b")*+", re.DOTALL)
         content = unquoted + b"|" + quoted if self._is_csv else rb"[^\\\r\n]++|\\."
         self._up_to_line_end = re.compile(b"(?>" + content + rb")*+(?P<end>\r\n|\r|\n)", re.DOTALL)
+
+    @property
+    def unfinished_bytes(self) -> int:
+        return len(self._rest) + self._pending_bytes
 
     def feed(self, data: bytes) -> list[Row]:
         """Add a chunk of data and return the rows that it completes. Raise BadCopyData if it is malformed."""
@@ -278,6 +286,10 @@ class _BinaryInput:
     def __init__(self) -> None:
         self._buffer = b""
         self._has_header = self._has_ended = False
+
+    @property
+    def unfinished_bytes(self) -> int:
+        return len(self._buffer)
 
     def feed(self, data: bytes) -> list[Row]:
         """Add a chunk of data and return the rows that it completes. Raise BadCopyData if it is malformed."""

@@ -13,8 +13,10 @@ from __future__ import annotations
 import struct
 from typing import Final, Protocol
 
+import msgspec
+
 from cratepy import limits
-from cratepy.errors import NotUtf8, ProtocolViolation, UnsupportedFeature, UntranslatableCharacter
+from cratepy.errors import CrateError, NotUtf8, ProtocolViolation, UnsupportedFeature, UntranslatableCharacter
 from cratepy.model.settings.client_encodings import Encoding
 from cratepy.protocols.postgres.messages import (
     Bind,
@@ -35,7 +37,7 @@ from cratepy.protocols.postgres.messages import (
     StartupPhaseMessage,
     Sync,
     Terminate,
-    UnreadableText,
+    UnreadableMessage,
 )
 from cratepy.protocols.postgres.repeated_binds import RepeatedBinds, find_repeated_binds, locate_parameters
 
@@ -69,6 +71,8 @@ class FrontendDecoder:
         self._chunk_bytes = 0
         #: The bytes needed before the chunks are joined again, so that a large message is joined only once.
         self._wanted_bytes = 0
+        #: The bytes of a discarded message that have yet to arrive.
+        self._skipped_bytes = 0
         #: Longer messages are refused. The limit is raised after authentication.
         self.message_bytes_max = message_bytes_max
         self._last_bind: Bind | None = None
@@ -83,6 +87,8 @@ class FrontendDecoder:
 
     def feed(self, data: bytes) -> None:
         """Add bytes from the socket."""
+        if self._skipped_bytes:
+            data, self._skipped_bytes = data[self._skipped_bytes :], max(self._skipped_bytes - len(data), 0)
         if not self._chunks and self._position == len(self._buffer):
             self._buffer = data
             self._position = 0
@@ -106,6 +112,33 @@ class FrontendDecoder:
         """Return the number of received bytes that have not been decoded yet."""
         return len(self._buffer) - self._position + self._chunk_bytes
 
+    @property
+    def announced_bytes(self) -> int:
+        """The size of the incomplete message that :meth:`next_message` has stopped at, or 0 if that is not known."""
+        return self._wanted_bytes
+
+    def discard_message(self, error: CrateError) -> UnreadableMessage | None:
+        """Drop the incomplete message, including its bytes to come, and return what stands for it.
+
+        Return None if there is no such message, or if it is COPY data, which gets no reply of its own.
+        """
+        if not self._wanted_bytes:
+            return None
+        kind, self._skipped_bytes = self._buffer[self._position], self._wanted_bytes - self.buffered_bytes
+        self.clear()
+        return None if kind in b"dcf" else UnreadableMessage(error, is_simple_query=kind in b"QF")
+
+    def clear(self) -> None:
+        """Drop all bytes that have been received."""
+        self._buffer, self._chunks = b"", []
+        self._position = self._chunk_bytes = self._wanted_bytes = 0
+
+    def _drop_decoded(self) -> None:
+        """Let go of the bytes and parameters that have been decoded, which an idle connection would keep."""
+        self._buffer, self._position = self._buffer[self._position :], 0
+        if (last := self._last_bind) is not None:
+            self._last_bind = msgspec.structs.replace(last, parameters=[None] * len(last.parameters))
+
     def next_startup(self) -> StartupPhaseMessage | None:
         """Decode the next message of the startup phase, or return None if more bytes are needed."""
         available = len(self._buffer) - self._position
@@ -126,6 +159,8 @@ class FrontendDecoder:
         buffer, position = self._buffer, self._position
         available = len(buffer) - position
         if available < 5:
+            if position > limits.UNCOUNTED_REQUEST_BYTES:
+                self._drop_decoded()
             return None
         kind = buffer[position]
         length = _INT4(buffer, position + 1)[0]
@@ -136,6 +171,8 @@ class FrontendDecoder:
         end = position + 1 + length
         if len(buffer) < end:
             self._wanted_bytes = 1 + length
+            if position > limits.UNCOUNTED_REQUEST_BYTES:
+                self._drop_decoded()
             return None
         self._position = end
         if kind == 69 and length == 9 and buffer.startswith(_EXECUTE_ALL, position + 5):
@@ -153,7 +190,7 @@ class FrontendDecoder:
             if isinstance(error, UnicodeDecodeError) and kind in _STRING_COUNTS:
                 shown = " ".join(f"0x{byte:02x}" for byte in error.object[error.start : error.end])
                 invalid = NotUtf8(f'invalid byte sequence for encoding "UTF8": {shown}')
-                return UnreadableText(invalid, is_simple_query=kind == ord("Q"))
+                return UnreadableMessage(invalid, is_simple_query=kind == ord("Q"))
             raise ProtocolViolation(f"invalid message format of message type {chr(kind)}") from error
 
     def _repeated_bind(self, buffer: bytes, start: int, end: int) -> Bind | None:
@@ -287,7 +324,7 @@ def _decode_converted(kind: int, payload: bytes, encoding: Encoding) -> Frontend
     try:
         payload = b"\0".join((*map(encoding.to_utf8, strings), rest))
     except (NotUtf8, UntranslatableCharacter) as error:
-        return UnreadableText(error, is_simple_query=kind == ord("Q"))
+        return UnreadableMessage(error, is_simple_query=kind == ord("Q"))
     return _decode_message(kind, payload, 0, len(payload))
 
 

@@ -119,8 +119,8 @@ class CopyMessage(msgspec.Struct, frozen=True, gc=False):
     data: bytes = b""
 
 
-class UnreadableText(msgspec.Struct, frozen=True):
-    """A message whose text is invalid in the client's encoding. Only the statement fails, with ``error``."""
+class UnreadableMessage(msgspec.Struct, frozen=True):
+    """A message that is invalid in the client's encoding, or was discarded. Only its statement fails."""
 
     error: CrateError
     is_simple_query: bool
@@ -140,5 +140,5 @@ FrontendMessage = (
     | PasswordMessage
     | FunctionCall
     | CopyMessage
-    | UnreadableText
+    | UnreadableMessage
 )

@@ -10,6 +10,7 @@ from __future__ import annotations
 import base64
 import hashlib
 import re
+from collections.abc import Awaitable, Callable
 from typing import Any, Final
 
 import trio
@@ -33,9 +34,14 @@ _HEADERS: Final = (
     "content-security-policy: sandbox\r\n"
 )
 
+#: Waits until there is memory for a reply of so many bytes. Raises TooManyRequests.
+Reserve = Callable[[int], Awaitable[None]]
 
-async def handle_blob_request(services: SessionServices, user: str, request: Request, extra: str) -> bytes:
-    """Handle a blob request as ``user`` and return the complete HTTP response.
+
+async def handle_blob_request(
+    services: SessionServices, user: str, request: Request, extra: str, *, reserve: Reserve
+) -> list[bytes]:
+    """Handle a blob request as ``user`` and return the pieces of the complete HTTP response.
 
     ``extra`` holds additional header lines.
     """
@@ -48,7 +54,7 @@ async def handle_blob_request(services: SessionServices, user: str, request: Req
         assert isinstance(found, TableDefinition)
         blob = _Blob(session, found, digest)
         if is_read:
-            return await blob.get(request, extra)
+            return await blob.get(request, extra, reserve)
         if request.method in ("PUT", "DELETE"):
             status = await (blob.put(request.body) if request.method == "PUT" else blob.delete())
             await services.execution.refresh_best_effort([found.uuid])
@@ -57,7 +63,7 @@ async def handle_blob_request(services: SessionServices, user: str, request: Req
     finally:
         session.finish()
         await session.aclose()
-    return replies.reply(status, body, content_type="text/plain", extra=extra, is_head=request.method == "HEAD")
+    return [replies.reply(status, body, content_type="text/plain", extra=extra, is_head=request.method == "HEAD")]
 
 
 class _Blob:
@@ -83,8 +89,11 @@ class _Blob:
         await self._delete_chunks(len(data), upload)
         return 409
 
-    async def get(self, request: Request, extra: str) -> bytes:
-        """Return the HTTP reply to a GET or HEAD of the blob or a byte range. Raise ResourceUnknown if it is absent."""
+    async def get(self, request: Request, extra: str, reserve: Reserve) -> list[bytes]:
+        """Return the pieces of the reply to a GET or HEAD of the blob or a byte range.
+
+        Raises ResourceUnknown if it is absent, and TooManyRequests if there is no memory for it.
+        """
         head = await self._read_row("")
         if head is None:
             raise ResourceUnknown("")
@@ -94,8 +103,9 @@ class _Blob:
         if wanted:
             status, start, end = "206 Partial Content", int(wanted[1]), min(int(wanted[2] or size) + 1, size)
             if start >= end:
-                return replies.reply(416, b"", content_type=None, extra=f"{extra}content-range: bytes */{size}\r\n")
+                return [replies.reply(416, b"", content_type=None, extra=f"{extra}content-range: bytes */{size}\r\n")]
             extra += f"content-range: bytes {start}-{end - 1}/{size}\r\n"
+        await reserve(end - start)
         pieces = [f"HTTP/1.1 {status}\r\ncontent-length: {end - start}\r\n{_HEADERS}{extra}\r\n".encode()]
         for offset in range(
             start - start % limits.BLOB_PART_BYTES, end if request.method == "GET" else 0, limits.BLOB_PART_BYTES
@@ -104,7 +114,7 @@ class _Blob:
             if part is None:
                 raise ResourceUnknown("The blob was deleted while it was read")
             pieces.append(base64.b64decode(part[1])[max(start - offset, 0) : end - offset])
-        return await trio.to_thread.run_sync(b"".join, pieces)
+        return pieces
 
     async def delete(self) -> int:
         """Delete the blob and return the HTTP status: 204, or 404 if it does not exist."""

@@ -5,11 +5,11 @@ Replies to pipelined requests are combined into one send.
 
 from __future__ import annotations
 
-import logging
+import contextlib
 import traceback
 from collections.abc import Callable
 from functools import partial
-from typing import assert_never
+from typing import Final, assert_never
 from urllib.parse import parse_qsl
 
 import msgspec
@@ -19,10 +19,8 @@ from cratepy import limits
 from cratepy.errors import (
     BodyTooLarge,
     CrateError,
-    InternalError,
-    NotJoined,
     SessionLost,
-    TooManyConnections,
+    TooManyRequests,
     Unauthorized,
 )
 from cratepy.execution.ingest_counts import IngestCounts
@@ -57,13 +55,13 @@ from cratepy.server.ingest import influx
 from cratepy.server.ingest.calls import IngestLoad
 from cratepy.server.ingest.counting import count_failure
 from cratepy.server.ingest.endpoint import Endpoint, Reply, serve, turn_away
+from cratepy.server.net.failures import drop_tracebacks, explain_failure
 from cratepy.server.net.open_connections import OpenConnections
 from cratepy.server.net.sockets import ClientGone, ClientSocket
 from cratepy.server.session.saved_sessions import restore_session, save_session
 from cratepy.server.session.session import Session, SessionServices
-from cratepy.types.memory_checks import nested_too_deeply
 
-_log = logging.getLogger(__name__)
+_CONNECTION_CLOSE: Final = "connection: close\r\n"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -98,6 +96,7 @@ class HttpConnection:
         on_login: Callable[[], None],
     ) -> None:
         self._is_serving = False
+        self._turns = 0
         self._client = client
         self._services = services
         self._settings = settings
@@ -133,40 +132,67 @@ class HttpConnection:
 
     async def run(self) -> None:
         """Read and answer requests until the client disconnects or HTTP requires the connection to close."""
-        parser, fast_path = self._parser, self._fast_path
-        turns = 0
-        try:
-            while True:
+        client = self._client
+        with contextlib.suppress(_ResponseAborted):
+            while await self._serve_next():
+                if not self._parser.body_bytes:
+                    client.end_request()
                 self._is_serving = False
-                await self._client.flush()
-                data = await self._client.receive()
-                self._is_serving = True
-                await fast_path.wait_for_answer()
-                events = fast_path.take_events() + parser.feed(data)
-                for event in events:
-                    match event:
-                        case ContinueExpected():
-                            self._client.write(b"HTTP/1.1 100 Continue\r\n\r\n")
-                        case Request():
-                            turns += 1
-                            if turns % limits.CONNECTION_TURN_MAX == 0:
-                                await trio.lowlevel.checkpoint()
-                            if not await self._handle_request(event) or self._open_connections.is_stopping:
-                                await self._client.flush()
-                                self._is_serving = False
-                                await self._client.linger()
-                                return
-                        case _:
-                            assert_never(event)
-                is_stopping = self._open_connections.is_stopping and not (data or events)
-                if is_stopping or not await self._check_partial_request(parser):
-                    await self._client.flush()
-                    self._is_serving = False
-                    await self._client.linger()
-                    return
-        except _ResponseAborted:
+                await client.flush()
+            is_body_refused = self._parser.refusal is not None or self._parser.body_bytes > 0
+            self._parser.discard()
+            client.end_request()
+            await client.flush()
             self._is_serving = False
-            await self._client.flush()
+            await client.linger(limits.REFUSED_BODY_LINGER_S if is_body_refused else limits.CONNECTION_LINGER_S)
+            return
+        self._is_serving = False
+        await client.flush()
+
+    async def _serve_next(self) -> bool:
+        """Wait for bytes, and answer the requests that they complete. Return False if the connection has to close.
+
+        Nothing refers to those requests afterwards.
+        """
+        client, parser = self._client, self._parser
+        try:
+            data = await (client.receive() if parser.large_request is None else self._receive_body())
+        except TooManyRequests as error:
+            assert parser.large_request is not None
+            self._turn_away(parser.large_request, error, _CONNECTION_CLOSE)
+            return False
+        self._is_serving = True
+        await self._fast_path.wait_for_answer()
+        events = self._fast_path.take_events() + parser.feed(data)
+        if events:
+            size_bytes = parser.body_bytes + sum([len(one.body) for one in events if type(one) is Request])
+            client.request_memory.hold(size_bytes if size_bytes > limits.UNCOUNTED_REQUEST_BYTES else 0)
+        for event in events:
+            match event:
+                case ContinueExpected():
+                    client.write(b"HTTP/1.1 100 Continue\r\n\r\n")
+                case Request():
+                    self._turns += 1
+                    if self._turns % limits.CONNECTION_TURN_MAX == 0:
+                        await trio.lowlevel.checkpoint()
+                    if client.pending_bytes >= limits.RESULT_CHUNK_BYTES:
+                        await client.flush()
+                    if not await self._handle_request(event) or self._open_connections.is_stopping:
+                        return False
+                case _:
+                    assert_never(event)
+        if events and parser.body_bytes:
+            client.end_request()  # The next request asks for memory of its own.
+        is_stopping = self._open_connections.is_stopping and not (data or events)
+        return not is_stopping and await self._check_partial_request(parser)
+
+    async def _receive_body(self) -> bytes:
+        """Wait for memory for the large body that is arriving, and then for more of it. Raises TooManyRequests."""
+        present_bytes = self._parser.body_bytes
+        wanted_bytes = self._parser.announced_bytes or max(present_bytes, self._client.request_memory.size_bytes)
+        if wanted_bytes == present_bytes > limits.SMALL_TRANSFER_BYTES:
+            wanted_bytes = min(present_bytes * limits.UNKNOWN_SIZE_FACTOR, self._settings.body_bytes_max)
+        return await self._client.receive_rest(present_bytes=present_bytes, wanted_bytes=wanted_bytes)
 
     async def aclose(self) -> None:
         """Close the connection's SQL session, if it has one, which cancels a running statement.
@@ -174,6 +200,7 @@ class HttpConnection:
         The socket stays open.
         """
         self._client.on_readable = None
+        self._parser.discard()
         self._login.close()
         if self._session is not None:
             await self._session.aclose()
@@ -207,22 +234,34 @@ class HttpConnection:
     async def _check_partial_request(self, parser: RequestParser) -> bool:
         """Return True if the rest of a partly received request should be read.
 
-        If the request is malformed, or has a large body and fails authentication, write an error response and return
-        False.
+        If the request is malformed, or has a large body and fails authentication or its endpoint's limit, write an
+        error response and return False.
         """
         if parser.refusal is not None:
             if (request := parser.oversized_request) is not None:
                 self._count_refusal(request, BodyTooLarge(parser.refusal.text))
             self._refuse(parser.refusal)
             return False
-        if (request := parser.large_request) is not None:
-            try:
-                return await self._log_in(request) is not None
-            except (NotJoined, TooManyConnections) as error:
-                self._count_refusal(request, error)
-                self._refuse(Refusal(error.http_status, error.message))
+        if (request := parser.large_request) is None:
+            return True
+        try:
+            if await self._log_in(request) is None:
                 return False
+            if (endpoint := find_endpoint(request)) is not None:
+                endpoint.check_body_size(request, max(parser.announced_bytes, parser.body_bytes))
+        except Exception as raised:  # a bug must end only its request, not the server
+            self._turn_away(request, explain_failure(raised), _CONNECTION_CLOSE)
+            return False
         return True
+
+    def _turn_away(self, request: Request, error: CrateError, extra: str) -> None:
+        """Write the response to a request that has failed outside its route, in the form that its sender reads."""
+        if (endpoint := find_endpoint(request)) is not None:
+            reply = turn_away(endpoint, request, error, self._settings.ingest_counts)
+        else:
+            body = replies.error_body(error, None)
+            reply = Reply(error.http_status, body, replies.JSON_CONTENT_TYPE, replies.sqlstate_header(error))
+        self._client.write(reply.encode(request, extra))
 
     def _count_refusal(self, request: Request, error: CrateError) -> None:
         """Count a request that is refused before its body has arrived, if it brings the data of an agent."""
@@ -230,43 +269,49 @@ class HttpConnection:
             count_failure(self._settings.ingest_counts, endpoint.protocol, error, status=error.http_status, call=None)
 
     async def _handle_request(self, request: Request) -> bool:
-        """Route one request and write its response. Return False if the connection has to close afterwards."""
+        """Write the response to a request, whatever fails. Return False if the connection has to close afterwards."""
         extra = ""
         if request.is_http_1_0 and request.is_kept_alive:
             extra = "connection: Keep-Alive\r\n"
         elif not request.is_kept_alive or self._open_connections.is_stopping:
-            extra = "connection: close\r\n"
+            extra = _CONNECTION_CLOSE
+        self._client.may_refuse_reply = request.method == "GET"
+        try:
+            return await self._route(request, extra)
+        except (ClientGone, _ResponseAborted):
+            raise
+        except Exception as raised:  # a bug must end only its request, not the connection
+            self._turn_away(request, explain_failure(raised), extra)
+            drop_tracebacks(raised)
+            return request.is_kept_alive
+
+    async def _write_reply(self, reply: bytes) -> None:
+        """Write a complete response once there is memory for it. Raises TooManyRequests."""
+        await self._client.admit_reply(len(reply))
+        self._client.write(reply)
+
+    async def _route(self, request: Request, extra: str) -> bool:
+        """Pass a request to its route, and return like :meth:`_handle_request`. No response is written if it raises."""
         if request.path.startswith("/health/"):
             self._handle_page(request, extra)
             return request.is_kept_alive
         if is_for_console(request):
-            self._client.write(await trio.to_thread.run_sync(console_reply, request, extra))
+            await self._write_reply(await trio.to_thread.run_sync(console_reply, request, extra))
             return request.is_kept_alive
         if (public := influx.reply_without_login(request, is_ready=self._settings.is_ready)) is not None:
             self._client.write(public.encode(request, extra))
             return request.is_kept_alive
-        endpoint = find_endpoint(request)
-        try:
-            user = await self._log_in(request)
-            if user is not None and request.path.startswith(("/_sql", UPLOAD_PATH)):
-                await self._resume_session(request, user)
-        except (NotJoined, TooManyConnections, SessionLost) as error:
-            if endpoint is not None:
-                self._client.write(
-                    turn_away(endpoint, request, error, self._settings.ingest_counts).encode(request, extra)
-                )
-                return request.is_kept_alive
-            body, is_head = replies.error_body(error, None), request.method == "HEAD"
-            extra += replies.sqlstate_header(error)
-            self._client.write(replies.reply(error.http_status, body, extra=extra, is_head=is_head))
-            return request.is_kept_alive
-        if user is None:
+        if (user := await self._log_in(request)) is None:
             return False
-        if endpoint is not None:
+        if request.path.startswith(("/_sql", UPLOAD_PATH)):
+            await self._resume_session(request, user)
+        if (endpoint := find_endpoint(request)) is not None:
             await self._handle_agent(endpoint, request, user, extra)
             return request.is_kept_alive
         if BLOB_PATH.fullmatch(request.path):
-            self._client.write(await handle_blob_request(self._services, user, request, extra))
+            reserve = partial(self._client.admit_reply, is_made=False)
+            for piece in await handle_blob_request(self._services, user, request, extra, reserve=reserve):
+                self._client.write(piece)
             return request.is_kept_alive
         if request.path.startswith(("/_sql", UPLOAD_PATH)):
             if request.method == "POST" and is_forged(request.headers):
@@ -301,7 +346,10 @@ class HttpConnection:
                 self._services.sessions.remove(session.id)
         if endpoint.uses_sql_session:
             extra += self._report_session()
-        self._client.write(reply.encode(request, extra + state_header(self._services)))
+        encoded = reply.encode(request, extra + state_header(self._services))
+        del reply
+        self._client.may_refuse_reply = endpoint.protocol is None
+        await self._write_reply(encoded)
 
     def _resume_agent_session(self, request: Request, user: str) -> Session:
         """Register and return a session for an agent's request. That of the last one serves if it would be the same."""
@@ -324,7 +372,7 @@ class HttpConnection:
         status, body = 403, b"/metrics needs DQL on sys.nodes\n"
         if Access(self._services.cluster.state.roles, user).may("DQL", "sys", "nodes"):
             status, body = 200, await trio.to_thread.run_sync(self._settings.metrics, user)
-        self._client.write(
+        await self._write_reply(
             replies.reply(
                 status, body, content_type="text/plain; version=0.0.4; charset=utf-8", extra=extra, is_head=is_head
             )
@@ -457,7 +505,7 @@ class HttpConnection:
             statement, compiled = self._fast_path.take_declined()
             if statement is not None:
                 return await reply.execute(statement, None, compiled) and request.is_kept_alive
-            body = await _decompress_body(request, self._settings.body_bytes_max)
+            body = await self._decompress_body(request)
             if len(body) <= limits.HTTP_INLINE_BODY_BYTES:
                 read = _parse_request(body)
             else:
@@ -465,6 +513,7 @@ class HttpConnection:
             return await reply.execute(*read) and request.is_kept_alive
         except BodyRefused as refused:
             self._refuse(refused.refusal, is_head=reply.is_head)
+            drop_tracebacks(refused)
             return False
         except (ClientGone, _ResponseAborted):
             raise
@@ -472,39 +521,52 @@ class HttpConnection:
             self._write_error(error, request, reply)
         return request.is_kept_alive
 
+    async def _decompress_body(self, request: Request) -> bytes:
+        """Return the body without its Content-Encoding, and count it. Raises BodyRefused or TooManyRequests."""
+        encoding = request.headers.get("content-encoding", "").strip().lower()
+        if not encoding or encoding == "identity":
+            return request.body
+        memory, bytes_max, size_bytes = self._client.request_memory, self._settings.body_bytes_max, len(request.body)
+        guess = max(size_bytes * limits.UNKNOWN_SIZE_FACTOR, limits.SMALL_TRANSFER_BYTES - size_bytes)
+        while True:
+            await memory.reserve(size_bytes + min(guess, bytes_max), present_bytes=size_bytes)
+            step = partial(inflate, request.body, encoding, bytes_max=min(guess, bytes_max))
+            try:
+                body = step() if guess <= limits.ENCODE_INLINE_BYTES else await trio.to_thread.run_sync(step)
+            except BodyRefused as refused:
+                if refused.refusal.status != 413 or guess >= bytes_max:
+                    raise
+                drop_tracebacks(refused)
+                guess *= limits.UNKNOWN_SIZE_FACTOR
+            else:
+                memory.hold(size_bytes + len(body))
+                return body
+
     def _write_error(self, raised: Exception, request: Request, reply: SqlReply) -> None:
         """Fail the statement and write an error response, or abort the connection if streaming has already begun."""
-        error: CrateError
-        match raised:
-            case CrateError():
-                error = raised
-            case RecursionError():
-                error = nested_too_deeply("the statement")
-            case _:
-                job = reply.session.running_job_id or "none"
-                _log.error("statement failed unexpectedly, job %s", job, exc_info=raised)
-                error = InternalError(f"internal error, job {job}").with_traceback(raised.__traceback__)
-        reply.session.fail()
+        error = explain_failure(raised, reply.session.running_job_id)
+        try:
+            reply.session.fail()
+            if reply.is_streaming:
+                reply.write_failure(error)
+            else:
+                self._client.write(self._encode_error(error, request, reply))
+        except Exception as second:  # What has failed the statement may fail its report too.
+            explain_failure(second)
+            if not reply.is_streaming:
+                self._turn_away(request, error, reply.extra)
+        drop_tracebacks(raised)
+        drop_tracebacks(error)
         if reply.is_streaming:
-            reply.write_failure(error)
             raise _ResponseAborted from error
+
+    def _encode_error(self, error: CrateError, request: Request, reply: SqlReply) -> bytes:
         trace = "".join(traceback.format_exception(error)) if has_query_flag(request.query, "error_trace") else None
-        body = replies.error_body(error, trace)
         extra = f"{reply.extra}{self._report_session()}{state_header(self._services)}{replies.sqlstate_header(error)}"
-        self._client.write(replies.reply(error.http_status, body, extra=extra, is_head=reply.is_head))
+        return replies.reply(error.http_status, replies.error_body(error, trace), extra=extra, is_head=reply.is_head)
 
 
 def _parse_request(body: bytes) -> tuple[SqlRequest, BulkArguments | None]:
     """Parse a request body. Return the request and, for a bulk request, its arguments as columns. Raises CrateError."""
     request = parse_body(body)
     return request, BulkArguments(request.bulk_rows, body) if request.bulk_rows else None
-
-
-async def _decompress_body(request: Request, bytes_max: int) -> bytes:
-    """Return the request body decoded by its Content-Encoding, inflating it to at most ``bytes_max``."""
-    encoding = request.headers.get("content-encoding", "").strip().lower()
-    if not encoding or encoding == "identity":
-        return request.body
-    if len(request.body) > limits.RESULT_CHUNK_BYTES:
-        return await trio.to_thread.run_sync(partial(inflate, request.body, encoding, bytes_max=bytes_max))
-    return inflate(request.body, encoding, bytes_max=bytes_max)

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+import msgspec
 import trio
 
 from cratepy import limits
@@ -26,7 +27,8 @@ class HttpFastPath:
     """The fast path of one connection.
 
     ``may_repeat`` returns True if the last request's login and session would serve the same request again.
-    ``write_error`` writes the reply for an exception that has ended a statement.
+    ``write_error`` writes the reply for an exception that has ended a statement, and raises nothing unless the
+    reply is streamed.
     """
 
     def __init__(
@@ -98,7 +100,8 @@ class HttpFastPath:
         The reply is written to the socket's buffer. If :attr:`awaits_answer` is set afterwards, it is sent when the
         statement completes.
         """
-        self._known = request, reply
+        is_small = len(request.body) <= self._bytes_max
+        self._known = request if is_small else msgspec.structs.replace(request, body=b""), reply
         if self._declined is not None and self._declined[0] is request:
             return False
         session, outcome = reply.session, None
@@ -157,6 +160,8 @@ class HttpFastPath:
                 self._client.wake()
         except ClientGone:
             self._client.wake()
+        except Exception as error:  # a bug must end only its connection, not the caller
+            self._client.fail(error)
 
 
 def _read_statement(request: Request, bytes_max: int) -> SqlRequest | None:

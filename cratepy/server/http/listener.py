@@ -13,6 +13,7 @@ from typing import Final
 import trio
 
 from cratepy import limits
+from cratepy.errors import InternalError
 from cratepy.execution.ingest_counts import IngestCounts
 from cratepy.protocols.http import replies
 from cratepy.server.auth.authentication import Authenticator
@@ -48,7 +49,7 @@ class HttpServer(ClientListener):
         connections_max: int = limits.CONNECTIONS_MAX,
         body_bytes_max: int = limits.HTTP_BODY_BYTES_MAX,
     ) -> None:
-        super().__init__(connections_max=connections_max)
+        super().__init__(services.client_memory, connections_max=connections_max)
         self._services = services
         self._settings = HttpSettings(
             node_name=node_name,
@@ -69,6 +70,10 @@ class HttpServer(ClientListener):
                 await self._admit_and_serve(client, on_login=forget)
             finally:
                 forget()
+
+    def _encode_internal_error(self) -> bytes:
+        """Return a 503, because the client may be an agent that would drop its data after any other status."""
+        return replies.reply(503, replies.error_body(InternalError("internal error"), None), extra=_CONNECTION_CLOSE)
 
     async def _admit_and_serve(self, client: ClientSocket, *, on_login: Callable[[], None]) -> None:
         """Negotiate TLS if it is enabled, enforce the connection limit, and then serve the client's requests."""

@@ -33,7 +33,7 @@ from cratepy.server.http.arguments import (
     get_target_types,
 )
 from cratepy.server.http.result_formats import ArrowEncoder, CsvEncoder, JsonEncoder, JsonLinesEncoder, ResultEncoder
-from cratepy.server.net.slices import is_quick, rows_per_slice
+from cratepy.server.net.slices import count_result_bytes, is_quick, rows_per_slice
 from cratepy.server.net.sockets import ClientSocket
 from cratepy.server.session.session import BULK_PLANS, Session, SessionServices
 from cratepy.types.time_zones import UTC
@@ -91,6 +91,7 @@ class SqlReply:
         result = await session.execute(compiled, parameters, is_refreshed=self.is_refreshed)
         if compiled.key_parameters:
             result.warnings += find_cut_keys(compiled, [(value,) for value in request.arguments])
+        self.client.may_refuse_reply = compiled.tag == "SELECT"
         try:
             is_kept = await self.write_result(result)
         finally:
@@ -194,14 +195,17 @@ class SqlReply:
         rows_max = limits.ENCODE_ARROW_ROWS if isinstance(encoder, ArrowEncoder) else limits.ENCODE_SLICE_ROWS
         count = size = 0
         while (batch := await result.receive()) is not None:
-            step = rows_per_slice(batch, limits.TRANSPORT_FRAME_BYTES_MAX, rows_max=rows_max)
+            step = rows_per_slice(batch, limits.ENCODE_SLICE_BYTES, rows_max=rows_max)
+            result_bytes = count_result_bytes(batch)
+            if not self.is_streaming:
+                await self.client.admit_reply(size + result_bytes)
             for start in range(0, batch.num_rows, step):
                 parts.append(await _encode(encoder, batch.slice(start, step)))
                 size += len(parts[-1])
                 if size >= limits.HTTP_STREAM_BYTES:
                     self._stream(b"".join(parts), result, encoder)
                     parts.clear()
-                    await self.client.flush()
+                    await self.client.flush(result_bytes=result_bytes)
             count += batch.num_rows
         parts.append(encoder.encode_tail(count, self._duration_ms(), _collect_warnings(result)))
         if not self.is_streaming:

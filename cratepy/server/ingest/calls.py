@@ -1,6 +1,6 @@
 """Admits the requests of agents within the node's memory, and offers an endpoint the steps that serve one.
 
-A request holds memory of three kinds, each with its own share of ``memory.limit``:
+A request holds memory of three kinds in the node's account (:mod:`~cratepy.server.client_memory`):
 
     admitted ──► waits for its turn ──► decodes ──► writes ──► replied
     ├─ its body ───────────────────────────────────────────────┤
@@ -67,9 +67,7 @@ class IngestLoad:
         self.work_queue = trio.StrictFIFOLock()
         #: Whether the decoders of line protocol have been imported, which takes too long for the event loop.
         self.has_line_decoders = False
-        #: The bytes of the bodies of the admitted requests.
-        self.held_bytes = 0
-        self._held_bytes_max = share_of_memory(limits.INGEST_BODIES_MEMORY_FRACTION, limits.INGEST_HELD_BYTES_MAX)
+        self._bodies = memory.requests
         self._requests = 0
         self._last_arrival_us = 0
         self._released = trio.Event()
@@ -88,15 +86,14 @@ class IngestLoad:
         """Count a request during the ``with`` block, and then release all that it holds. Raises TooManyRequests."""
         if self._requests >= limits.INGEST_REQUESTS_MAX + limits.INGEST_WAITING_MAX:
             raise TooManyRequests(f"The node is serving {self._requests} requests of agents. Try again later.")
-        if self.held_bytes > self._held_bytes_max:
+        # Small bodies were read without asking for memory, so thousands of them must not queue up.
+        if self._bodies.is_full and not self.turns.available_tokens:
             raise TooManyRequests("The node holds too much data of agents that is not written yet. Try again later.")
         self._requests += 1
-        self.held_bytes += len(call.request.body)
         try:
             yield
         finally:
             self._requests -= 1
-            self.held_bytes -= len(call.request.body)
             self.release(call.allowance)
             if call.has_turn:
                 self.turns.release_on_behalf_of(call)

@@ -13,10 +13,12 @@ from cratepy.errors import BadRequest, BodyTooLarge, CrateError, InternalError, 
 from cratepy.execution.ingest_counts import IngestCounts
 from cratepy.protocols.http import replies
 from cratepy.protocols.http.requests import BodyRefused, Request, is_forged
+from cratepy.protocols.ingest.compression import body_too_large
 from cratepy.records import dataclass
 from cratepy.server.ingest.calls import Call, IngestLoad
 from cratepy.server.ingest.counting import count_failure, count_rows
 from cratepy.server.ingest.statuses import defuse_message, drops_when_denied, status_of
+from cratepy.server.net.failures import drop_tracebacks
 from cratepy.server.session.session import Session
 
 _log = logging.getLogger(__name__)
@@ -57,6 +59,13 @@ class Endpoint:
     #: The name under which the requests are counted, or None if they bring no data.
     protocol: str | None = None
 
+    def check_body_size(self, request: Request, size_bytes: int) -> None:
+        """Raise BodyTooLarge if a body that is sent as this many bytes cannot be within the limit."""
+        # Snappy enlarges data that it cannot compress by up to a sixth, which is more than the other encodings do.
+        growth = self.body_bytes_max // 5 if "content-encoding" in request.headers else 0
+        if size_bytes > self.body_bytes_max + growth:
+            raise body_too_large(self.body_bytes_max)
+
 
 async def serve(
     endpoint: Endpoint,
@@ -78,6 +87,7 @@ async def serve(
             reply = await endpoint.handle(call)
     except Exception as raised:  # a bug must end only its request, not the server
         error, status = _read_failure(raised, request)
+        drop_tracebacks(raised)
         reply = _describe_failure(endpoint, request, error, status)
         if endpoint.protocol is not None and (call.outcome is None or not call.outcome.is_complete):
             count_failure(counts, endpoint.protocol, error, status=reply.status, call=call)
@@ -92,7 +102,7 @@ async def serve(
 
 
 def turn_away(endpoint: Endpoint, request: Request, error: CrateError, counts: IngestCounts) -> Reply:
-    """Count a request whose sender could not log in, and return its reply."""
+    """Count a request that has failed outside its endpoint, as at its login, and return its reply."""
     reply = _describe_failure(endpoint, request, error, status_of(error))
     if endpoint.protocol is not None:
         count_failure(counts, endpoint.protocol, error, status=reply.status, call=None)

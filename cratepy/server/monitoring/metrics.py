@@ -28,6 +28,7 @@ from cratepy.model.catalog.roles import Access
 from cratepy.model.cluster.table_health import table_health
 from cratepy.model.cluster.view_dependencies import list_materialized_views
 from cratepy.model.settings.access_paths import AccessPath
+from cratepy.server.client_memory import ClientMemory
 from cratepy.server.monitoring.background_metrics import collect_background_metrics
 from cratepy.server.statement_services import StatementServices, engine_memory_bytes
 from cratepy.storage.shard_stats import SHARD_METRICS
@@ -124,6 +125,7 @@ class Metrics:
             *self._collect_shard_gauges(),
         ):
             yield GaugeMetricFamily(f"cratepy_{name}", text, value)
+        yield from _collect_client_memory(self._services.for_sessions.client_memory)
         yield from _collect_cache_counters()
         yield from self._collect_view_gauges()
         yield from collect_background_metrics(self._cluster.state, self._services.for_sessions.clock.wall_ms())
@@ -231,6 +233,28 @@ class Metrics:
         disk = shutil.disk_usage(self._services.store.path.parent)
         yield "disk_free_bytes", "Free space on the data disk", disk.free
         yield "disk_total_bytes", "Used and free space on the data disk", disk.used + disk.free
+
+
+def _collect_client_memory(memory: ClientMemory) -> Iterator[Any]:
+    """Yield the account of the memory that clients hold, by its parts."""
+    from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
+
+    name, labels = "cratepy_client_memory", ["part"]
+    held = GaugeMetricFamily(f"{name}_bytes", "Memory that is held for requests and replies", labels=labels)
+    capacity = GaugeMetricFamily(f"{name}_limit_bytes", "Share of memory.limit for each part", labels=labels)
+    waiting = GaugeMetricFamily(f"{name}_waiting", "Connections that wait for memory", labels=labels)
+    refusals = CounterMetricFamily(f"{name}_refusals", "Requests that were refused for lack of memory", labels=labels)
+    evictions = CounterMetricFamily(f"{name}_evictions", "Slow clients that lost their memory", labels=labels)
+    for part, share in (("requests", memory.requests), ("replies", memory.replies)):
+        held.add_metric([part], share.held_bytes)
+        capacity.add_metric([part], share.capacity_bytes)
+        waiting.add_metric([part], share.waiting)
+        refusals.add_metric([part], share.refusals)
+        evictions.add_metric([part], share.evictions)
+    for part, pool in (("decoded", memory.decoded), ("work", memory.work)):
+        held.add_metric([part], pool.reserved_bytes)
+        capacity.add_metric([part], pool.capacity_bytes)
+    yield from (held, capacity, waiting, refusals, evictions)
 
 
 def _collect_cache_counters() -> Iterator[Any]:

@@ -7,6 +7,7 @@ protocol.
 
 from __future__ import annotations
 
+import contextlib
 import logging
 import socket
 from abc import ABC, abstractmethod
@@ -19,6 +20,7 @@ from cratepy.cluster.transport.acceptor import Acceptor
 from cratepy.cluster.transport.unauthenticated import UnauthenticatedConnections
 from cratepy.records import dataclass
 from cratepy.server.auth.host_based import is_local
+from cratepy.server.client_memory import ClientMemory
 from cratepy.server.net.open_connections import OpenConnections
 from cratepy.server.net.sockets import ClientGone, ClientSocket, make_poll, open_client
 
@@ -37,7 +39,8 @@ class ClientListener(ABC):
     ``await nursery.start(listener.serve, sockets)`` runs one until cancelled.
     """
 
-    def __init__(self, *, connections_max: int) -> None:
+    def __init__(self, memory: ClientMemory, *, connections_max: int) -> None:
+        self._memory = memory
         self._connections_max = connections_max
         self._unauthenticated = UnauthenticatedConnections()
         #: If this is set, each client is checked for ``auth.trust.own_user_only``.
@@ -67,6 +70,10 @@ class ClientListener(ABC):
     @abstractmethod
     async def _serve_client(self, client: ClientSocket) -> None:
         """Speak the protocol on one connection until it ends."""
+
+    @abstractmethod
+    def _encode_internal_error(self) -> bytes:
+        """Return the last reply of a connection that a bug has ended."""
 
     async def serve(
         self, listeners: Sequence[socket.socket], *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
@@ -102,12 +109,12 @@ class ClientListener(ABC):
         """Accept connections until cancelled, and serve each in its own task."""
         acceptor = Acceptor(listener)
         while True:
-            client = open_client(await acceptor.accept(), self._poll)
+            client = open_client(await acceptor.accept(), self._poll, self._memory)
             if client is not None:
                 nursery.start_soon(self._run_client, client)
 
     async def _run_client(self, client: ClientSocket) -> None:
-        """Count and serve one connection, and close it at the end. Unexpected errors are logged instead of raised."""
+        """Count and serve one connection, and close it at the end. An unexpected error is logged and answered."""
         self.counts.open += 1
         self.counts.total += 1
         try:
@@ -118,6 +125,10 @@ class ClientListener(ABC):
             pass
         except Exception:  # a bug must end only its connection, not the server
             logging.getLogger(type(self).__module__).exception("connection ended unexpectedly")
+            with contextlib.suppress(Exception), trio.move_on_after(limits.CONNECTION_CLOSE_TIMEOUT_S):
+                client.write(self._encode_internal_error())
+                await client.flush()
+                await client.linger(limits.CONNECTION_CLOSE_TIMEOUT_S)
         finally:
             self.counts.open -= 1
             client.close()

@@ -27,6 +27,11 @@ def rows_per_slice(batch: pa.RecordBatch, size_bytes: int, *, rows_max: int = li
     return max(1, min(rows_max, min(size_bytes, row_bytes_max() // limits.RESULT_COPIES) // row_bytes))
 
 
+def count_result_bytes(batch: pa.RecordBatch) -> int:
+    """Return the memory of a result that is sending this batch, with those that its query makes in advance."""
+    return batch_bytes(batch) * (1 + limits.RESULT_BATCHES_AHEAD)
+
+
 def is_quick(batch: pa.RecordBatch, inline_rows: int) -> bool:
     """Return True if a batch may be encoded on the event loop, by an encoder that allows ``inline_rows`` rows."""
     return batch.num_rows <= inline_rows and batch_bytes(batch) <= limits.ENCODE_INLINE_BYTES

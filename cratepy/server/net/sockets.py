@@ -7,17 +7,23 @@ All sockets of a protocol are in one edge-triggered epoll set, so nothing is reg
 that set (:class:`ClientPoll`). It wakes the tasks whose data has arrived, or lets a connection answer inline
 (:attr:`ClientSocket.on_readable`). It also detects a client that disconnects while its statement runs (EPOLLRDHUP).
 Systems without epoll use :mod:`~cratepy.server.net.portable_poll` instead.
+
+Every byte of every route passes through :class:`ClientSocket`, so that is where requests and replies are entered in the
+node's account (:mod:`~cratepy.server.client_memory`).
 """
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import logging
 import select
 import socket
 import ssl
+import struct
 import sys
 from collections.abc import Callable, Iterable
+from itertools import accumulate
 from typing import Final, Protocol
 
 import trio
@@ -25,11 +31,17 @@ import trio
 from cratepy import limits, machine, portability
 from cratepy.cluster.transport.peer_users import is_own_user
 from cratepy.cluster.transport.security import SecureChannel
+from cratepy.errors import TooManyRequests
+from cratepy.server.client_memory import ClientMemory, Holding, Pace
 from cratepy.server.net.portable_poll import PortablePoll
 
 _log = logging.getLogger(__name__)
 
 _RECEIVE_BYTES: Final = 64 * limits.KIB
+#: The most bytes that are joined or encrypted for one send.
+_SEND_BYTES: Final = limits.MIB
+#: The buffers of TLS never shrink, so they get one record at a time.
+_TLS_RECORD_BYTES: Final = 16 * limits.KIB
 _BACKLOG: Final = 512
 
 
@@ -81,7 +93,7 @@ def _peer_address(client: socket.socket) -> str:
     return str(name[0]) if isinstance(name, tuple) else ""
 
 
-def open_client(client: socket.socket, poll: ClientPoll) -> ClientSocket | None:
+def open_client(client: socket.socket, poll: ClientPoll, memory: ClientMemory) -> ClientSocket | None:
     """Configure and wrap an accepted socket.
 
     Close it and return None if it is already disconnected or the system is out of resources.
@@ -90,7 +102,7 @@ def open_client(client: socket.socket, poll: ClientPoll) -> ClientSocket | None:
         if client.family != socket.AF_UNIX:
             client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             client.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-        return ClientSocket(client, poll)
+        return ClientSocket(client, poll, memory)
     except OSError as error:
         if error.errno != errno.ENOTCONN:  # Health checks often reset their connections at once.
             _log.warning("a client's connection could not be used: %s", error)
@@ -104,7 +116,7 @@ class ClientSocket:
     Writes are buffered until :meth:`flush`; :attr:`pending_bytes` is the buffered size.
     """
 
-    def __init__(self, client: socket.socket, poll: ClientPoll) -> None:
+    def __init__(self, client: socket.socket, poll: ClientPoll, memory: ClientMemory) -> None:
         self.peer_address = _peer_address(client)
         #: True if the client got one of the file descriptors reserved for translogs and segments, so it must be
         #: refused.
@@ -120,12 +132,19 @@ class ClientSocket:
         #: Called when data arrives while :meth:`receive` is waiting. It returns True if it handled the data; otherwise
         #: the waiting task is woken.
         self.on_readable: Callable[[], bool] | None = None
+        #: True if the reply that is being made may still be refused for lack of memory, because its request only reads.
+        self.may_refuse_reply = False
+        self._pace = Pace()
+        self.request_memory = Holding(memory.requests, self._pace)
+        self._reply_memory = Holding(memory.replies, self._pace)
+        self._is_evicted = False
+        self._failure: Exception | None = None
         self._socket = client
         self._poll = poll
         self._write_buffer: list[bytes | memoryview] = []
         self._tls: SecureChannel | None = None
-        #: Encrypted bytes that are not sent yet, and decrypted bytes that are not delivered yet.
-        self._encrypted = b""
+        #: Bytes that have left the write buffer but are not sent yet, and decrypted bytes that are not delivered yet.
+        self._unsent: bytes | memoryview = b""
         self._decrypted = b""
         self._waiting: trio.lowlevel.Task | None = None
         self._on_hangup: Callable[[], None] | None = None
@@ -156,8 +175,17 @@ class ClientSocket:
             return
         if self.on_readable is None:
             self._reschedule()
-        elif not self.on_readable():
-            self.wake()
+            return
+        try:
+            if not self.on_readable():
+                self.wake()
+        except Exception as error:  # a bug must end only its connection, not the poll
+            self.fail(error)
+
+    def fail(self, error: Exception) -> None:
+        """Pass an exception of a callback to the connection's task, whose :meth:`receive` raises it."""
+        self._failure, self.on_readable = error, None
+        self.wake()
 
     def wake(self) -> None:
         """Make a waiting :meth:`receive` return an empty result."""
@@ -176,13 +204,45 @@ class ClientSocket:
         The result is empty if :meth:`wake` interrupts the wait, or if :attr:`on_readable` left work for the task.
         Raises ClientGone at the end of the stream.
         """
-        while (data := self.receive_nowait()) is None:
+        while self._failure is None:
+            if (data := self.receive_nowait()) is not None:
+                return data
             self._waiting = trio.lowlevel.current_task()
             await trio.lowlevel.wait_task_rescheduled(self._stop_waiting)
-            if self._is_woken:
-                self._is_woken = False
+            is_woken, self._is_woken = self._is_woken, False
+            if is_woken and self._failure is None:
                 return b""
+        failure, self._failure = self._failure, None
+        raise failure
+
+    async def receive_rest(self, *, present_bytes: int, wanted_bytes: int) -> bytes:
+        """Like :meth:`receive`, for a request of ``wanted_bytes`` of which ``present_bytes`` have arrived.
+
+        Nothing is read until the request has its memory, which it keeps until :meth:`end_request`. Raises
+        TooManyRequests if it gets none, or if the client is too slow. The caller must then drop what it holds.
+        """
+        await self.request_memory.reserve(wanted_bytes, present_bytes=present_bytes)
+        self._is_evicted = False
+        self._pace.begin_wait(self._evict_sender)
+        try:
+            data = await self.receive()
+        finally:
+            self._pace.end_wait()
+        if self._is_evicted and not data:
+            self._pace.reset()
+            raise TooManyRequests("The request arrived too slowly while others needed its memory. Send it again.")
+        self._pace.advance(len(data) / wanted_bytes)
         return data
+
+    def _evict_sender(self) -> None:
+        self._is_evicted = True
+        self.wake()
+
+    def end_request(self) -> None:
+        """Release the memory of the requests so far. The caller must have dropped its references to them."""
+        if self.request_memory.size_bytes:
+            self.request_memory.hold(0)
+            self._pace.reset()
 
     def _stop_waiting(self, _: object) -> trio.lowlevel.Abort:
         """Forget the waiting task when trio cancels its wait."""
@@ -252,10 +312,22 @@ class ClientSocket:
         Any records that TLS has to send in response go out with the next reply.
         """
         try:
-            self._decrypted = channel.decrypt(data)
+            self._decrypted = b"".join(
+                [channel.decrypt(data[at : at + _TLS_RECORD_BYTES]) for at in range(0, len(data), _TLS_RECORD_BYTES)]
+            )
         except ssl.SSLError as error:
             raise ClientGone from error
-        self._encrypted += channel.take_pending_output()
+        if output := channel.take_pending_output():
+            self._unsent = bytes(self._unsent) + output
+
+    async def admit_reply(self, size_bytes: int, *, is_made: bool = True) -> None:
+        """Wait until there is memory for a large reply, or for the first large part of one. It is held until a flush.
+
+        This does nothing unless :attr:`may_refuse_reply` is set, which it clears. Raises TooManyRequests.
+        """
+        if self.may_refuse_reply and size_bytes > limits.SMALL_TRANSFER_BYTES:
+            self.may_refuse_reply = False
+            await self._reply_memory.reserve(size_bytes, present_bytes=size_bytes if is_made else 0)
 
     def write(self, data: bytes | memoryview) -> None:
         """Append data to the write buffer. Nothing is sent until the buffer is flushed."""
@@ -267,51 +339,94 @@ class ClientSocket:
 
         Return False if :meth:`flush` has to send the rest. Raises ClientGone.
         """
-        parts = self._write_buffer
-        data: bytes | memoryview = parts[0] if len(parts) == 1 else b"".join(parts)
-        self._write_buffer = []
-        self.pending_bytes = 0
-        if self._tls is not None:
-            data, self._encrypted = self._encrypted + self._tls.encrypt((memoryview(data),)), b""
-        try:
-            sent = self._socket.send(data)
-        except BlockingIOError:
-            sent = 0
-        except OSError as error:
-            raise ClientGone from error
-        self.has_unsent_data = sent < len(data)
-        if self.has_unsent_data and self._tls is not None:
-            self._encrypted = bytes(data[sent:])
-            self.pending_bytes = len(self._encrypted)
-        elif self.has_unsent_data:
-            self.write(memoryview(data)[sent:])
-        return not self.has_unsent_data
+        while self._unsent or self._write_buffer:
+            data = self._unsent or self._take_piece()
+            try:
+                sent = self._socket.send(data)
+            except BlockingIOError:
+                sent = 0
+            except OSError as error:
+                raise ClientGone from error
+            if sent < len(data):
+                self._unsent, self.has_unsent_data = memoryview(data)[sent:], True
+                return False
+            self._unsent = b""
+        self.has_unsent_data = False
+        return True
 
-    async def flush(self) -> None:
-        """Send all buffered data, and wait if the client is not reading. Raises ClientGone."""
-        if not self._write_buffer and not self._encrypted:
-            return
-        while not self.send_nowait():
-            await trio.lowlevel.wait_writable(self._socket)
+    def _take_piece(self) -> bytes | memoryview:
+        """Remove the bytes for one send from the write buffer, and return them as they go to the socket."""
+        parts, data = self._write_buffer, self._write_buffer[0]
+        if self.pending_bytes <= _SEND_BYTES:
+            data, self._write_buffer = data if len(parts) == 1 else b"".join(parts), []
+        elif len(data) > _SEND_BYTES:
+            data, parts[0] = memoryview(data)[:_SEND_BYTES], memoryview(data)[_SEND_BYTES:]
+        else:
+            count = next(index for index, size in enumerate(accumulate(map(len, parts))) if size > _SEND_BYTES)
+            data, self._write_buffer = b"".join(parts[:count]), parts[count:]
+        self.pending_bytes -= len(data)
+        if (tls := self._tls) is None:
+            return data
+        view, starts = memoryview(data), range(0, len(data), _TLS_RECORD_BYTES)
+        return b"".join([tls.encrypt((view[at : at + _TLS_RECORD_BYTES],)) for at in starts])
 
-    async def linger(self) -> None:
-        """Shut down the sending side and discard the client's input for a short time.
+    async def flush(self, *, result_bytes: int = 0) -> None:
+        """Send all buffered data, and wait if the client is not reading. Raises ClientGone.
+
+        During a wait the data is counted, together with the ``result_bytes`` that the caller holds to make more. A
+        client that reads too slowly while others need that memory is disconnected.
+        """
+        size_bytes = self.pending_bytes + len(self._unsent)
+        if not self.send_nowait():
+            self._reply_memory.hold(size_bytes + result_bytes)
+            await self._wait_sent()
+        if self._reply_memory.size_bytes:
+            self._reply_memory.hold(0)
+
+    async def _wait_sent(self) -> None:
+        is_sent = False
+        while not is_sent:
+            left_bytes = self.pending_bytes + len(self._unsent)
+            self._pace.begin_wait(self._evict_reader)
+            try:
+                await trio.lowlevel.wait_writable(self._socket)
+            finally:
+                self._pace.end_wait()
+            is_sent = self.send_nowait()
+            self._pace.advance((left_bytes - self.pending_bytes - len(self._unsent)) / self._reply_memory.size_bytes)
+        self._pace.reset()
+
+    def _evict_reader(self) -> None:
+        """Make the waiting flush fail. The connection is reset, so that no client takes its reply for complete."""
+        with contextlib.suppress(OSError):  # The client may have just disconnected.
+            self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+            self._socket.shutdown(socket.SHUT_RDWR)
+
+    async def linger(self, seconds_max: float = limits.CONNECTION_LINGER_S) -> None:
+        """Shut down the sending side, and discard the client's input until it pauses or the time is over.
 
         Closing immediately would reset the connection, and the client could lose the last reply.
         """
+        self.on_readable = None
         try:
             self._socket.shutdown(socket.SHUT_WR)
         except OSError as error:
             raise ClientGone from error
-        with trio.move_on_after(limits.CONNECTION_LINGER_S):
+        end = trio.current_time() + seconds_max
+        with trio.CancelScope() as scope:
             while True:
+                scope.deadline = min(trio.current_time() + limits.CONNECTION_LINGER_S, end)
                 await self.receive()
                 await trio.lowlevel.checkpoint()
 
     def close(self) -> None:
-        """Stop watching the socket and close it. Buffered data that was not flushed is discarded."""
+        """Stop watching the socket, close it and release its memory. Data that was not flushed is discarded."""
         self._poll.remove(self._socket.fileno())
         self._socket.close()
+        # The connection's objects refer to each other, so they live until the next collection of cycles.
+        self._write_buffer, self._unsent, self.pending_bytes = [], b"", 0
+        self.request_memory.hold(0)
+        self._reply_memory.hold(0)
 
 
 class ClientPoll(Protocol):

@@ -27,7 +27,7 @@ from cratepy.protocols.postgres.decoder import FrontendDecoder
 from cratepy.protocols.postgres.messages import Bind
 from cratepy.protocols.postgres.repeated_binds import RepeatedBinds, RepeatedColumn, concat_binds
 from cratepy.server.net.sockets import ClientSocket
-from cratepy.server.postgres.portals import PreparedStatement, decode_parameters
+from cratepy.server.postgres.portals import PreparedStatement, count_parameter_bytes, decode_parameters
 from cratepy.server.postgres.results import write_notices
 from cratepy.server.session.session import BULK_PLANS, Session, command_tag
 
@@ -50,7 +50,7 @@ class ExecuteBatch:
         self._decoded_groups: list[list[ParameterColumn]] = []
         self._decodes_eagerly = True
         self.count = 1
-        self._bytes = len(bind.head)
+        self.size_bytes = len(bind.head) + count_parameter_bytes(bind)
         #: True if the last Bind has no Execute yet.
         self.is_open = True
         #: True if the client described the first item's portal. All items of a batch must agree in this.
@@ -71,6 +71,7 @@ class ExecuteBatch:
         else:
             last.append(bind.parameters)
         self.count += 1
+        self.size_bytes += count_parameter_bytes(bind)
         self.is_open = True
         self.is_item_described = False
 
@@ -88,7 +89,7 @@ class ExecuteBatch:
     @property
     def is_full(self) -> bool:
         """Return True if the batch has reached its limit of items or of bytes."""
-        return self.count >= limits.PG_BATCH_EXECUTES_MAX or self._bytes >= limits.PG_BATCH_BYTES_MAX
+        return self.count >= limits.PG_BATCH_EXECUTES_MAX or self.size_bytes >= limits.PG_BATCH_BYTES_MAX
 
     def record_execute(self, decoder: FrontendDecoder) -> None:
         """Record the Execute of the last Bind, and move the repetitions that follow in the decoder into the batch.
@@ -113,7 +114,7 @@ class ExecuteBatch:
             self._groups.append(taken)
             self.count += taken.count
             self._decode_eagerly(taken)
-        self._bytes += before - decoder.buffered_bytes
+        self.size_bytes += before - decoder.buffered_bytes
 
     def pop_open_item(self) -> Bind | None:
         """Remove and return the last Bind if it has no Execute, because a different message follows.

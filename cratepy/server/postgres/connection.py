@@ -11,7 +11,7 @@ without waking the connection's task (:mod:`cratepy.server.postgres.fast_path`).
 
 from __future__ import annotations
 
-import logging
+import sys
 from collections.abc import Iterator, Sequence
 from typing import assert_never
 
@@ -19,12 +19,12 @@ import trio
 
 from cratepy import limits
 from cratepy.errors import (
+    BodyTooLarge,
     CrateError,
     CursorExists,
     CursorIsForwardOnly,
     DuplicateStatement,
     InFailedTransaction,
-    InternalError,
     InvalidCursorName,
     InvalidStatementName,
     NodeStopping,
@@ -47,6 +47,7 @@ from cratepy.model.plan.plans import (
     SetPlan,
     TransactionPlan,
 )
+from cratepy.protocols.ingest.allowances import too_large_for_memory
 from cratepy.protocols.postgres import encoder
 from cratepy.protocols.postgres.decoder import FrontendDecoder
 from cratepy.protocols.postgres.messages import (
@@ -63,21 +64,21 @@ from cratepy.protocols.postgres.messages import (
     Query,
     Sync,
     Terminate,
-    UnreadableText,
+    UnreadableMessage,
 )
 from cratepy.protocols.postgres.rows import RowEncoder
+from cratepy.server.net.failures import drop_tracebacks, explain_failure
 from cratepy.server.net.open_connections import OpenConnections
 from cratepy.server.net.sockets import ClientGone, ClientSocket
 from cratepy.server.postgres.batches import ExecuteBatch, is_batchable
 from cratepy.server.postgres.copy_streams import copy_from_client, copy_to_client
 from cratepy.server.postgres.fast_path import ExtendedFastPath
-from cratepy.server.postgres.portals import Portal, PreparedStatement, check_result_formats
+from cratepy.server.postgres.portals import Portal, PreparedStatement, check_result_formats, count_parameter_bytes
 from cratepy.server.postgres.replies import encode_error, format_command_tag
 from cratepy.server.postgres.results import copy_with_notices, send_all, send_portal_rows, write_notices
 from cratepy.server.session.session import Session, check_parameter_count
-from cratepy.types.memory_checks import nested_too_deeply
+from cratepy.types.memory_checks import share_of_memory
 
-_log = logging.getLogger(__name__)
 #: The reply to nearly every read by key.
 _SELECT_1 = encoder.command_complete("SELECT 1")
 
@@ -137,11 +138,15 @@ class PostgresConnection:
                     if self._open_connections.is_stopping:
                         await self._fast_path.wait_for_answer()
                         return
-                    self._decoder.feed(await self._receive())
+                    message = await self._receive(
+                        flushable_bytes=0 if self._batch is None else self._batch.size_bytes,
+                        kept_bytes=sum(one.parameter_bytes for one in self._portals.values()) if self._portals else 0,
+                    )
                     # The node may have found the connection idle and cancelled it after this task was woken. The client
                     # then gets 57P01, so its statement must not begin.
                     await trio.lowlevel.checkpoint_if_cancelled()
-                    continue
+                    if message is None:
+                        continue
                 self._is_handling = True
                 await self._fast_path.wait_for_answer()
                 if self.is_gone:
@@ -150,23 +155,54 @@ class PostgresConnection:
                 if turns % limits.CONNECTION_TURN_MAX == 0:
                     await trio.lowlevel.checkpoint()
                 await self._handle(message)
-        except (ProtocolViolation, TemporaryRelationLost) as error:
-            # The stream, or the meaning of the session's table names, can no longer be trusted. Report that and
-            # disconnect.
+                if self._client.pending_bytes >= limits.RESULT_CHUNK_BYTES:
+                    await self._client.flush()
+        except (ProtocolViolation, TemporaryRelationLost, TooManyRequests) as error:
+            # The stream, or the meaning of the session's table names, can no longer be trusted, or its portals have to
+            # give up their memory. Report that and disconnect.
             self._client.write(encoder.error_response(error, severity="FATAL", encoding=self.session.settings.encoding))
             await self._client.flush()
             self._is_handling = False
             await self._client.linger()
 
-    async def _receive(self) -> bytes:
-        """Wait for more bytes. In a batch, also take what else has arrived, because each piece has a fixed cost."""
-        client = self._client
-        pieces = [await client.receive()]
+    async def _receive(self, *, flushable_bytes: int, kept_bytes: int) -> FrontendMessage | None:
+        """Wait for more bytes and feed them to the decoder, or return a message that makes room if memory is short.
+
+        The connection holds ``flushable_bytes`` of rows that it could write now, and ``kept_bytes`` of other input. The
+        message is a Flush for the former, or else stands for the incomplete message, which is discarded. If that does
+        not free the memory, or during a COPY, the error is raised instead.
+        """
+        client, decoder = self._client, self._decoder
+        buffered_bytes, held_bytes = decoder.buffered_bytes, flushable_bytes + kept_bytes
+        if held_bytes + buffered_bytes <= limits.UNCOUNTED_REQUEST_BYTES:
+            client.end_request()
+            self._feed(await client.receive())
+            return None
+        wanted_bytes = held_bytes + max(decoder.announced_bytes, buffered_bytes)
+        try:
+            _check_message_size(decoder.announced_bytes)
+            if flushable_bytes and not client.request_memory.try_reserve(wanted_bytes):
+                return Flush()
+            self._feed(await client.receive_rest(present_bytes=held_bytes + buffered_bytes, wanted_bytes=wanted_bytes))
+        except (TooManyRequests, BodyTooLarge) as error:
+            if flushable_bytes:
+                return Flush()
+            message = decoder.discard_message(error)
+            if self._is_copying or (message is None and kept_bytes > limits.UNCOUNTED_REQUEST_BYTES):
+                raise
+            return message
+        return None
+
+    def _feed(self, data: bytes) -> None:
+        """Pass bytes to the decoder. In a batch, add what else has arrived, because each piece has a fixed cost."""
+        client, pieces = self._client, [data]
         while self._batch is not None and client.may_have_more and len(pieces) < limits.PG_BATCH_READS_MAX:
-            if (data := client.receive_nowait()) is None:
+            if (more := client.receive_nowait()) is None:
                 break
-            pieces.append(data)
-        return b"".join(pieces)
+            pieces.append(more)
+        self._decoder.feed(data := b"".join(pieces))
+        if len(data) > max(client.request_memory.size_bytes, limits.UNCOUNTED_REQUEST_BYTES):
+            client.request_memory.hold(len(data))
 
     async def send_shutdown_error(self) -> None:
         """Send a FATAL error that says the node is stopping, so that the client reconnects to another node."""
@@ -178,6 +214,8 @@ class PostgresConnection:
 
     async def aclose(self) -> None:
         """Close the portals and the session, which cancels any running statement."""
+        self._decoder.clear()
+        self._batch = None
         await self._close_portals()
         await self.session.aclose()
 
@@ -197,14 +235,11 @@ class PostgresConnection:
                 await self._dispatch(message)
         except ClientGone:
             raise
-        except CrateError as error:
+        except Exception as raised:  # a bug must end only its statement, not the server
+            error = explain_failure(raised, self.session.running_job_id)
+            drop_tracebacks(raised)
+            drop_tracebacks(error)
             await self._fail(error, message)
-        except RecursionError:
-            await self._fail(nested_too_deeply("the statement"), message)
-        except Exception:  # a bug must end only its statement, not the server
-            job = self.session.running_job_id or "none"
-            _log.exception("statement failed unexpectedly, job %s", job)
-            await self._fail(InternalError(f"internal error, job {job}"), message)
 
     async def _fail(self, error: CrateError, message: FrontendMessage) -> None:
         """Fail the statement and send its error. In the extended protocol, skip the following messages until Sync."""
@@ -215,7 +250,7 @@ class PostgresConnection:
         self._client.write(encode_error(self.session, error))
         is_simple = (
             message.is_simple_query
-            if isinstance(message, UnreadableText)
+            if isinstance(message, UnreadableMessage)
             else isinstance(message, Query | FunctionCall)
         )
         if isinstance(message, Sync):
@@ -254,7 +289,7 @@ class PostgresConnection:
                 self._is_ended = True
             case CopyMessage():
                 pass
-            case UnreadableText():
+            case UnreadableMessage():
                 raise message.error
             case FunctionCall():
                 raise UnsupportedFeature("Function calls by the fast-path protocol are not supported")
@@ -301,6 +336,7 @@ class PostgresConnection:
         For a COPY from or to the client, all rows have been transferred on return.
         """
         plan = compiled.plan
+        self._client.may_refuse_reply = compiled.tag == "SELECT"
         if isinstance(plan, FetchPlan) and plan.is_move and plan.name in self._portals:
             return await self._move(self._portals[plan.name], plan)
         if isinstance(plan, CopyFromPlan):
@@ -332,10 +368,13 @@ class PostgresConnection:
         await self._start_portal(portal, portal.compiled)
         return Result(rowcount=(await send_portal_rows(self._client, portal, None, count))[0])
 
-    async def _next_message(self) -> FrontendMessage:
-        """Wait for the client's next message and return it. Raises ClientGone."""
-        while (message := self._fast_path.next_message()) is None:
-            self._decoder.feed(await self._client.receive())
+    async def _next_message(self, flushable_bytes: int, kept_bytes: int) -> FrontendMessage:
+        """Wait for the next message of a COPY and return it. See :meth:`_receive`. Raises ClientGone."""
+        message = self._fast_path.next_message()
+        while message is None:
+            message = await self._receive(flushable_bytes=flushable_bytes, kept_bytes=kept_bytes)
+            if message is None:
+                message = self._fast_path.next_message()
         return message
 
     def _write_command_complete(
@@ -366,6 +405,9 @@ class PostgresConnection:
         if self._warnings:
             write_notices(self._client, Result(warnings=tuple(dict.fromkeys(self._warnings))), self.session.settings)
             self._warnings.clear()
+        if (unnamed := self._statements.get("")) is not None and len(unnamed.text) > limits.UNCOUNTED_REQUEST_BYTES:
+            if not self._portals:
+                unnamed.release_plan()  # The client may bind it again, but hardly ever does.
         self._client.write(encoder.READY_FOR_QUERY[self.session.transaction_status])
         await self._client.flush()
 
@@ -416,6 +458,7 @@ class PostgresConnection:
                 self._batch = ExecuteBatch(statement, compiled, message)
                 return
             if (deeper := statement.for_nested_arrays(message)) is not None:
+                statement.forget_declined()
                 statement, compiled = deeper, await statement.prepare_variant(deeper, self.session)
             check_result_formats(message.result_formats, self.session.get_result_columns(compiled))
         await self._make_portal(message, statement, compiled)
@@ -434,7 +477,9 @@ class PostgresConnection:
             await replaced.aclose()
         elif len(self._portals) >= limits.PG_PORTALS_MAX:
             raise TooManyRequests(f"A session has at most {limits.PG_PORTALS_MAX} portals")
-        self._portals[message.portal] = Portal(statement, compiled, parameters, message.result_formats)
+        self._portals[message.portal] = Portal(
+            statement, compiled, parameters, message.result_formats, parameter_bytes=count_parameter_bytes(message)
+        )
         self._client.write(encoder.BIND_COMPLETE)
 
     def _get_portal(self, name: str) -> Portal:
@@ -511,6 +556,7 @@ class PostgresConnection:
             portal.status_before = self.session.transaction_status
             portal.statement.mark_used()
             portal.result = await self._run(compiled, portal.parameters)
+            portal.parameters, portal.parameter_bytes = (), 0
 
     async def _send_portal(self, portal: Portal, compiled: CompiledStatement, row_limit: int) -> None:
         """Send a portal's rows, then CommandComplete or PortalSuspended. A ``row_limit`` of 0 means all rows."""
@@ -530,7 +576,11 @@ class PostgresConnection:
                     return
             else:
                 count = await send_all(self._client, result, rows)
-        portal.is_complete = True
+        # In a transaction block the portal outlives its rows.
+        portal.is_complete, portal.result = (
+            True,
+            Result(columns=result.columns, rows=None if result.columns is None else []),
+        )
         self._write_command_complete(compiled, count, portal.status_before, result)
         if _ends_transaction(compiled):
             await self._close_portals()
@@ -547,8 +597,8 @@ class PostgresConnection:
             # The failure belongs to an item of the batch, so the message that ended the batch is skipped.
             self._skips_until_sync = True
             raise
-        if self._client.pending_bytes >= limits.RESULT_CHUNK_BYTES:
-            await self._client.flush()
+        finally:
+            batch.statement.forget_declined()
         if unfinished is not None:
             await self._make_portal(unfinished, batch.statement, batch.compiled)
             if batch.is_item_described:
@@ -589,6 +639,12 @@ class PostgresConnection:
             self._statements.clear()
             return True
         return self._statements.pop(name, None) is not None
+
+
+def _check_message_size(size_bytes: int) -> None:
+    """Raise BodyTooLarge if the node can never have the memory to decode a message of this size."""
+    if size_bytes > (bytes_max := share_of_memory(limits.PG_MESSAGE_MEMORY_FRACTION, sys.maxsize)):
+        raise too_large_for_memory(bytes_max, "The message")
 
 
 def _ends_transaction(compiled: CompiledStatement) -> bool:

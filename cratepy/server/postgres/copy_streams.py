@@ -15,25 +15,29 @@ import trio
 
 from cratepy import limits
 from cratepy.errors import BadCopyData, CrateError, JobKilled, ProtocolViolation
+from cratepy.execution.batches import batch_bytes
 from cratepy.execution.results import BulkItem, Result
 from cratepy.model.plan.parameter_columns import ParameterColumns
 from cratepy.model.plan.plans import CopyStreamPlan, InsertPlan
 from cratepy.protocols.postgres import encoder
 from cratepy.protocols.postgres.copy_input import Row, copy_input
 from cratepy.protocols.postgres.copy_output import BinaryOutput, LineOutput, copy_output
-from cratepy.protocols.postgres.messages import CopyMessage, Flush, FrontendMessage, Sync, UnreadableText
-from cratepy.server.net.slices import inline_rows_by_value, is_quick
+from cratepy.protocols.postgres.messages import CopyMessage, Flush, FrontendMessage, Sync, UnreadableMessage
+from cratepy.server.net.slices import count_result_bytes, inline_rows_by_value, is_quick
 from cratepy.server.net.sockets import ClientSocket
 from cratepy.server.postgres.portals import PreparedStatement, decode_parameters
 from cratepy.server.session.session import Session
 
-#: Waits for the client's next message and returns it.
-NextMessage = Callable[[], Awaitable[FrontendMessage]]
+#: Waits for the client's next message and returns it. It is given the bytes that the caller holds and could write, and
+#: those of an unfinished row. If memory is short, it returns a Flush to have the former written.
+NextMessage = Callable[[int, int], Awaitable[FrontendMessage]]
 
 
 async def copy_to_client(plan: CopyStreamPlan, session: Session, client: ClientSocket) -> Result:
     """Run COPY TO STDOUT: stream the rows of the plan's query to the client, as fast as it reads them."""
-    result = await session.execute(await session.compile(plan.statement))
+    compiled = await session.compile(plan.statement)
+    result = await session.execute(compiled)
+    client.may_refuse_reply = compiled.tag == "SELECT"
     try:
         if result.columns is None:
             raise ProtocolViolation("COPY TO STDOUT needs a query that returns rows")
@@ -54,13 +58,17 @@ async def _send_rows(result: Result, output: BinaryOutput | LineOutput, client: 
         return len(result.rows)
     count = 0
     while (batch := await result.receive()) is not None:
-        for start in range(0, batch.num_rows, limits.ENCODE_SLICE_ROWS):
-            part = batch.slice(start, limits.ENCODE_SLICE_ROWS)
+        result_bytes = count_result_bytes(batch)
+        await client.admit_reply(result_bytes)
+        fitting_rows = batch.num_rows * limits.ENCODE_SLICE_BYTES // max(batch_bytes(batch), 1)
+        step = max(min(limits.ENCODE_SLICE_ROWS, fitting_rows), 1)
+        for start in range(0, batch.num_rows, step):
+            part = batch.slice(start, step)
             is_small = is_quick(part, inline_rows_by_value(part.num_columns))
             client.write(output.batch(part) if is_small else await trio.to_thread.run_sync(output.batch, part))
             count += part.num_rows
             if client.pending_bytes >= limits.RESULT_CHUNK_BYTES:
-                await client.flush()
+                await client.flush(result_bytes=result_bytes)
     return count
 
 
@@ -92,23 +100,29 @@ async def _receive_rows(
     pieces: list[bytes] = []
     size = 0
     while True:
-        message = await next_message()
-        if isinstance(message, Flush | Sync):
-            continue  # A client of the extended protocol sends these before it knows that this is a COPY.
-        if isinstance(message, UnreadableText):
-            raise message.error
-        if not isinstance(message, CopyMessage):
-            raise ProtocolViolation(f"unexpected {type(message).__name__} during COPY from stdin")
-        if message.kind == "f":
-            reason = message.data.rstrip(b"\0").decode("utf-8", "replace")
-            raise JobKilled(f"COPY from stdin failed: {reason}")
-        if message.kind == "c":
+        message = await next_message(size, writer.unfinished_bytes)
+        if isinstance(message, CopyMessage) and message.kind == "d":
+            pieces.append(message.data)
+            size += len(message.data)
+        elif isinstance(message, CopyMessage) and message.kind == "c":
             return await writer.end(b"".join(pieces))
-        pieces.append(message.data)
-        size += len(message.data)
-        if size >= limits.COPY_STREAM_BYTES:
+        elif not isinstance(message, Flush | Sync):
+            # A client of the extended protocol sends those two before it knows that this is a COPY.
+            raise _describe_interruption(message)
+        if size >= limits.COPY_STREAM_BYTES or (size and type(message) is Flush):
             await writer.add(b"".join(pieces))
             pieces, size = [], 0
+            del message
+
+
+def _describe_interruption(message: FrontendMessage) -> CrateError:
+    """Return the error for a message that ends a COPY FROM STDIN before its data does."""
+    if isinstance(message, UnreadableMessage):
+        return message.error
+    if not isinstance(message, CopyMessage):
+        return ProtocolViolation(f"unexpected {type(message).__name__} during COPY from stdin")
+    reason = message.data.rstrip(b"\0").decode("utf-8", "replace")
+    return JobKilled(f"COPY from stdin failed: {reason}")
 
 
 class _CopyWriter:
@@ -122,10 +136,14 @@ class _CopyWriter:
         #: The number of rows received, and of rows written.
         self._count = self._written = 0
         self._first_error = ""
+        self.unfinished_bytes = 0
 
     async def add(self, data: bytes) -> None:
         """Parse more data and write the rows that it completes."""
-        await self._write(partial(self._reader.feed, data))
+        step = 2 * limits.COPY_STREAM_BYTES  # One message may have a whole file, whose rows take many times its size.
+        for start in range(0, len(data), step):
+            await self._write(partial(self._reader.feed, data[start : start + step]))
+        self.unfinished_bytes = self._reader.unfinished_bytes
 
     async def end(self, data: bytes) -> Result:
         """Parse the final ``data``, insert the remaining rows, and return the result of the whole COPY.

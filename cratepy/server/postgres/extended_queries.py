@@ -18,6 +18,7 @@ from cratepy.protocols.postgres.batches import encode_batch, inline_rows
 from cratepy.protocols.postgres.decoder import FrontendDecoder
 from cratepy.protocols.postgres.messages import Bind
 from cratepy.protocols.postgres.rows import RowEncoder
+from cratepy.server.net.failures import explain_failure
 from cratepy.server.postgres.portals import PreparedStatement, check_result_formats
 from cratepy.server.postgres.replies import encode_error, format_command_tag
 from cratepy.server.session.session import Session
@@ -110,10 +111,11 @@ class ExtendedQuery:
             if isinstance(answer, CrateError):
                 raise answer
             reply = self.encode_result(answer, session)
-        except CrateError as error:
+            session.finish()
+        except Exception as raised:  # a bug must end only its statement, not the server
+            error = explain_failure(raised, session.running_job_id)
             session.fail()
             return encode_error(session, error) + encoder.READY_FOR_QUERY[session.transaction_status]
-        session.finish()
         return reply
 
 

@@ -15,8 +15,10 @@ import trio
 from cratepy import limits
 from cratepy.errors import CrateError
 from cratepy.execution.pending_jobs import Answer, Unanswered
+from cratepy.protocols.postgres import encoder
 from cratepy.protocols.postgres.decoder import FrontendDecoder
 from cratepy.protocols.postgres.messages import Bind, FrontendMessage
+from cratepy.server.net.failures import explain_failure
 from cratepy.server.net.sockets import ClientGone, ClientSocket
 from cratepy.server.postgres.extended_queries import get_extended_query, peek_execution_frames
 from cratepy.server.postgres.portals import Portal, PreparedStatement, decode_parameters
@@ -79,7 +81,7 @@ class ExtendedFastPath:
 
         Return False if the task must be woken for the rest.
         """
-        if self.awaits_answer or not self._is_free():
+        if self.awaits_answer or self._client.request_memory.size_bytes or not self._is_free():
             return False
         client, decoder = self._client, self._decoder
         is_done = False
@@ -91,7 +93,7 @@ class ExtendedFastPath:
             for _ in range(limits.CONNECTION_TURN_MAX):
                 self._pending_message = message = decoder.next_message()
                 if message is None:
-                    is_done = not client.may_have_more
+                    is_done = not client.may_have_more and decoder.buffered_bytes <= limits.UNCOUNTED_REQUEST_BYTES
                     break
                 if type(message) is not Bind or self.awaits_answer or not self.try_execute(message):
                     break
@@ -130,7 +132,12 @@ class ExtendedFastPath:
         head = query.get_reply_prefix(frames)
 
         def reply_later(answer: Answer | CrateError) -> None:
-            self._send_pending_reply(head + query.complete_pending(answer, session))
+            try:
+                reply = head + query.complete_pending(answer, session)
+            except Exception as raised:  # What has failed the statement has failed its report too.
+                reply = encoder.error_response(explain_failure(raised))
+                reply += encoder.READY_FOR_QUERY[session.transaction_status]
+            self._send_pending_reply(reply)
 
         self.awaits_answer = True
         outcome: Answer | Unanswered = Unanswered.NEEDS_TASK

@@ -14,7 +14,8 @@ from collections.abc import Callable
 import trio
 
 from cratepy import limits
-from cratepy.errors import CrateError, TooManyRequests, Unauthorized
+from cratepy.errors import CrateError, InternalError, TooManyRequests, Unauthorized
+from cratepy.protocols.postgres import encoder
 from cratepy.protocols.postgres.decoder import FrontendDecoder
 from cratepy.protocols.postgres.messages import CancelRequest
 from cratepy.server.auth.authentication import Authenticator
@@ -45,7 +46,7 @@ class PostgresServer(ClientListener):
         tls: Callable[[], ClientTls | None] = lambda: None,
         connections_max: int = limits.CONNECTIONS_MAX,
     ) -> None:
-        super().__init__(connections_max=connections_max)
+        super().__init__(services.client_memory, connections_max=connections_max)
         self._services = services
         self._tls = tls
         self._authenticator = authenticator or default_authenticator(services)
@@ -69,6 +70,9 @@ class PostgresServer(ClientListener):
         if connection is not None:
             await self._serve_connection(client, connection)
 
+    def _encode_internal_error(self) -> bytes:
+        return encoder.error_response(InternalError("internal error"), severity="FATAL")
+
     async def _start(self, client: ClientSocket, decoder: FrontendDecoder) -> PostgresConnection | None:
         """Run the startup handshake and authentication.
 
@@ -87,12 +91,13 @@ class PostgresServer(ClientListener):
         try:
             key = self._new_key()
             session.backend_pid, session.backend_secret = key.process_id, key.secret
+            connection = PostgresConnection(client, decoder, session, self._open_connections)
             write_greeting(client, message, session, key)
             await client.flush()
         except BaseException:
             self._services.sessions.remove(session.id)
             raise
-        return PostgresConnection(client, decoder, session, self._open_connections)
+        return connection
 
     async def _serve_connection(self, client: ClientSocket, connection: PostgresConnection) -> None:
         """Run a connection's message loop until it ends, cancel its statement if the client disconnects, and close its

@@ -73,6 +73,11 @@ def decode_parameters(decoders: Sequence[Decoder], values: Sequence[bytes | None
     return [None if value is None else decode(value) for decode, value in zip(decoders, values, strict=True)]
 
 
+def count_parameter_bytes(bind: Bind) -> int:
+    """Return the bytes of the parameters of a Bind message."""
+    return sum(map(len, filter(None, bind.parameters)))
+
+
 def _decode_raw(decode_text: Decoder, data_type: DataType, data: bytes) -> Any:
     """Decode a text parameter to ``data_type`` if that loses nothing.
 
@@ -138,6 +143,8 @@ class PreparedStatement:
         self._columns: tuple[OutputColumn, ...] | None = None
         #: The parameter types that may have been described to the client.
         self._described_types: tuple[DataType, ...] = ()
+        #: True once those two have been set.
+        self._has_signature = False
         self._state_version = -1
         self._view_key: tuple[Any, ...] = ()
         self._is_used = False
@@ -189,16 +196,18 @@ class PreparedStatement:
             self._styles = session.settings.styles
             self._decoders.clear()
         fresh = await session.compile(self.text, self.declared_types)
-        if compiled is not None:
+        if self._has_signature:
             if (pinned := self._pin_described_types(fresh)) != self.declared_types:
                 fresh = await session.compile(self.text, pinned)
             if _get_client_visible_shape(fresh.columns) != _get_client_visible_shape(self._columns):
-                self.compiled = None
+                self.compiled, self._has_signature = None, False
                 raise UnsupportedFeature("cached plan must not change result type")
-            if (fresh.parameter_types, fresh.raw_parameters) != (compiled.parameter_types, compiled.raw_parameters):
+            parameters = fresh.parameter_types, fresh.raw_parameters
+            if compiled is not None and parameters != (compiled.parameter_types, compiled.raw_parameters):
                 self._decoders.clear()
         else:
             self._columns, self._described_types = fresh.columns, fresh.parameter_types
+            self._has_signature = True
         if fresh.columns is not None:
             fresh = msgspec.structs.replace(fresh, is_described=True)
         self.compiled = fresh
@@ -289,6 +298,16 @@ class PreparedStatement:
         """
         assert self.compiled is not None
         self._declined = bind, self.compiled, values
+
+    def forget_declined(self) -> None:
+        """Drop the values that :meth:`decline` has kept, if the general path had no use for them."""
+        self._declined = None
+
+    def release_plan(self) -> None:
+        """Drop the plan if it has been executed. The next one is still held to what the client was told."""
+        if self._is_used and self.compiled is not None:
+            self.compiled = self.extended_query = None
+            self._decoders.clear()
 
     def has_declined(self, bind: Bind) -> bool:
         """Return True if the fast path declined this very Bind and kept its decoded values."""
@@ -465,7 +484,11 @@ class Portal:
         compiled: CompiledStatement | None,
         parameters: Sequence[Any],
         result_formats: tuple[int, ...],
+        *,
+        parameter_bytes: int,
     ) -> None:
+        #: The size of the parameters as they were sent. The portal keeps them until its statement starts.
+        self.parameter_bytes = parameter_bytes
         self.statement = statement
         self.compiled = compiled
         self.parameters = parameters

@@ -21,7 +21,7 @@ from cratepy.model.plan.plans import CompiledStatement
 from cratepy.protocols.postgres.batches import encode_batch, inline_rows
 from cratepy.protocols.postgres.encoder import notice_response
 from cratepy.protocols.postgres.rows import RowEncoder
-from cratepy.server.net.slices import is_quick, rows_per_slice
+from cratepy.server.net.slices import count_result_bytes, is_quick, rows_per_slice
 from cratepy.server.net.sockets import ClientSocket
 from cratepy.server.postgres.portals import Portal
 from cratepy.server.session.session import Session
@@ -51,20 +51,21 @@ async def send_all(client: ClientSocket, result: Result, encoder: RowEncoder) ->
 
 async def _send_batch(client: ClientSocket, batch: pa.RecordBatch, encoder: RowEncoder) -> None:
     """Write a batch as DataRow messages, encoding a large one in slices on a worker thread."""
+    result_bytes = count_result_bytes(batch)
+    await client.admit_reply(result_bytes)
     if is_quick(batch, inline_rows(encoder)):
         client.write(encode_batch(encoder, batch))
-        await _flush_if_full(client)
+        await _flush_if_full(client, result_bytes)
         return
-    # One slice's text stays far below the 2 GiB an Arrow binary array can hold.
-    step = rows_per_slice(batch, limits.TRANSPORT_FRAME_BYTES_MAX // 4)
+    step = rows_per_slice(batch, limits.ENCODE_SLICE_BYTES)
     for start in range(0, batch.num_rows, step):
         client.write(await trio.to_thread.run_sync(encode_batch, encoder, batch.slice(start, step)))
-        await _flush_if_full(client)
+        await _flush_if_full(client, result_bytes)
 
 
-async def _flush_if_full(client: ClientSocket) -> None:
+async def _flush_if_full(client: ClientSocket, result_bytes: int = 0) -> None:
     if client.pending_bytes >= limits.RESULT_CHUNK_BYTES:
-        await client.flush()
+        await client.flush(result_bytes=result_bytes)
 
 
 async def send_portal_rows(

@@ -776,7 +776,7 @@ class Session:
             not compiled.is_cacheable or isinstance(compiled.plan, _PLANS_WITH_SECRETS) or TOKEN_PREFIX in compiled.text
         )
         text, secrets = split_secrets(compiled.text, parameters) if has_secrets else (compiled.text, ())
-        self.last_statement = text
+        self.last_statement = text[: limits.LAST_STATEMENT_CHARS_MAX]
         self.target_uuid = getattr(compiled.plan, "table_uuid", "")
         if compiled.cuts_intervals:
             typed = zip(parameters, compiled.parameter_types, strict=False)

@@ -47,7 +47,7 @@ def test_requests_that_fit_only_one_at_a_time_are_all_served(load: IngestLoad) -
             await serve(load, 2 * POOL_BYTES)
 
     trio.run(main)
-    assert (load.decoded.reserved_bytes, load.held_bytes, load.turns.borrowed_tokens) == (0, 0, 0)
+    assert (load.decoded.reserved_bytes, load.turns.borrowed_tokens) == (0, 0)
 
 
 @pytest.mark.parametrize(("holders", "size_bytes"), [(4, 10), (1, POOL_BYTES * 2 // 3)], ids=["turn", "memory"])

@@ -10,6 +10,7 @@ import trio.testing
 from cratepy import errors, limits
 from cratepy.execution.ingest_counts import IngestCounts
 from cratepy.protocols.http.requests import Request
+from cratepy.server.client_memory import ClientMemory, Holding, Pace
 from cratepy.server.ingest.calls import Call, IngestLoad
 from cratepy.server.ingest.endpoint import Endpoint, Reply, serve
 from cratepy.server.session.session import Session
@@ -24,15 +25,21 @@ async def answer(endpoint: Endpoint, load: IngestLoad, request: Request = REQUES
     return (await serve(endpoint, request, session, load=load, counts=counts, body_bytes_max=100)).encode(request, "")
 
 
-@pytest.mark.parametrize("limit", ["INGEST_REQUESTS_MAX", "INGEST_HELD_BYTES_MAX"])
-def test_an_overloaded_node_answers_429_until_a_request_has_ended(limit: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(limits, limit, 1)
-    monkeypatch.setattr(limits, "INGEST_WAITING_MAX", 0)
+@pytest.mark.parametrize(("waiting_max", "held_bytes"), [(0, 0), (10, 2)])
+def test_an_overloaded_node_answers_429_until_a_request_has_ended(
+    waiting_max: int, held_bytes: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(limits, "INGEST_REQUESTS_MAX", 1)
+    monkeypatch.setattr(limits, "INGEST_WAITING_MAX", waiting_max)
 
     async def main() -> None:
-        load, may_end = IngestLoad(), trio.Event()
+        memory, may_end = ClientMemory(), trio.Event()
+        memory.requests.capacity_bytes = 1
+        Holding(memory.requests, Pace()).hold(held_bytes)
+        load = IngestLoad(memory)
 
-        async def handle(_call: Call) -> Reply:
+        async def handle(call: Call) -> Reply:
+            call.decode_nowait(len)
             await may_end.wait()
             return Reply(204)
 

@@ -6,6 +6,7 @@ import select
 import socket
 import struct
 
+from cratepy.server.client_memory import ClientMemory
 from cratepy.server.net.sockets import make_poll, open_client
 
 
@@ -20,5 +21,5 @@ def test_a_tcp_client_whose_address_cannot_be_read_is_not_served() -> None:
             reset = select.poll()
             reset.register(accepted, select.POLLHUP)
             reset.poll()
-            assert open_client(accepted, make_poll()) is None
+            assert open_client(accepted, make_poll(), ClientMemory()) is None
             assert accepted.fileno() == -1

@@ -9,6 +9,7 @@ import trio
 
 from cratepy.limits import KIB
 from cratepy.protocols.postgres.decoder import FrontendDecoder
+from cratepy.server.client_memory import ClientMemory
 from cratepy.server.net.sockets import ClientSocket, make_poll
 from cratepy.server.postgres.fast_path import ExtendedFastPath
 from cratepy.server.session.session import Session
@@ -28,7 +29,7 @@ def test_unread_bytes_wake_the_task() -> None:
         with ours, theirs:
             ours.setblocking(False)
             theirs.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 512 * KIB)
-            client = ClientSocket(ours, make_poll())
+            client = ClientSocket(ours, make_poll(), ClientMemory())
             session = Session(Fakes().services(), user="crate", aborts_transactions=True)
             fast_path = ExtendedFastPath(
                 client, FrontendDecoder(), session, statements={}, portals={}, is_free=lambda: True
