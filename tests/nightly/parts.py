@@ -157,7 +157,9 @@ def _chaos(sizes: _Sizes) -> Iterator[Part]:
 
 def _stress(sizes: _Sizes) -> Iterator[Part]:
     for nodes in (1, 3):
-        yield sizes.program(f"stress-{nodes}", f"tests.stress --nodes {nodes} --seconds {sizes.count(240)}", minutes=5)
+        command = f"tests.stress --only races --nodes {nodes} --seconds {sizes.count(240)}"
+        yield sizes.program(f"stress-{nodes}", command, minutes=5)
+    yield sizes.program("stress-connections", "tests.stress --only connections", minutes=10)
 
 
 def _simulations(sizes: _Sizes) -> Iterator[Part]:

@@ -1,4 +1,4 @@
-"""Runs every way of writing and the queries of dashboards at once, to find races: ``python -m tests.stress``."""
+"""Looks for races between writers and dashboards, and for clients that fill a node: ``python -m tests.stress``."""
 
 from __future__ import annotations
 
@@ -10,6 +10,8 @@ import tempfile
 from functools import partial
 from pathlib import Path
 
+from tests.stress.connections import run_crowds
+from tests.stress.crowds import list_crowds
 from tests.stress.run import run_stress
 
 _FINDINGS_SHOWN_MAX = 6
@@ -21,10 +23,20 @@ def main() -> int:
     parser.add_argument("--nodes", type=int, default=1, help="the number of nodes (default: 1)")
     parser.add_argument("--seed", type=int, default=random.randrange(10**6), help="chooses the batches and queries")
     parser.add_argument("--load", type=int, default=1, help="busy processes that compete with the nodes (default: 1)")
+    parser.add_argument("--only", choices=("races", "connections"), help="run one of the two parts")
+    parser.add_argument("--crowds", default="", help="send only the crowds of connections whose names contain this")
+    parser.add_argument("--commit", help="send the crowds to a node of this commit")
     options = parser.parse_args()
-    directory = Path(tempfile.mkdtemp(prefix="cratepy-stress-"))
-    print(f"seed {options.seed}, logs and data in {directory}", flush=True)
-    findings = run_stress(directory, **vars(options), report=partial(print, flush=True))
+    directory, report = Path(tempfile.mkdtemp(prefix="cratepy-stress-")), partial(print, flush=True)
+    report(f"seed {options.seed}, logs and data in {directory}")
+    findings = []
+    if options.only != "connections":
+        sizes = {name: getattr(options, name) for name in ("nodes", "seconds", "seed", "load")}
+        findings += run_stress(directory, **sizes, report=report)
+    if options.only != "races" and not findings:
+        crowds = (one for one in list_crowds(is_mixed=False) if options.crowds in one.name)
+        (directory / "connections").mkdir()
+        findings += run_crowds(directory / "connections", crowds, commit=options.commit, report=report)
     if findings:
         print(*findings[:_FINDINGS_SHOWN_MAX], f"FAILED. The logs and data are kept in {directory}", sep="\n\n")
         return 1

@@ -60,9 +60,11 @@ class Client:
             self._postgres.close()
             self._postgres = None
 
-    def request(self, path: str, body: bytes | None = None, headers: Mapping[str, str] = JSON) -> bytes:
-        """Send a POST, or a GET if there is no body, and return the body of the successful reply."""
-        return self._repeat(path, lambda: self._request_once(path, body, headers))
+    def request(
+        self, path: str, body: bytes | None = None, headers: Mapping[str, str] = JSON, *, method: str = "POST"
+    ) -> bytes:
+        """Send the body, or a GET if there is no body, and return the body of the successful reply."""
+        return self._repeat(path, lambda: self._request_once(path, body, headers, method))
 
     def sql(self, statement: str, arguments: Sequence[Any] = ()) -> list[list[Any]]:
         """Run a statement over HTTP and return its rows."""
@@ -99,9 +101,9 @@ class Client:
 
         return self._repeat(subject, attempt)
 
-    def _request_once(self, path: str, body: bytes | None, headers: Mapping[str, str]) -> bytes:
+    def _request_once(self, path: str, body: bytes | None, headers: Mapping[str, str], method: str = "POST") -> bytes:
         try:
-            self._http.request("GET" if body is None else "POST", path, body, dict(headers))
+            self._http.request("GET" if body is None else method, path, body, dict(headers))
             reply = self._http.getresponse()
             data = reply.read()
         except TimeoutError as error:

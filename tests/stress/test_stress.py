@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import itertools
 import signal
 import threading
 from pathlib import Path
@@ -11,6 +12,8 @@ import pytest
 
 from tests import effort
 from tests.stress.client import Client, Finding
+from tests.stress.connections import run_crowds
+from tests.stress.crowds import list_crowds
 from tests.stress.ledger import Batch, Ledger, Table
 from tests.stress.nodes import SwitchingCluster
 from tests.stress.run import run_stress
@@ -22,6 +25,12 @@ pytestmark = pytest.mark.processes
 def test_concurrent_senders_and_dashboards_find_nothing(tmp_path: Path, nodes: int) -> None:
     """The other tests compete for the processors, so this one starts no busy process."""
     findings = run_stress(tmp_path, nodes=nodes, seconds=effort.choose(short=5, long=60), seed=effort.seed(1), load=0)
+    assert not findings, "\n\n".join(findings)
+
+
+def test_crowds_of_idle_and_stalled_clients_find_nothing(tmp_path: Path) -> None:
+    count = effort.choose(short=2, long=None)
+    findings = run_crowds(tmp_path, itertools.islice(list_crowds(is_mixed=True), count))
     assert not findings, "\n\n".join(findings)
 
 
