@@ -372,7 +372,8 @@ class HttpConnection:
         status, body = 403, b"/metrics needs DQL on sys.nodes\n"
         if Access(self._services.cluster.state.roles, user).may("DQL", "sys", "nodes"):
             status, body = 200, await trio.to_thread.run_sync(self._settings.metrics, user)
-        await self._write_reply(
+        # This reply never waits for memory, because it is how an operator learns that there is none.
+        self._client.write(
             replies.reply(
                 status, body, content_type="text/plain; version=0.0.4; charset=utf-8", extra=extra, is_head=is_head
             )

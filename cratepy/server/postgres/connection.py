@@ -552,6 +552,7 @@ class PostgresConnection:
 
     async def _start_portal(self, portal: Portal, compiled: CompiledStatement) -> None:
         """Execute the portal's statement if it has not been started yet."""
+        self._client.may_refuse_reply = False  # A result that has begun goes on.
         if portal.result is None:
             portal.status_before = self.session.transaction_status
             portal.statement.mark_used()
