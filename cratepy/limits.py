@@ -109,6 +109,8 @@ TABLE_COLUMNS_MAX: Final = 1_000
 SORT_KEY_COLUMNS_MAX: Final = 16
 #: Shards of a table; CrateDB's limit.
 TABLE_SHARDS_MAX: Final = 1_024
+#: The replicas of one shard. The cluster state lists each of them, even if no node is left for it.
+SHARD_REPLICAS_MAX: Final = 10_000
 #: Bytes of ``schema.table`` and of a column name.
 IDENTIFIER_BYTES_MAX: Final = 255
 #: How many names an unknown name is compared with, at about 20 µs each, and how many similar ones an error suggests.
@@ -179,6 +181,10 @@ SESSION_WRITTEN_TABLES_MAX: Final = 256
 SESSION_SETTINGS_MAX: Final = 512
 #: The saved state of a session, which travels in an HTTP header. Proxies often allow 4 KiB for all headers of a reply.
 SAVED_SESSION_CHARS_MAX: Final = 3 * KIB
+#: Stored values of table settings, and of cluster settings, whose parsed form is cached.
+PARSED_SETTINGS_MAX: Final = 1_024
+#: The characters of a setting's value that a new PostgreSQL session is told. libpq gives up at 30,000 bytes.
+REPORTED_SETTING_CHARS_MAX: Final = 7_000
 #: Setting ``statement_timeout``: the largest value.
 STATEMENT_TIMEOUT_MS_MAX: Final = 2**31 - 1
 #: Cursors of one session, and the rows a scrollable one may hold.

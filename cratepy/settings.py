@@ -32,8 +32,9 @@ class Setting:
     default: str | None
     #: One or two sentences that say what the setting does.
     description: str
-    #: The smallest value of an integer setting.
+    #: The smallest value of an integer or a duration, and the largest of an integer.
     minimum: int | None = None
+    maximum: int | None = None
     #: True if SET, SET GLOBAL or ALTER TABLE may not change the setting.
     is_read_only: bool = False
     #: False if the setting is accepted only so that scripts and clients written for CrateDB or PostgreSQL run.

@@ -16,13 +16,14 @@ from cratepy.model.cluster.watermarks import LEVELS
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.settings import access_paths
 from cratepy.model.settings.cluster_settings import CLUSTER_SETTINGS
+from cratepy.model.settings.cluster_values import parse_cluster_value
 from cratepy.model.settings.no_effect import find_no_effect_warnings
 from cratepy.model.settings.table_settings import TABLE_SETTINGS
 from cratepy.server.cli import main
 from cratepy.server.cli.commands.settings_list import all_settings
 from cratepy.server.session.session_settings import SessionSettings
 from cratepy.settings import Setting, SettingScope
-from cratepy.sql.analyze.admin.settings import parse_cluster_value, table_setting
+from cratepy.sql.analyze.admin.settings import table_setting
 
 
 def with_default(scope: SettingScope) -> Any:

@@ -17,10 +17,10 @@ from typing import Any, Final
 
 import asyncpg
 
+from cratepy.model.plan.external import SSL_MODES
 from cratepy.records import dataclass
 
 _OPTIONAL_TLS: Final = ("allow", "prefer")
-_SSL_MODES: Final = ("disable", *_OPTIONAL_TLS, "require", "verify-ca", "verify-full")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -51,8 +51,8 @@ async def connect(address: DatabaseAddress, resolve: Callable[[str], list[str]],
     If ``sslmode`` makes TLS optional, retry without it when the server lacks TLS or rejects this client over TLS. Raise
     ValueError for an unknown ``sslmode``.
     """
-    if address.sslmode not in _SSL_MODES:
-        raise ValueError(f"sslmode must be one of {', '.join(_SSL_MODES)}")
+    if address.sslmode not in SSL_MODES:
+        raise ValueError(f"sslmode must be one of {', '.join(SSL_MODES)}")
     addresses = await asyncio.to_thread(resolve, address.host)
 
     async def attempt(tls: ssl.SSLContext | bool) -> Any:

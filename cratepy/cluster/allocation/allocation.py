@@ -19,7 +19,6 @@ from typing import Final
 
 import msgspec
 
-from cratepy import limits
 from cratepy.cluster.allocation.deciders import Deciders
 from cratepy.cluster.allocation.full_disks import forget_former_members, unblock_relocated_tables
 from cratepy.cluster.allocation.shard_copies import (
@@ -40,7 +39,7 @@ from cratepy.model.cluster.commands import CopiesFound, CopyStale, StartedCopy
 from cratepy.model.cluster.machines import count_data_machines
 from cratepy.model.cluster.state import ClusterState, NodeInfo, ShardCopy, ShardRouting, TableState
 from cratepy.model.cluster.table_changes import compare_tables
-from cratepy.model.cluster.table_health import wanted_replicas
+from cratepy.model.cluster.table_health import read_max_retries, wanted_replicas
 
 replace = msgspec.structs.replace
 
@@ -256,7 +255,7 @@ def build_placement(
     Nodes in ``avoided`` rank last. ``in_table`` counts the table's copies per node. Pass it if the counts will grow
     while copies are being assigned.
     """
-    counts, settings = deciders.counts, table.definition.settings
+    counts = deciders.counts
     in_table = Counter(nodes_of(table)) if in_table is None else in_table
 
     def rank(node_id: str) -> tuple[bool, int, int, str]:
@@ -280,7 +279,7 @@ def build_placement(
         sort_nodes=sort_nodes,
         data_nodes=deciders.data_nodes,
         deciders=deciders.for_table(table.definition, in_table),
-        retries_max=int(settings.get("allocation.max_retries", limits.ALLOCATION_RETRIES_MAX) or 0),
+        retries_max=read_max_retries(table.definition),
         has_replica_range="-" in table.definition.replicas,
     )
 

@@ -48,7 +48,7 @@ def next_moves(state: ClusterState, is_hopeless: IsHopeless = lambda _: False) -
     Copies that must leave their nodes come first, then moves that improve the balance. Moves for which ``is_hopeless``
     returns True are skipped.
     """
-    settings = {**state.settings_persistent, **state.settings_transient}
+    settings = state.collect_settings()
     under_way = sum(
         bool(copy.replaces) for table in state.tables.values() for routing in table.routing for copy in routing.copies
     )

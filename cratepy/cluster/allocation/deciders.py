@@ -18,6 +18,7 @@ from typing import Final
 from cratepy.model.catalog.schema import SettingValue, TableDefinition
 from cratepy.model.cluster.machines import count_data_machines, get_machine_id, get_machine_name, is_surplus
 from cratepy.model.cluster.state import ClusterState, NodeInfo, ShardCopy
+from cratepy.model.settings.table_values import read_table_setting
 from cratepy.records import dataclass
 
 _PREFIX: Final = "cluster.routing.allocation."
@@ -77,7 +78,7 @@ class Deciders:
         self.counts = counts
         self.data_nodes = [node_id for node_id in sorted(counts) if node_id in state.nodes]
         self._nodes_outside: dict[frozenset[tuple[str, str]], list[str]] = {}
-        settings = {**state.settings_persistent, **state.settings_transient}
+        settings = state.collect_settings()
         self.filters = _parse_filters(settings.items(), _PREFIX, "cluster")
         self.enable = str(settings.get("cluster.routing.allocation.enable") or "all")
         self.shards_max = _parse_shard_limit(settings.get("cluster.routing.allocation.total_shards_per_node"))
@@ -157,7 +158,7 @@ class TableDeciders:
         if any(name.startswith("routing.") for name in settings):
             self._filters += _parse_filters(settings.items(), "routing.allocation.", "table")
         self._enable = str(settings.get("routing.allocation.enable") or cluster.enable)
-        self._shards_max = _parse_shard_limit(settings.get("routing.allocation.total_shards_per_node"))
+        self._shards_max = _parse_shard_limit(read_table_setting(settings, "routing.allocation.total_shards_per_node"))
         self.is_simple = cluster.is_simple and not self._filters and self._shards_max is None
 
     def reason_allocation_disabled(self, *, is_primary: bool) -> str | None:

@@ -12,7 +12,6 @@ from collections.abc import Collection
 
 import msgspec
 
-from cratepy import limits
 from cratepy.cluster.allocation import allocation
 from cratepy.cluster.metadata import table_commands
 from cratepy.cluster.metadata.catalog_objects import put_objects
@@ -28,6 +27,7 @@ from cratepy.model.cluster.partitions import partition_ident, partitions_of
 from cratepy.model.cluster.rollup_sources import may_bring_counted_rows
 from cratepy.model.cluster.snapshots import RunningRestore
 from cratepy.model.cluster.state import ClusterState, ShardRouting, TableState
+from cratepy.model.cluster.table_health import read_max_retries
 from cratepy.model.cluster.view_dependencies import (
     check_not_expired,
     list_materialized_views,
@@ -220,7 +220,7 @@ def restore_outcome(state: ClusterState, restore: RunningRestore) -> str | None:
         return "its tables were dropped"
     is_complete = True
     for table in there:
-        retries = table.definition.settings.get("allocation.max_retries", limits.ALLOCATION_RETRIES_MAX)
+        retries = read_max_retries(table.definition)
         for routing in table.routing:
             if routing.in_sync:
                 continue

@@ -19,7 +19,9 @@ from cratepy import limits
 from cratepy.cluster.missing_nodes import MissingNode
 from cratepy.execution.system.background_work import list_resizes, list_retention, list_subscriptions
 from cratepy.execution.system.information_schema import entries_with_shards
+from cratepy.execution.system.invalid_settings import find_invalid_settings
 from cratepy.execution.system.view import Provider, Row, SystemView
+from cratepy.model.catalog.roles import Access
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.machines import count_data_machines, count_machines
 from cratepy.model.cluster.schema_shards import count_schema_shards, find_shard_limit, has_shard_limits
@@ -275,6 +277,12 @@ def _check_subscriptions(state: ClusterState, now_ms: int) -> Check:
     return _report(113, MEDIUM, "Every subscription should keep up with its publisher; see sys.subscriptions.", behind)
 
 
+def _check_stored_settings(view: SystemView) -> Iterator[Check]:
+    """Yield a failed check if a stored setting that the user may know of is invalid."""
+    if invalid := find_invalid_settings(view.state, Access(view.whole_state.roles, view.context.user)):
+        yield _report(116, MEDIUM, "Stored settings should be valid. Set or reset those that cannot be used.", invalid)
+
+
 def _report(check_id: int, severity: int, rule: str, failing: Sequence[str]) -> Check:
     """Build a check with the description ``rule`` that fails, and lists what is in ``failing``, if that has any."""
     return Check(check_id, severity, f"{rule} Affected: {_list_names(failing)}." if failing else rule, not failing)
@@ -305,7 +313,7 @@ def _cluster_check_rows(view: SystemView) -> Iterator[Row]:
     """Yield the rows of ``sys.checks``."""
     redundancy = redundancy_checks(view.whole_state, view.state, view.local.missing_nodes())
     background = background_checks(view.whole_state, view.state, view.context.now_ms)
-    for check in (*cluster_checks(view.state), *redundancy, *background):
+    for check in (*cluster_checks(view.state), *redundancy, *background, *_check_stored_settings(view)):
         yield {
             "id": check.id,
             "severity": check.severity,

@@ -28,6 +28,7 @@ from cratepy.model.catalog.system_tables import required_system_columns, system_
 from cratepy.model.catalog.temporary_schemas import is_temporary
 from cratepy.model.cluster.partitions import partition_ident, typed_values
 from cratepy.model.cluster.state import ClusterState
+from cratepy.model.settings.table_values import read_table_setting
 from cratepy.types.data_types import VARCHAR, DataType, TypeKind, innermost
 from cratepy.types.pg_names import format_type, short_type_name
 from cratepy.types.registry import postgres_type_oid
@@ -195,7 +196,9 @@ def table_settings(given: Mapping[str, Any]) -> dict[str, Any]:
         "merge": {"scheduler": {"max_thread_count": limits.MERGE_THREADS_MAX, "max_merge_count": 6}},
         "routing": {"allocation": {"enable": "all", "total_shards_per_node": -1}},
     }
-    for name, value in given.items():
+    for name in given:
+        if (value := read_table_setting(given, name)) is None:
+            continue
         *path, last = name.split(".")
         target = settings
         for part in path:

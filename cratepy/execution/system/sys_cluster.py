@@ -39,7 +39,7 @@ def _cluster(view: SystemView) -> Iterable[Row]:
 
 def _settings_object(state: ClusterState) -> dict[str, Any]:
     """Return all cluster settings, including defaults, as the nested object for sys.cluster."""
-    given = {**state.settings_persistent, **state.settings_transient}
+    given = state.collect_settings()
     loggers = {name: level for name, level in given.items() if name.partition(".")[0] == "logger"}
     plain = {**_DEFAULTS, **{name: value for name, value in given.items() if name not in loggers}}
     shown = nest_settings({name: _format_setting(name, value) for name, value in plain.items()})
@@ -64,9 +64,10 @@ def nest_settings(settings: Mapping[str, Any]) -> dict[str, Any]:
     for name, value in sorted(settings.items()):
         *path, last = name.split(".")
         target = nested
-        for part in path:
-            target = target.setdefault(part, {})
-        target[last] = value
+        while path and isinstance(child := target.setdefault(path[0], {}), dict):
+            target, path = child, path[1:]
+        # If ``a`` has a value of its own, ``a.b`` stays a dotted name beside it.
+        target[".".join((*path, last))] = value
     return nested
 
 

@@ -7,13 +7,16 @@ canonical form: sizes in bytes, times in milliseconds. Secrets never appear in a
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
-from typing import Final, Literal
+from typing import Any, Final, Literal
 
 import msgspec
 
+from cratepy.errors import SQLParseError
 from cratepy.model.catalog.schema import SettingValue
 from cratepy.model.masking import mask_secrets
+from cratepy.model.settings.values import boolean_value, integer_value, size_bytes, text_value, time_ms
 
 #: Shown instead of a secret, as in CrateDB.
 MASKED: Final = "[xxxxx]"
@@ -34,7 +37,13 @@ class RepositorySetting(msgspec.Struct, frozen=True, kw_only=True):
     is_secret: bool = False
     #: False for a setting that is accepted only for compatibility. Using it gives a warning.
     has_effect: bool = True
+    #: A regular expression for the characters that a text must not contain.
+    forbidden: str = r"\x00"
 
+
+#: The characters that cannot be sent in an HTTP header, and in a URL.
+_NOT_IN_HEADER: Final = r"[\x00-\x08\x0a-\x1f\x7f]"
+_NOT_IN_URL: Final = r"[\x00-\x20<>`\x7f]"
 
 _TEXT: Final = RepositorySetting()
 _BOOLEAN: Final = RepositorySetting(kind="boolean")
@@ -61,12 +70,12 @@ REPOSITORY_TYPES: Final[Mapping[str, Mapping[str, RepositorySetting]]] = {
     "s3": {
         **_WRITABLE,
         **_ENCRYPTED,
-        "access_key": _REQUIRED_SECRET,
+        "access_key": RepositorySetting(is_secret=True, is_required=True, forbidden=_NOT_IN_HEADER),
         "secret_key": _REQUIRED_SECRET,
-        "endpoint": _TEXT,
-        "region": _TEXT,
+        "endpoint": RepositorySetting(forbidden=_NOT_IN_URL),
+        "region": RepositorySetting(forbidden=_NOT_IN_HEADER),
         "protocol": RepositorySetting(kind=("http", "https")),
-        "bucket": _REQUIRED,
+        "bucket": RepositorySetting(is_required=True, forbidden=_NOT_IN_URL),
         "base_path": _TEXT,
         "buffer_size": _SIZE,
         "max_retries": _INTEGER,
@@ -77,7 +86,7 @@ REPOSITORY_TYPES: Final[Mapping[str, Mapping[str, RepositorySetting]]] = {
     },
     "azure": {
         **_WRITABLE,
-        "account": _REQUIRED_SECRET,
+        "account": RepositorySetting(is_secret=True, is_required=True, forbidden=_NOT_IN_HEADER),
         "key": _SECRET,
         "sas_token": _SECRET,
         "endpoint": _TEXT,
@@ -102,11 +111,45 @@ REPOSITORY_TYPES: Final[Mapping[str, Mapping[str, RepositorySetting]]] = {
         "base_path": _TEXT,
         "connect_timeout": _TIME,
         "read_timeout": _TIME,
-        "endpoint": _TEXT,
+        "endpoint": RepositorySetting(forbidden=_NOT_IN_URL),
         "token_uri": _UNUSED,
     },
     "url": {**_RATES, "url": _REQUIRED},
 }
+
+
+def get_setting_definition(kind: str, name: str) -> RepositorySetting:
+    """Return the definition of a setting of the repository type ``kind``, or raise SQLParseError."""
+    known = REPOSITORY_TYPES[kind].get(name)
+    if known is None:
+        raise SQLParseError(f"Setting '{name}' for '{kind}' repository is not supported")
+    return known
+
+
+def parse_repository_value(kind: str, name: str, value: Any) -> SettingValue:
+    """Return a setting of a repository of the type ``kind`` in canonical form. Raise SQLParseError if it is invalid."""
+    setting = get_setting_definition(kind, name)
+    match setting.kind:
+        case "boolean":
+            return boolean_value(value)
+        case "integer":
+            return integer_value(name, value)
+        case "size":
+            return size_bytes(name, value)
+        case "time":
+            return time_ms(name, value)
+        case "text":
+            text = text_value(value)
+            if value is None or (setting.is_required and not text):
+                raise SQLParseError(f"Setting '{name}' must not be empty")
+            if setting.has_effect and (found := re.search(setting.forbidden, text)):
+                raise SQLParseError(f"Setting '{name}' must not contain the character {found[0]!r}")
+            return text
+        case words:
+            text = text_value(value).lower()
+            if text not in words:
+                raise SQLParseError(f"Setting '{name}' must be one of [{', '.join(words)}], not '{text}'")
+            return text
 
 
 class Repository(msgspec.Struct, frozen=True, kw_only=True):

@@ -43,6 +43,12 @@ class PolicyOptions(msgspec.Struct, frozen=True, kw_only=True):
     def verify_interval_ms(self) -> int | None:
         return parse_age_ms("verify_interval", self.verify_interval)
 
+    def validate(self) -> None:
+        """Raise SQLParseError if an option cannot be used, such as a time zone that this machine does not know."""
+        self.find_next_slot(0)
+        parse_age_ms("keep_for", self.keep_for)
+        parse_age_ms("verify_interval", self.verify_interval)
+
     def find_next_slot(self, after_ms: int) -> int:
         """Return the first time of the schedule after the given one. Raises SQLParseError if it is invalid."""
         if not self.schedule:
@@ -132,8 +138,11 @@ class SnapshotPolicy(msgspec.Struct, frozen=True, kw_only=True):
         since_ms = self.first_run_ms if last_good is None else last_good.started_ms
         if since_ms is None or not self.options.enabled:
             return False
-        missed_ms = self.options.find_next_slot(since_ms)
-        return now_ms > self.options.find_next_slot(missed_ms) + limits.SNAPSHOT_POLICY_GRACE_MS
+        try:
+            missed_ms = self.options.find_next_slot(since_ms)
+            return now_ms > self.options.find_next_slot(missed_ms) + limits.SNAPSHOT_POLICY_GRACE_MS
+        except SQLParseError:  # A policy whose schedule cannot be read takes no snapshots.
+            return True
 
     def name_next_snapshot(self, now_ms: int) -> str:
         """Return the name for the snapshot of the next run."""

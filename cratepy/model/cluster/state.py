@@ -29,6 +29,7 @@ from cratepy.model.cluster.repositories import Repository
 from cratepy.model.cluster.retention_progress import RetentionProgress
 from cratepy.model.cluster.snapshot_policies import BackupOutcomes, SnapshotPolicy
 from cratepy.model.cluster.snapshots import RunningRestore, RunningSnapshot
+from cratepy.model.settings.cluster_values import read_cluster_value
 from cratepy.types.data_types import DataType
 from cratepy.types.registry import type_oid
 
@@ -191,9 +192,17 @@ class ClusterState(msgspec.Struct, frozen=True, kw_only=True):
         return question(self, *arguments)
 
     def setting(self, name: str) -> SettingValue:
-        """Return the value of a cluster setting, preferring transient over persistent, or None if it is not set."""
-        value = self.settings_transient.get(name)
-        return self.settings_persistent.get(name) if value is None else value
+        """Return the value of a cluster setting, preferring transient over persistent, or None if it is not set.
+
+        An invalid value, which an earlier version may have stored, is ignored.
+        """
+        value = read_cluster_value(name, self.settings_transient.get(name))
+        return read_cluster_value(name, self.settings_persistent.get(name)) if value is None else value
+
+    def collect_settings(self) -> dict[str, SettingValue]:
+        """Return the value of every cluster setting that is set, as :meth:`setting` gives it."""
+        names = self.settings_persistent | self.settings_transient
+        return {name: value for name in names if (value := self.setting(name)) is not None}
 
     def table(self, name: RelationName) -> TableState | None:
         """Return the table with this name (never a partition), or None.

@@ -5,9 +5,11 @@ Source: CrateDB's ``sys.health``.
 
 from __future__ import annotations
 
+from cratepy import limits
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.machines import count_data_machines
 from cratepy.model.cluster.state import ClusterState, ShardRouting
+from cratepy.model.settings.table_values import read_table_setting, read_table_value
 from cratepy.records import dataclass
 
 
@@ -60,13 +62,19 @@ def wanted_replicas(definition: TableDefinition, machines: int) -> int:
     """Return the number of replicas that a table should have.
 
     A range such as ``0-1`` is limited by the number of machines that hold shards, but never falls below its lower end.
-    A fixed number is returned as it is.
+    A fixed number is returned as it is. An invalid setting counts as ``0-all``, under which no copy is deleted.
     """
-    low, separator, high = definition.replicas.partition("-")
+    low, separator, high = str(read_table_value("number_of_replicas", definition.replicas) or "0-all").partition("-")
     if not separator:
         return int(low)
     most = machines - 1 if high in ("all", "") else int(high)
     return max(int(low), min(most, machines - 1))
+
+
+def read_max_retries(definition: TableDefinition) -> int:
+    """Return how often the allocation of one of the table's shard copies is tried."""
+    retries = read_table_setting(definition.settings, "allocation.max_retries")
+    return limits.ALLOCATION_RETRIES_MAX if retries is None else int(retries)
 
 
 def has_active_copies(routing: ShardRouting, wanted: object) -> bool:

@@ -7,12 +7,12 @@ the disk must also be low on free bytes, because a tenth of a large disk is plen
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator
 from typing import Final
 
 from cratepy import limits
 from cratepy.model.cluster.state import ClusterState
+from cratepy.model.settings.values import parse_share
 
 #: From lowest to highest: the setting, its default percentage, and the free bytes above which the default does not
 #: apply.
@@ -21,8 +21,6 @@ LEVELS: Final = {
     "high": ("cluster.routing.allocation.disk.watermark.high", 90, 10 * limits.GIB),
     "flood_stage": ("cluster.routing.allocation.disk.watermark.flood_stage", 95, 2 * limits.GIB),
 }
-_SIZE: Final = re.compile(r"(\d+(?:\.\d+)?)\s*(b|kb|mb|gb|tb)?\Z")
-_SIZE_BYTES: Final = {None: 1, "b": 1, "kb": 1 << 10, "mb": 1 << 20, "gb": 1 << 30, "tb": 1 << 40}
 
 
 def levels_reached(state: ClusterState, *, total: int, free: int) -> Iterator[str]:
@@ -48,12 +46,5 @@ def is_above(watermark: str, *, total: int, free: int) -> bool:
     """Return True if a disk exceeds a watermark, given as a used fraction (``85%``, ``0.85``) or as free bytes
     (``5gb``).
     """
-    text = watermark.strip().lower()
-    if text.endswith("%"):
-        return 100 * (total - free) > float(text[:-1]) * total
-    found = _SIZE.match(text)
-    assert found is not None, watermark  # SET GLOBAL accepts no other format
-    number = float(found[1])
-    if found[2] is None and number <= 1:
-        return total - free > number * total
-    return free < number * _SIZE_BYTES[found[2]]
+    amount, is_percent = parse_share("watermark", watermark)
+    return 100 * (total - free) > amount * total if is_percent else free < amount

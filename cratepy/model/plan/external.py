@@ -16,6 +16,8 @@ from cratepy.types.data_types import DataType, Field
 
 #: The statement options that specify how to connect to an object storage bucket.
 BUCKET_OPTIONS: Final = ("protocol", "endpoint", "region", "access_key", "secret_key", "key", "sas_token")
+#: The values of a foreign server's ``sslmode``, which are libpq's.
+SSL_MODES: Final = ("disable", "allow", "prefer", "require", "verify-ca", "verify-full")
 
 
 class FileCall(msgspec.Struct, frozen=True, kw_only=True, rename={"inferred_types": "guessed_types"}):
@@ -100,8 +102,8 @@ class ForeignQuery(msgspec.Struct, frozen=True, kw_only=True, tag_field="$", tag
 def connection_options(options: Mapping[str, str]) -> dict[str, str]:
     """Return a foreign server's options, plus the host, port and so on that its ``url`` holds.
 
-    Explicit options override the URL, and the port defaults to 5432. Raise SQLParseError for an invalid URL or port, or
-    a missing host.
+    Explicit options override the URL, and the port defaults to 5432. Raise SQLParseError for an invalid URL, port or
+    sslmode, or a missing host.
     """
     try:
         parts = urlsplit(options.get("url", "postgresql:").removeprefix("jdbc:"))
@@ -124,8 +126,11 @@ def connection_options(options: Mapping[str, str]) -> dict[str, str]:
         parts.scheme not in ("postgresql", "postgres", "crate")
         or "host" not in found
         or not re.fullmatch("[0-9]{1,5}", found["port"])
+        or int(found["port"]) > 65_535
     ):
         raise SQLParseError(
             "A server needs a host and a port that speak PostgreSQL's protocol: jdbc:postgresql://host:port/database"
         )
+    if found.get("sslmode", "prefer") not in SSL_MODES:
+        raise SQLParseError(f"sslmode must be one of {', '.join(SSL_MODES)}")
     return found

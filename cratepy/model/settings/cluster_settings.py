@@ -9,6 +9,7 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Final
 
+from cratepy.limits import TABLE_SHARDS_MAX
 from cratepy.model.settings.session_settings import COMPATIBILITY, CRATEDB, POSTGRES
 from cratepy.settings import Setting, SettingScope
 
@@ -37,7 +38,7 @@ _DECLARATIONS: Final = (
     ),
     _declare(
         "cluster.graceful_stop.timeout", "time", "7200000ms",
-        "How long the decommissioning of a node waits for its shards to move.",
+        "How long the decommissioning of a node waits for its shards to move.", minimum=0,
     ),
     _declare(
         "cluster.max_partitions_per_table", "integer", "2000",
@@ -192,7 +193,7 @@ _DECLARATIONS: Final = (
     _declare(
         "ingest.number_of_shards", "integer", "0",
         "The shards of each partition of the tables that data from agents creates. 0 means one for each data node.",
-        minimum=0,
+        minimum=0, maximum=TABLE_SHARDS_MAX,
     ),
     _declare(
         "ingest.partition_interval", ("hour", "day", "week", "month", "quarter", "year"), "month",

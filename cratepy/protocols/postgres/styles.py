@@ -19,12 +19,6 @@ from cratepy.types.temporal import (
 from cratepy.types.time_formatting import postgres_interval_text, timestamp_text, timestamptz_text
 from cratepy.types.time_zones import UTC, TimeZone
 
-DATE_STYLES: Final = {"iso": "ISO", "sql": "SQL", "postgres": "Postgres", "german": "German"}
-DATE_ORDERS: Final = {
-    **dict.fromkeys(("mdy", "us", "noneuro", "noneuropean"), "MDY"),
-    **dict.fromkeys(("dmy", "euro", "european"), "DMY"),
-    "ymd": "YMD",
-}
 #: The weekdays starting from 1970-01-01.
 _WEEKDAYS: Final = ("Thu", "Fri", "Sat", "Sun", "Mon", "Tue", "Wed")
 _MONTHS: Final = ("Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec")

@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from typing import assert_never
 
-from cratepy import CRATEDB_VERSION, POSTGRES_VERSION
+from cratepy import CRATEDB_VERSION, POSTGRES_VERSION, limits
 from cratepy.errors import CrateError, NotJoined, ProtocolViolation, Unauthorized
 from cratepy.model.catalog.names import CATALOG_NAME, SUPERUSER, quoted_name
 from cratepy.model.catalog.passwords import MECHANISM
@@ -218,7 +218,7 @@ def write_greeting(client: ClientSocket, message: StartupMessage, session: Sessi
         ("integer_datetimes", "on"),
         ("standard_conforming_strings", "on"),
         ("IntervalStyle", "postgres"),
-        ("application_name", show("application_name") or ""),
+        ("application_name", (show("application_name") or "").partition("\0")[0][: limits.REPORTED_SETTING_CHARS_MAX]),
         ("is_superuser", "on" if session.user == SUPERUSER else "off"),
         ("session_authorization", session.user),
         ("default_transaction_read_only", "off"),

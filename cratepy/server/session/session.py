@@ -350,10 +350,11 @@ class Session:
         role = services.cluster.state.roles.get(user)
         given = {} if role is None else role.settings
         of_cluster = services.cluster.state.setting(COMPATIBILITY)
-        for name, value in {COMPATIBILITY: of_cluster, **given}.items():
-            # The server's own statements are written for the default compatibility.
-            if value is not None and (name != COMPATIBILITY or protocol in _CLIENT_PROTOCOLS):
-                self.settings.set(name, value)
+        if of_cluster is not None:
+            self.settings.set(COMPATIBILITY, of_cluster)
+        self.settings.apply_user_settings(given)
+        if protocol not in _CLIENT_PROTOCOLS:  # The server's own statements are written for the default compatibility.
+            self.settings.reset(COMPATIBILITY)
         self.settings.keep_as_defaults()
         self.id = services.sessions.add(self)
 

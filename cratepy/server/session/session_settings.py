@@ -1,4 +1,4 @@
-"""Stores and validates the settings of one session, for SET, RESET and SHOW.
+"""Stores the settings of one session, for SET, RESET and SHOW.
 
 It also derives the search path, the statement timeout, and the non-default settings that the compiler and
 ``StatementContext`` receive. As in CrateDB, unknown names are accepted. They are stored, so that SHOW returns what was
@@ -7,17 +7,15 @@ set. The behaviour follows captured output of CrateDB's SessionSettingRegistry.
 
 from __future__ import annotations
 
-import re
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 import msgspec
 
 from cratepy import limits
-from cratepy.errors import SettingUnknown, SQLParseError, UnsupportedFeature, suggest_name
-from cratepy.model.catalog.names import DEFAULT_SEARCH_PATH, quoted_name
+from cratepy.errors import SettingUnknown, UnsupportedFeature, suggest_name
+from cratepy.model.catalog.names import DEFAULT_SEARCH_PATH
 from cratepy.model.catalog.schema import SettingValue
-from cratepy.model.settings.access_paths import CLOSED_PATHS, normalize_closed_paths
 from cratepy.model.settings.client_encodings import Encoding, find_client_encoding
 from cratepy.model.settings.session_settings import (
     CLIENT_ENCODING,
@@ -33,17 +31,21 @@ from cratepy.model.settings.session_settings import (
     TIME_ZONE,
     UNENFORCED,
 )
-from cratepy.protocols.postgres.styles import DATE_ORDERS, DATE_STYLES, INTERVAL_STYLES, Styles
+from cratepy.model.settings.session_values import (
+    DEFAULT_ZONE_WORDS,
+    TRUE_WORDS,
+    check_choice,
+    duration_ms,
+    format_value,
+    normalize_boolean,
+    normalize_value,
+    parse_date_style,
+    read_user_settings,
+    split_search_path,
+)
+from cratepy.protocols.postgres.styles import INTERVAL_STYLES, Styles
 from cratepy.types.time_zones import UTC, TimeZone, parse_zone_setting, session_zone
 
-_TRUE: Final = frozenset({"true", "on", "t", "yes", "y", "1"})
-_FALSE: Final = frozenset({"false", "off", "f", "no", "n", "0"})
-_PATH_ITEM: Final = re.compile(r'\s*"((?:[^"]|"")*)"\s*(?:,|$)|([^,]+)')
-_DURATION: Final = re.compile(r"\s*(\d+(?:\.\d+)?)\s*([a-z]*)\s*")
-_DURATION_MS: Final[dict[str, float]] = {
-    "": 1, "ms": 1, "msec": 1, "millisecond": 1, "s": 1000, "sec": 1000, "second": 1000,
-    "m": 60_000, "min": 60_000, "minute": 60_000, "h": 3_600_000, "hour": 3_600_000, "d": 86_400_000, "day": 86_400_000,
-}  # fmt: skip
 #: pg_dump, and the script that it writes, first empty the search path and then set one of these.
 _DUMP_MODE_MARKERS: Final = {"synchronize_seqscans": DUMP, "xmloption": RESTORE}
 #: The settings that each dump mode implies. pg_dump locks its tables, but only against changes of the schema.
@@ -114,26 +116,21 @@ class SessionSettings:
             return None
         if len(self._values) >= limits.SESSION_SETTINGS_MAX and name not in self._values:
             raise UnsupportedFeature(f"A session has at most {limits.SESSION_SETTINGS_MAX} settings")
-        text = (
-            ", ".join(_format_value(item) for item in value)
-            if isinstance(value, Sequence) and not isinstance(value, str)
-            else _format_value(value)
-        )
+        text = format_value(value)
         notice = None
         if name == "optimizer":
             self._set_optimizer(text)
-        elif name == TIME_ZONE:
-            is_default = text.lower() in ("default", "local")
-            self._values[name] = self._initial.get(name, UTC.name) if is_default else parse_zone_setting(text).name
+        elif name == TIME_ZONE and text.lower() in DEFAULT_ZONE_WORDS:
+            self._values[name] = self._initial.get(name, UTC.name)
         elif name == "datestyle" and self._has_styles:
-            self._values[name] = _parse_date_style(text, self.styles or Styles())
+            self._values[name] = parse_date_style(text, self._values.get(name, "ISO"))
         elif name == "intervalstyle" and self._has_styles:
-            self._values[name] = _check_choice(name, text.lower(), INTERVAL_STYLES)
+            self._values[name] = check_choice(name, text.lower(), INTERVAL_STYLES)
         elif name in ("intervalstyle", "bytea_output") and text.lower() != SILENT_SETTINGS[name].default:
             self._values[name] = text
             notice = f"{name} {text} has no effect: values are written in the style {SILENT_SETTINGS[name].default}"
         else:
-            self._values[name] = _normalize_value(name, text)
+            self._values[name] = normalize_value(name, text)
             # Any name is accepted, because clients set many that only PostgreSQL has.
             is_known = name in DEFINITIONS or name in SILENT_SETTINGS
             if not is_known and (suggestion := suggest_name(name, DEFINITIONS)):
@@ -151,6 +148,12 @@ class SessionSettings:
         self._overridden.pop(name, None)
         self._on_change()
         return notice
+
+    def apply_user_settings(self, stored: Mapping[str, SettingValue]) -> None:
+        """Set the stored settings of a user. Invalid ones are ignored, and so is a date style without styles."""
+        for name, value in read_user_settings(stored).items():
+            if name != "datestyle" or self._has_styles:
+                self.set(name, value)
 
     def set_local(self, name: str, value: Any) -> str | None:
         """Change a setting like :meth:`set`, but only until :meth:`end_local` is called."""
@@ -224,7 +227,7 @@ class SessionSettings:
         """Set all ``optimizer_*`` settings to the same boolean value."""
         for definition in SETTINGS:
             if definition.name.startswith("optimizer_"):
-                self._values[definition.name] = _normalize_boolean(text)
+                self._values[definition.name] = normalize_boolean(text)
 
     def reset(self, name: str | None) -> None:
         """Reset a setting to its default, or all settings if ``name`` is None."""
@@ -300,7 +303,7 @@ class SessionSettings:
         styles = Styles(date, order or "MDY", interval_style, self.zone, self.is_postgres, is_dump, self.encoding)
         self.styles = styles if self._has_styles and styles != Styles() else None
         by_default = self._values.get("default_transaction_read_only", "off")
-        self.is_read_only = self._values.get("transaction_read_only", by_default).lower() in _TRUE
+        self.is_read_only = self._values.get("transaction_read_only", by_default).lower() in TRUE_WORDS
         timeout = self._values.get("statement_timeout")
         milliseconds = duration_ms(timeout) if timeout else 0
         self.statement_timeout_s = milliseconds / 1000 if milliseconds else None
@@ -316,119 +319,9 @@ def _report_styles(styles: Styles, zone_name: str) -> dict[str, str]:
     }
 
 
-def _format_value(value: Any) -> str:
-    if isinstance(value, bool):
-        return "true" if value else "false"
-    return str(value)
-
-
-def _check_choice(name: str, text: str, valid: Collection[str]) -> str:
-    """Return the text if it is one of the setting's valid values, and raise SQLParseError otherwise."""
-    if text not in valid:
-        listed = ", ".join(f'"{word}"' for word in valid)
-        raise SQLParseError(f'Invalid value for parameter "{name}": "{text}". Valid values include: [{listed}].')
-    return text
-
-
-def _parse_date_style(text: str, before: Styles) -> str:
-    """Parse a DateStyle value (a style, an order or both) and return its canonical form.
-
-    What it omits is taken from ``before``; ISO has no order.
-    """
-    words = [_check_choice("datestyle", word.strip(), DATE_STYLES | DATE_ORDERS) for word in text.lower().split(",")]
-    style = next((DATE_STYLES[word] for word in words if word in DATE_STYLES), before.date)
-    order = next(
-        (DATE_ORDERS[word] for word in words if word in DATE_ORDERS), "DMY" if "german" in words else before.order
-    )
-    return style if style == "ISO" else f"{style}, {order}"
-
-
-def _normalize_value(name: str, text: str) -> str:
-    """Validate a setting's value and return it in the form that SHOW prints."""
-    if name == CLOSED_PATHS:
-        return normalize_closed_paths(text)
-    if (silent := SILENT_SETTINGS.get(name)) is not None:
-        if silent.is_read_only and text.lower() != str(silent.default).lower():
-            raise UnsupportedFeature(f'"{name}" cannot be changed.')
-        return _check_choice(name, text.lower(), silent.keywords) if silent.keywords else text
-    definition = DEFINITIONS.get(name)
-    if definition is None:
-        return text
-    if definition.is_read_only:
-        if name == "standard_conforming_strings" and text.lower() in _TRUE:
-            return "on"
-        raise UnsupportedFeature(f'"{name}" cannot be changed.')
-    if name == "datestyle":
-        return _check_choice(name, text.partition(",")[0].strip().upper(), ("ISO",))
-    if name == CLIENT_ENCODING:
-        return encoding.name if (encoding := find_client_encoding(text)) else "UTF8"
-    if name == "search_path":
-        return ", ".join(map(_quote_path_item, _split_search_path(text))) or DEFAULT_SEARCH_PATH[-1]
-    if definition.type == "boolean":
-        return _normalize_boolean(text)
-    if definition.type == "integer":
-        if not text.strip().lstrip("-").isdigit():
-            raise SQLParseError(f'For input string: "{text}"')
-        return text.strip()
-    if definition.type == "interval":
-        return duration_text(duration_ms(text))
-    return text
-
-
-def _normalize_boolean(text: str) -> str:
-    """Return "true" or "false" for any accepted spelling of a boolean. Raises SQLParseError otherwise."""
-    word = text.strip().lower()
-    if word in _TRUE:
-        return "true"
-    if word in _FALSE:
-        return "false"
-    raise SQLParseError(f'Can\'t convert "{text}" to boolean')
-
-
-def duration_ms(text: str) -> int:
-    """Parse a duration such as ``500``, ``500ms``, ``1s`` or ``2 minutes`` into milliseconds. Raises SQLParseError."""
-    lowered = text.strip().lower()
-    total, position = 0.0, 0
-    while position < len(lowered):
-        match = _DURATION.match(lowered, position)
-        unit = match.group(2) if match else ""
-        weight = _DURATION_MS.get(unit, _DURATION_MS.get(unit.removesuffix("s"))) if match else None
-        if match is None or weight is None:
-            raise SQLParseError(f"Invalid interval format: {text}")
-        total += float(match.group(1)) * weight
-        position = match.end()
-    if not lowered or total > limits.STATEMENT_TIMEOUT_MS_MAX:
-        raise SQLParseError(f"Invalid interval format: {text}")
-    return round(total)
-
-
-def duration_text(milliseconds: int) -> str:
-    """Format a duration in the largest unit that divides it: ``0s``, ``500ms``, ``1s``, ``2m``."""
-    for unit, weight in (("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1000)):
-        if milliseconds % weight == 0 and (milliseconds or unit == "s"):
-            return f"{milliseconds // weight}{unit}"
-    return f"{milliseconds}ms"
-
-
-def _split_search_path(text: str) -> list[str]:
-    """Split a comma-separated list of schema names. Commas and spaces inside double quotes belong to the name."""
-    items = []
-    for match in _PATH_ITEM.finditer(text):
-        quoted, plain = match.groups()
-        name = quoted.replace('""', '"') if quoted is not None else plain.strip()
-        if name:
-            items.append(name)
-    return items
-
-
-def _quote_path_item(name: str) -> str:
-    """Quote a schema name if it would otherwise not be parsed back as a single name."""
-    return quoted_name(name) if "," in name or '"' in name or name != name.strip() else name
-
-
 def _parse_search_path(text: str | None) -> tuple[str, ...]:
     """Split a search path into schemas, putting ``pg_catalog`` first if missing. Empty means the default."""
-    items = _split_search_path(text) if text else []
+    items = split_search_path(text) if text else []
     if not items:
         return DEFAULT_SEARCH_PATH
     return tuple(items) if "pg_catalog" in items else ("pg_catalog", *items)

@@ -21,9 +21,9 @@ from cratepy.model.catalog.refresh_schedule import refresh_interval_ms
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.cluster.table_changes import TableFindings
+from cratepy.model.settings.session_values import duration_ms, read_user_settings
 from cratepy.records import dataclass
 from cratepy.server.session.session import SessionServices
-from cratepy.server.session.session_settings import duration_ms
 from cratepy.server.views.refresh import ViewRefresher, is_busy
 from cratepy.server.views.supervision import Supervised, find_time_limit_s
 from cratepy.server.views.turns import Turn, Waiting, choose_turn, has_long_turn
@@ -165,5 +165,5 @@ class RefreshSchedule:
 def _find_owners_timeout_s(state: ClusterState, owner: str) -> float:
     """Return the ``statement_timeout`` that ALTER USER has given to a view's owner, or infinity."""
     role = state.roles.get(owner)
-    given = None if role is None else role.settings.get("statement_timeout")
+    given = None if role is None else read_user_settings(role.settings).get("statement_timeout")
     return (given and duration_ms(str(given)) / 1000) or math.inf

@@ -25,7 +25,6 @@ from __future__ import annotations
 
 import logging
 import math
-import re
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import field
 from operator import itemgetter
@@ -37,6 +36,7 @@ from cratepy import limits
 from cratepy.clock import Clock
 from cratepy.errors import CopiesBehind, DiskFull, TooManyRequests
 from cratepy.model.catalog.schema import SettingValue
+from cratepy.model.settings.table_values import read_table_setting
 from cratepy.records import dataclass
 from cratepy.shards.lifecycle.workers import Workers
 
@@ -46,8 +46,6 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
-_DURATION: Final = re.compile(r"(-?\d+(?:\.\d+)?)\s*(ms|s|m|h|d)?")
-_UNIT_MS: Final = {"ms": 1, "s": 1_000, "m": 60_000, "h": 3_600_000, "d": 86_400_000}
 #: The shortest and the longest interval between two checks.
 _TICK_S_MIN: Final = 0.05
 _TICK_S_MAX: Final = 1.0
@@ -60,13 +58,8 @@ _RELIEVED_SHARE: Final = 0.6
 
 def duration_ms(settings: Mapping[str, SettingValue], name: str, default: float) -> float:
     """Return a table's duration setting in milliseconds, or ``default`` if it is missing or malformed."""
-    value = settings.get(name)
-    if isinstance(value, int | float):
-        return value
-    match = _DURATION.fullmatch(value.strip().lower()) if isinstance(value, str) else None
-    if match is None:
-        return default
-    return float(match[1]) * _UNIT_MS[match[2] or "ms"]
+    value = read_table_setting(settings, name)
+    return default if value is None else int(value)
 
 
 def refresh_interval_ms(settings: Mapping[str, SettingValue]) -> float:

@@ -16,8 +16,9 @@ import trio
 from cratepy import limits
 from cratepy.clock import Clock
 from cratepy.cluster.metadata.snapshots import get_repository
-from cratepy.errors import CrateError, RepositoryFailed, StoreUnavailable
-from cratepy.model.cluster.repositories import Repository
+from cratepy.errors import CrateError, RepositoryFailed, SQLParseError, StoreUnavailable
+from cratepy.model.cluster.repositories import Repository, parse_repository_value
+from cratepy.model.masking import mask_secrets
 from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.shards.lifecycle.throttle import Throttle
 from cratepy.shards.snapshots.locations import RepositoryLocations
@@ -73,6 +74,14 @@ class Repositories:
 
         Raises RepositoryFailed if this node may not use it or its settings are invalid.
         """
+        try:
+            for name, value in repository.settings.items():
+                parse_repository_value(repository.type, name, value)
+            return self._open_library(repository)
+        except (SQLParseError, ValueError, OSError) as error:  # The last two are about a malformed path or URL.
+            raise RepositoryFailed(f"[{repository.name}] invalid settings: {mask_secrets(str(error))}") from error
+
+    def _open_library(self, repository: Repository) -> SnapshotLibrary:
         settings = repository.settings
         store: ObjectStore
         if repository.type == "fs":

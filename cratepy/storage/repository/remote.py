@@ -21,6 +21,7 @@ from cratepy.errors import RepositoryFailed, StoreUnavailable
 from cratepy.model.cluster.repositories import MASKED, Repository
 from cratepy.storage.repository.environment import hide_cloud_variables
 from cratepy.storage.repository.object_store import ObjectDamaged, ObjectMissing, StoredObject
+from cratepy.storage.repository.panics import convert_panics
 
 if TYPE_CHECKING:
     from obstore.store import ObjectStore as Library
@@ -63,7 +64,8 @@ class RemoteStore:
         storage_class = settings.get("storage_class")
         self._attributes: dict[Any, str] = {} if storage_class is None else {_STORAGE_CLASS: str(storage_class).upper()}
         try:
-            self._library = _create_store(repository, proxy_url)
+            with convert_panics():
+                self._library = _create_store(repository, proxy_url)
         except Exception as error:  # the library's errors for bad settings have no common base class
             raise self._repository_error(error) from None
 
@@ -83,15 +85,16 @@ class RemoteStore:
         part_bytes = max(self._part_bytes, -(-size // _PARTS_MAX))
         is_whole = size <= part_bytes
         try:
-            obstore.put(
-                self._library,
-                name,
-                b"".join(watched()) if is_whole else watched(),
-                attributes=self._attributes or None,
-                use_multipart=not is_whole,
-                chunk_size=part_bytes,
-                max_concurrency=limits.REPOSITORY_PARTS_IN_FLIGHT,
-            )
+            with convert_panics():
+                obstore.put(
+                    self._library,
+                    name,
+                    b"".join(watched()) if is_whole else watched(),
+                    attributes=self._attributes or None,
+                    use_multipart=not is_whole,
+                    chunk_size=part_bytes,
+                    max_concurrency=limits.REPOSITORY_PARTS_IN_FLIGHT,
+                )
         except Exception as error:
             if raised:
                 raise raised[0] from None
@@ -102,10 +105,11 @@ class RemoteStore:
         import obstore
 
         try:
-            found = obstore.get(self._library, name)
-            size = found.meta["size"]
-            if size <= bytes_max:
-                return bytes(found.bytes())
+            with convert_panics():
+                found = obstore.get(self._library, name)
+                size = found.meta["size"]
+                if size <= bytes_max:
+                    return bytes(found.bytes())
         except FileNotFoundError:
             raise ObjectMissing(name) from None
         except Exception as error:
@@ -122,7 +126,8 @@ class RemoteStore:
         while start < size:
             length = min(limits.REPOSITORY_PIECE_BYTES, size - start)
             try:
-                piece = bytes(obstore.get_range(self._library, name, start=start, length=length))
+                with convert_panics():
+                    piece = bytes(obstore.get_range(self._library, name, start=start, length=length))
             except FileNotFoundError:
                 raise ObjectMissing(name) from None
             except Exception as error:
@@ -142,10 +147,11 @@ class RemoteStore:
         import obstore
 
         try:
-            for chunk in obstore.get(self._library, name).stream(min_chunk_size=limits.REPOSITORY_PIECE_BYTES):
-                if start < len(chunk):
-                    yield bytes(chunk)[start:]
-                start = max(start - len(chunk), 0)
+            with convert_panics():
+                for chunk in obstore.get(self._library, name).stream(min_chunk_size=limits.REPOSITORY_PIECE_BYTES):
+                    if start < len(chunk):
+                        yield bytes(chunk)[start:]
+                    start = max(start - len(chunk), 0)
         except FileNotFoundError:
             raise ObjectMissing(name) from None
         except Exception as error:
@@ -155,10 +161,11 @@ class RemoteStore:
         """Yield the name, size and modification time of every object below a folder, recursively."""
         has_begun = False
         try:
-            for page in self._library.list(folder):
-                has_begun = True
-                for found in page:
-                    yield StoredObject(found["path"], found["size"], found["last_modified"].timestamp())
+            with convert_panics():
+                for page in self._library.list(folder):
+                    has_begun = True
+                    for found in page:
+                        yield StoredObject(found["path"], found["size"], found["last_modified"].timestamp())
         except FileNotFoundError:
             if has_begun:  # Otherwise it is how some servers report an empty bucket.
                 raise StoreUnavailable(f"[{self._name}] the listing of {folder} broke off") from None
@@ -170,7 +177,8 @@ class RemoteStore:
         import obstore
 
         try:
-            obstore.delete(self._library, list(names))
+            with convert_panics():
+                obstore.delete(self._library, list(names))
         except FileNotFoundError:
             for name in names if len(names) > 1 else ():
                 self.delete([name])

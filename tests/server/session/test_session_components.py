@@ -20,9 +20,10 @@ from cratepy.errors import (
 )
 from cratepy.execution.results import Result
 from cratepy.model.plan.plans import FetchPlan
+from cratepy.model.settings.session_values import duration_ms, duration_text
 from cratepy.server.session.cursors import Cursor
 from cratepy.server.session.session import Session
-from cratepy.server.session.session_settings import SessionSettings, duration_ms, duration_text
+from cratepy.server.session.session_settings import SessionSettings
 from cratepy.server.session.splitting import is_blank, split_statements
 from cratepy.types.data_types import BIGINT, INTEGER, TEXT
 from tests.server.fakes import Fakes, big_result, columns_of

@@ -25,6 +25,7 @@ from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.outbound.http_client import send_get
 from cratepy.outbound.store_proxy import StoreProxy
 from cratepy.storage.repository.environment import hide_cloud_variables
+from cratepy.storage.repository.panics import convert_panics
 
 BUCKET_SCHEMES: Final = ("s3", "az")
 _WILDCARDS: Final = {"**/": "(?:.*/)?", "**": ".*", "*": "[^/]*"}
@@ -213,7 +214,8 @@ def _translate_errors(what: str, proxy: StoreProxy | None = None) -> Iterator[No
     A CrateError passes unchanged. The client libraries have no common error class.
     """
     try:
-        yield
+        with convert_panics():
+            yield
     except CrateError:
         raise
     except Exception as error:

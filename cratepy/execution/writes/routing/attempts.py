@@ -34,6 +34,7 @@ from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.partitions import unknown_partition_error
 from cratepy.model.cluster.state import ClusterState, ShardRouting
 from cratepy.model.cluster.table_health import has_active_copies
+from cratepy.model.settings.table_values import read_table_setting
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.records import dataclass
 from cratepy.shards.primary.local_primary import may_decide_writes
@@ -339,7 +340,7 @@ def has_enough_copies(routing: ShardRouting, definition: TableDefinition) -> boo
 
     If the setting is absent or 1, return True without looking at the copies.
     """
-    wanted = definition.settings.get(WAIT_FOR_ACTIVE) if definition.settings else None
+    wanted = read_table_setting(definition.settings, WAIT_FOR_ACTIVE) if definition.settings else None
     return wanted is None or wanted == "1" or has_active_copies(routing, wanted)
 
 

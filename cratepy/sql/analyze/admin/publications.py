@@ -28,10 +28,11 @@ from cratepy.model.cluster.publications import OWNER_PERMISSIONS, Publication, i
 from cratepy.model.plan.expressions import Expression
 from cratepy.model.plan.plans import CommandPlan, ReadPublicationPlan, SubscribePlan
 from cratepy.model.plan.relations import OutputColumn
+from cratepy.model.settings.values import boolean_value
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.coercion import cast_to
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
-from cratepy.sql.analyze.expression.option_values import boolean_value, evaluate_constant
+from cratepy.sql.analyze.expression.option_values import evaluate_constant
 from cratepy.sql.analyze.query.scope import Scope
 from cratepy.sql.analyzed_statements import AnalyzedDirect
 from cratepy.sql.parse import statement_tree, tree

@@ -6,8 +6,7 @@ milliseconds.
 
 from __future__ import annotations
 
-import contextlib
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 import msgspec
@@ -48,8 +47,10 @@ from cratepy.model.settings.session_settings import (
     MAX_STATEMENT_TIME,
     TIME_ZONE,
 )
+from cratepy.model.settings.session_values import parse_user_setting
+from cratepy.model.settings.values import size_bytes, time_ms
 from cratepy.protocols.node.capabilities import Capability
-from cratepy.sql.analyze.admin.settings import parse_cluster_value, size_bytes, time_ms
+from cratepy.sql.analyze.admin.session_values import evaluate_session_value
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.coercion import cast_to
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
@@ -58,7 +59,6 @@ from cratepy.sql.analyze.query.scope import Scope
 from cratepy.sql.analyzed_statements import AnalyzedDirect, AnalyzedStatement
 from cratepy.sql.parse import statement_tree, tree
 from cratepy.types.data_types import TEXT, TIMESTAMPTZ
-from cratepy.types.time_zones import parse_zone_setting
 from cratepy.types.zoned_casts import convert_in_zone
 
 _PERMISSIONS: Final[dict[str, Permission]] = {permission.lower(): permission for permission in PERMISSIONS}
@@ -185,13 +185,15 @@ def _parse_ceiling(name: str, value: Any) -> int | None:
     """Return a ceiling in milliseconds or bytes, or None for NULL and 0, which remove it."""
     if value is None or value in (0, "0"):
         return None
+    parse: Callable[[str, Any], int]
     if name == MAX_STATEMENT_TIME:
         parse, least, most, unit = time_ms, 1, limits.STATEMENT_TIMEOUT_MS_MAX, "ms"
     else:
         parse, least, most, unit = size_bytes, limits.OPERATION_MEMORY_BYTES_MIN, _CEILING_BYTES_MAX, "bytes"
-    with contextlib.suppress(OverflowError, ValueError):  # The value is infinite or not a number.
-        if least <= (number := parse(name, value)) <= most:
-            return number
+    # The range is the better message for a number, including one that is infinite or too large to be stored.
+    is_plausible = not isinstance(value, int | float) or abs(value) <= _CEILING_BYTES_MAX
+    if is_plausible and least <= (number := parse(name, value)) <= most:
+        return number
     raise SQLParseError(f"{name} has to be between {least} and {most} {unit}, or 0 for no ceiling")
 
 
@@ -220,13 +222,9 @@ def _analyze_options(
         elif name == "jwt":
             jwt = _parse_jwt_option(evaluate_constant(context, node))
         elif name not in _CEILINGS:
-            value = evaluate_constant(context, node)
-            if name == TIME_ZONE and value is not None:
-                value = parse_zone_setting(str(value)).name
-            if name == COMPATIBILITY and value is not None:
+            settings[name] = parse_user_setting(name, evaluate_session_value(context, name, node))
+            if name == COMPATIBILITY and settings[name] is not None:
                 context.require(Capability.POSTGRES_COMPATIBILITY, f"The {COMPATIBILITY} of a user")
-                value = parse_cluster_value(name, value)
-            settings[name] = value if value is None or isinstance(value, bool | int | float) else str(value)
     return password, jwt, settings
 
 

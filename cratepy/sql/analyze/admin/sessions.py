@@ -28,18 +28,21 @@ from cratepy.model.plan.plans import (
     TransactionPlan,
 )
 from cratepy.model.settings.cluster_settings import SCHEMA_ORDER, SHARDS_OF_SCHEMA, SHARDS_PER_SCHEMA, TIME_AHEAD
+from cratepy.model.settings.cluster_values import parse_cluster_value
 from cratepy.model.settings.session_settings import COMPATIBILITY
+from cratepy.model.settings.values import text_value
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.admin.roles import check_role
-from cratepy.sql.analyze.admin.settings import check_cluster_setting, expand_setting_prefix, parse_cluster_value
+from cratepy.sql.analyze.admin.session_values import analyze_session_value
+from cratepy.sql.analyze.admin.settings import check_cluster_setting, expand_setting_prefix
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.coercion import cast_to, resolve_type_name
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
-from cratepy.sql.analyze.expression.option_values import evaluate_constant, text_value
+from cratepy.sql.analyze.expression.option_values import evaluate_constant
 from cratepy.sql.analyze.query.scope import Scope
 from cratepy.sql.analyzed_statements import AnalyzedStatement, wrap_plan
 from cratepy.sql.parse import statement_tree, tree
-from cratepy.types.data_types import TEXT, TypeKind
+from cratepy.types.data_types import TEXT
 
 _UUID: Final = re.compile(r"[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}\Z")
 _TAGS: Final = {
@@ -128,7 +131,7 @@ def _analyze_set(context: Context, node: statement_tree.SetStatement) -> tuple[A
         if nodes is None:
             values.append((name, None))
         elif len(nodes) == 1:
-            value = _session_value(context, nodes[0])
+            value = analyze_session_value(context, name, nodes[0])
             if name == "session_authorization" and isinstance(value, Literal):
                 check_role(context, text_value(value.value))
             values.append((name, value))
@@ -136,18 +139,6 @@ def _analyze_set(context: Context, node: statement_tree.SetStatement) -> tuple[A
             joined = ", ".join(text_value(evaluate_constant(context, item)) for item in nodes)
             values.append((name, Literal(joined, TEXT)))
     return wrap_plan(SetPlan(values=tuple(values), is_local=node.scope == "local"), "SET")
-
-
-def _session_value(context: Context, node: tree.Node) -> Expression:
-    """Analyze and constant-fold the value of a session SET. An untyped value is cast to text instead."""
-    a = ExpressionAnalyzer(context, Scope(), clause="SET")
-    expression = a.analyze(node)
-    if expression.type.kind == TypeKind.UNDEFINED:
-        return cast_to(context, expression, TEXT)
-    if isinstance(expression, Literal):
-        return expression
-    (folded,) = context.fold([expression])
-    return folded
 
 
 def _set_global(context: Context, node: statement_tree.SetStatement) -> SetClusterSettings:

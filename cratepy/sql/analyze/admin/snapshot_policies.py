@@ -12,10 +12,10 @@ from cratepy.model.catalog.retention import parse_age_ms
 from cratepy.model.cluster.commands import AlterSnapshotPolicy, Command, CreateSnapshotPolicy, DropSnapshotPolicy
 from cratepy.model.cluster.snapshot_policies import PolicyOptions, PolicyTable, SnapshotPolicy
 from cratepy.model.plan.plans import CommandPlan
+from cratepy.model.settings.values import boolean_value, integer_value, text_value
 from cratepy.protocols.node.capabilities import Capability
-from cratepy.sql.analyze.admin.settings import integer_value
 from cratepy.sql.analyze.context import Context
-from cratepy.sql.analyze.expression.option_values import boolean_value, evaluate_constant, text_value
+from cratepy.sql.analyze.expression.option_values import evaluate_constant
 from cratepy.sql.analyze.expression.partition_clause import partition_uuid, partition_values
 from cratepy.sql.analyzed_statements import AnalyzedDirect, AnalyzedStatement
 from cratepy.sql.parse import statement_tree, tree
@@ -57,7 +57,7 @@ def _create(context: Context, node: statement_tree.CreateSnapshotPolicyNode) -> 
     if node.repository not in context.catalog.state.repositories:
         raise RepositoryUnknown(f"[{node.repository}] missing")
     options = _parse_options(context, node.options)
-    options.find_next_slot(0)  # This checks the schedule.
+    options.validate()
     policy = SnapshotPolicy(
         id=context.new_uuid(),
         name=node.name,

@@ -8,7 +8,7 @@ Elasticsearch (``SnapshotsService.validate``).
 from __future__ import annotations
 
 from collections.abc import Collection
-from typing import Any, assert_never
+from typing import assert_never
 
 from cratepy import limits
 from cratepy.errors import (
@@ -28,7 +28,8 @@ from cratepy.model.cluster.repositories import (
     REPOSITORY_TYPES,
     Authority,
     Repository,
-    RepositorySetting,
+    get_setting_definition,
+    parse_repository_value,
 )
 from cratepy.model.cluster.snapshots import SECTIONS
 from cratepy.model.plan.expressions import Literal
@@ -43,15 +44,14 @@ from cratepy.model.plan.plans import (
     RestoreSnapshotPlan,
     VerifySnapshotPlan,
 )
-from cratepy.sql.analyze.admin.settings import integer_value, size_bytes, time_ms
+from cratepy.model.settings.values import boolean_value, text_value
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
-from cratepy.sql.analyze.expression.option_values import boolean_value, evaluate_constant, text_value
+from cratepy.sql.analyze.expression.option_values import evaluate_constant
 from cratepy.sql.analyze.expression.partition_clause import partition_uuid
 from cratepy.sql.analyze.query.scope import Scope
 from cratepy.sql.analyzed_statements import AnalyzedDirect, AnalyzedStatement
 from cratepy.sql.parse import statement_tree, tree
-from cratepy.types.data_types import TypeKind
 
 _Node = (
     statement_tree.CreateRepositoryNode
@@ -117,12 +117,12 @@ def _alter_repository(context: Context, node: statement_tree.AlterRepositoryNode
     known = _get_repository(context, node.name)
     changes = _parse_repository_settings(context, known.type, node.settings)
     for name in node.resets:
-        _get_setting_definition(known.type, name)
+        get_setting_definition(known.type, name)
     kept = {name: value for name, value in known.settings.items() if name not in node.resets}
     settings, named_by = {**kept, **changes}, known.named_by
     if any(settings.get(name) != known.settings.get(name) for name in ADDRESS_SETTINGS):
         named_by = _authority(context)
-        if any(_get_setting_definition(known.type, name).is_secret for name in kept.keys() - changes.keys()):
+        if any(get_setting_definition(known.type, name).is_secret for name in kept.keys() - changes.keys()):
             # The new address would receive credentials that this user did not supply.
             context.catalog.access.require("AL")
     changed = Repository(name=known.name, type=known.type, settings=settings, named_by=named_by)
@@ -162,41 +162,7 @@ def _parse_repository_settings(
 ) -> dict[str, SettingValue]:
     if kind not in REPOSITORY_TYPES:
         raise SQLParseError(f'Invalid repository type "{kind}"')
-    return {
-        name: _parse_setting_value(name, _get_setting_definition(kind, name), evaluate_constant(context, node))
-        for name, node in written
-    }
-
-
-def _get_setting_definition(kind: str, name: str) -> RepositorySetting:
-    """Return the definition of a setting of the repository type ``kind``, or raise SQLParseError."""
-    known = REPOSITORY_TYPES[kind].get(name)
-    if known is None:
-        raise SQLParseError(f"Setting '{name}' for '{kind}' repository is not supported")
-    return known
-
-
-def _parse_setting_value(name: str, setting: RepositorySetting, value: Any) -> SettingValue:
-    """Convert a repository setting to its declared kind. Sizes become bytes and times become milliseconds."""
-    match setting.kind:
-        case TypeKind.BOOLEAN:
-            return boolean_value(value)
-        case TypeKind.INTEGER:
-            return integer_value(name, value)
-        case "size":
-            return size_bytes(name, value)
-        case "time":
-            return time_ms(name, value)
-        case TypeKind.TEXT:
-            text = text_value(value)
-            if value is None or (setting.is_required and not text):
-                raise SQLParseError(f"Setting '{name}' must not be empty")
-            return text
-        case words:
-            text = text_value(value).lower()
-            if text not in words:
-                raise SQLParseError(f"Setting '{name}' must be one of [{', '.join(words)}], not '{text}'")
-            return text
+    return {name: parse_repository_value(kind, name, evaluate_constant(context, node)) for name, node in written}
 
 
 # --- snapshots -------------------------------------------------------------------------------------------------------

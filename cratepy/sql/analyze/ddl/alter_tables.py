@@ -35,13 +35,8 @@ from cratepy.model.cluster.commands import (
 )
 from cratepy.model.plan.plans import AddColumnsPlan, ConstraintPlan, NoOperationPlan, ResizePlan, RewritePlan
 from cratepy.model.settings.session_settings import RESTORE
-from cratepy.sql.analyze.admin.settings import (
-    check_changeable,
-    check_table_setting_name,
-    parse_active_shards,
-    table_settings,
-    time_ms,
-)
+from cratepy.model.settings.values import boolean_value, parse_active_shards, time_ms
+from cratepy.sql.analyze.admin.settings import check_changeable, check_table_setting_name, table_settings
 from cratepy.sql.analyze.catalog import SystemTable
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.ddl import alter_columns, rewrites, table_definitions
@@ -51,7 +46,7 @@ from cratepy.sql.analyze.ddl.indexes import custom_analyzers, nested_indexes, su
 from cratepy.sql.analyze.ddl.new_columns import plan_new_columns
 from cratepy.sql.analyze.ddl.subcolumn_constraints import refuse_subcolumn_constraints
 from cratepy.sql.analyze.ddl.view_cycles import refuse_view_cycle
-from cratepy.sql.analyze.expression.option_values import boolean_value, evaluate_constant
+from cratepy.sql.analyze.expression.option_values import evaluate_constant
 from cratepy.sql.analyze.expression.partition_clause import partition_uuid
 from cratepy.sql.parse import statement_tree
 from cratepy.types.data_types import DataType, Field, TypeKind, array_of, object_of

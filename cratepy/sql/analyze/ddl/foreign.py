@@ -18,7 +18,7 @@ from cratepy.sql.analyze.expression.coercion import resolve_type_name
 from cratepy.sql.parse.statement_tree import ForeignNode
 from cratepy.types.data_types import Field
 
-_OPTIONS: Final = {
+OPTIONS: Final = {
     "jdbc": ("url",),
     "postgres_fdw": ("host", "port", "dbname", "sslmode"),
     "user mapping": ("user", "password"),
@@ -63,7 +63,7 @@ def _build_server(context: Context, node: ForeignNode) -> ForeignServer:
         server = ForeignServer(name=RelationName("", name), wrapper=node.server, owner=context.session.user, options={})
     else:
         raise SQLParseError(f"foreign-data wrapper {node.server} does not exist")
-    options, needed = _apply_option_changes(node, server.wrapper, server.options), _OPTIONS[server.wrapper][0]
+    options, needed = _apply_option_changes(node, server.wrapper, server.options), OPTIONS[server.wrapper][0]
     if needed not in options:
         raise SQLParseError(
             f"Mandatory server option `{needed}` for foreign data wrapper `{server.wrapper}` is missing"
@@ -100,10 +100,8 @@ def _apply_option_changes(node: ForeignNode, kind: str, before: Mapping[str, str
     """Return the options ``before`` with the statement's ADD, SET and DROP changes applied."""
     options = dict(before)
     for change, name, value in node.options:
-        if name not in _OPTIONS[kind]:
-            raise SQLParseError(
-                f"Unsupported option `{name}` of {kind}. Valid options are: {', '.join(_OPTIONS[kind])}"
-            )
+        if name not in OPTIONS[kind]:
+            raise SQLParseError(f"Unsupported option `{name}` of {kind}. Valid options are: {', '.join(OPTIONS[kind])}")
         if (options.pop(name, None) is None) != (change == "add"):
             raise SQLParseError(f"Option `{name}` {'already exists' if change == 'add' else 'does not exist'}")
         if change != "drop":

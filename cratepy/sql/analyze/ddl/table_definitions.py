@@ -36,6 +36,7 @@ from cratepy.model.plan.expressions import Column
 from cratepy.model.plan.plans import CommandPlan, InsertPlan
 from cratepy.model.plan.relations import ExternalScan, OutputColumn, Project, Relation, Scan, children, output_columns
 from cratepy.model.plan.walk import subexpressions
+from cratepy.model.settings.values import boolean_value
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.admin.settings import table_settings
 from cratepy.sql.analyze.context import Context
@@ -51,7 +52,7 @@ from cratepy.sql.analyze.ddl.subcolumn_constraints import (
 )
 from cratepy.sql.analyze.expression.coercion import cast_to
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
-from cratepy.sql.analyze.expression.option_values import boolean_value, evaluate_constant
+from cratepy.sql.analyze.expression.option_values import evaluate_constant
 from cratepy.sql.analyze.expression.partition_clause import check_partition_column
 from cratepy.sql.analyze.expression.storable import EARLIER_NUMERIC, to_column_type
 from cratepy.sql.analyze.expression.stored_expressions import as_written, table_scope, to_stored_sql

@@ -12,6 +12,7 @@ from cratepy.model.catalog.schema import SettingValue, TableDefinition
 from cratepy.model.cluster.partitions import parse_key_string, partition_columns
 from cratepy.model.plan.plans import CopyFromPlan, InsertPlan
 from cratepy.model.plan.relations import OutputColumn
+from cratepy.model.settings.values import boolean_value
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.ddl.sequences import omitted_sequence_columns
 from cratepy.sql.analyze.dml.targets import highest_oid, target_names
@@ -19,7 +20,7 @@ from cratepy.sql.analyze.expression import stored_expressions
 from cratepy.sql.analyze.expression.coercion import cast_to
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.expression.naming import format_syntax_node
-from cratepy.sql.analyze.expression.option_values import boolean_value, evaluate_constant, require_scalars
+from cratepy.sql.analyze.expression.option_values import evaluate_constant, require_scalars
 from cratepy.sql.analyze.expression.partition_clause import partition_values
 from cratepy.sql.analyze.expression.session_zone import zone_argument
 from cratepy.sql.analyze.query.scope import Scope

@@ -13,10 +13,11 @@ from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.plan.copy_format import CopyFormat
 from cratepy.model.plan.external import BUCKET_OPTIONS
 from cratepy.model.plan.plans import CopyToPlan, QueryPlan
+from cratepy.model.settings.values import boolean_value
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.coercion import cast_to
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
-from cratepy.sql.analyze.expression.option_values import boolean_value, evaluate_constant
+from cratepy.sql.analyze.expression.option_values import evaluate_constant
 from cratepy.sql.analyze.expression.partition_clause import column_node, partition_condition, partition_uuid
 from cratepy.sql.analyze.query.queries import analyze_query
 from cratepy.sql.analyze.query.scope import Scope

@@ -41,11 +41,12 @@ from cratepy.model.plan.relations import (
     with_children,
 )
 from cratepy.model.plan.walk import subexpressions
+from cratepy.model.settings.values import text_value
 from cratepy.records import dataclass
 from cratepy.sql.analyze.expression.coercion import cast_to
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer, compare, negate_if
 from cratepy.sql.analyze.expression.naming import format_syntax_node
-from cratepy.sql.analyze.expression.option_values import evaluate_constant, text_value
+from cratepy.sql.analyze.expression.option_values import evaluate_constant
 from cratepy.sql.analyze.query.scope import (
     DerivedSource,
     Scope,

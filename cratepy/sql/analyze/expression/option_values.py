@@ -32,22 +32,3 @@ def require_scalars(options: Mapping[str, Any]) -> None:
     for name, value in options.items():
         if isinstance(value, dict | list):
             raise SQLParseError(f"Invalid value for argument '{name}': it cannot be an array or an object")
-
-
-def text_value(value: Any) -> str:
-    """Return an option's value as a string, with booleans in lower case."""
-    if isinstance(value, bool):
-        return str(value).lower()
-    return str(value)
-
-
-def boolean_value(value: Any) -> bool:
-    """Return an option's value as a boolean. Raises SQLParseError unless it is true, t, false or f."""
-    if isinstance(value, bool):
-        return value
-    text = text_value(value).lower()
-    if text in ("true", "t"):
-        return True
-    if text in ("false", "f"):
-        return False
-    raise SQLParseError(f"Failed to parse value [{value}] as only [true] or [false] are allowed.")

@@ -12,10 +12,11 @@ from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.stored_sql import FILE_FUNCTIONS
 from cratepy.model.plan.external import FileCall, FilesWanted, FileTable
 from cratepy.model.plan.relations import ExternalScan, OutputColumn, ScanColumn, output_columns
+from cratepy.model.settings.values import boolean_value
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.coercion import resolve_type_name
-from cratepy.sql.analyze.expression.option_values import boolean_value, evaluate_constant, require_scalars
+from cratepy.sql.analyze.expression.option_values import evaluate_constant, require_scalars
 from cratepy.sql.analyze.expression.session_zone import zone_argument
 from cratepy.sql.analyze.expression.storable import check_storable
 from cratepy.sql.parse import tree
