@@ -382,6 +382,12 @@ PROVEN_PASSWORDS_MAX: Final = 1_000
 LOGIN_MESSAGE_BYTES_MAX: Final = 16_384
 #: The tokens of one user. A login over PostgreSQL's protocol tries each of them.
 TOKENS_PER_USER_MAX: Final = 1_000
+#: The dropped tokens that the cluster state lists. Beyond that, no older token is restored from another cluster.
+DROPPED_TOKENS_KEPT: Final = 2_000
+#: The denials on dropped relations that the cluster state keeps for a restore.
+DROPPED_DENIALS_KEPT: Final = 2_000
+#: The warnings of one restore about users, tokens and owners.
+RESTORE_WARNINGS_MAX: Final = 100
 #: The length of a token's name.
 TOKEN_NAME_CHARS_MAX: Final = 128
 #: How long an authentication rule with a host name waits for DNS. After that the rule does not match.

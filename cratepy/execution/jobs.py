@@ -15,7 +15,7 @@ import dataclasses
 import itertools
 import math
 from collections import defaultdict, deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from typing import TYPE_CHECKING, Final, Protocol
 
 import trio
@@ -117,6 +117,7 @@ class Job:
             started_ms=self.started_ms,
             session_id=context.session_id,
             classification=self.classification,
+            user_id=context.user_id,
         )
 
     def record_writes(self, table_uuids: tuple[str, ...], *, state_version: int) -> None:
@@ -208,8 +209,8 @@ class Operation:
 
 
 #: A finished statement: id, user, SQL text, session, classification, end time in ms, error, duration in s, row count,
-#: access paths. It is a tuple because every read by key creates one and few are ever read.
-_Ended = tuple[str, str, str, int, str, int, str | None, float, int, PathOutcomes]
+#: access paths, id of the user. It is a tuple because every read by key creates one and few are ever read.
+_Ended = tuple[str, str, str, int, str, int, str | None, float, int, PathOutcomes, int]
 
 
 class _JobsLog:
@@ -236,7 +237,7 @@ class _JobsLog:
 
 def _log_entry(ended: _Ended) -> JobLogEntry:
     """Build the ``sys.jobs_log`` entry from the compact record of a finished job."""
-    job_id, username, statement, session_id, classification, ended_ms, error, took_s, rowcount, paths = ended
+    job_id, username, statement, session_id, classification, ended_ms, error, took_s, rowcount, paths, user_id = ended
     job = JobEntry(
         id=job_id,
         username=username,
@@ -244,6 +245,7 @@ def _log_entry(ended: _Ended) -> JobLogEntry:
         started_ms=ended_ms - round(took_s * 1000),
         session_id=session_id,
         classification=classification,
+        user_id=user_id,
     )
     return JobLogEntry(
         job=job, ended_ms=ended_ms, error=error, duration_ms=took_s * 1000, rowcount=rowcount, paths=paths
@@ -343,9 +345,10 @@ class JobRegistry:
         self.durations[classification].add(took_s, error is not None, rowcount)
         for listener in self.on_statement:
             listener(CompletionEvent(context, classification, ended_ms, took_s, error is not None, rowcount))
-        job_id, user, paths = context.job_id, context.user, self.path_counts.add(context.path_notes)
+        job_id, user, user_id, session_id = context.job_id, context.user, context.user_id, context.session_id
+        paths = self.path_counts.add(context.path_notes)
         self._jobs_log.add(
-            text, (job_id, user, text, context.session_id, classification, ended_ms, error, took_s, rowcount, paths)
+            text, (job_id, user, text, session_id, classification, ended_ms, error, took_s, rowcount, paths, user_id)
         )
 
     def list_written(self, before_version: int) -> set[str]:
@@ -373,6 +376,12 @@ class JobRegistry:
             reason if reason is not None else JobKilled(f"Job killed. Cancellation requested by: {job.context.user}")
         )
         return True
+
+    def cancel_for_user(self, user: str, reason: CrateError, *, spared: Collection[str]) -> None:
+        """Stop all jobs of a user on this node, except those with the ids in ``spared``."""
+        for job in list(self._jobs.values()):
+            if job.context.user == user and job.context.job_id not in spared:
+                job.stop(reason)
 
     def kill(self, job_id: str | None, *, user: str, except_job_id: str) -> int:
         """Stop one job on this node, or all if ``job_id`` is None, and return the number stopped.

@@ -40,6 +40,7 @@ class JobEntry:
     started_ms: int
     session_id: int
     classification: str
+    user_id: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -241,7 +241,7 @@ class PlanExecutor:
                 | VerifySnapshotPlan()
                 | RestoreSnapshotPlan()
             ):
-                return await self._snapshots.execute(plan, context.user)
+                return await self._snapshots.execute(plan, context)
             case ResizePlan():
                 return await run_resize(plan, self._cluster, self._clock)
             case RewritePlan():

@@ -501,6 +501,10 @@ class ExecutionService:
         """Stop a statement that a client submitted to this node. Return False if it is not running."""
         return self._jobs.cancel(job_id, reason)
 
+    def cancel_for_user(self, user: str, reason: CrateError, *, spared: Collection[str]) -> None:
+        """Stop the statements that a user submitted to this node, except the jobs with the ids in ``spared``."""
+        self._jobs.cancel_for_user(user, reason, spared=spared)
+
     def local_view(self) -> LocalView:
         """Return a view of this node's current state for the sys tables."""
         return LocalView(

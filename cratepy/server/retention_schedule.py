@@ -35,7 +35,7 @@ from cratepy.model.cluster.retention_progress import RetentionCause, RetentionDe
 from cratepy.model.cluster.rollup_sources import find_relation
 from cratepy.model.cluster.state import ClusterState, TableState
 from cratepy.model.cluster.table_changes import TableFindings
-from cratepy.model.cluster.view_dependencies import find_protected_views, find_rollups_above
+from cratepy.model.cluster.view_dependencies import find_awaited_rollups, find_locked_out_rollups, find_rollups_above
 from cratepy.model.plan.plans import DeletePlan
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.server.session.session import Session, SessionServices
@@ -145,8 +145,9 @@ class RetentionSchedule:
     def _find_wait(self, table: TableDefinition) -> tuple[RetentionCause, str] | None:
         """Return why rows cannot move from a relation into its rollups now, or None if they can."""
         state = self._cluster.state
-        protected = find_protected_views(state, (table.name,))
-        above = [view for view in find_rollups_above(state, table.name) if view in protected]
+        for view in find_locked_out_rollups(state, table.name):
+            return "error", f"The owner of rollup '{view.name}' does not exist or may not read its source"
+        above = find_awaited_rollups(state, table.name)
         if above and any(state.is_being_saved(one.uuid) for one in (table, *above)):
             return "snapshot", "A snapshot is reading the table or one of its rollups"
         return None
@@ -285,7 +286,7 @@ class RetentionSchedule:
         """Remove the old rows of a table that has no partitions by their age. Return what that waits for."""
         state, downsampler = self._cluster.state, self._downsampler
         above = find_rollups_above(state, table.name)
-        if not downsampler.has_boundaries and any(view in above for view in find_protected_views(state, (table.name,))):
+        if not downsampler.has_boundaries and find_awaited_rollups(state, table.name):
             raise UnsupportedFeature(_NOT_UPGRADED)
         if not downsampler.has_boundaries or not (above or table.is_published):
             await self._delete_rows(table, policy, bound_ms)

@@ -161,6 +161,7 @@ class StatementServices:
             sequences=sequences,
         )
         self.execution.sessions = self.for_sessions.sessions.entries
+        cluster.add_applier(partial(self.for_sessions.sessions.detach_dropped_users, self.execution))
         self.views = ViewRefresher(cluster, self.for_sessions)
         self.execution.use_views(self.views, ViewHistory(cluster, self.for_sessions, self.views))
         self.backups = BackupSchedule(cluster, self.for_sessions, self.shards.snapshots)

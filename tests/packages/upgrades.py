@@ -7,12 +7,14 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import psutil
+import psycopg
 import pytest
 
 from harness.processes import Cluster, SqlError, checked_out, polls
 from tests.processes.web import request
 
 FIRST_FORMAT, WITH_REPLICAS, FIRST_RELEASE, LATEST_RELEASE = "790f2d3", "c5023aa", "d204bc2", "08eecb55"
+BEFORE_ROLE_IDS = "006f5d27"
 #: Queries that old and new nodes run together, with their answers. Each release alone answers them correctly.
 MIXED_QUERIES = {
     "SELECT count(*) FROM m a JOIN m b ON a.x = b.x AND a.id = b.id": 60_000,
@@ -114,6 +116,38 @@ def test_a_rolling_upgrade_from_a_release_keeps_queries_and_ddl_working(tmp_path
             for number, asked in enumerate(cluster.nodes):
                 assert {sql: asked.sql(sql)["rows"][0][0] for sql in MIXED_QUERIES} == MIXED_QUERIES
                 _changes_a_table(asked, f"made_{step}_{number}")
+
+
+def test_users_keep_their_sessions_views_and_tokens_through_a_rolling_upgrade(tmp_path):
+    with written_cluster(BEFORE_ROLE_IDS, tmp_path, f"path.repo={tmp_path / 'repos'}") as (cluster, _):
+        first = cluster.nodes[0]
+        for text in ("CREATE USER ann PASSWORD 'pw'", "GRANT ALL TO ann", "CREATE VIEW v AS SELECT 1"):
+            first.sql(text)
+        first.sql("ALTER VIEW v OWNER TO ann")
+        kept, leaked = (first.sql(f"CREATE TOKEN {name} FOR ann")["rows"][0][0] for name in ("kept", "leaked"))
+        first.sql("CREATE REPOSITORY r TYPE fs WITH (location = 'r')")
+        first.sql("CREATE SNAPSHOT r.s ALL WITH (wait_for_completion = true)")
+        first.sql("DROP TOKEN leaked FOR ann")
+        upgrade(cluster, [first])
+        with psycopg.connect(first.dsn, user="ann", password=kept, autocommit=True) as ann:
+            for node in (*cluster.nodes[1:], None):
+                first.sql("CREATE USER sam PASSWORD 'pw'")
+                with psycopg.connect(first.dsn, user="sam", password="pw", autocommit=True) as sam:
+                    for text in ("DROP USER sam", "CREATE USER sam", "GRANT ALL TO sam"):
+                        first.sql(text)
+                    with pytest.raises(psycopg.Error):
+                        sam.execute("SELECT * FROM v")
+                first.sql("DROP USER sam")
+                first.sql("RESTORE SNAPSHOT r.s USERMANAGEMENT, VIEWS")
+                assert ann.execute("SELECT * FROM v").fetchall() == [(1,)]
+                with pytest.raises(psycopg.Error):
+                    psycopg.connect(first.dsn, user="ann", password=leaked)
+                if node is not None:
+                    upgrade(cluster, [node])
+        for text in ("DROP USER ann", "CREATE USER ann", "RESTORE SNAPSHOT r.s VIEWS"):
+            first.sql(text)
+        with pytest.raises(SqlError, match="does not exist any more"):
+            first.sql("SELECT * FROM v")
 
 
 def _formats_on_disk(cluster):

@@ -357,6 +357,31 @@ def test_views_of_a_missing_owner_are_restored_but_cannot_be_read(cluster, payro
     assert bob.execute("SELECT * FROM all_pay, stored").fetchall() == [(100, 100)]
 
 
+def test_an_administrator_restores_the_owners_of_a_dump(cluster, payroll, connect):
+    dsn = cluster.nodes[0].dsn
+    connect(dbname="payroll", user="ann", password="pw").execute("""
+        CREATE TABLE days (ts timestamptz) CLUSTERED INTO 1 SHARDS;
+        CREATE MATERIALIZED VIEW daily CLUSTERED INTO 1 SHARDS
+            AS SELECT date_trunc('day', ts) AS day, count(*) AS n FROM days GROUP BY 1;
+        INSERT INTO daily VALUES ('2010-01-01', 7)
+    """)
+    dumped = run("pg_dump", "-n", "payroll", dsn).stdout
+    payroll.execute("DROP SCHEMA payroll CASCADE; GRANT ALL TO bob")
+    run(
+        "psql",
+        "-X",
+        "-v",
+        "ON_ERROR_STOP=1",
+        psycopg.conninfo.make_conninfo(dsn, user="bob", password="pw"),
+        given=dumped,
+    )
+    owners = (
+        "SELECT viewowner FROM pg_views WHERE schemaname = 'payroll' UNION ALL SELECT matviewowner FROM pg_matviews"
+    )
+    assert payroll.execute(f"{owners} WHERE schemaname = 'payroll'").fetchall() == [("ann",)] * 4
+    assert payroll.execute("SELECT n FROM daily").fetchall() == [(7,)]
+
+
 def test_a_script_is_split_with_the_comments_that_the_parser_sees(connect):
     session = connect()
     assert session.execute("SELECT 1 /* logs/*.txt */, 'a */; SELECT 2 --'").fetchall() == [(1, "a */; SELECT 2 --")]

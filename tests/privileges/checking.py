@@ -11,6 +11,7 @@ from cratepy.model.catalog.catalog_objects import ForeignTable, user_type
 from cratepy.model.catalog.oids import PRIMARY_KEY_INDEX_OFFSET, constraint_oid, schema_oid
 from cratepy.model.catalog.system_tables import system_tables
 from cratepy.model.cluster.state import ClusterState
+from cratepy.server.session.session import Session
 from cratepy.types.data_types import TEXT
 from cratepy.types.registry import type_oid
 from tests.privileges.node import LocalNode
@@ -31,15 +32,15 @@ def find_leaks(user: User, script: str, reply: str) -> list[str]:
     return sorted(word for word in words if any(name in word for name in hidden))
 
 
-async def check_statements(node: LocalNode, user: User) -> list[str]:
-    """Run each statement for which the user lacks a privilege, and return the faults.
+async def check_statements(node: LocalNode, user: User, session: Session | None = None) -> list[str]:
+    """Run each statement for which the user lacks a privilege, in new sessions or in the given one.
 
-    Stop at the first change of the cluster state, which invalidates later checks.
+    Return the faults. Stop at the first change of the cluster state, which invalidates later checks.
     """
     state, data, faults = node.read_state(), await node.read_data(), []
     scripts = [script for needs, script in STATEMENTS if not needs or user.lacks(needs)]
     for script in scripts:
-        reply = await node.attempt(script, user.name)
+        reply = await node.attempt(script, session or user.name)
         if (leaks := find_leaks(user, script, reply)) or "XX000" in reply:
             faults.append(f"{user.name}: {script}: shows {leaks} in {reply[:300]}")
         if node.read_state() != state:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import shutil
 import socket
 import tempfile
 from collections.abc import AsyncIterator, Sequence
@@ -62,16 +63,21 @@ class LocalNode:
         finally:
             await session.aclose()
 
-    async def attempt(self, script: str, user: str) -> str:
-        """Run statements in a new session, and return everything that the client receives, including errors."""
-        session, replies = self.open_session(user), list[object]()
+    async def attempt(self, script: str, user: str | Session) -> str:
+        """Run statements in a new or the given session, and return all that the client receives, including errors."""
+        session, replies = self.open_session(user) if isinstance(user, str) else user, list[object]()
         for text in self.split(script):
             try:
                 replies.append(await _execute(session, text, replies))
             except CrateError as error:
                 replies.append(f"ERROR {error.sqlstate} {error.labelled}")
-        await session.aclose()
+        if session is not user:
+            await session.aclose()
         return " ".join(map(str, replies))
+
+    def copy_repository(self, other: LocalNode, location: str) -> None:
+        """Copy the files of another node's repository to the same location of this node."""
+        shutil.copytree(other._files / location, self._files / location, dirs_exist_ok=True)
 
     def read_state(self) -> ClusterState:
         """Return the cluster state without the fields that change even when a command has no effect."""

@@ -230,6 +230,24 @@ def test_a_user_cannot_lift_their_ceilings(nodes):
                 session.execute(text)
 
 
+def test_open_connections_of_a_dropped_user_do_not_become_the_next_user_of_the_name(nodes):
+    first, second = nodes.nodes[:2]
+    create = "CREATE USER sam PASSWORD '{}'; GRANT DQL ON SCHEMA sys TO sam"
+    run(first, create.format("old"))
+    wait_for(second, "SELECT count(*) FROM sys.privileges WHERE grantee = 'sam'", [[1]])
+    query = "SELECT count(*) FROM sys.nodes"
+    with connect(second, "sam", "old") as session, kept_alive(second, basic("sam", "old")) as post:
+        assert session.execute(query, prepare=True).fetchall() == [(3,)]
+        assert post(body=json.dumps({"stmt": f"PREPARE mine AS {query}"}))[0] == 200
+        run(second, "DROP USER sam; " + create.format("old"))
+        for text in (query, "ALTER USER sam SET (password = 'mine')"):
+            with pytest.raises(psycopg.Error):
+                session.execute(text, prepare=True)
+        assert post()[0] == 200  # The password is right for the new user too, who gets a new session.
+        assert post(body=json.dumps({"stmt": "EXECUTE mine"}))[0] != 200
+    run(first, "DROP USER sam")
+
+
 @pytest.mark.long
 def test_credentials_survive_a_restart_and_a_snapshot(nodes):
     node = nodes.nodes[0]
@@ -238,8 +256,10 @@ def test_credentials_survive_a_restart_and_a_snapshot(nodes):
     token, refused = create_token(node, "one FOR kept"), create_token(node, "one FOR shut")
     queries = [f"SELECT * FROM sys.{name}" for name in ("users", "tokens", "privileges")]
     before = [sorted(map(str, run(node, query))) for query in queries]
+    before[1] = [row for row in before[1] if "'shut'" not in row]  # A token ends with its user.
     run(node, "CREATE REPOSITORY store TYPE fs WITH (location = 'store')")
-    run(node, "CREATE SNAPSHOT store.users ALL WITH (wait_for_completion = true); DROP USER kept; DROP USER shut")
+    run(node, "CREATE SNAPSHOT store.users ALL WITH (wait_for_completion = true); DROP USER shut")
+    run(node, "ALTER USER kept NOLOGIN; REVOKE ALL FROM kept")
     assert status_of(node, f"Token {token}") == 401
     run(node, "RESTORE SNAPSHOT store.users USERMANAGEMENT")
     nodes.stop()

@@ -21,6 +21,8 @@ All fixtures were made by killing the nodes.
   with a join, summaries, expired and imported buckets and an added aggregate; and a snapshot of them in format 5.
 - ``nodes_15``: segments of format 3 with sorted runs, packed chunks, derived and stored ids, repeated and split objects
   and deleted rows; a declared sort key; and a snapshot of them in format 6.
+- ``nodes_16``: roles with ids, a view of a dropped user, a dropped token, a denial on a dropped table, and a snapshot
+  from before the drops with the ids of its owners.
 """
 
 from __future__ import annotations
@@ -286,21 +288,38 @@ def test_tokens_limits_and_insert_privileges_survive_an_upgrade(tmp_path: Path) 
     node.settings = (*node.settings, f"path.repo={tmp_path / 'node-1/repos'}")
     limits = "can_login, connection_limit, valid_until, max_statement_time, max_statement_memory"
 
-    def check() -> None:
+    def check(secret: str) -> None:
         assert node.sql(f"SELECT {limits} FROM sys.users WHERE NOT superuser ORDER BY name")["rows"] == [
             [True, 9, 7258118400000, 60_000, 64 * 2**20],
             [False, None, None, None, None],
         ]
         for schema, status in (("open", 204), ("closed", 403)):
-            assert request(node, "POST", f"/write?db={schema}&p={token}", "m v=1")[0] == status
-        for secret in (token, "pw"):
-            psycopg.connect(node.dsn, user="agent", password=secret).close()
+            assert request(node, "POST", f"/write?db={schema}&u=agent&p={secret}", "m v=1")[0] == status
+        for password in (secret, "pw"):
+            psycopg.connect(node.dsn, user="agent", password=password).close()
 
     with cluster:
-        check()
+        check(token)
+        node.sql("RESTORE SNAPSHOT store.users USERMANAGEMENT")
+        check(token)
         for text in ("DROP USER agent", "DROP USER shut", "RESTORE SNAPSHOT store.users USERMANAGEMENT"):
             node.sql(text)
-        check()
+        check("pw")
+        assert request(node, "POST", f"/write?db=open&p={token}", "m v=1")[0] == 401
+
+
+def test_dropped_users_tokens_and_denials_are_still_known_after_an_upgrade(tmp_path: Path) -> None:
+    cluster, _ = _cluster_of(FIXTURES / "nodes_16.tar.gz", tmp_path)
+    del cluster.nodes[1:]
+    (node,) = cluster.nodes
+    node.settings = (*node.settings, f"path.repo={tmp_path / 'node-1/repos'}")
+    with cluster:
+        with pytest.raises(SqlError, match="does not exist any more"):
+            node.sql("SELECT * FROM v")
+        node.sql("RESTORE SNAPSHOT store.s ALL WITH (wait_for_completion = true)")
+        assert node.sql("SELECT * FROM v")["rows"] == [[1]]
+        assert node.sql("SELECT name FROM sys.tokens")["rows"] == [["kept"]]
+        assert node.sql("SELECT grantee, ident FROM sys.privileges WHERE state = 'DENY'")["rows"] == [["bob", "doc.t"]]
 
 
 def test_a_snapshot_policy_still_knows_its_snapshots_after_an_upgrade(tmp_path: Path) -> None:

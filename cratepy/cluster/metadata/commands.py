@@ -18,6 +18,7 @@ from cratepy.cluster.metadata import (
     materialized_views,
     resizes,
     restores,
+    role_identities,
     roles,
     snapshot_policies,
     snapshots,
@@ -38,7 +39,7 @@ from cratepy.errors import (
     SchemaUnknown,
     SQLParseError,
 )
-from cratepy.model.catalog.catalog_objects import ForeignTable, UserMapping
+from cratepy.model.catalog.catalog_objects import ForeignTable
 from cratepy.model.catalog.names import DEFAULT_SCHEMA, SYSTEM_SCHEMAS
 from cratepy.model.catalog.table_blocks import check_replication
 from cratepy.model.cluster.commands import (
@@ -117,7 +118,7 @@ from cratepy.model.cluster.commands import (
     SyncSubscription,
 )
 from cratepy.model.cluster.state import ClusterState
-from cratepy.model.cluster.view_dependencies import find_protected_views, list_materialized_views
+from cratepy.model.cluster.view_dependencies import find_protected_views
 
 replace = msgspec.structs.replace
 _RESERVED_SCHEMAS: Final = SYSTEM_SCHEMAS | {DEFAULT_SCHEMA}
@@ -131,6 +132,8 @@ _CHANGES_OF_SOURCES: Final = (
     ChangeTable,
     SwapTables,
 )
+#: The commands that drop relations which a restore can bring back.
+_DROPS_OF_RELATIONS: Final = (DropTable, DropView, DropMaterializedViews, DropSchema, EndRestore)
 
 
 def apply(state: ClusterState, command: Command, avoided: Collection[str] = ()) -> ClusterState:
@@ -143,6 +146,8 @@ def apply(state: ClusterState, command: Command, avoided: Collection[str] = ()) 
     check_schema_limits(state, changed, command)
     if isinstance(command, _CHANGES_OF_SOURCES):
         changed = materialized_views.notify_broken_views(state, changed)
+    if isinstance(command, _DROPS_OF_RELATIONS):
+        changed = role_identities.remember_denials(state, changed)
     changed = allocation.reroute_after_change(state, changed, avoided)
     return full_disks.unblock_relocated_tables(state, changed)
 
@@ -219,9 +224,13 @@ def _dispatch(state: ClusterState, command: Command, avoided: Collection[str]) -
             return rerouting.move_copies(state, moves)
         case RerouteShard():
             return rerouting.reroute_shard(state, command)
-        case CreateRole() | AlterRole() | DropRole() | ChangePrivileges() | GrantRoles() | CreateToken() | DropToken():
-            if isinstance(command, DropRole):
-                _check_owns_nothing(state, command.name)
+        case CreateRole():
+            return role_identities.create_role(state, command)
+        case DropRole():
+            return role_identities.drop_role(state, command)
+        case DropToken():
+            return role_identities.drop_token(state, command)
+        case AlterRole() | ChangePrivileges() | GrantRoles() | CreateToken():
             changed = roles.change_roles(state.roles, command)
             return state if changed is state.roles else replace(state, roles=changed)
         case PutRepository() | BeginSnapshot() | AbortSnapshot() | ReportRepositoryWait():
@@ -281,17 +290,6 @@ def _dispatch(state: ClusterState, command: Command, avoided: Collection[str]) -
             )
         case _:
             assert_never(command)
-
-
-def _check_owns_nothing(state: ClusterState, user: str) -> None:
-    """Raise DependentObjects if the user owns an object that acts with the user's privileges."""
-    owned = [f"Publication '{one.name}'" for one in state.publications.values() if one.owner == user]
-    owned += [f"Subscription '{one.name}'" for one in state.subscriptions.values() if one.owner == user]
-    owned += [f"Snapshot policy '{one.name}'" for one in state.snapshot_policies.values() if one.owner == user]
-    owned += [f"The {one.key}" for one in state.objects_of_kind(UserMapping) if one.name.name == user]
-    owned += [f"Materialized view '{one.name}'" for one, view in list_materialized_views(state) if view.owner == user]
-    if owned:
-        raise DependentObjects(f"User '{user}' cannot be dropped. {owned[0]} needs to be dropped first.")
 
 
 def _retire_nodes(state: ClusterState, node_ids: tuple[str, ...]) -> ClusterState:

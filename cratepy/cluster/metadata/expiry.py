@@ -24,7 +24,7 @@ from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.commands import ExpireRows, RestoreHistory, SealRows
 from cratepy.model.cluster.rollup_sources import find_direct_rollups, find_relation, find_skipped
 from cratepy.model.cluster.state import ClusterState
-from cratepy.model.cluster.view_dependencies import find_protected_views, find_rollups_above, may_hold_back
+from cratepy.model.cluster.view_dependencies import find_awaited_rollups, find_rollups_above, may_hold_back
 
 
 def seal_rows(state: ClusterState, command: SealRows) -> ClusterState:
@@ -60,7 +60,7 @@ def expire_rows(state: ClusterState, command: ExpireRows) -> ClusterState:
     if source is None:
         raise VersionConflict("The table was dropped while its rows expired")
     above = find_rollups_above(state, source.name)
-    required = {view.oid for view in find_protected_views(state, (source.name,)) if view in above}
+    required = {view.oid for view in find_awaited_rollups(state, source.name)}
     ended = {end.view_oid for end in command.ends} - {command.source_oid}
     if not required <= ended <= {view.oid for view in above}:
         raise VersionConflict("The materialized views of the table were changed while its rows expired")

@@ -13,7 +13,7 @@ from collections.abc import Collection
 import msgspec
 
 from cratepy.cluster.allocation import allocation
-from cratepy.cluster.metadata import table_commands
+from cratepy.cluster.metadata import role_identities, table_commands
 from cratepy.cluster.metadata.catalog_objects import put_objects
 from cratepy.cluster.metadata.expiry import check_not_handed_over, skip_counted_rows
 from cratepy.cluster.metadata.restored_partitions import adopt_missing_values, check_partition_fits
@@ -46,6 +46,10 @@ def begin_restore(state: ClusterState, command: BeginRestore, avoided: Collectio
     if restore.id in state.restores:
         return state
     get_repository(state, restore.repository)
+    state = role_identities.restore_roles(state, command)
+    added = {table.definition.name for table in command.tables if table.definition.partition is None}
+    added = {name for name in added if state.table(name) is None}
+    added.update(view.name for view in command.views if str(view.name) not in state.views)
     state, restore = _add_restored_tables(state, restore, command.tables, avoided)
     for view in command.views:
         if state.table(view.name) is not None:
@@ -55,11 +59,13 @@ def begin_restore(state: ClusterState, command: BeginRestore, avoided: Collectio
         next_oid = max(state.next_oid, oid + 1)
         state = replace(state, views={**state.views, str(view.name): replace(view, oid=oid)}, next_oid=next_oid)
     state = put_objects(state, command.objects, "replace")
+    state = role_identities.restore_denials(state, added)
+    if command.is_of_this_cluster:
+        state = role_identities.return_views(state)
     if not restore.entries:
         restore = replace(restore, state="SUCCESS", reason="")
     return replace(
         state,
-        roles={**state.roles, **{role.name: role for role in command.roles}} if command.roles else state.roles,
         analyzers={**state.analyzers, **{one.name: one for one in command.analyzers}}
         if command.analyzers
         else state.analyzers,

@@ -22,6 +22,7 @@ from cratepy.model.catalog.sequences import Counter, SequenceDefinition
 from cratepy.model.cluster.publications import Publication, Subscription
 from cratepy.model.cluster.repositories import Repository
 from cratepy.model.cluster.retention_progress import RetentionProgress
+from cratepy.model.cluster.revocations import Revocations
 from cratepy.model.cluster.snapshot_policies import BackupOutcomes, SnapshotPolicy
 from cratepy.model.cluster.snapshots import RunningRestore, RunningSnapshot
 from cratepy.model.cluster.state import AppliedChange, ClusterState, Coordination, NodeInfo, ShardRouting, TableState
@@ -68,6 +69,7 @@ class StateDiff(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     full_disks: dict[str, str] | None = None
     roles: dict[str, Role] = {}
     removed_roles: tuple[str, ...] = ()
+    revocations: Revocations | None = None
     repositories: dict[str, Repository] = {}
     removed_repositories: tuple[str, ...] = ()
     snapshots: dict[str, RunningSnapshot] = {}
@@ -134,6 +136,7 @@ def diff(old: ClusterState, new: ClusterState) -> StateDiff:
         full_disks=_if_changed(old.full_disks, new.full_disks),
         roles=_changed_entries(old.roles, new.roles),
         removed_roles=_removed_keys(old.roles, new.roles),
+        revocations=_if_changed(old.revocations, new.revocations),
         repositories=_changed_entries(old.repositories, new.repositories),
         removed_repositories=_removed_keys(old.repositories, new.repositories),
         snapshots=_changed_entries(old.snapshots, new.snapshots),
@@ -185,6 +188,7 @@ def patch(old: ClusterState, change: StateDiff) -> ClusterState:
         done=old.done[len(old.done) - change.done_kept :] + change.done,
         full_disks=old.full_disks if change.full_disks is None else change.full_disks,
         roles=_patch_dict(old.roles, change.roles, change.removed_roles),
+        revocations=old.revocations if change.revocations is None else change.revocations,
         repositories=_patch_dict(old.repositories, change.repositories, change.removed_repositories),
         snapshots=_patch_dict(old.snapshots, change.snapshots, change.removed_snapshots),
         restores=_patch_dict(old.restores, change.restores, change.removed_restores),

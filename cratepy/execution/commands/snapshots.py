@@ -8,13 +8,16 @@ for them.
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Awaitable, Callable, Sequence
+import itertools
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from typing import TYPE_CHECKING
 
+from cratepy import limits
 from cratepy.clock import Clock
 from cratepy.cluster.metadata.snapshots import get_repository, running_snapshot
 from cratepy.cluster.service import lowest_protocol_level
 from cratepy.errors import (
+    MissingPrivilege,
     RepositoryAlreadyExists,
     RepositoryFailed,
     RepositoryInUse,
@@ -27,18 +30,20 @@ from cratepy.errors import (
 )
 from cratepy.execution.results import Result
 from cratepy.model.catalog.names import RelationName
-from cratepy.model.catalog.roles import has_agent_credentials
+from cratepy.model.catalog.roles import Role, has_agent_credentials
 from cratepy.model.catalog.schema import has_missing_values
 from cratepy.model.cluster.commands import AbortSnapshot, BeginRestore, BeginSnapshot, EndSnapshot, PutRepository
 from cratepy.model.cluster.repositories import REPOSITORY_TYPES
 from cratepy.model.cluster.rollup_sources import may_bring_counted_rows
 from cratepy.model.cluster.snapshots import RunningSnapshot
 from cratepy.model.cluster.state import ClusterState
+from cratepy.model.cluster.view_dependencies import list_ownerless_views
 from cratepy.model.plan.plans import (
     CreateSnapshotPlan,
     DropSnapshotPlan,
     PutRepositoryPlan,
     RestoreSnapshotPlan,
+    StatementContext,
     VerifySnapshotPlan,
 )
 from cratepy.protocols.node.capabilities import Capability
@@ -73,8 +78,8 @@ class SnapshotStatements:
         self._repositories = snapshots.repositories
         self._clock = clock
 
-    async def execute(self, plan: SnapshotPlan, user: str) -> Result:
-        """Execute a repository or snapshot statement as ``user``. Raises CrateError."""
+    async def execute(self, plan: SnapshotPlan, context: StatementContext) -> Result:
+        """Execute a repository or snapshot statement. Raises CrateError."""
         match plan:
             case PutRepositoryPlan():
                 return await self._put_repository(plan)
@@ -85,7 +90,7 @@ class SnapshotStatements:
             case VerifySnapshotPlan():
                 return await self._verify_snapshot(plan)
             case RestoreSnapshotPlan():
-                return await self._restore_snapshot(plan, user)
+                return await self._restore_snapshot(plan, context)
 
     async def _put_repository(self, plan: PutRepositoryPlan) -> Result:
         """Execute CREATE or ALTER REPOSITORY, after verifying that all nodes can use the repository.
@@ -191,7 +196,7 @@ class SnapshotStatements:
         await self._snapshots.integrity.verify(plan.repository, plan.name)
         return Result(rowcount=1)
 
-    async def _restore_snapshot(self, plan: RestoreSnapshotPlan, user: str) -> Result:
+    async def _restore_snapshot(self, plan: RestoreSnapshotPlan, context: StatementContext) -> Result:
         """Start a restore, and wait for it if the statement asks for that.
 
         Raises RestoreFailed, ResourceUnknown, RelationAlreadyExists or a similar error, in which case nothing was
@@ -205,11 +210,16 @@ class SnapshotStatements:
             plan,
             contents,
             state=self._cluster.state,
-            user=user,
+            user=context.user,
             snapshot_key=key,
             started_ms=self._clock.wall_ms(),
             new_id=self._clock.new_id,
+            is_of_this_cluster=head.cluster_uuid == self._cluster.state.coordination.cluster_uuid,
         )
+        if command.roles and context.is_token_login:
+            raise MissingPrivilege(
+                "A session that has logged in with a token may not restore users. Restore the other sections by name"
+            )
         state = self._cluster.state
         await self._keep_late_rows(
             [one.definition.name for one in command.tables if may_bring_counted_rows(state, one)]
@@ -221,10 +231,11 @@ class SnapshotStatements:
             raise upgrade_needed("The defaults that ADD COLUMN has given to the snapshot's rows")
         if contents.has_new_segments and lowest_protocol_level(self._cluster) < Capability.SEGMENT_FORMAT_3:
             raise upgrade_needed("The format of the snapshot's segments")
-        await self._cluster.submit(command)
+        after = await self._cluster.submit(command)
         if plan.waits:
             await self._wait_restored(command)
-        return Result(rowcount=1)
+        warnings = _describe_omissions(command, contents.roles if command.roles else (), after)
+        return Result(rowcount=1, warnings=tuple(itertools.islice(warnings, limits.RESTORE_WARNINGS_MAX)))
 
     @staticmethod
     def _find_newest_snapshot(library: SnapshotLibrary, plan: RestoreSnapshotPlan) -> tuple[str, SnapshotHead]:
@@ -256,6 +267,21 @@ class SnapshotStatements:
     async def _get_library(self, name: str) -> SnapshotLibrary:
         """Return the snapshot library of the named repository, opening it on a worker thread if needed."""
         return await self._repositories.run_read(self._repositories.get_library, name)
+
+
+def _describe_omissions(command: BeginRestore, saved_roles: Sequence[Role], after: ClusterState) -> Iterator[str]:
+    """Yield a warning for the users and tokens that a restore has left out, and for each view that lacks its owner."""
+    for saved in saved_roles:
+        if (role := after.roles.get(saved.name)) is None:
+            continue
+        if command.is_of_this_cluster and role.id not in (saved.id, 0):
+            yield f"User '{saved.name}' was not restored: a later user has that name, and owns objects"
+        elif lost := [name for name, token in saved.tokens.items() if role.tokens.get(name) != token]:
+            yield f"Tokens of user '{saved.name}' were not restored, because they were dropped: {', '.join(lost)}"
+    restored = {*command.restore.names, *(view.name for view in command.views)}
+    for name, owner in list_ownerless_views(after, after.roles):
+        if name in restored:
+            yield f"The owner '{owner}' of view '{name}' does not exist, so its query cannot run; see sys.checks"
 
 
 def _find_keys_to_drop(library: SnapshotLibrary, name: str) -> list[str]:

@@ -28,6 +28,7 @@ from cratepy.model.cluster.schema_shards import count_schema_shards, find_shard_
 from cratepy.model.cluster.snapshot_policies import BackupOutcomes
 from cratepy.model.cluster.state import ClusterState, NodeInfo
 from cratepy.model.cluster.table_health import table_health, tolerated_node_failures, wanted_replicas
+from cratepy.model.cluster.view_dependencies import find_locked_out_rollups, list_ownerless_views
 from cratepy.model.cluster.watermarks import levels_reached
 from cratepy.records import dataclass
 
@@ -230,10 +231,34 @@ def background_checks(state: ClusterState, visible: ClusterState, now_ms: int) -
             if (delay := progress.delay) is not None and delay.cause != "working"
         ]
         yield _report(114, MEDIUM, "Retention should be able to remove old rows; see sys.retention.", delayed)
+    yield from _check_owners(state, visible, [table for table, _ in retained])
     if resizes := [one for one in list_resizes(state, visible) if one.percent is not None]:
         listed = [f"{one.definition.name} ({one.percent:.0f} % copied, {one.cause})" for one in resizes]
         text = f"Rewrites and resizes should make progress; see sys.resizes. Under way: {_list_names(listed)}."
         yield Check(115, MEDIUM, text, not any(one.is_stuck for one in resizes))
+
+
+def _check_owners(state: ClusterState, visible: ClusterState, retained: Sequence[TableDefinition]) -> Iterator[Check]:
+    """Yield a failed check if a view has no owner, or if retention waits for a rollup that its owner cannot refresh."""
+    problems = {
+        name: f"its owner '{owner}' does not exist" for name, owner in list_ownerless_views(visible, state.roles)
+    }
+    waits = []
+    for table in retained:
+        for view in find_locked_out_rollups(state, table.name):
+            if view.uuid in visible.tables:
+                problems.setdefault(view.name, "its owner may not read its source")
+            waits.append(str(table.name))
+    if problems or waits:
+        text = (
+            "Every view should have an owner who exists, and who may read the source if it is a rollup. Create or "
+            "restore the user, grant DQL, run ALTER … OWNER TO, or drop the view."
+        )
+        if problems:
+            text += f" Affected: {_list_names([f'{name} ({problem})' for name, problem in problems.items()])}."
+        if waits:
+            text += f" Until then, retention removes no rows from {_list_names(sorted(set(waits)))}."
+        yield Check(117, MEDIUM, text, passed=False)
 
 
 def _check_policies(state: ClusterState, now_ms: int) -> Iterator[Check]:

@@ -13,11 +13,11 @@ from typing import Final
 
 import msgspec
 
-from cratepy.execution.local_view import JobLogEntry, LocalView
+from cratepy.execution.local_view import JobEntry, JobLogEntry, LocalView
 from cratepy.execution.system.view import Provider, Row, SystemView
 from cratepy.model.catalog.names import SUPERUSER
 from cratepy.model.catalog.oids import role_oid
-from cratepy.model.catalog.roles import Access, Role
+from cratepy.model.catalog.roles import Access, Role, find_role_id
 from cratepy.model.cluster.visibility import filter_visible
 from cratepy.model.settings.access_paths import AccessPath
 
@@ -38,26 +38,29 @@ def restrict_to_user(user: str, local: LocalView) -> LocalView:
     seen = replace(
         local, state=state, shards=lambda: [shard for shard in local.shards() if shard.table_uuid in state.tables]
     )
+    identity = user, find_role_id(local.state.roles, user)
+
+    def is_own(job: JobEntry) -> bool:
+        return (job.username, job.user_id) == identity
+
     if access.may("AL"):
-        return replace(seen, jobs_log=lambda: [_hide_rollups(entry, user) for entry in local.jobs_log()])
+        return replace(seen, jobs_log=lambda: [e if is_own(e.job) else _hide_rollups(e) for e in local.jobs_log()])
 
     def own_jobs() -> set[str]:
-        return {job.id for job in local.jobs() if job.username == user}
+        return {job.id for job in local.jobs() if is_own(job)}
 
     return replace(
         seen,
-        jobs=lambda: [job for job in local.jobs() if job.username == user],
-        jobs_log=lambda: [entry for entry in local.jobs_log() if entry.job.username == user],
+        jobs=lambda: [job for job in local.jobs() if is_own(job)],
+        jobs_log=lambda: [entry for entry in local.jobs_log() if is_own(entry.job)],
         operations=lambda: [operation for operation in local.operations() if operation.job_id in own_jobs()],
         operations_log=list,
         sessions=lambda: [session for session in local.sessions() if session.username == user],
     )
 
 
-def _hide_rollups(entry: JobLogEntry, user: str) -> JobLogEntry:
+def _hide_rollups(entry: JobLogEntry) -> JobLogEntry:
     """Remove from another user's statement the reasons of rollups, which name the views that its own user may see."""
-    if entry.job.username == user:
-        return entry
     return replace(entry, paths=tuple(one for one in entry.paths if one[0] != AccessPath.ROLLUPS or not one[1]))
 
 

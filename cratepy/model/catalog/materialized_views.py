@@ -12,7 +12,7 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from cratepy.model.catalog.names import SUPERUSER, RelationName, quoted_name
+from cratepy.model.catalog.names import RelationName, quoted_name
 from cratepy.model.catalog.rollups import RollupProgress
 
 #: The name under which the statements of a refresh read and write the view's rows. No other session can use it.
@@ -103,12 +103,8 @@ class MaterializedView(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=
         """Return the age of the oldest write that the stored rows may lack, or None if the view has no data."""
         return None if self.refreshed_ms is None else max(0, now_ms - self.refreshed_ms)
 
-    def prepare_for_restore(self, new_names: Mapping[RelationName, RelationName], user: str) -> MaterializedView:
-        """Return the record of the view as ``user`` restores it, together with the relations in ``new_names``.
-
-        Only the superuser can bring back a query that runs with another user's privileges.
-        """
-        owner = self.owner if user == SUPERUSER else user
+    def prepare_for_restore(self, new_names: Mapping[RelationName, RelationName], owner: str) -> MaterializedView:
+        """Return the record of the view as it is restored for ``owner``, with the relations in ``new_names``."""
         return replace(self.rename_sources(new_names), owner=owner, rollup=self.rollup and self.rollup.after_restore())
 
     def rename_sources(self, new_names: Mapping[RelationName, RelationName]) -> MaterializedView:

@@ -17,7 +17,7 @@ from typing import Final, Literal
 
 import msgspec
 
-from cratepy.errors import MissingPrivilege, RelationUnknown, SchemaUnknown
+from cratepy.errors import MissingPrivilege, RelationUnknown, RoleUnknown, SchemaUnknown
 from cratepy.model.catalog.named_tokens import NamedToken
 from cratepy.model.catalog.names import SUPERUSER, RelationName
 from cratepy.model.catalog.schema import SettingValue
@@ -116,6 +116,13 @@ class Role(msgspec.Struct, frozen=True, kw_only=True):
     limits: UserLimits = NO_LIMITS
     #: The user's named tokens, by name.
     tokens: dict[str, NamedToken] = {}
+    #: Tells the role from the earlier and later ones of its name. It is 0 for a role that an earlier version created.
+    id: int = 0
+
+    @property
+    def dropped_name(self) -> str:
+        """The name under which the role's views and open sessions remain after it is dropped."""
+        return name_dropped_role(self.name, self.id)
 
     @property
     def can_login(self) -> bool:
@@ -126,6 +133,27 @@ class Role(msgspec.Struct, frozen=True, kw_only=True):
     def first_verifier(self) -> str | None:
         """The verifier of the password, or else of a token. All verifiers of a user have its salt."""
         return self.password or next((token.verifier for token in self.tokens.values()), None)
+
+
+def name_dropped_role(name: str, role_id: int) -> str:
+    """Return the name that stands for a dropped role. No role has it, so it has no privileges."""
+    return f"{name} (dropped #{role_id})"
+
+
+def find_role_id(roles: Mapping[str, Role], name: str) -> int:
+    """Return the id of the role with this name. It is 0 for the superuser, and if there is no such role."""
+    return 0 if (role := roles.get(name)) is None else role.id
+
+
+def has_owner(roles: Mapping[str, Role], owner: str) -> bool:
+    """Return True if the owner of an object exists."""
+    return owner == SUPERUSER or owner in roles
+
+
+def require_owner(roles: Mapping[str, Role], owner: str, view: RelationName) -> None:
+    """Raise RoleUnknown unless the owner of a view or materialized view exists."""
+    if not has_owner(roles, owner):
+        raise RoleUnknown(f"The owner '{owner}' of view '{view}' does not exist any more")
 
 
 def has_agent_credentials(roles: Iterable[Role]) -> bool:
@@ -178,6 +206,14 @@ class Access:
         granted = (one.on for name in self.roles() if name in self._roles for one in self._roles[name].privileges)
         return self.may("DQL", schema) or any(
             self.may("DQL", on.schema, on.relation) for on in granted if schema in ("", on.schema)
+        )
+
+    def may_read_all_of(self, other: Access) -> bool:
+        """Return True if the user has DQL on every object on which the other user has it, including future ones."""
+        roles = (one._roles[name] for one in (self, other) for name in one.roles() if name in one._roles)
+        objects = {Securable(), *(privilege.on for role in roles for privilege in role.privileges)}
+        return all(
+            self.may("DQL", on.schema, on.relation) for on in objects if other.may("DQL", on.schema, on.relation)
         )
 
     def require_to_create_table(self, name: RelationName) -> None:

@@ -567,6 +567,8 @@ class BeginRestore(msgspec.Struct, frozen=True, tag_field="$", tag="begin_restor
     analyzers: tuple[AnalyzerDefinition, ...] = ()
     objects: tuple[CatalogObject, ...] = ()
     settings: dict[str, SettingValue] = {}
+    #: True if this cluster made the snapshot, so that the ids of its roles mean something here.
+    is_of_this_cluster: bool = False
 
 
 class EndRestore(msgspec.Struct, frozen=True, tag_field="$", tag="end_restore", kw_only=True):

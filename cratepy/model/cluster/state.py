@@ -27,6 +27,7 @@ from cratepy.model.catalog.sequences import Counter, SequenceDefinition, own_seq
 from cratepy.model.cluster.publications import Publication, Subscription
 from cratepy.model.cluster.repositories import Repository
 from cratepy.model.cluster.retention_progress import RetentionProgress
+from cratepy.model.cluster.revocations import Revocations
 from cratepy.model.cluster.snapshot_policies import BackupOutcomes, SnapshotPolicy
 from cratepy.model.cluster.snapshots import RunningRestore, RunningSnapshot
 from cratepy.model.settings.cluster_values import read_cluster_value
@@ -163,6 +164,7 @@ class ClusterState(msgspec.Struct, frozen=True, kw_only=True):
     full_disks: dict[str, str] = {}
     #: Users and roles by name, except the superuser.
     roles: dict[str, Role] = {}
+    revocations: Revocations = Revocations()
     #: The snapshot repositories, by name.
     repositories: dict[str, Repository] = {}
     #: Running and recently ended snapshots by id, newest last.

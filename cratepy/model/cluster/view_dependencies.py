@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator, Mapping
+from functools import partial
 
 from cratepy.errors import DependentObjects
 from cratepy.model.catalog.materialized_views import MaterializedView
 from cratepy.model.catalog.names import RelationName
-from cratepy.model.catalog.roles import Access
+from cratepy.model.catalog.roles import Access, Role, has_owner
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.partitions import partition_ident
 from cratepy.model.cluster.state import ClusterState, TableState
@@ -38,12 +39,48 @@ def find_filled_view(state: ClusterState, table_uuid: str) -> MaterializedView |
 
 
 def may_hold_back(state: ClusterState, view: TableDefinition, source: RelationName) -> bool:
-    """Return True if a materialized view may hold back the retention of a relation, or a DROP or ALTER of it.
+    """Return True if a materialized view may hold back a DROP or ALTER of a relation, and its retention.
 
     That takes DDL on the relation, which the view's owner must have now. Such a user could stop its retention anyway.
     """
     assert view.materialized is not None
     return Access(state.roles, view.materialized.owner).may("DDL", source.schema, source.name)
+
+
+def is_locked_out(state: ClusterState, view: TableDefinition, source: RelationName) -> bool:
+    """Return True if the owner of a materialized view is missing or may not read a relation.
+
+    Only an administrator can cause that, so nobody can use it to keep rows from expiring.
+    """
+    assert view.materialized is not None
+    return not Access(state.roles, view.materialized.owner).may("DQL", source.schema, source.name)
+
+
+def is_awaited(state: ClusterState, view: TableDefinition, source: RelationName) -> bool:
+    """Return True if the retention of a relation waits for a rollup, as it does unless the owner is a mere reader."""
+    return may_hold_back(state, view, source) or is_locked_out(state, view, source)
+
+
+def find_awaited_rollups(state: ClusterState, name: RelationName) -> list[TableDefinition]:
+    """Return the rollups above a relation that must take over its rows before retention removes them."""
+    awaited = {one.oid for one in find_dependent_views(state, (name,), partial(is_awaited, state))}
+    return [view for view in find_rollups_above(state, name) if view.oid in awaited]
+
+
+def find_locked_out_rollups(state: ClusterState, name: RelationName) -> list[TableDefinition]:
+    """Return the rollups that the retention of a relation waits for, and whose owners cannot refresh them."""
+    return [
+        view
+        for view in find_awaited_rollups(state, name)
+        if view.materialized is not None and is_locked_out(state, view, view.materialized.sources[0].name)
+    ]
+
+
+def list_ownerless_views(state: ClusterState, roles: Mapping[str, Role]) -> list[tuple[RelationName, str]]:
+    """Return the name and the owner of each view and materialized view whose owner is not among the roles."""
+    owners = [(table.name, view.owner) for table, view in list_materialized_views(state)]
+    owners += [(view.name, view.owner) for view in state.views.values()]
+    return [(name, owner) for name, owner in owners if not has_owner(roles, owner)]
 
 
 def reads_itself(state: ClusterState, view: TableDefinition) -> bool:

@@ -84,10 +84,12 @@ def authorize_plan(plan: plans.Plan, state: ClusterState, access: Access) -> Non
             _require(access, "DDL", plan.view)
         case plans.ChangeHistoryPlan() | plans.ExtendViewPlan():
             _require(access, "DDL", plan.view)
-            if (view := state.table(plan.view)) is None or not _owns_view(access, state, view.definition.uuid):
+            dump = plan.dump if isinstance(plan, plans.ChangeHistoryPlan) else None
+            view = state.table(plan.view)
+            if view is None or not (_owns_view(access, state, view.definition.uuid) or (dump and access.may("AL"))):
                 raise MissingPrivilege(f"Only the owner of materialized view '{plan.view}' may change it")
-            if isinstance(plan, plans.ChangeHistoryPlan) and plan.dump is not None:
-                _require(access, "DDL", plan.dump)
+            if dump is not None:
+                _require(access, "DDL", dump)
         case plans.RefreshPlan():
             _require_on_tables(access, "DQL", state, plan.tables)
         case plans.OptimizePlan():
@@ -157,7 +159,7 @@ def authorize_command(command: commands.Command, state: ClusterState, access: Ac
             access.require("DDL", view.name.schema, view.name.name if is_replaced else "")
             replaced = state.views.get(str(view.name))
             if view.owner != access.user and (replaced is None or replaced.owner != view.owner):
-                raise MissingPrivilege(f"Only '{SUPERUSER}' may change the owner of a view")
+                _authorize_new_owner(view.owner, "view", access)
         case commands.DropView() | commands.DropMaterializedViews():
             _require_on_all(access, "DDL", command.names)
             _authorize_dependent_views(command.names, state, access, cascade=command.cascade)
@@ -317,8 +319,14 @@ def _authorize_changed_table(new: TableDefinition, state: ClusterState, access: 
         return
     old = table.definition
     if old.materialized and new.materialized and old.materialized.owner != new.materialized.owner:
-        raise MissingPrivilege(f"Only '{SUPERUSER}' may change the owner of a materialized view")
+        _authorize_new_owner(new.materialized.owner, "materialized view", access)
     _refuse_hidden_views((name for name, _ in find_broken_views(state, old, new)), access)
+
+
+def _authorize_new_owner(owner: str, kind: str, access: Access) -> None:
+    """Require AL to give a view away, which implies the privileges of every user but the superuser."""
+    if owner == SUPERUSER or not access.may("AL"):
+        raise MissingPrivilege(f"Only '{SUPERUSER}' may change the owner of a {kind}")
 
 
 def _authorize_dependent_views(

@@ -835,6 +835,10 @@ class StatementContext(msgspec.Struct, frozen=True, kw_only=True):
     subquery_values: tuple[Any, ...] = ()
     search_path: tuple[str, ...] = ()
     settings: dict[str, SettingValue] = {}
+    #: The :attr:`Role.id` of the user.
+    user_id: int = 0
+    #: True if the session has logged in with a named token.
+    is_token_login: bool = False
     #: The number of the client's session, as sys.jobs shows it.
     session_id: int = 0
     #: The id by which PostgreSQL clients know their session. It is -1 over HTTP.

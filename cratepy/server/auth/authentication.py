@@ -28,7 +28,7 @@ from cratepy.clock import Clock
 from cratepy.errors import Unauthorized
 from cratepy.model.catalog.names import SUPERUSER
 from cratepy.model.catalog.passwords import Verifier, parse_verifier, verify_password
-from cratepy.model.catalog.roles import Role
+from cratepy.model.catalog.roles import Role, find_role_id
 from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.protocols.postgres.scram import ScramServer
 from cratepy.records import dataclass
@@ -175,6 +175,8 @@ class Authenticator:
                 return await self.trust(client)
             case "trust" | "jwt":
                 valid_s = await self._tokens.check(token, role)
+                if find_role_id(self._roles(), role.name) != role.id:
+                    raise Unauthorized(f'User "{role.name}" was dropped during the login')
                 return Login(admit(self._roles(), role.name).user, valid_s=valid_s)
             case method:
                 raise Unauthorized(f'User "{role.name}" has to log in by {method}, not by a token')
@@ -188,7 +190,8 @@ class Authenticator:
         is_right = password is not None and await trio.to_thread.run_sync(
             verify_password, password, verifier, limiter=self._checks
         )
-        if text is None or not is_right:
+        # Meanwhile the password may have been changed, or the name may have gone to another user.
+        if text is None or not is_right or self._get_verifier(client.user)[0] != text:
             raise await self._record_failure(client)
         self._verified_passwords.put(proof, text)
         self._failures.pop((client.user, client.address), None)
@@ -210,10 +213,11 @@ class Authenticator:
             last = await trio.to_thread.run_sync(exchange.final, message, others, limiter=self._checks)
         else:
             last = exchange.final(message)
-        if last is None:
+        token = tokens.get(str(exchange.proven))
+        # The client sets the pace of the exchange, so the password with which it began may no longer be the user's.
+        if last is None or (token is None and exchange.proven != self._get_verifier(client.user)[1]):
             raise await self._record_failure(client)
         self._failures.pop((client.user, client.address), None)
-        token = tokens.get(str(exchange.proven))
         return admit_by_secret(self._roles(), client.user, token, now_ms=self._clock.wall_ms()), last
 
     def _get_verifier(self, user: str) -> tuple[str | None, Verifier]:

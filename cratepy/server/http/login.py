@@ -11,13 +11,14 @@ from collections.abc import Callable, Mapping
 
 from cratepy.errors import NotJoined, Unauthorized
 from cratepy.model.catalog.named_tokens import NamedToken
-from cratepy.model.catalog.roles import Role
+from cratepy.model.catalog.roles import Role, find_role_id
 from cratepy.model.token_secrets import TOKEN_PREFIX
 from cratepy.protocols.http.requests import browser_host
 from cratepy.server.auth.authentication import Authenticator
 from cratepy.server.auth.host_based import Client
 from cratepy.server.auth.logins import Login
 from cratepy.server.net.sockets import ClientSocket
+from cratepy.server.session.registry import Identity
 from cratepy.server.session.session import SessionServices
 
 
@@ -39,7 +40,7 @@ class HttpLogin:
         #: time.
         self._admitted: tuple[tuple[str | None, str], Mapping[str, Role], Login, float] | None = None
         #: The user towards whose CONNECTION LIMIT this connection counts.
-        self._counted_user: str | None = None
+        self._counted_user: Identity | None = None
 
     @property
     def token(self) -> NamedToken | None:
@@ -72,10 +73,11 @@ class HttpLogin:
         if admitted is None or admitted[0] != claim or admitted[1] is not roles or now >= admitted[3]:
             self._admitted = None
             login = await self._log_in(*claim)
-            if login.user != self._counted_user:
+            current = self._services.cluster.state.roles
+            if (identity := (login.user, find_role_id(current, login.user))) != self._counted_user:
                 self.close()
-                self._services.sessions.add_connection(roles, login.user)
-                self._counted_user = login.user
+                self._services.sessions.add_connection(current, login.user)
+                self._counted_user = identity
             self._admitted = admitted = claim, roles, login, now + login.valid_s
             self._on_login()
         return admitted[2].user

@@ -12,7 +12,7 @@ from typing import Any, Final
 from cratepy.execution.system.background_work import list_resizes, list_retention, list_subscriptions
 from cratepy.model.cluster.snapshot_policies import BackupOutcomes
 from cratepy.model.cluster.state import ClusterState
-from cratepy.model.cluster.view_dependencies import find_protected_views
+from cratepy.model.cluster.view_dependencies import find_awaited_rollups, is_locked_out
 
 #: The help text of each metric. Those that end in ``_total`` are counters, and the others are gauges.
 _DESCRIPTIONS: Final = {
@@ -92,8 +92,9 @@ def _sample_retention(state: ClusterState, now_ms: int) -> Iterator[_Sample]:
         yield "retention_dropped_partitions_total", labels, progress.partitions_dropped
         if (delay := progress.delay) is not None:
             yield "retention_delay_seconds", {**labels, "reason": delay.cause}, _compute_age_s(delay.since_ms, now_ms)
-            for view in find_protected_views(state, (table.name,)) if delay.cause == "error" else ():
-                if view.materialized is not None and view.materialized.error and view.rollup is not None:
+            for view in find_awaited_rollups(state, table.name) if delay.cause == "error" else ():
+                assert view.materialized is not None
+                if view.materialized.error or is_locked_out(state, view, view.materialized.sources[0].name):
                     age_s = _compute_age_s(delay.since_ms, now_ms)
                     yield "retention_held_back_seconds", {**labels, "view_oid": str(view.oid)}, age_s
 

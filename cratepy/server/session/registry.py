@@ -10,17 +10,21 @@ from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Final
 
 from cratepy import limits
-from cratepy.errors import TooManyConnections, TooManyRequests
+from cratepy.errors import JobKilled, TooManyConnections, TooManyRequests
 from cratepy.execution.local_view import CursorEntry, SessionEntry
-from cratepy.model.catalog.roles import Role
+from cratepy.model.catalog.roles import Role, find_role_id
 from cratepy.server.session.signals import SessionSignals
 
 if TYPE_CHECKING:
+    from cratepy.execution.service import ExecutionService
+    from cratepy.model.cluster.state import ClusterState
     from cratepy.server.session.cursors import Cursor
     from cratepy.server.session.session import Session
 
 
 _IDLE: Final = {"I": "idle", "T": "idle in transaction", "E": "idle in transaction (aborted)"}
+#: The name and the id of a user.
+Identity = tuple[str, int]
 
 
 class SessionRegistry:
@@ -29,9 +33,11 @@ class SessionRegistry:
     def __init__(self) -> None:
         self._next_id = itertools.count(1)
         self._sessions: dict[int, Session] = {}
-        self._by_user: Counter[str] = Counter()
+        #: The user who opened each session.
+        self._logins: dict[int, Identity] = {}
+        self._by_user: Counter[Identity] = Counter()
         #: The connections of each user. A session of PostgreSQL's protocol is one, and HTTP reports its own.
-        self._connections: Counter[str] = Counter()
+        self._connections: Counter[Identity] = Counter()
         self.signals = SessionSignals(self)
 
     def add(self, session: Session) -> int:
@@ -39,35 +45,51 @@ class SessionRegistry:
 
         Raises TooManyRequests if the user already has the maximum number of sessions, or TooManyConnections.
         """
-        user = session.login_user
-        if self._by_user[user] >= limits.CONNECTIONS_PER_USER_MAX:
+        user, roles = session.login_user, session.services.cluster.state.roles
+        identity = user, find_role_id(roles, user)
+        if self._by_user[identity] >= limits.CONNECTIONS_PER_USER_MAX:
             raise TooManyRequests(
                 f'user "{user}" already has the maximum of {limits.CONNECTIONS_PER_USER_MAX} connections'
             )
         if session.protocol == "psql":
-            self.add_connection(session.services.cluster.state.roles, user)
-        self._by_user[user] += 1
+            self.add_connection(roles, user)
+        self._by_user[identity] += 1
         number = next(self._next_id)
-        self._sessions[number] = session
+        self._sessions[number], self._logins[number] = session, identity
         return number
 
     def remove(self, number: int) -> None:
         session = self._sessions.pop(number, None)
         if session is not None:
-            self._by_user[session.login_user] -= 1
+            identity = self._logins.pop(number)
+            _count_down(self._by_user, identity)
             if session.protocol == "psql":
-                self.remove_connection(session.login_user)
+                self.remove_connection(identity)
 
     def add_connection(self, roles: Mapping[str, Role], user: str) -> None:
         """Count a connection of the user. Raises TooManyConnections if that would exceed their CONNECTION LIMIT."""
+        identity = user, find_role_id(roles, user)
         allowed = roles[user].limits.connections_max if user in roles else None
-        if allowed is not None and self._connections[user] >= allowed:
+        if allowed is not None and self._connections[identity] >= allowed:
             raise TooManyConnections(f'too many connections for role "{user}": its CONNECTION LIMIT is {allowed}')
-        self._connections[user] += 1
+        self._connections[identity] += 1
 
-    def remove_connection(self, user: str) -> None:
+    def remove_connection(self, identity: Identity) -> None:
         """Stop counting a connection that :meth:`add_connection` has counted."""
-        self._connections[user] -= 1
+        _count_down(self._connections, identity)
+
+    def detach_dropped_users(self, execution: ExecutionService, old: ClusterState, new: ClusterState) -> None:
+        """Stop the statements of the users that a new state no longer has, and take their names off their sessions.
+
+        This runs before the state becomes visible, so nothing of theirs ever meets a later user of the same name.
+        """
+        for role in old.roles.values() if new.roles is not old.roles else ():
+            if role.name not in new.roles or new.roles[role.name].id != role.id:
+                spared = {one.running_job_id for one in self if one.may_drop_user and one.running_job_id is not None}
+                reason = JobKilled(f"Job killed. User '{role.name}' was dropped")
+                execution.cancel_for_user(role.name, reason, spared=spared)
+                for session in self:
+                    session.detach_from(role)
 
     def get(self, number: int) -> Session | None:
         """Return the open session with this id, or None if there is none."""
@@ -97,6 +119,12 @@ class SessionRegistry:
             )
             for session in self
         ]
+
+
+def _count_down(counts: Counter[Identity], identity: Identity) -> None:
+    counts[identity] -= 1
+    if not counts[identity]:
+        del counts[identity]
 
 
 def _cursor_entry(name: str, cursor: Cursor) -> CursorEntry:

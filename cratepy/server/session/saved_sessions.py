@@ -16,7 +16,7 @@ import trio
 
 from cratepy import limits
 from cratepy.decoders import make_json_decoder
-from cratepy.errors import CrateError, SessionLost
+from cratepy.errors import CrateError, RoleUnknown, SessionLost
 from cratepy.model.catalog.dump_hints import format_dumped_type
 from cratepy.model.catalog.names import quoted_name
 from cratepy.model.plan.plans import PreparePlan
@@ -31,7 +31,7 @@ _UNSAVED: Final = "unsaved"
 
 
 class _SavedSession(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, forbid_unknown_fields=True):
-    """The saved state. Nodes of other versions read it, so its fields can never change."""
+    """The saved state. Nodes of other versions read it, so it may have only fields that they know."""
 
     settings: SavedSettings
     #: The user of SET SESSION AUTHORIZATION.
@@ -40,6 +40,8 @@ class _SavedSession(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
     savepoints: tuple[str | None, ...] | None = None
     #: The PREPARE statements.
     prepared: tuple[str, ...] = ()
+    #: The id of ``user``. Roles get ids only when all nodes know this field.
+    user_id: int = 0
 
 
 def save_session(session: Session) -> str:
@@ -48,6 +50,7 @@ def save_session(session: Session) -> str:
     saved = _SavedSession(
         settings=session.settings.save(),
         user=None if session.user == session.login_user else session.user,
+        user_id=0 if session.user == session.login_user else session.user_id,
         savepoints=None if session.transaction_status == "I" else tuple(name for name, _ in savepoints),
     )
     text = _encode(saved)
@@ -73,6 +76,8 @@ async def restore_session(session: Session, text: str) -> None:
         session.settings.restore(saved.settings)
         if saved.user is not None:
             session.set_authorization(saved.user)
+            if session.user_id != saved.user_id:
+                raise RoleUnknown(f"User '{saved.user}' was dropped")
     except (msgspec.DecodeError, CrateError) as error:
         raise _lost(str(error)) from error
     if saved.savepoints is not None:

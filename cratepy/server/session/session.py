@@ -47,9 +47,9 @@ from cratepy.model.catalog.cut_keys import WarningText
 from cratepy.model.catalog.dump_escapes import unescape_dumped
 from cratepy.model.catalog.named_tokens import NamedToken
 from cratepy.model.catalog.names import SUPERUSER, RelationName
-from cratepy.model.catalog.roles import NO_LIMITS, UserLimits
+from cratepy.model.catalog.roles import NO_LIMITS, Role, UserLimits, find_role_id
 from cratepy.model.catalog.schema import SettingValue
-from cratepy.model.catalog.temporary_schemas import temporary_schema
+from cratepy.model.catalog.temporary_schemas import belongs_to, temporary_schema
 from cratepy.model.masking import split_secrets
 from cratepy.model.plan.expressions import Expression
 from cratepy.model.plan.external import FileCall, FilesWanted, FileTable
@@ -154,6 +154,7 @@ _WRITE_PLANS: Final = (
     ImportSchemaPlan,
 )
 #: The plans whose SQL text may contain passwords or keys.
+_PLANS_THAT_DROP_USERS: Final = frozenset({CommandPlan, RestoreSnapshotPlan})
 _PLANS_WITH_SECRETS: Final = (ExplainPlan, RolePlan, CopyFromPlan, CopyToPlan, PutRepositoryPlan, SubscribePlan)
 #: The protocols whose sessions run SQL that clients wrote.
 _CLIENT_PROTOCOLS: Final = ("psql", "http")
@@ -302,6 +303,10 @@ class Session:
         self.services = services
         #: The user who logged in, and the user that statements run as. They differ after SET SESSION AUTHORIZATION.
         self.login_user = self.user = user
+        #: The id of the role that statements run as.
+        self.user_id = find_role_id(services.cluster.state.roles, user)
+        #: True if the latest statement is one that can drop its own user.
+        self.may_drop_user = False
         #: The named token by which the user logged in, if any.
         self.token: NamedToken | None = None
         self.protocol = protocol
@@ -369,8 +374,18 @@ class Session:
         role = self.services.cluster.state.roles.get(user)
         if user != SUPERUSER and (role is None or not role.is_user):
             raise RoleUnknown(f"User '{user}' does not exist")
-        self.user = user
+        self.user, self.user_id = user, find_role_id(self.services.cluster.state.roles, user)
         self._view_version = -1
+
+    def detach_from(self, role: Role) -> None:
+        """Go on without any privileges if the session's user is this role, which has been dropped."""
+        if self.login_user == role.name:
+            self.login_user = role.dropped_name
+        if self.user == role.name:
+            self.user = role.dropped_name
+            self._view_version = -1
+        if self.temporary_relations is not None and belongs_to(self.settings.temporary_schema or "", role.name):
+            self.terminate()  # Its temporary tables would be open to the next user of the name.
 
     def _get_limits(self) -> UserLimits:
         """Return the user's current limits, so that a change applies to open sessions too."""
@@ -558,6 +573,7 @@ class Session:
             session_id=self.id,
             handler_id=services.cluster.node_id,
             user=self.user,
+            user_id=self.user_id,
             text=shown,
             secrets=secrets,
             now_ms=services.clock.wall_ms(),
@@ -778,6 +794,7 @@ class Session:
         )
         text, secrets = split_secrets(compiled.text, parameters) if has_secrets else (compiled.text, ())
         self.last_statement = text[: limits.LAST_STATEMENT_CHARS_MAX]
+        self.may_drop_user = type(compiled.plan) in _PLANS_THAT_DROP_USERS
         self.target_uuid = getattr(compiled.plan, "table_uuid", "")
         if compiled.cuts_intervals:
             typed = zip(parameters, compiled.parameter_types, strict=False)
@@ -787,6 +804,8 @@ class Session:
             session_id=self.id,
             handler_id=services.cluster.node_id,
             user=self.user,
+            user_id=self.user_id,
+            is_token_login=self.token is not None,
             text=text,
             secrets=secrets,
             now_ms=services.clock.wall_ms(),

@@ -15,7 +15,7 @@ from cratepy.model.catalog.retention import retention_policy
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 from cratepy.model.cluster.rollup_sources import find_direct_rollups
 from cratepy.model.cluster.state import ClusterState
-from cratepy.model.cluster.view_dependencies import may_hold_back
+from cratepy.model.cluster.view_dependencies import is_awaited
 from cratepy.sql.analyze.query.rollups import describe_rollup
 from cratepy.sql.compiler import compile_partition_columns
 from cratepy.sql.plan.rollups.definition import Rollup
@@ -101,7 +101,7 @@ def _describe_readers(state: ClusterState, source: TableDefinition) -> list[Roll
     """Return the valid rollups directly above a relation that may hold back its retention."""
     readers = []
     for view in find_direct_rollups(state, source.name):
-        if may_hold_back(state, view, source.name):
+        if is_awaited(state, view, source.name):
             with suppress(CrateError):  # Its refresh reports the error.
                 readers.append(describe_rollup(view, state, fold))
     return readers

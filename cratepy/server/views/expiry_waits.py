@@ -1,6 +1,6 @@
 """Decides how long retention waits for each rollup that is to take over expiring rows, and goes on without some.
 
-A rollup that may hold back retention (:func:`~cratepy.model.cluster.view_dependencies.may_hold_back`) has the time
+A rollup that may hold back retention (:func:`~cratepy.model.cluster.view_dependencies.is_awaited`) has the time
 limit of any scheduled refresh, and its failure stops the removal. The rollups of mere readers share a shorter time. One
 that fails is left out, and loses the rows as it would by a DELETE.
 """
@@ -17,7 +17,7 @@ from cratepy import limits
 from cratepy.errors import CrateError, NodeUnavailable, ShardUnavailable
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.state import ClusterState
-from cratepy.model.cluster.view_dependencies import find_protected_views, find_rollups_above
+from cratepy.model.cluster.view_dependencies import find_awaited_rollups, find_rollups_above
 from cratepy.server.views.supervision import Supervisor, find_time_limit_s
 
 logger = logging.getLogger(__name__)
@@ -28,7 +28,7 @@ class ExpiryWaits:
 
     def __init__(self, supervisor: Supervisor, state: ClusterState, source: TableDefinition, *, now_ms: int) -> None:
         self._supervisor, self._source, self._limit_s = supervisor, source, find_time_limit_s(state)
-        protected = {view.oid for view in find_protected_views(state, (source.name,))}
+        protected = {view.oid for view in find_awaited_rollups(state, source.name)}
         self._readers = {view.oid for view in find_rollups_above(state, source.name)} - protected
         self._readers_s = limits.VIEW_READERS_WAIT_S
         progress = state.retention.get(str(source.oid))

@@ -23,6 +23,7 @@ from cratepy.execution.engine.constants import fold
 from cratepy.execution.results import Result
 from cratepy.model.catalog.materialized_views import RefreshClaim
 from cratepy.model.catalog.refresh_schedule import ROLLUP_REFRESH_MS
+from cratepy.model.catalog.roles import require_owner
 from cratepy.model.catalog.rollup_history import add_columns
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 from cratepy.model.catalog.table_blocks import check_blocks
@@ -101,6 +102,8 @@ class ViewRefresher:
         async with self._new_claim(staging_uuid=self._clock.new_id()) as claim:
             try:
                 check_blocks(view, "INSERT")
+                if has_data and view.materialized is not None:  # A query that names no table would run for anyone.
+                    require_owner(self._cluster.state.roles, view.materialized.owner, view.name)
                 async with aclosing(MaintenanceSession(self._services, view, view.uuid)) as session:
                     level = lowest_protocol_level(self._cluster)
                     types = await find_column_types(session, view, level) if has_data else ()

@@ -91,8 +91,13 @@ def gather_contents(
             for oid, name in first_columns.get(uuid, {}).items()
             if oid not in oids
         ]
+    owners = {table.materialized.owner for table in kept.values() if table.materialized is not None}
+    owners.update(view.owner for view in history.first.views.values() if snapshot.has_global_state)
+    roles = {**state.roles, **history.first.roles}
     contents = SnapshotContents(
-        tables=tuple(kept.values()), shards=tuple(manifest for manifest in manifests if manifest.table_uuid in kept)
+        tables=tuple(kept.values()),
+        shards=tuple(manifest for manifest in manifests if manifest.table_uuid in kept),
+        owner_ids={name: roles[name].id for name in sorted(owners) if name in roles},
     )
     if not snapshot.has_global_state:
         return contents, failures

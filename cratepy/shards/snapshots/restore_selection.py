@@ -10,11 +10,12 @@ from collections.abc import Callable, Iterable, Mapping
 
 import msgspec
 
+from cratepy.cluster.metadata.role_identities import list_restorable_tokens
 from cratepy.errors import PartitionUnknown, ResourceUnknown, RestoreFailed, SQLParseError
 from cratepy.functions.scalar.text.patterns import regexp_replace
 from cratepy.model.catalog.expiry import TableExpiry
 from cratepy.model.catalog.names import RelationName, check_relation_name
-from cratepy.model.catalog.roles import Access
+from cratepy.model.catalog.roles import Access, Role
 from cratepy.model.catalog.schema import Partition, RestoreSource, TableDefinition
 from cratepy.model.cluster.commands import BeginRestore, RestoredTable
 from cratepy.model.cluster.partitions import PartitionValues, partition_columns, unknown_partition_error
@@ -24,6 +25,7 @@ from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.authorization import authorize_command, authorize_restored_table
 from cratepy.model.plan.plans import ChosenTable, Renaming, RestoreSnapshotPlan
 from cratepy.records import dataclass
+from cratepy.shards.snapshots.restored_owners import identify_owner, limit_owner, limit_view
 from cratepy.storage.repository.layout import SnapshotContents
 from cratepy.types.casts import convert
 
@@ -51,12 +53,23 @@ def build_restore_command(
     snapshot_key: str,
     started_ms: int,
     new_id: Callable[[], str],
+    is_of_this_cluster: bool = False,
 ) -> BeginRestore:
     """Build the command that restores the selected tables and metadata, and check that ``user`` may restore them.
 
     Raises ResourceUnknown, PartitionUnknown, RestoreFailed, SQLParseError or MissingPrivilege.
     """
     access = Access(state.roles, user)
+    saved_views = contents.views if "VIEWS" in plan.sections else ()
+    saved_roles = contents.roles if "USERMANAGEMENT" in plan.sections else ()
+
+    def find_owner(saved: str) -> str:
+        if not is_of_this_cluster:
+            return saved
+        # The master gives a view back to an owner who is restored with it, but the master of an older version does not.
+        is_restored_too = saved not in state.roles and any(role.name == saved for role in saved_roles)
+        return saved if is_restored_too else identify_owner(saved, contents, state.roles)
+
     has_tables = plan.tables is not None or "TABLES" in plan.sections
     chosen = _select_tables(plan, contents) if has_tables else []
     restore_id = new_id()
@@ -76,7 +89,8 @@ def build_restore_command(
         if name != one.table.name:
             made = replace(made, expiry=replace(made.expiry or TableExpiry(), copy_of=one.table.name))
         if made.materialized is not None:
-            made = replace(made, materialized=made.materialized.prepare_for_restore(new_names, user))
+            owner = limit_owner(find_owner(made.materialized.owner), name, access, state.roles)
+            made = replace(made, materialized=made.materialized.prepare_for_restore(new_names, owner))
         tables.append(
             RestoredTable(
                 definition=made,
@@ -113,14 +127,21 @@ def build_restore_command(
     command = BeginRestore(
         restore=restore,
         tables=tuple(tables),
-        views=contents.views if "VIEWS" in plan.sections else (),
-        roles=contents.roles if "USERMANAGEMENT" in plan.sections else (),
+        views=tuple(limit_view(replace(one, owner=find_owner(one.owner)), access, state) for one in saved_views),
+        roles=tuple(_without_dropped_tokens(state, one, is_of_this_cluster=is_of_this_cluster) for one in saved_roles),
         analyzers=contents.analyzers if "ANALYZERS" in plan.sections else (),
         objects=contents.objects if "UDFS" in plan.sections else (),
         settings=contents.settings if plan.has_settings else {},
+        is_of_this_cluster=is_of_this_cluster,
     )
     authorize_command(command, state, access)
     return command
+
+
+def _without_dropped_tokens(state: ClusterState, saved: Role, *, is_of_this_cluster: bool) -> Role:
+    """Return a snapshot's role without the tokens that were dropped, which an older master would revive."""
+    tokens = list_restorable_tokens(state, saved, is_of_this_cluster=is_of_this_cluster)
+    return replace(saved, tokens={token.name: token for token in tokens})
 
 
 def _select_tables(plan: RestoreSnapshotPlan, contents: SnapshotContents) -> list[_Selection]:

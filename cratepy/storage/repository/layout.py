@@ -114,6 +114,8 @@ class SnapshotContents(msgspec.Struct, frozen=True, kw_only=True):
     analyzers: tuple[AnalyzerDefinition, ...] = ()
     settings: dict[str, SettingValue] = {}
     objects: tuple[CatalogObject, ...] = ()
+    #: The ids of the roles that own the views and materialized views. It is None in a snapshot of an earlier version.
+    owner_ids: dict[str, int] | None = None
 
     @property
     def has_new_segments(self) -> bool:

@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+import hashlib
+import hmac
+from base64 import b64decode, b64encode
+
 import pytest
 import trio
 
 from cratepy.errors import Unauthorized
 from cratepy.model.catalog.named_tokens import NamedToken
+from cratepy.model.catalog.passwords import make_verifier
 from cratepy.model.catalog.roles import Role, UserLimits
 from cratepy.model.token_secrets import digest_secret, make_secret
 from cratepy.server.auth.authentication import Authenticator
@@ -43,6 +48,27 @@ def test_a_login_lasts_until_the_token_or_its_user_expires(token_s: int, user_s:
 def test_a_token_is_refused_where_a_password_is(rule: Rule) -> None:
     with pytest.raises(Unauthorized):
         _log_in(rule)
+
+
+def test_a_password_exchange_fails_if_the_name_goes_to_another_user_meanwhile() -> None:
+    roles = {"ann": Role(name="ann", is_user=True, password=str(make_verifier("old")))}
+    authenticator = Authenticator(roles=lambda: roles, clock=FakeClock())
+
+    def log_in(password: str, *, is_replaced: bool) -> Login:
+        exchange = authenticator.start_scram(CLIENT, None)
+        challenge = exchange.first("n,,n=,r=nonce")
+        fields = dict(part.split("=", 1) for part in challenge.split(","))
+        salted = hashlib.pbkdf2_hmac("sha256", password.encode(), b64decode(fields["s"]), int(fields["i"]))
+        key, final = hmac.digest(salted, b"Client Key", "sha256"), f"c=biws,r={fields['r']}"
+        signature = hmac.digest(hashlib.sha256(key).digest(), f"n=,r=nonce,{challenge},{final}".encode(), "sha256")
+        proof = b64encode(bytes(a ^ b for a, b in zip(key, signature, strict=True))).decode()
+        if is_replaced:
+            roles["ann"] = Role(name="ann", is_user=True, password=str(make_verifier("new")), id=9)
+        return trio.run(authenticator.finish_scram, CLIENT, exchange, f"{final},p={proof}")[0]
+
+    assert log_in("old", is_replaced=False).user == "ann"
+    with pytest.raises(Unauthorized):
+        log_in("old", is_replaced=True)
 
 
 def test_nologin_overrides_trust_but_valid_until_does_not() -> None:

@@ -1,6 +1,7 @@
 """Analyzes OWNER TO for views and materialized views, which run their queries with the privileges of their owners.
 
-Only the superuser may change an owner. Anyone else could lend a query the privileges of another user by giving it away.
+Giving a view away lends its query the privileges of another user, so it is for the superuser. An administrator, who
+could become any user but the superuser, may do it while restoring a dump and for a view whose owner is missing.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ from msgspec.structs import replace
 from cratepy.errors import MissingPrivilege, RoleUnknown
 from cratepy.model.catalog.dump_hints import NO_OWNERS
 from cratepy.model.catalog.names import SUPERUSER, RelationName
+from cratepy.model.catalog.roles import has_owner
 from cratepy.model.catalog.schema import TableDefinition, ViewDefinition
 from cratepy.model.cluster.commands import ChangeTable, CreateView
 from cratepy.model.plan.plans import CommandPlan, NoOperationPlan, Plan
@@ -57,7 +59,8 @@ def _choose_owner(
     role = context.catalog.state.roles.get(owner)
     if owner == current:
         return owner
-    if not access.is_superuser:
+    is_repair = is_restoring or not has_owner(context.catalog.state.roles, current)
+    if not (access.is_superuser or (is_repair and owner != SUPERUSER and access.may("AL"))):
         refusal = f"Only '{SUPERUSER}' may change the owner of a {'materialized ' * is_materialized}view"
         if is_materialized and not is_restoring:
             raise MissingPrivilege(refusal)

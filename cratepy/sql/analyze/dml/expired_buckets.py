@@ -51,12 +51,13 @@ from cratepy.types.data_types import BOOLEAN, DOUBLE
 _Row = dict[str, Expression]
 
 
-def find_owned_rollup(context: Context, name: tuple[str, ...]) -> TableDefinition | None:
-    """Return the rollup of this name if the user is its owner or the superuser, and otherwise None."""
+def find_owned_rollup(context: Context, name: tuple[str, ...], *, is_restored: bool = False) -> TableDefinition | None:
+    """Return the rollup of this name if the user is its owner, the superuser or an administrator who restores it."""
     found, access = context.catalog.find(name), context.catalog.access
     if not isinstance(found, TableDefinition) or found.materialized is None or found.rollup is None:
         return None
-    return found if access.is_superuser or access.user == found.materialized.owner else None
+    is_admitted = access.may("AL") if is_restored else access.is_superuser
+    return found if is_admitted or access.user == found.materialized.owner else None
 
 
 def analyze_history_change(
@@ -252,7 +253,7 @@ def _build_insert(
 
 def analyze_history_restore(context: Context, name: tuple[str, ...]) -> AnalyzedHistoryChange | None:
     """Analyze the REFRESH of a dump as the restore of the view's expired rows, or return None if it has none."""
-    view = find_owned_rollup(context, name)
+    view = find_owned_rollup(context, name, is_restored=True)
     history_name = None if view is None else name_history_table(view.name)
     table = None if history_name is None else context.catalog.find((history_name.schema, history_name.name))
     if (

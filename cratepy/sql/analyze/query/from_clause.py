@@ -10,7 +10,6 @@ from collections.abc import Callable, Sequence
 
 from cratepy.errors import (
     ColumnUnknown,
-    RoleUnknown,
     SQLParseError,
     UnsupportedFeature,
     ViewCycle,
@@ -19,6 +18,7 @@ from cratepy.errors import (
 from cratepy.functions import registry
 from cratepy.model.catalog.catalog_objects import ForeignTable
 from cratepy.model.catalog.names import BLOB_SCHEMA, SUPERUSER, RelationName, quoted_name
+from cratepy.model.catalog.roles import Access, require_owner
 from cratepy.model.catalog.schema import TableDefinition, ViewDefinition
 from cratepy.model.catalog.stored_compatibility import is_postgres_sql
 from cratepy.model.catalog.stored_sql import FILE_FUNCTIONS
@@ -290,9 +290,9 @@ def _expand_view(context: Context, view: ViewDefinition) -> tuple[Relation, tupl
     outside = context.catalog
     # A dump has no privileges, so the owner may still lack them when the views on top of this one are restored.
     is_only_restored = context.dump_mode == RESTORE and context.is_ddl and not context.stores_rows
-    owner = SUPERUSER if is_only_restored and context.session.user == SUPERUSER else view.owner
-    if owner != SUPERUSER and owner not in outside.state.roles:
-        raise RoleUnknown(f"The owner '{view.owner}' of view '{view.name}' does not exist any more")
+    is_checked_as_restorer = is_only_restored and Access(outside.state.roles, context.session.user).may("AL")
+    owner = context.session.user if is_checked_as_restorer else view.owner
+    require_owner(outside.state.roles, owner, view.name)
     # The relations inside a view are read with the privileges of its owner.
     is_postgres = is_postgres_sql(view.sql)
     search_path = view.search_path or outside.search_path

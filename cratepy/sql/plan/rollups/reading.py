@@ -25,7 +25,7 @@ from cratepy.functions.span_conditions import build_span_condition
 from cratepy.model.catalog.expiry import Boundary
 from cratepy.model.catalog.materialized_views import RECOMPUTED
 from cratepy.model.catalog.names import RelationName
-from cratepy.model.catalog.roles import Access
+from cratepy.model.catalog.roles import Access, require_owner
 from cratepy.model.catalog.rollup_history import name_history_table
 from cratepy.model.catalog.rollups import table_of_shard
 from cratepy.model.catalog.schema import TableDefinition
@@ -282,6 +282,7 @@ class _Rewriter:
         """
         assert table.materialized is not None
         rollup = self._catalog.describe(table)
+        require_owner(self._state.roles, table.materialized.owner, table.name)
         for source in table.materialized.sources[: None if reads_joined else 1]:
             Access(self._state.roles, table.materialized.owner).require("DQL", source.name.schema, source.name.name)
         if reads_first:
