@@ -1389,6 +1389,15 @@ TRACEPARENT_CHARS_MAX: Final = 64
 TRACES_TIMEOUT_S: Final = 2
 #: How often the event loop's delay is measured.
 LOOP_PROBE_INTERVAL_S: Final = 0.5
+#: The wait before a background task is tried again after an error, and how often further errors double it.
+TASK_RETRY_FIRST_S: Final = 0.1
+TASK_RETRY_DOUBLINGS_MAX: Final = 7
+#: A background task logs the same error again only after this time.
+TASK_ERROR_LOG_INTERVAL_S: Final = 3_600.0
+#: How long a task counts as failing after an error if it does not try the same work again.
+TASK_FAILURE_SHOWN_MS: Final = 3_600_000
+#: The number of failing subjects that a node remembers for each task, and of logged errors for all tasks.
+TASK_FAILURES_KEPT_MAX: Final = 1_000
 #: sys.load_history keeps one hour of samples on each node.
 LOAD_SAMPLE_INTERVAL_MS: Final = 10_000
 LOAD_SAMPLES_MAX: Final = 360

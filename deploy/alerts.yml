@@ -175,6 +175,14 @@ groups:
           severity: warning
         annotations:
           summary: "The rewrite or resize of {{ $labels.oid }} has failed. See sys.resizes."
+      - alert: CratepyBackgroundTaskFailing
+        # Views have their own alert.
+        expr: cratepy_task_failing{task!="view_refresh"} > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Background task {{ $labels.task }} keeps failing on {{ $labels.instance }}. See sys.background_tasks."
       - alert: CratepyViewRefreshFailed
         expr: max by (job, oid) (cratepy_view_refresh_failed) == 1
         for: 10m

@@ -17,6 +17,7 @@ from typing import Final
 
 import trio
 
+from cratepy.background import Pause, Task, TaskSupervisor
 from cratepy.storage.io.filesystem import FileSystem, RealFileSystem
 
 #: The interval between probes, and the time that one probe may take.
@@ -65,13 +66,11 @@ class HealthMonitor:
         self._timeout_s = timeout_s
         self.problem: str | None = None
 
-    async def run(self) -> None:
+    async def run(self, tasks: TaskSupervisor) -> None:
         """Probe the disk at intervals until cancelled."""
-        while True:
-            await self._probe_once()
-            await trio.sleep(self._interval_s)
+        await tasks.repeat(Task.DISK_PROBE, self._probe_once)
 
-    async def _probe_once(self) -> None:
+    async def _probe_once(self) -> Pause:
         """Run one test write and record whether it failed or was too slow. Resource exhaustion is not a failure."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._report_timeout)
@@ -83,6 +82,7 @@ class HealthMonitor:
                     problem = f"a write to {self._directory} failed: {error.strerror or error}"
             self._set_problem(problem)
             nursery.cancel_scope.cancel()
+        return Pause(self._interval_s)
 
     async def _report_timeout(self) -> None:
         """Mark the disk as unhealthy after the probe's timeout, unless cancelled first."""

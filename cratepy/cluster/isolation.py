@@ -12,9 +12,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection
 
-import trio
-
 from cratepy import limits
+from cratepy.background import Task, TaskSupervisor
 from cratepy.cluster.transport.transport import Transport
 
 
@@ -49,18 +48,18 @@ class IsolationMonitor:
         transport = self._transport
         return not self._is_quorum({transport.node_id, *filter(transport.is_reachable, transport.peers)})
 
-    async def run(self) -> None:
-        """Until cancelled, ping the peers whenever there is no lease, and call ``on_cut_off`` while the node is cut
-        off.
-        """
-        while True:
-            await trio.sleep(limits.ISOLATION_WATCH_S)
-            is_in_doubt = self._needs_peers()
-            is_masterless = is_in_doubt and not self._has_master()
-            self._without_lease_s = self._without_lease_s + limits.ISOLATION_WATCH_S if is_in_doubt else 0.0
-            for node_id in self._transport.connected_peers if is_in_doubt else ():
-                silent_s = self._transport.ping(node_id) * limits.ISOLATION_WATCH_S
-                if is_masterless and silent_s >= limits.SILENT_PEER_S:
-                    self._transport.disconnect(node_id, f"it answered no ping for {silent_s:g} s")
-            if self.is_cut_off:
-                self._on_cut_off()
+    async def run(self, tasks: TaskSupervisor) -> None:
+        """Watch whether this node is cut off, until cancelled."""
+        await tasks.run_every(Task.ISOLATION_WATCH, limits.ISOLATION_WATCH_S, self._check)
+
+    def _check(self) -> None:
+        """Ping the peers if there is no lease, and call ``on_cut_off`` if the node is cut off."""
+        is_in_doubt = self._needs_peers()
+        is_masterless = is_in_doubt and not self._has_master()
+        self._without_lease_s = self._without_lease_s + limits.ISOLATION_WATCH_S if is_in_doubt else 0.0
+        for node_id in self._transport.connected_peers if is_in_doubt else ():
+            silent_s = self._transport.ping(node_id) * limits.ISOLATION_WATCH_S
+            if is_masterless and silent_s >= limits.SILENT_PEER_S:
+                self._transport.disconnect(node_id, f"it answered no ping for {silent_s:g} s")
+        if self.is_cut_off:
+            self._on_cut_off()

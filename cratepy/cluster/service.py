@@ -11,12 +11,15 @@ from __future__ import annotations
 
 import dataclasses
 import logging
+import math
 from collections.abc import Callable, Iterable
+from functools import partial
 
 import msgspec
 import trio
 
 from cratepy import limits
+from cratepy.background import Pause, TaskSupervisor
 from cratepy.clock import Clock
 from cratepy.cluster.allocation.gateway import Gateway
 from cratepy.cluster.coordination.coordinator import Coordinator, Mode
@@ -54,6 +57,17 @@ class _Waiter:
         self.predicate = predicate
         self.is_met = trio.Event()
         self.state: ClusterState | None = None
+        self.error: Exception | None = None
+
+    def check(self, state: ClusterState) -> None:
+        """End the wait if the state satisfies the predicate, or if the predicate raises an error."""
+        try:
+            if not self.predicate(state):
+                return
+            self.state = state
+        except Exception as error:  # It belongs to the waiting task, and would otherwise stop the coordinator.
+            self.error = error
+        self.is_met.set()
 
 
 def lowest_protocol_level(cluster: ClusterService) -> int:
@@ -61,6 +75,17 @@ def lowest_protocol_level(cluster: ClusterService) -> int:
     transport = cluster.transport
     older = (node for node in cluster.state.nodes if transport.message_version(node) < PROTOCOL_LEVEL)
     return min((transport.message_version(n) for n in older if transport.is_connected(n)), default=PROTOCOL_LEVEL)
+
+
+def until_state(
+    cluster: ClusterService,
+    predicate: Callable[[ClusterState], bool],
+    seconds: float = math.inf,
+    *,
+    error: Exception | None = None,
+) -> Pause:
+    """Return a pause of a background task that ends when the cluster state satisfies the predicate, or in time."""
+    return Pause(seconds, partial(cluster.wait_for, predicate, timeout_s=math.inf), error)
 
 
 class ClusterService:
@@ -116,6 +141,8 @@ class ClusterService:
         self._appliers: list[Applier] = []
         self._new_tables_listeners: list[NewTablesListener] = []
         self._waiters: list[_Waiter] = []
+        #: Runs the background tasks of all services of this node.
+        self.tasks = TaskSupervisor(clock, is_master=lambda: self.is_master, wait_until=self._wait_until)
         self._driver: Driver | None = None
         self._core: Coordinator | None = None
         self._discovery: Discovery | None = None
@@ -214,9 +241,14 @@ class ClusterService:
         finally:
             if waiter in self._waiters:
                 self._waiters.remove(waiter)
+        if waiter.error is not None:
+            raise waiter.error
         if waiter.state is None:
             raise RequestTimeout(f"the cluster state did not become as expected within {timeout_s:g} s")
         return waiter.state
+
+    async def _wait_until(self, condition: Callable[[], bool]) -> None:
+        await self.wait_for(lambda _state: condition(), timeout_s=math.inf)
 
     # --- running -----------------------------------------------------------------------------------------------------
 
@@ -264,8 +296,8 @@ class ClusterService:
                     post=driver.post,
                 )
                 nursery.start_soon(bootstrapping.run, self._log.state)
-                nursery.start_soon(self._health.run)
-                nursery.start_soon(self._isolation.run)
+                nursery.start_soon(self._health.run, self.tasks)
+                nursery.start_soon(self._isolation.run, self.tasks)
                 logger.info("node %s (%s) listens on %s:%d", me.name, me.id, me.host, me.transport_port)
                 task_status.started()
                 await is_stopping.wait()
@@ -400,10 +432,9 @@ class ClusterService:
     def _set_visible_state(self, state: ClusterState) -> None:
         """Make the state the visible one, and wake the waiters whose predicate it satisfies."""
         self._state = state
-        for waiter in [waiter for waiter in self._waiters if waiter.predicate(state)]:
-            self._waiters.remove(waiter)
-            waiter.state = state
-            waiter.is_met.set()
+        for waiter in self._waiters:
+            waiter.check(state)
+        self._waiters = [waiter for waiter in self._waiters if not waiter.is_met.is_set()]
 
     # --- commands ----------------------------------------------------------------------------------------------------
 

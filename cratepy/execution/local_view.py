@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import field
 from typing import TYPE_CHECKING
 
+from cratepy.background import Task, TaskStatus
 from cratepy.execution.ingest_counts import IngestCount
 from cratepy.execution.job_metrics import PathOutcomes
 from cratepy.model.cluster.state import ClusterState, NodeInfo
@@ -147,6 +148,7 @@ class LocalView:
     shards: Callable[[], Sequence[Shard]]
     sessions: Callable[[], Sequence[SessionEntry]]
     load_samples: Callable[[], Sequence[Mapping[str, float]]]
+    task_statuses: Callable[[], Mapping[Task, TaskStatus]]
     missing_nodes: Callable[[], Sequence[MissingNode]]
     ingest_counts: Callable[[], Sequence[IngestCount]]
     conflicts: Callable[[], Sequence[ConflictEntry]]

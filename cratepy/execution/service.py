@@ -513,6 +513,7 @@ class ExecutionService:
             jobs=self._jobs.jobs,
             jobs_log=self._jobs.jobs_log,
             load_samples=self.load_history.list_samples,
+            task_statuses=self._cluster.tasks.list_statuses,
             missing_nodes=partial(self._missing_nodes.find_missing, self._cluster.state),
             operations=self._jobs.operations,
             operations_log=self._jobs.operations_log,

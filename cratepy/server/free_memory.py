@@ -10,6 +10,7 @@ from typing import Final
 import trio
 
 from cratepy import limits, machine
+from cratepy.background import Task, TaskSupervisor
 from cratepy.caches import sweep_plan_details
 from cratepy.execution.engine.engine import Engine
 from cratepy.types.memory_checks import release_free_memory
@@ -22,14 +23,15 @@ _IDLE_ROUNDS: Final = 3
 _PURGE_DELAY_S: Final = 0.15
 
 
-async def release_memory_periodically(engine: Engine) -> None:
+async def release_memory_periodically(tasks: TaskSupervisor, engine: Engine) -> None:
     """Release unused memory whenever the node's memory usage has changed, and once more when the node becomes idle.
 
     Runs until cancelled.
     """
     settled, is_due, worked_s = 0, False, 0.0
-    while True:
-        await trio.sleep(limits.TRIM_INTERVAL_S)
+
+    async def release() -> None:
+        nonlocal settled, is_due, worked_s
         memory, before_s, worked_s = machine.private_memory_bytes(), worked_s, machine.processor_seconds()[1]
         has_changed = abs(memory - settled) > limits.TRIM_CHANGE_BYTES
         if has_changed or (is_due and worked_s - before_s < limits.TRIM_INTERVAL_S * _IDLE_SHARE):
@@ -39,15 +41,15 @@ async def release_memory_periodically(engine: Engine) -> None:
                 await trio.to_thread.run_sync(_trim, engine)
                 await trio.sleep(_PURGE_DELAY_S)
 
+    await tasks.run_every(Task.MEMORY_RELEASE, limits.TRIM_INTERVAL_S, release)
 
-async def sweep_periodically() -> None:
+
+async def sweep_periodically(tasks: TaskSupervisor) -> None:
     """Drop unused plan details and return free memory at a fixed interval, since a busy node may never be idle.
 
     The engine keeps its free memory, which the next statement needs. Runs until cancelled.
     """
-    while True:
-        await trio.sleep(limits.SWEEP_INTERVAL_S)
-        await trio.to_thread.run_sync(_sweep)
+    await tasks.run_every(Task.MEMORY_SWEEP, limits.SWEEP_INTERVAL_S, lambda: trio.to_thread.run_sync(_sweep))
 
 
 def _sweep() -> None:

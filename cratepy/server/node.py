@@ -31,6 +31,7 @@ from functools import partial
 import trio
 
 from cratepy import CRATEDB_VERSION, __version__, limits, machine
+from cratepy.background import Task
 from cratepy.clock import Clock
 from cratepy.cluster.allocation.gateway import GatewayOptions
 from cratepy.cluster.coordination.settings import CoordinationSettings
@@ -154,6 +155,12 @@ def _find_expected_error(group: BaseExceptionGroup[BaseException]) -> BaseExcept
     while isinstance(found, BaseExceptionGroup):
         found = found.exceptions[0]
     return StartError(str(found.strerror)) if isinstance(found, OSError) else found
+
+
+def _exit_after_committer_error(error: BaseException) -> None:
+    """End the process at once, because no write can be acknowledged, and closing the shards would wait for ever."""
+    log.critical("stopping: the thread that syncs the translogs has failed", exc_info=error)
+    os._exit(1)
 
 
 def _own_hosts(config: NodeConfig) -> tuple[str, ...]:
@@ -324,6 +331,7 @@ class _Node:
             places=RepositoryLocations(config.path_repo, config.repositories_allowed_urls),
             outside=self._outside,
         )
+        self._statements.store.on_committer_error(_exit_after_committer_error)
         self._execution = self._statements.execution
         self._listeners: list[HttpServer | PostgresServer] = []
         self._supervised = None if assignment is None else SupervisedProcess(assignment, cluster, own)
@@ -386,6 +394,7 @@ class _Node:
         node is ready.
         """
         services, supervised = self._statements.for_sessions, self._supervised
+        tasks = self._cluster.tasks
         log.info("starting ...")
         if supervised is None:
             await self._serve_clients(nursery, self._metrics.render)
@@ -393,10 +402,10 @@ class _Node:
         nursery.start_soon(self._statements.row_counts.run)
         nursery.start_soon(self._statements.statistics.run)
         nursery.start_soon(self._metrics.watch_event_loop)
-        nursery.start_soon(self._execution.load_history.run)
-        nursery.start_soon(release_memory_periodically, self._statements.engine)
-        nursery.start_soon(sweep_periodically)
-        nursery.start_soon(self._preload_engine)
+        nursery.start_soon(self._execution.load_history.run, tasks)
+        nursery.start_soon(release_memory_periodically, tasks, self._statements.engine)
+        nursery.start_soon(sweep_periodically, tasks)
+        nursery.start_soon(tasks.complete, Task.ENGINE_PRELOAD, self._preload_engine)
         nursery.start_soon(RetentionSchedule(self._cluster, services, self._statements.views).run)
         nursery.start_soon(self._statements.backups.run)
         nursery.start_soon(RefreshSchedule(self._cluster, self._statements.views, services).run)
@@ -408,7 +417,7 @@ class _Node:
         await self._cluster.wait_for(lambda state: state.version > 0, timeout_s=float("inf"))
         gc.freeze()  # objects created at startup are permanent, so collections can skip them
         if self._certificates is not None:
-            nursery.start_soon(self._certificates.watch)
+            nursery.start_soon(self._certificates.watch, tasks)
         if self._first_user is not None:
             nursery.start_soon(create_first_user, self._first_user, self._cluster)
         if supervised is not None:

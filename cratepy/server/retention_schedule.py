@@ -14,12 +14,14 @@ import logging
 import math
 from collections.abc import Sequence
 from contextlib import aclosing
+from functools import partial
 from typing import Final
 
 import trio
 from msgspec.structs import replace
 
 from cratepy import limits
+from cratepy.background import Pause, Task, describe_error
 from cratepy.cluster.service import ClusterService, lowest_protocol_level
 from cratepy.errors import CrateError, UnsupportedFeature
 from cratepy.execution.engine.constants import fold
@@ -68,55 +70,46 @@ class RetentionSchedule:
         self._progress: dict[str, RetentionProgress] = {}
         self._unfinished = TableFindings(_has_unfinished_expiry)
         self._seals_checked_at = -math.inf
+        self._last_round_at = self._clock.monotonic()
 
     async def run(self) -> None:
         """Apply the retention policy of every table once per ``cluster.retention.interval``, until cancelled.
 
         Nothing is done unless this node is the master. While the interval is 0, only begun work is finished.
         """
-        last, interval_s = self._clock.monotonic(), 0.0
-        while True:
-            await trio.sleep(max(min(interval_s or math.inf, limits.RETENTION_WATCH_S), limits.RETENTION_WATCH_S_MIN))
-            given = self._cluster.state.setting("cluster.retention.interval")
-            interval_s = float(limits.RETENTION_INTERVAL_MS if given is None else given) / 1000
-            if not self._cluster.is_master:
-                continue
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._stop_if_deposed, nursery.cancel_scope)
-                is_round = 0 < interval_s <= self._clock.monotonic() - last
-                await self._finish_begun_work(is_paused=interval_s <= 0, is_round=is_round)
-                if is_round:
-                    await self._run_round()
-                    last = self._clock.monotonic()
-                nursery.cancel_scope.cancel()
+        await self._cluster.tasks.repeat(Task.RETENTION, self._do_due_work, delay_s=limits.RETENTION_WATCH_S)
 
-    async def _stop_if_deposed(self, scope: trio.CancelScope) -> None:
-        """Cancel the work once this node is no longer the master, because its successor takes the same steps."""
-        await self._cluster.wait_for(lambda _state: not self._cluster.is_master, timeout_s=math.inf)
-        scope.cancel()
+    async def _do_due_work(self) -> Pause:
+        given = self._cluster.state.setting("cluster.retention.interval")
+        interval_s = float(limits.RETENTION_INTERVAL_MS if given is None else given) / 1000
+        is_round = 0 < interval_s <= self._clock.monotonic() - self._last_round_at
+        await self._finish_begun_work(is_paused=interval_s <= 0, is_round=is_round)
+        if is_round:
+            await self._run_round()
+            self._last_round_at = self._clock.monotonic()
+        return Pause(max(min(interval_s or math.inf, limits.RETENTION_WATCH_S), limits.RETENTION_WATCH_S_MIN))
 
     async def _finish_begun_work(self, *, is_paused: bool, is_round: bool) -> None:
         """Settle the sealed tables, and repeat in subscribed tables what the retention of their publishers has done."""
         is_due = is_round or self._clock.monotonic() - self._seals_checked_at >= limits.RETENTION_SEAL_CHECK_S
         for uuid in list(self._unfinished.update(self._cluster.state.tables)):
-            if (entry := self._cluster.state.tables.get(uuid)) is None or (record := entry.definition.expiry) is None:
-                continue
-            table = entry.definition
-            try:
-                if (
-                    record.seal is not None
-                    and (is_due or not record.seal.is_lasting)
-                    and not _is_restoring(self._cluster.state, table)
-                ):
-                    await self._settle(table, is_paused=is_paused)
-                elif record.due is not None and record.seal is None and self._find_wait(table) is None:
-                    await self._repeat_removal(table, record.due, record.due_partitions)
-            except CrateError as error:
-                logger.warning("the expiry of rows of %s failed, will retry: %s", table.name, error.message)
-            except Exception:  # It would stop this master, and then each of its successors.
-                logger.exception("the expiry of rows of %s failed, will retry", table.name)
+            if (entry := self._cluster.state.tables.get(uuid)) is not None:
+                finish = partial(self._finish_expiry, entry.definition, is_paused=is_paused, is_due=is_due)
+                await self._cluster.tasks.try_once(Task.RETENTION, finish, _describe_expiry(entry.definition))
         if is_due:
             self._seals_checked_at = self._clock.monotonic()
+
+    async def _finish_expiry(self, table: TableDefinition, *, is_paused: bool, is_due: bool) -> None:
+        if (record := table.expiry) is None:
+            return
+        if (
+            record.seal is not None
+            and (is_due or not record.seal.is_lasting)
+            and not _is_restoring(self._cluster.state, table)
+        ):
+            await self._settle(table, is_paused=is_paused)
+        elif record.due is not None and record.seal is None and self._find_wait(table) is None:
+            await self._repeat_removal(table, record.due, record.due_partitions)
 
     async def _settle(self, table: TableDefinition, *, is_paused: bool) -> None:
         """Settle a sealed table. Rows that came back after they were counted are deleted if its policy covers them."""
@@ -158,14 +151,20 @@ class RetentionSchedule:
         tables = [table.definition for table in state.tables.values() if table.definition.is_relation]
         oids = {str(table.oid) for table in tables}
         self._progress = {oid: progress for oid, progress in state.retention.items() if oid in oids}
+        tasks = self._cluster.tasks
         for table in tables:
-            await self._apply_policy(table.uuid)
+            error = await tasks.try_once(Task.RETENTION, partial(self._apply_policy, table.uuid), _describe(table))
+            if error is not None:
+                self._set_delay(table, ("error", describe_error(error)[: limits.RECORDED_ERROR_CHARS_MAX]))
+        uuids = self._unfinished.update(self._cluster.state.tables)
+        unfinished = [table for table in tables if table.uuid in uuids]
+        tasks.forget_other_subjects(Task.RETENTION, {*map(_describe, tables), *map(_describe_expiry, unfinished)})
         await self._record_progress()
 
     async def _apply_policy(self, uuid: str) -> None:
         """Remove a table's expired rows and make its old partitions read-only, as its retention policy specifies.
 
-        A table that is read-only, closed or being restored is skipped. An error is only logged and recorded.
+        A table that is read-only, closed or being restored is skipped.
         """
         entry = self._cluster.state.tables.get(uuid)
         if entry is None:
@@ -185,17 +184,10 @@ class RetentionSchedule:
     async def _enforce(self, table: TableDefinition, policy: RetentionPolicy) -> tuple[RetentionCause, str] | None:
         """Apply a table's policy. Return the cause and the description of what is left to do, if anything is."""
         delay = None
-        try:
-            if policy.period_ms is not None:
-                delay = await self._remove_old_rows(table, policy, self._clock.wall_ms() - policy.period_ms)
-            if policy.read_only_after_ms is not None and table.rollup is None:
-                await self._block_old_partitions(table, policy, self._clock.wall_ms() - policy.read_only_after_ms)
-        except CrateError as error:
-            logger.warning("retention of %s failed, will retry: %s", table.name, error.message)
-            return "error", error.message[: limits.RECORDED_ERROR_CHARS_MAX]
-        except Exception as error:  # It would stop this master, and then each of its successors.
-            logger.exception("retention of %s failed, will retry", table.name)
-            return "error", f"An internal error occurred: {type(error).__name__}"
+        if policy.period_ms is not None:
+            delay = await self._remove_old_rows(table, policy, self._clock.wall_ms() - policy.period_ms)
+        if policy.read_only_after_ms is not None and table.rollup is None:
+            await self._block_old_partitions(table, policy, self._clock.wall_ms() - policy.read_only_after_ms)
         return delay
 
     async def _report_if_slow(self, table: TableDefinition) -> None:
@@ -350,6 +342,14 @@ class RetentionSchedule:
                     AlterTableSettings(name=table.name, settings={WRITE_BLOCK: True}, partition=partition.uuid)
                 )
                 logger.info("partition %s of %s is read-only now", dict(typed_values(table, partition)), table.name)
+
+
+def _describe(table: TableDefinition) -> str:
+    return f"table {table.name}"
+
+
+def _describe_expiry(table: TableDefinition) -> str:
+    return f"the unfinished expiry of {table.name}"
 
 
 def _has_unfinished_expiry(table: TableState) -> bool:

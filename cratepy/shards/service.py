@@ -37,6 +37,7 @@ class ShardServices:
         convert_rows: ConvertRows,
     ) -> None:
         self.store = store
+        self._tasks = cluster.tasks
         self.workers = workers = Workers()
         self.durability = durability = Durability(store)
         self.snapshots = SnapshotService(
@@ -57,8 +58,10 @@ class ShardServices:
             wait_visible_on_replicas=self.replicator.wait_visible_on_replicas,
             convert_rows=convert_rows,
         )
-        self._refresher = Refresher(store=store, workers=workers, clock=clock, on_failed=self.lifecycle.on_failed)
-        self._scrubber = Scrubber(store=store, clock=clock)
+        self._refresher = Refresher(
+            tasks=cluster.tasks, store=store, workers=workers, clock=clock, on_failed=self.lifecycle.on_failed
+        )
+        self._scrubber = Scrubber(tasks=cluster.tasks, store=store, clock=clock)
 
     def start(self, nursery: trio.Nursery) -> None:
         """Start the background tasks of all services in ``nursery``."""
@@ -68,4 +71,4 @@ class ShardServices:
         nursery.start_soon(self.mirrors.run)
         nursery.start_soon(self._refresher.run)
         nursery.start_soon(self._scrubber.run)
-        nursery.start_soon(build_requested_indexes, self.store.column_indexes)
+        nursery.start_soon(build_requested_indexes, self._tasks, self.store.column_indexes)

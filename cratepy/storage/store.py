@@ -235,6 +235,10 @@ class ShardStore:
             shards = self._by_table.get(table_uuid, {})
             return [shards[number] for number in sorted(shards)]
 
+    def on_committer_error(self, listener: Callable[[BaseException], None]) -> None:
+        """Have ``listener`` called, on that thread, if a thread that syncs the translogs ends with an error."""
+        self._committer.on_error = listener
+
     def update_definition(self, definition: TableDefinition) -> None:
         """Apply a new table definition to the table's open copies."""
         for shard in self.shards_of(definition.uuid):

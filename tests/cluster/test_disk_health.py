@@ -10,6 +10,7 @@ from pathlib import Path
 import trio
 
 from cratepy.cluster.disk_health import HealthMonitor, probe
+from tests.supervisors import make_supervisor
 
 
 def test_a_probe_leaves_nothing_behind(tmp_path: Path) -> None:
@@ -35,7 +36,7 @@ def test_a_disk_failure_and_the_recovery_are_each_reported_once(tmp_path: Path) 
         monitor = HealthMonitor(tmp_path, heard.append, probe=fake, interval_s=0.001)
         with trio.move_on_after(5):
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(monitor.run)
+                nursery.start_soon(monitor.run, make_supervisor())
                 await _heard(heard, 2)
                 nursery.cancel_scope.cancel()
 
@@ -51,7 +52,7 @@ def test_a_hanging_disk_is_reported_while_it_hangs(tmp_path: Path) -> None:
         monitor = HealthMonitor(tmp_path, heard.append, probe=lambda _: goes_on.wait() and None, timeout_s=0.01)
         with trio.fail_after(30):
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(monitor.run)
+                nursery.start_soon(monitor.run, make_supervisor())
                 await _heard(heard, 1)
                 assert heard[0] is not None
                 assert "takes longer than 0.01 s" in heard[0]

@@ -61,6 +61,7 @@ from cratepy.types.data_types import BIGINT
 from cratepy.types.fixed_width import to_numpy
 from harness.processes import free_ports
 from tests.execution.local_views import make_local_view
+from tests.supervisors import make_supervisor
 
 TABLE = RelationName("doc", "t")
 TABLE_UUID = "table-1"
@@ -134,6 +135,7 @@ class FakeCluster:
         self.node_id = node_id
         self.transport = transport
         self.is_cut_off = False
+        self.tasks = make_supervisor()
         self.state = ClusterState()
         self.appliers: list[Callable[[ClusterState, ClusterState], None]] = []
         self.announcements: list[Callable[[Iterable[TableState], int], None]] = []

@@ -10,6 +10,7 @@ make_local_view = partial(
     LocalView,
     sessions=tuple,
     load_samples=tuple,
+    task_statuses=dict,
     missing_nodes=tuple,
     ingest_counts=tuple,
     conflicts=tuple,

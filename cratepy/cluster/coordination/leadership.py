@@ -18,6 +18,7 @@ removed after the lag timeout.
 from __future__ import annotations
 
 import itertools
+import logging
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import field
@@ -49,10 +50,12 @@ from cratepy.cluster.coordination.outbox import Outbox
 from cratepy.cluster.coordination.settings import CoordinationSettings
 from cratepy.cluster.metadata.commands import apply
 from cratepy.cluster.metadata.segment_formats import SegmentFormatSwitch
-from cratepy.errors import CrateError, TooManyRequests
+from cratepy.errors import CrateError, InternalError, TooManyRequests
 from cratepy.model.cluster.commands import Command, ShardsStarted
 from cratepy.model.cluster.state import ClusterState, NodeInfo, TableState
 from cratepy.records import dataclass
+
+logger = logging.getLogger(__name__)
 
 replace = msgspec.structs.replace
 
@@ -110,6 +113,13 @@ class Publication:
     def at(self) -> tuple[int, int]:
         """Return the term and version of the state being published."""
         return self.state.coordination.term, self.state.version
+
+
+def report_command_bug(command: Command, bug: Exception) -> InternalError:
+    """Log an unexpected error in applying a command, and return the answer. The state has not changed."""
+    name = type(command).__name__
+    logger.error("the command %s failed", name, exc_info=bug)
+    return InternalError(f"internal error in {name}, which has changed nothing; see the log of the master")
 
 
 class Leadership:
@@ -266,6 +276,9 @@ class Leadership:
                 answers += [(ticket, None) for ticket in tickets]
             except CrateError as error:
                 answers += [(ticket, error) for ticket in tickets]
+            except Exception as bug:  # It would stop this master, and then each successor that is sent the command.
+                refusal = report_command_bug(change.command, bug)
+                answers += [(ticket, refusal) for ticket in tickets]
         state = self._deduplicator.record_applied(state)
         coordination = base.coordination
         if coordination.committed_config == coordination.accepted_config:

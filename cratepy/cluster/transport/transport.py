@@ -599,6 +599,14 @@ class Transport:
             nursery.start_soon(self._serve_incoming, Wire(await listener.accept()))
 
     async def _serve_incoming(self, wire: Wire) -> None:
+        """Serve an accepted connection. Any process can open one, so an error closes only that connection."""
+        try:
+            await self._shake_hands_and_serve(wire)
+        except Exception:
+            logger.exception("a connection to the transport port ended unexpectedly")
+            wire.close("an internal error")
+
+    async def _shake_hands_and_serve(self, wire: Wire) -> None:
         """Perform the TLS and protocol handshakes on an accepted connection, then serve it until it closes."""
         hello: Hello | None = None
         with trio.move_on_after(limits.TRANSPORT_HANDSHAKE_TIMEOUT_S) as scope:

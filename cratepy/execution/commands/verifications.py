@@ -10,13 +10,15 @@ import contextlib
 import logging
 import math
 from collections.abc import AsyncIterator
+from functools import partial
 from typing import TYPE_CHECKING
 
 import trio
 
 from cratepy import limits
+from cratepy.background import Pause, Task
 from cratepy.clock import Clock
-from cratepy.cluster.service import lowest_protocol_level
+from cratepy.cluster.service import lowest_protocol_level, until_state
 from cratepy.errors import CrateError
 from cratepy.model.catalog.schema import Verification
 from cratepy.model.cluster.commands import EndVerification
@@ -64,16 +66,18 @@ class Verifications:
 
     async def run(self) -> None:
         """Remove the constraints whose verifications no statement runs, until cancelled."""
-        while True:
-            state = self._cluster.state
-            found = [(one.definition, known) for one in state.tables.values() for known in one.definition.unverified]
-            for table, verification in found:
-                is_own, is_member = verification.node_id == self._cluster.node_id, verification.node_id in state.nodes
-                if verification.id not in self._running if is_own else self._cluster.is_master and not is_member:
-                    logger.warning("removing a new constraint of %s: its statement did not check all rows", table.name)
-                    await self._abandon(table.oid, verification)
-            with trio.move_on_after(limits.SHARD_RETRY_S if found else math.inf):
-                await self._cluster.wait_for(newer_than(state), timeout_s=math.inf)
+        await self._cluster.tasks.repeat(Task.UNVERIFIED_CONSTRAINTS, self._remove_abandoned)
+
+    async def _remove_abandoned(self) -> Pause:
+        state = self._cluster.state
+        found = [(one.definition, known) for one in state.tables.values() for known in one.definition.unverified]
+        for table, verification in found:
+            is_own, is_member = verification.node_id == self._cluster.node_id, verification.node_id in state.nodes
+            if verification.id not in self._running if is_own else self._cluster.is_master and not is_member:
+                logger.warning("removing a new constraint of %s: its statement did not check all rows", table.name)
+                abandon = partial(self._abandon, table.oid, verification)
+                await self._cluster.tasks.try_once(Task.UNVERIFIED_CONSTRAINTS, abandon, f"table {table.name}")
+        return until_state(self._cluster, newer_than(state), limits.SHARD_RETRY_S if found else math.inf)
 
     async def _abandon(self, table_oid: int, verification: Verification) -> None:
         """Remove an unverified constraint. A failure is only logged, because :meth:`run` tries again."""

@@ -16,6 +16,7 @@ from typing import Final
 import psutil
 
 from cratepy import limits
+from cratepy.background import Task, TaskStatus
 from cratepy.cluster.missing_nodes import MissingNode
 from cratepy.execution.system.background_work import list_resizes, list_retention, list_subscriptions
 from cratepy.execution.system.information_schema import entries_with_shards
@@ -440,6 +441,15 @@ def _check_state_reserve(reserved: int) -> Check:
     return Check(103, HIGH, text, reserved >= limits.STATE_LOG_RESERVE_BYTES // 2)
 
 
+def _check_tasks(statuses: Mapping[Task, TaskStatus]) -> Check:
+    """Check that no background task is failing with an unexpected error. The known causes have their own checks."""
+    failing = [
+        task.label for task, status in statuses.items() if any(one.is_unexpected for one in status.failing.values())
+    ]
+    rule = "No background task should fail with an unexpected error; see sys.background_tasks and the node's log."
+    return _report(104, HIGH, rule, failing)
+
+
 def _node_check_rows(view: SystemView) -> Iterable[Row]:
     """Return this node's rows of ``sys.node_checks``."""
     local = view.local
@@ -462,7 +472,7 @@ def _node_check_rows(view: SystemView) -> Iterable[Row]:
             "passed": check.passed,
             "acknowledged": False,
         }
-        for check in checks
+        for check in (*checks, _check_tasks(local.task_statuses()))
     ]
 
 

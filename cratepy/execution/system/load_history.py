@@ -7,9 +7,9 @@ from collections.abc import Mapping
 from typing import Final
 
 import psutil
-import trio
 
 from cratepy import limits, machine
+from cratepy.background import Pause, Task, TaskSupervisor
 from cratepy.clock import Clock
 from cratepy.execution.job_metrics import DurationHistogram
 
@@ -30,15 +30,20 @@ class LoadHistory:
         """Return the samples, oldest first. This may be called from any thread."""
         return list(self._samples.copy())
 
-    async def run(self) -> None:
+    async def run(self, tasks: TaskSupervisor) -> None:
         """Take a sample at each multiple of the interval on the wall clock, so that all nodes' samples line up."""
-        interval_ms, sampled_ms = limits.LOAD_SAMPLE_INTERVAL_MS, None
-        while True:
-            await trio.sleep((interval_ms - self._clock.wall_ms() % interval_ms) / 1000)
+        interval_ms = limits.LOAD_SAMPLE_INTERVAL_MS
+        sampled_ms = self._clock.wall_ms() // interval_ms * interval_ms
+
+        async def sample_if_due() -> Pause:
+            nonlocal sampled_ms
             ended_ms = self._clock.wall_ms() // interval_ms * interval_ms
             if ended_ms != sampled_ms:  # The timer can fire just before the wall clock reaches the boundary.
                 self.take_sample(ended_ms)
                 sampled_ms = ended_ms
+            return Pause((interval_ms - self._clock.wall_ms() % interval_ms) / 1000)
+
+        await tasks.repeat(Task.LOAD_HISTORY, sample_if_due)
 
     def take_sample(self, ended_ms: int) -> None:
         """Record the work that the node has done since the previous sample."""

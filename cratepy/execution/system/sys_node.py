@@ -17,9 +17,11 @@ from typing import Any, Final
 import psutil
 
 from cratepy import CRATEDB_VERSION, __version__, limits, machine
+from cratepy.background import MASTER_TASKS
 from cratepy.caches import COUNTERS
 from cratepy.execution.local_view import JobLogEntry, LocalView
 from cratepy.execution.system.view import Provider, Row, SystemView
+from cratepy.model.catalog.roles import Access
 from cratepy.model.cluster.partitions import ident_of
 from cratepy.model.cluster.state import NodeInfo, ShardCopy, ShardRouting
 from cratepy.shards.replication.replicas import RecoveryProgress
@@ -333,6 +335,36 @@ def _load_history(view: SystemView) -> Iterator[Row]:
         yield {**sample, "node": node}
 
 
+def _background_tasks(view: SystemView) -> Iterator[Row]:
+    """Yield this node's rows of ``sys.background_tasks``.
+
+    Errors can name any table and quote its values, so they are NULL for a user who may not read all tables.
+    """
+    node, is_master = _node_reference(view.local), view.state.master_id == view.local.node_id
+    access = Access(view.whole_state.roles, view.context.user)
+    sees_all = access.may("AL") and all(
+        access.may("DQL", table.definition.name.schema, table.definition.name.name)
+        for table in view.whole_state.tables.values()
+        if table.definition.is_permanent
+    )
+    for task, status in view.local.task_statuses().items():
+        last, is_master_only = status.last_failure, task in MASTER_TASKS
+        error = None if last is None else f"{last.subject}: {last.message}".removeprefix(": ")
+        yield {
+            "name": task.label,
+            "description": task.value,
+            "node": node,
+            "is_master_only": is_master_only,
+            "state": "standby" if is_master_only and not is_master else "failing" if status.failing else "ok",
+            "successes": status.successes,
+            "failures": status.failures,
+            "last_success": status.last_success_ms,
+            "last_failure": None if last is None else last.at_ms,
+            "last_error": error if sees_all else None,
+            "failing": sorted(filter(None, status.failing)) if sees_all else None,
+        }
+
+
 def _caches(view: SystemView) -> Iterator[Row]:
     """Yield this node's rows of ``sys.caches``."""
     for name, counters in COUNTERS.items():
@@ -430,6 +462,7 @@ def _sessions(view: SystemView) -> Iterable[Row]:
 
 
 PROVIDERS: Final[Mapping[str, Provider]] = {
+    "background_tasks": _background_tasks,
     "caches": _caches,
     "jobs": _jobs,
     "jobs_log": _jobs_log,

@@ -21,6 +21,7 @@ from cratepy.types.system_relations import read_system_declarations
 PER_NODE_TABLES: Final = frozenset(
     RelationName("sys", name)
     for name in (
+        "background_tasks",
         "caches",
         "ingest_counts",
         "jobs",

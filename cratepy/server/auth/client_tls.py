@@ -13,6 +13,7 @@ from typing import Final
 
 import trio
 
+from cratepy.background import Task, TaskSupervisor
 from cratepy.config import NodeConfig
 from cratepy.errors import CrateError
 from cratepy.portability import private_file
@@ -137,20 +138,21 @@ class ClientCertificates:
         """Return the current TLS configuration for the protocol ``http`` or ``psql``."""
         return self._tls_by_protocol[protocol]
 
-    async def watch(self) -> None:
+    async def watch(self, tasks: TaskSupervisor) -> None:
         """Poll the certificate files and reload them when they change, until cancelled."""
-        while True:
-            await trio.sleep(self._config.ssl_resource_poll_interval_s)
-            seen = await trio.to_thread.run_sync(self._read_mtimes)
-            if seen == self._mtimes:
-                continue
-            self._mtimes = seen
-            try:
-                self._tls_by_protocol = await trio.to_thread.run_sync(self._load_contexts)
-            except TlsError as error:
-                log.error("%s; the previous certificate stays in use", error.message)
-            else:
-                log.info("reloaded the certificate for clients")
+        await tasks.run_every(Task.CERTIFICATE_RELOAD, self._config.ssl_resource_poll_interval_s, self._reload)
+
+    async def _reload(self) -> None:
+        """Load the certificate files if they have changed. Raises TlsError for as long as they cannot be used."""
+        seen = await trio.to_thread.run_sync(self._read_mtimes)
+        if seen == self._mtimes:
+            return
+        try:
+            self._tls_by_protocol = await trio.to_thread.run_sync(self._load_contexts)
+        except TlsError as error:
+            raise TlsError(f"{error.message}; the previous certificate stays in use") from error
+        self._mtimes = seen
+        log.info("reloaded the certificate for clients")
 
     def _load_contexts(self) -> dict[str, ClientTls]:
         """Read the certificate files and return the TLS setup of each client protocol."""

@@ -8,14 +8,14 @@ the variables may stay set.
 
 from __future__ import annotations
 
+import contextlib
 import logging
 from collections.abc import Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-import trio
-
-from cratepy.errors import BadRequest, CrateError, RoleAlreadyExists
+from cratepy.background import Task
+from cratepy.errors import BadRequest, RoleAlreadyExists
 from cratepy.model.catalog.names import SUPERUSER
 from cratepy.model.catalog.passwords import make_verifier
 from cratepy.model.catalog.roles import PERMISSIONS, Privilege, Role, Securable
@@ -53,13 +53,12 @@ async def create_first_user(user: Role, cluster: ClusterService) -> None:
 
     An existing user or role of that name is left unchanged, including its password.
     """
-    while user.name not in cluster.state.roles:
-        await cluster.wait_for(lambda state: state.master_id is not None, timeout_s=float("inf"))
-        try:
-            await cluster.submit(CreateRole(user))
-            log.info("created user [%s] with all privileges and the password from the environment", user.name)
-        except RoleAlreadyExists:
-            return
-        except CrateError as error:
-            log.warning("could not create user [%s], will retry: %s", user.name, error.message)
-            await trio.sleep(1)
+
+    async def create() -> None:
+        if user.name not in cluster.state.roles:
+            await cluster.wait_for(lambda state: state.master_id is not None, timeout_s=float("inf"))
+            with contextlib.suppress(RoleAlreadyExists):
+                await cluster.submit(CreateRole(user))
+                log.info("created user [%s] with all privileges and the password from the environment", user.name)
+
+    await cluster.tasks.complete(Task.FIRST_USER, create)

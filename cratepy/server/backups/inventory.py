@@ -10,9 +10,6 @@ import functools
 import logging
 from collections.abc import Callable
 
-import trio
-
-from cratepy import limits
 from cratepy.cluster.service import ClusterService, lowest_protocol_level
 from cratepy.errors import CrateError, RepositoryFailed
 from cratepy.model.cluster.commands import CorrectLastGood
@@ -47,23 +44,18 @@ class Inventory:
         self._starts: dict[str, int | None] = {}
 
     async def survey(self, repository: str) -> None:
-        """Keep correcting the records of the last good snapshots of a repository and of its policies."""
-        while True:
-            await trio.sleep(limits.REPOSITORY_SURVEY_S)
-            if lowest_protocol_level(self._cluster) < Capability.SNAPSHOT_POLICIES:
-                continue
-            state = self._cluster.state
-            recorded = state.backups.get(repository, BackupOutcomes()).last_good
-            policies = [one for one in state.snapshot_policies.values() if one.repository == repository]
-            try:
-                found, *of_policies = await self._repositories.run_read(self._find_last_good, repository, policies)
-                if found != recorded:
-                    await self._cluster.submit(CorrectLastGood(repository=repository, recorded=recorded, found=found))
-                for policy, last_good in zip(policies, of_policies, strict=True):
-                    if last_good != policy.outcomes.last_good:
-                        await self.list_own(policy)
-            except CrateError as error:
-                logger.info("could not list the snapshots of repository [%s]: %s", repository, error.message)
+        """Correct the records of the last good snapshots of a repository and of its policies. Raises CrateError."""
+        if lowest_protocol_level(self._cluster) < Capability.SNAPSHOT_POLICIES:
+            return
+        state = self._cluster.state
+        recorded = state.backups.get(repository, BackupOutcomes()).last_good
+        policies = [one for one in state.snapshot_policies.values() if one.repository == repository]
+        found, *of_policies = await self._repositories.run_read(self._find_last_good, repository, policies)
+        if found != recorded:
+            await self._cluster.submit(CorrectLastGood(repository=repository, recorded=recorded, found=found))
+        for policy, last_good in zip(policies, of_policies, strict=True):
+            if last_good != policy.outcomes.last_good:
+                await self.list_own(policy)
 
     async def list_own(self, policy: SnapshotPolicy) -> list[OwnSnapshot]:
         """Return the snapshots that provably are the policy's, and correct its record of the last good one.

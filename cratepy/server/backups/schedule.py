@@ -15,7 +15,8 @@ import trio
 from msgspec.structs import replace
 
 from cratepy import limits
-from cratepy.cluster.service import ClusterService
+from cratepy.background import Pause, Task
+from cratepy.cluster.service import ClusterService, until_state
 from cratepy.errors import CrateError, RelationUnknown
 from cratepy.model.catalog.roles import Access
 from cratepy.model.cluster.commands import BeginPolicyRun, BeginSnapshot
@@ -39,57 +40,56 @@ class BackupSchedule:
     def __init__(self, cluster: ClusterService, services: SessionServices, snapshots: SnapshotService) -> None:
         self._cluster, self._services, self._snapshots = cluster, services, snapshots
         self._clock = services.clock
+        self._scopes: dict[tuple[Task, str], trio.CancelScope] = {}
 
     async def run(self) -> None:
         """Start and stop the tasks for the policies and repositories as the cluster state requires, until cancelled."""
-        scopes: dict[tuple[str, str], trio.CancelScope] = {}
         async with trio.open_nursery() as nursery:
-            while True:
-                wanted = self._list_work(self._cluster.state)
-                for key in [key for key in scopes if key not in wanted]:
-                    scopes.pop(key).cancel()
-                for key in wanted:
-                    if key not in scopes:
-                        scopes[key] = trio.CancelScope()
-                        nursery.start_soon(_run_in_scope, scopes[key], partial(self._work, *key))
-                await self._cluster.wait_for(lambda new: self._list_work(new) != scopes.keys(), timeout_s=math.inf)
+            await self._cluster.tasks.repeat(Task.POLICY_SCHEDULE, partial(self._apply_state, nursery))
 
-    def _list_work(self, state: ClusterState) -> set[tuple[str, str]]:
-        """Return the kind and the subject of each task that should be running."""
+    async def _apply_state(self, nursery: trio.Nursery) -> Pause:
+        wanted, scopes = self._list_work(self._cluster.state), self._scopes
+        for key in [key for key in scopes if key not in wanted]:
+            scopes.pop(key).cancel()
+        for key, subject in wanted.items():
+            if key not in scopes:
+                scopes[key] = trio.CancelScope()
+                nursery.start_soon(_run_in_scope, scopes[key], partial(self._work, *key, subject))
+        return until_state(self._cluster, lambda new: self._list_work(new).keys() != scopes.keys())
+
+    def _list_work(self, state: ClusterState) -> dict[tuple[Task, str], str]:
+        """Return the subject of each task that should be running, by the task and its policy's id or repository."""
         if state.master_id != self._cluster.node_id:
-            return set()
-        policies = state.snapshot_policies.values()
+            return {}
+        policies = [(policy, f"snapshot policy [{policy.name}]") for policy in state.snapshot_policies.values()]
+        writable = [name for name, repository in state.repositories.items() if not repository.is_read_only]
         return {
-            *(("snapshots", policy.id) for policy in policies),
-            *(("upkeep", policy.id) for policy in policies if policy.options.enabled),
-            *(("survey", name) for name, repository in state.repositories.items() if not repository.is_read_only),
+            **{(Task.POLICY_SNAPSHOTS, policy.id): subject for policy, subject in policies},
+            **{(Task.POLICY_UPKEEP, policy.id): subject for policy, subject in policies if policy.options.enabled},
+            **{(Task.REPOSITORY_SURVEY, name): f"repository [{name}]" for name in writable},
         }
 
-    async def _work(self, kind: str, subject: str) -> None:
-        inventory = Inventory(self._cluster, self._snapshots)
-        if kind == "survey":
-            await inventory.survey(subject)
-        elif kind == "upkeep":
+    async def _work(self, task: Task, key: str, subject: str) -> None:
+        inventory, tasks = Inventory(self._cluster, self._snapshots), self._cluster.tasks
+        if task is Task.REPOSITORY_SURVEY:
+            await tasks.run_every(task, limits.REPOSITORY_SURVEY_S, partial(inventory.survey, key), subject=subject)
+        elif task is Task.POLICY_UPKEEP:
             cluster, services, cleaner = self._cluster, self._services, self._snapshots.cleaner
-            await PolicyUpkeep(
-                cluster=cluster, services=services, inventory=inventory, cleaner=cleaner, policy_id=subject
-            ).run()
+            upkeep = PolicyUpkeep(
+                cluster=cluster, services=services, inventory=inventory, cleaner=cleaner, policy_id=key
+            )
+            await tasks.repeat(task, upkeep.run_round, subject=subject)
         else:
-            await self._take_snapshots(subject)
+            await tasks.repeat(task, partial(self._begin_run_if_due, key), subject=subject)
 
-    async def _take_snapshots(self, policy_id: str) -> None:
-        """Begin each run of a policy when it is due, until the policy is dropped."""
-        while (policy := self._cluster.state.find_policy(policy_id)) is not None:
-            try:
-                wait_s = self._compute_wait_s(policy)
-                if wait_s <= 0:
-                    await self._begin_run(policy)
-                    continue
-            except CrateError as error:
-                logger.warning("snapshot policy [%s] cannot begin a run, will retry: %s", policy.name, error.message)
-                wait_s = limits.SNAPSHOT_RETRY_S
-            with trio.move_on_after(min(wait_s, limits.SNAPSHOT_POLICY_SLEEP_MAX_S)):
-                await self._cluster.wait_for(partial(_has_changed, policy), timeout_s=math.inf)
+    async def _begin_run_if_due(self, policy_id: str) -> Pause:
+        if (policy := self._cluster.state.find_policy(policy_id)) is None:
+            return Pause()
+        if (wait_s := self._compute_wait_s(policy)) <= 0:
+            await self._begin_run(policy)
+            return Pause(0)
+        wait_s = min(wait_s, limits.SNAPSHOT_POLICY_SLEEP_MAX_S)
+        return until_state(self._cluster, partial(_has_changed, policy), wait_s)
 
     def _compute_wait_s(self, policy: SnapshotPolicy) -> float:
         now_ms = self._clock.wall_ms()

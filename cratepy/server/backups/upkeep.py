@@ -11,11 +11,11 @@ import math
 from contextlib import aclosing
 from functools import partial
 
-import trio
 from msgspec.structs import replace
 
 from cratepy import limits
-from cratepy.cluster.service import ClusterService
+from cratepy.background import Pause
+from cratepy.cluster.service import ClusterService, until_state
 from cratepy.errors import CrateError, RepositoryFailed
 from cratepy.model.catalog.names import quoted_name
 from cratepy.model.cluster.commands import RecordUpkeep
@@ -50,20 +50,21 @@ class PolicyUpkeep:
     ) -> None:
         self._cluster, self._services, self._inventory, self._policy_id = cluster, services, inventory, policy_id
         self._cleaner, self._clock = cleaner, services.clock
+        self._failures = 0
 
-    async def run(self) -> None:
-        """Look at the snapshots after every run of the policy, and whenever one expires or a verification is due."""
-        failures = 0
-        while (policy := self._cluster.state.find_policy(self._policy_id)) is not None:
-            try:
-                wait_ms = await self._look_after(policy)
-                failures = 0
-            except CrateError as error:
-                logger.warning("the upkeep of snapshot policy [%s] has failed: %s", policy.name, error.message)
-                failures += 1
-                wait_ms = compute_retry_delay_ms(failures)
-            with trio.move_on_after(max(0, min(wait_ms, limits.SNAPSHOT_POLICY_UPKEEP_MAX_MS)) / 1000):
-                await self._cluster.wait_for(partial(_needs_another_look, policy), timeout_s=math.inf)
+    async def run_round(self) -> Pause:
+        """Look at the snapshots. That is due again after the policy's next run, an expiry or a verification."""
+        if (policy := self._cluster.state.find_policy(self._policy_id)) is None:
+            return Pause()
+        failure = None
+        try:
+            wait_ms = await self._look_after(policy)
+            self._failures = 0
+        except CrateError as error:
+            self._failures += 1
+            wait_ms, failure = compute_retry_delay_ms(self._failures), error
+        wait_s = max(0, min(wait_ms, limits.SNAPSHOT_POLICY_UPKEEP_MAX_MS)) / 1000
+        return until_state(self._cluster, partial(_needs_another_look, policy), wait_s, error=failure)
 
     async def _look_after(self, policy: SnapshotPolicy) -> float:
         """Verify a snapshot if that is due, and drop the expired ones.

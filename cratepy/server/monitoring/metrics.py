@@ -19,6 +19,7 @@ import pyarrow as pa
 import trio
 
 from cratepy import limits, machine
+from cratepy.background import Pause, Task
 from cratepy.caches import COUNTERS
 from cratepy.cluster.service import ClusterService
 from cratepy.cluster.siblings import ask_siblings
@@ -30,6 +31,7 @@ from cratepy.model.cluster.view_dependencies import list_materialized_views
 from cratepy.model.settings.access_paths import AccessPath
 from cratepy.server.client_memory import ClientMemory
 from cratepy.server.monitoring.background_metrics import collect_background_metrics
+from cratepy.server.monitoring.task_metrics import collect_task_metrics
 from cratepy.server.statement_services import StatementServices, engine_memory_bytes
 from cratepy.storage.shard_stats import SHARD_METRICS
 
@@ -74,10 +76,14 @@ class Metrics:
 
     async def watch_event_loop(self) -> None:
         """Measure how late the event loop's timers fire, until cancelled."""
-        while True:
+
+        async def probe() -> Pause:
             due = trio.current_time() + limits.LOOP_PROBE_INTERVAL_S
             await trio.sleep_until(due)
             self._delays.add(trio.current_time() - due)
+            return Pause(0)
+
+        await self._cluster.tasks.repeat(Task.EVENT_LOOP_PROBE, probe)
 
     def render(self, user: str) -> bytes:
         """Return all metrics in Prometheus' text format, as the user may see them.
@@ -128,6 +134,7 @@ class Metrics:
         yield from _collect_client_memory(self._services.for_sessions.client_memory)
         yield from _collect_cache_counters()
         yield from self._collect_view_gauges()
+        yield from collect_task_metrics(self._cluster.tasks.list_statuses())
         yield from collect_background_metrics(self._cluster.state, self._services.for_sessions.clock.wall_ms())
         yield from self._collect_ingest_counters(user)
 

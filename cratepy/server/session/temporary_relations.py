@@ -13,11 +13,10 @@ from __future__ import annotations
 import logging
 from typing import Final
 
-import trio
-
 from cratepy import limits
+from cratepy.background import Task
 from cratepy.cluster.service import ClusterService
-from cratepy.errors import CrateError, RelationUnknown, TemporaryRelationLost
+from cratepy.errors import RelationUnknown, TemporaryRelationLost
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.temporary_schemas import is_temporary, process_prefix
 from cratepy.model.cluster.commands import (
@@ -115,13 +114,14 @@ async def sweep_temporary_tables(cluster: ClusterService, sessions: SessionRegis
     cluster.
     """
     version, schemas = -1, set[str]()
-    while True:
-        await trio.sleep(limits.TEMPORARY_SWEEP_S)
+
+    async def sweep() -> None:
+        nonlocal version, schemas
         state = cluster.state
         if state.version != version:
             version, schemas = state.version, _temporary_schemas(state)
         if not schemas or cluster.node_id not in state.nodes:
-            continue
+            return
         own = process_prefix(state.nodes[cluster.node_id].ephemeral_id)
         living = tuple(process_prefix(node.ephemeral_id) for node in state.nodes.values())
         unused = sorted(schemas.difference(session.settings.temporary_schema for session in sessions))
@@ -129,10 +129,9 @@ async def sweep_temporary_tables(cluster: ClusterService, sessions: SessionRegis
             name for name in unused if name.startswith(own) or (cluster.is_master and not name.startswith(living))
         )
         if ended:
-            try:
-                await cluster.submit(DropSchema(names=ended, if_exists=True, cascade=True))
-            except CrateError as error:
-                logger.debug("could not drop temporary tables, will retry: %s", error.message)
+            await cluster.submit(DropSchema(names=ended, if_exists=True, cascade=True))
+
+    await cluster.tasks.run_every(Task.TEMPORARY_TABLES, limits.TEMPORARY_SWEEP_S, sweep)
 
 
 def _temporary_schemas(state: ClusterState) -> set[str]:

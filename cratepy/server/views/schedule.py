@@ -8,14 +8,15 @@ A new master needs nothing from the old one: the time of each view's last refres
 from __future__ import annotations
 
 import itertools
-import logging
 import math
+from functools import partial
 
 import trio
 
 from cratepy import limits
+from cratepy.background import Pause, Task
 from cratepy.cluster.service import ClusterService
-from cratepy.errors import CrateError, JobKilled
+from cratepy.errors import JobKilled
 from cratepy.model.catalog.names import SUPERUSER
 from cratepy.model.catalog.refresh_schedule import refresh_interval_ms
 from cratepy.model.catalog.schema import TableDefinition
@@ -27,8 +28,6 @@ from cratepy.server.session.session import SessionServices
 from cratepy.server.views.refresh import ViewRefresher, is_busy
 from cratepy.server.views.supervision import Supervised, find_time_limit_s
 from cratepy.server.views.turns import Turn, Waiting, choose_turn, has_long_turn
-
-logger = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -84,74 +83,76 @@ class RefreshSchedule:
 
     async def run(self) -> None:
         """End the refreshes of dropped views, release abandoned claims and start what is due, until cancelled."""
+        tasks = self._cluster.tasks
         async with trio.open_nursery() as nursery:
-            while True:
-                with trio.move_on_after(limits.VIEW_WATCH_S):
-                    await self._has_ended.wait()
-                self._has_ended = trio.Event()
-                self._refresher.supervisor.stop_for_dropped_views(self._cluster.state)
-                if self._views.update(self._cluster.state.tables):
-                    await self._refresher.release_abandoned_claims()
-                    if self._cluster.is_master:
-                        self._start_due_refreshes(nursery)
+            nursery.start_soon(tasks.run_every, Task.VIEW_CLAIMS, limits.VIEW_WATCH_S, self._clean_up)
+            await tasks.repeat(Task.VIEW_SCHEDULE, partial(self._start_due_refreshes, nursery))
 
-    def _start_due_refreshes(self, nursery: trio.Nursery) -> None:
+    async def _clean_up(self) -> None:
+        self._refresher.supervisor.stop_for_dropped_views(self._cluster.state)
+        if self._views.update(self._cluster.state.tables):
+            await self._refresher.release_abandoned_claims()
+
+    async def _start_due_refreshes(self, nursery: trio.Nursery) -> Pause:
         """Give the free turns to views that are due, and forget the views that were dropped."""
+        self._has_ended, tasks = trio.Event(), self._cluster.tasks
         state, now_ms = self._cluster.state, self._clock.wall_ms()
         views = {(view := state.tables[uuid].definition).oid: view for uuid in self._views.update(state.tables)}
         self._attempts = {oid: attempt for oid, attempt in self._attempts.items() if oid in views}
         self._served = {
             owner: turn for owner, turn in self._served.items() if owner in state.roles or owner == SUPERUSER
         }
-        waiting = {}
+        waiting, failed = {}, set()
         for oid, view in views.items():
-            due_ms = find_due_time_ms(view, self._attempts.get(oid))
-            if due_ms is not None and due_ms <= now_ms and oid not in self._running and not is_busy(state, view):
-                assert view.materialized is not None
-                is_slow = _find_last_attempt(view, self._attempts.get(oid)).duration_ms >= limits.VIEW_SHORT_TURN_MS
-                waiting[oid] = Waiting(
-                    oid=oid, owner=view.materialized.owner, overdue_ms=now_ms - due_ms, is_slow=is_slow
-                )
+            try:
+                if (found := self._find_waiting(state, view, now_ms)) is not None:
+                    waiting[oid] = found
+            except Exception as error:  # The settings of one view must not hold up the others.
+                failed.add(_describe(view))
+                tasks.record_failure(Task.VIEW_SCHEDULE, error, _describe(view))
+        tasks.forget_other_subjects(Task.VIEW_SCHEDULE, failed)
+        failing = {_describe(views[oid]) for oid in views if _has_failed(views[oid], self._attempts.get(oid))}
+        tasks.forget_other_subjects(Task.VIEW_REFRESH, failing)
         are_busy = bool(waiting) and self._services.execution.are_clients_busy()
         while turn := choose_turn(waiting.values(), self._running.values(), self._served, are_clients_busy=are_busy):
             del waiting[turn.oid]
             self._running[turn.oid], self._served[turn.owner] = turn, next(self._turn_numbers)
             nursery.start_soon(self._take_turn, views[turn.oid], turn)
+        return Pause(limits.VIEW_WATCH_S, self._has_ended.wait)
+
+    def _find_waiting(self, state: ClusterState, view: TableDefinition, now_ms: int) -> Waiting | None:
+        """Return the view's request for a turn, or None if its refresh is not due or cannot start."""
+        last = self._attempts.get(view.oid)
+        due_ms = find_due_time_ms(view, last)
+        if due_ms is None or due_ms > now_ms or view.oid in self._running or is_busy(state, view):
+            return None
+        assert view.materialized is not None
+        is_slow = _find_last_attempt(view, last).duration_ms >= limits.VIEW_SHORT_TURN_MS
+        return Waiting(oid=view.oid, owner=view.materialized.owner, overdue_ms=now_ms - due_ms, is_slow=is_slow)
 
     async def _take_turn(self, view: TableDefinition, turn: Turn) -> None:
-        """Refresh one view and remember the attempt.
-
-        An error is logged, and the refresh has recorded it in the view.
-        """
+        """Refresh one view and remember the attempt. The refresh itself records an error in the view."""
         started_ms, last = self._clock.wall_ms(), self._attempts.get(view.oid)
-        failures = 0
+        refresh = partial(self._refresh, view, turn)
         try:
-            async with trio.open_nursery() as nursery:
-                if (error := await self._refresh(view, turn, nursery)) is not None:
-                    failures = 1 if last is None else last.failures + 1
-                    logger.warning("the refresh of materialized view %s failed, will retry: %s", view.name, error)
-                nursery.cancel_scope.cancel()
+            error = await self._cluster.tasks.try_once(Task.VIEW_REFRESH, refresh, _describe(view))
         finally:
             del self._running[view.oid]
             self._has_ended.set()
+        failures = 0 if error is None else 1 if last is None else last.failures + 1
         took_ms = self._clock.wall_ms() - started_ms
         self._attempts[view.oid] = Attempt(started_ms=started_ms, duration_ms=took_ms, failures=failures)
 
-    async def _refresh(self, view: TableDefinition, turn: Turn, nursery: trio.Nursery) -> str | None:
-        """Refresh a view within its time limit, and return any error. The nursery gets the timer of a short turn."""
+    async def _refresh(self, view: TableDefinition, turn: Turn) -> None:
+        """Refresh a view within its time limit and its turn."""
         timeout_s = min(find_time_limit_s(self._cluster.state), _find_owners_timeout_s(self._cluster.state, turn.owner))
-        try:
+        async with trio.open_nursery() as nursery:
             with self._refresher.supervisor.supervise(view.oid, timeout_s=timeout_s) as work:
                 if not turn.is_long:
                     nursery.start_soon(self._end_short_turn, turn, work)
                 if not await self._refresher.is_current(view):
                     await self._refresher.refresh(view.oid)
-        except CrateError as error:
-            return error.message
-        except Exception as error:  # It would stop this master, and then each of its successors.
-            logger.exception("the refresh of materialized view %s failed", view.name)
-            return f"An internal error occurred: {type(error).__name__}"
-        return None
+            nursery.cancel_scope.cancel()
 
     async def _end_short_turn(self, turn: Turn, work: Supervised) -> None:
         """Once a short turn is over, let its refresh go on in a long turn, or stop it if none is free."""
@@ -160,6 +161,16 @@ class RefreshSchedule:
             self._running[turn.oid] = Turn(oid=turn.oid, owner=turn.owner, is_long=True)
         else:
             work.stop(JobKilled("The refresh takes long, and has to wait until other long refreshes have ended"))
+
+
+def _describe(view: TableDefinition) -> str:
+    return f"materialized view {view.name}"
+
+
+def _has_failed(view: TableDefinition, last: Attempt | None) -> bool:
+    """Return True if the view's last scheduled refresh has failed, and no statement has refreshed it since."""
+    is_populated = view.materialized is not None and view.materialized.refreshed_ms is not None
+    return last is not None and is_populated and _find_last_attempt(view, last).failures > 0
 
 
 def _find_owners_timeout_s(state: ClusterState, owner: str) -> float:

@@ -9,13 +9,14 @@ import logging
 
 import trio
 
+from cratepy.background import Pause, Task, TaskSupervisor
 from cratepy.errors import ShardFailed
 from cratepy.storage.chunks.column_cache import ColumnCache
 
 logger = logging.getLogger(__name__)
 
 
-async def build_requested_indexes(indexes: ColumnCache) -> None:
+async def build_requested_indexes(tasks: TaskSupervisor, indexes: ColumnCache) -> None:
     """Build the indexes that are queued in the cache, until cancelled."""
     token, own_thread = trio.lowlevel.current_trio_token(), trio.CapacityLimiter(1)
     requested = trio.Event()
@@ -25,11 +26,15 @@ async def build_requested_indexes(indexes: ColumnCache) -> None:
         with contextlib.suppress(trio.RunFinishedError):
             token.run_sync_soon(lambda: requested.set())
 
-    indexes.on_build_scheduled = wake
-    while True:
+    async def build_next() -> Pause:
+        nonlocal requested
         requested = trio.Event()
         try:
             if not await trio.to_thread.run_sync(indexes.build_next, limiter=own_thread):
-                await requested.wait()
+                return Pause(until=requested.wait)
         except ShardFailed as error:
             logger.debug("skipped building an index for a block of a failed shard copy: %s", error)
+        return Pause(0)
+
+    indexes.on_build_scheduled = wake
+    await tasks.repeat(Task.COLUMN_INDEXES, build_next)

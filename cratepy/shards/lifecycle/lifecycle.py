@@ -19,11 +19,13 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Awaitable, Callable, Iterable, Sequence
+from functools import partial
 from typing import TYPE_CHECKING
 
 import trio
 
 from cratepy import limits
+from cratepy.background import Pause, Task, describe_error
 from cratepy.errors import CrateError, StaleRouting
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.commands import Command, ShardFailed, ShardsStarted, StartedCopy
@@ -70,7 +72,7 @@ class ShardLifecycle:
         self._opening: set[Assignment] = set()
         #: The copies that are waiting to be opened, and the results that have not been handled yet.
         self._open_queue: OpenQueue[Assignment, OpenResult] = OpenQueue(
-            workers=workers, open_one=self._try_open, on_outcome=self._on_outcome
+            tasks=cluster.tasks, workers=workers, open_one=self._try_open, on_outcome=self._on_outcome
         )
         #: The copies of tables whose creation is not committed yet.
         self._early = EarlyCopies()
@@ -123,29 +125,37 @@ class ShardLifecycle:
 
     async def run(self) -> None:
         """Open, report and remove shards as the cluster state changes, until cancelled."""
+        repeat = partial(self._cluster.tasks.repeat, Task.SHARD_LIFECYCLE)
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._report_started, nursery)
-            self._changed.set()  # states may have been applied before this started
-            while True:
-                await self._changed.wait()
-                self._changed = trio.Event()
-                for assignment, reason in self._failed:
-                    nursery.start_soon(self._report_runtime_failure, assignment, reason)
-                self._failed.clear()
-                for uuid in sorted(self._gone):
-                    nursery.start_soon(self._remove, uuid)
-                self._gone.clear()
-                if not self._is_swept and self._cluster.state.version:
-                    self._is_swept = True
-                    nursery.start_soon(self.remove_dangling)
-                for assignment, outcome in self._open_queue.take_results():
-                    if not self._early.store_result(assignment, outcome):
-                        self._on_opened(assignment, outcome, nursery)
-                self._resolve_early_copies(nursery)
-                if not self._open_queue.pending:
-                    self._has_opened.set()
-                announced, self._early_assignments = self._early_assignments, []
-                self._open_queue.add([*announced, *self._start_restores(nursery)], nursery)
+            nursery.start_soon(partial(repeat, partial(self._report_started, nursery), subject="opened copies"))
+            await repeat(partial(self._handle_changes, nursery))
+
+    def _start(self, nursery: trio.Nursery, subject: str, work: Callable[[], Awaitable[object]]) -> None:
+        """Start a task that repeats ``work`` until it succeeds."""
+        nursery.start_soon(self._cluster.tasks.complete, Task.SHARD_LIFECYCLE, work, subject)
+
+    async def _handle_changes(self, nursery: trio.Nursery) -> Pause:
+        """Start the work that new cluster states, failed copies and finished openings call for."""
+        self._changed = trio.Event()
+        for assignment, reason in self._failed:
+            self._start(nursery, _describe(assignment), partial(self._report_runtime_failure, assignment, reason))
+        self._failed.clear()
+        for uuid in sorted(self._gone):
+            self._start(nursery, f"dropped table {uuid}", partial(self._remove, uuid))
+        self._gone.clear()
+        if not self._is_swept and self._cluster.state.version:
+            self._is_swept = True
+            self._start(nursery, "dangling tables", self.remove_dangling)
+        for assignment, outcome in self._open_queue.take_results():
+            if not self._early.store_result(assignment, outcome):
+                self._on_opened(assignment, outcome, nursery)
+        self._resolve_early_copies(nursery)
+        if not self._open_queue.pending:
+            self._has_opened.set()
+        openable = [*self._early_assignments, *self._start_restores(nursery)]
+        self._early_assignments = []
+        self._open_queue.add(openable, nursery)
+        return Pause(until=self._changed.wait)
 
     def _start_restores(self, nursery: trio.Nursery) -> list[Assignment]:
         """Return the new assignments that can be opened immediately, and start a download for each one that is restored
@@ -162,16 +172,18 @@ class ShardLifecycle:
 
     async def _restore(self, definition: TableDefinition, assignment: Assignment, nursery: trio.Nursery) -> None:
         """Fetch a shard's files from its snapshot and queue it for opening, or record the failure."""
-        try:
-            await self._fetch(definition, assignment)
-        except StaleRouting:
-            self._finish_assignment(assignment)
-        except (CrateError, OSError) as error:
-            reason = error.message if isinstance(error, CrateError) else str(error)
-            logger.warning("cannot restore shard [%s][%d]: %s", definition.name, assignment.shard, reason)
-            self._on_opened(assignment, OpenResult(definition, reason), nursery)
-        else:
-            self._open_queue.add([assignment], nursery)
+
+        async def download() -> None:
+            try:
+                await self._fetch(definition, assignment)
+            except StaleRouting:
+                self._finish_assignment(assignment)
+            else:
+                self._open_queue.add([assignment], nursery)
+
+        subject = f"shard [{definition.name}][{assignment.shard}]"
+        if (error := await self._cluster.tasks.try_once(Task.RESTORE_DOWNLOAD, download, subject)) is not None:
+            self._on_opened(assignment, OpenResult(definition, describe_error(error)), nursery)
 
     def _resolve_early_copies(self, nursery: trio.Nursery) -> None:
         """Handle the copies that were opened early: report them if their table was committed, and delete them if it was
@@ -182,7 +194,7 @@ class ShardLifecycle:
             self._touched[assignment.table_uuid] = None
             self._on_opened(assignment, outcome, nursery)
         for uuid, opened in self._early.take_abandoned(state.version, state.tables):
-            nursery.start_soon(self._discard_early_copies, uuid, opened)
+            self._start(nursery, f"uncommitted table {uuid}", partial(self._discard_early_copies, uuid, opened))
 
     async def _discard_early_copies(self, table_uuid: str, opened: Sequence[Assignment]) -> None:
         """Delete the early copies of a table whose creation was never committed. They never held any data."""
@@ -259,7 +271,7 @@ class ShardLifecycle:
         if outcome.definition is None:
             self._finish_assignment(assignment)
         elif outcome.failure is not None:
-            nursery.start_soon(self._report_open_failure, assignment, outcome.failure)
+            self._start(nursery, _describe(assignment), partial(self._report_open_failure, assignment, outcome.failure))
         else:
             table = self._cluster.state.tables.get(assignment.table_uuid)
             definition = None if table is None else full_definition(self._cluster.state, table)
@@ -278,21 +290,18 @@ class ShardLifecycle:
             await trio.sleep(limits.SHARD_RETRY_S)
         self._finish_assignment(assignment)
 
-    async def _report_started(self, nursery: trio.Nursery) -> None:
-        """Report opened copies to the master in batches, until cancelled.
-
-        A batch waits briefly for copies that are still being opened.
-        """
-        while True:
-            await self._is_ready.wait()
-            with trio.move_on_after(limits.SHARD_REPORT_GATHER_S):
-                while self._open_queue.pending:
-                    self._has_opened = trio.Event()
-                    await self._has_opened.wait()
-            self._is_ready = trio.Event()
-            ready, self._ready = self._ready, []
-            for start in range(0, len(ready), limits.SHARD_REPORT_COPIES_MAX):
-                nursery.start_soon(self._submit_started, ready[start : start + limits.SHARD_REPORT_COPIES_MAX])
+    async def _report_started(self, nursery: trio.Nursery) -> Pause:
+        """Report the opened copies to the master in batches, after a brief wait for those that are being opened."""
+        with trio.move_on_after(limits.SHARD_REPORT_GATHER_S):
+            while self._ready and self._open_queue.pending:
+                self._has_opened = trio.Event()
+                await self._has_opened.wait()
+        self._is_ready = trio.Event()
+        ready, self._ready = self._ready, []
+        for start in range(0, len(ready), limits.SHARD_REPORT_COPIES_MAX):
+            batch = ready[start : start + limits.SHARD_REPORT_COPIES_MAX]
+            self._start(nursery, _describe(batch[0]), partial(self._submit_started, batch))
+        return Pause(until=self._is_ready.wait)
 
     async def _submit_started(self, opened: list[Assignment]) -> None:
         """Report copies as started, and retry until the cluster state no longer waits for any of them."""
@@ -446,3 +455,7 @@ class ShardLifecycle:
             self._store.table_path(table_uuid),
         )
         return False
+
+
+def _describe(assignment: Assignment) -> str:
+    return f"shard [{assignment.table_uuid}][{assignment.shard}]"

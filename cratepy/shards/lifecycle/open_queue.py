@@ -14,6 +14,7 @@ from typing import Generic, TypeVar
 import trio
 
 from cratepy import limits
+from cratepy.background import Task, TaskSupervisor
 from cratepy.shards.lifecycle.workers import Workers
 
 T = TypeVar("T")
@@ -27,7 +28,10 @@ class OpenQueue(Generic[T, R]):
     are available.
     """
 
-    def __init__(self, *, workers: Workers, open_one: Callable[[T], R], on_outcome: Callable[[], None]) -> None:
+    def __init__(
+        self, *, tasks: TaskSupervisor, workers: Workers, open_one: Callable[[T], R], on_outcome: Callable[[], None]
+    ) -> None:
+        self._tasks = tasks
         self._workers = workers
         self._open_one = open_one
         self._on_outcome = on_outcome
@@ -56,10 +60,14 @@ class OpenQueue(Generic[T, R]):
 
     async def _run(self) -> None:
         """Open queued shard copies on one worker thread until the queue is empty."""
-        try:
+
+        async def open_all() -> None:
             # A copy added after the thread saw an empty queue is handled by the next iteration.
             while self._waiting:
                 await self._workers.run_shard_opener(self._open_waiting, trio.lowlevel.current_trio_token())
+
+        try:
+            await self._tasks.complete(Task.SHARD_LIFECYCLE, open_all, "the copies to open")
         finally:
             self._threads -= 1
 

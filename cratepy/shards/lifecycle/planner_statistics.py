@@ -14,6 +14,7 @@ import msgspec
 import trio
 
 from cratepy import limits
+from cratepy.background import Pause, Task
 from cratepy.caches import Cache, CacheName
 from cratepy.errors import Condition, CrateError
 from cratepy.model.cluster.partitions import tables_with_shards
@@ -96,11 +97,14 @@ class PlannerStatistics:
     async def run(self) -> None:
         """Answer the requests of other nodes and renew outdated statistics, until cancelled."""
         self._cluster.transport.register(COLUMN_STATISTICS, StatisticsRequest, self._on_request)
-        while True:
-            await self._has_outdated.wait()
+        await self._cluster.tasks.repeat(Task.COLUMN_STATISTICS, self._renew_outdated)
+
+    async def _renew_outdated(self) -> Pause:
+        if self._has_outdated.is_set():
             await trio.sleep(limits.REMOTE_STATISTICS_DELAY_S)
             columns, self._outdated, self._has_outdated = self._outdated.copy(), set(), trio.Event()
             await self._fetch(columns, limits.REQUEST_TIMEOUT_S)
+        return Pause(until=self._has_outdated.wait)
 
     async def _fetch(self, columns: Collection[_ColumnKey], timeout_s: float) -> bool:
         """Request the columns' statistics from one node for each table, concurrently.

@@ -25,16 +25,18 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import field
+from functools import partial
 from operator import itemgetter
 from typing import TYPE_CHECKING, Final
 
 import trio
 
 from cratepy import limits
+from cratepy.background import Pause, Task, TaskSupervisor
 from cratepy.clock import Clock
-from cratepy.errors import CopiesBehind, DiskFull, TooManyRequests
+from cratepy.errors import CopiesBehind, TooManyRequests
 from cratepy.model.catalog.schema import SettingValue
 from cratepy.model.settings.table_values import read_table_setting
 from cratepy.records import dataclass
@@ -81,6 +83,8 @@ class DueWork:
     merge_leftovers: list[Shard] = field(default_factory=list)
     make_idle: list[Shard] = field(default_factory=list)
     wake: list[Shard] = field(default_factory=list)
+    #: The shards whose work could not be determined, each with the error.
+    errors: list[tuple[Shard, Exception]] = field(default_factory=list)
 
 
 @dataclass(slots=True)
@@ -135,7 +139,11 @@ class Schedule:
                 if now - shard.used_at < inactive_s:
                     continue
                 due.make_idle.append(shard)
-            wait_s = min(wait_s, self._check_shard(shard, seen, now, due, inactive_s=inactive_s))
+            try:
+                wait_s = min(wait_s, self._check_shard(shard, seen, now, due, inactive_s=inactive_s))
+            except Exception as error:  # The settings of one table must not hold up the other shards.
+                due.errors.append((shard, error))
+                continue
             seen.version = shard.definition.version
             seen.is_settled = (
                 shard.buffered_bytes == 0
@@ -208,8 +216,15 @@ class Refresher:
     """
 
     def __init__(
-        self, *, store: ShardStore, workers: Workers, clock: Clock, on_failed: Callable[[Shard], None]
+        self,
+        *,
+        tasks: TaskSupervisor,
+        store: ShardStore,
+        workers: Workers,
+        clock: Clock,
+        on_failed: Callable[[Shard], None],
     ) -> None:
+        self._tasks = tasks
         self._store = store
         self._workers = workers
         self._clock = clock
@@ -225,30 +240,35 @@ class Refresher:
         """Start the refreshes, flushes, merges and translog syncs that are due, until cancelled."""
         schedule = Schedule(self._store.buffered_bytes_max)
         async with trio.open_nursery() as nursery:
-            while True:
-                shards = self._store.active_shards()
-                for shard in shards:
-                    if shard.failure is not None:
-                        self._on_failed(shard)
-                due, wait_s = schedule.find_due_work(shards, self._clock.monotonic())
-                for what, wanted in (
-                    (self._refresh, due.refresh),
-                    (self._build, due.build),
-                    (self._flush, due.flush),
-                    (self._merge_small, due.merge),
-                    (self._merge_big, due.merge),
-                    (self._merge_leftovers, due.merge_leftovers),
-                    (self._make_idle, due.make_idle),
-                    (self._wake, due.wake),
-                ):
-                    for shard in wanted:
-                        key = (what.__name__, id(shard))
-                        if key not in self._running:
-                            self._running.add(key)
-                            nursery.start_soon(self._run_job, what, key, shard)
-                for shard in due.sync:
-                    self._sync(shard)
-                await trio.sleep(wait_s)
+            await self._tasks.repeat(Task.SHARD_SCHEDULE, partial(self._start_due_work, schedule, nursery))
+
+    async def _start_due_work(self, schedule: Schedule, nursery: trio.Nursery) -> Pause:
+        shards = self._store.active_shards()
+        for shard in shards:
+            if shard.failure is not None:
+                self._on_failed(shard)
+        due, wait_s = schedule.find_due_work(shards, self._clock.monotonic())
+        for task, what, wanted in (
+            (Task.SHARD_REFRESH, self._refresh, due.refresh),
+            (Task.SHARD_FLUSH, self._build, due.build),
+            (Task.SHARD_FLUSH, self._flush, due.flush),
+            (Task.SHARD_MERGE, self._merge_small, due.merge),
+            (Task.SHARD_MERGE, self._merge_big, due.merge),
+            (Task.SHARD_MERGE, self._merge_leftovers, due.merge_leftovers),
+            (Task.SHARD_IDLING, self._make_idle, due.make_idle),
+            (Task.SHARD_IDLING, self._wake, due.wake),
+        ):
+            for shard in wanted:
+                key = (what.__name__, id(shard))
+                if key not in self._running:
+                    self._running.add(key)
+                    nursery.start_soon(self._run_job, task, what, key, shard)
+        for shard in due.sync:
+            self._sync(shard)
+        for shard, error in due.errors:
+            self._tasks.record_failure(Task.SHARD_SCHEDULE, error, describe_shard(shard))
+        self._tasks.forget_other_subjects(Task.SHARD_SCHEDULE, {describe_shard(shard) for shard, _ in due.errors})
+        return Pause(wait_s)
 
     def _sync(self, shard: Shard) -> None:
         """Request a sync of the shard's translog without waiting for it."""
@@ -257,20 +277,26 @@ class Refresher:
         except TooManyRequests:
             logger.warning("the disk is too slow to sync shard [%s][%d]", shard.definition.name, shard.shard)
 
-    async def _run_job(self, job: Callable[..., object], key: tuple[str, int], shard: Shard) -> None:
-        """Run one background job on a shard, and log its errors instead of raising them."""
+    async def _run_job(
+        self, task: Task, job: Callable[[Shard], Awaitable[None]], key: tuple[str, int], shard: Shard
+    ) -> None:
+        """Run one background job on a shard.
+
+        After an error, either the shard has marked itself failed and is reported to the master in the next round, or it
+        has deferred the work.
+        """
+
+        async def run() -> None:
+            try:
+                await job(shard)
+            except CopiesBehind as error:
+                logger.info("the refresh of %s is postponed: %s", describe_shard(shard), error.message)
+            except Exception:
+                if not shard.is_closing:
+                    raise
+
         try:
-            await job(shard)  # type: ignore[misc]
-        except DiskFull as error:
-            logger.warning("%s", error.message)
-        except CopiesBehind as error:
-            logger.info("the refresh of [%s][%d] is postponed: %s", shard.definition.name, shard.shard, error.message)
-        except Exception as error:
-            # Either the shard has marked itself failed, rejects everything and is reported to the master in the next
-            # round, or it has deferred the work. The other shards continue in both cases.
-            if not shard.is_closing:
-                name = shard.definition.name
-                logger.error("background work on shard [%s][%d] failed", name, shard.shard, exc_info=error)
+            await self._tasks.try_once(task, run, describe_shard(shard))
         finally:
             self._running.discard(key)
 
@@ -325,6 +351,11 @@ class Refresher:
         if await trio.to_thread.run_sync(merge, limiter=self._big_merges):
             # The replaced files stay on disk until a new manifest omits them.
             await self._workers.run_file_io(shard.flush)
+
+
+def describe_shard(shard: Shard) -> str:
+    """Name a shard copy as the subject of a background task. The uuid tells the partitions of a table apart."""
+    return f"shard [{shard.definition.name}][{shard.shard}] of {shard.table_uuid}"
 
 
 def _ignore(failure: BaseException | None) -> None:

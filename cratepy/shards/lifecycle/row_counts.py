@@ -17,9 +17,9 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
-import trio
 
 from cratepy import limits
+from cratepy.background import Pause, Task
 from cratepy.errors import ShardFailed, StaleRouting
 from cratepy.model.cluster.partitions import tables_with_shards
 from cratepy.shards.lifecycle.busy_nodes import BusyNodes, LoadMeter
@@ -176,10 +176,15 @@ class RowCounts:
         """Count the local rows and publish the changes once a second, until cancelled."""
         self.start()
         meter = LoadMeter()
-        self.run_round()
-        while True:
-            await trio.sleep(_INTERVAL_S)
-            self.run_round(busy_share=meter.measure(_INTERVAL_S))
+        is_first = True
+
+        async def run_round() -> Pause:
+            nonlocal is_first
+            self.run_round(busy_share=0.0 if is_first else meter.measure(_INTERVAL_S))
+            is_first = False
+            return Pause(_INTERVAL_S)
+
+        await self._cluster.tasks.repeat(Task.ROW_COUNTS, run_round)
 
     def run_round(self, *, busy_share: float = 0.0) -> None:
         """Count the local rows, publish the changes, and increase ``version`` if cached plans are outdated.

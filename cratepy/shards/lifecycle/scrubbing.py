@@ -10,13 +10,16 @@ from __future__ import annotations
 import logging
 import weakref
 from collections import deque
+from functools import partial
 from typing import TYPE_CHECKING
 
 import trio
 
 from cratepy import limits
+from cratepy.background import Pause, Task, TaskSupervisor
 from cratepy.clock import Clock
 from cratepy.errors import ShardFailed, StaleRouting
+from cratepy.shards.lifecycle.refresh import describe_shard
 
 if TYPE_CHECKING:
     from cratepy.storage.shard import Shard
@@ -57,7 +60,8 @@ class ScrubQueue:
 class Scrubber:
     """The background task that scrubs a node's shard copies one after another. An idle copy stays idle."""
 
-    def __init__(self, *, store: ShardStore, clock: Clock) -> None:
+    def __init__(self, *, tasks: TaskSupervisor, store: ShardStore, clock: Clock) -> None:
+        self._tasks = tasks
         self._clock = clock
         self._thread = trio.CapacityLimiter(1)
         self._queue = ScrubQueue()
@@ -67,12 +71,13 @@ class Scrubber:
 
     async def run(self) -> None:
         """Scrub each local shard copy when it is due, until cancelled."""
-        while True:
-            shard = self._queue.take_due(self._clock.monotonic())
-            if shard is None:
-                await trio.sleep(_TICK_S)
-            else:
-                await self._scrub(shard)
+        await self._tasks.repeat(Task.SHARD_SCRUB, self._scrub_next)
+
+    async def _scrub_next(self) -> Pause:
+        if (shard := self._queue.take_due(self._clock.monotonic())) is None:
+            return Pause(_TICK_S)
+        await self._tasks.try_once(Task.SHARD_SCRUB, partial(self._scrub, shard), describe_shard(shard))
+        return Pause(0)
 
     async def _scrub(self, shard: Shard) -> None:
         """Verify a shard copy's files on a worker thread under a rate limit, and log the outcome."""

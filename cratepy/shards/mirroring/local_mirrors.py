@@ -4,17 +4,17 @@ batches.
 
 from __future__ import annotations
 
-import logging
-import math
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import TYPE_CHECKING
 from weakref import WeakValueDictionary
 
 import trio
 
 from cratepy import limits
+from cratepy.background import Pause, Task
 from cratepy.clock import Clock
-from cratepy.cluster.service import lowest_protocol_level
+from cratepy.cluster.service import lowest_protocol_level, until_state
 from cratepy.errors import CrateError
 from cratepy.model.catalog.mirrors import MirrorSource
 from cratepy.model.cluster.commands import MirrorReport, ReportMirrors
@@ -31,8 +31,6 @@ if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
     from cratepy.storage.shard import Shard
     from cratepy.storage.store import ShardStore
-
-logger = logging.getLogger(__name__)
 
 
 class LocalMirrors:
@@ -73,12 +71,10 @@ class LocalMirrors:
 
         A mirror keeps copying the rows of another table into a local primary, for a subscription or a resize.
         """
+        tasks = self._cluster.tasks
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._report_checkpoints)
-            while True:
-                state = self._cluster.state
-                await self._apply_state(state, nursery)
-                await self._cluster.wait_for(newer_than(state), timeout_s=math.inf)
+            nursery.start_soon(tasks.repeat, Task.MIRROR_CHECKPOINTS, self._report_checkpoints)
+            await tasks.repeat(Task.MIRROR_SCHEDULE, partial(self._apply_state, nursery))
 
     def _find_mirrored_primaries(self, state: ClusterState) -> dict[Shard, tuple[MirrorSource, ShardRouting]]:
         """Return the local primaries that should copy rows from another table, each with its source and routing.
@@ -98,12 +94,13 @@ class LocalMirrors:
                     wanted[copy] = source, routing
         return wanted
 
-    async def _apply_state(self, state: ClusterState, nursery: trio.Nursery) -> None:
+    async def _apply_state(self, nursery: trio.Nursery) -> Pause:
         """Stop the mirrors that are no longer wanted or whose source or term changed, and start the missing ones.
 
         A mirror copies the rows of a source table into a local primary. Those that serve a resize are also told its
         current step.
         """
+        state = self._cluster.state
         wanted = self._find_mirrored_primaries(state)
         terms = {copy: (source, routing.primary_term) for copy, (source, routing) in wanted.items()}
         for copy, mirror in list(self._running.items()):
@@ -123,37 +120,29 @@ class LocalMirrors:
                     pages=pages,
                     services=self._services,
                 )
-                nursery.start_soon(self._running[copy].run)
+                nursery.start_soon(self._running[copy].run, self._cluster.tasks)
             resize = None if source.subscription else state.tables[source.uuid].definition.resize
             if resize is not None:
                 self._running[copy].set_resize_step(resize.step)
+        return until_state(self._cluster, newer_than(state))
 
-    async def _report_checkpoints(self) -> None:
-        """Send changed checkpoints to the master, periodically or on request, until cancelled.
+    async def _report_checkpoints(self) -> Pause:
+        """Send the changed checkpoints to the master. The next report is due after a while, or on request.
 
         A checkpoint records how far a local primary has copied the rows of another table.
         """
-        while True:
-            with trio.move_on_after(limits.MIRROR_CHECKPOINT_S):
-                await self._report_requested.wait()
-            self._report_requested = trio.Event()
-            for mirror in self._running.values():
-                mirror.record_lag(self._clock.wall_ms())
-            tables = self._cluster.state.tables
-            reports = tuple(
-                MirrorReport(copy.table_uuid, copy.shard, mirror.primary_term, mirror.checkpoint)
-                for copy, mirror in self._running.items()
-                if copy.table_uuid in tables
-                and tables[copy.table_uuid].routing[copy.shard].mirrored != mirror.checkpoint
-            )
-            if reports:
-                try:
-                    await self._cluster.submit(ReportMirrors(reports))
-                except CrateError as error:
-                    logger.info(
-                        "could not report the checkpoints of %d mirrored shards to the master, will retry: %s",
-                        len(reports),
-                        error.message,
-                    )
-                    await trio.sleep(limits.SHARD_RETRY_S)
-                    self._report_requested.set()
+        self._report_requested = trio.Event()
+        for mirror in self._running.values():
+            mirror.record_lag(self._clock.wall_ms())
+        tables = self._cluster.state.tables
+        reports = tuple(
+            MirrorReport(copy.table_uuid, copy.shard, mirror.primary_term, mirror.checkpoint)
+            for copy, mirror in self._running.items()
+            if copy.table_uuid in tables and tables[copy.table_uuid].routing[copy.shard].mirrored != mirror.checkpoint
+        )
+        if reports:
+            try:
+                await self._cluster.submit(ReportMirrors(reports))
+            except CrateError as error:
+                return Pause(limits.SHARD_RETRY_S, error=error)
+        return Pause(limits.MIRROR_CHECKPOINT_S, self._report_requested.wait)

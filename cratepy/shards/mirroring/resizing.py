@@ -8,15 +8,17 @@ from __future__ import annotations
 
 import logging
 import math
+from functools import partial
 from typing import TYPE_CHECKING
 
 import trio
 from msgspec.structs import replace
 
 from cratepy import limits
+from cratepy.background import Pause, Task
 from cratepy.clock import Clock
 from cratepy.cluster.metadata.resizes import describe_resize_wait, find_leader, find_resize_failure
-from cratepy.errors import CrateError
+from cratepy.cluster.service import until_state
 from cratepy.model.catalog.mirrors import Resize
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.commands import AdvanceResize
@@ -38,26 +40,30 @@ class Resizer:
         self._clock = clock
         #: The tasks that wait for the writes to a rewritten table, by the step of the rewrite that they wait in.
         self._waiting: dict[Resize, trio.CancelScope] = {}
+        #: When this node first saw each resize in its current step, as the master of ``_term``.
+        self._since: dict[Resize, float] = {}
+        self._term = 0
 
     async def run(self) -> None:
         """Advance each running resize while this node is the master, until cancelled."""
-        since: dict[Resize, float] = {}
         async with trio.open_nursery() as nursery:
-            while True:
-                state, now = self._cluster.state, self._clock.monotonic()
-                tables = (table.definition for table in (state.tables.values() if self._cluster.is_master else ()))
-                running = {
-                    resize: table
-                    for table in tables
-                    if (resize := table.running_resize) and find_leader(state, table) is table
-                }
-                since = {resize: since.get(resize, now) for resize in running}
-                for resize in [resize for resize in self._waiting if resize not in running]:
-                    self._waiting[resize].cancel()
-                for resize, source in running.items():
-                    await self._advance(state, source, resize, nursery, waited_s=now - since[resize])
-                with trio.move_on_after(limits.MIRROR_POLL_S if running else math.inf):
-                    await self._cluster.wait_for(newer_than(state), timeout_s=math.inf)
+            await self._cluster.tasks.repeat(Task.RESIZES, partial(self._advance_all, nursery))
+
+    async def _advance_all(self, nursery: trio.Nursery) -> Pause:
+        state, now, tasks = self._cluster.state, self._clock.monotonic(), self._cluster.tasks
+        tables = (table.definition for table in state.tables.values())
+        running = {
+            resize: table for table in tables if (resize := table.running_resize) and find_leader(state, table) is table
+        }
+        known, self._term = self._since if self._term == state.coordination.term else {}, state.coordination.term
+        self._since = {resize: known.get(resize, now) for resize in running}
+        for resize in [resize for resize in self._waiting if resize not in running]:
+            self._waiting[resize].cancel()
+        for resize, source in running.items():
+            advance = partial(self._advance, state, source, resize, nursery, waited_s=now - self._since[resize])
+            await tasks.try_once(Task.RESIZES, advance, _describe(source))
+        tasks.forget_other_subjects(Task.RESIZES, set(map(_describe, running.values())))
+        return until_state(self._cluster, newer_than(state), limits.MIRROR_POLL_S if running else math.inf)
 
     async def _advance(
         self, state: ClusterState, source: TableDefinition, resize: Resize, nursery: trio.Nursery, *, waited_s: float
@@ -91,21 +97,22 @@ class Resizer:
                 self._waiting[resize] = trio.CancelScope()
                 nursery.start_soon(self._advance_after_writes, source, resize, command)
             return
-        await self._submit(source, command)
+        await self._cluster.submit(command)
 
     async def _advance_after_writes(self, source: TableDefinition, resize: Resize, seal: AdvanceResize) -> None:
         """Wait for the running writes to a rewritten table, and then hold back new ones or, if they are held, seal it.
 
         The first wait lets a long statement end before any other has to wait for it.
         """
-        with self._waiting[resize]:
+
+        async def advance() -> None:
             await wait_for_earlier_writes(self._cluster, source.uuid)
-            await self._submit(source, seal if resize.holds_writes else replace(seal, holds_writes=True))
+            await self._cluster.submit(seal if resize.holds_writes else replace(seal, holds_writes=True))
+
+        with self._waiting[resize]:
+            await self._cluster.tasks.complete(Task.RESIZES, advance, f"the writes to {_describe(source)}")
         del self._waiting[resize]
 
-    async def _submit(self, source: TableDefinition, command: AdvanceResize) -> None:
-        """Submit a step of a resize. A failure is only logged, because the step is still due in the next round."""
-        try:
-            await self._cluster.submit(command)
-        except CrateError as error:
-            logger.info("could not advance the resize of %s, will retry: %s", source.name, error.message)
+
+def _describe(source: TableDefinition) -> str:
+    return f"table {source.name} ({source.uuid})"

@@ -14,7 +14,6 @@ In a rewrite that gives rows other ids, deletes name rows by their ids in the so
 from __future__ import annotations
 
 import logging
-import math
 from collections.abc import Awaitable, Callable
 from typing import Literal
 
@@ -23,6 +22,7 @@ import pyarrow as pa
 import trio
 
 from cratepy import limits
+from cratepy.background import Pause, Task, TaskSupervisor, describe_error
 from cratepy.decoders import make_json_decoder
 from cratepy.errors import BadRequest, CrateError, DiskFull, ResizeFailed, StaleRouting, error_to_wire
 from cratepy.model.catalog.expiry import Removal, TableExpiry
@@ -98,6 +98,7 @@ class ShardMirror:
         self.source = source
         self.primary_term = primary_term
         self._scope = trio.CancelScope()
+        self._retry_s = limits.MIRROR_RETRY_FIRST_S
         self._has_stopped = trio.Event()
         self._page_limiter = pages
         self._services = services
@@ -167,50 +168,47 @@ class ShardMirror:
             self._step = step
             self._woken.set()
 
-    async def run(self) -> None:
-        """Copy the changes of the source table into this shard until :meth:`stop` is called.
-
-        Failures are retried with exponential backoff.
-        """
-        retry_s = limits.MIRROR_RETRY_FIRST_S
+    async def run(self, tasks: TaskSupervisor) -> None:
+        """Copy the changes of the source table into this shard until :meth:`stop` is called."""
         with self._scope:
-            while True:
-                self._woken = trio.Event()
-                try:
-                    started = trio.current_time()
-                    if not (has_more := await self._pull()):
-                        self._complete_at, self._has_been_complete = started, True
-                except _RewriteFailed as failed:
-                    self.checkpoint = replace(self.checkpoint, error=failed.error)
-                    self._services.request_report()
-                    pause_s = math.inf
-                except _ReplacementNeeded:
-                    self._services.request_report()
-                    pause_s = math.inf
-                except (CrateError, StaleRouting) as error:
-                    pause_s = retry_s = min(2 * retry_s, limits.MIRROR_RETRY_MAX_S)
-                    self._record_problem(error, is_lasting=retry_s == limits.MIRROR_RETRY_MAX_S)
-                else:
-                    retry_s = limits.MIRROR_RETRY_FIRST_S
-                    is_behind = self.checkpoint.caught_up < self._step
-                    pause_s = 0.0 if has_more else retry_s if is_behind else self._services.poll_s()
-                with trio.move_on_after(pause_s):
-                    await self._woken.wait()
+            await tasks.repeat(Task.MIRROR_COPY, self._copy_page, subject=f"{self.copy}")
         self._has_stopped.set()
+
+    async def _copy_page(self) -> Pause:
+        """Copy the next page of changes. Failures are retried with exponential backoff."""
+        self._woken, started = trio.Event(), trio.current_time()
+        try:
+            if not (has_more := await self._pull()):
+                self._complete_at, self._has_been_complete = started, True
+        except _RewriteFailed as failed:
+            self.checkpoint = replace(self.checkpoint, error=failed.error)
+            self._services.request_report()
+            return Pause(until=self._woken.wait)
+        except _ReplacementNeeded:
+            self._services.request_report()
+            return Pause(until=self._woken.wait)
+        except Exception as error:
+            self._retry_s = min(2 * self._retry_s, limits.MIRROR_RETRY_MAX_S)
+            is_reported = self._record_problem(error, is_lasting=self._retry_s == limits.MIRROR_RETRY_MAX_S)
+            is_routine = not is_reported and isinstance(error, CrateError | StaleRouting)
+            return Pause(self._retry_s, self._woken.wait, None if is_routine else error)
+        self._retry_s = limits.MIRROR_RETRY_FIRST_S
+        is_behind = self.checkpoint.caught_up < self._step
+        return Pause(0.0 if has_more else self._retry_s if is_behind else self._services.poll_s(), self._woken.wait)
 
     async def stop(self) -> None:
         """Stop copying changes into the shard, and wait until its last write has ended."""
         self._scope.cancel()
         await self._has_stopped.wait()
 
-    def _record_problem(self, error: Exception, *, is_lasting: bool) -> None:
-        """Log the error and record it in the checkpoint, if it is persistent or caused by a full disk."""
+    def _record_problem(self, error: Exception, *, is_lasting: bool) -> bool:
+        """Record the error in the checkpoint and return True, if it is persistent or caused by a full disk."""
         is_flooded = self.copy.definition.settings.get("blocks.read_only_allow_delete") is True
         lacks_space = isinstance(error, DiskFull) or is_flooded
-        if (is_lasting or lacks_space) and str(error) != self.checkpoint.problem:
-            logger.warning("%s cannot copy changes: %s", self.copy, error)
-            self.checkpoint = replace(self.checkpoint, problem=str(error), lacks_space=lacks_space)
+        if (is_lasting or lacks_space) and (problem := describe_error(error)) != self.checkpoint.problem:
+            self.checkpoint = replace(self.checkpoint, problem=problem, lacks_space=lacks_space)
             self._services.request_report()
+        return is_lasting or lacks_space
 
     async def _pull(self) -> bool:
         """Apply one page of changes from each shard of the source table. Return True if more pages are waiting.

@@ -6,16 +6,16 @@ from __future__ import annotations
 
 import importlib
 import logging
-import math
 from functools import partial
 from typing import TYPE_CHECKING
 
 import trio
 
 from cratepy import limits
+from cratepy.background import Pause, Task, describe_error
 from cratepy.clock import Clock
 from cratepy.cluster.metadata.replacements import has_replacements
-from cratepy.cluster.service import lowest_protocol_level
+from cratepy.cluster.service import lowest_protocol_level, until_state
 from cratepy.errors import CrateError, SubscriptionUnknown
 from cratepy.model.cluster.commands import CreateSubscription, SyncSubscription
 from cratepy.model.cluster.publications import Subscription, parse_publisher_address
@@ -44,6 +44,7 @@ class Subscriber:
         self._loop: LoopThread | None = None
         #: Keyed by subscription id.
         self._clients: dict[str, PublisherClient] = {}
+        self._watched: dict[str, trio.CancelScope] = {}
 
     async def subscribe(self, plan: SubscribePlan, connection: str, user: str) -> tuple[str, ...]:
         """Create a subscription and, once its tables exist, return the warnings for the client.
@@ -79,31 +80,40 @@ class Subscriber:
 
     async def run(self) -> None:
         """Run a polling task for each enabled subscription and close the clients of the others, until cancelled."""
-        watched: dict[str, trio.CancelScope] = {}
         async with trio.open_nursery() as nursery:
-            while True:
-                state = self._cluster.state
-                enabled = {one.id: one for one in state.subscriptions.values() if one.is_enabled}
-                for gone in sorted(self._clients.keys() - enabled):
-                    self._clients.pop(gone).close()
-                for gone in sorted(watched.keys() - enabled):
-                    watched.pop(gone).cancel()
-                for new in sorted(enabled.keys() - watched):
-                    watched[new] = trio.CancelScope()
-                    nursery.start_soon(self._watch, enabled[new], watched[new])
-                await self._cluster.wait_for(newer_than(state), timeout_s=math.inf)
+            await self._cluster.tasks.repeat(Task.SUBSCRIPTION_SCHEDULE, partial(self._apply_state, nursery))
+
+    async def _apply_state(self, nursery: trio.Nursery) -> Pause:
+        state, watched = self._cluster.state, self._watched
+        enabled = {one.id: one for one in state.subscriptions.values() if one.is_enabled}
+        for gone in sorted(self._clients.keys() - enabled):
+            self._clients.pop(gone).close()
+        for gone in sorted(watched.keys() - enabled):
+            watched.pop(gone).cancel()
+        for new in sorted(enabled.keys() - watched):
+            watched[new] = trio.CancelScope()
+            nursery.start_soon(self._watch, enabled[new], watched[new])
+        return until_state(self._cluster, newer_than(state))
 
     async def _watch(self, subscription: Subscription, scope: trio.CancelScope) -> None:
         """Periodically synchronize a subscription's tables with its publisher while this node is the master."""
-        version = -1
+        #: The publisher's version that this node has applied, by the term in which it did so.
+        applied: dict[int, int] = {}
+
+        async def run_round() -> Pause:
+            term = self._cluster.state.coordination.term
+            version = applied.get(term, -1)
+            applied.clear()
+            try:
+                applied[term] = await self._sync(subscription, version)
+            except Exception as error:
+                await self._record_problem(subscription, describe_error(error))
+                return Pause(limits.PUBLISHER_WATCH_S, error=error)
+            return Pause(limits.PUBLISHER_WATCH_S)
+
         with scope:
-            while True:
-                try:
-                    version = await self._sync(subscription, version) if self._cluster.is_master else -1
-                except CrateError as error:
-                    version = -1
-                    await self._record_problem(subscription, error.message)
-                await trio.sleep(limits.PUBLISHER_WATCH_S)
+            subject = f"subscription [{subscription.name}]"
+            await self._cluster.tasks.repeat(Task.SUBSCRIPTION_SYNC, run_round, subject=subject)
 
     async def _sync(self, subscription: Subscription, version: int) -> int:
         """Fetch the publisher's table list and apply it to the cluster state, unless it is still at ``version``.

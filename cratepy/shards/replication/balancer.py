@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from cratepy import limits
+from cratepy.background import Pause, Task
 from cratepy.cluster.allocation.balance import next_moves
 from cratepy.errors import CrateError
 from cratepy.model.cluster.commands import CopyMove, MoveCopies
@@ -46,13 +47,21 @@ class Balancer:
 
         Runs until cancelled.
         """
+        await self._cluster.tasks.repeat(Task.BALANCER, self._run_round, delay_s=limits.BALANCE_PAUSE_S)
+
+    async def _run_round(self) -> Pause:
         state = self._cluster.state
-        while True:
+
+        async def wait_for_change() -> None:
             # The search for moves reads every shard, so a large cluster searches less often.
             await trio.sleep(max(limits.BALANCE_PAUSE_S, self._search_s / limits.BALANCE_TIME_SHARE))
-            state = await self._cluster.wait_for(newer_than(state), timeout_s=float("inf"))
-            if self._cluster.is_master:
-                await self._balance(state)
+            await self._cluster.wait_for(newer_than(state), timeout_s=float("inf"))
+
+        try:
+            await self._balance(state)
+        except CrateError as error:  # Trying again at once would use up the attempts of the relocations.
+            return Pause(until=wait_for_change, error=error)
+        return Pause(until=wait_for_change)
 
     async def _balance(self, state: ClusterState) -> None:
         """Compute the next shard relocations and submit them to the master."""
@@ -70,10 +79,7 @@ class Balancer:
             self._attempts[move.table_uuid, move.shard, move.node_id] += 1
             table, node = state.tables[move.table_uuid], state.nodes[move.node_id]
             logger.info("relocating shard [%s][%d] to node %s", table.definition.name, move.shard, node.name)
-        try:
-            await self._cluster.submit(MoveCopies(tuple(moves)))
-        except CrateError as error:
-            logger.warning("could not start relocating shards: %s", error.message)
+        await self._cluster.submit(MoveCopies(tuple(moves)))
 
     def _has_exhausted_retries(self, move: CopyMove) -> bool:
         return self._attempts[move.table_uuid, move.shard, move.node_id] >= limits.ALLOCATION_RETRIES_MAX

@@ -11,12 +11,10 @@ import logging
 from collections import defaultdict
 from typing import TYPE_CHECKING
 
-import trio
-
 from cratepy import limits
+from cratepy.background import Task
 from cratepy.clock import Clock
 from cratepy.cluster.allocation.shard_copies import is_waiting_for_node
-from cratepy.errors import CrateError
 from cratepy.model.cluster.commands import AllocateDelayed
 from cratepy.model.cluster.state import ClusterState, TableState
 from cratepy.model.cluster.table_changes import TableFindings
@@ -37,33 +35,36 @@ class DelayedAllocator:
     def __init__(self, *, cluster: ClusterService, clock: Clock) -> None:
         self._cluster = cluster
         self._clock = clock
+        #: For each absent replica, since when it is waited for, and for how long.
+        self._waits: dict[_Missing, tuple[float, float]] = {}
+        #: The cluster state from which the waits were derived.
+        self._known: ClusterState | None = None
+        self._findings = TableFindings(find_awaited_nodes)
 
     async def run(self) -> None:
         """While this node is the master, reallocate the replicas whose node has not returned in time.
 
         Runs until cancelled.
         """
-        # For each absent replica, since when it is waited for, and for how long.
-        waits: dict[_Missing, tuple[float, float]] = {}
-        known: object = None
-        findings = TableFindings(find_awaited_nodes)
-        while True:
-            await trio.sleep(limits.DELAYED_COPIES_WATCH_S)
-            state, gateway = self._cluster.state, self._cluster.gateway
-            now = self._clock.monotonic()
-            if not self._cluster.is_master or not gateway.is_open(state.nodes.values(), now):
-                waits, known = {}, None
-                if state.master_id not in (None, self._cluster.node_id):
-                    # Another node is master, so the cluster is already running when this node takes over.
-                    gateway.open()
-                continue
-            if known is not state:
-                before, waits, known = waits, {}, state
-                for uuid, node_ids in findings.update(state.tables).items():
-                    delay_s = _delay_s(state, uuid)
-                    for missing in ((uuid, node_id) for node_id in node_ids if node_id not in state.nodes):
-                        waits[missing] = before.get(missing, (now,))[0], delay_s
-            await self._allocate([missing for missing, (since, delay_s) in waits.items() if now - since >= delay_s])
+        await self._cluster.tasks.run_every(Task.DELAYED_ALLOCATION, limits.DELAYED_COPIES_WATCH_S, self._check)
+
+    async def _check(self) -> None:
+        state, gateway = self._cluster.state, self._cluster.gateway
+        now = self._clock.monotonic()
+        if not self._cluster.is_master or not gateway.is_open(state.nodes.values(), now):
+            self._waits, self._known = {}, None
+            if state.master_id not in (None, self._cluster.node_id):
+                # Another node is master, so the cluster is already running when this node takes over.
+                gateway.open()
+            return
+        if self._known is not state:
+            waits = {}
+            for uuid, node_ids in self._findings.update(state.tables).items():
+                delay_s = _delay_s(state, uuid)
+                for missing in ((uuid, node_id) for node_id in node_ids if node_id not in state.nodes):
+                    waits[missing] = self._waits.get(missing, (now,))[0], delay_s
+            self._waits, self._known = waits, state
+        await self._allocate([missing for missing, (since, delay_s) in self._waits.items() if now - since >= delay_s])
 
     async def _allocate(self, due: list[_Missing]) -> None:
         """Ask the master to reallocate the replicas whose node did not return in time."""
@@ -72,10 +73,7 @@ class DelayedAllocator:
             by_node[node_id].append(table_uuid)
         for node_id, tables in by_node.items():
             logger.info("node %s has not come back: reallocating its replicas of %d tables", node_id, len(tables))
-            try:
-                await self._cluster.submit(AllocateDelayed((node_id,), tuple(tables)))
-            except CrateError as error:
-                logger.warning("could not reallocate replicas, will retry: %s", error.message)
+            await self._cluster.submit(AllocateDelayed((node_id,), tuple(tables)))
 
 
 def find_awaited_nodes(table: TableState) -> list[str]:

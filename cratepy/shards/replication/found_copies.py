@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from cratepy import limits
+from cratepy.background import Pause, Task
 from cratepy.cluster.allocation.shard_copies import lacks_primary
 from cratepy.errors import CrateError
 from cratepy.model.cluster.commands import CopiesFound, FoundCopy
@@ -43,38 +44,40 @@ class FoundCopyReporter:
         self._cluster = cluster
         self._store = store
         self._workers = workers
+        self._findings = TableFindings(_find_lost_primaries)
+        self._reported: set[_LostPrimary] = set()
+        #: The tables of the last cluster state whose lost primaries were all reported.
+        self._known: object = None
 
     async def run(self) -> None:
         """Tell the master which copies on this node's disk belong to shards without a primary, until cancelled."""
-        reported: set[_LostPrimary] = set()
-        known: object = None
-        findings = TableFindings(_find_lost_primaries)
+        await self._cluster.tasks.repeat(Task.FOUND_COPIES, self._report_new)
 
-        def has_changed(state: ClusterState) -> bool:
-            return state.tables is not known and state.master_id is not None
-
-        while True:
-            state = await self._cluster.wait_for(has_changed, timeout_s=float("inf"))
-            lost = {key: routing for found in findings.update(state.tables).values() for key, routing in found.items()}
-            new = {key: routing for key, routing in lost.items() if key not in reported}
+    async def _report_new(self) -> Pause:
+        if self._has_changed(state := self._cluster.state):
+            found = self._findings.update(state.tables).values()
+            lost = {key: routing for of_table in found for key, routing in of_table.items()}
+            new = {key: routing for key, routing in lost.items() if key not in self._reported}
             if not new or await self._report(state, new):
-                reported, known = set(lost), state.tables
-            await trio.sleep(limits.FOUND_COPIES_WATCH_S)
+                self._reported, self._known = set(lost), state.tables
+        return Pause(until=self._wait_for_change)
+
+    def _has_changed(self, state: ClusterState) -> bool:
+        return state.tables is not self._known and state.master_id is not None
+
+    async def _wait_for_change(self) -> None:
+        await trio.sleep(limits.FOUND_COPIES_WATCH_S)
+        await self._cluster.wait_for(self._has_changed, timeout_s=float("inf"))
 
     async def _report(self, state: ClusterState, lost: Mapping[_LostPrimary, ShardRouting]) -> bool:
         """Report the local copies of the ``lost`` shards to the master.
 
-        Return False if the report has to be retried.
+        Return False if the master is too old for the report.
         """
         if self._cluster.transport.message_version(state.master_id or "") < Capability.COPIES_FOUND:
             return False
-        try:
-            found = await self._workers.run_file_io(self._find_copies, lost)
-            if found:
-                await self._cluster.submit(CopiesFound(self._cluster.node_id, found))
-        except (CrateError, OSError) as error:
-            logger.info("could not report the copies of shards without a primary, will retry: %s", error)
-            return False
+        if found := await self._workers.run_file_io(self._find_copies, lost):
+            await self._cluster.submit(CopiesFound(self._cluster.node_id, found))
         return True
 
     def _find_copies(self, lost: Mapping[_LostPrimary, ShardRouting]) -> tuple[FoundCopy, ...]:

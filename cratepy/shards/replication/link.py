@@ -15,11 +15,13 @@ import logging
 import math
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import trio
 
 from cratepy import limits
+from cratepy.background import Pause, Task, TaskSupervisor
 from cratepy.errors import Condition, CrateError
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.shards.lifecycle.workers import Workers
@@ -101,7 +103,7 @@ class ReplicaLink:
         self._recoveries = recoveries
         self._on_complete = on_complete
         self._on_failed = on_failed
-        self._has_caught_up = False
+        self._pause_s = limits.REPLICA_RETRY_FIRST_S
         self._wakeup = trio.Event()
         #: True while a message is in flight whose reply is handled by a callback instead of the task.
         self._is_sending = False
@@ -115,26 +117,28 @@ class ReplicaLink:
         if not self._is_sending:
             self._wakeup.set()
 
-    async def run(self) -> None:
+    async def run(self, tasks: TaskSupervisor) -> None:
         """Replicate until ``scope`` is cancelled, and retry with exponential backoff after each error."""
-        pause_s = limits.REPLICA_RETRY_FIRST_S
+        subject = f"copy {self.allocation_id} of {self.group.shard}"
+        on_caught_up = partial(tasks.record_success, Task.REPLICA_LINKS, subject)
         with self.scope:
-            while True:
-                try:
-                    await self._recover_and_stream()
-                except (Condition, CrateError, OSError, _Interrupted) as error:
-                    # Includes StaleRouting: the local copy was demoted, and this link is about to be cancelled.
-                    self._record_problem(error)
-                except _Failed as error:
-                    self._record_problem(error)
-                    self._on_failed(self)
-                except Exception as error:  # a bug must end only this attempt, not the node
-                    logger.exception("replication to %s of %s failed", self.allocation_id, self.group.shard)
-                    self.problem = f"internal error: {error!r}"
-                if self._has_caught_up:
-                    self._has_caught_up, pause_s = False, limits.REPLICA_RETRY_FIRST_S
-                await trio.sleep(pause_s)
-                pause_s = min(pause_s * 2, limits.REPLICA_RETRY_MAX_S)
+            await tasks.repeat(Task.REPLICA_LINKS, partial(self._replicate, on_caught_up), subject=subject)
+
+    async def _replicate(self, on_caught_up: Callable[[], None]) -> Pause:
+        """Replicate until that is interrupted, which is routine: replicas restart, move and are not assigned yet."""
+        bug = None
+        try:
+            await self._recover_and_stream(on_caught_up)
+        except (Condition, CrateError, OSError, _Interrupted) as error:
+            # Includes StaleRouting: the local copy was demoted, and this link is about to be cancelled.
+            self._record_problem(error)
+        except _Failed as error:
+            self._record_problem(error)
+            self._on_failed(self)
+        except Exception as error:  # Writes wait for this link, so it keeps its own short backoff.
+            self.problem, bug = f"internal error: {error!r}", error
+        pause_s, self._pause_s = self._pause_s, min(self._pause_s * 2, limits.REPLICA_RETRY_MAX_S)
+        return Pause(pause_s, error=bug)
 
     def _record_problem(self, error: Exception) -> None:
         """Record why an attempt ended, and log the reason unless it is the same as last time."""
@@ -143,7 +147,7 @@ class ReplicaLink:
             logger.info("replica %s of %s: %s", self.allocation_id, self.group.shard, problem)
         self.problem = problem
 
-    async def _recover_and_stream(self) -> None:
+    async def _recover_and_stream(self, on_caught_up: Callable[[], None]) -> None:
         """Recover the replica and then stream new operations to it. Ends only by raising an exception."""
         self.visible_seq_no = -1
         async with self._retain_history() as manifest:
@@ -163,7 +167,8 @@ class ReplicaLink:
                 else:
                     raise _Interrupted(f"the replica lacks operations up to {complete_at} that are not in the translog")
             await self._send(None)  # The replica serves queries from now on.
-        self._has_caught_up = True
+        self._pause_s = limits.REPLICA_RETRY_FIRST_S
+        on_caught_up()
         self._on_complete(self)
         await self._stream_operations(reader)
 

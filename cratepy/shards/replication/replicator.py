@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from cratepy import limits
+from cratepy.background import Pause, Task
 from cratepy.clock import Clock
 from cratepy.cluster.allocation.shard_copies import MOVED
 from cratepy.errors import CopiesBehind, CrateError, StaleRouting
@@ -92,6 +93,8 @@ class Replicator:
         self._primaries: dict[_Key, _Primary] = {}
         #: The primaries on which a caller may be waiting for replicas.
         self._awaited: dict[_Key, None] = {}
+        #: For each of those, the seq_no that has been awaited for longest, and since when.
+        self._awaited_since: dict[_Key, tuple[int, float]] = {}
         #: Links whose task has not started yet, and demoted copies that have to be closed.
         self._new_links: list[ReplicaLink] = []
         self._demoted: list[Shard] = []
@@ -119,10 +122,8 @@ class Replicator:
                 primary_state.group.confirmation.end(primary_changed_error(primary_state.group.shard))
 
     async def _run_tasks(self) -> None:
-        """Start the background tasks, then keep starting tasks until cancelled.
-
-        These replicate to each new replica, close demoted copies, and hand a primary's role over to its successor.
-        """
+        """Run the background tasks of replication and allocation, until cancelled."""
+        tasks = self._cluster.tasks
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._reports.run)
             nursery.start_soon(DelayedAllocator(cluster=self._cluster, clock=self._clock).run)
@@ -130,19 +131,26 @@ class Replicator:
             nursery.start_soon(DiskReporter(cluster=self._cluster, workers=self._workers, path=self._store.path).run)
             nursery.start_soon(self._stale_copy_cleaner.run)
             nursery.start_soon(FoundCopyReporter(cluster=self._cluster, store=self._store, workers=self._workers).run)
-            nursery.start_soon(self._watch_slow_replicas)
-            while True:
-                links, self._new_links = self._new_links, []
-                for link in links:
-                    nursery.start_soon(link.run)
-                resigned, self._demoted = self._demoted, []
-                for copy in resigned:
-                    nursery.start_soon(self._close, copy)
-                successors, self._successors = self._successors, []
-                for link in successors:
-                    nursery.start_soon(self._hand_over, link)
-                await self._changed.wait()
-                self._changed = trio.Event()
+            nursery.start_soon(tasks.run_every, Task.REPLICA_WATCH, limits.REPLICA_WATCH_S, self._check_slow_replicas)
+            await tasks.repeat(Task.REPLICATION_ROLES, partial(self._start_new_tasks, nursery))
+
+    async def _start_new_tasks(self, nursery: trio.Nursery) -> Pause:
+        """Start to replicate to new replicas, to close demoted copies, and to hand primaries over to successors."""
+        tasks, self._changed = self._cluster.tasks, trio.Event()
+        links, self._new_links = self._new_links, []
+        for link in links:
+            nursery.start_soon(link.run, tasks)
+        resigned, self._demoted = self._demoted, []
+        for copy in resigned:
+            nursery.start_soon(
+                tasks.complete, Task.REPLICATION_ROLES, partial(self._close, copy), f"copy {copy.allocation_id}"
+            )
+        successors, self._successors = self._successors, []
+        for link in successors:
+            nursery.start_soon(
+                tasks.complete, Task.REPLICATION_ROLES, partial(self._hand_over, link), f"copy {link.allocation_id}"
+            )
+        return Pause(until=self._changed.wait)
 
     # --- cluster states ---
 
@@ -420,37 +428,30 @@ class Replicator:
             )
         )
 
-    async def _watch_slow_replicas(self) -> None:
-        """Watch for writes that wait too long for a replica: first report the replica as stale, and in the end fail the
+    def _check_slow_replicas(self) -> None:
+        """Look for writes that wait too long for a replica: first report the replica as stale, and in the end fail the
         writes.
         """
-        since: dict[_Key, tuple[int, float]] = {}
-        while True:
-            await trio.sleep(limits.REPLICA_WATCH_S)
-            now = self._clock.monotonic()
-            before, since, is_cut_off = since, {}, self._cluster.is_cut_off
-            for key in list(self._awaited):
-                primary_state = self._primaries.get(key)
-                if primary_state is None or primary_state.group.confirmation.last_awaited < 0:
-                    del self._awaited[key]
-                    continue
-                awaited = primary_state.group.confirmation.first_awaited
-                if awaited < 0 and is_cut_off:
-                    awaited = (
-                        primary_state.group.confirmation.last_awaited
-                    )  # A refresh on a thread would also wait in vain.
-                if awaited < 0:
-                    continue
-                begun, at = before.get(key, (awaited, now))
-                since[key] = (begun, at) if begun == awaited else (awaited, now)
-                waited_s = now - since[key][1]
-                if self._is_overdue(waited_s):
-                    primary_state.group.confirmation.fail_waiters(primary_changed_error(primary_state.group.shard))
-                elif waited_s >= limits.REPLICA_PATIENCE_S:
-                    for name in primary_state.group.find_lagging_replicas():
-                        problem = (
-                            primary_state.links[name].problem if name in primary_state.links else "its node is gone"
-                        )
-                        self._report_stale(
-                            primary_state.group, name, f"it took no write for {waited_s:.1f} s: {problem}"
-                        )
+        now = self._clock.monotonic()
+        before, since, is_cut_off = self._awaited_since, dict[_Key, tuple[int, float]](), self._cluster.is_cut_off
+        for key in list(self._awaited):
+            primary_state = self._primaries.get(key)
+            if primary_state is None or primary_state.group.confirmation.last_awaited < 0:
+                del self._awaited[key]
+                continue
+            group, links = primary_state.group, primary_state.links
+            awaited = group.confirmation.first_awaited
+            if awaited < 0 and is_cut_off:
+                awaited = group.confirmation.last_awaited  # A refresh on a thread would also wait in vain.
+            if awaited < 0:
+                continue
+            begun, at = before.get(key, (awaited, now))
+            since[key] = (begun, at) if begun == awaited else (awaited, now)
+            waited_s = now - since[key][1]
+            if self._is_overdue(waited_s):
+                group.confirmation.fail_waiters(primary_changed_error(group.shard))
+            elif waited_s >= limits.REPLICA_PATIENCE_S:
+                for name in group.find_lagging_replicas():
+                    problem = links[name].problem if name in links else "its node is gone"
+                    self._report_stale(group, name, f"it took no write for {waited_s:.1f} s: {problem}")
+        self._awaited_since = since

@@ -7,12 +7,14 @@ their own because they must outlive the link that caused them, and must survive 
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import TYPE_CHECKING
 
 import trio
 
 from cratepy import limits
+from cratepy.background import Pause, Task
 from cratepy.cluster.allocation.shard_copies import MOVED
 from cratepy.errors import CrateError
 from cratepy.model.cluster.commands import Command, CopyStale, ShardFailed, ShardsStarted, StartedCopy
@@ -73,19 +75,24 @@ class CopyReports:
         Reports of started replicas that are queued together share one task.
         """
         async with trio.open_nursery() as nursery:
-            while True:
-                await self._changed.wait()
-                self._changed = trio.Event()
-                for stale in self._stale.values():
-                    self._being_reported.add(stale.allocation_id)
-                    nursery.start_soon(self._send_stale, stale)
-                self._stale.clear()
-                for failed, is_missing in self._missing.values():
-                    nursery.start_soon(self._send_missing_primary, failed, is_missing)
-                self._missing.clear()
-                if self._started:
-                    nursery.start_soon(self._send_started, [*self._started.values()])
-                    self._started.clear()
+            await self._cluster.tasks.repeat(Task.COPY_REPORTS, partial(self._send_queued, nursery))
+
+    async def _send_queued(self, nursery: trio.Nursery) -> Pause:
+        def start(subject: str, send: Callable[[], Awaitable[None]]) -> None:
+            nursery.start_soon(self._cluster.tasks.complete, Task.COPY_REPORTS, send, subject)
+
+        self._changed = trio.Event()
+        for stale in self._stale.values():
+            self._being_reported.add(stale.allocation_id)
+            start(f"stale copy {stale.allocation_id}", partial(self._send_stale, stale))
+        self._stale.clear()
+        for failed, is_missing in self._missing.values():
+            start(f"missing copy {failed.allocation_id}", partial(self._send_missing_primary, failed, is_missing))
+        self._missing.clear()
+        if started := [*self._started.values()]:
+            start(f"started copy {started[0].allocation_id}", partial(self._send_started, started))
+            self._started.clear()
+        return Pause(until=self._changed.wait)
 
     async def _send_started(self, copies: list[StartedCopy]) -> None:
         """Report replicas as started until the cluster state reflects it.

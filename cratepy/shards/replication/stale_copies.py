@@ -7,11 +7,13 @@ may be the only one that still has the rows.
 from __future__ import annotations
 
 import logging
+from functools import partial
 from typing import TYPE_CHECKING
 
 import trio
 
 from cratepy import limits
+from cratepy.background import Pause, Task
 from cratepy.model.cluster.state import ClusterState
 from cratepy.shards.lifecycle.workers import Workers
 from cratepy.shards.readers import ShardReaders
@@ -47,12 +49,18 @@ class StaleCopyCleaner:
         At startup, every copy on the disk is a candidate.
         """
         await self._cluster.wait_for(lambda state: state.version > 0, timeout_s=float("inf"))
+        tasks = self._cluster.tasks
+        await tasks.complete(Task.STALE_COPIES, self._add_copies_on_disk)
+        await tasks.repeat(Task.STALE_COPIES, self._examine_all)
+
+    async def _add_copies_on_disk(self) -> None:
         self._candidates.update(await self._workers.run_file_io(self._store.copies_on_disk))
-        while True:
-            if self._candidates and self._cluster.has_master:
-                for candidate in sorted(self._candidates):
-                    await self._examine(candidate)
-            await trio.sleep(limits.LEFTOVERS_WATCH_S)
+
+    async def _examine_all(self) -> Pause:
+        for candidate in sorted(self._candidates) if self._cluster.has_master else ():
+            examine = partial(self._examine, candidate)
+            await self._cluster.tasks.try_once(Task.STALE_COPIES, examine, f"copy {candidate[2]}")
+        return Pause(limits.LEFTOVERS_WATCH_S)
 
     async def _examine(self, candidate: tuple[str, int, str]) -> None:
         """Delete the copy if it is not needed.

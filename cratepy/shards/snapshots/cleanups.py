@@ -11,11 +11,13 @@ import logging
 from collections import deque
 from collections.abc import Collection
 from dataclasses import field
+from functools import partial
 from typing import TYPE_CHECKING
 
 import trio
 
 from cratepy import limits
+from cratepy.background import Pause, Task
 from cratepy.clock import Clock
 from cratepy.errors import CrateError
 from cratepy.model.cluster.state import ClusterState
@@ -87,15 +89,22 @@ class RepositoryCleaner:
     async def run(self) -> None:
         """Start each cleanup when it is due, until cancelled."""
         async with trio.open_nursery() as nursery:
-            while True:
-                self._changed = trio.Event()
-                idle = {name: schedule for name, schedule in self._schedules.items() if not schedule.lock.locked()}
-                for name, schedule in idle.items():
-                    if schedule.due_at <= trio.current_time():
-                        schedule.due_at = float("inf")
-                        nursery.start_soon(self.clean, name)
-                with trio.move_on_at(min((schedule.due_at for schedule in idle.values()), default=float("inf"))):
-                    await self._changed.wait()
+            await self._cluster.tasks.repeat(Task.REPOSITORY_CLEANUP, partial(self._start_due, nursery))
+
+    async def _start_due(self, nursery: trio.Nursery) -> Pause:
+        self._changed, now = trio.Event(), trio.current_time()
+        idle = {name: schedule for name, schedule in self._schedules.items() if not schedule.lock.locked()}
+        for name, schedule in idle.items():
+            if schedule.due_at <= now:
+                schedule.due_at = float("inf")
+                nursery.start_soon(self._clean_in_background, name, schedule)
+        due_at = min((schedule.due_at for schedule in idle.values()), default=float("inf"))
+        return Pause(due_at - now, self._changed.wait)
+
+    async def _clean_in_background(self, name: str, schedule: _Schedule) -> None:
+        clean = partial(self.clean, name)
+        if await self._cluster.tasks.try_once(Task.REPOSITORY_CLEANUP, clean, f"repository [{name}]") is not None:
+            self._postpone(schedule)
 
     async def drop(self, name: str, keys: Collection[str]) -> str:
         """Drop the snapshots with these head keys and clean up. Return why the cleanup is postponed, or "".

@@ -12,12 +12,15 @@ import contextlib
 import logging
 import math
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import TYPE_CHECKING, TypeVar
 
 import trio
 
 from cratepy import CRATEDB_VERSION, limits
+from cratepy.background import Pause, Task, describe_error
 from cratepy.clock import Clock
+from cratepy.cluster.service import until_state
 from cratepy.errors import (
     CrateError,
     PeerUnavailable,
@@ -102,27 +105,29 @@ class SnapshotCreator:
     async def run(self) -> None:
         """Run a task for each running snapshot while this node is the master, until cancelled."""
         async with trio.open_nursery() as nursery:
-            while True:
-                state = self._cluster.state
-                wanted = {
-                    (snapshot.id, snapshot.state): snapshot
-                    for snapshot in (state.snapshots.values() if self._cluster.is_master else ())
-                    if snapshot.is_running
-                }
-                for key in [key for key in self._tasks if key not in wanted]:
-                    self._tasks.pop(key).cancel()
-                for key, snapshot in wanted.items():
-                    if key not in self._tasks:
-                        scope = self._tasks[key] = trio.CancelScope()
-                        work = self._create if snapshot.state == "IN_PROGRESS" else self._clean_up_aborted
-                        nursery.start_soon(self._run_cancellable, scope, work, snapshot)
-                await self._cluster.wait_for(other_than(state), timeout_s=float("inf"))
+            await self._cluster.tasks.repeat(Task.SNAPSHOT_SCHEDULE, partial(self._apply_state, nursery))
+
+    async def _apply_state(self, nursery: trio.Nursery) -> Pause:
+        state = self._cluster.state
+        wanted = {
+            (snapshot.id, snapshot.state): snapshot
+            for snapshot in (state.snapshots.values() if self._cluster.is_master else ())
+            if snapshot.is_running
+        }
+        for key in [key for key in self._tasks if key not in wanted]:
+            self._tasks.pop(key).cancel()
+        for key, snapshot in wanted.items():
+            if key not in self._tasks:
+                scope = self._tasks[key] = trio.CancelScope()
+                work = self._create if snapshot.state == "IN_PROGRESS" else self._clean_up_aborted
+                nursery.start_soon(self._run_cancellable, scope, work, snapshot)
+        return until_state(self._cluster, other_than(state))
 
     async def _run_cancellable(
         self, scope: trio.CancelScope, work: Callable[[RunningSnapshot], Awaitable[None]], snapshot: RunningSnapshot
     ) -> None:
         with scope:
-            await work(snapshot)
+            await self._cluster.tasks.complete(Task.SNAPSHOT_CREATION, partial(work, snapshot), _describe(snapshot))
 
     # --- ending a snapshot ---
 
@@ -174,7 +179,10 @@ class SnapshotCreator:
             return  # The snapshot ended before this task started.
         has_returned = self._creating[snapshot.id] = trio.Event()
         try:
-            await self._record_outcome(snapshot, *await self._create_with_retries(snapshot, history))
+            state, reason = await self._create_with_retries(snapshot, history)
+            if state != "FAILED":  # The end of the snapshot cancels this task before it returns.
+                self._cluster.tasks.record_success(Task.SNAPSHOT_CREATION, _describe(snapshot))
+            await self._record_outcome(snapshot, state, reason)
         except StaleRouting:
             pass  # The snapshot ended while it waited for the repository.
         finally:
@@ -199,6 +207,12 @@ class SnapshotCreator:
                 await trio.sleep(limits.SNAPSHOT_RETRY_S)
             except CrateError as error:
                 return "FAILED", error.message
+            except StaleRouting:
+                raise
+            except Exception as error:  # A snapshot that never ends would hold up retention and the next snapshots.
+                self._cluster.tasks.record_failure(Task.SNAPSHOT_CREATION, error, _describe(snapshot))
+                problem = describe_error(error)
+                await trio.sleep(limits.SNAPSHOT_RETRY_S)
         return "FAILED", problem
 
     async def _ask(self, snapshot: RunningSnapshot, function: Callable[[], _R]) -> _R:
@@ -375,6 +389,10 @@ def _has_expiring_rows(state: ClusterState, snapshot: RunningSnapshot) -> bool:
     """Return True while rows of one of the snapshot's tables are on their way into rollups. That ends by itself."""
     seals = (state.tables[uuid].definition.seal for uuid in snapshot.relations if uuid in state.tables)
     return any(seal is not None and not seal.is_lasting for seal in seals)
+
+
+def _describe(snapshot: RunningSnapshot) -> str:
+    return f"snapshot [{snapshot.repository}:{snapshot.name}]"
 
 
 def other_than(state: ClusterState) -> Callable[[ClusterState], bool]:

@@ -9,16 +9,18 @@ tables are dropped.
 
 from __future__ import annotations
 
-import contextlib
 import logging
+from functools import partial
 from typing import TYPE_CHECKING
 
 import trio
 
 from cratepy import limits
+from cratepy.background import Pause, Task
 from cratepy.clock import Clock
 from cratepy.cluster.metadata.restores import find_unassigned_shard, restore_outcome
-from cratepy.errors import CrateError, RepositoryFailed, RequestTimeout, StaleRouting
+from cratepy.cluster.service import until_state
+from cratepy.errors import RepositoryFailed, StaleRouting
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.commands import EndRestore
 from cratepy.model.cluster.snapshots import RunningRestore
@@ -155,6 +157,8 @@ class RestoreWatcher:
         self._cluster = cluster
         #: For each restore with a shard that no node may hold, the time at which that was first noticed.
         self._unassignable_since: dict[str, float] = {}
+        #: The term in which this node, as the master, noticed them.
+        self._term = 0
 
     async def run(self) -> None:
         """While this node is the master, record the end of each restore that completes or fails, until cancelled.
@@ -162,25 +166,33 @@ class RestoreWatcher:
         Restores are checked after each change of the cluster state. One fails if a shard stays unassignable for too
         long.
         """
-        while True:
-            state = self._cluster.state
-            running = [one for one in state.restores.values() if one.is_running] if self._cluster.is_master else []
-            self._unassignable_since = {
-                one.id: self._unassignable_since[one.id] for one in running if one.id in self._unassignable_since
-            }
-            is_recorded = True
-            for restore in running:
-                outcome = restore_outcome(state, restore)
-                if outcome is None:
-                    outcome = self._check_unassignable(state, restore)
-                if outcome is not None:
-                    is_recorded = await self._record_outcome(restore, outcome) and is_recorded
-            if not is_recorded:
-                await trio.sleep(limits.SNAPSHOT_RETRY_S)
-                continue
-            with contextlib.suppress(RequestTimeout):  # time to check again
-                wait_s = limits.RESTORE_LOOK_S if self._unassignable_since else float("inf")
-                await self._cluster.wait_for(other_than(state), timeout_s=wait_s)
+        await self._cluster.tasks.repeat(Task.RESTORE_WATCH, self._check_all)
+
+    async def _check_all(self) -> Pause:
+        state, tasks = self._cluster.state, self._cluster.tasks
+        running = {_describe(one): one for one in state.restores.values() if one.is_running}
+        known = self._unassignable_since if self._term == state.coordination.term else {}
+        self._unassignable_since = {one.id: known[one.id] for one in running.values() if one.id in known}
+        self._term = state.coordination.term
+        tasks.forget_other_subjects(Task.RESTORE_WATCH, running)
+        errors = [
+            await tasks.try_once(Task.RESTORE_WATCH, partial(self._end_if_over, state, restore), subject)
+            for subject, restore in running.items()
+        ]
+        if any(error is not None for error in errors):
+            return Pause(limits.SNAPSHOT_RETRY_S)
+        wait_s = limits.RESTORE_LOOK_S if self._unassignable_since else float("inf")
+        return until_state(self._cluster, other_than(state), wait_s)
+
+    async def _end_if_over(self, state: ClusterState, restore: RunningRestore) -> None:
+        """Record the end of a restore in the cluster state, if it is complete or cannot succeed."""
+        reason = restore_outcome(state, restore)
+        if reason is None:
+            reason = self._check_unassignable(state, restore)
+        if reason is not None:
+            outcome = reason or "all shards are restored"
+            logger.info("restore of [%s:%s]: %s", restore.repository, restore.snapshot, outcome)
+            await self._cluster.submit(EndRestore(id=restore.id, reason=reason))
 
     def _check_unassignable(self, state: ClusterState, restore: RunningRestore) -> str | None:
         """Return the reason to abort the restore if one of its shards has been unassignable for too long, otherwise
@@ -195,15 +207,6 @@ class RestoreWatcher:
             return None
         return f"no node may have {shard}: disks may be too full, or settings of allocation forbid it"
 
-    async def _record_outcome(self, restore: RunningRestore, reason: str) -> bool:
-        """Record the end of a restore in the cluster state.
 
-        An empty ``reason`` means success. Return False if recording failed.
-        """
-        logger.info("restore of [%s:%s]: %s", restore.repository, restore.snapshot, reason or "all shards are restored")
-        try:
-            await self._cluster.submit(EndRestore(id=restore.id, reason=reason))
-        except CrateError as error:
-            logger.warning("could not record the outcome of a restore, will retry: %s", error.message)
-            return False
-        return True
+def _describe(restore: RunningRestore) -> str:
+    return f"restore {restore.id} of [{restore.repository}:{restore.snapshot}]"

@@ -16,7 +16,8 @@ import msgspec
 import trio
 
 from cratepy import limits
-from cratepy.errors import Condition, CrateError, RequestTimeout
+from cratepy.background import Task, describe_error
+from cratepy.errors import CrateError, RequestTimeout
 from cratepy.model.cluster.state import ClusterState
 from cratepy.records import dataclass
 from cratepy.shards.lifecycle.workers import Workers
@@ -125,13 +126,14 @@ class ShardSender:
 
     async def _run(self, request: SendShard, sending: _Upload) -> None:
         """Upload a shard, record its result or error in ``sending``, and signal that the upload has ended."""
+
+        async def send() -> None:
+            sending.outcome = ShardSent(await self._send(request))
+
         with sending.scope:
-            try:
-                sending.outcome = ShardSent(await self._send(request))
-            except (CrateError, Condition, OSError) as error:  # A primary that was demoted raises StaleRouting.
-                problem = error.message if isinstance(error, CrateError) else str(error)
-                logger.warning("cannot send [%s][%d] to a repository: %s", request.table_uuid, request.shard, problem)
-                sending.outcome = ShardSent(problem=problem or type(error).__name__)
+            subject = f"shard [{request.table_uuid}][{request.shard}]"
+            if (error := await self._cluster.tasks.try_once(Task.SNAPSHOT_UPLOAD, send, subject)) is not None:
+                sending.outcome = ShardSent(problem=describe_error(error))
         sending.has_ended.set()
 
     async def _send(self, request: SendShard) -> Manifest:

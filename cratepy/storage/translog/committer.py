@@ -53,6 +53,8 @@ class Committer:
     def __init__(self) -> None:
         #: Called on a committer thread after each group of callbacks.
         self.listeners: list[Callable[[], None]] = []
+        #: Called on a committer thread that ends with an error. Its writers then never get an answer.
+        self.on_error: Callable[[BaseException], None] = lambda _error: None
         self._lock = threading.Lock()
         #: The shards that are queued or being synced, each with the waiters for its next sync.
         self._waiting: dict[Syncable, list[tuple[int, DurabilityCallback]]] = {}
@@ -100,7 +102,14 @@ class Committer:
             self._watch.set()
 
     def _start_thread(self, name: str, run: Callable[[], None]) -> None:
-        self._threads.append(threading.Thread(target=run, name=f"storage-committer-{name}", daemon=True))
+        def run_and_report() -> None:
+            try:
+                run()
+            except BaseException as error:
+                self.on_error(error)
+                raise
+
+        self._threads.append(threading.Thread(target=run_and_report, name=f"storage-committer-{name}", daemon=True))
         self._threads[-1].start()
 
     def close(self) -> None:

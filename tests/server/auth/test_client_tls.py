@@ -28,6 +28,7 @@ from cratepy.server.postgres.listener import PostgresServer
 from cratepy.types.data_types import BIGINT, TEXT
 from tests.server.auth.logins import PASSWORD, ROLES, tls_config
 from tests.server.fakes import Fakes, big_result, columns_of, serving
+from tests.supervisors import make_supervisor
 
 RULES = (
     Rule(user="ann", ssl="on", method="cert"),
@@ -214,7 +215,7 @@ def test_a_changed_certificate_is_read_again(pki: Path, tmp_path: Path) -> None:
         certificates = ClientCertificates(tls_config(tmp_path, ssl__resource_poll_interval="10ms"))
         before = certificates.for_protocol("psql")
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(certificates.watch)
+            nursery.start_soon(certificates.watch, make_supervisor())
             (tmp_path / "server.pem").write_text("half written")
             os.utime(tmp_path / "server.pem", (1, 1))
             await trio.sleep(0.1)

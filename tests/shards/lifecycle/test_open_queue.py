@@ -11,6 +11,7 @@ import trio.lowlevel
 from cratepy import limits
 from cratepy.shards.lifecycle.open_queue import OpenQueue
 from cratepy.shards.lifecycle.workers import Workers
+from tests.supervisors import make_supervisor
 
 
 def run(test: Callable[[trio.Nursery], Awaitable[None]]) -> None:
@@ -26,7 +27,12 @@ def run(test: Callable[[trio.Nursery], Awaitable[None]]) -> None:
 def make_queue(open_one: Callable[[int], str]) -> tuple[OpenQueue[int, str], list[tuple[int, str]]]:
     """Return a queue, and the list to which its results are moved as they arrive."""
     taken: list[tuple[int, str]] = []
-    openings = OpenQueue(workers=Workers(), open_one=open_one, on_outcome=lambda: taken.extend(openings.take_results()))
+    openings = OpenQueue(
+        tasks=make_supervisor(),
+        workers=Workers(),
+        open_one=open_one,
+        on_outcome=lambda: taken.extend(openings.take_results()),
+    )
     return openings, taken
 
 
@@ -85,7 +91,10 @@ def test_opening_copies_does_not_use_the_file_threads() -> None:
     async def test(nursery: trio.Nursery) -> None:
         workers, taken = Workers(file_threads=1), list[tuple[int, str]]()
         openings = OpenQueue(
-            workers=workers, open_one=open_one, on_outcome=lambda: taken.extend(openings.take_results())
+            tasks=make_supervisor(),
+            workers=workers,
+            open_one=open_one,
+            on_outcome=lambda: taken.extend(openings.take_results()),
         )
         openings.add(range(50), nursery)
         assert await workers.run_file_io(str, 1) == "1"

@@ -13,6 +13,7 @@ import pytest
 import trio
 
 from cratepy import limits
+from cratepy.background import Task
 from cratepy.clock import SystemClock
 from cratepy.model.catalog.schema import SettingValue, TableDefinition
 from cratepy.shards.lifecycle.refresh import DueWork, Refresher, Schedule, prepare_for_search, refresh_interval_ms
@@ -21,6 +22,7 @@ from cratepy.storage.operations import WriteBatch
 from cratepy.storage.store import ShardStore
 from tests.execution.fakes import table_definition
 from tests.fake_clock import FakeClock
+from tests.supervisors import make_supervisor
 
 
 @dataclass(eq=False)
@@ -229,7 +231,9 @@ def test_the_loop_refreshes_syncs_and_merges(tmp_path: Path, monkeypatch: pytest
     async def main() -> None:
         store = ShardStore(tmp_path, clock=SystemClock())
         shard = store.open_shard(definition, 0, "a", primary_term=1, create=True)
-        refresher = Refresher(store=store, workers=Workers(), clock=SystemClock(), on_failed=lambda shard: None)
+        refresher = Refresher(
+            tasks=make_supervisor(), store=store, workers=Workers(), clock=SystemClock(), on_failed=lambda shard: None
+        )
         async with trio.open_nursery() as nursery:
             nursery.start_soon(refresher.run)
             with trio.fail_after(20):
@@ -271,12 +275,14 @@ def test_a_search_refreshes_a_search_idle_shard(tmp_path: Path) -> None:
 def test_a_merge_that_ends_because_its_shard_is_being_closed_logs_no_error(tmp_path: Path, caplog) -> None:
     store = ShardStore(tmp_path, clock=SystemClock())
     shard = store.open_shard(table_definition(), 0, "a", primary_term=1, create=True)
-    refresher = Refresher(store=store, workers=Workers(), clock=SystemClock(), on_failed=lambda shard: None)
+    refresher = Refresher(
+        tasks=make_supervisor(), store=store, workers=Workers(), clock=SystemClock(), on_failed=lambda shard: None
+    )
 
     async def merge(_shard) -> None:
         shard._core.health.is_closing = True  # Closing sets this first, and then waits for the merges.
         shard._core.health.raise_if_stopping()
 
-    trio.run(refresher._run_job, merge, ("t", 0), shard)
+    trio.run(refresher._run_job, Task.SHARD_MERGE, merge, ("t", 0), shard)
     store.close()
     assert not caplog.records

@@ -16,6 +16,7 @@ from cratepy.shards.lifecycle.scrubbing import Scrubber, ScrubQueue
 from cratepy.storage.operations import WriteBatch
 from cratepy.storage.store import ShardStore
 from tests.execution.fakes import table_definition
+from tests.supervisors import make_supervisor
 
 
 @dataclass(eq=False)
@@ -54,7 +55,7 @@ def test_the_loop_finds_a_damaged_file(tmp_path: Path, monkeypatch: pytest.Monke
         file = next(path.iterdir())
         file.write_bytes(file.read_bytes()[:-1] + b"?")
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(Scrubber(store=store, clock=SystemClock()).run)
+            nursery.start_soon(Scrubber(tasks=make_supervisor(), store=store, clock=SystemClock()).run)
             with trio.fail_after(30):
                 while shard.failure is None:  # noqa: ASYNC110
                     await trio.sleep(0.01)
@@ -71,7 +72,7 @@ def test_a_closed_demoted_copy_does_not_stop_the_scrub_loop(tmp_path: Path, capl
         shard = store.open_shard(table_definition(), 0, "a", primary_term=1, create=True)
         shard.replication.demote()
         shard.close()
-        await Scrubber(store=store, clock=SystemClock())._scrub(shard)
+        await Scrubber(tasks=make_supervisor(), store=store, clock=SystemClock())._scrub(shard)
         assert shard.failure is None
         assert [record.message for record in caplog.records if record.levelname == "ERROR"] == []
 

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 import trio
 
+from cratepy.background import TaskSupervisor
 from cratepy.errors import PeerUnavailable
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.shards.lifecycle.workers import Workers
@@ -18,6 +19,7 @@ from cratepy.shards.replication.replica_messages import START_FILE_TRANSFER, STA
 from cratepy.storage.segment.segment import files_of
 from cratepy.storage.translog.translog_file import PREFIX
 from tests.storage.shards import insert, open_shard
+from tests.supervisors import make_supervisor
 
 
 class _DiesWhileItGetsFiles:
@@ -77,7 +79,7 @@ def test_recovery_is_retried_when_a_node_dies_during_the_file_transfer(tmp_path:
         shard.flush()
         link = _link(ReplicationGroup(shard, 1, confirmed=-1, on_wanted=lambda: None))
         with trio.move_on_after(0.3):
-            await link.run()
+            await link.run(make_supervisor())
         assert link.problem == str(PeerUnavailable("n2", sent=True))
 
     trio.run(main)
@@ -92,7 +94,7 @@ def test_closing_a_demoted_primary_ends_only_the_current_attempt(tmp_path: Path)
         shard.replication.demote()
         shard.close()
         with trio.move_on_after(0.3):
-            await link.run()
+            await link.run(make_supervisor())
         assert "is no longer the primary" in link.problem
 
     trio.run(main)
@@ -101,7 +103,7 @@ def test_closing_a_demoted_primary_ends_only_the_current_attempt(tmp_path: Path)
 async def _run_first_attempt(link: ReplicaLink) -> None:
     before = link.problem
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(link.run)
+        nursery.start_soon(link.run, make_supervisor(TaskSupervisor))
         while link.problem == before:  # noqa: ASYNC110
             await trio.sleep(0.01)
         link.scope.cancel()

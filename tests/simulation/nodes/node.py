@@ -17,9 +17,10 @@ from typing import TYPE_CHECKING, Any, Final
 import trio
 
 from cratepy import limits
+from cratepy.background import Task, TaskSupervisor
 from cratepy.cluster.options import ClusterOptions
 from cratepy.cluster.service import ClusterService
-from cratepy.errors import CrateError
+from cratepy.errors import CrateError, first_cause
 from cratepy.execution.pending_jobs import Answer, Unanswered
 from cratepy.execution.rows.executor import rows_of_batch
 from cratepy.model.plan.plans import DeletePlan, InsertPlan, UpdatePlan
@@ -87,11 +88,18 @@ class Process:
             places=RepositoryLocations((HOME / "repositories",), files=world.shared_disk),
         )
         self.cluster.add_applier(world.on_state)
+        self.cluster.tasks.record_failure = self._record_task_failure
         self.is_alive = True
         self.is_ready = False
         self._scope = trio.CancelScope()
         self._clients: dict[trio.CancelScope, None] = {}
         self._session = Session(self.statements.for_sessions, user="crate", aborts_transactions=False)
+
+    def _record_task_failure(self, task: Task, error: BaseException, subject: str = "") -> None:
+        """Record the error of a background task. A node survives a bug, but the history must not."""
+        TaskSupervisor.record_failure(self.cluster.tasks, task, error, subject)
+        if self.is_alive and not isinstance(first_cause(error), self.world.tolerated_errors):
+            self.world.fail(error)
 
     def _options(self) -> ClusterOptions:
         return ClusterOptions(

@@ -19,6 +19,8 @@ import trio.testing
 from trio._core import _run
 
 from cratepy import limits, machine
+from cratepy.cluster.coordination import leadership
+from cratepy.errors import Condition, CrateError
 from cratepy.model.cluster.state import ClusterState, ShardRouting
 from cratepy.shards.snapshots.repositories import Repositories
 from cratepy.storage.repository.directories import DirectoryStore
@@ -84,6 +86,8 @@ class World:
         self.nursery: trio.Nursery
         self._script = trio.CancelScope()
         self._failures: list[BaseException] = []
+        #: Any other error of a background task fails the history.
+        self.tolerated_errors: tuple[type[BaseException], ...] = (CrateError, Condition, OSError)
         self._latest = math.inf
         self.spill_path = Path(tempfile.gettempdir()) / "cratepy-simulation"
 
@@ -172,7 +176,7 @@ class World:
         async def main() -> None:
             async with trio.open_nursery() as self.nursery:
                 self.threads = Threads(self.now, self.nursery, self._failures.append)
-                with simulated(self.threads):
+                with simulated(self.threads), mock.patch.object(leadership, "report_command_bug", _raise_bug):
                     try:
                         with self._script:
                             await script(self)
@@ -246,3 +250,8 @@ def _small_limits(seed: int) -> Iterator[None]:
         mock.patch.multiple(machine, processors=lambda: 2, processor_seconds=lambda: (0.0, 0.0)),
     ):
         yield
+
+
+def _raise_bug(_command: object, bug: Exception) -> None:
+    """Fail the history where a master would only refuse the command."""
+    raise bug

@@ -72,3 +72,15 @@ def test_shards_that_wait_together_all_begin_before_one_is_synced_and_none_is_an
     for shard in shards:
         assert [kind for kind, one in seen if one is shard] == ["begin", "sync", "done: None"]
     assert [kind for kind, _ in seen[:3]] == ["begin"] * 3
+
+
+@pytest.mark.filterwarnings("ignore::pytest.PytestUnhandledThreadExceptionWarning")
+def test_an_error_that_ends_a_committer_thread_is_reported() -> None:
+    """The node then exits. Otherwise its writers would wait for ever, while it looks healthy."""
+    committer, errors = Committer(), queue.SimpleQueue[BaseException]()
+    committer.on_error = errors.put
+    without_a_position: Any = object()
+    committer.wait(without_a_position, 5, lambda _: None)
+    assert isinstance(errors.get(timeout=10), AttributeError)
+    committer._waiting.clear()
+    committer.close()

@@ -1,0 +1,394 @@
+"""Runs a node's background tasks, so that an error in one of them stops neither the node nor the other tasks.
+
+A task gives the supervisor one round of its work, and the supervisor owns the loop. After an error it logs the error,
+counts it, backs off and runs the round again, so a round must be safe to repeat. Work for one table, view or policy
+names that as its *subject*, and fails alone. The model is CrateDB's ``AbstractAsyncTask``.
+
+docs/architecture/background-tasks.md lists the few tasks that run outside the supervisor and stop the node.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+import traceback
+from collections.abc import Awaitable, Callable, Collection, Iterator
+from contextlib import contextmanager
+from dataclasses import field, replace
+from enum import Enum
+from functools import partial
+from typing import Final, TypeVar
+
+import trio
+
+from cratepy import limits
+from cratepy.clock import Clock
+from cratepy.errors import Condition, CrateError, first_cause
+from cratepy.records import dataclass
+
+logger = logging.getLogger(__name__)
+
+_T = TypeVar("_T")
+
+
+class Task(Enum):
+    """The supervised tasks. The names appear in ``sys.background_tasks`` and ``/metrics``, and never change."""
+
+    # The node
+    CERTIFICATE_RELOAD = "Reloads the certificate for clients when its files change"
+    DISK_PROBE = "Tests that the disk takes small durable writes"
+    DISK_WATERMARKS = "Reports to the master which disk watermarks the node exceeds"
+    ENGINE_PRELOAD = "Loads the query engine once the cluster has a table"
+    EVENT_LOOP_PROBE = "Measures how late the event loop's timers fire"
+    FIRST_USER = "Creates the user that the environment names"
+    ISOLATION_WATCH = "Finds out whether the node is cut off from the cluster"
+    LOAD_HISTORY = "Takes the samples of sys.load_history"
+    MEMORY_RELEASE = "Returns freed memory to the operating system"
+    MEMORY_SWEEP = "Drops cached details of plans that are no longer used"
+
+    # Statements
+    COLUMN_STATISTICS = "Renews the planner's statistics of columns on other nodes"
+    ROW_COUNTS = "Exchanges the row counts of tables with other nodes"
+    TEMPORARY_TABLES = "Drops the temporary tables of sessions that have ended"
+    UNVERIFIED_CONSTRAINTS = "Removes new constraints whose statement did not check all rows"
+
+    # Shard copies
+    COLUMN_INDEXES = "Builds the column indexes that scans have requested"
+    SHARD_FLUSH = "Turns write buffers into segments, and flushes shard copies"
+    SHARD_IDLING = "Releases the memory of idle shard copies, and wakes them"
+    SHARD_LIFECYCLE = "Opens, reports and deletes shard copies as the cluster state changes"
+    SHARD_MERGE = "Merges the segments of shard copies"
+    SHARD_REFRESH = "Refreshes shard copies"
+    SHARD_SCHEDULE = "Decides which refreshes, flushes and merges are due"
+    SHARD_SCRUB = "Verifies the checksums of shard copies"
+
+    # Replication and allocation
+    BALANCER = "Relocates shards to balance the nodes"
+    COPY_REPORTS = "Reports started and stale replicas to the master"
+    DELAYED_ALLOCATION = "Reallocates the replicas whose node has not returned"
+    FOUND_COPIES = "Reports local copies of shards that have lost their primary"
+    REPLICA_LINKS = "Recovers replicas and sends them new operations"
+    REPLICA_WATCH = "Watches for writes that wait too long for a replica"
+    REPLICATION_ROLES = "Starts links to replicas, closes demoted copies and hands primaries over"
+    STALE_COPIES = "Deletes shard copies that are no longer needed"
+
+    # Resizes, rewrites and subscriptions
+    MIRROR_CHECKPOINTS = "Reports the progress of resizes, rewrites and subscriptions to the master"
+    MIRROR_COPY = "Copies rows into the shards of resizes, rewrites and subscriptions"
+    MIRROR_SCHEDULE = "Starts and stops the copying for resizes, rewrites and subscriptions"
+    RESIZES = "Advances resizes and rewrites to their next step"
+    SUBSCRIPTION_SCHEDULE = "Starts and stops the work for subscriptions"
+    SUBSCRIPTION_SYNC = "Keeps the tables of subscriptions in line with their publications"
+
+    # Backups
+    POLICY_SCHEDULE = "Starts and stops the work for snapshot policies and repositories"
+    POLICY_SNAPSHOTS = "Begins the snapshots of policies"
+    POLICY_UPKEEP = "Verifies and drops the snapshots of policies"
+    REPOSITORY_CLEANUP = "Deletes the files that no snapshot uses"
+    REPOSITORY_SURVEY = "Checks the records of the last good snapshots against the repositories"
+    RESTORE_DOWNLOAD = "Downloads the shards of restores"
+    RESTORE_WATCH = "Ends the restores that are complete or cannot succeed"
+    SNAPSHOT_CREATION = "Directs the running snapshots"
+    SNAPSHOT_SCHEDULE = "Starts and stops the work for running snapshots"
+    SNAPSHOT_UPLOAD = "Uploads shards to repositories"
+
+    # Retention and materialized views
+    RETENTION = "Removes expired rows and partitions"
+    VIEW_CLAIMS = "Cleans up after interrupted refreshes of materialized views"
+    VIEW_REFRESH = "Refreshes materialized views on their schedules"
+    VIEW_SCHEDULE = "Decides which materialized views are due"
+
+    @property
+    def label(self) -> str:
+        """The name that users see."""
+        return self.name.lower()
+
+
+#: The loops of these tasks wait until their node is the master, and are interrupted when it no longer is.
+MASTER_TASKS: Final = frozenset(
+    {
+        Task.BALANCER,
+        Task.POLICY_SNAPSHOTS,
+        Task.POLICY_UPKEEP,
+        Task.REPOSITORY_SURVEY,
+        Task.RESIZES,
+        Task.RESTORE_WATCH,
+        Task.RETENTION,
+        Task.SNAPSHOT_CREATION,
+        Task.SUBSCRIPTION_SYNC,
+        Task.VIEW_REFRESH,
+        Task.VIEW_SCHEDULE,
+    }
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Pause:
+    """The wait before a task's next round. It ends after ``seconds`` or when ``until`` returns, whichever is first.
+
+    A round that has failed and knows best when to try again returns its ``error`` here instead of raising it.
+    """
+
+    seconds: float = math.inf
+    until: Callable[[], Awaitable[object]] | None = None
+    error: Exception | None = None
+
+    async def wait(self) -> None:
+        if self.until is None:
+            await trio.sleep(self.seconds)
+        elif self.seconds == math.inf:
+            await self.until()
+        else:
+            with trio.move_on_after(self.seconds):
+                await self.until()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Failure:
+    """The latest error of a task's work for one subject, and the number of attempts in a row that have failed."""
+
+    subject: str
+    message: str
+    #: False for a refusal or a condition that the code knows, and True for a bug or a fault of the machine.
+    is_unexpected: bool
+    attempts: int
+    at_ms: int
+    retry_at_s: float
+
+
+@dataclass(slots=True)
+class TaskStatus:
+    """What a task has done on this node since its start."""
+
+    successes: int = 0
+    failures: int = 0
+    last_success_ms: int | None = None
+    last_failure: Failure | None = None
+    #: The failures that no success has followed yet, by subject, oldest first.
+    failing: dict[str, Failure] = field(default_factory=dict)
+
+
+def describe_error(error: BaseException) -> str:
+    """Describe a task's error for the owner of a table, view or snapshot. The details of a bug are in the log."""
+    cause = first_cause(error)
+    if isinstance(cause, CrateError):
+        return cause.message
+    if isinstance(cause, Condition | OSError):
+        return str(cause) or type(cause).__name__
+    return f"An internal error occurred: {type(cause).__name__}"
+
+
+class TaskSupervisor:
+    """Runs the background tasks of one node, and records their successes and failures.
+
+    Only :meth:`list_statuses` may be called from other threads.
+    """
+
+    def __init__(
+        self,
+        clock: Clock,
+        *,
+        is_master: Callable[[], bool],
+        wait_until: Callable[[Callable[[], bool]], Awaitable[None]],
+    ) -> None:
+        """``wait_until`` returns once its condition holds, and tests it whenever ``is_master`` may have changed."""
+        self._clock = clock
+        self._is_master = is_master
+        self._wait_until = wait_until
+        self._statuses = {task: TaskStatus() for task in Task}
+        #: When each recent error was logged, oldest first.
+        self._logged_at: dict[tuple[Task, str, str], float] = {}
+
+    # --- running tasks ---
+
+    async def repeat(
+        self, task: Task, run_round: Callable[[], Awaitable[Pause]], *, subject: str = "", delay_s: float = 0.0
+    ) -> None:
+        """Run rounds of a task until cancelled. Each returns the pause before the next.
+
+        The first round, and each that follows a raised error, waits for at least ``delay_s``.
+        """
+
+        async def run_rounds() -> None:
+            while True:
+                pause = await self._run_once(task, run_round)
+                if pause.error is None:
+                    self.record_success(task, subject)
+                else:
+                    self.record_failure(task, pause.error, subject)
+                await pause.wait()
+
+        if delay_s:
+            await trio.sleep(delay_s)
+        await self._retry(task, run_rounds, subject, delay_s)
+
+    async def run_every(
+        self, task: Task, interval_s: float, work: Callable[[], Awaitable[None] | None], *, subject: str = ""
+    ) -> None:
+        """Wait for ``interval_s`` and call ``work``, which may be a plain function, again and again until cancelled."""
+        pause = Pause(interval_s)
+
+        async def run_round() -> Pause:
+            if (running := work()) is not None:
+                await running
+            return pause
+
+        await self.repeat(task, run_round, subject=subject, delay_s=interval_s)
+
+    async def complete(self, task: Task, work: Callable[[], Awaitable[object]], subject: str = "") -> None:
+        """Call ``work`` until it returns without an error, or until cancelled."""
+
+        async def run() -> None:
+            await self._run_once(task, work)
+            self.record_success(task, subject)
+
+        await self._retry(task, run, subject)
+
+    async def try_once(
+        self, task: Task, work: Callable[[], Awaitable[object]], subject: str = ""
+    ) -> BaseException | None:
+        """Call ``work`` once, for a caller that has its own answer to a failure. Return the error, or None."""
+        with self._catch_errors(task, subject) as caught:
+            await self._run_once(task, work)
+            self.record_success(task, subject)
+        return caught[0] if caught else None
+
+    async def _run_once(self, _task: Task, work: Callable[[], Awaitable[_T]]) -> _T:
+        """Call the work of a task. Every round and every try passes through here, so tests inject their errors here."""
+        return await work()
+
+    async def _retry(self, task: Task, work: Callable[[], Awaitable[None]], subject: str, delay_s: float = 0.0) -> None:
+        """Call ``work`` again after each error, with exponential backoff, until it returns."""
+        if task in MASTER_TASKS:
+            work = partial(self._run_as_master, work)
+        try:
+            while True:
+                with self._catch_errors(task, subject):
+                    return await work()
+                await trio.sleep(max(delay_s, _compute_backoff_s(self._statuses[task].failing[subject].attempts)))
+        finally:
+            self._statuses[task].failing.pop(subject, None)
+
+    async def _run_as_master(self, work: Callable[[], Awaitable[None]]) -> None:
+        """Call ``work`` whenever this node becomes the master, until it returns.
+
+        It is cancelled when the node is deposed, because the next master takes the same steps.
+        """
+
+        async def cancel_when_deposed(scope: trio.CancelScope) -> None:
+            await self._wait_until(lambda: not self._is_master())
+            scope.cancel()
+
+        is_done = False
+        while not is_done:
+            await self._wait_until(self._is_master)
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(cancel_when_deposed, nursery.cancel_scope)
+                await work()
+                is_done = True
+                nursery.cancel_scope.cancel()
+
+    @contextmanager
+    def _catch_errors(self, task: Task, subject: str) -> Iterator[list[BaseException]]:
+        """Record an error of the block, and put it into the yielded list. Cancellation passes, even beside an error."""
+        caught: list[BaseException] = []
+        try:
+            yield caught
+        except BaseException as raised:
+            group = raised if isinstance(raised, BaseExceptionGroup) else BaseExceptionGroup("", [raised])
+            errors, others = group.split(_is_error)
+            if errors is None:
+                raise
+            caught.append(first_cause(errors))
+            self.record_failure(task, caught[0], subject)
+            if others is not None:
+                raise others from None
+
+    # --- recording outcomes ---
+
+    def record_success(self, task: Task, subject: str = "") -> None:
+        """Record that a task has done its work for a subject."""
+        status = self._statuses[task]
+        status.successes += 1
+        status.last_success_ms = self._clock.wall_ms()
+        if status.failing and (failure := status.failing.pop(subject, None)) is not None and failure.attempts > 1:
+            logger.info("%s works again after %d failures", _describe_work(task, subject), failure.attempts)
+
+    def record_failure(self, task: Task, error: BaseException, subject: str = "") -> None:
+        """Count an error of a task, and log it unless the same error was logged recently."""
+        error = first_cause(error)
+        status, is_unexpected = self._statuses[task], not isinstance(error, CrateError | Condition)
+        earlier = status.failing.pop(subject, None)
+        attempts = 1 if earlier is None else earlier.attempts + 1
+        message = error.message if isinstance(error, CrateError) else f"{type(error).__name__}: {error}"
+        status.failures += 1
+        status.last_failure = status.failing[subject] = Failure(
+            subject=subject,
+            message=message[: limits.RECORDED_ERROR_CHARS_MAX],
+            is_unexpected=is_unexpected,
+            attempts=attempts,
+            at_ms=self._clock.wall_ms(),
+            retry_at_s=self._clock.monotonic() + _compute_backoff_s(attempts),
+        )
+        if len(status.failing) > limits.TASK_FAILURES_KEPT_MAX:
+            del status.failing[next(iter(status.failing))]
+        if not self._was_logged((task, subject, _identify_error(error))):
+            if is_unexpected:
+                logger.error("%s failed", _describe_work(task, subject), exc_info=error)
+            else:
+                logger.warning("%s failed: %s", _describe_work(task, subject), message)
+
+    def _was_logged(self, key: tuple[Task, str, str]) -> bool:
+        """Return True if the error was logged recently. Otherwise, note that it is logged now."""
+        now = self._clock.monotonic()
+        if now - self._logged_at.get(key, -math.inf) < limits.TASK_ERROR_LOG_INTERVAL_S:
+            return True
+        self._logged_at.pop(key, None)
+        self._logged_at[key] = now
+        if len(self._logged_at) > limits.TASK_FAILURES_KEPT_MAX:
+            del self._logged_at[next(iter(self._logged_at))]
+        return False
+
+    def is_backing_off(self, task: Task, subject: str) -> bool:
+        """Return True if a round should skip a subject, because its last attempt has failed a moment ago."""
+        failure = self._statuses[task].failing.get(subject)
+        return failure is not None and self._clock.monotonic() < failure.retry_at_s
+
+    def forget_other_subjects(self, task: Task, subjects: Collection[str]) -> None:
+        """Stop showing a task as failing for the subjects that it no longer works on."""
+        failing = self._statuses[task].failing
+        for subject in [subject for subject in failing if subject and subject not in subjects]:
+            del failing[subject]
+
+    def list_statuses(self) -> dict[Task, TaskStatus]:
+        """Return a copy of each task's status. Work that has not been tried for a long time is no longer failing."""
+        oldest_ms, statuses = self._clock.wall_ms() - limits.TASK_FAILURE_SHOWN_MS, {}
+        for task, status in self._statuses.items():
+            failing = status.failing.copy() if task not in MASTER_TASKS or self._is_master() else {}
+            recent = {subject: failure for subject, failure in failing.items() if failure.at_ms >= oldest_ms}
+            statuses[task] = replace(status, failing=recent)
+        return statuses
+
+
+def _is_error(raised: BaseException) -> bool:
+    """Return True unless the exception is a group, a cancellation or a request to exit."""
+    if isinstance(raised, BaseExceptionGroup):
+        return False
+    # The libraries that are written in Rust raise a panic as a BaseException, and each has its own class.
+    return isinstance(raised, Exception) or type(raised).__name__ == "PanicException"
+
+
+def _identify_error(error: BaseException) -> str:
+    """Return what repetitions of an error have in common: its class and the line that raises it."""
+    frames = list(traceback.walk_tb(error.__traceback__))
+    place = f"{frames[-1][0].f_code.co_filename}:{frames[-1][1]}" if frames else ""
+    return f"{type(error).__name__} {place}"
+
+
+def _compute_backoff_s(attempts: int) -> float:
+    doublings = min(attempts - 1, limits.TASK_RETRY_DOUBLINGS_MAX)
+    return limits.TASK_RETRY_FIRST_S * (1 << doublings)
+
+
+def _describe_work(task: Task, subject: str) -> str:
+    return f"background task [{task.label}]" + (f" for {subject}" if subject else "")
