@@ -23,6 +23,8 @@ All fixtures were made by killing the nodes.
   and deleted rows; a declared sort key; and a snapshot of them in format 6.
 - ``nodes_16``: roles with ids, a view of a dropped user, a dropped token, a denial on a dropped table, and a snapshot
   from before the drops with the ids of its owners.
+- ``red_tables``: three nodes of release 0.2.0, on which every copy of three tables has used up its allocation retries,
+  because a column was widened and dropped before a flush.
 """
 
 from __future__ import annotations
@@ -418,3 +420,18 @@ def test_sorted_and_compressed_segments_survive_an_upgrade(tmp_path: Path) -> No
             node.sql(f"DROP TABLE {table}")
         node.sql("RESTORE SNAPSHOT store.everything ALL WITH (wait_for_completion = true)")
         check()
+
+
+def test_tables_that_a_dropped_column_turned_red_open_with_all_rows(tmp_path: Path) -> None:
+    cluster, _ = _cluster_of(FIXTURES / "red_tables.tar.gz", tmp_path)
+    with cluster:
+        node = cluster.nodes[0]
+        wait_until_green(node)
+        for table in ("single", "copied", "stopped"):
+            node.sql(f"OPTIMIZE TABLE {table} WITH (max_num_segments = 1)")
+            assert node.sql(f"SELECT * FROM {table} ORDER BY id")["rows"] == [
+                [1, "flushed"],
+                [2, "narrow"],
+                [3, "wide"],
+            ]
+        assert node.sql("SELECT num_docs, count(*) FROM sys.shards GROUP BY 1")["rows"] == [[3, 6]]

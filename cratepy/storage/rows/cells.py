@@ -24,9 +24,13 @@ CellReader = Callable[[int], Any]
 def cast_stored_column(column: pa.Array, wanted: pa.DataType) -> pa.Array:
     """Cast a column that was written with an earlier type to ``wanted``.
 
-    A cast to a floating-point type rounds to the nearest value. Any other cast raises if it would lose data.
+    A cast to a floating-point type, or to arrays of one, rounds to the nearest value. Any other cast raises if it would
+    lose data.
     """
-    return column.cast(wanted, safe=not pa.types.is_floating(wanted))
+    element = wanted
+    while pa.types.is_list(element):
+        element = element.value_type
+    return column.cast(wanted, safe=not pa.types.is_floating(element))
 
 
 def cell_reader(array: pa.Array, data_type: DataType) -> CellReader:

@@ -1,8 +1,29 @@
-"""Converts values that were written before their column was widened to the type that it has now."""
+"""Finds the widest of the types that a column has had, and converts the values of older rows to it."""
 
 from __future__ import annotations
 
 from typing import Any
+
+import pyarrow as pa
+
+
+def choose_wider_field(first: pa.Field, second: pa.Field) -> pa.Field:
+    """Return the one of two versions of a stored column whose type holds the values of both.
+
+    A column keeps its source only while its type is widened (``model.catalog.inferred_types``), so one version is
+    always at least as wide as the other. If they are equally wide, the first is returned.
+    """
+    return second if first.type != second.type and _is_wider(second.type, first.type) else first
+
+
+def _is_wider(one: pa.DataType, other: pa.DataType) -> bool:
+    """Return True if a column of the stored type ``other`` can have been widened to ``one``."""
+    while pa.types.is_list(one) and pa.types.is_list(other):
+        one, other = one.value_type, other.value_type
+    if pa.types.is_decimal(one) and pa.types.is_decimal(other):
+        return bool(one.precision > other.precision)
+    # A column that has had only NULLs or empty arrays has the type null.
+    return bool(pa.types.is_null(other) or (pa.types.is_floating(one) and pa.types.is_integer(other)))
 
 
 def pad_to_scale(value: Any, scale: int) -> Any:

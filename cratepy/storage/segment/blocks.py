@@ -27,7 +27,7 @@ from cratepy.model.catalog.subcolumns import (
 )
 from cratepy.storage.rows.cells import CellReader, cast_stored_column, cell_reader, read_null
 from cratepy.storage.rows.missing_values import fill_missing, repeat_value, stored_field
-from cratepy.storage.rows.widening import as_double, pad_to_scale
+from cratepy.storage.rows.widening import as_double, choose_wider_field, pad_to_scale
 from cratepy.storage.segment.key_recipes import find_key_recipe
 from cratepy.storage.segment.shredding import shred, subcolumn_reader
 from cratepy.types.arrow import arrow_type
@@ -243,17 +243,22 @@ class Layout:
         """Return the schema for a segment built from batches with these schemas: the union of their columns, then the
         system columns.
 
-        Table columns have the order and types of the definition. Dropped columns remain as long as any input has them.
+        Table columns have the order of the definition. Dropped columns remain as long as any input has them. Each
+        column has the widest of its types in the inputs and the definition, which may be older than the rows.
         Sub-columns are left out; see ``storage.segment.shredding``.
         """
         fields: dict[str, pa.Field] = {}
         for schema in schemas:
             for field in schema:
                 if not is_subcolumn_source(field.name):
-                    fields.setdefault(field.name, field)
+                    fields[field.name] = choose_wider_field(fields.get(field.name, field), field)
         for field in SYSTEM_FIELDS:
             fields.pop(field.name, None)
-        known = [stored_field(one) for one in self.definition.columns if fields.pop(f"c{one.oid}", None) is not None]
+        known = [
+            choose_wider_field(stored_field(column), written)
+            for column in self.definition.columns
+            if (written := fields.pop(f"c{column.oid}", None)) is not None
+        ]
         return pa.schema([*known, *fields.values(), *SYSTEM_FIELDS])
 
 
