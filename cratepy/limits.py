@@ -1371,6 +1371,8 @@ ROLLUP_REPLACED_GENERATIONS_MAX: Final = 8
 ROLLUP_EXPIRED_PARTITIONS_KEPT: Final = 4_096
 #: How often one refresh of a rollup starts writing, each time under a new generation, if shards move meanwhile.
 ROLLUP_WRITE_ATTEMPTS_MAX: Final = 5
+#: The shards by which the new partitions of all rollups may exceed ``cluster.max_shards_per_node``.
+ROLLUP_EXTRA_SHARDS_MAX: Final = 64
 #: The runs of failed refreshes of a rollup whose rows readers go on ignoring, in case more of them arrive.
 ROLLUP_ABORTED_RUNS_KEPT: Final = 8
 #: How many bucket boundaries are tried to find one that no change of a time zone's clocks is near.

@@ -17,6 +17,7 @@ from typing import Final
 
 from cratepy.model.catalog.schema import SettingValue, TableDefinition
 from cratepy.model.cluster.machines import count_data_machines, get_machine_id, get_machine_name, is_surplus
+from cratepy.model.cluster.rollup_space import stores_rollup
 from cratepy.model.cluster.state import ClusterState, NodeInfo, ShardCopy
 from cratepy.model.settings.table_values import read_table_setting
 from cratepy.records import dataclass
@@ -74,6 +75,7 @@ class Deciders:
 
         ``counts`` is the number of shard copies per node, and may grow as copies are assigned.
         """
+        self.state = state
         self.nodes = state.nodes
         self.counts = counts
         self.data_nodes = [node_id for node_id in sorted(counts) if node_id in state.nodes]
@@ -153,6 +155,9 @@ class TableDeciders:
     def __init__(self, cluster: Deciders, definition: TableDefinition, in_table: Mapping[str, int]) -> None:
         self._cluster = cluster
         self._in_table = in_table
+        self._is_rollup_partition = bool(
+            cluster.full_disks and definition.partition and stores_rollup(cluster.state, definition)
+        )
         settings = definition.settings
         self._filters = cluster.filters
         if any(name.startswith("routing.") for name in settings):
@@ -209,6 +214,28 @@ class TableDeciders:
 
         ``moving`` is the copy being relocated, if any.
         """
+        if (level := self._cluster.full_disks.get(node_id)) is not None:
+            # The first copy of an empty shard needs no disk space yet.
+            is_first = not any(copy.allocation_id for copy in copies)
+            if not is_first or (level != "low" and not self._is_last_resort(level, copies)):
+                yield f"its disk is fuller than the {level} watermark"
+        yield from self._other_reasons_against(node_id, copies, moving)
+
+    def _is_last_resort(self, level: str, copies: Sequence[ShardCopy]) -> bool:
+        """Return True for a new shard of a rollup that no node with more space may take.
+
+        Retention cannot free the disks before the rollup has it.
+        """
+        cluster, worse = self._cluster, (level, "flood_stage")
+        return self._is_rollup_partition and all(
+            cluster.full_disks.get(other) in worse or any(self._other_reasons_against(other, copies, None))
+            for other in cluster.data_nodes
+        )
+
+    def _other_reasons_against(
+        self, node_id: str, copies: Sequence[ShardCopy], moving: ShardCopy | None
+    ) -> Iterator[str]:
+        """Yield the reasons against a node apart from its disk."""
         cluster, node = self._cluster, self._cluster.nodes[node_id]
         if any(copy.node_id == node_id for copy in copies):
             yield "a copy of this shard is on the node already"
@@ -216,11 +243,6 @@ class TableDeciders:
             yield _SAME_MACHINE
         if node_id in cluster.retired:
             yield "the node is being taken out of service"
-        if node_id in cluster.full_disks:
-            # The first copy of an empty shard needs no disk space yet.
-            level = cluster.full_disks[node_id]
-            if level != "low" or any(copy.allocation_id for copy in copies):
-                yield f"its disk is fuller than the {level} watermark"
         yield from self._filter_reasons(node)
         yield from self._awareness_reasons(node, copies, moving)
         if cluster.shards_max is not None and cluster.counts.get(node_id, 0) >= cluster.shards_max:

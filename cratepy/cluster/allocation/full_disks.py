@@ -13,6 +13,7 @@ from typing import Final
 import msgspec
 
 from cratepy.model.catalog.schema import FULL_DISK_BLOCK, SettingValue
+from cratepy.model.cluster.rollup_space import stores_rollup
 from cratepy.model.cluster.state import ClusterState, TableState
 
 replace = msgspec.structs.replace
@@ -56,11 +57,11 @@ def unblock_relocated_tables(before: ClusterState, after: ClusterState) -> Clust
 
 
 def _block_tables_on_node(state: ClusterState, node_id: str) -> ClusterState:
-    """Set the full-disk block on every table that has a shard copy on the node."""
+    """Set the full-disk block on every table that has a shard copy on the node, except on rollups."""
     blocked = {
         uuid: _replace_settings(table, {**table.definition.settings, FULL_DISK_BLOCK: True})
         for uuid, table in state.tables.items()
-        if not _is_blocked(table) and node_id in _nodes_of(table)
+        if not _is_blocked(table) and node_id in _nodes_of(table) and not stores_rollup(state, table.definition)
     }
     return replace(state, tables={**state.tables, **blocked}) if blocked else state
 

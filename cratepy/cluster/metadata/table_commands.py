@@ -99,17 +99,18 @@ def _check_settings(definition: TableDefinition) -> None:
         raise SQLParseError("A materialized view cannot have translog.durability = async: a crash could lose its rows")
 
 
-def check_shard_limit(state: ClusterState, added: int, *, are_hidden: bool = False) -> None:
+def check_shard_limit(state: ClusterState, added: int, *, are_hidden: bool = False, extra: int = 0) -> None:
     """Raise BadRequest if ``added`` more shards would exceed the limit set by ``cluster.max_shards_per_node``.
 
     Hidden shards will replace others, so they count only against further hidden ones and never make a write fail.
+    The limit may be exceeded by ``extra`` shards.
     """
     setting = state.setting("cluster.max_shards_per_node")
     data_nodes = sum(1 for node in state.nodes.values() if node.is_data)
     total = sum(len(table.routing) for table in state.tables.values() if are_hidden or not table.definition.is_hidden)
     # Assume one data node until the first has joined.
     allowed = int(setting or limits.SHARDS_PER_NODE_MAX) * max(data_nodes, 1)
-    if total + added > allowed:
+    if total + added > allowed + extra:
         raise BadRequest(
             f"Validation Failed: 1: this action would add [{added}] total shards, but this cluster currently has "
             f"[{total}]/[{allowed}] maximum shards open;"
@@ -518,7 +519,9 @@ def create_partitions(state: ClusterState, command: CreatePartitions, avoided: C
             f"Table '{definition.name}' has [{len(known)}] partitions, and [{len(new)}] more would exceed the limit of "
             f"[{allowed}] (cluster.max_partitions_per_table). Partition by a coarser value, or drop old partitions"
         )
-    check_shard_limit(state, len(new) * definition.shards, are_hidden=definition.is_staging)
+    # Retention frees shards only after the rollups have taken over their rows.
+    extra = 0 if definition.rollup is None else limits.ROLLUP_EXTRA_SHARDS_MAX
+    check_shard_limit(state, len(new) * definition.shards, are_hidden=definition.is_staging, extra=extra)
     partitions = [
         TableDefinition(
             name=definition.name,

@@ -298,7 +298,8 @@ class Downsampler:
         if is_handed or passes_all or start > progress.start:
             await self._move_start(view, start, end if is_handed else EARLIEST, passes_all=passes_all)
         elif start < progress.start or progress.removed or any(one[0][0] == EARLIEST for _, one in progress.replaced):
-            await self._refresher.refresh(view.oid)  # This also deletes the rows that the last round has removed.
+            # This also deletes the rows that the last round has removed.
+            await self._refresher.refresh(view.oid, frees_space=True)
 
     async def _may_pass_earlier_rows(self, rollup: Rollup) -> bool:
         """Return True if the rollups above can begin to read the times that an earlier version has closed to them.

@@ -77,7 +77,8 @@ class Handover:
             added = (ColumnDefinition(oid=0, name=WHOLE_COLUMN, type=BIGINT),) if is_split else ()
             stack = await self._stack.enter_async_context(AsyncExitStack())
             async with waits.attempt(listed, stack) as own:
-                view, claim = await own.enter_async_context(self._refresher.claim_rollup(listed.oid, added=added))
+                claiming = self._refresher.claim_rollup(listed.oid, added=added, frees_space=True)
+                view, claim = await own.enter_async_context(claiming)
                 session = await own.enter_async_context(aclosing(MaintenanceSession(self._services, view, view.uuid)))
                 refresh = IncrementalRefresh(self._cluster, self._services, session, view)
                 self._claimed.append(_Claimed(view=view, claim=claim, refresh=refresh, stack=stack))

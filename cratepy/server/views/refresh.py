@@ -29,6 +29,7 @@ from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 from cratepy.model.catalog.table_blocks import check_blocks
 from cratepy.model.cluster.commands import BeginRefresh, CreateTable, EndRefresh
 from cratepy.model.cluster.partitions import tables_with_shards
+from cratepy.model.cluster.rollup_space import check_rollup_space
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.cluster.view_dependencies import find_materialized_view, list_materialized_views
 from cratepy.server.session.session import SessionServices
@@ -73,35 +74,36 @@ class ViewRefresher:
                     await self._finish(table.definition.oid, claim, is_populated=True)
         return Result(rowcount=rows, warnings=created.warnings)
 
-    async def refresh(self, oid: int, *, has_data: bool = True) -> Result:
+    async def refresh(self, oid: int, *, has_data: bool = True, frees_space: bool = False) -> Result:
         """Bring the view with this oid up to date, after any refresh that is running. The row count is that of the rows
         written.
 
         Without ``has_data``, the view is emptied and cannot be read until the next refresh. An error is recorded in
-        the view and raised, and leaves the view's rows as they were.
+        the view and raised, and leaves the view's rows as they were. For ``frees_space``, see :meth:`claim_rollup`.
         """
         attempts = 1
         while True:
             try:
                 with self.supervisor.supervise(oid):
-                    return Result(rowcount=await self._refresh_once(oid, has_data=has_data))
+                    return Result(rowcount=await self._refresh_once(oid, has_data=has_data, frees_space=frees_space))
             except VersionConflict:  # Another refresh, a resize or a snapshot came first.
                 if attempts == limits.VIEW_REFRESH_ATTEMPTS_MAX:
                     raise
                 attempts += 1
 
-    async def _refresh_once(self, oid: int, *, has_data: bool) -> int:
+    async def _refresh_once(self, oid: int, *, has_data: bool, frees_space: bool) -> int:
         """Recompute a rollup's changed buckets, or replace all rows through a staging table.
 
         Return the rows written.
         """
         view = await self._wait_until_idle(oid)
         if view.rollup is not None and has_data:
-            async with self.claim_rollup(oid) as (claimed, claim):
+            async with self.claim_rollup(oid, frees_space=frees_space) as (claimed, claim):
                 return await self._write_generation(claimed, claim)
         async with self._new_claim(staging_uuid=self._clock.new_id()) as claim:
             try:
                 check_blocks(view, "INSERT")
+                check_rollup_space(self._cluster.state, view, "INSERT")
                 if has_data and view.materialized is not None:  # A query that names no table would run for anyone.
                     require_owner(self._cluster.state.roles, view.materialized.owner, view.name)
                 async with aclosing(MaintenanceSession(self._services, view, view.uuid)) as session:
@@ -131,17 +133,20 @@ class ViewRefresher:
 
     @asynccontextmanager
     async def claim_rollup(
-        self, oid: int, *, added: Sequence[ColumnDefinition] = (), revises: bool = False
+        self, oid: int, *, added: Sequence[ColumnDefinition] = (), revises: bool = False, frees_space: bool = False
     ) -> AsyncIterator[tuple[TableDefinition, RefreshClaim]]:
         """Claim a rollup for a new generation, and provide its table and the claim. The block must end the refresh.
 
         The table gets those hidden columns in ``added`` that it lacks. ``revises`` announces a change of expired rows.
+        Only a refresh that ``frees_space``, as those of retention do, may write to a full disk.
         """
         view = await self._wait_until_idle(oid)
         async with self._new_claim() as claim:
             begin = BeginRefresh(view_oid=oid, claim=claim, revises=revises)
             try:
                 check_blocks(view, "INSERT")
+                if not frees_space:
+                    check_rollup_space(self._cluster.state, view, "INSERT")
                 columns = add_columns(view, complete_columns(describe_rollup(view, self._cluster.state, fold)), added)
             except CrateError:
                 await self._cluster.submit(begin)  # The claim is needed only to record the error.

@@ -39,6 +39,7 @@ from cratepy.model.catalog.sequences import SequenceDefinition
 from cratepy.model.catalog.system_tables import SystemColumns, system_tables, with_postgres_types
 from cratepy.model.catalog.table_blocks import check_blocks, check_replication, operation_display_name
 from cratepy.model.catalog.temporary_schemas import PG_TEMP, is_temporary
+from cratepy.model.cluster.rollup_space import check_rollup_space
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.cluster.view_dependencies import find_filled_view
 from cratepy.model.cluster.visibility import filter_visible
@@ -337,6 +338,8 @@ class CatalogView:
         if found.materialized is not None and found is not self.maintained and changes_rows:
             raise OperationOnInaccessibleRelation(f'cannot change materialized view "{found.name}"')
         check_blocks(found, operation)
+        if operation == "ALTER":
+            check_rollup_space(self.state, found, operation)
         if not is_local and found is not self.maintained:
             check_replication(found, operation)
         return found
