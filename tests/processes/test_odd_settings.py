@@ -27,7 +27,7 @@ from tests.processes.waiting import wait_for
 from tests.processes.web import request
 from tests.storage.repository.s3_server import S3Server
 
-pytestmark = pytest.mark.one_node
+pytestmark = [pytest.mark.one_node, pytest.mark.timeout(effort.choose(short=300, long=3600))]
 
 SETUP = (
     "CREATE USER ann WITH (password = 'pw')",
@@ -163,7 +163,6 @@ def try_value(node: Node, target: Target, value: str) -> bool:
     return True
 
 
-@pytest.mark.timeout(3600)
 def test_odd_values_of_every_setting(own_cluster):
     node, chance = own_cluster.nodes[0], random.Random(effort.seed(63))
     with S3Server() as store:

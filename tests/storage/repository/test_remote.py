@@ -13,7 +13,7 @@ from cratepy import limits
 from cratepy.errors import RepositoryFailed, StoreUnavailable
 from cratepy.model.cluster.repositories import Repository
 from cratepy.storage.repository.object_store import ObjectDamaged, ObjectMissing
-from cratepy.storage.repository.remote import _put_bucket_in_host
+from cratepy.storage.repository.remote import RemoteStore, _put_bucket_in_host
 from cratepy.storage.repository.transfer import FileReader
 from tests.outbound.stores import open_store
 from tests.storage.repository.s3_server import ACCESS_KEY, BUCKET, SECRET_KEY, S3Server
@@ -208,3 +208,11 @@ def test_azure_requests_are_signed_with_the_account_key() -> None:
 )
 def test_virtual_hosted_endpoint_names_the_bucket_once(endpoint: str, expected: str | None) -> None:
     assert _put_bucket_in_host(endpoint, "backups") == expected
+
+
+def test_a_setting_at_which_the_library_panics_is_an_error_of_the_repository() -> None:
+    with S3Server() as server:
+        settings = {"endpoint": f"{server.endpoint}/a b", "bucket": "b", "access_key": "key", "secret_key": "secret"}
+        store = RemoteStore(Repository(name="odd", type="s3", settings=settings), proxy_url=server.endpoint)
+        with pytest.raises(RepositoryFailed, match="no request can be made with these settings"):
+            store.get("name", bytes_max=1)

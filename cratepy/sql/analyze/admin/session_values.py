@@ -30,7 +30,12 @@ def analyze_session_value(context: Context, name: str, node: tree.Node) -> Expre
 
 
 def evaluate_session_value(context: Context, name: str, node: tree.Node) -> Any:
-    """Return the value of a session setting that is to be stored. Raise SQLParseError if it is not constant."""
+    """Return the value of a session setting that is to be stored, or None for DEFAULT.
+
+    Raise SQLParseError if it is not constant.
+    """
+    if isinstance(node, tree.DefaultKeyword):
+        return None
     expression = analyze_session_value(context, name, node)
     if isinstance(expression, Cast) and isinstance(expression.argument, Literal | Parameter):
         expression = expression.argument

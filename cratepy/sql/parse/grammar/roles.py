@@ -6,6 +6,7 @@ from typing import Any, Final
 
 from cratepy.sql.parse import statement_tree, tree
 from cratepy.sql.parse.grammar.queries import parse_qualified_name
+from cratepy.sql.parse.grammar.session_statements import parse_time_zone
 from cratepy.sql.parse.grammar.table_elements import parse_setting_name, parse_setting_value, parse_settings
 from cratepy.sql.parse.statement_tree import Statement
 from cratepy.sql.parse.tokens import Cursor
@@ -65,10 +66,7 @@ def parse_alter_role(cursor: Cursor) -> Statement:
     if cursor.take("set"):
         if cursor.key == "(":
             return statement_tree.AlterRoleNode(name=name, options=parse_settings(cursor))
-        option = "timezone" if cursor.take_words("time", "zone") else parse_setting_name(cursor)
-        if not cursor.take("="):
-            cursor.take("to")
-        return statement_tree.AlterRoleNode(name=name, options=((option, parse_setting_value(cursor)),))
+        return statement_tree.AlterRoleNode(name=name, options=(_parse_single_option(cursor),))
     cursor.expect("reset")
     if cursor.take("all"):
         return statement_tree.AlterRoleNode(name=name, resets_all=True)
@@ -77,6 +75,16 @@ def parse_alter_role(cursor: Cursor) -> Statement:
     resets = cursor.parse_list(parse_setting_name)
     cursor.expect(")")
     return statement_tree.AlterRoleNode(name=name, resets=resets)
+
+
+def _parse_single_option(cursor: Cursor) -> tuple[str, tree.Node]:
+    """Parse an option without parentheses, which has the forms of SET: ``TIME ZONE zone`` or ``name TO value, …``."""
+    is_zone = cursor.take_words("time", "zone")
+    option = "timezone" if is_zone else parse_setting_name(cursor)
+    if not (cursor.take("=") or cursor.take("to")) and is_zone:
+        return option, (parse_time_zone(cursor) or (tree.DefaultKeyword(),))[0]
+    values = (parse_setting_value(cursor),) if option == "password" else cursor.parse_list(parse_setting_value)
+    return option, values[0] if len(values) == 1 else tree.ArrayNode(tuple(values))
 
 
 def parse_drop_role(cursor: Cursor) -> Statement:

@@ -33,7 +33,7 @@ def parse_set(cursor: Cursor) -> Statement:
         cursor.advance()
         return _parse_transaction_modes(cursor, "set")
     if cursor.take_words("time", "zone"):
-        return statement_tree.SetStatement(scope=scope, values=(("timezone", _parse_time_zone(cursor)),))
+        return statement_tree.SetStatement(scope=scope, values=(("timezone", parse_time_zone(cursor)),))
     if cursor.take("names"):
         value: tuple[Node, ...] | None = None if cursor.take("default") else (parse_setting_value(cursor),)
         return statement_tree.SetStatement(scope=scope, values=(("client_encoding", value),))
@@ -43,7 +43,7 @@ def parse_set(cursor: Cursor) -> Statement:
     return statement_tree.SetStatement(scope=scope, values=_parse_assignments(cursor))
 
 
-def _parse_time_zone(cursor: Cursor) -> tuple[Node, ...] | None:
+def parse_time_zone(cursor: Cursor) -> tuple[Node, ...] | None:
     """Parse the value of SET TIME ZONE. Return None for DEFAULT or LOCAL."""
     if cursor.take("default") or cursor.take("local"):
         return None

@@ -217,3 +217,22 @@ def test_what_an_older_node_would_drop_waits_for_the_upgrade() -> None:
             analysis(text, session=older)
     for text in ("create user v login", "create role v nologin", "alter user u reset all", "revoke all from u"):
         assert "INSERT" not in repr(analysis(text, session=older).statement)
+
+
+@pytest.mark.parametrize(("written", "stored"), [
+    ("search_path to a, b", {"search_path": "a, b"}),
+    ("search_path to default", {"search_path": None}),
+    ("(statement_timeout = default, enable_hashjoin = false)", {"statement_timeout": None, "enable_hashjoin": False}),
+    ("statement_timeout = interval '5 minutes'", {"statement_timeout": "300000ms"}),
+    ("time zone local", {"timezone": None}),
+    ("time zone interval '+02:00' hour to minute", {"timezone": "<+02>-02"}),
+])  # fmt: skip
+def test_alter_user_takes_the_forms_of_set(written: str, stored: dict[str, object]) -> None:
+    command = command_of(f"alter user ann set {written}")
+    assert isinstance(command, AlterRole)
+    assert command.settings == stored
+
+
+@pytest.mark.parametrize("value", ["'off'", "'2 hrs'", "-1", "interval '-1 second'", "interval '1 year'"])
+def test_a_user_cannot_have_a_timeout_that_set_refuses(value: str) -> None:
+    assert "Invalid interval format" in error_of(f"create user ann with (statement_timeout = {value})")

@@ -27,6 +27,7 @@ def altered(text: str, state: ClusterState = TABLES) -> dict[str, SettingValue]:
     ("\"translog.flush_threshold_size\" = '1.5kb'", 1536),
     ('"translog.flush_threshold_size" = 1024', 1024),
     ("\"translog.sync_interval\" = '200ms'", 200),
+    ("\"write.wait_for_active_shards\" = 'ALL'", "all"),
     ("\"translog.durability\" = 'async'", "ASYNC"),
     ("refresh_interval = '2s'", 2000),
     ("refresh_interval = -1", -1),
@@ -51,6 +52,8 @@ def test_settings_are_stored_in_canonical_form(written: str, kept: SettingValue)
     "value [x]")),
     ("\"translog.sync_interval\" = '50ms'", "must be >= [100ms]"),
     ("\"translog.durability\" = 'foo'", "must be one of [REQUEST, ASYNC] but was: foo"),
+    ("refresh_interval = 1e19", "must be <= 9223372036854775807"),
+    ("number_of_replicas = 2147483647", "must be <= 10000"),
     ("refresh_interval = 'abc'", "failed to parse [abc] as a time value"),
     ("codec = 'zip'", ("unknown value for [index.codec] must be one of [default, best_compression, uncompressed] "
     "but was: zip")),
