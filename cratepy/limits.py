@@ -432,8 +432,17 @@ JOBS_LOG_CHARS_MAX: Final = 32 * MIB
 FILE_THREADS_MAX: Final = 4
 #: Threads that open shards: they wait for syncs of the disk most of the time.
 SHARD_OPENERS_MAX: Final = 8
-#: Batches that a query produces ahead of a slow client.
+#: A result of more bytes, whose rows have at least this many, is read and produced in batches of about this size.
+WIDE_RESULT_BYTES: Final = 8 * MIB
+WIDE_RESULT_ROW_BYTES: Final = 256
+RESULT_BATCH_BYTES: Final = 3 * MIB // 2
+#: The engine's threads that filter or compute such a result. Each holds two batches.
+WIDE_RESULT_THREADS_MAX: Final = 8
+#: Its scans go back to whole blocks and the caches once they have read this many times the bytes of the result so far.
+WIDE_RESULT_SELECTIVITY: Final = 8
+#: Batches that a query produces ahead of a slow client. No queue on their way takes another after one of this size.
 RESULT_BATCHES_AHEAD: Final = 2
+RESULT_BYTES_AHEAD: Final = MIB
 #: A result from several nodes is buffered until it is complete or exceeds this age or size, so that the query can be
 #: retried transparently if a node is lost.
 RESULT_HELD_S: Final = 1.0
@@ -749,6 +758,13 @@ PROMQL_API_POINTS_MAX: Final = 11_000
 PROMQL_API_INLINE_POINTS: Final = 4_000
 PROMQL_API_SLICE_POINTS: Final = 50_000
 PROMQL_API_SERIES_POINTS: Final = 16
+#: The bytes of the rows of a list that are converted at once, and the rows if Python converts each of them.
+PROMQL_API_SLICE_BYTES: Final = MIB
+PROMQL_API_SLICE_PYTHON_ROWS: Final = 512
+#: The memory that every request of the API reserves for its statements and for one slice.
+PROMQL_API_CALL_BYTES: Final = 2 * MIB
+#: A reply that has found no memory waits for at least its pool divided by this, and is then built again.
+REBUILT_REPLY_MEMORY_FRACTION: Final = 4
 #: The bytes of a form that is parsed, and of a reply that is compressed, on the event loop.
 PROMQL_API_INLINE_FORM_BYTES: Final = 4 * KIB
 PROMQL_API_INLINE_REPLY_BYTES: Final = 96 * KIB
@@ -882,6 +898,8 @@ REFRESHED_BUFFER_AGE_S: Final = 300.0
 #: Bytes of string views and filtered columns kept for scans, over all shards of a node. The cache of unpacked column
 #: chunks has the same size.
 COLUMN_CACHE_BYTES_MAX: Final = 512 * MIB
+#: Threads that need the same column chunk of this size wait for one of them to unpack it.
+SHARED_UNPACKING_BYTES_MIN: Final = 4 * MIB
 #: Cached columns that point into one unpacked column chunk. With one more, the earlier ones are removed.
 UNPACKED_CHUNK_SHARERS_MAX: Final = 8
 #: The tantivy queries, and their costs, that are cached for one group of segments.
@@ -1462,6 +1480,9 @@ PROMQL_PATTERN_MEMORY_MS: Final = 86_400_000
 PROMQL_CHUNK_VALUES: Final = 500_000
 #: The partial results of an aggregation are combined whenever there are this many.
 PROMQL_STATES_MAX: Final = 16
+#: Evaluations that have asked for the node's memory divided by this take turns while it uses more than this share.
+PROMQL_LARGE_MEMORY_FRACTION: Final = 64
+PROMQL_FULL_MEMORY_SHARE: Final = 0.5
 #: The label sets that a process keeps, so that it need not read them again.
 PROMQL_LABEL_CACHE_BYTES: Final = 64 * MIB
 #: The values in a matcher such as ``=~"a|b"`` that become a list in the filter of a scan.

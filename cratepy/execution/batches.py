@@ -44,6 +44,13 @@ def batch_bytes(batch: pa.RecordBatch) -> int:
     return sum(array_bytes(column) for column in batch.columns)
 
 
+def fills_read_ahead(batch: pa.RecordBatch) -> bool:
+    """Return True if a batch of a result is so large that no other should be produced while it waits for its reader."""
+    return (
+        batch.get_total_buffer_size() >= limits.RESULT_BYTES_AHEAD and batch_bytes(batch) >= limits.RESULT_BYTES_AHEAD
+    )
+
+
 def reserve_for_rows(name: str, batch: pa.RecordBatch, *, kept_bytes: int = 0) -> int:
     """Estimate and return the size of the batch as Python objects, after checking that the node has memory for it.
 

@@ -19,6 +19,7 @@ import pyarrow as pa
 from cratepy import limits
 from cratepy.execution.batches import batch_of_rows, reserve_for_rows
 from cratepy.execution.engine.inputs import FragmentInput, with_remaining_scans
+from cratepy.execution.engine.wide_results import choose_result_rows
 from cratepy.execution.interpreter_turns import INTERPRETER
 from cratepy.execution.rows.array_executor import FindProgram, can_run_on_arrays, compile_arrays, try_run_on_arrays
 from cratepy.execution.rows.executor import VALUES_MAX, Input, RowInput, Rows, rows_of_batch, try_run_in_python
@@ -142,6 +143,8 @@ async def finish_in_engine(
     is_unread = any(given.unread for given in result.inputs) and is_forced(context)
     input_rows = [given.row_count for given in result.inputs]
     if may_stream and (is_unread or not fits_single_engine_call(relation, input_rows, context)):
+        return result
+    if may_stream and choose_result_rows(relation, result.inputs, context) is not None:
         return result
     return OperatorResult(batches=await engine.run_small(relation, result.inputs, context))
 

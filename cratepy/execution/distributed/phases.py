@@ -401,7 +401,12 @@ class PhaseRun:
             grouping = find_spillable_aggregation(relation)
             try:
                 async with engine.open(
-                    relation, inputs, context, partitioning=split, raise_on_group_overflow=grouping is not None
+                    relation,
+                    inputs,
+                    context,
+                    partitioning=split,
+                    raise_on_group_overflow=grouping is not None,
+                    is_result=split is None,
                 ) as fragment:
                     while (item := await fragment.receive()) is not None:
                         partition, batch = item

@@ -9,6 +9,7 @@ import pyarrow as pa
 import trio
 
 from cratepy import limits
+from cratepy.execution.batches import fills_read_ahead
 
 #: Called when a query's stream ends, with the error (None on success, or if the rows are no longer wanted) and the
 #: number of rows delivered.
@@ -23,6 +24,7 @@ class QueryStream:
         self.rows = 0
         self._on_end = on_end
         self._send, self._receive = trio.open_memory_channel[pa.RecordBatch](limits.RESULT_BATCHES_AHEAD)
+        self._is_wanted = trio.Event()
         self._ended = trio.Event()
         self._error: Exception | None = None
         self._held: deque[pa.RecordBatch] = deque()
@@ -58,6 +60,11 @@ class QueryStream:
 
     async def deliver(self, batch: pa.RecordBatch) -> bool:
         """Pass a batch to the reader, waiting for capacity. Always returns True, which asks for more batches."""
+        # A large batch is handed over only to a reader that waits for it. Until then, its producer makes no other.
+        is_large = fills_read_ahead(batch)
+        while is_large and not self._send.statistics().tasks_waiting_receive:
+            self._is_wanted = trio.Event()
+            await self._is_wanted.wait()
         await self._send.send(batch)
         self.rows += batch.num_rows
         return True
@@ -77,6 +84,7 @@ class QueryStream:
         try:
             if self._error is not None:
                 raise self._error
+            self._is_wanted.set()
             return await self._receive.receive()
         except trio.EndOfChannel:
             if self._error is not None:

@@ -20,6 +20,7 @@ import trio
 
 from cratepy import limits
 from cratepy.errors import CrateError
+from cratepy.execution.batches import batch_bytes
 from cratepy.execution.engine import failures
 from cratepy.execution.engine.batch_sizes import BatchTooLarge, limit_batch_rows
 from cratepy.execution.engine.direct_kernels import evaluate_with_kernels
@@ -47,6 +48,7 @@ from cratepy.execution.engine.rewrite.decorrelate import decorrelate_subqueries
 from cratepy.execution.engine.rewrite.float_keys import apply_comparison_keys
 from cratepy.execution.engine.sessions import ExecutionMode, SessionOptions, SessionPool, hash_function
 from cratepy.execution.engine.stream import FragmentStream
+from cratepy.execution.engine.wide_results import choose_result_rows, limit_result_threads
 from cratepy.execution.engine.window.frame_sizes import with_frame_sizes
 from cratepy.execution.engine.window.window_stages import split_windows
 from cratepy.functions.evaluate import evaluate_expression
@@ -147,6 +149,8 @@ class Engine:
         #: Limits how many aggregations partition their input to spill files at a time, which takes memory outside the
         #: pools.
         self.partitioning_limiter = trio.CapacityLimiter(max(1, memory_bytes // limits.ENGINE_MEMORY_BYTES))
+        #: Lets one large PromQL evaluation run at a time while the node's memory is short.
+        self.promql_limiter = trio.CapacityLimiter(1)
         self._loop: LoopThread | None = None
         self._lock = threading.Lock()
 
@@ -208,12 +212,14 @@ class Engine:
         partitioning: Partitioning | None = None,
         raise_on_group_overflow: bool = False,
         is_serial: bool = False,
+        is_result: bool = False,
     ) -> FragmentStream:
         """Return the fragment's result as a stream. The fragment starts when the stream is entered and stops when it is
         exited.
 
         With ``raise_on_group_overflow``, groups that do not fit in memory raise GroupsExhausted instead of being
-        spilled. With ``is_serial``, the fragment runs on one thread.
+        spilled. With ``is_serial``, the fragment runs on one thread. With ``is_result``, a client may read the rows
+        at its own pace, and wide ones are produced in short batches.
         """
         status, columns = FragmentStatus(), {column.id: column for column in output_columns(relation)}
         hashed = [columns[key] for key in partitioning.keys] if partitioning and partitioning.by_engine else []
@@ -226,7 +232,7 @@ class Engine:
             modes.insert(0, ExecutionMode.PARALLEL)
 
         def start() -> Any:
-            fragment = self._prepare_fragment(relation, inputs, context, status, modes[0])
+            fragment = self._prepare_fragment(relation, inputs, context, status, modes[0], is_result=is_result)
             return _TypedStream(fragment.with_hash(hashed) if hashed else fragment)
 
         def restart(error: BaseException) -> Callable[[], Any] | None:
@@ -257,6 +263,7 @@ class Engine:
             translate=lambda error: self._translate_error(error, status, context),
             stop=status.stop,
             split=(partitioning or Partitioning((), 1)).splitter(ids),
+            is_result=is_result,
         )
 
     async def run_small(
@@ -368,6 +375,8 @@ class Engine:
         context: StatementContext,
         status: FragmentStatus,
         mode: ExecutionMode,
+        *,
+        is_result: bool = False,
     ) -> _Fragment:
         """Rewrite and render a fragment, and register its inputs and kernels with a session for the given execution
         mode.
@@ -388,11 +397,15 @@ class Engine:
         check_nesting(sql)
         series_check = guard.bigint_check_kernel() if any(isinstance(one, Series) for one in inputs) else ""
         batch_rows = guard.batch_rows or (BATCH_ROWS if ctx.has_heavy_kernels else LONG_BATCH_ROWS)
+        threads = self._partitions
+        if is_result and (result_rows := choose_result_rows(bound, inputs, context)) is not None:
+            batch_rows, status.result_bytes = min(batch_rows, result_rows), 0
+            threads = limit_result_threads(bound, threads)
         kind = choose_session_config(
             flat,
             inputs,
             mode,
-            threads=self._partitions,
+            threads=threads,
             batch_rows_max=limit_batch_rows(batch_rows, row_bytes + ctx.literal_bytes + computed_row_bytes(flat)),
             memory_bytes=memory_bytes,
             has_own_pool=memory_bytes < self._memory_bytes,
@@ -410,6 +423,7 @@ class Engine:
         if are_plain and any(isinstance(one, FragmentInput) and one.unread for one in inputs):
             note_path(AccessPath.WHOLE_SCANS, context)
         is_reusable = are_plain and not kind.memory_bytes and kind.batch_rows >= BATCH_ROWS
+        is_reusable = is_reusable and status.result_bytes is None  # The lengths of those batches vary too much.
 
         def release() -> None:
             if is_reusable:
@@ -459,8 +473,10 @@ class _TypedStream:
         return self
 
     async def __anext__(self) -> pa.RecordBatch:
-        batch = await self._stream.__anext__()
-        return _cast_to_schema(batch.to_pyarrow(), self._schema)
+        batch = _cast_to_schema((await self._stream.__anext__()).to_pyarrow(), self._schema)
+        if (status := self._fragment.status).result_bytes is not None:
+            status.result_bytes += batch_bytes(batch)
+        return batch
 
 
 def _cast_to_schema(batch: pa.RecordBatch, schema: pa.Schema) -> pa.RecordBatch:

@@ -34,7 +34,7 @@ def register_inputs(
 
     Return True if all inputs became in-memory tables, which can be deregistered so that the session can be reused.
     """
-    are_in_memory = True
+    are_in_memory, is_wide = True, status.result_bytes is not None
     for number, one in enumerate(inputs):
         name = f"i{number}"
         if isinstance(one, Series):
@@ -42,14 +42,15 @@ def register_inputs(
         elif isinstance(one.files, ParquetFiles):
             register_parquet(session, name, one.columns, one.files)
         elif (one.unread and unread_bytes(one) > eager_bytes_max) or (
-            (kind.mode is ExecutionMode.MERGING or one.is_streamed or one.files) and one.columns
+            (kind.mode is ExecutionMode.MERGING or one.is_streamed or one.files or is_wide) and one.columns
         ):
             from cratepy.execution.engine.streamed_inputs import register_streamed
 
             may_spill = kind.mode is not ExecutionMode.PARALLEL
             rows = kind.batch_rows if kind.batch_rows < BATCH_ROWS or may_spill else LONG_BATCH_ROWS
+            compacts = may_spill and not is_wide  # No operator of a wide result keeps batches in the pool.
             register_streamed(
-                session, name, one, status, partitions=kind.scan_partitions, batch_rows=rows, compacts=may_spill
+                session, name, one, status, partitions=kind.scan_partitions, batch_rows=rows, compacts=compacts
             )
         else:
             eager_bytes_max -= unread_bytes(one)

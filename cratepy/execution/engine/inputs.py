@@ -69,7 +69,13 @@ class LazyRows(Protocol):
     def memory_bytes(self) -> int:
         """Estimate the memory that the rows take once they are read."""
 
+    def value_bytes(self) -> Sequence[int]:
+        """Estimate the average size of a value in each column."""
+
     def read(self) -> pa.RecordBatch: ...
+
+    def read_slices(self, rows_max: int) -> Iterator[pa.RecordBatch]:
+        """Read up to ``rows_max`` rows at a time, with as little memory as their form allows."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -37,13 +37,15 @@ _ROUNDING: Final = decimal.Context(prec=76, rounding=decimal.ROUND_HALF_UP)
 class FragmentStatus:
     """The state shared between a running fragment's kernels and its owner: the first error, and whether to stop."""
 
-    __slots__ = ("_stop", "batch_rows", "error", "rows_in_python")
+    __slots__ = ("_stop", "batch_rows", "error", "result_bytes", "rows_in_python")
 
     def __init__(self) -> None:
         self.error: CrateError | None = None
         self._stop = threading.Event()
         #: The number of rows per batch in the current attempt to run the fragment.
         self.batch_rows = 0
+        #: The size of the batches that the fragment has returned, if it streams a wide result. Otherwise None.
+        self.result_bytes: int | None = None
         #: The number of rows evaluated one by one in Python, by function name.
         self.rows_in_python: Counter[str] = Counter()
 

@@ -6,7 +6,7 @@
   receive() ◄── ready queue ◄── pump: async for batch ◄────── operators
             ──► capacity ─────►
 
-The pump reads the next batch only while fewer than ``READY_BATCHES_MAX`` are queued, so an unread result costs nothing.
+The pump reads the next batch only while fewer than ``READY_BATCHES_MAX`` are queued, and no large one of a result.
 Leaving the ``async with`` block marks the fragment as stopped, which makes kernels and join checks raise, and cancels
 the pump, which ends the operators that yield.
 """
@@ -22,6 +22,7 @@ import pyarrow as pa
 import trio
 
 from cratepy.errors import CrateError
+from cratepy.execution.batches import fills_read_ahead
 from cratepy.execution.engine.partitioning import Split
 
 if TYPE_CHECKING:
@@ -49,6 +50,7 @@ class FragmentStream:
         translate: Callable[[BaseException], CrateError],
         stop: Callable[[], None],
         split: Split,
+        is_result: bool = False,
     ) -> None:
         self._loop_of = loop_of
         self._loop: LoopThread | None = None
@@ -59,6 +61,7 @@ class FragmentStream:
         self._translate = translate
         self._stop = stop
         self._split = split
+        self._is_result = is_result
         self._ready: collections.deque[tuple[int, pa.RecordBatch]] = collections.deque()
         self._wakeup = trio.Event()
         self._has_capacity: asyncio.Event | None = None
@@ -177,9 +180,10 @@ class FragmentStream:
                     return
                 self._ready.extend(self._split(batch))
                 self._notify()
-                while len(self._ready) >= READY_BATCHES_MAX and not self._is_closed:
+                ready_max = 1 if self._is_result and fills_read_ahead(batch) else READY_BATCHES_MAX
+                while len(self._ready) >= ready_max and not self._is_closed:
                     self._has_capacity.clear()
-                    if len(self._ready) >= READY_BATCHES_MAX:
+                    if len(self._ready) >= ready_max:
                         await self._has_capacity.wait()
         except asyncio.CancelledError:
             raise

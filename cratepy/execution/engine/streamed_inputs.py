@@ -17,8 +17,9 @@ from typing import Any
 import pyarrow as pa
 import pyarrow.dataset
 
-from cratepy.execution.batches import compact
-from cratepy.execution.engine.inputs import FileChunks, FragmentInput
+from cratepy import limits
+from cratepy.execution.batches import batch_bytes, compact
+from cratepy.execution.engine.inputs import FileChunks, FragmentInput, LazyRows
 from cratepy.execution.engine.kernels import FragmentStatus
 from cratepy.execution.engine.rendering.expressions import opaque
 from cratepy.records import dataclass
@@ -50,6 +51,9 @@ def register_streamed(
             return status.call_checked(next, chunks, None)
 
     def batches(first: int) -> Iterator[pa.RecordBatch]:
+        if status.result_bytes is not None and given.unread:
+            yield from _read_for_result(given.unread[first::partitions], status, batch_rows)
+            return
         reads = [part.read for part in given.unread[first::partitions]] if chunks is None else iter(next_chunk, None)
         here = [batch for partition in given.partitions for batch in partition][first::partitions]
         for whole in itertools.chain(here, map(status.call_checked, reads)):
@@ -62,6 +66,24 @@ def register_streamed(
     # Conditions on bare columns would be pushed into the dataset, and Arrow's comparisons differ from the engine's.
     shown = ", ".join(f"{opaque(column)} AS {column}" for column in schema.names)
     session.sql(f"CREATE VIEW {name} AS SELECT {shown} FROM {name}_parts")
+
+
+def _read_for_result(parts: Sequence[LazyRows], status: FragmentStatus, batch_rows: int) -> Iterator[pa.RecordBatch]:
+    """Yield the rows of a wide result in short batches, each read when the engine asks for it.
+
+    If the result turns out to be a small share of them, as under a selective filter, the other blocks are read whole.
+    That is faster, and caches them for the next such query.
+    """
+    read_bytes = 0
+    for part in parts:
+        batches, rows = part.read_slices(batch_rows), 0
+        while read_bytes <= limits.WIDE_RESULT_BYTES + limits.WIDE_RESULT_SELECTIVITY * (status.result_bytes or 0):
+            if (batch := status.call_checked(next, batches, None)) is None:
+                break
+            read_bytes, rows = read_bytes + batch_bytes(batch), rows + batch.num_rows
+            yield batch
+        else:
+            yield status.call_checked(part.read).slice(rows)
 
 
 @dataclass(frozen=True, slots=True)

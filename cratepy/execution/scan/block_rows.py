@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from itertools import pairwise
 from typing import Any, Final
 
 import msgspec
 import numpy as np
 import pyarrow as pa
 
+from cratepy import limits
 from cratepy.errors import StaleRouting
 from cratepy.execution.batches import batch_of
 from cratepy.model.catalog.inferred_types import find_widened
@@ -85,6 +87,32 @@ class BlockRows(msgspec.Struct, frozen=True):
     def read(self) -> pa.RecordBatch:
         arrays = [self.column(column.source) for column in self.columns]
         return batch_of(self.schema, arrays, self.row_count)
+
+    def value_bytes(self) -> list[int]:
+        """Estimate the average size of a value in each column."""
+        return [
+            field.type.bit_width // 8 if pa.types.is_primitive(field.type) else self.block.value_bytes(column.source)
+            for column, field in zip(self.columns, self.schema, strict=True)
+        ]
+
+    def read_slices(self, rows_max: int) -> Iterator[pa.RecordBatch]:
+        """Read up to ``rows_max`` rows at a time. Strings that are not cached are read only for the next batch."""
+        readers = [self.block.open_strings(column.source) for column in self.columns]
+        wholes: list[pa.Array] = [
+            None if read else self.column(one.source) for read, one in zip(readers, self.columns, strict=True)
+        ]
+        positions = np.arange(self.row_count) if self.positions is None else self.positions.astype(np.int64)
+        # The strings between those of the selected rows are decompressed too, so their rows count.
+        counted = self.block.stored_positions(positions) if any(readers) else np.arange(len(positions))
+        numbers = counted.astype(np.int64) // min(
+            rows_max, 2 * limits.RESULT_BATCH_BYTES // (sum(self.value_bytes()) or 1) + 1
+        )
+        for start, end in pairwise([*np.flatnonzero(np.diff(numbers, prepend=-1)).tolist(), len(positions)]):
+            arrays = [
+                whole[start:end] if read is None else read(positions[start:end])
+                for read, whole in zip(readers, wholes, strict=True)
+            ]
+            yield batch_of(self.schema, arrays, end - start)
 
     def column(self, source: str) -> pa.Array:
         """Read one column of the selected rows, given its name in storage.
@@ -172,6 +200,12 @@ class UnsearchedRows:
 
     def read(self) -> pa.RecordBatch:
         return self.search().read()
+
+    def value_bytes(self) -> list[int]:
+        return self.all_rows.value_bytes()
+
+    def read_slices(self, rows_max: int) -> Iterator[pa.RecordBatch]:
+        yield from self.search().read_slices(rows_max)
 
 
 def row_count(blocks: Sequence[BlockRows]) -> int:

@@ -18,6 +18,7 @@ from cratepy.errors import CrateError
 from cratepy.execution.batches import batch_bytes, batch_of, batch_of_rows
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.engine.inputs import FragmentInput, LazyRows, unread_bytes
+from cratepy.execution.engine.wide_results import choose_result_rows
 from cratepy.execution.local_operators import run_operators
 from cratepy.execution.scan.block_rows import CELL_ROWS_MAX, BlockRows, UnsearchedRows, read_all
 from cratepy.execution.scan.cutoffs import can_rank_blocks
@@ -147,8 +148,12 @@ class PreExecution:
     async def prepare_inputs(self, relation: Relation) -> list[FragmentInput]:
         """Return the inputs for the relation's leaves, in the engine's order.
 
-        Scans that are tiny, or were reduced to selected rows that fit in memory, are read now.
+        Scans that are tiny, or were reduced to selected rows that fit in memory, are read now, unless they make a wide
+        result.
         """
+        found = [self.inputs[leaf.phase] for leaf in list_inputs(relation)]
+        if choose_result_rows(relation, found, self.context) is not None:
+            return found
         found = []
         bytes_left = self.held_bytes_max // 2
         for leaf in list_inputs(relation):

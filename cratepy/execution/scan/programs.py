@@ -19,6 +19,7 @@ import pyarrow as pa
 from cratepy import limits
 from cratepy.caches import Cache, CacheName
 from cratepy.execution.engine.inputs import FragmentInput, with_remaining_scans
+from cratepy.execution.engine.wide_results import is_pipelined
 from cratepy.execution.rows.array_executor import ArrayProgram, compile_arrays
 from cratepy.functions.registry import SCALARS
 from cratepy.functions.signatures import Volatility
@@ -104,6 +105,8 @@ class ScanProgram:
         #: The operators above the scan, the nearest first.
         self.parents = _list_parents(plan, fragment)
         self.is_aggregated = any(isinstance(one, Aggregation) for one in self.parents)
+        #: True if the scan's rows may leave the fragment as they are read.
+        self.is_pipelined = all(map(is_pipelined, self.parents))
         #: True if the filter reads a column whose values a text index may find.
         self.may_use_text_index = bool(plan.matches) or _reads_exact_index(plan)
         self._narrowed = {0: self.whole}

@@ -18,6 +18,7 @@ from cratepy import limits
 from cratepy.execution.batches import batch_of
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.engine.inputs import FragmentInput
+from cratepy.execution.engine.wide_results import is_wide_result
 from cratepy.execution.local_view import LocalView
 from cratepy.execution.scan.block_rows import (
     BlockRows,
@@ -65,6 +66,8 @@ if TYPE_CHECKING:
 
 #: The time in nanoseconds that a scan spends on a shard without any block to read.
 _SHARD_NS: Final = 15_000
+#: So few rows are read at once without the cost of measuring them.
+_NEVER_WIDE_ROWS: Final = 64
 #: The open shards that a query execution reads, by (table uuid, shard number).
 Shards = Mapping[tuple[str, int], "Shard"]
 
@@ -154,7 +157,8 @@ def _read_kept(scan: BlockScan, blocks: Sequence[BlockRows]) -> FragmentInput:
     """Return the input for the rows that a scan's steps have kept, with only the columns that are still needed."""
     rest = scan.program.narrow(scan.applied)
     blocks = narrow_blocks(rest.plan, rest.schema, blocks)
-    return _as_input(rest.columns, blocks, scan.limit, scan.context, rest.plan if scan.applied else None)
+    remaining, is_pipelined = rest.plan if scan.applied else None, scan.program.is_pipelined
+    return _as_input(rest.columns, blocks, scan.limit, scan.context, remaining, is_pipelined=is_pipelined)
 
 
 def _read_by_index(
@@ -237,15 +241,27 @@ def _as_input(
     limit: int | None,
     context: StatementContext,
     rest: Scan | None = None,
+    *,
+    is_pipelined: bool = False,
 ) -> FragmentInput:
     """Return the selected rows, up to ``limit``, as an input.
 
-    Small selections are read immediately and large ones lazily. ``rest`` is what is left of the scan.
+    Small selections are read immediately and large ones lazily. ``rest`` is what is left of the scan. If it
+    ``is_pipelined``, its bytes count as well as its rows.
     """
     blocks = list(found if limit is None else _limit_blocks(found, limit))
-    if columns and pays(context, row_count(blocks) > limits.EAGER_SCAN_ROWS_MAX):
+    rows = row_count(blocks)
+    if columns and pays(context, rows > limits.EAGER_SCAN_ROWS_MAX or (is_pipelined and _is_wide(blocks, rows))):
         return FragmentInput(columns, [], blocks, remaining_scan=rest)
     return FragmentInput(columns, [read_all(blocks)], remaining_scan=rest)
+
+
+def _is_wide(blocks: Sequence[BlockRows], rows: int) -> bool:
+    """Return True if the rows would be a wide result, judging by the block that has the most of them."""
+    if rows <= _NEVER_WIDE_ROWS:
+        return False
+    largest = max(blocks, key=lambda block: block.row_count)
+    return is_wide_result(rows=rows, row_bytes=sum(largest.value_bytes()))
 
 
 def _limit_blocks(blocks: Iterable[BlockRows], count: int) -> Iterator[BlockRows]:

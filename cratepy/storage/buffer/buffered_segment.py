@@ -26,6 +26,7 @@ from cratepy.storage.chunks.dictionary_arrays import concatenate
 from cratepy.storage.chunks.dictionary_codes import Codes
 from cratepy.storage.chunks.encoding import ColumnChunk
 from cratepy.storage.chunks.statistics import BlockStatistics, combine_bounds, may_match
+from cratepy.storage.chunks.string_ranges import ReadStrings
 from cratepy.storage.operations import Bounds, ColumnRange
 from cratepy.storage.rows.cells import CellReader, read_null
 from cratepy.storage.segment.blocks import Layout
@@ -47,6 +48,8 @@ _ENCODING_NS: Final = 400_000
 _ENCODING_BYTE_NS: Final = 4
 #: The memory of an encoded column beyond its bytes.
 _COLUMN_BYTES: Final = 2_048
+#: The rows from which the size of a column's values is estimated.
+_SAMPLED_ROWS: Final = 16
 
 _T = TypeVar("_T")
 
@@ -100,6 +103,24 @@ class BufferedBlock:
     def chunk_metadata(self, source: str) -> ColumnChunk | None:
         """Return a column's encoding and statistics, or None if the rows lack the column."""
         return self._read(source).chunks[0] if self.has(source) else None
+
+    def value_bytes(self, source: str) -> int:
+        """Estimate the average size of a column's values without encoding them. A sub-column may count as 0."""
+        if (encoded := self._encoded.get(source)) is not None:
+            return encoded.value_bytes(source)
+        if source in self._layout.subcolumns or (found := self._find_field(source)) is None:
+            return 0
+        sample = self.buffer.column(found, self.first, min(self.end, self.first + _SAMPLED_ROWS))
+        size: int = sample.nbytes // len(sample)
+        return size
+
+    def open_strings(self, source: str) -> ReadStrings | None:
+        """Return a reader of ranges of a column's strings, or None if the column is encoded or has no strings."""
+        if source in self._encoded or source in self._layout.subcolumns:
+            return None
+        if (found := self._find_field(source)) is None or found.type != pa.string():
+            return None
+        return lambda start, end: self.buffer.column(found, self.first + start, self.first + end)
 
     def column(self, source: str) -> pa.Array | None:
         """Return a column in storage representation, or None if it was added later."""

@@ -7,6 +7,7 @@ chunk leaves the column cache with it, so that its memory need not be counted tw
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
@@ -21,6 +22,7 @@ from cratepy.storage.chunks.column_cache import ColumnCache
 from cratepy.storage.chunks.decoding import chunk_reader, is_read_in_place
 from cratepy.storage.chunks.encoding import ColumnChunk, Encoding, SectionReader
 from cratepy.storage.chunks.packing import Pages, read_sections, unpack_chunk, unpack_sections
+from cratepy.storage.chunks.string_ranges import ReadStrings, open_string_ranges
 from cratepy.storage.rows.cells import CellReader, bit_reader
 from cratepy.types.arrow import JSON_KINDS
 from cratepy.types.data_types import DataType
@@ -58,10 +60,12 @@ class _Unpacked:
 class UnpackedChunks:
     """The packed chunks of one segment, whose checksums the caller must have verified. Thread-safe."""
 
-    __slots__ = ("_cache", "_columns", "_file", "_key")
+    __slots__ = ("_cache", "_columns", "_file", "_key", "_locks")
 
     def __init__(self, file: pa.Buffer, cache: ColumnCache, key: object) -> None:
         self._file, self._columns, self._cache, self._key = file, cache, cache.unpacked, key
+        #: A lock for each large chunk that has been unpacked, by its offset.
+        self._locks: dict[int, threading.Lock] = {}
 
     def get(self, chunk: ColumnChunk) -> pa.Buffer:
         """Return the unpacked bytes of a chunk, and keep them in the cache."""
@@ -71,6 +75,11 @@ class UnpackedChunks:
         """Return the unpacked bytes of a chunk without adding them to the cache, as a merge needs them."""
         entry: _Unpacked | None = self._cache.peek((self._key, chunk.offset))
         return self._unpack(chunk) if entry is None else entry.data
+
+    def open_ranges(self, chunk: ColumnChunk, rows: int) -> ReadStrings | None:
+        """Return a reader of a chunk's strings that bypasses the cache, or None if the chunk is cached or has none."""
+        is_cached = self._cache.peek((self._key, chunk.offset)) is not None
+        return None if is_cached else open_string_ranges(chunk, self._stored(chunk), rows)
 
     def share(self, chunk: ColumnChunk, cache_key: object) -> int:
         """Return the bytes that the column cache's entry ``cache_key`` must count for pointing into a chunk.
@@ -130,7 +139,14 @@ class UnpackedChunks:
         def make() -> tuple[_Unpacked, int]:
             return _Unpacked(self._unpack(chunk), released), chunk.raw_size + _ENTRY_BYTES
 
-        entry: _Unpacked = self._cache.get((self._key, chunk.offset), make)
+        key = (self._key, chunk.offset)
+        if chunk.raw_size < limits.SHARED_UNPACKING_BYTES_MIN or self._cache.peek(key) is not None:
+            entry: _Unpacked = self._cache.get(key, make)
+        else:
+            # Concurrent queries would otherwise each hold a copy of their own for as long as they run.
+            spend_bytes(chunk.raw_size)  # The event loop must not wait for the lock.
+            with self._locks.setdefault(chunk.offset, threading.Lock()):
+                entry = self._cache.get(key, make)
         if released:
             with suppress(IndexError):  # Another thread may take the last key.
                 while released:

@@ -148,6 +148,34 @@ class LiveBlock:
             self.cache.remove(key)
         return whole
 
+    def value_bytes(self, source: str) -> int:
+        """Estimate the average size of a column's values without decoding the column."""
+        block = self.live.segment.blocks[0 if self.time_slice else self.index]
+        return block.raw_bytes // block.row_count if source in ("_doc", "_raw") else block.value_bytes(source)
+
+    def open_strings(self, source: str) -> Callable[[np.ndarray], pa.Array] | None:
+        """Return a function that reads the strings at some ascending positions, and leaves nothing in the caches.
+
+        It holds all strings between the first position and the last. Return None if only :meth:`column` can read them.
+        """
+        stored = self.stored
+        if isinstance(stored, TimeSlice) or not stored.has(source) or not is_text(self.layout.type_of(source)):
+            return None
+        try:
+            read_range = stored.open_strings(source)
+        except SegmentDamaged as error:
+            raise self.fail_as_corrupt(error) from error
+        if read_range is None:
+            return None
+
+        def read(positions: np.ndarray) -> pa.Array:
+            rows = self.stored_positions(positions)
+            first = int(rows[0])
+            strings = read_range(first, int(rows[-1]) + 1).cast(pa.string_view())
+            return strings if len(strings) == len(rows) else take_rows(strings, rows - first)
+
+        return read
+
     def _estimate_decoding(self, source: str, rows: int) -> int:
         """Return the time in nanoseconds that decoding so many rows of a column may take."""
         stored, leaf = self.stored, self.layout.subcolumns.get(source)

@@ -22,6 +22,7 @@ from cratepy.storage.chunks.decoding import chunk_reader, decode, decode_views, 
 from cratepy.storage.chunks.dictionary_arrays import expand, is_dictionary
 from cratepy.storage.chunks.dictionary_codes import Codes, has_codes, read_codes
 from cratepy.storage.chunks.encoding import ColumnChunk, Encoding
+from cratepy.storage.chunks.string_ranges import ReadStrings
 from cratepy.storage.chunks.unpacked_chunks import UnpackedChunks
 from cratepy.storage.io.hashing import checksum_of
 from cratepy.storage.rows.cells import CellReader, cast_stored_column, cell_reader, read_null
@@ -161,6 +162,26 @@ class StoredBlock:
         """Return a column chunk's metadata without reading its bytes, or None if the block lacks the column."""
         column_index = self._columns.column_indexes.get(source)
         return None if column_index is None else self.chunks[column_index]
+
+    def value_bytes(self, source: str) -> int:
+        """Estimate the average size of a column's values without reading them. A missing column has 0."""
+        if (chunk := self.chunk_metadata(source)) is None:
+            return 0
+        if chunk.encoding is Encoding.SAME:
+            return self.value_bytes(chunk.source)
+        size = chunk.count if chunk.encoding is Encoding.OBJECT else chunk.raw_size or chunk.size
+        if chunk.encoding is Encoding.DICTIONARY:
+            return max(size - chunk.width * self.row_count, 0) // max(chunk.count, 1)
+        return size // self.row_count
+
+    def open_strings(self, source: str) -> ReadStrings | None:
+        """Return a reader of ranges of a column's strings that uses no cache, or None if that would save no memory."""
+        column_index = self._columns.column_indexes.get(source)
+        if column_index is None or self.schema.field(column_index).type != pa.string():
+            return None
+        if not self._is_valid_utf8(column_index):
+            return None
+        return self._columns.unpacked.open_ranges(self._verified_chunk(column_index), self.row_count)
 
     def column(self, source: str) -> pa.Array | None:
         """Decode a column in storage representation, or return None if it was added later."""
