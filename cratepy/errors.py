@@ -523,6 +523,8 @@ class CircuitBreaking(CrateError):
     """An operation would need more memory than its limit; the message names the limit and its size in bytes."""
 
     code, sqlstate, label = 5000, "53200", "CircuitBreakingException"
+    #: True if the operation would fit in a node that used less memory for others. It is not sent to other nodes.
+    is_node_full = False
 
 
 class JobKilled(CrateError):

@@ -125,10 +125,16 @@ def reserve(name: str, size: int, *, work_bytes: int = 0) -> None:
         release_free_memory()
         used = machine.private_memory_bytes()
     if used + needed > allowed:
-        raise CircuitBreaking(
-            f"Allocating {needed} bytes for {name} failed: the node uses {used} bytes, and large values may fill it "
-            f"up to the limit of {allowed} bytes (see the setting memory.limit)"
-        )
+        raise _node_full_error(name, needed=needed, used=used, allowed=allowed)
+
+
+def _node_full_error(name: str, *, needed: int, used: int, allowed: int) -> CircuitBreaking:
+    error = CircuitBreaking(
+        f"Allocating {needed} bytes for {name} failed: the node uses {used} bytes, and large values may fill it "
+        f"up to the limit of {allowed} bytes (see the setting memory.limit)"
+    )
+    error.is_node_full = needed <= allowed
+    return error
 
 
 def release_free_memory() -> None:

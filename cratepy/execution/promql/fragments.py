@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import contextlib
 import itertools
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from typing import TYPE_CHECKING
 
 import numpy as np
@@ -22,6 +23,7 @@ from cratepy.execution.engine.engine import Engine
 from cratepy.execution.engine.inputs import FragmentInput, with_remaining_scans
 from cratepy.execution.local_operators import OperatorResult, run_operators
 from cratepy.execution.promql.sample_rows import ComputedRows, InputRows, StoredRows
+from cratepy.execution.promql.turns import EvaluationTurn
 from cratepy.execution.scan.block_rows import BlockRows
 from cratepy.execution.scan.block_scan import BlockScan
 from cratepy.execution.scan.programs import bind_fragment, leaves
@@ -145,14 +147,14 @@ class SeriesFragment:
             return with_children(relation, [child for child, _ in below]), [one for _, own in below for one in own]
         omitted = await self._workers.compute(self._decide_contests, relation) if relation.contests else {}
         if relation.spreads and not relation.inputs:
-            batches = await self._workers.compute(self._finish, relation, below[0][1][0])
+            batches = await self._compute(partial(self._finish, relation, below[0][1][0]))
         else:
             rows = []
             for number, (pair, given) in enumerate(zip(below, relation.inputs, strict=True)):
                 names = omitted.get(number, frozenset())
                 own = InputRows(given, (), {}) if names is None else await self._prepare_rows(*pair, given)
                 rows.append(InputRows(own.given, own.parts, own.sources, names) if names else own)
-            batches = await self._workers.compute(self._evaluate, relation, rows)
+            batches = await self._compute(partial(self._evaluate, relation, rows))
         return ExchangeInput(0, relation.columns), [FragmentInput(relation.columns, [batches])]
 
     async def _prepare_rows(self, child: Relation, inputs: Sequence[FragmentInput], given: SeriesInput) -> InputRows:
@@ -187,28 +189,36 @@ class SeriesFragment:
 
         return decide_contests(operator, self._context)
 
-    def _evaluate(self, operator: SeriesEvaluation, rows: Sequence[InputRows]) -> list[pa.RecordBatch]:
+    async def _compute(self, evaluate: Callable[[EvaluationTurn], list[pa.RecordBatch]]) -> list[pa.RecordBatch]:
+        return await EvaluationTurn(self._engine.promql_limiter).run(self._workers, evaluate)
+
+    def _evaluate(
+        self, operator: SeriesEvaluation, rows: Sequence[InputRows], turn: EvaluationTurn
+    ) -> list[pa.RecordBatch]:
         from cratepy.execution.promql.stages import run_on_samples
 
-        with self._open_context() as context:
+        with self._open_context(turn) as context:
             return run_on_samples(operator, rows, self._context, context)
 
-    def _finish(self, operator: SeriesEvaluation, received: FragmentInput) -> list[pa.RecordBatch]:
+    def _finish(
+        self, operator: SeriesEvaluation, received: FragmentInput, turn: EvaluationTurn
+    ) -> list[pa.RecordBatch]:
         from cratepy.execution.promql.stages import run_second_stage
 
         batches = itertools.chain(*received.partitions, (part.read() for part in received.unread))
-        with self._open_context() as context:
+        with self._open_context(turn) as context:
             return run_second_stage(operator, batches, self._context, context)
 
     @contextlib.contextmanager
-    def _open_context(self) -> Iterator[Context]:
+    def _open_context(self, turn: EvaluationTurn) -> Iterator[Context]:
         """Connect an evaluation on this thread to the job's cancellation, the node's memory and the warnings."""
         from cratepy.functions.promql.series import Context
 
-        context: Context = Context(
-            check=trio.from_thread.check_cancelled,
-            reserve=lambda size: self._reserve(size, held_bytes=size + context.held_bytes),
-        )
+        def reserve_in_turn(size: int) -> None:
+            turn.count(size)
+            self._reserve(size, held_bytes=size + context.held_bytes)
+
+        context: Context = Context(check=trio.from_thread.check_cancelled, reserve=reserve_in_turn)
         with np.errstate(all="ignore"):
             yield context
         self._context.warnings.update(dict.fromkeys(sorted(context.warnings | context.infos)))

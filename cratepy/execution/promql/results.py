@@ -14,6 +14,7 @@ from cratepy.functions.promql import labels as label_sets
 from cratepy.functions.promql import native
 from cratepy.functions.promql.arrays import expand_runs, to_offsets
 from cratepy.functions.promql.histograms import HistogramCells
+from cratepy.functions.promql.label_json import print_label_sets
 from cratepy.functions.promql.labels import NAME, Labels
 from cratepy.functions.promql.series import Context, Samples, filter_samples
 from cratepy.model.plan.promql import MATRIX, type_of
@@ -25,11 +26,13 @@ from cratepy.types.fixed_width import from_numpy
 
 #: The memory of a value in a result.
 _POINT_BYTES: Final = 64
+#: The copies of the labels' values while they are sorted and printed with their names, which count from so many series.
+_LABEL_COPIES, _MEASURED_SERIES_MIN = 3, 1_000
 
 
 def build_result_batches(samples: Samples, operator: SeriesEvaluation, context: Context) -> list[pa.RecordBatch]:
     """Return the rows for the series that have values. Those of a range query are ordered by their labels."""
-    context.reserve(_POINT_BYTES * len(samples.times))
+    context.reserve(_POINT_BYTES * len(samples.times) + _measure_labels(samples.labels))
     lengths = np.diff(samples.offsets)
     is_vector = operator.step is None and type_of(operator.expression) != MATRIX
     order = np.arange(len(lengths)) if is_vector else label_sets.order(samples.labels)
@@ -44,9 +47,14 @@ def build_result_batches(samples: Samples, operator: SeriesEvaluation, context: 
     return batches
 
 
-def build_label_batches(labels: Labels, columns: Sequence[OutputColumn]) -> list[pa.RecordBatch]:
+def build_label_batches(labels: Labels, columns: Sequence[OutputColumn], context: Context) -> list[pa.RecordBatch]:
     """Return a row for each label set, in Prometheus' order."""
-    return [cast_batch([_to_json(label_sets.take(labels, label_sets.order(labels)))], columns)] if labels.count else []
+    context.reserve(_measure_labels(labels))
+    return (
+        [cast_batch([print_label_sets(label_sets.take(labels, label_sets.order(labels)))], columns)]
+        if labels.count
+        else []
+    )
 
 
 def cast_batch(arrays: Sequence[pa.Array], columns: Sequence[OutputColumn]) -> pa.RecordBatch:
@@ -54,6 +62,13 @@ def cast_batch(arrays: Sequence[pa.Array], columns: Sequence[OutputColumn]) -> p
     schema = arrow_schema(tuple(columns))
     typed = [one if one.type == kind else one.cast(kind) for one, kind in zip(arrays, schema.types, strict=True)]
     return pa.RecordBatch.from_arrays(typed, schema=schema)
+
+
+def _measure_labels(labels: Labels) -> int:
+    """Return the memory for sorting and printing label sets, or 0 if they are few."""
+    if labels.count < _MEASURED_SERIES_MIN:
+        return 0
+    return _LABEL_COPIES * sum(column.nbytes for column in labels.columns.values())
 
 
 def _take_series(samples: Samples, rows: np.ndarray, lengths: np.ndarray) -> Samples:
@@ -73,14 +88,14 @@ def _build_arrays(samples: Samples, context: Context) -> list[pa.Array]:
         )
         histograms = [_to_lists(others, from_numpy(others.times, pa.int64())), _to_lists(others, _describe(others))]
     times, values = from_numpy(floats.times, pa.int64()), from_numpy(floats.values, pa.float64())
-    return [_to_json(samples.labels), _to_lists(floats, times), _to_lists(floats, values), *histograms]
+    return [print_label_sets(samples.labels), _to_lists(floats, times), _to_lists(floats, values), *histograms]
 
 
 def _build_points(samples: Samples, context: Context) -> list[pa.Array]:
     """Return the columns of ``promql``. The value of a native histogram is NULL."""
     rows: np.ndarray = np.repeat(np.arange(samples.labels.count), np.diff(samples.offsets))
     names = pa.array([name or None for name in samples.labels.column(NAME).to_pylist()], pa.string_view())
-    labels = _to_json(label_sets.drop(samples.labels, (NAME,)))
+    labels = print_label_sets(label_sets.drop(samples.labels, (NAME,)))
     is_float = None if samples.histograms is None else samples.histograms.slots < 0
     times = from_numpy(samples.times, arrow_type(TIMESTAMPTZ))
     return [take_rows(names, rows), take_rows(labels, rows), times, from_numpy(samples.values, pa.float64(), is_float)]
@@ -88,10 +103,6 @@ def _build_points(samples: Samples, context: Context) -> list[pa.Array]:
 
 def _to_lists(samples: Samples, items: pa.Array) -> pa.Array:
     return pa.ListArray.from_arrays(from_numpy(samples.offsets.astype(np.int32), pa.int32()), items)
-
-
-def _to_json(labels: Labels) -> pa.Array:
-    return pa.array([msgspec.json.encode(one).decode() for one in label_sets.to_dicts(labels)], pa.string_view())
 
 
 def _describe(samples: Samples) -> pa.Array:

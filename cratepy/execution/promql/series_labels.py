@@ -43,6 +43,8 @@ class SeriesNumbers:
         parts = (part for one in (given.name, given.labels) for part in subexpressions(one))
         self._columns = {part.id: part for part in parts if isinstance(part, Column)}
         self._numbers: dict[Hashable, int] = {}
+        #: Series share most of their values, and each is kept once.
+        self._texts: dict[str, str] = {}
         stored = {
             one.id: Column(0, sources.get(one.id, ""), one.type) for one in (*self._columns.values(), *self._keys)
         }
@@ -79,7 +81,8 @@ class SeriesNumbers:
         except (msgspec.DecodeError, RecursionError):
             raise PromqlEvaluationError("The labels of a series must be an object, or a text with its JSON") from None
         pairs = given.items() if isinstance(given, dict) else ()
-        labels = {name: _to_text(value) for name, value in pairs if value is not None}
+        share = self._texts.setdefault
+        labels = {name: share(text := _to_text(value), text) for name, value in pairs if value is not None}
         labels[NAME_LABEL] = evaluate_expression(self._given.name, row, self._context) or ""
         return labels
 

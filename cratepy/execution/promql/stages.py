@@ -53,7 +53,7 @@ def run_on_samples(
         assert isinstance(operator.expression, Selector)
         labels = SelectedSeries(operator.expression, inputs, statement, context).labels
         if not operator.is_partial:
-            return build_label_batches(labels, operator.columns)
+            return build_label_batches(labels, operator.columns, context)
         listed = Vector(labels, np.zeros((labels.count, 1)), np.ones((labels.count, 1), np.bool_))
         return [_tag(exchange.to_batch(listed), 0, operator)]
     if operator.is_partial:
@@ -69,7 +69,7 @@ def run_second_stage(
     supply = _ReceivedSamples(batches, operator.spreads, times, context)
     if operator.output == LABEL_SETS:
         labels = exchange.from_batches(supply.results.get(0, ()), 1).labels
-        return build_label_batches(label_sets.take(labels, label_sets.group(labels)[1]), operator.columns)
+        return build_label_batches(label_sets.take(labels, label_sets.group(labels)[1]), operator.columns, context)
     return _evaluate(operator, Evaluator(times, supply, context), times, context)
 
 

@@ -50,6 +50,11 @@ class Allowance:
         #: The bytes that the request has asked for, and those that it holds in the pool.
         self.used_bytes = self._reserved_bytes = 0
 
+    @property
+    def is_short(self) -> bool:
+        """True if the request has asked for bytes that it did not get."""
+        return self.used_bytes > self._reserved_bytes
+
     def take(self, size_bytes: int) -> None:
         """Count bytes that the caller is about to allocate.
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import functools
+from itertools import starmap
 from typing import Any, Final
 
 import msgspec
@@ -17,13 +19,13 @@ from cratepy.protocols.ingest.allowances import Allowance
 from cratepy.protocols.ingest.batches import shorten
 from cratepy.protocols.ingest.fixed_tables import MalformedRecord
 from cratepy.protocols.ingest.message_reader import MessageReader, check_kind
+from cratepy.protocols.ingest.otlp_replies import encode_bytes_field
 from cratepy.protocols.ingest.prometheus_messages import (
     NAME_LABEL,
     STALE_BITS,
     TIME_MS_MAX,
     TIME_MS_MIN,
     ReadRequest,
-    ReadResponse,
 )
 from cratepy.records import dataclass
 
@@ -34,6 +36,8 @@ _SAMPLES_RESPONSE: Final = 0
 
 #: The memory that a sample, a series, a label and a byte of labels take while the response is built.
 _SAMPLE_BYTES, _SERIES_BYTES, _LABEL_BYTES, _TEXT_FACTOR = 100, 400, 250, 5
+#: The samples that are encoded at once.
+_SLICE_SAMPLES: Final = 16_384
 
 _Labels = tuple[tuple[str, str], ...]
 
@@ -89,7 +93,8 @@ class ResponseBuilder:
 
     def __init__(self, allowance: Allowance | None = None) -> None:
         self._allowance = allowance or Allowance()
-        self._response = ReadResponse()
+        #: The encoded result of each finished query.
+        self._results: list[bytes] = []
         self._sample_count = self._series_count = self._label_bytes = 0
         #: The number of each series of the current query by its labels, and by the columns that it was read from.
         self._numbers: dict[_Labels, int] = {}
@@ -118,26 +123,29 @@ class ResponseBuilder:
 
     def finish_query(self) -> None:
         """Add the result of the current query: its series sorted by their labels, each with its samples by time."""
-        result = self._response.results.add()
+        series: list[bytes] = []
         if self._parts:
             rows = np.concatenate(self._parts, axis=1)
             rows = rows[:, np.lexsort((rows[1], rows[0]))]
             # A user's own table without a primary key may hold a sample twice.
             numbers, times, bits = rows[:, np.diff(rows[:2], prepend=-1).any(axis=0)]
-            values = bits.view(np.float64)
-            bounds = np.asarray(np.searchsorted(numbers, np.arange(len(self._numbers) + 1)))
+            del rows
+            starts = range(0, len(times), _SLICE_SAMPLES)
+            parts = [_encode_samples(times[at : at + _SLICE_SAMPLES], bits[at : at + _SLICE_SAMPLES]) for at in starts]
+            samples = memoryview(b"".join([data for data, _ in parts]))
+            offsets = np.concatenate([[0], *(sizes for _, sizes in parts)]).cumsum()
+            bounds = offsets[np.searchsorted(numbers, np.arange(len(self._numbers) + 1))].tolist()
+            del parts
+            encode_label = functools.lru_cache(_SLICE_SAMPLES)(_encode_label)  # Series share most of their labels.
             for labels, number in sorted(self._numbers.items()):
-                series, own = result.timeseries.add(), slice(bounds[number], bounds[number + 1])
-                for name, text in labels:
-                    series.labels.add(name=name, value=text)
-                add_sample = series.samples.add
-                for time_ms, value in zip(times[own].tolist(), values[own].tolist(), strict=True):
-                    add_sample(value=value, timestamp=time_ms)
+                own = samples[bounds[number] : bounds[number + 1]]
+                series.append(encode_bytes_field(1, b"".join([*starmap(encode_label, labels), own])))
+        self._results.append(encode_bytes_field(1, b"".join(series)))
         self._numbers, self._numbers_by_columns, self._parts = {}, {}, []
 
     def encode(self) -> bytes:
         """Return the body of the response, compressed with Snappy."""
-        return pa.compress(self._response.SerializeToString(), codec="snappy", asbytes=True)
+        return pa.compress(b"".join(self._results), codec="snappy", asbytes=True)
 
     def _number_series(self, metric: str, text: str) -> int:
         """Return the number of the series with this metric and these labels, which may be a new one."""
@@ -155,6 +163,29 @@ class ResponseBuilder:
             number = self._numbers.setdefault(tuple(labels), len(self._numbers))
             self._numbers_by_columns[metric, text] = number
         return number
+
+
+def _encode_label(name: str, value: str) -> bytes:
+    return encode_bytes_field(1, encode_bytes_field(1, name.encode()) + encode_bytes_field(2, value.encode()))
+
+
+def _encode_samples(times: np.ndarray, bits: np.ndarray) -> tuple[bytes, np.ndarray]:
+    """Return samples as fields of a TimeSeries, and the size of each. As in protobuf 3, a zero is left out.
+
+    Each sample is first laid out in full, and the bytes that it does not need are then dropped::
+
+        0x12 size │ 0x09 value (8 bytes) │ 0x10 time (a varint of up to 10 bytes)
+    """
+    data: np.ndarray = np.empty((len(times), 22), np.uint8)
+    is_used: np.ndarray = np.ones(data.shape, np.bool_)
+    data[:, 0], data[:, 2], data[:, 11] = 0x12, 0x09, 0x10
+    data[:, 3:11] = bits.astype("<i8").view(np.uint8).reshape(-1, 8)
+    rests = times.astype(np.uint64)[:, None] >> np.arange(0, 64, 7, dtype=np.uint64)
+    data[:, 12:] = (rests & 0x7F) | (rests > 0x7F) * np.uint8(0x80)
+    is_used[:, 2:11], is_used[:, 11], is_used[:, 12:] = (bits != 0)[:, None], times != 0, rests != 0
+    sizes = is_used.sum(axis=1)
+    data[:, 1] = sizes - 2
+    return data[is_used].tobytes(), sizes
 
 
 def _format_label(value: Any) -> str:

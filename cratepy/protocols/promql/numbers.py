@@ -31,7 +31,7 @@ def print_value(value: float) -> str:
 
 def print_times(times_ms: np.ndarray) -> pa.Array:
     """Return for each time the text from the end of the previous point up to the value, such as ``],[15.5,"``."""
-    return pc.binary_join_element_wise(_BEFORE_TIME, _print_plainly(times_ms / 1000, b","), _AFTER_TIME, _NOTHING)
+    return pc.binary_join_element_wise(_BEFORE_TIME, print_plainly(times_ms / 1000, b","), _AFTER_TIME, _NOTHING)
 
 
 def print_points(times: pa.Array, values: np.ndarray) -> tuple[memoryview, np.ndarray]:
@@ -40,19 +40,24 @@ def print_points(times: pa.Array, values: np.ndarray) -> tuple[memoryview, np.nd
     ``times`` come from :func:`print_times`. The text of a point begins with the two characters that end the previous
     one, so consecutive points are JSON without their first two characters and with a closing bracket.
     """
-    magnitudes = np.abs(values)
-    is_plain = (magnitudes >= _PLAIN_MIN) & (magnitudes < _PLAIN_MAX) | (magnitudes == 0)
-    texts = _print_plainly(values, b'"')
-    if not is_plain.all():
-        distinct, codes = np.unique(values[~is_plain], return_inverse=True)
-        others = pa.array([f'{print_value(value)}"' for value in distinct.tolist()], pa.binary())
-        texts = pc.replace_with_mask(texts, pa.array(~is_plain), others.take(pa.array(codes)))
-    points = pc.binary_join_element_wise(times, texts, _NOTHING)
+    points = pc.binary_join_element_wise(times, print_values(values), _NOTHING)
     _, offsets, data = points.buffers()
     return memoryview(data), np.frombuffer(offsets, np.int32, len(points) + 1)
 
 
-def _print_plainly(numbers: np.ndarray, ending: bytes) -> pa.Array:
+def print_values(values: np.ndarray) -> pa.Array:
+    """Return the text of each value, followed by the quote that ends it. There must be at least one."""
+    magnitudes = np.abs(values)
+    is_plain = (magnitudes >= _PLAIN_MIN) & (magnitudes < _PLAIN_MAX) | (magnitudes == 0)
+    texts = print_plainly(values, b'"')
+    if is_plain.all():
+        return texts
+    distinct, codes = np.unique(values[~is_plain], return_inverse=True)
+    others = pa.array([f'{print_value(value)}"' for value in distinct.tolist()], pa.binary())
+    return pc.replace_with_mask(texts, pa.array(~is_plain), others.take(pa.array(codes)))
+
+
+def print_plainly(numbers: np.ndarray, ending: bytes) -> pa.Array:
     """Return orjson's text of each number, without a fraction of zero and followed by one character."""
     text = orjson.dumps(np.ascontiguousarray(numbers), option=orjson.OPT_SERIALIZE_NUMPY)
     data = np.frombuffer(bytearray((text[1:-1] + b",").replace(b".0,", b",")), np.uint8)

@@ -5,11 +5,16 @@ from __future__ import annotations
 import re
 import zlib
 from collections.abc import Callable, Iterable, Sequence
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import orjson
 
 from cratepy import limits
+from cratepy.types import lazy_compute as pc
+from cratepy.types.string_arrays import string_offsets
+
+if TYPE_CHECKING:
+    import pyarrow as pa
 
 TRUNCATED: Final = "results truncated due to limit"
 #: An annotation with this beginning is not a warning.
@@ -22,10 +27,14 @@ _COPIES: Final = 3
 class ListReply:
     """A successful reply whose data is a list, or the result of a query if ``result_type`` is given.
 
-    It keeps the first ``limit`` items, or all for 0. ``reserve`` is told the memory that it needs, and may raise.
+    With ``is_object``, the data is an object and the items are its members. It keeps the first ``limit`` items, or all
+    for 0. ``reserve`` is told the memory that it needs, and may raise.
     """
 
-    def __init__(self, *, limit: int, reserve: Callable[[int], None], result_type: str = "") -> None:
+    def __init__(
+        self, *, limit: int, reserve: Callable[[int], None], result_type: str = "", is_object: bool = False
+    ) -> None:
+        self._brackets = (b"{", b"}") if is_object else (b"[", b"]")
         self._limit, self._reserve, self._result_type = limit, reserve, result_type
         self._pieces: list[bytes] = []
         self._count = 0
@@ -38,18 +47,33 @@ class ListReply:
 
     def extend(self, items: Sequence[bytes]) -> None:
         """Add items, which are JSON texts."""
-        if kept := items[: max(self._limit - self._count, 0)] if self._limit else items:
-            self._pieces += (b"," if self._pieces else b"", b",".join(kept))
-            self.size_bytes += len(self._pieces[-1])
-            self._reserve(_COPIES * len(self._pieces[-1]))
-        self._count += len(items)
+        if kept := self._count_items(len(items)):
+            self._add_piece(b",".join(items[:kept]))
+
+    def extend_strings(self, items: pa.Array) -> None:
+        """Add items, which are JSON texts in an array of the type ``string``."""
+        if kept := self._count_items(len(items)):
+            texts = pc.binary_join_element_wise(items[:kept], "", ",")
+            self._add_piece(texts.buffers()[2][: int(string_offsets(texts)[-1]) - 1].to_pybytes())
+
+    def _count_items(self, count: int) -> int:
+        """Count further items, and return how many of them are kept."""
+        kept = min(count, max(self._limit - self._count, 0)) if self._limit else count
+        self._count += count
+        return kept
+
+    def _add_piece(self, piece: bytes) -> None:
+        self._reserve(_COPIES * len(piece))
+        self._pieces += (b"," if self._pieces else b"", piece)
+        self.size_bytes += len(piece)
 
     def encode(self, annotations: Iterable[str] = ()) -> bytes:
-        """Return the body of the reply."""
-        head, tail = b"[", b"]"
+        """Return the body of the reply, and forget the items."""
+        head, tail = self._brackets
         if self._result_type:
             head, tail = b'{"resultType":"%b","result":[' % self._result_type.encode(), b"]}"
-        return _wrap((head, *self._pieces, tail), [*annotations, *[TRUNCATED] * self.is_truncated])
+        pieces, self._pieces = self._pieces, []
+        return _wrap((head, *pieces, tail), [*annotations, *[TRUNCATED] * self.is_truncated])
 
 
 def encode_data(data: Any, annotations: Iterable[str] = ()) -> bytes:

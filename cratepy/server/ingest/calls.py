@@ -13,7 +13,7 @@ It waits for one kind only while it holds none of that kind, so requests cannot 
 from __future__ import annotations
 
 import traceback
-from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager
 from functools import partial
 from typing import Final, TypeVar
@@ -24,7 +24,7 @@ import trio
 
 from cratepy import limits
 from cratepy.caches import BulkCache, CacheName
-from cratepy.errors import CrateError, TooManyRequests
+from cratepy.errors import CircuitBreaking, CrateError, TooManyRequests
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.protocols.http.requests import BodyRefused, Request
 from cratepy.protocols.ingest.allowances import Allowance
@@ -68,7 +68,8 @@ class IngestLoad:
         #: Whether the decoders of line protocol have been imported, which takes too long for the event loop.
         self.has_line_decoders = False
         self._bodies = memory.requests
-        self._requests = 0
+        #: The number of admitted requests.
+        self.request_count = 0
         self._last_arrival_us = 0
         self._released = trio.Event()
 
@@ -84,16 +85,16 @@ class IngestLoad:
     @contextmanager
     def admit(self, call: Call) -> Iterator[None]:
         """Count a request during the ``with`` block, and then release all that it holds. Raises TooManyRequests."""
-        if self._requests >= limits.INGEST_REQUESTS_MAX + limits.INGEST_WAITING_MAX:
-            raise TooManyRequests(f"The node is serving {self._requests} requests of agents. Try again later.")
+        if self.request_count >= limits.INGEST_REQUESTS_MAX + limits.INGEST_WAITING_MAX:
+            raise TooManyRequests(f"The node is serving {self.request_count} requests of agents. Try again later.")
         # Small bodies were read without asking for memory, so thousands of them must not queue up.
         if self._bodies.is_full and not self.turns.available_tokens:
             raise TooManyRequests("The node holds too much data of agents that is not written yet. Try again later.")
-        self._requests += 1
+        self.request_count += 1
         try:
             yield
         finally:
-            self._requests -= 1
+            self.request_count -= 1
             self.release(call.allowance)
             if call.has_turn:
                 self.turns.release_on_behalf_of(call)
@@ -212,6 +213,33 @@ class Call:
             traceback.clear_frames(error.__traceback__)
             body = b""
             raise
+
+    async def build_reply(self, build: Callable[[], Awaitable[_T]]) -> _T:
+        """Run the steps of a request that only reads, which take memory from ``allowance``, and return their result.
+
+        If other requests have that memory, or have filled the node, the steps are run again once there is room. Nothing
+        is held meanwhile. Raises TooManyRequests if the request has waited too long, or finds no room even then.
+        """
+        allowance, wanted_bytes = self.allowance, 0
+        while True:
+            try:
+                return await build()
+            except TooManyRequests:
+                if not allowance.is_short or wanted_bytes >= allowance.bytes_max:
+                    raise
+                least_bytes = allowance.bytes_max // limits.REBUILT_REPLY_MEMORY_FRACTION
+                wanted_bytes = max(2 * allowance.used_bytes, 2 * wanted_bytes, least_bytes)
+            except CircuitBreaking as error:
+                if not error.is_node_full:
+                    raise
+                if wanted_bytes > allowance.bytes_max // 2:
+                    if self.load.request_count > 1:
+                        raise TooManyRequests(f"The node is busy with other requests. {error.message}") from None
+                    raise
+                wanted_bytes = allowance.bytes_max // 2 + 1  # Two requests of this size cannot run at once.
+            self.load.release(allowance)
+            with self._limit_wait():
+                await self.load.wait_reserved(allowance, wanted_bytes)
 
     async def write(self, given: Sequence[Batch], outcome: Outcome | None = None) -> Outcome:
         """Write the batches durably, and count their rows in the outcome. See :func:`write_batches`.

@@ -93,7 +93,7 @@ async def _read(call: Call) -> Reply:
 
     async with call.load.reads:
         read = await call.decode(decode, predict=None)
-        return Reply(200, await read.run(), _PROTOBUF, "content-encoding: snappy\r\n")
+        return Reply(200, await call.build_reply(read.run), _PROTOBUF, "content-encoding: snappy\r\n")
 
 
 WRITE: Final = Endpoint(handle=_write, protocol="remote_write")

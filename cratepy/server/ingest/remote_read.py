@@ -51,19 +51,19 @@ class RemoteRead:
         self._queries = decode_read_request(body, allowance)
         self._session, self._name, self._allowance = session, name, allowance
         self._table = quoted_name(name.schema, name.name)
-        self._response = ResponseBuilder(allowance)
 
     async def run(self) -> bytes:
-        """Run the queries, and return the body of the response. Raises CrateError."""
+        """Run the queries, and return the body of the response. Raises CrateError, and may then be called again."""
+        response = ResponseBuilder(self._allowance)
         is_created = session_catalog(self._session).find((self._name.schema, self._name.name)) is not None
         columns = await describe_relation(self._session, self._name) if is_created else {}
         for query in self._queries:
             if columns:
-                await self._read_samples(query, columns)
-            await trio.to_thread.run_sync(self._response.finish_query)
-        return await trio.to_thread.run_sync(self._response.encode)
+                await self._read_samples(query, columns, response)
+            await trio.to_thread.run_sync(response.finish_query)
+        return await trio.to_thread.run_sync(response.encode)
 
-    async def _read_samples(self, query: Query, columns: Columns) -> None:
+    async def _read_samples(self, query: Query, columns: Columns, response: ResponseBuilder) -> None:
         """Add the rows that the query selects to the response."""
         known = describe_series_table(session_catalog(self._session), self._name, columns, query.matchers).label_columns
         where, patterns = _limit_time(query), dict[str, list[LabelMatcher]]()
@@ -86,10 +86,10 @@ class RemoteRead:
         result = await self._select(outputs, where, limits.REMOTE_READ_SAMPLES_MAX + 1)
         if result.rows:
             batch = await trio.to_thread.run_sync(batch_of_rows, result.rows, result.columns or ())
-            await trio.to_thread.run_sync(self._response.add_rows, batch)
+            await trio.to_thread.run_sync(response.add_rows, batch)
         try:
             while result.rows is None and (batch := await result.receive()) is not None:
-                await trio.to_thread.run_sync(self._response.add_rows, batch)
+                await trio.to_thread.run_sync(response.add_rows, batch)
         finally:
             await result.aclose()
 

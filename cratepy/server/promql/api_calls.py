@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from functools import partial
 from typing import Any, Final, TypeVar
 
@@ -13,8 +13,10 @@ from msgspec.structs import replace
 
 from cratepy import limits
 from cratepy.errors import BadRequest, BodyTooLarge, CircuitBreaking, NotJoined, ParsingError
-from cratepy.execution.batches import batch_of_rows
+from cratepy.execution.batches import batch_bytes, batch_of_rows, split_batch
 from cratepy.execution.multi_step import collect_rows
+from cratepy.execution.results import Result
+from cratepy.execution.rows.executor import Row, rows_of_batch
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.sql_text import quote_literal
 from cratepy.model.plan.compile_budget import CompileBudget, NeedsWorkerThread
@@ -91,19 +93,44 @@ class ApiCall:
 
         ``shown`` is the text for ``sys.jobs``. It must be equivalent, because it is compiled if the routing changes.
         """
+        async with self._execute(text, arguments, shown) as result:
+            while (batch := await result.receive()) is not None and await consume(batch):
+                pass
+
+    async def scan(self, text: str, arguments: Arguments, add: Callable[[pa.RecordBatch], None]) -> None:
+        """Run a query, and pass its rows to ``add`` in slices, on a worker thread unless they are few."""
+        async with self._execute(text, arguments) as result:
+            while (batch := await result.receive()) is not None:
+                is_quick = is_few(batch.num_rows) and batch_bytes(batch) <= limits.PROMQL_API_INLINE_REPLY_BYTES
+                for part in split_batch(batch, bytes_max=limits.PROMQL_API_SLICE_BYTES):
+                    await run_step(partial(add, part), is_quick=is_quick)
+
+    async def scan_values(self, text: str, arguments: Arguments, add: Callable[[Iterable[Row]], None]) -> None:
+        """Run a query, and pass its rows to ``add`` as SQL values, a few at a time and on a worker thread."""
+        async with self._execute(text, arguments) as result:
+            columns = result.columns or ()
+            while (batch := await result.receive()) is not None:
+                for part in split_batch(batch, limits.PROMQL_API_SLICE_PYTHON_ROWS, limits.PROMQL_API_SLICE_BYTES):
+                    await trio.to_thread.run_sync(lambda rows: add(rows_of_batch(rows, columns)), part)
+
+    @contextlib.asynccontextmanager
+    async def _execute(self, text: str, arguments: Arguments, shown: str = "") -> AsyncIterator[Result]:
+        """Run a query during the ``with`` block, and yield its result as batches."""
         compiled = await self.session.compile(text, tuple(kind for kind, _ in arguments))
         result = await self.session.execute(replace(compiled, text=shown or text), [value for _, value in arguments])
         try:
-            if result.rows:
-                await consume(await trio.to_thread.run_sync(batch_of_rows, result.rows, result.columns or ()))
-            while result.rows is None and (batch := await result.receive()) is not None and await consume(batch):
-                pass
+            if result.rows is None:
+                yield result
+            else:
+                columns = result.columns or ()
+                batches = [await trio.to_thread.run_sync(batch_of_rows, result.rows, columns)] if result.rows else []
+                yield Result(columns=columns, batches=batches)
             self.annotations += (*result.notices, *result.warnings)
         finally:
             await result.aclose()
 
     async def select(self, text: str, arguments: Arguments = ()) -> list[tuple[Any, ...]]:
-        """Run a query, and return its rows."""
+        """Run a query that has only a few rows, and return them."""
         compiled = await self.session.compile(text, tuple(kind for kind, _ in arguments))
         return await collect_rows(await self.session.execute(compiled, [value for _, value in arguments]))
 
@@ -114,7 +141,10 @@ class ApiCall:
         return [(name, await describe_relation(self.session, name)) for name in names]
 
     def reserve(self, size_bytes: int) -> None:
-        """Count memory that the reply needs, in the share of the node's memory for the requests of agents."""
+        """Count memory that the reply needs in the node's account, or with a negative size stop counting it.
+
+        Raises TooManyRequests if other requests have it, after which the handler is run again.
+        """
         try:
             self._call.allowance.take(size_bytes)
         except BodyTooLarge:
@@ -158,6 +188,11 @@ async def open_call(call: Call, schemas_in_path: str | None) -> ApiCall:
 
     is_quick = not encoding and len(form) + len(request.query) <= limits.PROMQL_API_INLINE_FORM_BYTES
     return ApiCall(call, await run_step(read, is_quick=is_quick), schemas_in_path)
+
+
+def is_few(rows: int) -> bool:
+    """Return True if so many series or other items of a list may be converted on the event loop."""
+    return rows * limits.PROMQL_API_SERIES_POINTS <= limits.PROMQL_API_INLINE_POINTS
 
 
 async def run_step(step: Callable[[], _T], *, is_quick: bool) -> _T:

@@ -3,25 +3,26 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
+from functools import partial
 from typing import Any, Final
 
-import orjson
 import trio
 
 from cratepy import limits
 from cratepy.errors import BadRequest
-from cratepy.functions.promql.matchers import list_accepted, select_values
-from cratepy.functions.promql.otlp_names import label_point, make_metric_test, name_metric, print_attribute, print_bound
+from cratepy.execution.rows.executor import Row
+from cratepy.functions.promql.matchers import list_accepted
+from cratepy.functions.promql.otlp_names import label_point, make_metric_test, name_metric, print_bound
 from cratepy.model.catalog.names import RelationName, quoted_name
 from cratepy.model.catalog.sql_text import quote_literal
 from cratepy.model.plan.promql import NAME_LABEL, LabelMatcher, list_selectors
 from cratepy.protocols.ingest.prometheus_messages import TIME_MS_MAX
-from cratepy.protocols.promql.numbers import print_value
-from cratepy.protocols.promql.replies import TRUNCATED, print_seconds
+from cratepy.protocols.promql.exemplars import Exemplar, ExemplarList, Wanted
+from cratepy.protocols.promql.replies import TRUNCATED
 from cratepy.server.ingest.endpoint import Reply
 from cratepy.server.promql.api_calls import ApiCall, Arguments
-from cratepy.server.promql.omitted_metrics import drop_omitted
+from cratepy.server.promql.omitted_metrics import find_supplied
 from cratepy.sql.promql.otlp_sources import NEEDED_COLUMNS, select_column
 from cratepy.sql.promql.parser import parse_query
 from cratepy.sql.promql.sources import Columns, describe_series_table
@@ -30,11 +31,9 @@ from cratepy.types.data_types import TIMESTAMPTZ_MICROS
 _COLUMNS: Final = frozenset({"time", "metric", "labels", "value", "exemplar_labels"})
 #: An exemplar of OTLP is looked for in the points up to this long after it.
 _POINT_DELAY_MS: Final = 600_000
+#: The memory of a metric's name in a statement: for the name itself, and for each of its characters.
+_METRIC_BYTES, _METRIC_COPIES = 500, 4
 _OF_POINTS: Final = ("metric", "kind", "unit", "is_monotonic", "attributes", "resource", "bucket_bounds")
-
-_Labels = tuple[tuple[str, str], ...]
-#: The labels of an exemplar's series, and its time, its value as text and its own labels.
-_Exemplar = tuple[_Labels, int, str, _Labels]
 
 
 async def query_exemplars(api: ApiCall) -> Reply:
@@ -44,28 +43,24 @@ async def query_exemplars(api: ApiCall) -> Reply:
         raise BadRequest("end timestamp must not be before start timestamp")
     tree = await api.parse(parse_query, api.parameters.text("query"), parameter="query")
     selectors = list(dict.fromkeys(selector.matchers for selector, _ in list_selectors(tree)))
-    found: set[_Exemplar] = set()
-    for table, write, convert in (
-        ("exemplars", _select_written, _convert_written),
-        ("metrics", _select_otlp, _convert_otlp),
-    ):
+    found, most = ExemplarList(api.reserve), limits.PROMQL_API_EXEMPLARS_MAX
+    for table, write in (("exemplars", _select_written), ("metrics", _select_otlp)):
         for name, columns in await api.find_tables(table):
             for matchers in selectors:
-                if (text := await write(api, name, columns, matchers)) and len(
-                    found
-                ) <= limits.PROMQL_API_EXEMPLARS_MAX:
-                    rows = await api.select(f"{text} LIMIT {limits.PROMQL_API_EXEMPLARS_MAX + 1}", _read_period(api))
-                    own = await trio.to_thread.run_sync(_keep_matching, (convert(*row) for row in rows), matchers)
-                    found.update(await drop_omitted(api, name, list(own), _name_series, matchers=matchers))
-                    if max(len(rows), len(found)) > limits.PROMQL_API_EXEMPLARS_MAX:
-                        api.annotations.append(TRUNCATED)
+                if found.count > most or not (text := await write(api, name, columns, matchers)):
+                    continue
+                text, offered = f"{text} LIMIT {most + 1}", found.offered
+                wanted = Wanted(matchers, await find_supplied(api, name, matchers=matchers))
+                if write is _select_written:
+                    await api.scan(text, _read_period(api), partial(found.add_written, wanted=wanted))
+                else:
+                    await api.scan_values(text, _read_period(api), partial(_add_otlp, found, wanted))
+                await trio.to_thread.run_sync(found.remove_repeated)
+                if max(found.offered - offered, found.count) > most:
+                    api.annotations.append(TRUNCATED)
     reply = api.start_list()
-    await trio.to_thread.run_sync(lambda: reply.extend(_print_by_series(found)))
+    await trio.to_thread.run_sync(found.print_into, reply)
     return await api.reply_with_list(reply)
-
-
-def _name_series(exemplar: _Exemplar) -> list[str]:
-    return [value for name, value in exemplar[0] if name == NAME_LABEL]
 
 
 def _read_period(api: ApiCall) -> Arguments:
@@ -89,21 +84,20 @@ async def _select_written(api: ApiCall, name: RelationName, columns: Columns, ma
     )
 
 
-def _convert_written(metric: str | None, labels: Any, time_ms: int, value: float, own: Any) -> _Exemplar:
-    return _sort_labels({**(labels or {}), NAME_LABEL: metric}), time_ms, print_value(value), _sort_labels(own or {})
-
-
 async def _select_otlp(api: ApiCall, name: RelationName, columns: Columns, matchers: Sequence[LabelMatcher]) -> str:
     """Return a query for at least the matching exemplars of OTLP's points, or nothing if there are none."""
     if not columns.keys() >= {*NEEDED_COLUMNS, "exemplars"}:
         return ""
     delay = f"INTERVAL '{_POINT_DELAY_MS // 1000} seconds'"
     points = f'{quoted_name(name.schema, name.name)} WHERE "time" BETWEEN $1 AND $2 + {delay}'
-    rows, may_match = (
-        await api.select(f"SELECT DISTINCT metric FROM {points}", _read_period(api)),
-        make_metric_test(matchers),
-    )
-    metrics = await trio.to_thread.run_sync(sorted, (metric for (metric,) in rows if metric and may_match(metric)))
+    may_match, metrics = make_metric_test(matchers), list[str]()
+
+    def add_metrics(rows: Iterable[Row]) -> None:
+        names = [metric for (metric,) in rows if metric and may_match(metric)]
+        api.reserve(sum(_METRIC_BYTES + _METRIC_COPIES * len(name) for name in names))
+        metrics.extend(names)
+
+    await api.scan_values(f"SELECT DISTINCT metric FROM {points} ORDER BY metric", _read_period(api), add_metrics)
     if not metrics:
         return ""
     outputs = ", ".join(f"{select_column(column, columns)} AS {column}" for column in _OF_POINTS)
@@ -115,7 +109,11 @@ async def _select_otlp(api: ApiCall, name: RelationName, columns: Columns, match
     )
 
 
-def _convert_otlp(*row: Any) -> _Exemplar:
+def _add_otlp(found: ExemplarList, wanted: Wanted, rows: Iterable[Row]) -> None:
+    found.add_values([_convert_otlp(*row) for row in rows], wanted=wanted)
+
+
+def _convert_otlp(*row: Any) -> Exemplar:
     """Return an exemplar of OTLP. That of a histogram belongs to the first bucket that holds its value."""
     metric, kind, unit, is_monotonic, attributes, resource, bounds, time_ms, value, exemplar = row
     labels = label_point(attributes, resource) | {NAME_LABEL: name_metric(metric, kind, unit, is_monotonic)}
@@ -123,27 +121,4 @@ def _convert_otlp(*row: Any) -> _Exemplar:
         labels[NAME_LABEL] += "_bucket"
         labels["le"] = print_bound(next((bound for bound in bounds or () if value <= bound), math.inf))
     own = {**(exemplar.get("attributes") or {}), **{key: exemplar.get(key) for key in ("trace_id", "span_id")}}
-    return _sort_labels(labels), time_ms, print_value(value), _sort_labels(own)
-
-
-def _sort_labels(labels: Mapping[str, Any]) -> _Labels:
-    return tuple((name, print_attribute(value)) for name, value in sorted(labels.items()) if value not in (None, ""))
-
-
-def _keep_matching(exemplars: Iterable[_Exemplar], matchers: Sequence[LabelMatcher]) -> set[_Exemplar]:
-    """Return the exemplars whose series satisfy all matchers."""
-    kept = set(exemplars)
-    series = {labels: dict(labels) for labels in {exemplar[0] for exemplar in kept}}
-    for matcher in matchers:
-        accepted = set(select_values([matcher], list({one.get(matcher.name, "") for one in series.values()})))
-        series = {labels: one for labels, one in series.items() if one.get(matcher.name, "") in accepted}
-    return {exemplar for exemplar in kept if exemplar[0] in series}
-
-
-def _print_by_series(exemplars: Iterable[_Exemplar]) -> list[bytes]:
-    """Return the JSON text of each series with its exemplars, in order."""
-    by_series: dict[_Labels, list[dict[str, Any]]] = {}
-    for labels, time_ms, value, own in sorted(exemplars):
-        exemplar = {"labels": dict(own), "value": value, "timestamp": print_seconds(time_ms)}
-        by_series.setdefault(labels, []).append(exemplar)
-    return [orjson.dumps({"seriesLabels": dict(labels), "exemplars": own}) for labels, own in by_series.items()]
+    return labels, time_ms, float(value), own

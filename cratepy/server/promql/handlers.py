@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, Final
 
 import cratepy
+from cratepy import limits
 from cratepy.protocols.promql.parameters import unescape_name
 from cratepy.protocols.promql.replies import encode_data
 from cratepy.server.ingest.calls import Call
@@ -34,9 +35,15 @@ _CONSTANTS: Final[Mapping[str, Any]] = {
 async def answer(call: Call, *, resource: str | None, label: str | None, schemas: str | None) -> Reply:
     """Answer a request for a resource, or for the values of a label. Raises CrateError."""
     api = await open_call(call, schemas)
-    if resource is None:
-        assert label is not None
-        return await label_lists.list_values(api, unescape_name(label))
     if resource in _CONSTANTS:
         return api.reply_with(encode_data(_CONSTANTS[resource]))
-    return await _HANDLERS[resource](api)
+
+    async def build() -> Reply:
+        api.annotations.clear()
+        api.reserve(limits.PROMQL_API_CALL_BYTES)
+        if resource is not None:
+            return await _HANDLERS[resource](api)
+        assert label is not None
+        return await label_lists.list_values(api, unescape_name(label))
+
+    return await call.build_reply(build)

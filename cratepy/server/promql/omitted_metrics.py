@@ -6,8 +6,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import TypeVar
 
+import pyarrow as pa
+import pyarrow.compute as pc
 import trio
 
 from cratepy.functions.promql.otlp_names import list_series_names
@@ -19,24 +20,27 @@ from cratepy.sql.promql.precedence import MetricQuery, group_by_precedence, writ
 from cratepy.sql.promql.sources import list_readable
 from cratepy.types.data_types import TIMESTAMPTZ
 
-_T = TypeVar("_T")
 
+async def find_supplied(
+    api: ApiCall, table: RelationName, *, endings: Sequence[str] = ("",), matchers: Sequence[LabelMatcher] = ()
+) -> Callable[[pa.Array], pa.Array] | None:
+    """Return a test of which names the table may supply, or None if it may supply all.
 
-async def drop_omitted(
-    api: ApiCall,
-    table: RelationName,
-    items: list[_T],
-    list_names: Callable[[_T], Sequence[str]],
-    *,
-    matchers: Sequence[LabelMatcher] = (),
-) -> list[_T]:
-    """Return the items from a table that have no name of a metric to which it yields, and warn of the others."""
-    if api.schemas or not items or not (taken := await _list_taken(api, table, matchers)):
-        return items
-    kept = await trio.to_thread.run_sync(lambda: [item for item in items if taken.isdisjoint(list_names(item))])
-    if len(kept) < len(items):
-        api.annotations.append(describe_omission(table.schema))
-    return kept
+    It may not supply a name that, with one of the ``endings``, is a metric to which it yields. The test warns of those.
+    """
+    if api.schemas or not (taken := await _list_taken(api, table, matchers)):
+        return None
+    stems = (name.removesuffix(ending) for name in taken for ending in endings if name.endswith(ending))
+    omitted = await trio.to_thread.run_sync(pa.array, stems, pa.string())
+    api.reserve(omitted.nbytes)
+
+    def is_supplied(names: pa.Array) -> pa.Array:
+        is_omitted = pc.is_in(names, omitted)
+        if is_omitted.true_count:
+            api.annotations.append(describe_omission(table.schema))
+        return pc.invert(is_omitted)
+
+    return is_supplied
 
 
 async def _list_taken(api: ApiCall, table: RelationName, matchers: Sequence[LabelMatcher]) -> set[str]:
@@ -61,9 +65,11 @@ async def _select_names(api: ApiCall, query: MetricQuery) -> set[str]:
         return set()
     start_ms = api.read_period_ms()[0] if api.parameters.text("start") else last_ms
     first_ms = max(min(start_ms, last_ms, api.session.services.clock.wall_ms()) - query.memory_ms, TIME_MS_MIN)
-    rows = await api.select(
+    names = set[str]()
+    await api.scan_values(
         f"SELECT {'DISTINCT ' if query.rows_max > 1 else ''}{', '.join(query.outputs)} FROM {query.relation}"
         f' WHERE "time" >= $1 AND ({query.condition}) LIMIT {query.rows_max}',
         [(TIMESTAMPTZ, first_ms)],
+        lambda rows: names.update(name for row in rows for name in list_series_names(*row)),
     )
-    return await trio.to_thread.run_sync(lambda: {name for row in rows for name in list_series_names(*row)})
+    return names

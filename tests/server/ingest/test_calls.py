@@ -9,7 +9,7 @@ import trio
 import trio.testing
 
 from cratepy import limits
-from cratepy.errors import BodyTooLarge, TooManyRequests
+from cratepy.errors import BodyTooLarge, CircuitBreaking, TooManyRequests
 from cratepy.protocols.http.requests import Request
 from cratepy.server.ingest.calls import Call, IngestLoad
 from cratepy.server.session.session import Session
@@ -73,3 +73,47 @@ def test_a_request_waits_for_a_limited_time(load: IngestLoad, holders: int, size
     clock = trio.testing.MockClock()
     trio.run(main, clock=clock)
     assert load.decoded.reserved_bytes == 0
+
+
+async def build_reply(load: IngestLoad, build: Callable[[Call], Awaitable[object]]) -> None:
+    request = Request(method="GET", path="/", query="", headers={}, body=b"", is_kept_alive=True, is_http_1_0=False)
+    session = Session(Fakes().services(), user="crate", aborts_transactions=False, protocol="http")
+    call = Call(request, session, load, body_bytes_max=100)
+    with load.admit(call):
+        await call.build_reply(lambda: build(call))
+
+
+def test_replies_that_fit_only_one_at_a_time_are_all_built(load: IngestLoad) -> None:
+    async def build(call: Call) -> None:
+        for _ in range(9):
+            call.allowance.take(POOL_BYTES // 10)
+            await trio.lowlevel.checkpoint()
+
+    async def main() -> None:
+        async with trio.open_nursery() as nursery:
+            for _ in range(12):
+                nursery.start_soon(build_reply, load, build)
+
+    trio.run(main)
+    assert load.decoded.reserved_bytes == 0
+
+
+@pytest.mark.parametrize(
+    ("is_node_full", "others", "expected", "count"),
+    [(False, 1, CircuitBreaking, 1), (True, 0, CircuitBreaking, 2), (True, 1, TooManyRequests, 2)],
+)
+def test_a_full_node_is_reported_as_busy_only_beside_other_requests(
+    load: IngestLoad, is_node_full: bool, others: int, expected: type[Exception], count: int
+) -> None:
+    attempts = []
+
+    async def build(call: Call) -> None:
+        attempts.append(call)
+        error = CircuitBreaking("no memory")
+        error.is_node_full = is_node_full
+        raise error
+
+    load.request_count = others
+    with pytest.raises(expected):
+        trio.run(build_reply, load, build)
+    assert len(attempts) == count

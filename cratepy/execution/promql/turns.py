@@ -1,0 +1,63 @@
+"""Makes large PromQL evaluations take turns while the node's memory is short.
+
+An evaluation learns its size only while it runs. It starts at once, and asks for the turn when it has become large in a
+node that is nearly full. If another has the turn, it drops its work, waits without a thread, and starts again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TypeVar
+
+import trio
+
+from cratepy import limits, machine
+from cratepy.shards.lifecycle.workers import Workers
+from cratepy.types.memory_checks import NODE_MEMORY
+
+_T = TypeVar("_T")
+
+
+class _TurnTaken(Exception):
+    """Another evaluation has the turn."""
+
+
+class EvaluationTurn:
+    """Runs one evaluation on a worker thread. ``limiter`` is the node's."""
+
+    def __init__(self, limiter: trio.CapacityLimiter) -> None:
+        self._limiter = limiter
+        self._is_held = self._is_over = False
+        self._requested_bytes = 0
+
+    async def run(self, workers: Workers, evaluate: Callable[[EvaluationTurn], _T]) -> _T:
+        """Return the result of the evaluation, which may be called twice and must tell :meth:`count` its memory."""
+        try:
+            try:
+                return await workers.compute(evaluate, self)
+            except _TurnTaken as error:
+                error.__traceback__ = None  # Its frames hold the work so far.
+            await self._limiter.acquire_on_behalf_of(self)
+            self._is_held = True
+            return await workers.compute(evaluate, self)
+        finally:
+            self._is_over = True
+            if self._is_held:
+                self._limiter.release_on_behalf_of(self)
+
+    def count(self, size_bytes: int) -> None:
+        """Count memory that the evaluation is about to use. Call this on its thread, and let any exception pass."""
+        self._requested_bytes += size_bytes
+        limit_bytes = NODE_MEMORY.limit_bytes
+        if self._is_held or not 0 < limit_bytes // limits.PROMQL_LARGE_MEMORY_FRACTION < self._requested_bytes:
+            return
+        is_full = machine.private_memory_bytes() + size_bytes > limit_bytes * limits.PROMQL_FULL_MEMORY_SHARE
+        if is_full and not trio.from_thread.run_sync(self._try_take):
+            raise _TurnTaken
+
+    def _try_take(self) -> bool:
+        """Take the turn if it is free. The thread of a cancelled evaluation may still ask, and must not get it."""
+        if not self._is_over and self._limiter.available_tokens:
+            self._limiter.acquire_on_behalf_of_nowait(self)
+            self._is_held = True
+        return self._is_held
