@@ -104,7 +104,7 @@ class BlockRows(msgspec.Struct, frozen=True):
         positions = np.arange(self.row_count) if self.positions is None else self.positions.astype(np.int64)
         # The strings between those of the selected rows are decompressed too, so their rows count.
         counted = self.block.stored_positions(positions) if any(readers) else np.arange(len(positions))
-        numbers = counted.astype(np.int64) // min(
+        numbers: np.ndarray = counted.astype(np.int64) // min(
             rows_max, 2 * limits.RESULT_BATCH_BYTES // (sum(self.value_bytes()) or 1) + 1
         )
         for start, end in pairwise([*np.flatnonzero(np.diff(numbers, prepend=-1)).tolist(), len(positions)]):

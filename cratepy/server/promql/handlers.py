@@ -35,7 +35,7 @@ _CONSTANTS: Final[Mapping[str, Any]] = {
 async def answer(call: Call, *, resource: str | None, label: str | None, schemas: str | None) -> Reply:
     """Answer a request for a resource, or for the values of a label. Raises CrateError."""
     api = await open_call(call, schemas)
-    if resource in _CONSTANTS:
+    if resource is not None and resource in _CONSTANTS:
         return api.reply_with(encode_data(_CONSTANTS[resource]))
 
     async def build() -> Reply:
