@@ -215,6 +215,7 @@ class FakeEngine:
         *,
         partitioning: Partitioning | None = None,
         raise_on_group_overflow: bool = False,
+        is_result: bool = False,
     ) -> FakeFragment:
         self.opened.append(relation)
         partitioning = partitioning or Partitioning((), 1)

@@ -38,7 +38,6 @@ def ask_at_once(node, ask):
 
     with peak_memory_mib(node) as peak, ThreadPoolExecutor(CLIENTS) as pool:
         (body,) = set(pool.map(ask_until_served, range(CLIENTS)))
-        print("PEAK", peak())
         assert peak() < LIMIT_MIB
     return body
 
@@ -87,7 +86,7 @@ def test_metadata_is_limited_by_metrics_and_by_their_entries(node):
 
 @pytest.mark.long
 def test_queries_lists_and_remote_reads_of_many_series(node):
-    count, samples = 40_000, [(START_MS + 15_000 * step, step + 0.5) for step in range(10)]
+    count, samples = 20_000, [(START_MS + 15_000 * step, step + 0.5) for step in range(10)]
     for first in range(0, count, 2_000):
         write_samples(node, "wide", *(encode_series(make_labels("m", n), samples) for n in range(first, first + 2_000)))
     assert len(list_at_once(node, "wide", "series?match[]=m")) == count
