@@ -675,6 +675,10 @@ INGEST_RESERVE_STEP_BYTES: Final = 256 * KIB
 INGEST_LARGE_REQUEST_FRACTION: Final = 8
 INGEST_RETRY_AFTER_S: Final = 1
 INGEST_DECODE_THREADS_MAX: Final = 2
+#: A request gets a trial if a table has room for fewer columns or partitions than this, and its needs are unknown.
+INGEST_TRIAL_MARGIN: Final = 32
+#: The pairs of a user and a table for which a node remembers whether their writes need a trial.
+INGEST_OUTLOOKS_MAX: Final = 4_096
 #: The tables of one request, and those of them that are written at the same time.
 INGEST_TABLES_MAX: Final = 1_000
 INGEST_CONCURRENT_TABLES_MAX: Final = 8

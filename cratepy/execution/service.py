@@ -385,11 +385,12 @@ class ExecutionService:
         flat: FlatRows | None,
         *,
         timeout_s: float | None,
+        is_trial: bool = False,
     ) -> BatchResult:
         """Execute an INSERT for the rows of an Arrow batch. See :mod:`~cratepy.execution.external.batch_inserts`."""
         if self._batch_inserts is None:
             self._batch_inserts = await trio.to_thread.run_sync(self._load_batch_inserts)
-        inserter = self._batch_inserts
+        insert = self._batch_inserts.try_insert if is_trial else self._batch_inserts.insert
         await self._check_master(compiled.plan)
         job = self._jobs.start(context, classification=classify_plan(compiled.plan), timeout_s=timeout_s)
 
@@ -397,7 +398,7 @@ class ExecutionService:
             assert isinstance(current.plan, InsertPlan)
             with job.scope():
                 await self._admission.admit(job, current)
-                return await inserter.insert(current.plan, context, batch, flat)
+                return await insert(current.plan, context, batch, flat)
 
         result = await self._run_job(job, compiled, context, write)
         self._jobs.finish(job, error=None, rowcount=result.written)

@@ -59,6 +59,18 @@ _OPTIONS: Final = parse_copy_options({}, None)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class _Trial:
+    """The valid rows of a batch with their indexes and their new types, and the errors of the others."""
+
+    batch: pa.RecordBatch
+    rows: np.ndarray
+    types: dict[str, DataType]
+    errors: dict[int, CrateError]
+    #: The rows of the last round, or None if the batch is empty.
+    block: RowBlock | None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class BatchInserter:
     """Executes INSERT statements whose rows are Arrow batches."""
 
@@ -82,6 +94,16 @@ class BatchInserter:
                 return BatchResult(outcome.written, outcome.errors, outcome.skipped, ())
         return await self._insert_block(plan, context, batch, flat)
 
+    async def try_insert(
+        self, plan: InsertPlan, context: StatementContext, batch: pa.RecordBatch, flat: FlatRows | None
+    ) -> BatchResult:
+        """Return or raise the errors that :meth:`insert` is known to meet. This only creates missing partitions."""
+        types = await trio.to_thread.run_sync(self._infer_types, plan, batch) if plan.new_columns else {}
+        trial = await self._drop_invalid_rows(plan, context, batch, flat, types)
+        if trial.block is not None:
+            await self.blocks.prepare_shards(trial.block)
+        return BatchResult(0, trial.errors, set(), ())
+
     async def _insert_block(
         self, plan: InsertPlan, context: StatementContext, batch: pa.RecordBatch, flat: FlatRows | None
     ) -> BatchResult:
@@ -92,10 +114,29 @@ class BatchInserter:
                 return await self._write(plan, context, batch, flat, may_change_schema=False)
             except SchemaChangeNeeded as needed:
                 types = needed.types
-        rows, errors = np.arange(batch.num_rows), dict[int, CrateError]()
+        trial = await self._drop_invalid_rows(plan, context, batch, flat, types)
+        rows, types = trial.rows, trial.types
+        await _add_columns(
+            plan, {new.name: types[new.name] for new in plan.new_columns if new.name in types}, self.cluster
+        )
+        result = await self._write(plan, context, trial.batch, flat, may_change_schema=True)
+        errors = trial.errors | dict(zip(rows[list(result.errors)].tolist(), result.errors.values(), strict=True))
+        return dataclasses.replace(result, errors=errors, skipped=set(rows[list(result.skipped)].tolist()))
+
+    async def _drop_invalid_rows(
+        self,
+        plan: InsertPlan,
+        context: StatementContext,
+        batch: pa.RecordBatch,
+        flat: FlatRows | None,
+        types: dict[str, DataType],
+    ) -> _Trial:
+        """Try the rows against a private copy of the table, whose changes start with ``types``."""
+        rows, errors, block = np.arange(batch.num_rows), dict[int, CrateError](), None
         for _ in range(limits.DYNAMIC_ROUNDS_MAX if batch.num_rows else 0):
             read = _make_reader(plan, context, batch, flat, ObjectCache(), {})
-            found = await self.blocks.find_invalid_rows(_build_program(plan), read, len(rows), context, types)
+            block = await self.blocks.try_rows(_build_program(plan), read, len(rows), context, types)
+            found = block.errors
             # An invalid row may have taken the room for the columns of a valid one, which gets another trial.
             invalid = {row: error for row, error in found.items() if error.obstacle is None} or found
             if invalid:
@@ -105,12 +146,7 @@ class BatchInserter:
                 types = await trio.to_thread.run_sync(self._infer_types, plan, batch)
             if len(invalid) == len(found):
                 break
-        await _add_columns(
-            plan, {new.name: types[new.name] for new in plan.new_columns if new.name in types}, self.cluster
-        )
-        result = await self._write(plan, context, batch, flat, may_change_schema=True)
-        errors |= zip(rows[list(result.errors)].tolist(), result.errors.values(), strict=True)
-        return dataclasses.replace(result, errors=errors, skipped=set(rows[list(result.skipped)].tolist()))
+        return _Trial(batch=batch, rows=rows, types=types, errors=errors, block=block)
 
     async def _write(
         self,

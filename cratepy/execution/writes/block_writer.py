@@ -31,6 +31,7 @@ from cratepy.errors import (
 )
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.sequences import Sequences
+from cratepy.execution.writes.destinations import check_destinations
 from cratepy.execution.writes.object_conflicts import ConflictCounts
 from cratepy.execution.writes.returning import WrittenRows
 from cratepy.execution.writes.routing.router import StartedWrite, WriteReport, WriteRouter
@@ -215,22 +216,22 @@ class BlockWriter:
             definition = await self._growth.evolve(definition, grown, block.large_integers)
         raise VersionConflict(f"Other writers changed the columns of {program.table} again and again")
 
-    async def find_invalid_rows(
+    async def try_rows(
         self,
         program: WriteProgram,
         read: ReadColumns,
         count: int,
         context: StatementContext,
         types: dict[str, DataType],
-    ) -> dict[int, CrateError]:
-        """Return the errors that the rows would get after the schema changes that they need, starting with ``types``.
+    ) -> RowBlock:
+        """Return the rows and their errors after the schema changes that they need, starting with ``types``.
 
         The changes are applied to a private copy of the cluster state, and no row is written.
         """
         first_state, is_mixed = self._cluster.state, has_older_nodes(self._cluster)
         first = definition_of(self._cluster, program.table_uuid, program.table)
 
-        def try_rows() -> dict[int, CrateError]:
+        def build() -> RowBlock:
             state, definition, grown, large_integers = first_state, first, types, set[tuple[str, Keys]]()
             for _ in range(limits.DYNAMIC_ROUNDS_MAX):
                 # If another writer has given a column a conflicting type, the rows are tried against that type.
@@ -248,9 +249,15 @@ class BlockWriter:
                 if not grown:
                     break
                 large_integers = block.large_integers
-            return block.errors
+            return block
 
-        return await trio.to_thread.run_sync(try_rows, limiter=self._threads)
+        return await trio.to_thread.run_sync(build, limiter=self._threads)
+
+    async def prepare_shards(self, block: RowBlock) -> None:
+        """Create the partitions for the result of :meth:`try_rows`, and raise the error that its shards would give."""
+        await self._assign_shards(block)
+        if len(block.shards) == block.count:  # Rows that need a sequence are incomplete.
+            await check_destinations(self._cluster, block, has_random_shards=_is_routed_by_new_ids(block.layout))
 
     async def _assign_shards(self, block: RowBlock) -> None:
         """Assign each valid row of a partitioned table to its shard, creating missing partitions."""

@@ -32,10 +32,11 @@ from cratepy.protocols.ingest.batches import Batch, Outcome, TableBatch, TupleBa
 from cratepy.protocols.ingest.compression import decompress
 from cratepy.protocols.ingest.slices import is_quick_to_plan, plan_write
 from cratepy.server.client_memory import ClientMemory
+from cratepy.server.ingest.forecast import Forecast
 from cratepy.server.ingest.future_rows import refuse_future_rows
 from cratepy.server.ingest.tables import check_may_write, session_catalog
 from cratepy.server.ingest.tuples import TupleWriter
-from cratepy.server.ingest.writer import write_batches
+from cratepy.server.ingest.writer import try_batches, write_batches
 from cratepy.server.session.session import Session
 from cratepy.types.memory_checks import share_of_memory
 
@@ -63,6 +64,7 @@ class IngestLoad:
             share_of_memory(limits.INGEST_SERIES_MEMORY_FRACTION, limits.INGEST_SERIES_CACHE_BYTES_MAX),
         )
         self.tuples = TupleWriter()
+        self.forecast = Forecast()
         #: Requests get their memory for work in the order in which they ask, so that a large one is not starved.
         self.work_queue = trio.StrictFIFOLock()
         #: Whether the decoders of line protocol have been imported, which takes too long for the event loop.
@@ -249,6 +251,8 @@ class Call:
         self.outcome = outcome = outcome or Outcome()
         outcome.total = outcome.refused + sum(len(batch.rows) for batch in given)
         given = await refuse_future_rows(self.session, given, outcome)
+        if is_doubtful := bool(self.load.forecast.find_doubtful(self.session, given, outcome)):
+            given = [one.to_batch(range(len(one.rows))) if isinstance(one, TupleBatch) else one for one in given]
         batches = [batch for batch in given if isinstance(batch, TableBatch)]
         if len(batches) < len(given):
             tuples = [batch for batch in given if isinstance(batch, TupleBatch)]
@@ -268,6 +272,8 @@ class Call:
                 async with self._hold(load.work_queue):
                     with self._limit_wait():
                         await load.wait_reserved(work, plan.work_bytes)
+            if is_doubtful:
+                await try_batches(self.session, plan.batches, outcome, load.forecast)
             await write_batches(self.session, plan.batches, outcome)
         finally:
             load.release(work)

@@ -30,9 +30,10 @@ from cratepy.model.catalog.subcolumns import split_path
 from cratepy.protocols.ingest.batches import FlatRows, OnDuplicate, Outcome, TableBatch
 from cratepy.protocols.ingest.row_sizes import bound_bytes, measure_rows
 from cratepy.records import dataclass
+from cratepy.server.ingest.forecast import Forecast
 from cratepy.server.ingest.new_columns import select_columns
 from cratepy.server.ingest.statuses import is_fault_of_rows
-from cratepy.server.ingest.tables import TargetTable, create_table, find_excess_tables, may_overwrite
+from cratepy.server.ingest.tables import TargetTable, create_table, find_excess_tables, find_table, may_overwrite
 from cratepy.server.session.session import Session
 from cratepy.types.data_types import TEXT
 
@@ -43,13 +44,7 @@ async def write_batches(session: Session, batches: Sequence[TableBatch], outcome
     On return, all rows that were not refused are durable. If this raises CrateError, some rows may have been written.
     """
     outcome.total = outcome.refused + outcome.written + sum(batch.rows.num_rows for batch in batches)
-    if not session.services.cluster.is_joined:
-        raise NotJoined("node has not joined the cluster yet")
-    by_table: dict[RelationName, list[TableBatch]] = {}
-    for batch in batches:
-        by_table.setdefault(batch.table, []).append(batch)
-    if len(by_table) > limits.INGEST_TABLES_MAX:
-        raise BodyTooLarge(f"A request may write to {limits.INGEST_TABLES_MAX} tables. Send smaller batches.")
+    by_table = _group_by_table(session, batches)
     for name in list(by_table):
         if (invalid := _find_name_error(name)) is not None:
             for batch in by_table.pop(name):
@@ -81,6 +76,76 @@ async def write_batches(session: Session, batches: Sequence[TableBatch], outcome
         outcome.failed_table = name
         raise error
     outcome.is_complete = True
+
+
+async def try_batches(session: Session, batches: Sequence[TableBatch], outcome: Outcome, forecast: Forecast) -> None:
+    """Raise the error that would defer the batches, if it can be known without writing a row.
+
+    This creates their missing tables, and the partitions of the doubtful ones. A limit on tables or columns counts only
+    if a retry could repeat rows. Otherwise the rows that fit are better written at once.
+    """
+    by_table = {name: own for name, own in _group_by_table(session, batches).items() if _find_name_error(name) is None}
+    excess = find_excess_tables(session, by_table)
+    waiting = ((name, own) for name, own in by_table.items() if name not in excess)
+    failures: dict[RelationName, CrateError] = dict(excess)
+    present: list[TableBatch] = []
+
+    async def create_tables() -> None:
+        for name, own in waiting:
+            try:
+                if find_table(session, name) is None:
+                    await _create_table(session, own[0])
+                present.extend(own)
+            except CrateError as error:
+                failures[name] = error
+                if not is_fault_of_rows(error):
+                    return
+
+    def raise_deferral() -> None:
+        for name, error in failures.items():
+            is_partial = error.obstacle in (Obstacle.TABLE_LIMIT, Obstacle.COLUMN_LIMIT)
+            if not is_fault_of_rows(error) and (not is_partial or forecast.repeats_rows(session, present, outcome)):
+                outcome.failed_table = name
+                raise error
+        failures.clear()
+
+    async with trio.open_nursery() as nursery:
+        for _ in range(min(len(by_table), limits.INGEST_CONCURRENT_TABLES_MAX)):
+            nursery.start_soon(create_tables)
+    raise_deferral()
+    for batch in forecast.find_doubtful(session, present, outcome):
+        assert isinstance(batch, TableBatch)
+        for error in await _find_errors(session, batch):
+            failures[batch.table] = error
+            raise_deferral()
+
+
+async def _find_errors(session: Session, batch: TableBatch) -> list[CrateError]:
+    """Return the errors that a trial of a batch meets."""
+    found: list[CrateError] = []
+    try:
+        if (table := find_table(session, batch.table)) is not None:
+            blocks, refused = await trio.to_thread.run_sync(_prepare_blocks, batch, table)
+            found += (error for positions, error in refused if len(positions))
+            for rows in blocks:
+                compiled = await session.compile(_build_insert(table, rows, batch.on_duplicate), is_ingest=True)
+                failed = (await session.insert_batch(compiled, rows.batch, rows.flat, is_trial=True)).errors
+                found += (error for error, _ in (await trio.to_thread.run_sync(_group_results, failed, ()))[0])
+    except CrateError as error:
+        found.append(error)
+    return found
+
+
+def _group_by_table(session: Session, batches: Sequence[TableBatch]) -> dict[RelationName, list[TableBatch]]:
+    """Return the batches of each table. Raises NotJoined, or BodyTooLarge if there are too many tables."""
+    if not session.services.cluster.is_joined:
+        raise NotJoined("node has not joined the cluster yet")
+    by_table: dict[RelationName, list[TableBatch]] = {}
+    for batch in batches:
+        by_table.setdefault(batch.table, []).append(batch)
+    if len(by_table) > limits.INGEST_TABLES_MAX:
+        raise BodyTooLarge(f"A request may write to {limits.INGEST_TABLES_MAX} tables. Send smaller batches.")
+    return by_table
 
 
 def _find_name_error(name: RelationName) -> CrateError | None:
@@ -250,17 +315,21 @@ async def _insert(
     outcome: Outcome,
 ) -> np.ndarray:
     """Insert the rows that are new. Return the indexes of those that were skipped because their key exists."""
-    defaulted = set[str]()
-    if on_duplicate is OnDuplicate.MERGE:
-        defaulted = {column.name for column in table.columns if column.default_sql is not None}
-    text = write_insert_text(table.name, rows.batch.schema.names, defaulted)
-    if table.primary_key and on_duplicate is not OnDuplicate.FAIL:
-        text += " ON CONFLICT DO NOTHING"
+    text = _build_insert(table, rows, on_duplicate)
     failed, skipped = await _execute(session, target, text, rows.batch, rows.flat, outcome)
     for error, indexes in failed:
         _refuse(outcome, rows.positions[indexes], error)
     outcome.written += rows.batch.num_rows - len(skipped) - sum(len(indexes) for _, indexes in failed)
     return skipped
+
+
+def _build_insert(table: TableDefinition, rows: _Rows, on_duplicate: OnDuplicate) -> str:
+    """Return the statement that inserts those of the rows that are new."""
+    defaulted = set[str]()
+    if on_duplicate is OnDuplicate.MERGE:
+        defaulted = {column.name for column in table.columns if column.default_sql is not None}
+    text = write_insert_text(table.name, rows.batch.schema.names, defaulted)
+    return f"{text} ON CONFLICT DO NOTHING" if table.primary_key and on_duplicate is not OnDuplicate.FAIL else text
 
 
 def _may_merge_at_once(rows: pa.RecordBatch, table: TableDefinition) -> bool:

@@ -220,6 +220,7 @@ class Execution(Protocol):
         flat: FlatRows | None,
         *,
         timeout_s: float | None,
+        is_trial: bool = False,
     ) -> BatchResult:
         """Execute an INSERT for the rows of an Arrow batch, and return the rows that failed or were skipped."""
 
@@ -753,13 +754,23 @@ class Session:
                 warnings += [one for one in context.warnings if one not in warnings]
 
     async def insert_batch(
-        self, compiled: CompiledStatement, batch: pa.RecordBatch, flat: FlatRows | None = None
+        self,
+        compiled: CompiledStatement,
+        batch: pa.RecordBatch,
+        flat: FlatRows | None = None,
+        *,
+        is_trial: bool = False,
     ) -> BatchResult:
-        """Run an INSERT whose targets are the columns of an Arrow batch, for the rows of that batch."""
+        """Run an INSERT whose targets are the columns of an Arrow batch, for the rows of that batch.
+
+        A trial finds the errors, and writes no row.
+        """
         self._check_writable(compiled)
         context, timeout_s = self.make_context(compiled, ()), self.settings.statement_timeout_s
         try:
-            return await self.services.execution.insert_batch(compiled, context, batch, flat, timeout_s=timeout_s)
+            return await self.services.execution.insert_batch(
+                compiled, context, batch, flat, timeout_s=timeout_s, is_trial=is_trial
+            )
         finally:
             self.finish()
             self._record_write(compiled.plan)

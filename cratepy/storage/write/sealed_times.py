@@ -7,6 +7,7 @@ from collections.abc import Sequence
 import pyarrow as pa
 
 from cratepy.errors import DependentObjects, StaleRouting
+from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 from cratepy.storage.core.shard_core import ShardCore
 from cratepy.storage.read.lookup import get_rows
 from cratepy.storage.rows.tuple_rows import TupleRow
@@ -32,11 +33,16 @@ def check_sealed_times(core: ShardCore, rows: pa.RecordBatch | TupleRow | None, 
     if all(time is None or time >= boundary for time in times):
         return
     if seal.is_lasting:
-        raise DependentObjects(
-            f"Cannot write a row of '{table.name}' with {column.name} < {boundary}: the table still has such rows that "
-            "a materialized view has counted as expired. Delete those rows, or the view's expired buckets"
-        )
+        raise build_lasting_seal_error(table, column, boundary)
     raise StaleRouting(f"the old rows of {table.name} are expiring")
+
+
+def build_lasting_seal_error(table: TableDefinition, column: ColumnDefinition, boundary: int) -> DependentObjects:
+    """Return the error for a write before the boundary of a lasting seal, which is in the ticks of the column."""
+    return DependentObjects(
+        f"Cannot write a row of '{table.name}' with {column.name} < {boundary}: the table still has such rows that "
+        "a materialized view has counted as expired. Delete those rows, or the view's expired buckets"
+    )
 
 
 def _find_earliest(rows: pa.RecordBatch | TupleRow | None, source: str) -> int | None:
