@@ -23,6 +23,8 @@ LIMIT_MIB: Final = 512
 #: A crowd has arrived once it has sent nothing for this long.
 _SETTLE_S: Final = 1.0
 _TRICKLE_S: Final = 0.1
+_QUIET_PERCENT: Final = 10
+_BUSY_S_MAX: Final = 30.0
 _HELD: Final = re.compile(rb'^cratepy_client_memory_bytes\{part="(\w+)"\} (?!0\.0$)(\S+)$', re.MULTILINE)
 
 
@@ -76,7 +78,10 @@ def _try_crowd(node: WatchedNode, crowd: Crowd) -> str | None:
     """Return what went wrong for other clients while the crowd was connected, or after it has left."""
     try:
         with contextlib.closing(Client(node, threading.Event())) as client:
+            for script in crowd.scripts if crowd.reply_bytes else ():
+                _check_reply_size(node, script, crowd.reply_bytes)
             with _gather(node, crowd):
+                _wait_until_quiet(node)
                 if crowd.is_idle:
                     _wait_until_nothing_is_held(client)
                 _check_others_are_served(client)
@@ -84,6 +89,21 @@ def _try_crowd(node: WatchedNode, crowd: Crowd) -> str | None:
     except (Finding, OSError) as error:
         return f"{type(error).__name__}: {error}"
     return None
+
+
+def _check_reply_size(node: WatchedNode, script: Script, size_bytes: int) -> None:
+    with _connect(node, script) as connection, connection.makefile("rb") as reply:
+        connection.settimeout(PATIENCE_S)
+        connection.sendall(script.data)
+        if len(reply.read(size_bytes)) < size_bytes:
+            raise Finding(f"{script.name}: the reply is too short")
+
+
+def _wait_until_quiet(node: WatchedNode) -> None:
+    """Wait until the node has done what it will do for the crowd."""
+    process, deadline = node.list_processes()[0], time.monotonic() + _BUSY_S_MAX
+    while process.cpu_percent(_SETTLE_S / 2) > _QUIET_PERCENT and time.monotonic() < deadline:
+        pass
 
 
 def _check_others_are_served(client: Client) -> None:
@@ -123,11 +143,7 @@ def _gather(node: WatchedNode, crowd: Crowd) -> Iterator[None]:
     with contextlib.ExitStack() as stack:
         peers = []
         for number, script in zip(range(crowd.count), itertools.cycle(crowd.scripts)):
-            if script.is_postgres:
-                connection = Wire(node.psql_port).socket
-            else:
-                connection = socket.create_connection((node.host, node.http_port))
-            stack.enter_context(connection)
+            connection = stack.enter_context(_connect(node, script))
             if crowd.is_idle:
                 _exchange(connection, script)
             else:
@@ -142,6 +158,10 @@ def _gather(node: WatchedNode, crowd: Crowd) -> Iterator[None]:
         finally:
             is_over.set()
             thread.join()
+
+
+def _connect(node: WatchedNode, script: Script) -> socket.socket:
+    return Wire(node.psql_port).socket if script.is_postgres else socket.create_connection((node.host, node.http_port))
 
 
 def _exchange(connection: socket.socket, script: Script) -> None:

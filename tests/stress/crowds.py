@@ -48,6 +48,8 @@ class Crowd:
     is_idle: bool = False
     #: The bytes at the end of each script that are sent very slowly or never.
     withheld_bytes: int = 0
+    #: The least that each script must be answered with, for the crowd to test anything.
+    reply_bytes: int = 0
 
 
 def load_data(client: Client) -> None:
@@ -57,8 +59,9 @@ def load_data(client: Client) -> None:
     client.sql("CREATE TABLE sink (t text INDEX OFF STORAGE WITH (columnstore = false)) CLUSTERED INTO 1 SHARDS")
     client.sql("CREATE TABLE wide (n bigint, t text INDEX OFF) CLUSTERED INTO 1 SHARDS")
     client.sql(f"INSERT INTO wide SELECT n, n || repeat('w', 4000) FROM generate_series(1, {WIDE_ROWS}) AS g(n)")
+    noise = random.Random(0).randbytes  # Remote read would compress anything else.
     for first in range(0, WIDE_ROWS, 500):
-        labels = ({"__name__": "build_ok", "id": str(n), "note": "n" * 4000} for n in range(first, first + 500))
+        labels = ({"__name__": "build_ok", "id": str(n), "note": noise(2000).hex()} for n in range(first, first + 500))
         series = b"".join(prometheus.encode_series(one, [(NOW_S * 1000, 1)]) for one in labels)
         client.request("/api/v1/write?schema=agents", prometheus.compress(series), prometheus.HEADERS)
     client.sql("REFRESH TABLE wide, agents.samples")
@@ -76,7 +79,7 @@ def list_crowds(*, is_mixed: bool) -> Iterator[Crowd]:
         Crowd("half sent in chunks", chunked, 70, withheld_bytes=1000),
         Crowd("too large", [too_large, _to_chunked(too_large)], 8, withheld_bytes=1000),
         Crowd("compressed", [bomb], 8),
-        Crowd("unread", list(_large_reads()), 50),
+        Crowd("unread", list(_large_reads()), 50, reply_bytes=10 * MB),
     ):
         if is_mixed:
             yield crowd
@@ -127,8 +130,8 @@ def _large_reads() -> Iterator[Script]:
     read = prometheus.compress(prometheus.encode_query(0, NOW_S * 1000, [("__name__", "=", "build_ok")]))
     yield _http("SQL", "POST /_sql", select)
     yield _http("Arrow", "POST /_sql", select, {"Accept": _ARROW["Content-Type"]})
-    yield _http("PromQL", f"GET /api/v1/query?query=build_ok&time={NOW_S}")
-    yield _http("series", "GET /api/v1/series?match[]=build_ok")
+    yield _http("PromQL", f"GET /api/v1/query?schema=agents&query=build_ok&time={NOW_S}")
+    yield _http("series", "GET /api/v1/series?schema=agents&match[]=build_ok")
     yield _http("remote read", "POST /api/v1/read?schema=agents", read, prometheus.HEADERS)
     yield _http("blob", f"GET {_BLOB_PATH}")
     yield Script("console", _http("", "GET /_console/console.js").data * 100)
