@@ -136,6 +136,7 @@ class _CopyWriter:
         #: The number of rows received, and of rows written.
         self._count = self._written = 0
         self._first_error = ""
+        #: The memory for the row whose end has not arrived, which is copied whenever more of it does.
         self.unfinished_bytes = 0
 
     async def add(self, data: bytes) -> None:
@@ -143,7 +144,7 @@ class _CopyWriter:
         step = 2 * limits.COPY_STREAM_BYTES  # One message may have a whole file, whose rows take many times its size.
         for start in range(0, len(data), step):
             await self._write(partial(self._reader.feed, data[start : start + step]))
-        self.unfinished_bytes = self._reader.unfinished_bytes
+        self.unfinished_bytes = self._reader.unfinished_bytes * limits.RESULT_COPIES
 
     async def end(self, data: bytes) -> Result:
         """Parse the final ``data``, insert the remaining rows, and return the result of the whole COPY.
