@@ -207,7 +207,7 @@ REFUSED_BODY_LINGER_S: Final = 60.0
 CONNECTION_CLOSE_TIMEOUT_S: Final = 5.0
 #: The node's memory is divided by these for the requests that it has received or is receiving, and for unsent replies.
 REQUESTS_MEMORY_FRACTION: Final = 8
-REPLIES_MEMORY_FRACTION: Final = 8
+REPLIES_MEMORY_FRACTION: Final = 12
 #: A request up to this size is part of the fixed cost of a connection, and is not counted.
 UNCOUNTED_REQUEST_BYTES: Final = 16 * KIB
 #: A body of unknown size reserves this many times what it has so far, whenever it outgrows its reservation.

@@ -41,6 +41,7 @@ _INSERT = "insert into t values ($1, $2)"
 def _small_and_impatient(monkeypatch: pytest.MonkeyPatch) -> None:
     """Give each share 2 MiB."""
     monkeypatch.setattr(NODE_MEMORY, "limit_bytes", 16 * MIB)
+    monkeypatch.setattr(limits, "REPLIES_MEMORY_FRACTION", limits.REQUESTS_MEMORY_FRACTION)
     monkeypatch.setattr(limits, "LARGE_VALUES_MEMORY_SHARE", 10_000)
     monkeypatch.setattr(limits, "CLIENT_BEHIND_S", 0.2)
     monkeypatch.setattr(limits, "CLIENT_PACE_CHECK_S", 0.02)
