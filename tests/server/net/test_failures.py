@@ -23,15 +23,20 @@ _SESSION = "session.session:Session.__init__"
 def broken(target: str) -> Iterator[None]:
     """Make a function raise. It is named as in ``module:Class.method``, within ``cratepy.server`` if not in full."""
 
-    def fail(*_: object, **__: object) -> None:
-        raise KeyError("a secret")
+    def fail(*arguments: object, **options: object) -> object:
+        if is_broken:
+            raise KeyError("a secret")
+        return original(*arguments, **options)  # A connection may have kept this function.
 
     module, _, path = target.partition(":")
-    owner, _, name = path.rpartition(".")
+    owner_name, _, name = path.rpartition(".")
     module = module if module.startswith("cratepy") else f"cratepy.server.{module}"
+    owner = pkgutil.resolve_name(f"{module}:{owner_name}")
+    original, is_broken = getattr(owner, name), True
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(pkgutil.resolve_name(f"{module}:{owner}"), name, fail)
+        patch.setattr(owner, name, fail)
         yield
+    is_broken = False
 
 
 @pytest.mark.parametrize(
