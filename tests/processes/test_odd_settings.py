@@ -160,6 +160,9 @@ def try_value(node: Node, target: Target, value: str) -> bool:
     # These rightly stop the work that would read the other settings.
     if target.kind not in LASTING or target.name.startswith(("blocks.", "write.", "routing.")):
         ask(node, target.undo)
+    if target.kind == "table":
+        # A block that the cluster has set is a proper answer. Waiting in vain for room is not.
+        assert ask(node, "INSERT INTO t VALUES (now(), 1)").get("error", {}).get("code") != 4290
     return True
 
 
@@ -196,6 +199,14 @@ def test_odd_values_of_every_setting(own_cluster):
     node.sql("""ALTER MATERIALIZED VIEW hourly SET ("refresh.every" = '1 second')""")
     check_background_work(node)
     check_log(own_cluster)
+
+
+def test_a_flush_threshold_below_the_size_of_an_empty_log_lets_writes_through(cluster):
+    node = cluster.nodes[0]
+    node.sql('CREATE TABLE flushing (v INTEGER) CLUSTERED INTO 1 SHARDS WITH ("translog.flush_threshold_size" = 1)')
+    for value in range(3):
+        assert node.sql("INSERT INTO flushing VALUES (?)", [value])["rowcount"] == 1
+    node.sql("DROP TABLE flushing")
 
 
 def test_set_and_alter_user_agree(cluster):

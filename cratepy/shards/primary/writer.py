@@ -305,7 +305,9 @@ def _is_far_over_quota(copy: Shard) -> bool:
 
     A write might then have to build a segment or flush first, which must not happen on the event loop.
     """
-    return 2 * copy.buffered_bytes > 3 * copy.buffer_bytes_max or 2 * copy.translog_bytes > 3 * copy.flush_bytes
+    # A translog without operations can exceed a tiny threshold too, and no flush would shorten it.
+    is_long = 2 * copy.translog_bytes > 3 * copy.flush_bytes and copy.is_unflushed
+    return is_long or 2 * copy.buffered_bytes > 3 * copy.buffer_bytes_max
 
 
 def _overload_error(what: str, limit: int) -> TooManyRequests:
