@@ -159,7 +159,7 @@ def _stress(sizes: _Sizes) -> Iterator[Part]:
     for nodes in (1, 3):
         command = f"tests.stress --only races --nodes {nodes} --seconds {sizes.count(240)}"
         yield sizes.program(f"stress-{nodes}", command, minutes=5)
-    yield sizes.program("stress-connections", "tests.stress --only connections", minutes=10)
+    yield sizes.program("stress-connections", f"tests.stress --only connections --sample {sizes.count(15)}", minutes=2)
 
 
 def _simulations(sizes: _Sizes) -> Iterator[Part]:

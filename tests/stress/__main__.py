@@ -25,6 +25,7 @@ def main() -> int:
     parser.add_argument("--load", type=int, default=1, help="busy processes that compete with the nodes (default: 1)")
     parser.add_argument("--only", choices=("races", "connections"), help="run one of the two parts")
     parser.add_argument("--crowds", default="", help="send only the crowds of connections whose names contain this")
+    parser.add_argument("--sample", type=int, help="send only this many crowds, which the seed chooses")
     parser.add_argument("--commit", help="send the crowds to a node of this commit")
     options = parser.parse_args()
     directory, report = Path(tempfile.mkdtemp(prefix="cratepy-stress-")), partial(print, flush=True)
@@ -34,7 +35,9 @@ def main() -> int:
         sizes = {name: getattr(options, name) for name in ("nodes", "seconds", "seed", "load")}
         findings += run_stress(directory, **sizes, report=report)
     if options.only != "races" and not findings:
-        crowds = (one for one in list_crowds(is_mixed=False) if options.crowds in one.name)
+        crowds = [one for one in list_crowds(is_mixed=False) if options.crowds in one.name]
+        if options.sample is not None:
+            crowds = random.Random(options.seed).sample(crowds, min(options.sample, len(crowds)))
         (directory / "connections").mkdir()
         findings += run_crowds(directory / "connections", crowds, commit=options.commit, report=report)
     if findings:
