@@ -29,6 +29,7 @@ from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.roles import Access
 from cratepy.model.cluster.commands import AddColumns, CreateTable, EnableSubscription, PutObjects, SwapTables
 from cratepy.model.cluster.partitions import check_all_blocks
+from cratepy.model.cluster.retention_losses import warn_of_new_losses
 from cratepy.model.cluster.rollup_sources import is_older_copy
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.authorization import authorize_plan
@@ -173,6 +174,16 @@ class PlanExecutor:
             authorize_plan(plan, state, Access(state.roles, context.user, is_ingest=compiled.is_ingest))
         if isinstance(plan, CommandPlan) and isinstance(plan.command, SwapTables):
             await self._keep_late_rows((plan.command.source, plan.command.target))
+        result = await self._dispatch(plan, compiled, context, state)
+        if isinstance(plan, CommandPlan | CreateMaterializedViewPlan | ResizePlan | RestoreSnapshotPlan):
+            after = self._cluster.state
+            result.warnings = (*result.warnings, *warn_of_new_losses(state, after, Access(after.roles, context.user)))
+        return result
+
+    async def _dispatch(
+        self, plan: Plan, compiled: CompiledStatement, context: StatementContext, state: ClusterState
+    ) -> Result:
+        """Hand an authorized plan to the service that executes it."""
         match plan:
             case InsertPlan(query=QueryPlan()) if self.history is not None and _reads_older_copy(
                 state, plan, plan.table

@@ -247,13 +247,13 @@ def test_a_view_of_timestamps_without_a_zone_is_incremental_with_postgresqls_mea
 
 
 def test_create_says_why_a_view_is_not_incremental(client):
-    client.run("CREATE TABLE readings (ts TIMESTAMPTZ, v INT, o OBJECT) CLUSTERED INTO 1 SHARDS")
+    client.run("CREATE TABLE readings (ts TIMESTAMPTZ, v INT, o GEO_SHAPE) CLUSTERED INTO 1 SHARDS")
     for number, (query, words) in enumerate(
         (
             ("SELECT v, count(*) FROM readings GROUP BY 1", "does not group by date_trunc"),
             ("SELECT date_trunc('day', ts) AS d FROM readings GROUP BY 1 LIMIT 3", "LIMIT"),
             ("SELECT date_trunc('day', ts) AS d FROM readings WHERE ts > now() GROUP BY 1", "now()"),
-            ("SELECT date_trunc('day', ts) AS d, last(o, ts) FROM readings GROUP BY 1", "of type object"),
+            ("SELECT date_trunc('day', ts) AS d, last(o, ts) FROM readings GROUP BY 1", "of type geo_shape"),
         )
     ):
         client.run(f"CREATE MATERIALIZED VIEW v{number} CLUSTERED INTO 1 SHARDS AS {query} WITH NO DATA")

@@ -12,7 +12,7 @@ SAMPLES = HOURS * 3 * 2 + 1
 
 
 def test_a_year_of_hours_outlives_its_readings(cluster):
-    create, late, stored, explain, retain, expired, daily, joined, other, status = sql_blocks("rollups.md")
+    create, late, stored, explain, retain, expired, daily, objects, joined, other, status = sql_blocks("rollups.md")
     node, notices = cluster.nodes[0], []
     with psycopg.connect(node.dsn, autocommit=True) as session:
         session.add_notice_handler(lambda notice: notices.append(notice.message_primary))
@@ -41,6 +41,9 @@ def test_a_year_of_hours_outlives_its_readings(cluster):
                 ("hottest", False, None),
                 ("hourly", True, None),
             ]
+            assert run(objects) == [[("hall", 2, 21)]]
+            wait_for(node, "SELECT count(*) FROM rollups_guide.samples", [[0]])
+            assert run(objects[-1:]) == [[("hall", 2, 21)]]
             run(joined)
             assert notices[-1].endswith("is incremental")
             run(["UPDATE devices SET site = 'roof' WHERE name = 'pump'", "REFRESH TABLE devices"])

@@ -12,6 +12,7 @@ from typing import Final
 from cratepy.cluster.metadata.segment_formats import has_newest_format
 from cratepy.cluster.state.diff import StateDiff
 from cratepy.model.catalog.roles import has_agent_credentials
+from cratepy.model.catalog.rollup_history import stores_documents
 from cratepy.model.catalog.schema import has_missing_values
 from cratepy.model.cluster.new_types import find_new_type, has_low_precision
 from cratepy.model.cluster.rollup_sources import has_new_history
@@ -68,6 +69,11 @@ FEATURES: Final = (
         Capability.MORE_ROLLUPS,
         "rollups with joins, or with buckets of dates, integers or converted times",
         lambda state: any(not view.is_plain_rollup for _, view in list_materialized_views(state)),
+    ),
+    StateFeature(
+        Capability.OBJECTS_IN_ROLLUPS,
+        "rollups whose keys or aggregates are objects or JSON",
+        lambda state: any(stores_documents(table) for table, _ in list_materialized_views(state)),
     ),
     StateFeature(
         Capability.EXPIRY_BOUNDARIES,

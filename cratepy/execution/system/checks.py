@@ -25,6 +25,7 @@ from cratepy.execution.system.view import Provider, Row, SystemView
 from cratepy.model.catalog.roles import Access
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.machines import count_data_machines, count_machines
+from cratepy.model.cluster.retention_losses import list_retention_losses
 from cratepy.model.cluster.schema_shards import count_schema_shards, find_shard_limit, has_shard_limits
 from cratepy.model.cluster.snapshot_policies import BackupOutcomes
 from cratepy.model.cluster.state import ClusterState, NodeInfo
@@ -309,6 +310,18 @@ def _check_stored_settings(view: SystemView) -> Iterator[Check]:
         yield _report(116, MEDIUM, "Stored settings should be valid. Set or reset those that cannot be used.", invalid)
 
 
+def _check_retention_losses(view: SystemView) -> Iterator[Check]:
+    """Yield a failed check if a materialized view that the user may see loses rows to retention."""
+    access = Access(view.whole_state.roles, view.context.user)
+    losses = [one for one in list_retention_losses(view.whole_state) if access.sees(one.view.schema, one.view.name)]
+    if described := sorted({loss.describe(access) for loss in losses}):
+        rule = (
+            "A materialized view should be incremental if retention removes rows from what it reads. Create it with a "
+            "query that is, or let it read a rollup that keeps those rows."
+        )
+        yield _report(120, MEDIUM, rule, [f"[{text}]" for text in described])
+
+
 def _report(check_id: int, severity: int, rule: str, failing: Sequence[str]) -> Check:
     """Build a check with the description ``rule`` that fails, and lists what is in ``failing``, if that has any."""
     return Check(check_id, severity, f"{rule} Affected: {_list_names(failing)}." if failing else rule, not failing)
@@ -339,7 +352,8 @@ def _cluster_check_rows(view: SystemView) -> Iterator[Row]:
     """Yield the rows of ``sys.checks``."""
     redundancy = redundancy_checks(view.whole_state, view.state, view.local.missing_nodes())
     background = background_checks(view.whole_state, view.state, view.context.now_ms)
-    for check in (*cluster_checks(view.state), *redundancy, *background, *_check_stored_settings(view)):
+    by_access = (*_check_stored_settings(view), *_check_retention_losses(view))
+    for check in (*cluster_checks(view.state), *redundancy, *background, *by_access):
         yield {
             "id": check.id,
             "severity": check.severity,

@@ -1,4 +1,4 @@
-"""Describes the table in which a dump carries the expired rows of a rollup, and adds hidden columns to a rollup.
+"""Describes the table in which a dump carries the expired rows of a rollup, and the hidden columns of a rollup.
 
 pg_dump saves no rows of a materialized view, so a session that serves it sees one more table for each rollup that has
 expired rows. PostgreSQL restores that table as it is. cratepy moves its rows into the view when the dump refreshes the
@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from cratepy.decoders import make_json_decoder
 from cratepy.model.catalog.expiry import Boundary
 from cratepy.model.catalog.names import RelationName
-from cratepy.model.catalog.rollups import EXPIRED_COLUMN, GENERATION_COLUMN, HIDDEN_PREFIX
+from cratepy.model.catalog.rollups import DOCUMENT_SUFFIX, EXPIRED_COLUMN, GENERATION_COLUMN, HIDDEN_PREFIX
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 
 HISTORY_SUFFIX: Final = "_expired_buckets"
@@ -63,6 +63,12 @@ def read_history_comment(table: TableDefinition) -> DumpedHistory:
     except msgspec.MsgspecError:
         return DumpedHistory()
     return described
+
+
+def stores_documents(table: TableDefinition) -> bool:
+    """Return True for a rollup that has objects or JSON values among its keys or aggregates."""
+    hidden = () if table.rollup is None else table.columns[len(table.visible_columns) :]
+    return any(column.name.endswith(DOCUMENT_SUFFIX) for column in hidden)
 
 
 def add_columns(

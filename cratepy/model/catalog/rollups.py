@@ -22,6 +22,8 @@ HIDDEN_PREFIX: Final = "_rollup_"
 #: The start of the row's time bucket.
 BUCKET_COLUMN: Final = f"{HIDDEN_PREFIX}bucket"
 GENERATION_COLUMN: Final = f"{HIDDEN_PREFIX}generation"
+#: Ends the name of a hidden column that holds objects or JSON values as their texts.
+DOCUMENT_SUFFIX: Final = "_document"
 #: True if the row aggregates rows that retention has removed. Such a row is added to its group and is never replaced.
 EXPIRED_COLUMN: Final = f"{HIDDEN_PREFIX}expired"
 #: The hidden columns that only expired rows fill. A rollup gets each of them when it first needs it.

@@ -43,8 +43,9 @@ from cratepy.server.views.expiry_bounds import find_view_start
 from cratepy.server.views.maintenance import MAINTAINED_SQL, MaintenanceSession
 from cratepy.shards.primary.primary_routing import wait_until_opened
 from cratepy.sql.analyze.query.rollups import describe_rollup
-from cratepy.sql.plan.rollups.definition import COUNT_ALL, Rollup, canonical_key
+from cratepy.sql.plan.rollups.definition import COUNT_ALL, Rollup, StoredValue, canonical_key
 from cratepy.sql.plan.rollups.group_parts import list_unmergeable, may_leave_out_parts
+from cratepy.types.data_types import TypeKind
 from cratepy.types.time_spans import (
     ALL_TIMES,
     EARLIEST,
@@ -174,7 +175,7 @@ class IncrementalRefresh:
         counted = _describe_rows(ObsoleteRows(0, progress.generation, changed, "all"), parameters)
         for rows in progress.list_obsolete_rows(progress.aborted):
             counted += f" AND ({_describe_rows(rows, parameters)}) IS NOT TRUE"
-        keys = ", ".join(value.column_name for value in rollup.stored_keys.values())
+        keys = ", ".join(map(_describe_key, rollup.stored_keys.values()))
         whole = WHOLE_COLUMN if rollup.table.column(WHOLE_COLUMN) else "NULL::bigint"
         count = rollup.stored_aggregates[canonical_key(COUNT_ALL)].column_name
         found = await self._find_buckets(
@@ -356,6 +357,14 @@ class IncrementalRefresh:
         partitions = list(tables_with_shards(self._cluster.state, view.uuid)) if view.partitioned_by else []
         if empty := [uuid for uuid in partitions if not await count_rows(uuid, view.name)]:
             await self._cluster.submit(DropPartitions(table_uuid=view.uuid, partitions=tuple(empty)))
+
+
+def _describe_key(key: StoredValue) -> str:
+    """Return the SQL by which stored rows are grouped for a key. Equal objects can have different texts."""
+    kind, brackets = key.expression.type, ""
+    while kind.element is not None:
+        kind, brackets = kind.element, f"{brackets}[]"
+    return f"{key.column_name}::object{brackets}" if kind.kind == TypeKind.OBJECT else key.column_name
 
 
 def _describe_rows(rows: ObsoleteRows, parameters: list[Any]) -> str:

@@ -135,6 +135,8 @@ def _choose_maintenance(context: Context, table: TableDefinition) -> TableDefini
         is_plain = rollup.bucketing.is_plain and rollup.join is None
         if not is_plain and not context.all_nodes_have(Capability.MORE_ROLLUPS):
             raise NotIncremental("a node of the cluster has a version that cannot maintain its join or its time bucket")
+        if rollup.has_documents and not context.all_nodes_have(Capability.OBJECTS_IN_ROLLUPS):
+            raise NotIncremental("a node of the cluster has a version that cannot maintain objects or JSON values")
     except NotIncremental as reason:
         context.notices.append(f'materialized view "{table.name.name}" is not incremental: {reason}')
         return replace(table, materialized=replace(table.materialized, not_incremental_reason=str(reason)))

@@ -48,6 +48,8 @@ def add_aggregates(context: Context, node: statement_tree.AlterTableNode, view: 
     except NotIncremental as reason:
         raise UnsupportedFeature(f"Materialized view '{view.name}' would not be incremental: {reason}") from None
     _check_same_groups(old, new)
+    if new.has_documents:
+        context.require(Capability.OBJECTS_IN_ROLLUPS, "An aggregate of objects in an incremental materialized view")
     added = range(len(old.outputs), len(own))
     for position in added:
         own[position] = replace(own[position], type=unbounded(new.outputs[position].type))

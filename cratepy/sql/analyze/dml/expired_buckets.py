@@ -20,6 +20,7 @@ from cratepy.errors import (
     ViewNotPopulated,
 )
 from cratepy.functions.aggregate.partial import EXACT_SUM, split_aggregate
+from cratepy.model.catalog.inferred_types import types_by_keys
 from cratepy.model.catalog.rollup_history import add_columns, name_history_table, read_history_comment
 from cratepy.model.catalog.rollups import (
     BUCKET_COLUMN,
@@ -31,6 +32,7 @@ from cratepy.model.catalog.rollups import (
 )
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 from cratepy.model.catalog.table_blocks import check_blocks
+from cratepy.model.cluster.view_dependencies import has_same_shape
 from cratepy.model.plan.expressions import TRUE, Aggregate, Call, Cast, Column, Expression
 from cratepy.model.plan.plans import ChangeHistoryPlan, InsertPlan
 from cratepy.model.plan.relations import Item, OutputColumn, Project, Relation, Scan, ScanColumn, Values
@@ -43,9 +45,17 @@ from cratepy.sql.analyze.dml.update_delete import analyze_delete
 from cratepy.sql.analyze.query.rollups import complete_columns, describe_rollup, with_current_types
 from cratepy.sql.analyzed_statements import AnalyzedHistoryChange, AnalyzedInsert, AnalyzedQuery
 from cratepy.sql.parse import statement_tree
-from cratepy.sql.plan.rollups.definition import Rollup, StoredValue, canonical_key, cast_if_needed
+from cratepy.sql.plan.rollups.definition import (
+    Rollup,
+    StoredValue,
+    canonical_key,
+    cast_if_needed,
+    cast_stored,
+    is_document,
+)
 from cratepy.sql.plan.rollups.widening import find_columns
-from cratepy.types.data_types import BOOLEAN, DOUBLE
+from cratepy.types.casts import JSON_SCALAR_TYPES
+from cratepy.types.data_types import BOOLEAN, DOUBLE, TEXT, DataType, innermost, with_element
 
 #: The values for the columns of a rollup's table, by name.
 _Row = dict[str, Expression]
@@ -75,13 +85,29 @@ def analyze_history_change(
     rollup, typed = describe_rollup(view, state, context.fold), with_current_types(view, state, context.fold)
     shown = replace(typed, columns=typed.visible_columns, materialized=None, column_policy="strict")
     if isinstance(node, statement_tree.InsertNode):
-        return _analyze_import(context, node, rollup, replace(shown, clustered_by=None, partitioned_by=()))
+        columns = tuple(map(_without_casts_of_keys, shown.columns)) if rollup.has_documents else shown.columns
+        shown = replace(shown, columns=columns, clustered_by=None, partitioned_by=())
+        return _analyze_import(context, node, rollup, shown)
     check_blocks(view, "DELETE")
     # The planner knows the scan of the expired rows by this name.
     history = replace(shown, name=name_history_table(view.name))
     delete = analyze_delete(context, replace(node, alias=node.alias or view.name.name), history)
     plan = ChangeHistoryPlan(view=view.name, view_oid=view.oid, columns=view.columns)
     return AnalyzedHistoryChange(plan=plan, write=replace(delete, table=view.name))
+
+
+def _without_casts_of_keys(column: ColumnDefinition) -> ColumnDefinition:
+    """Return a column whose objects keep the given values of keys with JSON's own types, which may be inferred."""
+    found = types_by_keys(column.type)
+    native = (keys for keys, kind in found if keys and innermost(kind) in JSON_SCALAR_TYPES.values())
+    return replace(column, inferred_keys=tuple(native))
+
+
+def _cast_given(value: Expression, kind: DataType) -> Expression:
+    """Return an inserted value with this type. The keys of an object stay as they are."""
+    if value.type != kind and is_document(kind) and has_same_shape(value.type, kind):
+        return cast_stored(cast_stored(value, with_element(kind, TEXT)), kind)
+    return cast_if_needed(value, kind)
 
 
 def _analyze_import(
@@ -97,7 +123,7 @@ def _analyze_import(
     else:
         columns, tables = tuple(OutputColumn(context.next_id(), name, types[name]) for name in written.plan.targets), ()
         rows = (
-            tuple(cast_if_needed(value, column.type) for value, column in zip(row, columns, strict=True))
+            tuple(_cast_given(value, column.type) for value, column in zip(row, columns, strict=True))
             for row in written.plan.rows or ()
         )
         relation = Values(rows=tuple(rows), columns=columns)
@@ -133,7 +159,7 @@ def _find_keys(rollup: Rollup, given: Mapping[int, Expression]) -> dict[int, Exp
         if (position := next(filter(given.__contains__, positions), None)) is None:
             column = rollup.table.columns[positions[0]].name
             raise SQLParseError(f"Column `{column}` is required but is missing from the insert statement")
-        keys[key.id] = cast_if_needed(given[position], key.expression.type)
+        keys[key.id] = _cast_given(given[position], key.expression.type)
     return keys | {rollup.groups.keys[0].id: rollup.scale.to_column_ticks(keys[written.id])}
 
 
@@ -210,7 +236,7 @@ def _derive(stored: Expression, known: list[tuple[Expression, Expression]]) -> E
         mean, count = find("avg"), find("count")
         if mean is not None and count is not None and stored.type == DOUBLE:
             value = _multiply(mean, count)
-    return None if value is None else cast_if_needed(value, stored.type)
+    return None if value is None else _cast_given(value, stored.type)
 
 
 def _without_type(aggregate: Expression, function: str | None) -> Aggregate:
@@ -240,7 +266,7 @@ def _build_insert(
     needed = {name: ColumnDefinition(oid=0, name=name, type=value.type) for name, value in row.items()}
     added = tuple((needed | {column.name: column for column in described}).values())
     types = {column.name: column.type for column in add_columns(view, complete_columns(rollup), added)}
-    items = tuple(Item(context.next_id(), name, cast_if_needed(value, types[name])) for name, value in row.items())
+    items = tuple(Item(context.next_id(), name, cast_stored(value, types[name])) for name, value in row.items())
     columns = tuple(OutputColumn(item.id, item.name, item.expression.type) for item in items)
     insert = AnalyzedInsert(
         plan=InsertPlan(table_uuid=view.uuid, table=view.name, table_columns=view.columns, targets=tuple(row)),
@@ -277,7 +303,7 @@ def analyze_history_restore(context: Context, name: tuple[str, ...]) -> Analyzed
 
     def read(value: StoredValue) -> Expression:
         kind = value.expression.type
-        found = [cast_if_needed(row[one.name], kind) for one in find_columns(completed, value) if one.name in row]
+        found = [cast_stored(row[one.name], kind) for one in find_columns(completed, value) if one.name in row]
         if not found:
             raise TypeMismatch(f"'{table.name}' has no column for {value.label} of materialized view '{view.name}'")
         return Call("coalesce", tuple(found), kind) if len(found) > 1 else found[0]

@@ -212,9 +212,13 @@ def _analyze_table_name(context: Context, table: tree.TableName, scope: Scope) -
             _refuse_closed_partitions(context, found)
         context.tables[found.uuid] = None
         if found.rollup is not None and found is not context.catalog.maintained:
-            from cratepy.sql.analyze.query.rollups import with_current_types  # avoids an import cycle
+            from cratepy.sql.analyze.query.rollups import (  # avoids a cycle
+                list_tables_with_conflicts,
+                with_current_types,
+            )
 
             found = with_current_types(found, context.catalog.state, context.fold)
+            context.tables_with_conflicts |= list_tables_with_conflicts(found, context.catalog.state)
     source = TableSource(context, found, table.alias if table.alias is not None else found.name.name, schema)
     if not context.open_views:
         context.named_relations.append((table, found.name, source.used))

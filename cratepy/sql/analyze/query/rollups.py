@@ -11,6 +11,8 @@ from msgspec.structs import replace
 from cratepy import limits
 from cratepy.caches import Cache, CacheName
 from cratepy.errors import ColumnUnknown, CrateError, RelationUnknown, SchemaUnknown, TypeMismatch, VersionConflict
+from cratepy.model.catalog.kept_conflicts import may_hold_conflicts
+from cratepy.model.catalog.rollup_history import stores_documents
 from cratepy.model.catalog.rollups import EXPIRED_COLUMN, GENERATION_COLUMN
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 from cratepy.model.catalog.stored_compatibility import is_postgres_sql
@@ -123,6 +125,22 @@ def with_current_types(table: TableDefinition, state: ClusterState, fold: Fold) 
         return table
     own = (replace(column, type=unbounded(one.type)) for column, one in zip(table.columns, outputs, strict=False))
     return replace(table, columns=(*own, *table.columns[len(outputs) :]))
+
+
+def list_tables_with_conflicts(view: TableDefinition, state: ClusterState) -> dict[str, TableDefinition]:
+    """Return, by uuid, the tables by whose rules a query reads the keys of the objects in a rollup.
+
+    An expired object may be older than the types of its keys, so the view counts as a table that keeps conflicts. The
+    table at the bottom decides whether there are keys beyond the limit on columns.
+    """
+    if not stores_documents(view):
+        return {}
+    found, table = {view.uuid: view}, view
+    while table.materialized is not None and (source := state.table(table.materialized.sources[0].name)) is not None:
+        if (table := source.definition).uuid in found or table.rollup is None:
+            break
+        found[table.uuid] = table
+    return found | ({table.uuid: table} if may_hold_conflicts(table) else {})
 
 
 def show_current_types(state: ClusterState, fold: Fold) -> ClusterState:

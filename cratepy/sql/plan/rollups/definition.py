@@ -16,9 +16,11 @@ from msgspec.structs import replace
 from cratepy import limits
 from cratepy.functions.aggregate.partial import EXACT_SUM, split_aggregate
 from cratepy.functions.bucket_boundaries import Bucketing, find_time_bucket
+from cratepy.functions.scalar.json_texts import FROM_JSON_TEXT, TO_JSON_TEXT
 from cratepy.functions.time_conversions import TimeScale
 from cratepy.functions.volatility import is_immutable
-from cratepy.model.catalog.rollups import BUCKET_COLUMN, HIDDEN_PREFIX, RollupProgress
+from cratepy.model.catalog.kept_conflicts import without_keys
+from cratepy.model.catalog.rollups import BUCKET_COLUMN, DOCUMENT_SUFFIX, HIDDEN_PREFIX, RollupProgress
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.plan.expressions import Aggregate, Call, Cast, Column, Expression, Literal, conjuncts
 from cratepy.model.plan.relations import Aggregation, Filter, Item, Project, Relation, Scan, Sort, output_columns
@@ -40,11 +42,22 @@ from cratepy.records import dataclass
 from cratepy.sql.plan.formatting import expression_text
 from cratepy.sql.plan.rollups.joins import RollupJoin, check_new_join, has_join, split_join
 from cratepy.sql.plan.rollups.not_incremental import NotIncremental
-from cratepy.types.data_types import BIGINT, DOUBLE, INTEGER, JSON_TEXT_KINDS, TEXT, DataType, TypeKind, innermost
+from cratepy.types.data_types import (
+    BIGINT,
+    DOUBLE,
+    INTEGER,
+    JSON_TEXT_KINDS,
+    TEXT,
+    DataType,
+    TypeKind,
+    innermost,
+    with_element,
+)
 from cratepy.types.registry import definition_of
 
 COUNT_ALL: Final = Aggregate("count", (), BIGINT)
-_UNSTORED_KINDS: Final = JSON_TEXT_KINDS | {TypeKind.OBJECT, TypeKind.UNDEFINED, TypeKind.RECORD, TypeKind.GEO_SHAPE}
+_DOCUMENT_KINDS: Final = JSON_TEXT_KINDS | {TypeKind.OBJECT}
+_UNSTORED_KINDS: Final = _DOCUMENT_KINDS | {TypeKind.UNDEFINED, TypeKind.RECORD, TypeKind.GEO_SHAPE}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -70,12 +83,19 @@ class StoredValue:
 
     @property
     def column_type(self) -> DataType:
-        """The type of the column. A numeric of any precision is stored as text, which loses no digits."""
+        """The type of the column. A numeric of any precision is stored as text, which loses no digits.
+
+        So is an object, whose column then need not follow the keys that it gains, or their types.
+        """
         kind = self.expression.type
+        if is_document(kind):
+            return with_element(kind, TEXT)
         return TEXT if kind.kind == TypeKind.NUMERIC and kind.precision is None else kind
 
     @property
     def column_name(self) -> str:
+        if is_document(self.expression.type):
+            return self.stem + DOCUMENT_SUFFIX
         return self.stem if self.stem == BUCKET_COLUMN else f"{self.stem}_{self.column_type.kind.name.lower()}"
 
     @property
@@ -128,6 +148,11 @@ class Rollup:
         return [*self.stored_keys.values(), *self.stored_aggregates.values()]
 
     @property
+    def has_documents(self) -> bool:
+        """True if a key or an aggregate is an object or a JSON value, or an array of those."""
+        return any(is_document(value.expression.type) for value in self.stored_values)
+
+    @property
     def levels(self) -> tuple[Rollup, ...]:
         """The rollups from the one that reads a table up to this one."""
         return (self,) if self.lower is None else (*self.lower.levels, self)
@@ -174,6 +199,18 @@ def canonical_key(expression: Expression) -> bytes:
 def cast_if_needed(expression: Expression, kind: DataType) -> Expression:
     """Return the expression with this type."""
     return expression if expression.type == kind else Cast(expression, kind)
+
+
+def is_document(kind: DataType) -> bool:
+    """Return True for the types that a rollup stores as JSON texts: objects, JSON values and arrays of them."""
+    return innermost(kind).kind in _DOCUMENT_KINDS and not innermost(kind).is_any_json
+
+
+def cast_stored(expression: Expression, kind: DataType) -> Expression:
+    """Convert a key or an aggregate to the type of its hidden column, or the value of that column back."""
+    if is_document(expression.type) == is_document(kind):
+        return cast_if_needed(expression, kind)
+    return Call(FROM_JSON_TEXT if is_document(kind) else TO_JSON_TEXT, (expression,), kind)
 
 
 def as_grouped_scan(aggregation: Aggregation) -> GroupedScan | None:
@@ -268,11 +305,18 @@ def define_rollup(
     bucket = written if start is written.expression else Item(new_id(), written.name, start)
     keys = (bucket, *(key for key in groups.keys if key is not bucket))
     aggregates = [*_list_stored_aggregates(item.expression for item in groups.aggregates)]
+    has_documents = any(is_document(one.type) for one in (*(key.expression for key in keys), *aggregates))
+    has_documents |= lower is not None and any(level.has_documents for level in lower.levels)
+
+    def identify(expressions: Iterable[Expression]) -> list[Expression]:
+        # The fingerprints of the rollups that earlier versions can maintain have to stay the same.
+        return [transform(one, _forget_keys) if has_documents else one for one in expressions]
+
     identity = (
-        [key.expression for key in keys],
-        groups.conditions,
-        aggregates,
-        None if lower is None else (lower.table.uuid, lower.fingerprint, lower.having, lower.outputs),
+        identify(key.expression for key in keys),
+        identify(groups.conditions),
+        identify(aggregates),
+        lower and (lower.table.uuid, lower.fingerprint, identify(lower.having), identify(lower.outputs)),
     )
     # The stored summaries of an earlier version have to be computed again before they can be merged.
     has_counters = any(isinstance(one, Aggregate) and one.function == "counter_agg" for one in aggregates)
@@ -294,6 +338,12 @@ def define_rollup(
     )
     _check_stored_values(rollup)
     return rollup
+
+
+def _forget_keys(node: Expression) -> Expression:
+    """Return a node without the keys in its type, because a new key changes no stored row. A cast depends on them."""
+    is_passed_on = isinstance(node, Column | Call | Aggregate) and is_document(node.type)
+    return replace(node, type=without_keys(node.type)) if is_passed_on else node
 
 
 def _choose_bucket(keys: Sequence[Item], lower: Rollup | None) -> tuple[Item, Expression, Bucketing, TimeScale]:

@@ -21,7 +21,7 @@ from cratepy.model.catalog.rollups import (
 from cratepy.model.plan.expressions import Aggregate, Branch, Call, Case, Column, Expression, Literal
 from cratepy.model.plan.relations import Item
 from cratepy.model.plan.walk import conjunction, disjunction, item_reference
-from cratepy.sql.plan.rollups.definition import COUNT_ALL, Rollup, cast_if_needed
+from cratepy.sql.plan.rollups.definition import COUNT_ALL, Rollup, cast_if_needed, cast_stored
 from cratepy.sql.plan.rollups.matching import GroupInputs
 from cratepy.types.data_types import BIGINT, BOOLEAN, DOUBLE, array_of
 
@@ -80,15 +80,17 @@ class GroupParts:
         largest part is enough.
         """
         kind, branches = computed.type, []
+        # Nodes of an earlier version may read any other rollup, and know only the cast.
+        convert = cast_stored if self._inputs.rollup.has_documents else cast_if_needed
         unmerged: Expression = Literal(None, kind)
         for name in (one.name for one in self._table.columns if one.name.startswith(name_given_column(position))):
             column = self._read(name)
             assert column is not None
             given = self._add_over_parts("any_value", column)
             is_given = Call("op_not", (Call("op_isnull", (given,), BOOLEAN),), BOOLEAN)
-            branches.append(Branch(conjunction([self._has_one_part(), is_given]), cast_if_needed(given, kind)))
+            branches.append(Branch(conjunction([self._has_one_part(), is_given]), convert(given, kind)))
             if self._table.column(name_unknown_column(position)) is not None:
-                largest = cast_if_needed(self._take_from_largest(column, with_whole=False), kind)
+                largest = convert(self._take_from_largest(column, with_whole=False), kind)
                 unmerged = Call("coalesce", (largest, unmerged), kind)
         if (unknown := self._read(name_unknown_column(position))) is not None:
             branches.append(Branch(self._add_over_parts("bool_or", unknown), unmerged))

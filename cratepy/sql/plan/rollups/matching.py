@@ -17,7 +17,7 @@ from cratepy.functions.aggregate.partial import IGNORE_DUPLICATES, split_aggrega
 from cratepy.functions.bucket_boundaries import find_time_bucket
 from cratepy.functions.restrictions import INEQUALITIES, AllOf, Term, analyze_condition, required_parts
 from cratepy.functions.volatility import is_volatile
-from cratepy.model.plan.expressions import Aggregate, Column, Expression
+from cratepy.model.plan.expressions import Aggregate, Call, Column, Expression, Literal
 from cratepy.model.plan.relations import Item
 from cratepy.model.plan.rollup_reads import TimeBound
 from cratepy.model.plan.walk import column_ids, has_columns, replace_subexpressions, substitute
@@ -29,8 +29,9 @@ from cratepy.types.time_spans import EARLIEST, NULL_TIME
 
 #: The aggregates whose results ``rollup`` merges if their periods do not overlap.
 _SUMMARIES: Final = frozenset({"counter_agg", "time_weight"})
-#: The kinds of keys whose equal values, such as 0.0 and -0.0, form one group although functions tell them apart.
-_EQUAL_BUT_DIFFERENT: Final = FLOAT_KINDS | {TypeKind.NUMERIC, TypeKind.INTERVAL}
+#: The kinds of keys whose equal values, such as 0.0 and -0.0 or objects with their keys in another order, form one
+#: group although functions tell them apart.
+_EQUAL_BUT_DIFFERENT: Final = FLOAT_KINDS | {TypeKind.NUMERIC, TypeKind.INTERVAL, TypeKind.OBJECT}
 
 
 @dataclass(slots=True)
@@ -182,6 +183,8 @@ def _derive(expression: Expression, found: Match) -> Expression | None:
         is_exact = node is expression or innermost(node.type).kind not in _EQUAL_BUT_DIFFERENT
         if is_exact and not isinstance(node, Aggregate) and (column := inputs.find(node)) is not None:
             return column
+        if is_exact and (part := _read_from_key(node, inputs)) is not None:
+            return part
         coarse = find_time_bucket(node) if column_ids(node) == {own.column.id} else None
         start = None if coarse is None else own.find_start_of_nesting(coarse[0])
         if start is not None and (inputs.bucket.type == own.column.type or own.column.type.precision in (None, 3, 6)):
@@ -194,6 +197,18 @@ def _derive(expression: Expression, found: Match) -> Expression | None:
 
     derived = replace_subexpressions(expression, to_key)
     return derived if is_complete else None
+
+
+def _read_from_key(node: Expression, inputs: GroupInputs) -> Expression | None:
+    """Return a subscript such as ``labels['job']`` over the stored object, or None if it is no part of a group key.
+
+    An undeclared key may hold 1 in one row of a group and 1.0 in another, which are different texts.
+    """
+    match node:
+        case Call("subscript", (base, Literal(str(name)) as key, *rest)) if innermost(base.type).field(name):
+            stored = inputs.find(base) or _read_from_key(base, inputs)
+            return stored and replace(node, arguments=(stored, key, *rest))
+    return None
 
 
 def _add_aggregate(item: Item, found: Match, *, merges_periods: bool) -> bool:

@@ -68,7 +68,14 @@ from cratepy.model.plan.walk import (
 from cratepy.model.settings.access_paths import AccessPath, Declined, PlanningScope, run_path
 from cratepy.model.settings.session_settings import VIEW_READS
 from cratepy.records import dataclass
-from cratepy.sql.plan.rollups.definition import COUNT_ALL, GroupedScan, Rollup, as_grouped_scan, cast_if_needed
+from cratepy.sql.plan.rollups.definition import (
+    COUNT_ALL,
+    GroupedScan,
+    Rollup,
+    as_grouped_scan,
+    cast_if_needed,
+    cast_stored,
+)
 from cratepy.sql.plan.rollups.group_parts import GroupParts
 from cratepy.sql.plan.rollups.matching import GroupInputs, Match, match_rollup
 from cratepy.sql.plan.rollups.stored_rows import StoredRows, build_counted_condition
@@ -296,7 +303,7 @@ class _Rewriter:
         values = {name: substitute(output, keys) for name, output in rollup.filled_outputs.items()}
         values |= {value.column_name: _find(inputs, value.expression) for value in rollup.stored_values}
         read = self._add_read(rollup, str(rollup.table.name), is_fresh=True)
-        items = tuple(Item(to.id, to.name, cast_if_needed(values[to.name], to.type)) for to in scan.columns)
+        items = tuple(Item(to.id, to.name, cast_stored(values[to.name], to.type)) for to in scan.columns)
         conditions = self._exclude_skipped(rollup)
         if (seal := self._state.tables[rollup.groups.scan.table_uuid].definition.seal) is not None:
             conditions.append(build_placeholder(IS_SELECTED, self._find_time(rollup, seal.boundary), read.slot))

@@ -17,7 +17,7 @@ from cratepy.model.plan.expressions import FALSE, Call, Column, Expression, Lite
 from cratepy.model.plan.relations import Filter, Item, PartitionColumn, Project, Relation, Scan, ScanColumn
 from cratepy.model.plan.rollup_reads import IS_COUNTED, IS_KEPT, IS_STORED, build_placeholder
 from cratepy.model.plan.walk import column_ids, conjunction, disjunction, substitute
-from cratepy.sql.plan.rollups.definition import Rollup, StoredValue, canonical_key, cast_if_needed
+from cratepy.sql.plan.rollups.definition import Rollup, StoredValue, canonical_key, cast_if_needed, cast_stored
 from cratepy.sql.plan.rollups.widening import find_columns, find_quotient
 from cratepy.types.data_types import BIGINT, BOOLEAN, DOUBLE
 from cratepy.types.time_spans import complement
@@ -115,9 +115,7 @@ class StoredRows:
         if not value.stem:
             return self._rollup.apply_to_bucket(value.expression, self._read_named(BUCKET_COLUMN))
         wanted = value.expression.type
-        found = [
-            cast_if_needed(self._read(column, value.label), wanted) for column in find_columns(self._rollup, value)
-        ]
+        found = [cast_stored(self._read(column, value.label), wanted) for column in find_columns(self._rollup, value)]
         if (quotient := find_quotient(self._rollup, value)) is not None:
             total, count = (self._read(column, value.label) for column in quotient)
             divisor = cast_if_needed(Call("nullif", (count, Literal(0, BIGINT)), BIGINT), DOUBLE)

@@ -1,0 +1,88 @@
+"""Finds the materialized views that will lose rows to retention, because they are not incremental.
+
+A refresh of such a view runs its query again, and the query no longer sees what has expired.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from typing import Final
+
+from cratepy.model.catalog.materialized_views import MaterializedView
+from cratepy.model.catalog.names import RelationName
+from cratepy.model.catalog.retention import PERIOD
+from cratepy.model.catalog.roles import Access
+from cratepy.model.cluster.state import ClusterState
+from cratepy.model.cluster.view_dependencies import list_materialized_views
+from cratepy.records import dataclass
+
+#: Matches the reasons that were stored by, or because of, a version that could maintain fewer views.
+_OUTDATED_REASON: Final = re.compile(
+    r"it has a group key or an aggregate of type (object|jsonb?)(_array)*$|a node of the cluster has a version"
+)
+
+
+@dataclass(frozen=True, slots=True)
+class RetentionLoss:
+    """A view that is not incremental, and a relation below it whose rows expire after ``period``."""
+
+    view: RelationName
+    reason: str
+    source: RelationName
+    period: str
+
+    def describe(self, access: Access) -> str:
+        """Return a sentence about the loss and its cause, which names only what the user may see."""
+        sees_source = access.sees(self.source.schema, self.source.name)
+        source = f"'{self.source}' after {self.period}" if sees_source else "a table that it reads"
+        loss = f"loses, at each refresh, the rows that retention has removed from {source}"
+        if not access.sees(self.view.schema, self.view.name):
+            return f"A materialized view of another user {loss}, because it is not incremental"
+        reason = self.reason
+        if _OUTDATED_REASON.match(reason):
+            reason += (
+                ". That is a limit of earlier versions. Once all nodes are upgraded, create the view again under "
+                "another name, and INSERT the expired buckets of this one into it"
+            )
+        return f"Materialized view '{self.view}' {loss}. It is not incremental: {reason}"
+
+
+def list_retention_losses(state: ClusterState) -> list[RetentionLoss]:
+    """Return a loss for each view that is not incremental and each relation whose retention takes rows from it."""
+    return [
+        RetentionLoss(table.name, view.not_incremental_reason, source, period)
+        for table, view in list_materialized_views(state)
+        if view.rollup is None
+        for source, period in _find_expiring_sources(state, view)
+    ]
+
+
+def warn_of_new_losses(before: ClusterState, after: ClusterState, access: Access) -> tuple[str, ...]:
+    """Return a warning for each loss that a statement has brought about, if the user sees its view or its source."""
+    known = set(list_retention_losses(before))
+    warnings = (
+        loss.describe(access)
+        for loss in list_retention_losses(after)
+        if loss not in known and any(access.sees(name.schema, name.name) for name in (loss.view, loss.source))
+    )
+    return tuple(dict.fromkeys(warnings))
+
+
+def _find_expiring_sources(state: ClusterState, view: MaterializedView) -> Iterator[tuple[RelationName, str]]:
+    """Yield each relation with a retention period whose expired rows a view's query misses, and that period.
+
+    A rollup keeps what expires in the relation that it aggregates, but not what expires in the tables that it joins.
+    """
+    pending, seen = [source.name for source in view.sources], set[RelationName]()
+    while pending:
+        if (name := pending.pop()) in seen:
+            continue
+        seen.add(name)
+        if (plain := state.views.get(str(name))) is not None:
+            pending += (source.name for source in plain.sources)
+        elif (table := state.table(name)) is not None:
+            if period := table.definition.settings.get(PERIOD):
+                yield name, str(period)
+            if (lower := table.definition.materialized) is not None:
+                pending += (source.name for source in lower.sources[lower.rollup is not None :])
