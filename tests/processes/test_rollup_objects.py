@@ -6,6 +6,7 @@ The expected rows are those of the same query over ``archive``, a table with the
 from __future__ import annotations
 
 import itertools
+import json
 import random
 import shutil
 import subprocess
@@ -15,6 +16,7 @@ from collections import Counter
 import psycopg
 import pytest
 
+from harness.postgres import postgres_server
 from harness.processes import Cluster, checked_out
 from tests import effort
 from tests.processes.test_rollup_history import LATE_ROWS, ONE_SHARD, Owner, node, set_period  # noqa: F401 (a fixture)
@@ -133,6 +135,25 @@ def run_history(db, kind, seed, *, steps, shards=1):
 @pytest.mark.parametrize("kind", effort.choose(short=["conflicts"], long=list(KINDS)))
 def test_the_groups_are_those_of_the_plain_query(db, kind, seed):
     run_history(db, kind, seed, steps=effort.choose(short=3, long=5))
+
+
+@pytest.mark.long
+def test_the_groups_are_those_of_jsonb_in_postgres(db):
+    run_history(db, "ignored", 7, steps=4)
+    rows = [(ts, None if one is None else json.dumps(one), v) for ts, one, v in db.run("SELECT * FROM archive")]
+    with postgres_server() as server, psycopg.connect(server.dsn, options="-c TimeZone=UTC") as postgres:
+        postgres.execute("CREATE TABLE archive (ts TIMESTAMPTZ, o JSONB, v INT)")
+        postgres.cursor().executemany("INSERT INTO archive VALUES (%s, %s, %s)", rows)
+        expected = postgres.execute(HOURLY.format("archive").encode()).fetchall()
+    assert db.count("SELECT * FROM hourly") == Counter(map(normalize, expected))
+
+
+def test_a_view_of_an_object_at_the_limit_on_columns_can_get_an_aggregate(db):
+    db.create_tables(options=KEEPS_CONFLICTS)
+    db.add(("2020-01-01", {f"k{number}": "x" for number in range(1010)}))
+    db.create_view("hourly", HOURLY.format("readings"))
+    db.run("ALTER MATERIALIZED VIEW hourly ADD COLUMN lowest AS min(v)")
+    assert db.run("SELECT o['k0'], o['k1009'], lowest FROM hourly") == [("x", "x", 1)]
 
 
 def test_queries_by_the_keys_of_an_object_use_the_rollup_also_after_it_has_gained_one(db):

@@ -5,6 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from cratepy.errors import SQLParseError, UnsupportedFeature
+from cratepy.model.catalog.kept_conflicts import without_keys
 from cratepy.model.catalog.materialized_views import MaterializedView
 from cratepy.model.catalog.names import check_column_name, quoted_name
 from cratepy.model.catalog.rollups import HISTORY_PREFIX, IMPORTED_COLUMN, name_unknown_column
@@ -55,7 +56,8 @@ def add_aggregates(context: Context, node: statement_tree.AlterTableNode, view: 
         own[position] = replace(own[position], type=unbounded(new.outputs[position].type))
     table = replace(table, columns=(*own, *table.columns[len(own) :]))
     columns = complete_columns(analyze_rollup(table, context.catalog.state, context.fold))
-    check_total_columns(replace(table, columns=columns))
+    # The keys of the view's objects follow its source, and are not stored as columns.
+    check_total_columns(replace(table, columns=tuple(replace(one, type=without_keys(one.type)) for one in columns)))
     return ExtendViewPlan(
         view=view.name,
         view_oid=view.oid,
