@@ -210,6 +210,8 @@ def test_the_owner_imports_and_deletes_the_history_of_objects(db):
     )
     with pytest.raises(psycopg.DataError):
         db.run("INSERT INTO hourly (hour, o) VALUES ('2020-01-01', 'no object')")
+    with pytest.raises(psycopg.errors.UndefinedFunction):
+        db.run("SELECT _from_json_text('no object')")
     assert db.run("SELECT total, o, latest FROM hourly") == [
         (13, {"a": "x", "n": 1}, None),
         (20, {"n": 1.5, "z": True}, None),

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 import msgspec
 
-from cratepy.functions.signatures import Declaration, signatures
+from cratepy.functions.signatures import Declaration
 from cratepy.types.canonical_strings import json_text
 from cratepy.types.data_types import DataType, TypeKind
 
@@ -26,17 +26,17 @@ def _convert_objects(value: Any, data_type: DataType, convert: Callable[[Any], A
     return convert(value) if value is not None and data_type.kind == TypeKind.OBJECT else value
 
 
+#: Without a signature, no statement can call them, and so pass off any text as an object.
 DECLARATIONS: Final[tuple[Declaration, ...]] = (
     Declaration(
         name=TO_JSON_TEXT,
-        signatures=signatures("object -> text"),
+        signatures=(),
         row_of=lambda arguments, _result: lambda value: _convert_objects(value, arguments[0], json_text),
         sql="{0}",
-        can_raise=False,
     ),
     Declaration(
         name=FROM_JSON_TEXT,
-        signatures=signatures("text -> object"),
+        signatures=(),
         row_of=lambda _arguments, result: lambda value: _convert_objects(value, result, msgspec.json.decode),
         sql="{0}",
     ),
