@@ -98,9 +98,9 @@ def test_every_keyword_of_the_statement_grammar_is_mentioned():
         ("CREATE, ALTER and DROP REPOSITORY", set().union(*REPOSITORY_TYPES.values())),
         ("CREATE SNAPSHOT", snapshots._CREATE_OPTIONS),
         ("RESTORE SNAPSHOT", {*snapshots._CREATE_OPTIONS, *snapshots._RENAMINGS}),
-        ("CREATE, ALTER and DROP SERVER", {*foreign._OPTIONS["jdbc"], *foreign._OPTIONS["postgres_fdw"]}),
-        ("CREATE and DROP USER MAPPING", foreign._OPTIONS["user mapping"]),
-        ("CREATE and DROP FOREIGN TABLE", foreign._OPTIONS["foreign table"]),
+        ("CREATE, ALTER and DROP SERVER", {*foreign.OPTIONS["jdbc"], *foreign.OPTIONS["postgres_fdw"]}),
+        ("CREATE and DROP USER MAPPING", foreign.OPTIONS["user mapping"]),
+        ("CREATE and DROP FOREIGN TABLE", foreign.OPTIONS["foreign table"]),
     ],
 )
 def test_every_option_of_a_statement_is_described(title, options):
