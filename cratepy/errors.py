@@ -559,6 +559,12 @@ class DiskFull(CrateError):
     code, sqlstate, label = 4030, "53100", "ClusterBlockException"
 
 
+class SegmentBuildFailed(CrateError):
+    """A shard copy cannot build a segment for a reason other than its disk. Its rows are kept, and it tries again."""
+
+    code, sqlstate, label = 5030, "58000", "SegmentBuildFailedException"
+
+
 class NotJoined(CrateError):
     """This node has not joined a cluster yet, so it has no catalog."""
 

@@ -942,6 +942,16 @@ FILE_ERRANDS_MAX: Final = 256
 SEGMENTS_MAX: Final = 64
 #: How long maintenance waits after a full disk before it tries again by itself.
 MAINTENANCE_RETRY_S: Final = 5.0
+#: The wait after an error in building a segment. It doubles with each further error, up to the maximum.
+BUILD_RETRY_FIRST_S: Final = 1.0
+BUILD_RETRY_S_MAX: Final = 60.0
+#: The copies with such errors that a node reports to the others.
+BUILD_PROBLEMS_REPORTED_MAX: Final = 1_000
+#: How often a node repeats that report, and how long the others keep one that is not repeated.
+BUILD_PROBLEMS_REPEAT_S: Final = 2.0
+BUILD_PROBLEMS_KEPT_S: Final = 15.0
+#: Bytes of rows that a replica buffers after such an error before it fails. Normally its primary stops writes earlier.
+STUCK_REPLICA_BYTES_MAX: Final = 512 * MIB
 #: Segments with up to this many rows are built one at a time across all shards. Each build holds the GIL for a few
 #: milliseconds, and the more threads compete for it, the longer the event loop waits.
 SMALL_SEGMENT_ROWS: Final = 16_384

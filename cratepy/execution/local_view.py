@@ -24,6 +24,7 @@ from cratepy.shards.replication.replicas import RecoveryProgress
 if TYPE_CHECKING:
     from cratepy.cluster.missing_nodes import MissingNode
     from cratepy.errors import CrateError
+    from cratepy.shards.lifecycle.build_problems import CopyProblem
     from cratepy.storage.repository.layout import SnapshotHead, Verification
     from cratepy.storage.shard import Shard
 
@@ -172,6 +173,8 @@ class LocalView:
     snapshot_heads: Callable[[str], Iterable[tuple[str, SnapshotHead | CrateError]]]
     #: Returns the latest verification of each snapshot of a repository, by snapshot id.
     snapshot_verifications: Callable[[str], dict[str, Verification]]
+    #: The shard copies of the whole cluster that cannot build segments.
+    build_problems: Callable[[], Sequence[CopyProblem]] = field(default_factory=lambda: tuple)
     #: True if the statement queries no other node, so this node answers for the whole cluster.
     is_only_node_queried: bool = False
 

@@ -525,6 +525,7 @@ class ExecutionService:
             progress=self.progress,
             data_path=str(self._store.path),
             recoveries=self._shards.replicator.recoveries,
+            build_problems=self._shards.build_problems.list_all,
             disk_problem=lambda: self._cluster.problem,
             dangling_tables=self._dangling_tables,
             state_reserve_bytes=lambda: self._cluster.state_reserve_bytes,

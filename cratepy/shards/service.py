@@ -7,6 +7,7 @@ import trio
 from cratepy.clock import Clock
 from cratepy.cluster.service import ClusterService
 from cratepy.outbound.access_policy import ExternalAccessPolicy
+from cratepy.shards.lifecycle.build_problems import BuildProblems
 from cratepy.shards.lifecycle.indexing import build_requested_indexes
 from cratepy.shards.lifecycle.lifecycle import ShardLifecycle
 from cratepy.shards.lifecycle.refresh import Refresher
@@ -58,13 +59,20 @@ class ShardServices:
             wait_visible_on_replicas=self.replicator.wait_visible_on_replicas,
             convert_rows=convert_rows,
         )
+        self.build_problems = BuildProblems(cluster, clock)
         self._refresher = Refresher(
-            tasks=cluster.tasks, store=store, workers=workers, clock=clock, on_failed=self.lifecycle.on_failed
+            tasks=cluster.tasks,
+            store=store,
+            workers=workers,
+            clock=clock,
+            on_failed=self.lifecycle.on_failed,
+            on_round=self.build_problems.update,
         )
         self._scrubber = Scrubber(tasks=cluster.tasks, store=store, clock=clock)
 
     def start(self, nursery: trio.Nursery) -> None:
         """Start the background tasks of all services in ``nursery``."""
+        self.build_problems.start()
         nursery.start_soon(self.replicator.run)
         nursery.start_soon(self.lifecycle.run)
         nursery.start_soon(self.snapshots.run)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import threading
 from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import suppress
 
 from cratepy.errors import ShardFailed
 from cratepy.storage import recovery
@@ -104,7 +105,7 @@ def _replay(
                 continue
             with core.write_lock:
                 writer.apply_logged(header, ids, rows, size)
-            if core.state.active.buffered_bytes > maintainer.buffer_bytes_max:
+            if core.state.active.buffered_bytes > core.buffer_bytes_max and not core.is_build_deferred:
                 builder.build()
     core.log = ShardLog(core.files, core.directory, replay, max_seq_no=core.history.max_seq_no)
     core.health.is_open = True
@@ -120,11 +121,9 @@ def _replay(
     maintainer.build_if_possible()
     # If the segment was built, there is nothing to index. Otherwise gets must find the rows in the buffer.
     writer.index_pending_rows()
-    if core.log.operations and not core.health.is_maintenance_deferred:
-        try:
+    if core.log.operations and not core.is_build_deferred:
+        with suppress(*DEFERRABLE_ERRORS):  # The translog stays, and a flush is tried again later.
             maintainer.flush()
-        except DEFERRABLE_ERRORS:
-            assert core.health.is_maintenance_deferred, "the translog stays, and a flush is tried again later"
     return follower
 
 

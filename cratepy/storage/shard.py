@@ -26,7 +26,7 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.clock import Clock
-from cratepy.errors import ShardFailed
+from cratepy.errors import SegmentBuildFailed, ShardFailed
 from cratepy.model.catalog.full_text import TextQuery
 from cratepy.model.catalog.rollups import ShardMark
 from cratepy.model.catalog.schema import TableDefinition
@@ -34,6 +34,7 @@ from cratepy.storage.buffer.buffered_segment import BufferedSegment, SearchableS
 from cratepy.storage.chunks.cold_reads import TOO_SLOW, run_if_warm, spend_bytes
 from cratepy.storage.chunks.column_cache import ColumnCache
 from cratepy.storage.chunks.statistics import combine_bounds
+from cratepy.storage.core.build_attempts import BuildProblem
 from cratepy.storage.core.change_tracking import Snapshot, cover_added_rows, cover_bounds, newer_than
 from cratepy.storage.core.global_checkpoint import GlobalCheckpoint
 from cratepy.storage.core.health import DEFERRABLE_ERRORS
@@ -235,7 +236,8 @@ class Shard:
         ``is_awaited`` means that the write is not acknowledged before it is durable, so it need not reach the page
         cache before the sync. May build a segment or flush if the buffer or the translog is over its quota.
 
-        Raises ShardFailed, StaleRouting if a newer primary is known, or DiskFull, in which case nothing was written.
+        Raises ShardFailed, StaleRouting if a newer primary is known, or DiskFull or SegmentBuildFailed, in which case
+        nothing was written.
         """
         result = self._writer.write(batch, is_awaited=is_awaited)
         self._maintainer.enforce_limits(len(batch.ids))
@@ -451,9 +453,13 @@ class Shard:
         return self._core.text.view_failure
 
     def _prepare_for_text_search(self) -> None:
-        """Prepare a search, and build a segment of any rows that were refreshed before the table had a text index."""
+        """Prepare a search, and build a segment of any refreshed rows that have none, and so no text index.
+
+        They were refreshed before the table had a text index, or after a failed build. Raises SegmentBuildFailed.
+        """
         self.prepare_for_search()
         if self._core.state.ranges:
+            self._core.builds.raise_if_backing_off()
             self._maintainer.build_segment()
 
     def _search_with_retry(self, ask: Callable[[ShardText, tuple[LiveSegment, ...], Q, Layout], T], question: Q) -> T:
@@ -633,12 +639,12 @@ class Shard:
 
         The store sets it from the number of shards.
         """
-        return self._maintainer.buffer_bytes_max
+        return self._core.buffer_bytes_max
 
     @buffer_bytes_max.setter
     def buffer_bytes_max(self, value: int) -> None:
         """Set the maximum size in bytes of the shard's write buffer."""
-        self._maintainer.buffer_bytes_max = value
+        self._core.buffer_bytes_max = value
 
     def share_small_segment_lock(self, lock: threading.Lock) -> None:
         """Set the lock that is shared between shards so that only one of them builds a small segment at a time."""
@@ -650,10 +656,7 @@ class Shard:
         is due.
         """
         core = self._core
-        return (
-            core.buffered_bytes > self._maintainer.buffer_bytes_max
-            or core.log.uncompressed_bytes > self._maintainer.flush_bytes
-        )
+        return core.buffered_bytes > core.buffer_bytes_max or core.log.uncompressed_bytes > self._maintainer.flush_bytes
 
     @property
     def flush_bytes(self) -> int:
@@ -689,6 +692,31 @@ class Shard:
     def is_maintenance_deferred(self) -> bool:
         """Return True if background maintenance is postponed after a recent error, such as a full disk."""
         return self._core.health.is_maintenance_deferred
+
+    @property
+    def is_build_deferred(self) -> bool:
+        """Return True if building a segment and flushing are postponed, alone or with all other maintenance."""
+        return self._core.is_build_deferred
+
+    @property
+    def is_buffer_stuck(self) -> bool:
+        """Return True if the last attempt to write the buffer as a segment has failed, and not because of the disk."""
+        return self._core.builds.problem is not None
+
+    @property
+    def is_buffer_full(self) -> bool:
+        """Return True if the buffer is stuck and exceeds its quota, so that the shard has to refuse writes."""
+        return self._core.is_buffer_full
+
+    def note_other_copies(self, *, is_any_full: bool) -> None:
+        """Refuse writes while another copy of the shard reports that its buffer is full."""
+        self._core.is_other_copy_full = is_any_full
+
+    @property
+    def build_problems(self) -> list[BuildProblem]:
+        """Return why the copy cannot build segments from its buffer or by merges, if it cannot."""
+        problems = (self._core.builds.problem, self._core.merge_builds.problem)
+        return [problem for problem in problems if problem is not None and self._core.health.is_usable]
 
     @property
     def wants_space(self) -> bool:
@@ -768,6 +796,8 @@ class Shard:
         except DEFERRABLE_ERRORS as error:
             if core.visibility.seq_no >= must_show:
                 return  # Only newer rows are still buffered.
+            if isinstance(error, SegmentBuildFailed):
+                raise  # A new copy would have the same error.
             if self.is_replica:
                 raise core.health.fail_with(
                     f"it cannot show the rows that its primary shows: {core.health.last_error}"
@@ -776,9 +806,10 @@ class Shard:
 
     @property
     def wants_segment(self) -> bool:
-        """Return True if the write buffer exceeds its quota, or has rows of a table that is to be compacted."""
-        size = self._core.buffered_bytes
-        return size > self._maintainer.buffer_bytes_max or (size > 0 and self._core.layout.is_compacted)
+        """Return True if the write buffer exceeds its quota, is stuck, or has rows of a table to be compacted."""
+        core = self._core
+        size = core.buffered_bytes
+        return size > core.buffer_bytes_max or self.is_buffer_stuck or (size > 0 and core.layout.is_compacted)
 
     @property
     def wants_merge(self) -> bool:

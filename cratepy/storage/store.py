@@ -383,10 +383,11 @@ class ShardStore:
     def buffered_bytes(self) -> int:
         """Return the estimated memory of all buffered rows.
 
-        Callers hold back writes above :attr:`buffered_bytes_max`.
+        Callers hold back writes above :attr:`buffered_bytes_max`. Stuck buffers are left out, so that they do not hold
+        back other shards. Each of them is bounded by its own quota.
         """
         with self._lock:
-            return sum(shard.buffered_bytes for shard in self._active.values())
+            return sum(shard.buffered_bytes for shard in self._active.values() if not shard.is_buffer_stuck)
 
     @property
     def buffered_bytes_max(self) -> int:

@@ -322,6 +322,32 @@ def _check_retention_losses(view: SystemView) -> Iterator[Check]:
         yield _report(120, MEDIUM, rule, [f"[{text}]" for text in described])
 
 
+def _check_segment_builds(view: SystemView) -> Iterator[Check]:
+    """Yield a failed check if a shard copy of a table that the user may see cannot build segments.
+
+    An error's message may quote rows, so it is shown only to administrators who may read the table.
+    """
+    state, failing = view.whole_state, []
+    access = Access(state.roles, view.context.user)
+    for one in view.local.build_problems():
+        if (table := state.tables.get(one.table_uuid)) is None or (node := state.nodes.get(one.node_id)) is None:
+            continue
+        name, part = table.definition.name, table.definition.partition
+        may_read = access.may("AL") and access.may("DQL", name.schema, name.name)
+        if may_read or one.table_uuid in view.state.tables:
+            shard = f"shard {one.shard} of {name}" + (
+                "" if part is None else f" (partition {', '.join(map(str, part.values))})"
+            )
+            refusal = " refuses writes and" if one.is_full else ""
+            failing.append(f"{shard} on {node.name}{refusal} {one.problem.describe(has_detail=may_read)}")
+    if failing:
+        rule = (
+            "Every shard copy should be able to build segments. The rows are kept and the node keeps trying; its log "
+            "has the details."
+        )
+        yield _report(119, HIGH, rule, sorted(failing))
+
+
 def _report(check_id: int, severity: int, rule: str, failing: Sequence[str]) -> Check:
     """Build a check with the description ``rule`` that fails, and lists what is in ``failing``, if that has any."""
     return Check(check_id, severity, f"{rule} Affected: {_list_names(failing)}." if failing else rule, not failing)
@@ -352,7 +378,7 @@ def _cluster_check_rows(view: SystemView) -> Iterator[Row]:
     """Yield the rows of ``sys.checks``."""
     redundancy = redundancy_checks(view.whole_state, view.state, view.local.missing_nodes())
     background = background_checks(view.whole_state, view.state, view.context.now_ms)
-    by_access = (*_check_stored_settings(view), *_check_retention_losses(view))
+    by_access = (*_check_stored_settings(view), *_check_segment_builds(view), *_check_retention_losses(view))
     for check in (*cluster_checks(view.state), *redundancy, *background, *by_access):
         yield {
             "id": check.id,

@@ -54,6 +54,7 @@ class Capability(IntEnum):
     PROMQL_PARAMETERS = 11  # Fills in the label values of that operator.
     SCHEMA_ISOLATION = 12  # Keeps the metrics of schemas apart in PromQL, and applies the limits of schemas.
     OBJECTS_IN_ROLLUPS = 12  # Maintains rollups whose keys or aggregates are objects or JSON.
+    BUILD_PROBLEMS = 12  # Takes ``shard/build_problems``.
     ROLE_IDS = 12  # Keeps the ids of roles in the cluster state.
 
 

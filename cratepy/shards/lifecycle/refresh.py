@@ -158,7 +158,9 @@ class Schedule:
     def _relieve_memory(self, shards: Sequence[Shard], due: DueWork) -> None:
         """Have the largest buffers built if the node's memory for them is nearly used up, before writers must wait."""
         chosen = set(map(id, due.build))
-        sizes = [(shard.buffered_bytes, shard) for shard in shards if id(shard) not in chosen]
+        sizes = [
+            (shard.buffered_bytes, shard) for shard in shards if id(shard) not in chosen and not shard.is_buffer_stuck
+        ]
         total = sum(size for size, _ in sizes)
         if total <= _PRESSURE_SHARE * self._buffered_bytes_max:
             return
@@ -174,7 +176,7 @@ class Schedule:
         settings = shard.definition.settings
         if shard.position != seen.position:
             seen.position, seen.written_at, seen.has_leftovers = shard.position, now, True
-        if not shard.is_maintenance_deferred:
+        if not shard.is_maintenance_deferred and not shard.is_buffer_stuck:
             is_quiet = now - seen.written_at >= inactive_s
             is_long = shard.translog_bytes > shard.flush_bytes
             if is_long or shard.wants_space or (is_quiet and shard.is_unflushed):
@@ -182,8 +184,8 @@ class Schedule:
             if is_quiet and (seen.has_leftovers or shard.is_unflushed):
                 seen.has_leftovers = False
                 due.merge_leftovers.append(shard)
-            if shard.wants_merge:
-                due.merge.append(shard)
+        if shard.wants_merge and not shard.is_maintenance_deferred:
+            due.merge.append(shard)
         sync_s = duration_ms(settings, "translog.sync_interval", limits.TRANSLOG_SYNC_INTERVAL_MS) / 1000
         if shard.synced_position >= shard.position:
             seen.synced_at = now
@@ -192,7 +194,7 @@ class Schedule:
             due.sync.append(shard)
         is_awaited = shard.needs_refresh and shard.was_searched_recently
         if not shard.is_maintenance_deferred:
-            if shard.wants_segment:
+            if shard.wants_segment and not shard.is_build_deferred:
                 due.build.append(shard)
             elif is_awaited:
                 due.refresh.append(shard)
@@ -212,7 +214,7 @@ class Schedule:
 class Refresher:
     """The loop that runs a node's background shard work.
 
-    ``on_failed`` is called for every failed shard in every round.
+    ``on_failed`` is called for every failed shard in every round, and ``on_round`` with all active shards.
     """
 
     def __init__(
@@ -223,12 +225,14 @@ class Refresher:
         workers: Workers,
         clock: Clock,
         on_failed: Callable[[Shard], None],
+        on_round: Callable[[Sequence[Shard]], None] = lambda _shards: None,
     ) -> None:
         self._tasks = tasks
         self._store = store
         self._workers = workers
         self._clock = clock
         self._on_failed = on_failed
+        self._on_round = on_round
         #: The running jobs by (kind, shard), so that a long flush or merge blocks nothing else and is not started
         #: twice.
         self._running: set[tuple[str, int]] = set()
@@ -268,6 +272,7 @@ class Refresher:
         for shard, error in due.errors:
             self._tasks.record_failure(Task.SHARD_SCHEDULE, error, describe_shard(shard))
         self._tasks.forget_other_subjects(Task.SHARD_SCHEDULE, {describe_shard(shard) for shard, _ in due.errors})
+        self._on_round(shards)
         return Pause(wait_s)
 
     def _sync(self, shard: Shard) -> None:

@@ -15,7 +15,15 @@ import pyarrow as pa
 import trio
 
 from cratepy import limits
-from cratepy.errors import CopiesBehind, CrateError, DiskFull, OutcomeUnknown, StaleRouting, TooManyRequests
+from cratepy.errors import (
+    CopiesBehind,
+    CrateError,
+    DiskFull,
+    OutcomeUnknown,
+    SegmentBuildFailed,
+    StaleRouting,
+    TooManyRequests,
+)
 from cratepy.future import OnDone
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.table_blocks import check_blocks
@@ -235,8 +243,8 @@ class PrimaryWriter:
                     await trio.to_thread.run_sync(
                         _build_or_flush, copy, limiter=self._build_limiter, abandon_on_cancel=True
                     )
-                    if copy.is_maintenance_deferred:
-                        # The disk is full. The write itself will find out whether there is space for the row.
+                    if copy.is_build_deferred:
+                        # The write itself will find out whether there is space for the row.
                         return
                 return
         finally:
@@ -268,7 +276,7 @@ class PrimaryWriter:
 
         That copy need not be one that is still written. Runs on a worker thread, and raises DiskFull.
         """
-        copies = [copy for copy in self._store.active_shards() if copy.failure is None]
+        copies = [copy for copy in self._store.active_shards() if copy.failure is None and not copy.is_buffer_stuck]
         if not copies or not self._is_full():
             return
         copy = max(copies, key=lambda copy: (not copy.is_maintenance_deferred, copy.buffered_bytes))
@@ -276,6 +284,8 @@ class PrimaryWriter:
             copy.build_segment()
         except CopiesBehind:
             assert copy.is_maintenance_deferred, "a refresh that waits for replicas is deferred and retried"
+        except SegmentBuildFailed:
+            pass  # The copy now limits its own writes, and no longer counts for the others.
         except (CrateError, StaleRouting):
             # A copy that fails or closes is reported elsewhere, and is no reason to refuse a write to another.
             if copy.failure is None and not copy.is_closed:
@@ -319,12 +329,10 @@ def _overload_error(what: str, limit: int) -> TooManyRequests:
 
 def _build_or_flush(copy: Shard) -> None:
     """Flush or build a segment of a shard copy that is over its quota, unless that has been deferred."""
-    if copy.is_maintenance_deferred or not copy.is_over_quota:
+    if copy.is_build_deferred or not copy.is_over_quota:
         return
-    try:
+    with contextlib.suppress(DiskFull, CopiesBehind, SegmentBuildFailed):  # The work is deferred and retried.
         copy.flush() if copy.translog_bytes > copy.flush_bytes else copy.build_segment()
-    except (DiskFull, CopiesBehind):
-        assert copy.is_maintenance_deferred, "a failed refresh or flush is deferred and retried"
 
 
 def _fit_inline(batches: Sequence[tuple[Shard, WriteBatch]]) -> bool:

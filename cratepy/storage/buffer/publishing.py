@@ -8,6 +8,7 @@ refresh encodes the columns that recent scans have read, so that a dashboard doe
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Final
 
 from pyroaring import BitMap
@@ -43,19 +44,22 @@ class BufferPublisher:
     ) -> tuple[LiveRange, ...]:
         """Return the ranges that cover the buffer's rows up to ``end``, of which the rows ``dead`` are deleted.
 
-        ``ranges`` are those of the last refresh. At most one block of rows may be new.
+        ``ranges`` are those of the last refresh.
         """
         segments = [live.segment for live in ranges]
         first = segments[-1].block.end if segments else 0
-        assert end - first <= limits.SEGMENT_BLOCK_ROWS
-        if first < end:
+        while first < end:
+            stop = min(end, first + limits.SEGMENT_BLOCK_ROWS)
             replaced: list[BufferedBlock] = []
-            while segments and _should_join(segments[-1].rows, end - first):
+            while segments and _should_join(segments[-1].rows, stop - first):
                 replaced.insert(0, segments.pop().block)
                 first = replaced[0].first
-            block = BufferedBlock(buffer, first=first, end=end, layout=layout, cache=self._cache, reads=self.reads)
-            block.encode_columns(self._list_recent_reads(), replaced=replaced)
+            block = BufferedBlock(buffer, first=first, end=stop, layout=layout, cache=self._cache, reads=self.reads)
+            # A column that cannot be encoded must not hide the others. The scan that reads it gets the error.
+            with suppress(Exception):
+                block.encode_columns(self._list_recent_reads(), replaced=replaced)
             segments.append(BufferedSegment(block))
+            first = stop
         return tuple(LiveRange(segment, _find_deletes(segment.block, dead)) for segment in segments)
 
     def _list_recent_reads(self) -> list[str]:

@@ -32,7 +32,7 @@ from cratepy.storage.io.hashing import hash_id, hash_ids
 from cratepy.storage.rows.cells import CellReader, cast_stored_column, cell_reader
 from cratepy.storage.rows.ids import IdArray
 from cratepy.storage.rows.missing_values import fill_missing
-from cratepy.storage.rows.tuple_rows import VALUE_BYTES, TupleBlock, TupleRow
+from cratepy.storage.rows.tuple_rows import CONVERSION_ERRORS, VALUE_BYTES, TupleBlock, TupleRow
 from cratepy.storage.segment.blocks import (
     ID,
     PRIMARY_TERM,
@@ -237,7 +237,8 @@ class WriteBuffer:
         self.row_count = 0
         #: Rows of this buffer that were replaced or deleted.
         self.dead = BitMap()
-        #: Those of them that were dead at the last refresh, and the time of the first refresh.
+        #: The rows that were dead at the last refresh, and the time of the first refresh. If the buffer was frozen by
+        #: then, they include the rows that the next buffer had replaced or deleted.
         self.refreshed_dead = BitMap()
         self.refreshed_since: float | None = None
         #: Rows of the frozen buffer (the one being written to a segment) that were replaced or deleted since it was
@@ -454,9 +455,12 @@ class WriteBuffer:
             schema = last[0].schema
             if any(_size_class(block) != size_class or not block.schema.equals(schema) for block in last):
                 return
+            try:
+                joined = Block(pa.concat_batches([block.batch for block in last]))
+            except CONVERSION_ERRORS:
+                return  # The rows are logged and must be applied. Building a segment reports the error.
             self.buffered_bytes -= (_JOINED_CHUNKS - 1) * (_BATCH_BYTES + len(schema) * _COLUMN_BYTES)
             ids = _concat_ids(chunks.ids[-_JOINED_CHUNKS:])
-            joined = Block(pa.concat_batches([block.batch for block in last]))
             # Build new lists, so that concurrent readers can keep using the old ones.
             chunks = self._chunks = _Chunks(
                 chunks.starts[: -_JOINED_CHUNKS + 1],
@@ -490,21 +494,23 @@ class WriteBuffer:
 
     def live_rows(self) -> np.ndarray:
         """Return the numbers of the live rows in ascending order (int64)."""
-        if not self.dead:
+        if not (dead := self.dead | self.refreshed_dead):
             return np.arange(self.row_count, dtype=np.int64)
         alive: np.ndarray = np.ones(self.row_count, dtype=bool)
-        alive[np.asarray(self.dead.to_array())] = False
+        alive[np.asarray(dead.to_array())] = False
         return np.flatnonzero(alive)
 
     def table(self, live: np.ndarray, schema: pa.Schema) -> pa.Table:
         """Return the rows ``live`` as a table with ``schema`` (table columns, then system columns).
 
-        Rows that lack a column get its missing value.
+        Rows that lack a column get its missing value. Dead rows are not converted, so they cannot cause an error.
         """
+        is_all = len(live) == self.row_count
         columns = pa.schema([schema.field(i) for i in range(len(schema) - len(SYSTEM_FIELDS))])
-        rows = pa.Table.from_batches(
-            [conform_to_schema(block.batch, columns) for block in self._chunks.blocks], columns
+        batches = (
+            self.batches() if is_all else [block.take(positions) for block, positions in self.group_by_block(live)]
         )
+        rows = pa.Table.from_batches([conform_to_schema(batch, columns) for batch in batches], columns)
         heads = RowVersions.concat(self._chunks.row_versions)
         system = [
             pa.chunked_array([IdArray.of(ids).array for ids in self._chunks.ids], pa.string()),
@@ -512,8 +518,9 @@ class WriteBuffer:
             pa.array(heads.primary_terms),
             pa.array(heads.versions),
         ]
-        table = pa.table([*rows.columns, *system], schema=schema)
-        return table if len(live) == self.row_count else table.take(pa.array(live))
+        if not is_all:
+            system = [column.take(pa.array(live)) for column in system]
+        return pa.table([*rows.columns, *system], schema=schema)
 
     def hashes(self) -> np.ndarray:
         """Return the id hash of every row, dead ones included, in row order (uint64)."""

@@ -117,7 +117,7 @@ class ChangeTracker:
                 if ranges and ranges[0].segment.block.buffer is not buffer:
                     continue
                 kept.append(snapshot)
-                if ranges and segment is not None:
+                if ranges and segment is not None and ranges[-1].segment.block.buffer is buffer:
                     count = int(live_rows.searchsorted(ranges[-1].segment.block.end))
                     if count == _count_rows(ranges):
                         # The shard's own deletes never have a negative generation.
@@ -165,6 +165,11 @@ class ChangeTracker:
             if log.seq_no > mark.seq_no and not mark.has_only_added(log.seq_no, log.rows):
                 return None
             return [span for seq_no, times in log.entries if seq_no > mark.seq_no for span in times]
+
+
+def join_removals(parts: Sequence[dict[str, Spans]]) -> dict[str, Spans]:
+    """Join the results that :meth:`ChangeTracker.collect_removals` gave, in this order, for one refresh."""
+    return {source: cover(chain.from_iterable(part[source] for part in parts)) for source in parts[0]}
 
 
 def _count_rows(segments: Sequence[SearchableSegment]) -> int:

@@ -14,12 +14,11 @@ from typing import Final
 
 from cratepy import limits
 from cratepy.clock import Clock
-from cratepy.errors import CopiesBehind, DiskFull, ShardFailed
+from cratepy.errors import CopiesBehind, DiskFull, SegmentBuildFailed, ShardFailed
 from cratepy.storage.io.filesystem import is_disk_full
-from cratepy.storage.text.failures import TextIndexFailed
 
 #: The errors that defer maintenance. No data is lost, and the work is retried later.
-DEFERRABLE_ERRORS: Final = (DiskFull, TextIndexFailed, CopiesBehind)
+DEFERRABLE_ERRORS: Final = (DiskFull, SegmentBuildFailed, CopiesBehind)
 
 
 def _do_nothing() -> None:
@@ -30,9 +29,9 @@ class ShardHealth:
     """The life cycle and the errors of one shard copy. A copy that has failed or is closed stays so."""
 
     __slots__ = (
-        "_clock",
         "_deferred_until",
         "_directory",
+        "clock",
         "failure",
         "is_closed",
         "is_closing",
@@ -47,7 +46,7 @@ class ShardHealth:
         #: What messages call the copy.
         self.name = name
         self._directory = directory
-        self._clock = clock
+        self.clock = clock
         #: True once the translogs are replayed and the log accepts writes.
         self.is_open = False
         #: Set before closing takes the locks, so that merges stop at their next block.
@@ -115,23 +114,23 @@ class ShardHealth:
     def defer_maintenance(self, reason: str) -> None:
         """Record the reason and postpone background maintenance for ``limits.MAINTENANCE_RETRY_S``."""
         self.last_error = reason
-        self._deferred_until = self._clock.monotonic() + limits.MAINTENANCE_RETRY_S
+        self._deferred_until = self.clock.monotonic() + limits.MAINTENANCE_RETRY_S
 
     @property
     def is_maintenance_deferred(self) -> bool:
-        return self._clock.monotonic() < self._deferred_until
+        return self.clock.monotonic() < self._deferred_until
 
     @contextmanager
     def fail_on_error(self) -> Iterator[None]:
         """Mark the copy as failed if the enclosed file operations raise, because they may have left partial state.
 
-        A full disk, lagging replicas and a failed text index build only defer maintenance, and a DiskFull passes
-        through without effect. An error is raised in every case: an OSError becomes DiskFull or ShardFailed, and any
-        other is raised as it is.
+        A full disk and lagging replicas only defer maintenance, and DiskFull and SegmentBuildFailed pass through
+        without effect. An error is raised in every case: an OSError becomes DiskFull or ShardFailed, and any other is
+        raised as it is.
         """
         try:
             yield
-        except DiskFull:
+        except (DiskFull, SegmentBuildFailed):
             raise
         except CopiesBehind as error:
             self.defer_maintenance(f"{self.name}: {error.message}")
@@ -140,10 +139,6 @@ class ShardHealth:
             if is_disk_full(error):
                 raise self.on_maintenance_disk_full(error) from error
             raise self.fail_with(error) from error
-        except TextIndexFailed as error:
-            # The rows are still in the buffer and the translog, and nothing else is partly done.
-            self.defer_maintenance(f"{self.name}: {error.message}")
-            raise
         except BaseException as error:
             self.fail(error)
             raise

@@ -26,6 +26,7 @@ from cratepy.storage import recovery
 from cratepy.storage.buffer.publishing import BufferPublisher
 from cratepy.storage.buffer.write_buffer import WriteBuffer
 from cratepy.storage.chunks.column_cache import ColumnCache
+from cratepy.storage.core.build_attempts import BuildAttempts
 from cratepy.storage.core.change_tracking import ChangeTracker
 from cratepy.storage.core.deduplication import RequestDeduplicator
 from cratepy.storage.core.health import ShardHealth
@@ -69,6 +70,8 @@ class ShardCore:
     __slots__ = (
         "_wake_lock",
         "allocation_id",
+        "buffer_bytes_max",
+        "builds",
         "cache",
         "change_tracker",
         "clock",
@@ -79,11 +82,13 @@ class ShardCore:
         "health",
         "held",
         "history",
+        "is_other_copy_full",
         "is_wake_due",
         "layout",
         "log",
         "maintenance_lock",
         "manifest",
+        "merge_builds",
         "merges",
         "next_segment",
         "publisher",
@@ -131,6 +136,13 @@ class ShardCore:
         #: Held while a small segment is built, and shared by all shards of a node. See :meth:`build_lock_for`.
         self.small_segment_lock = threading.Lock()
         self.health = ShardHealth(str(self), directory, clock)
+        #: The failures to build a segment from the write buffer, and by a merge.
+        self.builds = BuildAttempts("buffer", self.health)
+        self.merge_builds = BuildAttempts("merge", self.health)
+        #: How many bytes the copy may buffer before a write builds a segment.
+        self.buffer_bytes_max = limits.SHARD_BUFFER_BYTES_MAX
+        #: True while another copy of the shard reports that :attr:`is_buffer_full`.
+        self.is_other_copy_full = False
         self.role = ReplicationRole()
         self.visibility = SearchVisibility(clock)
         self.publisher = BufferPublisher(cache)
@@ -218,6 +230,16 @@ class ShardCore:
             return 0
         size = state.active.buffered_bytes + (0 if state.frozen is None else state.frozen.buffered_bytes)
         return size + self.publisher.reads.encoded_bytes if state.ranges else size
+
+    @property
+    def is_buffer_full(self) -> bool:
+        """Return True if the write buffer exceeds its quota and cannot be turned into a segment."""
+        return self.builds.problem is not None and self.buffered_bytes > self.buffer_bytes_max
+
+    @property
+    def is_build_deferred(self) -> bool:
+        """Return True if building a segment from the buffer, and so a flush, is postponed after a recent error."""
+        return self.health.is_maintenance_deferred or self.builds.is_backing_off
 
     @property
     def has_unrefreshed_changes(self) -> bool:

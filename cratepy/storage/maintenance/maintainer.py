@@ -10,6 +10,9 @@ To build a segment, the buffer is frozen and then written. If the disk is full, 
 frozen buffer stays: gets still find its rows, scans see what they saw, the translog keeps everything, and the next
 refresh writes it first. Automatic maintenance (from a write that finds the buffer large, or from the background loop)
 waits ``limits.MAINTENANCE_RETRY_S`` between attempts.
+
+After any error that is not the disk's, the frozen buffer stays too, and builds back off
+(:mod:`cratepy.storage.core.build_attempts`). Refreshes then publish the rows of both buffers from memory.
 """
 
 from __future__ import annotations
@@ -20,11 +23,15 @@ from contextlib import suppress
 from typing import Final
 
 import numpy as np
+from pyroaring import BitMap
 
 from cratepy import limits
+from cratepy.errors import SegmentBuildFailed
+from cratepy.records import dataclass
 from cratepy.storage import recovery
 from cratepy.storage.buffer.buffered_segment import LiveRange
 from cratepy.storage.buffer.write_buffer import WriteBuffer
+from cratepy.storage.core.change_tracking import join_removals
 from cratepy.storage.core.health import DEFERRABLE_ERRORS
 from cratepy.storage.core.idle_state import IdleState
 from cratepy.storage.core.shard_core import ShardCore
@@ -41,13 +48,28 @@ from cratepy.types.time_spans import Spans
 _MAINTENANCE_BATCH_ROWS: Final = 256
 
 
+@dataclass(frozen=True, slots=True)
+class _BufferChanges:
+    """What a refresh publishes of one write buffer: its rows up to ``end``, its dead rows and its segment deletes."""
+
+    buffer: WriteBuffer
+    end: int
+    dead: BitMap
+    deletes: dict[int, list[int]]
+
+    @staticmethod
+    def copy_from(buffer: WriteBuffer, replaced_later: Sequence[int] = ()) -> _BufferChanges:
+        """Copy the changes under the write lock. The next buffer has replaced the rows ``replaced_later``."""
+        deletes = {number: rows.copy() for number, rows in buffer.segment_deletes.items()}
+        dead = buffer.dead | buffer.refreshed_dead | BitMap(replaced_later)
+        return _BufferChanges(buffer, buffer.row_count, dead, deletes)
+
+
 class ShardMaintainer:
     """Runs the refreshes and flushes of one shard copy, one at a time, on any worker thread."""
 
     def __init__(self, core: ShardCore) -> None:
         self._core = core
-        #: How many bytes the copy may buffer before a write builds a segment.
-        self.buffer_bytes_max = limits.SHARD_BUFFER_BYTES_MAX
         #: Called with writers blocked after a new translog generation starts, to log again the operations that the
         #: flush does not cover.
         self.on_roll: Callable[[], None] = lambda: None
@@ -70,16 +92,14 @@ class ShardMaintainer:
         """
         core = self._core
         urgency = 1 if rows >= _MAINTENANCE_BATCH_ROWS else 2
-        is_big = core.state.active.buffered_bytes > self.buffer_bytes_max * urgency
+        is_big = core.state.active.buffered_bytes > core.buffer_bytes_max * urgency
         is_long = core.log.uncompressed_bytes > self.flush_bytes * urgency
-        if (is_big or is_long) and not core.health.is_maintenance_deferred:
-            try:
+        if (is_big or is_long) and not core.is_build_deferred:
+            with suppress(*DEFERRABLE_ERRORS):
                 if is_big:
                     self.build_segment()
                 if is_long:
                     self.flush()
-            except DEFERRABLE_ERRORS:
-                assert core.health.is_maintenance_deferred, "it was noted, and is tried again later"
 
     def refresh(self) -> bool:
         """Make all rows written before the call visible to scans. Return False if there was nothing new.
@@ -89,9 +109,9 @@ class ShardMaintainer:
         return self._run_refresh(self._refresh_locked)
 
     def build_segment(self, *, on_frozen: Callable[[], None] = lambda: None) -> bool:
-        """Refresh, and write the buffer as a segment. Return False if it was empty. Raises DiskFull.
+        """Refresh, and write the buffer as a segment. Return False if it was empty.
 
-        ``on_frozen`` is called once new writes go to a fresh buffer.
+        ``on_frozen`` is called once new writes go to a fresh buffer. Raises DiskFull and SegmentBuildFailed.
         """
         return self._run_refresh(lambda: self._build_locked(on_frozen=on_frozen))
 
@@ -109,7 +129,7 @@ class ShardMaintainer:
 
         A full disk must not stop a shard from opening.
         """
-        if not self._core.health.is_maintenance_deferred:
+        if not self._core.is_build_deferred:
             try:
                 self.build_segment(on_frozen=on_frozen)
             except DEFERRABLE_ERRORS:
@@ -132,24 +152,42 @@ class ShardMaintainer:
         """Publish the buffer as it is now, or build a segment if one is due. Return True if there was anything new."""
         core = self._core
         with core.write_lock:
-            state, layout, seq_no = core.state, core.layout, core.history.max_seq_no
-            buffer = state.active
-            if state.frozen is None and core.visibility.seq_no == seq_no:
+            state = core.state
+            if state.frozen is None and core.visibility.seq_no == core.history.max_seq_no:
                 return False
-            is_due = state.frozen is not None or buffer.is_empty or self._is_segment_due(state)
-            end, dead = buffer.row_count, buffer.dead.copy()
-            deletes = {number: rows.copy() for number, rows in buffer.segment_deletes.items()}
-        if is_due:
-            return self._build_locked()
+            is_due = state.frozen is not None or state.active.is_empty or self._is_segment_due(state)
+        if is_due and not core.builds.is_backing_off:
+            with suppress(SegmentBuildFailed):
+                return self._build_locked()
+        return self._publish_buffers()
+
+    def _publish_buffers(self) -> bool:
+        """Show the buffered rows to scans, also those of a frozen buffer. Return True if there was anything new."""
+        core = self._core
+        with core.write_lock:
+            state, layout, seq_no = core.state, core.layout, core.history.max_seq_no
+            if core.visibility.seq_no == seq_no:
+                return False
+            active, replaced = state.active, len(state.active.frozen_deletes)
+            changes = [] if state.frozen is None else [_BufferChanges.copy_from(state.frozen, active.frozen_deletes)]
+            changes.append(_BufferChanges.copy_from(active))
         # Nothing changes before the wait has succeeded, so a refresh that fails leaves nothing to finish.
         self._wait_replicated(seq_no)
-        removals = core.change_tracker.collect_removals(state.segments, deletes, buffer, dead - buffer.refreshed_dead)
-        ranges = core.publisher.extend(state.ranges, buffer, end=end, dead=dead, layout=layout)
-        segments = segment_files.with_deletes(state.segments, deletes)
+        segments, removals = state.segments, []
+        ranges: tuple[LiveRange, ...] = ()
+        with core.builds.record_errors():
+            for one in changes:
+                died = one.dead - one.buffer.refreshed_dead
+                removals.append(core.change_tracker.collect_removals(state.segments, one.deletes, one.buffer, died))
+                earlier = _ranges_of(one.buffer, state)
+                ranges += core.publisher.extend(earlier, one.buffer, end=one.end, dead=one.dead, layout=layout)
+                segments = segment_files.with_deletes(segments, one.deletes)
         self._sync_up_to(seq_no)
         with core.write_lock:
-            buffer.record_refresh(deletes, dead, now=core.clock.monotonic())
-            self._publish(ShardState(buffer, None, segments, ranges), seq_no, removals)
+            for one in changes:
+                one.buffer.record_refresh(one.deletes, one.dead, now=core.clock.monotonic())
+            del active.frozen_deletes[:replaced]
+            self._publish(ShardState(active, state.frozen, segments, ranges), seq_no, join_removals(removals))
         self._after_publishing(state.ranges, ranges)
         return True
 
@@ -161,7 +199,7 @@ class ShardMaintainer:
         return (
             new_rows > limits.SEGMENT_BLOCK_ROWS
             or buffer.row_count > limits.REFRESHED_BUFFER_ROWS_MAX
-            or core.buffered_bytes > self.buffer_bytes_max
+            or core.buffered_bytes > core.buffer_bytes_max
             or (since is not None and core.clock.monotonic() - since > limits.REFRESHED_BUFFER_AGE_S)
             or bool(text_fields(core.layout.definition))
         )
@@ -182,11 +220,13 @@ class ShardMaintainer:
             state = core.state
             if state.active.is_empty:
                 core.visibility.seq_no = core.history.max_seq_no
+                core.builds.record_success()
                 return is_changed
             state.active.last_seq_no = core.history.max_seq_no
             core.state = ShardState(WriteBuffer(), state.active, state.segments, state.ranges)
         on_frozen()
         self._write_frozen()
+        core.builds.record_success()
         return True
 
     def _write_frozen(self) -> None:
@@ -198,11 +238,12 @@ class ShardMaintainer:
         frozen = state.frozen
         assert frozen is not None
         self._wait_replicated(frozen.last_seq_no)
-        live = frozen.live_rows()
-        removals = core.change_tracker.collect_removals(
-            state.segments, frozen.segment_deletes, frozen, frozen.dead - frozen.refreshed_dead
-        )
-        segment = self._write_segment(frozen, live) if len(live) else None
+        with core.builds.record_errors():
+            live = frozen.live_rows()
+            removals = core.change_tracker.collect_removals(
+                state.segments, frozen.segment_deletes, frozen, frozen.dead - frozen.refreshed_dead
+            )
+            segment = self._write_segment(frozen, live) if len(live) else None
         self._sync_up_to(frozen.last_seq_no)
         with core.write_lock:
             active = state.active
@@ -211,9 +252,11 @@ class ShardMaintainer:
                 published = (*published, LiveSegment(segment, None, 0))
                 segment_files.carry_deletes(active, segment.number, live)
             assert not active.frozen_deletes
-            self._publish(ShardState(active, None, published), frozen.last_seq_no, removals)
+            # After a failed attempt, scans may already see rows of the active buffer.
+            ranges, seq_no = _ranges_of(active, state), max(frozen.last_seq_no, core.visibility.seq_no)
+            self._publish(ShardState(active, None, published, ranges), seq_no, removals)
         core.change_tracker.release_buffer(frozen, live, segment)
-        self._after_publishing(state.ranges, ())
+        self._after_publishing(state.ranges, ranges)
 
     def _wait_replicated(self, seq_no: int) -> None:
         """Wait until all in-sync copies have the operations up to ``seq_no``. Raises CopiesBehind."""
@@ -283,7 +326,7 @@ class ShardMaintainer:
     def flush(self) -> None:
         """Build a segment, make the segments durable and trim the translog.
 
-        Raises DiskFull, in which case the translog is kept.
+        Raises DiskFull and SegmentBuildFailed, in which case the translog is kept.
         """
         core = self._core
         started = core.clock.monotonic()
@@ -369,3 +412,8 @@ class ShardMaintainer:
             if not self._file_pins:
                 spared = {live.segment.number for live in core.open_segments} | core.merges.outputs()
                 recovery.remove_orphans(core.files, core.directory, core.manifest, spared=spared)
+
+
+def _ranges_of(buffer: WriteBuffer, state: ShardState) -> tuple[LiveRange, ...]:
+    """Return the ranges in which scans see the rows of one of the state's buffers."""
+    return tuple(live for live in state.ranges if live.segment.block.buffer is buffer)

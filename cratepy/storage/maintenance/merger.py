@@ -5,14 +5,14 @@ its sources and to publish the result. In between it reads immutable segments an
 ``pause`` after each block so that the caller can throttle it.
 
 Rows can be deleted during a merge, either by a refresh or pending in the write buffer. Both kinds are translated to the
-new segment's rows when it is published. A failure before then loses only the partial files: a full disk or an index
-error defers merging, and an I/O error fails the copy.
+new segment's rows when it is published. A failure before then loses only the partial files: a full disk defers
+maintenance, an I/O error fails the copy, and after any other error only merges back off.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from dataclasses import replace
 from functools import partial
 from typing import Final
@@ -21,7 +21,7 @@ import pyarrow as pa
 from pyroaring import BitMap
 
 from cratepy import limits
-from cratepy.errors import ShardFailed
+from cratepy.errors import SegmentBuildFailed
 from cratepy.records import dataclass
 from cratepy.storage.core.health import DEFERRABLE_ERRORS
 from cratepy.storage.core.shard_core import ShardCore
@@ -76,13 +76,21 @@ class ShardMerger:
         self._checked_layout: Layout | None = None
         #: The last operation at the time when writing was reported to have stopped.
         self._quiet_seq_no: int | None = None
+        #: The source segments of the last merge that failed.
+        self._failed_sources: frozenset[int] = frozenset()
+
+    @property
+    def _is_deferred(self) -> bool:
+        return self._core.health.is_maintenance_deferred or self._core.merge_builds.is_backing_off
 
     @property
     def is_wanted(self) -> bool:
         """Return True if :meth:`merge` may find work. Cheap while the segments and the definition are unchanged."""
         core = self._core
-        if core.health.is_stopping or core.health.is_maintenance_deferred or core.is_idle:
+        if core.health.is_stopping or self._is_deferred or core.is_idle:
             return False
+        if core.merge_builds.problem is not None:
+            return True
         return core.layout is not self._checked_layout or _identify(core.open_segments) != self._checked_segments
 
     def check_settled(self) -> bool:
@@ -97,6 +105,7 @@ class ShardMerger:
         ):
             return False
         self._checked_segments, self._checked_layout = _identify(segments), layout
+        core.merge_builds.record_success()
         return True
 
     @property
@@ -117,7 +126,7 @@ class ShardMerger:
         Return False if there is none, if too many merges are running, or if the disk lacks space for it. ``is_quiet``
         says that writing has stopped. Until the next write, all calls then also merge a few small segments, and convert
         the others. With nothing to merge, a call that allows large merges rewrites a segment that lacks a vector index.
-        Raises ShardFailed and DiskFull.
+        Raises ShardFailed, DiskFull and SegmentBuildFailed.
         """
         core = self._core
         with core.maintenance_lock:
@@ -174,13 +183,10 @@ class ShardMerger:
 
         Called after a refresh, in case background merging falls behind.
         """
-        core = self._core
-        while len(core.open_segments) > limits.SEGMENTS_MAX and not core.health.is_maintenance_deferred:
-            try:
+        with suppress(*DEFERRABLE_ERRORS):
+            while len(self._core.open_segments) > limits.SEGMENTS_MAX and not self._is_deferred:
                 if not self.merge(bytes_min=0, bytes_max=limits.MERGE_SMALL_BYTES_MAX, pause=no_pause):
                     return
-            except DEFERRABLE_ERRORS:
-                assert core.health.is_maintenance_deferred, "it was noted, and is tried again later"
 
     def optimize(self, *, segments_max: int | None, only_expunge_deletes: bool) -> None:
         """Merge down to ``segments_max`` segments if that is given, or else expunge deletes if that is asked for.
@@ -270,11 +276,17 @@ class ShardMerger:
         core = self._core
         started = core.clock.monotonic()
         try:
-            plan = plan_merge([live for live in core.state.segments if live.segment.number in task.sources])
-            segment = self._write(task, plan, pause, indexes_vectors) if plan.rows else None
+            with core.merge_builds.record_errors():
+                plan = plan_merge([live for live in core.state.segments if live.segment.number in task.sources])
+                segment = self._write(task, plan, pause, indexes_vectors) if plan.rows else None
             self._publish(plan, segment)
+        except SegmentBuildFailed:
+            self._failed_sources = task.sources
+            raise
         finally:
             core.merges.end(task.number)
+        if task.sources & self._failed_sources:
+            core.merge_builds.record_success()
         core.counters.merges += 1
         core.counters.merge_s += core.clock.monotonic() - started
         core.counters.merged_bytes += 0 if segment is None else segment.size_bytes
@@ -321,16 +333,14 @@ class ShardMerger:
     def _clean_up(self, number: int, error: BaseException) -> None:
         """Remove the unpublished segment of a merge that failed with ``error``.
 
-        Corruption and disk errors other than a full disk fail the copy; other errors only defer merging. An OSError is
-        raised again as DiskFull or ShardFailed, and SegmentDamaged as it is.
+        Corruption and disk errors other than a full disk fail the copy. An OSError is raised again as DiskFull or
+        ShardFailed, and SegmentDamaged as it is.
         """
         core = self._core
         with core.health.fail_on_error():
             segment_files.remove_segment(core.files, core.directory, number)
             if isinstance(error, OSError | SegmentDamaged):
                 raise error
-        if not isinstance(error, ShardFailed):
-            core.health.defer_maintenance(f"cannot merge segments: {type(error).__name__}: {error}")
 
     def _publish(self, plan: MergePlan, segment: Segment | None) -> None:
         """Replace the source segments with the merged one, carrying over the rows deleted since it was planned.

@@ -61,11 +61,11 @@ class ShardState:
     """A snapshot of a shard's write buffers and segments. It is replaced atomically; only ``active`` keeps growing."""
 
     active: WriteBuffer
-    #: The buffer that is currently being written to a segment. It no longer changes.
+    #: The buffer that is currently being written to a segment. It gets no more rows.
     frozen: WriteBuffer | None
     #: The segments, oldest rows first.
     segments: tuple[LiveSegment, ...]
-    #: The refreshed rows of ``frozen``, or of ``active`` if there is none. Lookups by id ask the buffers instead.
+    #: The refreshed rows of ``frozen``, and then those of ``active``. Lookups by id ask the buffers instead.
     ranges: tuple[LiveRange, ...] = ()
 
     @property

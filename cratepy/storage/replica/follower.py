@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections import deque
 
+from cratepy import limits
 from cratepy.errors import StaleRouting
 from cratepy.records import dataclass
 from cratepy.storage.core.shard_core import ShardCore
@@ -136,6 +137,8 @@ class ShardFollower:
             self._begin_term(primary_term)
             if frame is not None and frame.first_seq_no != self.last_seq_no + 1:
                 raise OutOfOrder(f"{core} waits for operation {self.last_seq_no + 1}, not {frame.first_seq_no}")
+            if taken and core.is_buffer_full and core.state.active.buffered_bytes > limits.STUCK_REPLICA_BYTES_MAX:
+                raise core.health.fail_with(f"its primary sends more rows than it can buffer: {core.health.last_error}")
             if taken:
                 core.wake()  # An idle copy gets no background work, and these operations will need a flush.
             for operation in taken:

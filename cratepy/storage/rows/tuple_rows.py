@@ -2,7 +2,7 @@
 
 This path determines the latency of a durable single-row insert. Rows accumulate in a :class:`TupleBlock` in the write
 buffer, and become one Arrow batch only when they are written to a segment. The creator of a :class:`TupleRow` must have
-validated every value (range, UTF-8), because a conversion that failed later would fail the shard.
+validated every value (range, UTF-8), because a conversion that failed later would block every flush.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 import msgspec
+import numpy as np
 import pyarrow as pa
 
 from cratepy.decoders import make_msgpack_decoder
@@ -21,6 +22,8 @@ from cratepy.types.temporal import TICKS_PER_DAY
 
 #: The estimated memory overhead of a value, in addition to its size in the translog.
 VALUE_BYTES: Final = 60
+#: What converting tuple rows to Arrow raises if a value does not fit its column.
+CONVERSION_ERRORS: Final = (pa.ArrowException, ArithmeticError, TypeError, ValueError)
 
 _encode = msgspec.msgpack.Encoder().encode
 _decode = make_msgpack_decoder(list[Any]).decode
@@ -113,6 +116,10 @@ class TupleBlock:
     def batch(self) -> pa.RecordBatch:
         """Build a record batch of the current rows. The result is not cached."""
         return tuples_to_batch(self.schema, self.rows)
+
+    def take(self, positions: np.ndarray) -> pa.RecordBatch:
+        """Build a record batch of the rows at one or more positions."""
+        return tuples_to_batch(self.schema, list(map(self.rows.__getitem__, positions.tolist())))
 
     def slice_column(self, source: str, start: int, stop: int) -> pa.Array | None:
         """Build an array of the rows ``start`` to ``stop`` of a column, or return None if it was added later."""

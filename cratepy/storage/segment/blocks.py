@@ -13,6 +13,7 @@ from typing import Any, Final, Protocol
 from weakref import WeakValueDictionary
 
 import msgspec
+import numpy as np
 import pyarrow as pa
 
 from cratepy.errors import StaleRouting
@@ -277,6 +278,10 @@ class Block:
         """Return a column in storage representation, or None if it was added later."""
         index = self.batch.schema.get_field_index(source)
         return self.batch.column(index) if index >= 0 else None
+
+    def take(self, positions: np.ndarray) -> pa.RecordBatch:
+        """Return the rows at the ascending ``positions``."""
+        return self.batch if len(positions) == self.row_count else self.batch.take(pa.array(positions))
 
     def slice_column(self, source: str, start: int, stop: int) -> pa.Array | None:
         """Return the rows ``start`` to ``stop`` of a column, or None if it was added later."""

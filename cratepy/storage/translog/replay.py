@@ -18,7 +18,7 @@ import xxhash
 from cratepy.errors import ShardFailed
 from cratepy.storage.io.filesystem import FileSystem
 from cratepy.storage.manifest import Manifest
-from cratepy.storage.rows.tuple_rows import TupleRow, decode_tuple_row, tuples_to_batch
+from cratepy.storage.rows.tuple_rows import CONVERSION_ERRORS, TupleRow, decode_tuple_row, tuples_to_batch
 from cratepy.storage.translog import translog_file as translogs
 from cratepy.storage.translog.records import (
     RecordHeader,
@@ -197,7 +197,7 @@ def _batch_single_rows(operations: Iterator[Operation], ends: Collection[int]) -
             and len(ids) < _BATCHED_ROWS_MAX
             and header.first_seq_no - 1 not in ends
         ):
-            yield first, ids, tuples_to_batch(schema, values), size
+            yield from _join_rows(first, ids, schema, values, size)
             ids, values, size = [], [], 0
         if row is None:
             yield header, row_ids, rows, row_bytes
@@ -209,4 +209,17 @@ def _batch_single_rows(operations: Iterator[Operation], ends: Collection[int]) -
         values.append(row.values)
         size += row_bytes
     if ids:
-        yield first, ids, tuples_to_batch(schema, values), size
+        yield from _join_rows(first, ids, schema, values, size)
+
+
+def _join_rows(
+    first: RecordHeader, ids: list[str], schema: pa.Schema, values: list[Sequence[Any]], size: int
+) -> list[Operation]:
+    """Return consecutive inserts as one batch, or one by one if Arrow refuses a value, so that the copy still opens."""
+    try:
+        return [(first, ids, tuples_to_batch(schema, values), size)]
+    except CONVERSION_ERRORS:
+        return [
+            (RecordHeader("row", 0, seq_no, first.primary_term), [row_id], TupleRow(schema, row), size // len(ids))
+            for seq_no, (row_id, row) in enumerate(zip(ids, values, strict=True), first.first_seq_no)
+        ]

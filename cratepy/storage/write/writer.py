@@ -16,7 +16,15 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy import limits
-from cratepy.errors import BadRequest, CrateError, NotUtf8, OutcomeUnknown, ShardFailed, StaleRouting
+from cratepy.errors import (
+    BadRequest,
+    CrateError,
+    NotUtf8,
+    OutcomeUnknown,
+    SegmentBuildFailed,
+    ShardFailed,
+    StaleRouting,
+)
 from cratepy.storage.buffer.write_buffer import WriteBuffer
 from cratepy.storage.core.shard_core import ShardCore
 from cratepy.storage.io.filesystem import is_disk_full
@@ -50,7 +58,7 @@ class ShardWriter:
         self._core = core
 
     def write(self, batch: WriteBatch, *, is_awaited: bool = False) -> WriteResult:
-        """Check, log and buffer a batch. Raises ShardFailed, StaleRouting, DiskFull and NotUtf8."""
+        """Check, log and buffer a batch. Raises ShardFailed, StaleRouting, DiskFull, SegmentBuildFailed and NotUtf8."""
         if isinstance(batch.rows, pa.RecordBatch):
             _check_utf8(batch.rows)
         try:
@@ -94,6 +102,8 @@ class ShardWriter:
                 done = core.deduplicator.find(batch.operation, position=core.log.position)
                 if done is not None:
                     return done
+            if core.builds.problem is not None or core.is_other_copy_full:
+                self._check_buffer_space(is_delete=batch.kind == "delete")
             first_seq_no = core.history.max_seq_no + 1
             try:
                 if core.layout.has_sealed_times:
@@ -166,6 +176,8 @@ class ShardWriter:
         state = core.state
         if operation and core.deduplicator.has(operation):
             return None
+        if core.builds.problem is not None or core.is_other_copy_full:
+            self._check_buffer_space(is_delete=False)
         version = 1
         try:
             if core.layout.has_sealed_times:
@@ -215,6 +227,19 @@ class ShardWriter:
             or core.layout.is_sealed
         ):
             self._begin_term(primary_term)
+
+    def _check_buffer_space(self, *, is_delete: bool) -> None:
+        """Raise SegmentBuildFailed if a copy of the shard has a full write buffer that it cannot turn into a segment.
+
+        Deletes get some more space, because deleting the rows that cause the error cures it.
+        """
+        core = self._core
+        has_delete_space = is_delete and core.state.active.buffered_bytes <= 2 * core.buffer_bytes_max
+        if (core.is_buffer_full or core.is_other_copy_full) and not has_delete_space:
+            raise SegmentBuildFailed(
+                f"Shard {core.shard} of {core.layout.definition.name} refuses writes, because its write buffer is full "
+                "and cannot be written as a segment; see sys.checks, and try again later"
+            )
 
     def _begin_term(self, primary_term: int) -> None:
         """Check that the copy may accept a write of this primary term, and adopt the term if it is newer.

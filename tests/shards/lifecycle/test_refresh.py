@@ -49,6 +49,11 @@ class Shard:
     used_at: float = 0.0
     position: int = 10
     synced_position: int = 10
+    is_buffer_stuck: bool = False
+
+    @property
+    def is_build_deferred(self) -> bool:
+        return self.is_maintenance_deferred or self.is_buffer_stuck
 
     @property
     def wants_segment(self) -> bool:

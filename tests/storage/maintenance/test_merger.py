@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from cratepy import limits
-from cratepy.errors import ShardFailed
+from cratepy.errors import SegmentBuildFailed, ShardFailed
 from cratepy.storage.maintenance import segment_files
 from cratepy.storage.shard import Shard
 from tests.storage.shards import delete, insert, open_shard, scanned, table
@@ -153,7 +153,7 @@ def test_an_index_error_fails_only_the_merge(tmp_path: Path, monkeypatch: pytest
 
     with monkeypatch.context() as patch:
         patch.setattr(segment_files, "write_merged", broken)
-        with pytest.raises(RuntimeError):
+        with pytest.raises(SegmentBuildFailed, match="RuntimeError"):
             shard.merge()
         assert shard.failure is None
         assert not shard.wants_merge, "it is put off"

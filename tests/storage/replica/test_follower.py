@@ -8,7 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from cratepy.errors import CopiesBehind, StaleRouting
+from cratepy import limits
+from cratepy.errors import CopiesBehind, ShardFailed, StaleRouting
 from cratepy.storage.core.global_checkpoint import GlobalCheckpoint
 from cratepy.storage.replica.follower import Diverged, OutOfOrder, PrimaryHistory
 from cratepy.storage.shard import Shard
@@ -17,7 +18,8 @@ from cratepy.storage.translog.log_batches import HistoryTrimmed
 from cratepy.storage.translog.log_reader import LogCursor, LogReader
 from tests import effort
 from tests.fake_clock import FakeClock
-from tests.storage.shards import delete, insert, open_shard
+from tests.storage.failing_builds import failing
+from tests.storage.shards import delete, insert, open_shard, scanned
 
 SOURCES = ("_id", "c1", "c2", "_seq_no", "_primary_term", "_version")
 #: A primary that has not written anything.
@@ -412,3 +414,28 @@ def test_each_copy_reports_the_global_checkpoint_that_it_knows(tmp_path: Path) -
     assert [copy.replication.limit_to_global_checkpoint(1) for copy in (primary, replica)] == [0, -1]
     primary.replication.set_global_checkpoint(None)
     assert primary.replication.limit_to_global_checkpoint(1) == 1
+
+
+def test_a_replica_that_cannot_build_segments_shows_its_rows_up_to_a_limit(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(limits, "STUCK_REPLICA_BYTES_MAX", 20_000)
+    primary, replica = _primary(tmp_path / "p"), _replica(tmp_path / "r")
+    replica.buffer_bytes_max = 1_000
+    reader = primary.replication.log_reader(after=-1)
+
+    def send(count: int) -> None:
+        for _ in range(count):
+            primary.write(insert({f"r{primary.last_seq_no}": (1, "x")}))
+            primary.sync()
+            last = primary.last_seq_no
+            frame = _next(reader, 10_000)
+            replica.replication.replicate(frame, primary_term=1, global_checkpoint=last, visible_seq_no=last)
+            replica.enforce_limits()
+
+    with failing():
+        send(10)
+        assert replica.is_buffer_full
+        assert len(scanned(replica)) == 10
+        with pytest.raises(ShardFailed, match="more rows than it can buffer"):
+            send(100)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import re
 import threading
 from pathlib import Path
 from typing import Any
@@ -11,7 +12,7 @@ from typing import Any
 import pytest
 import tantivy
 
-from cratepy.errors import DiskFull, ShardFailed
+from cratepy.errors import DiskFull, SegmentBuildFailed, ShardFailed
 from cratepy.storage.segment.segment import segment_name
 from cratepy.storage.shard import Shard
 from cratepy.storage.text import building, formats, scratch, view
@@ -51,23 +52,27 @@ def failing(monkeypatch: pytest.MonkeyPatch, fail: Any) -> None:
     monkeypatch.setattr(building, "_add_rows", add_rows)
 
 
-def test_a_build_that_panics_fails_the_refresh_and_loses_no_row(tmp_path: Path) -> None:
+def test_a_build_that_panics_fails_text_searches_and_loses_no_row(tmp_path: Path) -> None:
     shard = open_shard(tmp_path / "s", definition=fulltext())
     with pytest.MonkeyPatch.context() as patch:
         failing(patch, panic)
         shard.write(insert({"a": (1, "x")}))
-        with pytest.raises(TextIndexFailed, match=r"text index of .*seg-1 cannot be built: the index library panicked"):
-            shard.refresh()
+        shard.refresh()
+        assert re.match(
+            r".*text index of .*seg-1 cannot be built: the index library pan", shard.build_problems[0].detail
+        )
+        with pytest.raises(SegmentBuildFailed, match="TextIndexFailed"):
+            found(shard, match("x"))
         assert shard.failure is None
         assert shard.get(["a"], ["c2"]) == [("x",)]
-        assert scanned(shard) == []
+        assert scanned(shard) == [("a", 1, "x")]
         shard.write(insert({"b": (2, "x")}))
         assert not (tmp_path / "s" / segment_name(1)).exists()
         shard.close()
         # The same holds at opening: rows are found by id, and by search once the index can be built.
         shard = open_shard(tmp_path / "s", definition=fulltext(), create=False)
         assert shard.get(["a", "b"], ["c2"]) == [("x",), ("x",)]
-    shard.refresh()
+    shard.build_segment()
     assert found(shard, match("x")) == ["a", "b"]
 
 
@@ -90,9 +95,10 @@ def test_an_index_that_lacks_rows_is_rejected(tmp_path: Path) -> None:
     shard.write(insert({"a": (1, "x")}))
     with pytest.MonkeyPatch.context() as patch:
         failing(patch, lambda: None)
-        with pytest.raises(TextIndexFailed, match="1 rows became index segments of"):
-            shard.refresh()
-    shard.refresh()
+        with pytest.raises(SegmentBuildFailed):
+            shard.build_segment()
+        assert "1 rows became index segments of" in shard.build_problems[0].detail
+    shard.build_segment()
     assert found(shard, match("x")) == ["a"]
 
 
@@ -103,7 +109,7 @@ def test_a_merge_whose_index_cannot_be_built_changes_nothing(tmp_path: Path) -> 
         shard.refresh()
     with pytest.MonkeyPatch.context() as patch:
         failing(patch, panic)
-        with pytest.raises(TextIndexFailed):
+        with pytest.raises(SegmentBuildFailed, match="cannot merge its segments: TextIndexFailed"):
             shard.optimize(max_num_segments=1)
     assert shard.failure is None
     assert found(shard, match("x")) == ["a", "b", "c"]
