@@ -1252,6 +1252,13 @@ RETENTION_PUBLISHED_WAIT_S: Final = 1.0
 RETENTION_PUBLISHED_PARTITION_WAIT_S: Final = 3.0
 #: Rows expire into rollups in steps of at most this share of the retention period.
 RETENTION_STEP_SHARE_MAX: Final = 0.1
+#: The default of ``cluster.retention.max_dump_wait``.
+RETENTION_DUMP_WAIT_MS: Final = 6 * 3_600_000
+#: How long a dump waits at its start for retention to delete the rows that rollups have taken over.
+DUMP_EXPIRY_WAIT_S: Final = 600.0
+#: The dumps of one user on one node that hold back retention, and how often the node compares them with the state.
+DUMP_HOLDS_PER_USER_MAX: Final = 16
+DUMP_HOLDS_CHECK_S: Final = 10.0
 #: How long retention works on one table before it is shown as running.
 RETENTION_SLOW_S: Final = 10.0
 

@@ -407,6 +407,7 @@ class _Node:
         nursery.start_soon(sweep_periodically, tasks)
         nursery.start_soon(tasks.complete, Task.ENGINE_PRELOAD, self._preload_engine)
         nursery.start_soon(RetentionSchedule(self._cluster, services, self._statements.views).run)
+        nursery.start_soon(self._statements.dump_holds.run)
         nursery.start_soon(self._statements.backups.run)
         nursery.start_soon(RefreshSchedule(self._cluster, self._statements.views, services).run)
         nursery.start_soon(sweep_temporary_tables, self._cluster, services.sessions)

@@ -23,7 +23,7 @@ from msgspec.structs import replace
 from cratepy import limits
 from cratepy.background import Pause, Task, describe_error
 from cratepy.cluster.service import ClusterService, lowest_protocol_level
-from cratepy.errors import CrateError, UnsupportedFeature
+from cratepy.errors import CrateError, UnsupportedFeature, VersionConflict
 from cratepy.execution.engine.constants import fold
 from cratepy.functions.partition_pruning import partitions_before
 from cratepy.model.catalog.expiry import Boundary, Removal
@@ -32,6 +32,7 @@ from cratepy.model.catalog.retention import RetentionPolicy, retention_policy
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 from cratepy.model.catalog.table_blocks import check_blocks
 from cratepy.model.cluster.commands import AlterTableSettings, RecordRetention
+from cratepy.model.cluster.dump_holds import is_held_by_dump
 from cratepy.model.cluster.partitions import tables_with_shards, typed_values
 from cratepy.model.cluster.retention_progress import RetentionCause, RetentionDelay, RetentionProgress
 from cratepy.model.cluster.rollup_sources import find_relation
@@ -143,6 +144,8 @@ class RetentionSchedule:
         above = find_awaited_rollups(state, table.name)
         if above and any(state.is_being_saved(one.uuid) for one in (table, *above)):
             return "snapshot", "A snapshot is reading the table or one of its rollups"
+        if is_held_by_dump(state, table, self._clock.wall_ms()):
+            return "snapshot", "A dump is reading the table or one of its rollups"
         return None
 
     async def _run_round(self) -> None:
@@ -185,7 +188,11 @@ class RetentionSchedule:
         """Apply a table's policy. Return the cause and the description of what is left to do, if anything is."""
         delay = None
         if policy.period_ms is not None:
-            delay = await self._remove_old_rows(table, policy, self._clock.wall_ms() - policy.period_ms)
+            try:
+                delay = await self._remove_old_rows(table, policy, self._clock.wall_ms() - policy.period_ms)
+            except VersionConflict:  # A dump or a snapshot may have begun during the handover.
+                if (delay := self._find_wait(table)) is None:
+                    raise
         if policy.read_only_after_ms is not None and table.rollup is None:
             await self._block_old_partitions(table, policy, self._clock.wall_ms() - policy.read_only_after_ms)
         return delay

@@ -45,6 +45,7 @@ from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.server.backups.schedule import BackupSchedule
 from cratepy.server.session.compiling import Compiler
 from cratepy.server.session.created_tables import hide_created, keep_created
+from cratepy.server.session.dump_holds import DumpHolds
 from cratepy.server.session.nested_statements import run_text
 from cratepy.server.session.session import Session, SessionServices
 from cratepy.server.views.history import ViewHistory
@@ -151,6 +152,7 @@ class StatementServices:
             protocol_level=partial(lowest_protocol_level, cluster),
             chars_max=statement_chars_max,
         )
+        self.dump_holds = DumpHolds(cluster, clock, self.execution.cancel)
         self.for_sessions = SessionServices(
             clock=clock,
             cluster=cluster,
@@ -159,6 +161,7 @@ class StatementServices:
             constant_values=compute_constants,
             uploads=outside.uploads,
             sequences=sequences,
+            dump_holds=self.dump_holds,
         )
         self.execution.sessions = self.for_sessions.sessions.entries
         cluster.add_applier(partial(self.for_sessions.sessions.detach_dropped_users, self.execution))

@@ -112,11 +112,13 @@ from cratepy.model.cluster.commands import (
     SealRows,
     SetClusterSettings,
     SetCounter,
+    SetDumpHolds,
     ShardFailed,
     ShardsStarted,
     SwapTables,
     SyncSubscription,
 )
+from cratepy.model.cluster.dump_holds import replace_holds
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.cluster.view_dependencies import find_protected_views
 
@@ -248,6 +250,8 @@ def _dispatch(state: ClusterState, command: Command, avoided: Collection[str]) -
             | CorrectLastGood()
         ):
             return snapshot_policies.change_policies(state, command)
+        case SetDumpHolds(process_id=process_id, holds=holds):
+            return replace_holds(state, process_id, holds)
         case RecordRetention(progress):
             return state if progress == state.retention else replace(state, retention=progress)
         case BeginRestore():

@@ -22,6 +22,7 @@ from cratepy.model.catalog.expiry import Boundary, Seal, TableExpiry
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.commands import ExpireRows, RestoreHistory, SealRows
+from cratepy.model.cluster.dump_holds import is_held_by_dump
 from cratepy.model.cluster.rollup_sources import find_direct_rollups, find_relation, find_skipped
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.cluster.view_dependencies import find_awaited_rollups, find_rollups_above, may_hold_back
@@ -54,7 +55,7 @@ def expire_rows(state: ClusterState, command: ExpireRows) -> ClusterState:
     """End the refreshes of the rollups above a relation, and take its expired rows out of what they read, in one step.
 
     Raises VersionConflict if a refresh has lost its claim, if the relation has other rollups or another seal by now, or
-    if a snapshot is reading one of them.
+    if a snapshot or a dump is reading one of them.
     """
     source = find_relation(state, command.source_oid)
     if source is None:
@@ -66,6 +67,9 @@ def expire_rows(state: ClusterState, command: ExpireRows) -> ClusterState:
         raise VersionConflict("The materialized views of the table were changed while its rows expired")
     if command.boundary is not None or command.seal_id or command.drop is not None:
         _refuse_while_saved(state, (source, *(view for view in above if view.oid in required)) if above else ())
+    is_retention = command.at_ms and (command.removal is not None or source.rollup is not None)
+    if is_retention and is_held_by_dump(state, source, command.at_ms):
+        raise VersionConflict(f"A dump is reading '{source.name}'")
     if command.seal_id and (source.seal is None or source.seal.id != command.seal_id):
         raise VersionConflict("The table was swapped or restored while its rows expired")
     if command.drop is not None or command.at_ms:

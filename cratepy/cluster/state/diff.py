@@ -21,7 +21,7 @@ from cratepy.model.catalog.schema import SettingValue, TableDefinition, ViewDefi
 from cratepy.model.catalog.sequences import Counter, SequenceDefinition
 from cratepy.model.cluster.publications import Publication, Subscription
 from cratepy.model.cluster.repositories import Repository
-from cratepy.model.cluster.retention_progress import RetentionProgress
+from cratepy.model.cluster.retention_progress import DumpHold, RetentionProgress
 from cratepy.model.cluster.revocations import Revocations
 from cratepy.model.cluster.snapshot_policies import BackupOutcomes, SnapshotPolicy
 from cratepy.model.cluster.snapshots import RunningRestore, RunningSnapshot
@@ -82,6 +82,7 @@ class StateDiff(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     removed_backups: tuple[str, ...] = ()
     retention: dict[str, RetentionProgress] = {}
     removed_retention: tuple[str, ...] = ()
+    dump_holds: dict[str, tuple[DumpHold, ...]] | None = None
     publications: dict[str, Publication] = {}
     removed_publications: tuple[str, ...] = ()
     subscriptions: dict[str, Subscription] = {}
@@ -148,6 +149,7 @@ def diff(old: ClusterState, new: ClusterState) -> StateDiff:
         backups=_changed_entries(old.backups, new.backups),
         removed_backups=_removed_keys(old.backups, new.backups),
         retention=_changed_entries(old.retention, new.retention),
+        dump_holds=_if_changed(old.dump_holds, new.dump_holds),
         removed_retention=_removed_keys(old.retention, new.retention),
         publications=_changed_entries(old.publications, new.publications),
         removed_publications=_removed_keys(old.publications, new.publications),
@@ -196,6 +198,7 @@ def patch(old: ClusterState, change: StateDiff) -> ClusterState:
             old.snapshot_policies, change.snapshot_policies, change.removed_snapshot_policies
         ),
         backups=_patch_dict(old.backups, change.backups, change.removed_backups),
+        dump_holds=old.dump_holds if change.dump_holds is None else change.dump_holds,
         retention=_patch_dict(old.retention, change.retention, change.removed_retention),
         publications=_patch_dict(old.publications, change.publications, change.removed_publications),
         subscriptions=_patch_dict(old.subscriptions, change.subscriptions, change.removed_subscriptions),

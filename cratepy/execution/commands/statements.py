@@ -106,6 +106,7 @@ from cratepy.model.cluster.commands import (
     SealRows,
     SetClusterSettings,
     SetCounter,
+    SetDumpHolds,
     ShardFailed,
     ShardsStarted,
     SwapTables,
@@ -361,6 +362,7 @@ def command_rowcount(command: Command, before: ClusterState, after: ClusterState
             | RecordUpkeep()
             | CorrectLastGood()
             | RecordRetention()
+            | SetDumpHolds()
             | BeginRestore()
             | EndRestore()
             | BeginRefresh()

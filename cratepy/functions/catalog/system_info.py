@@ -13,12 +13,12 @@ from typing import Any, Final
 
 from cratepy import CRATEDB_VERSION, POSTGRES_VERSION, __version__
 from cratepy.clock import SystemClock
-from cratepy.errors import SettingUnknown, SQLParseError
+from cratepy.errors import SettingUnknown, SQLParseError, UnsupportedFeature
 from cratepy.functions.signatures import Declaration, Volatility, signatures
 from cratepy.model.catalog.names import CATALOG_NAME, DEFAULT_SCHEMA, SUPERUSER
 from cratepy.model.catalog.oids import schema_oid
 from cratepy.model.catalog.temporary_schemas import is_temporary
-from cratepy.model.settings.session_settings import DEFINITIONS, SILENT_SETTINGS
+from cratepy.model.settings.session_settings import DEFINITIONS, DUMP_SNAPSHOT, SILENT_SETTINGS
 from cratepy.types.data_types import DataType
 from cratepy.types.pg_names import type_name
 from cratepy.types.temporal import (
@@ -43,6 +43,13 @@ def _version(context: Any) -> str:
     For PostgreSQL clients it starts with "PostgreSQL", because some read only the start.
     """
     return f"PostgreSQL {POSTGRES_VERSION} on {_VERSION}" if context.backend_pid > 0 else _VERSION
+
+
+def _export_snapshot(context: Any) -> str:
+    """Return the text by which the workers of a parallel dump join it. Raises UnsupportedFeature in other sessions."""
+    if (snapshot := context.settings.get(DUMP_SNAPSHOT)) is None:
+        raise UnsupportedFeature("pg_export_snapshot() is supported only in the sessions of pg_dump")
+    return str(snapshot)
 
 
 def _acl_default(kind: str, _owner: int) -> list[str]:
@@ -165,6 +172,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
     _declare_with_context(
         "pg_postmaster_start_time", "-> timestamptz", lambda context: context.now_ms * TICKS_PER_MILLISECOND
     ),
+    _declare_with_context("pg_export_snapshot", "-> text", _export_snapshot),
     _declare_with_context("pg_is_in_recovery", "-> boolean", lambda _context: False),
     _declare_with_context("txid_current", "-> bigint", lambda context: context.now_ms),
     _declare("acldefault", "text,integer -> text[]", _acl_default),

@@ -32,7 +32,7 @@ from cratepy.model.catalog.schema import (
 from cratepy.model.catalog.sequences import Counter
 from cratepy.model.cluster.publications import Publication, PublishedTables, Subscription
 from cratepy.model.cluster.repositories import Repository
-from cratepy.model.cluster.retention_progress import RetentionProgress
+from cratepy.model.cluster.retention_progress import DumpHold, RetentionProgress
 from cratepy.model.cluster.snapshot_policies import GoodSnapshot, PolicyOptions, SnapshotPolicy, Upkeep
 from cratepy.model.cluster.snapshots import RunningRestore, RunningSnapshot, SnapshotState
 from cratepy.types.data_types import DataType
@@ -538,6 +538,13 @@ class RecordRetention(msgspec.Struct, frozen=True, tag_field="$", tag="record_re
     progress: dict[str, RetentionProgress]
 
 
+class SetDumpHolds(msgspec.Struct, frozen=True, tag_field="$", tag="set_dump_holds", kw_only=True):
+    """Replaces the holds of the dumps that run in one process."""
+
+    process_id: str
+    holds: tuple[DumpHold, ...]
+
+
 class RestoredTable(msgspec.Struct, frozen=True, kw_only=True):
     """A table or partition to restore from a snapshot, with a new uuid.
 
@@ -776,6 +783,7 @@ Command = (
     | RecordUpkeep
     | CorrectLastGood
     | RecordRetention
+    | SetDumpHolds
     | BeginRestore
     | EndRestore
     | BeginResize

@@ -6,7 +6,8 @@ from typing import Literal
 
 import msgspec
 
-#: Why old rows are still there. ``working`` means that their removal is under way and takes long.
+#: Why old rows are still there. ``working`` means that their removal is under way and takes long, and ``snapshot``
+#: also stands for a dump.
 RetentionCause = Literal["working", "read_only", "closed", "restoring", "snapshot", "error"]
 
 
@@ -16,6 +17,13 @@ class RetentionDelay(msgspec.Struct, frozen=True, kw_only=True):
     cause: RetentionCause
     reason: str
     since_ms: int
+
+
+class DumpHold(msgspec.Struct, frozen=True, kw_only=True):
+    """A running dump, which asks retention to wait (:mod:`cratepy.model.cluster.dump_holds`)."""
+
+    user: str
+    started_ms: int
 
 
 class RetentionProgress(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):

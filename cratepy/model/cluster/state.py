@@ -26,7 +26,7 @@ from cratepy.model.catalog.schema import SettingValue, TableDefinition, ViewDefi
 from cratepy.model.catalog.sequences import Counter, SequenceDefinition, own_sequences
 from cratepy.model.cluster.publications import Publication, Subscription
 from cratepy.model.cluster.repositories import Repository
-from cratepy.model.cluster.retention_progress import RetentionProgress
+from cratepy.model.cluster.retention_progress import DumpHold, RetentionProgress
 from cratepy.model.cluster.revocations import Revocations
 from cratepy.model.cluster.snapshot_policies import BackupOutcomes, SnapshotPolicy
 from cratepy.model.cluster.snapshots import RunningRestore, RunningSnapshot
@@ -175,6 +175,8 @@ class ClusterState(msgspec.Struct, frozen=True, kw_only=True):
     backups: dict[str, BackupOutcomes] = {}
     #: The progress of retention, by the oid of the table.
     retention: dict[str, RetentionProgress] = {}
+    #: The running dumps, by the ephemeral id of their process.
+    dump_holds: dict[str, tuple[DumpHold, ...]] = {}
     #: Logical replication, by name.
     publications: dict[str, Publication] = {}
     subscriptions: dict[str, Subscription] = {}

@@ -227,6 +227,7 @@ def authorize_command(command: commands.Command, state: ClusterState, access: Ac
             | commands.RecordUpkeep()
             | commands.CorrectLastGood()
             | commands.RecordRetention()
+            | commands.SetDumpHolds()
             | commands.EndRestore()
             | commands.BeginRefresh()
             | commands.EndRefresh()

@@ -586,7 +586,7 @@ class TransactionPlan(msgspec.Struct, frozen=True, tag_field="$", tag="transacti
     """The plan of a transaction control statement.
 
     ``action`` is begin, commit, rollback, savepoint, release or rollback_to, or set or set_default for transaction
-    modes.
+    modes. With set_snapshot, ``name`` is the snapshot.
     """
 
     action: str

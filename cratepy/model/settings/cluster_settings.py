@@ -70,6 +70,10 @@ _DECLARATIONS: Final = (
         "How often the master applies the retention policies of tables.",
     ),
     _declare(
+        "cluster.retention.max_dump_wait", "time", "6h",
+        "How long a dump may hold back the retention of a table that has rollups.", minimum=0,
+    ),
+    _declare(
         "cluster.routing.allocation.allow_rebalance",
         ("always", "indices_primaries_active", "indices_all_active"), "indices_all_active",
         "When balancing may move shards: always, once all primaries are active, or once all copies are.",

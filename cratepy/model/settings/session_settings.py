@@ -148,6 +148,8 @@ POSTGRES: Final = "postgres"
 POSTGRES_DEFAULTS: Final = {CATALOG_TYPES: "postgres", TIMESTAMP_PRECISION: "6"}
 DUMP_MODE: Final = "dump_mode"
 DUMP: Final = "dump"
+#: The entry with the result of ``pg_export_snapshot()`` in the settings of a dump's statement. It cannot be set.
+DUMP_SNAPSHOT: Final = "dump snapshot"
 RESTORE: Final = "restore"
 TIME_ZONE: Final = "timezone"
 SQL_DIALECT: Final = "sql_dialect"

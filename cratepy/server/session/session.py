@@ -97,6 +97,7 @@ from cratepy.model.settings.session_settings import (
     COMPATIBILITY,
     DUMP,
     DUMP_MODE,
+    DUMP_SNAPSHOT,
     POSTGRES,
     READ_OWN_WRITES,
     RESTORE,
@@ -114,6 +115,7 @@ from cratepy.server.auth.logins import admit_by_secret
 from cratepy.server.client_memory import ClientMemory
 from cratepy.server.session.compiling import ClusterView, Compiler
 from cratepy.server.session.cursors import Cursor
+from cratepy.server.session.dump_holds import DumpHolds
 from cratepy.server.session.dumps import plan_refresh, warn_of_losses
 from cratepy.server.session.nested_statements import describe_execute
 from cratepy.server.session.registry import SessionRegistry
@@ -269,6 +271,7 @@ class SessionServices:
     compiler: Compiler
     constant_values: ConstantValues | None = None
     sequences: Sequences | None = None
+    dump_holds: DumpHolds | None = None
     #: The bodies of the HTTP uploads in progress, shared with :class:`ExternalAccessPolicy`.
     uploads: dict[str, bytes] = field(default_factory=dict)
     #: The tables that this node's sessions have written in committed transaction blocks.
@@ -605,6 +608,9 @@ class Session:
             await self.services.execution.refresh_best_effort({uuid for _, uuid in unseen})
             for refreshed, uuid in unseen:
                 refreshed.add(uuid)
+        dumps = self._get_dump_holds() if plan_type is not TransactionPlan else None
+        if dumps is not None:
+            await dumps.begin_statement(self, compiled.plan)
         handler, is_restoring = SESSION_PLANS.get(plan_type), self.settings.dump_mode == RESTORE
         if handler is not None:
             if self.token is not None:  # These plans make no context, and FETCH would go on returning rows.
@@ -619,6 +625,8 @@ class Session:
                     self._record_write(compiled.plan)  # Some of its rows may have been written.
                 raise
             self._apply_effects(context, compiled.plan)
+            if dumps is not None:
+                await dumps.confirm_start(self, result)
             if context.warnings:
                 result.early_warnings = tuple(map(WarningText, context.warnings))
                 result.notices += result.early_warnings
@@ -627,6 +635,15 @@ class Session:
         if is_restoring:
             result.notices = warn_of_losses(result.notices)
         return result
+
+    def _get_dump_holds(self) -> DumpHolds | None:
+        """Return the node's dumps if this session is one of them, which takes a transaction block."""
+        return self.services.dump_holds if self.settings.dump_mode == DUMP and self.transaction_status != "I" else None
+
+    def end_dump(self) -> None:
+        """Stop holding back retention, if this session serves a dump."""
+        if self.services.dump_holds is not None:
+            self.services.dump_holds.release(self)
 
     def _check_writable(self, compiled: CompiledStatement) -> None:
         """Raise ReadOnlyTransaction if the statement writes and the session is read-only."""
@@ -810,6 +827,9 @@ class Session:
         if compiled.cuts_intervals:
             typed = zip(parameters, compiled.parameter_types, strict=False)
             parameters = [intervals.without_micros(one) if one and kind == INTERVAL else one for one, kind in typed]
+        settings = self._context_settings
+        if self.transaction_status != "I" and (dumps := self._get_dump_holds()) is not None:
+            settings = {**settings, DUMP_SNAPSHOT: dumps.export_snapshot(self)}
         return StatementContext(
             job_id=job_id,
             session_id=self.id,
@@ -823,9 +843,7 @@ class Session:
             parameters=tuple(parameters),
             parameter_types=compiled.parameter_types,
             search_path=self.settings.search_path,
-            settings=close_inline_paths(self._context_settings)
-            if compiled.calls_user_functions
-            else self._context_settings,
+            settings=close_inline_paths(settings) if compiled.calls_user_functions else settings,
             calls_user_functions=compiled.calls_user_functions,
             backend_pid=self.backend_pid,
             drawn=self.sequence_values,
@@ -864,6 +882,7 @@ class Session:
             self.services.execution.cancel(self.running_job_id, JobKilled(CLIENT_DISCONNECTED))
             self.running_job_id = None
         self.services.sessions.remove(self.id)
+        self.end_dump()
         await self.close_cursors()
 
     def get_result_columns(self, compiled: CompiledStatement) -> tuple[OutputColumn, ...] | None:

@@ -9,9 +9,10 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 from cratepy import limits
-from cratepy.errors import InFailedTransaction, SavepointUnknown, TooManyRequests
+from cratepy.errors import InFailedTransaction, SavepointUnknown, TooManyRequests, UnsupportedFeature
 from cratepy.execution.results import Result
 from cratepy.model.plan.plans import CompiledStatement, TransactionPlan
+from cratepy.model.settings.session_settings import DUMP
 from cratepy.server.session.unrefreshed_writes import UnrefreshedWrites
 
 if TYPE_CHECKING:
@@ -58,7 +59,13 @@ async def run_transaction_statement(
             session.services.committed.add(table_uuid)
         session.transaction_status, session.transaction_block = "I", TransactionBlock()
         session.settings.end_local()
+        session.end_dump()
         await session.close_cursors(holdable=False)
+    elif plan.action == "set_snapshot":
+        if session.settings.dump_mode != DUMP or session.services.dump_holds is None:
+            raise UnsupportedFeature("SET TRANSACTION SNAPSHOT is supported only in the sessions of pg_dump")
+        await session.services.dump_holds.import_snapshot(session, plan.name or "")
+        warning = None
     else:
         warning = _change_block(session, plan)
     return Result(rowcount=0, warnings=(warning,) if warning else ())

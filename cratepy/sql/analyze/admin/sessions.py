@@ -52,6 +52,7 @@ _TAGS: Final = {
     "savepoint": "SAVEPOINT",
     "release": "RELEASE",
     "rollback_to": "ROLLBACK",
+    "set_snapshot": "SET",
     "set": "SET",
     "set_default": "SET",
 }

@@ -31,6 +31,8 @@ def parse_set(cursor: Cursor) -> Statement:
             return _parse_transaction_modes(cursor, "set_default")
     if cursor.key == "transaction" and cursor.peek() not in ("=", "to"):
         cursor.advance()
+        if cursor.take("snapshot"):
+            return statement_tree.TransactionStatement(action="set_snapshot", name=cursor.string())
         return _parse_transaction_modes(cursor, "set")
     if cursor.take_words("time", "zone"):
         return statement_tree.SetStatement(scope=scope, values=(("timezone", parse_time_zone(cursor)),))
