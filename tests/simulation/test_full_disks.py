@@ -101,3 +101,20 @@ def test_a_primary_that_is_opened_on_a_full_disk_refuses_searches_and_answers_by
         assert await node.sql(COUNT) == [(3,)]
 
     run_scenario(script)
+
+
+@pytest.mark.parametrize("level", ["high", "flood_stage"])
+def test_a_write_creates_no_partition_for_which_no_disk_has_space(level: str) -> None:
+    async def script(world: World) -> None:
+        (node,) = world.living
+        await node.sql("CREATE TABLE t (day INT) CLUSTERED INTO 1 SHARDS PARTITIONED BY (day)")
+        await node.sql("INSERT INTO t VALUES (1)")
+        await node.cluster.submit(DiskFilled(node.cluster.node_id, level))
+        with pytest.raises(DiskFull, match="needs a new partition"):
+            await node.sql("INSERT INTO t VALUES (2)")
+        await node.sql("REFRESH TABLE t")
+        assert await node.sql(COUNT) == [(1,)]
+        await node.cluster.submit(DiskFilled(node.cluster.node_id, "low"))
+        assert await node.sql("INSERT INTO t VALUES (2)") == 1
+
+    run_scenario(script, nodes=1)

@@ -18,6 +18,7 @@ from cratepy.cluster.metadata import roles
 from cratepy.errors import (
     BadRequest,
     ColumnValidation,
+    DiskFull,
     PartitionUnknown,
     RelationAlreadyExists,
     RelationUnknown,
@@ -504,7 +505,7 @@ def relation_exists(state: ClusterState, name: RelationName) -> bool:
 def create_partitions(state: ClusterState, command: CreatePartitions, avoided: Collection[str]) -> ClusterState:
     """Create all missing partitions in one state change.
 
-    Raise BadRequest, and create none, if that would exceed a limit.
+    Create none, and raise BadRequest if that would exceed a limit, or DiskFull if no disk has space for one.
     """
     table = state.tables.get(command.table_uuid)
     if table is None:
@@ -538,11 +539,23 @@ def create_partitions(state: ClusterState, command: CreatePartitions, avoided: C
         for index, (values, uuid) in enumerate(new.items())
     ]
     made = allocation.allocate_new_tables(state, partitions, avoided)
+    if state.full_disks and not _have_nodes(made):
+        # Such a partition would be RED until there is space, and fail the queries of its whole table.
+        if _have_nodes(allocation.allocate_new_tables(replace(state, full_disks={}), partitions, avoided)):
+            raise DiskFull(
+                f"Table '{definition.name}' needs a new partition, and the disks of all nodes that could take it are "
+                "above the high watermark"
+            )
     return replace(
         state,
         tables={**state.tables, **{one.definition.uuid: one for one in made}},
         next_oid=state.next_oid + len(new),
     )
+
+
+def _have_nodes(tables: Iterable[TableState]) -> bool:
+    """Return True if every shard has a copy that is assigned to a node."""
+    return all(any(copy.node_id for copy in routing.copies) for table in tables for routing in table.routing)
 
 
 def drop_partitions(state: ClusterState, command: DropPartitions) -> ClusterState:
