@@ -7,7 +7,7 @@ This is the only module that knows both the compiler and execution. Listeners, s
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -20,7 +20,8 @@ from cratepy.cluster.service import ClusterService, lowest_protocol_level
 from cratepy.errors import CrateError, TemporaryRelationLost, UnsupportedFeature
 from cratepy.execution.distributed.query_context import QueryRegistry
 from cratepy.execution.engine.constants import compute_constants, fold
-from cratepy.execution.engine.engine import Engine
+from cratepy.execution.engine.engine import Engine, start_loop_thread
+from cratepy.execution.engine.stream import StreamLoop
 from cratepy.execution.multi_step import collect_rows
 from cratepy.execution.sequences import Sequences
 from cratepy.execution.service import ExecutionService
@@ -95,6 +96,7 @@ class StatementServices:
         files: FileSystem | None = None,
         places: RepositoryLocations = NO_LOCATIONS,
         outside: ExternalAccessPolicy | None = None,
+        start_engine_loop: Callable[[], StreamLoop] = start_loop_thread,
     ) -> None:
         """Build the services. ``path`` is the node's directory, and ``files`` its file system (by default the operating
         system's).
@@ -107,6 +109,7 @@ class StatementServices:
             spill_path=spill_path,
             partitions=machine.compute_threads(),
             operation_limit=lambda: int(str(cluster.state.setting("memory.operation_limit") or 0)),
+            start_loop=start_engine_loop,
         )
         outside = outside or ExternalAccessPolicy()
         sequences = Sequences(cluster, self._query_extreme_value)

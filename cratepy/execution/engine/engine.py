@@ -47,7 +47,7 @@ from cratepy.execution.engine.rewrite.asof_joins import rewrite_asof_joins
 from cratepy.execution.engine.rewrite.decorrelate import decorrelate_subqueries
 from cratepy.execution.engine.rewrite.float_keys import apply_comparison_keys
 from cratepy.execution.engine.sessions import ExecutionMode, SessionOptions, SessionPool, hash_function
-from cratepy.execution.engine.stream import FragmentStream
+from cratepy.execution.engine.stream import FragmentStream, StreamLoop
 from cratepy.execution.engine.wide_results import choose_result_rows, limit_result_threads
 from cratepy.execution.engine.window.frame_sizes import with_frame_sizes
 from cratepy.execution.engine.window.window_stages import split_windows
@@ -73,10 +73,15 @@ from cratepy.types.memory_checks import require_worker_thread
 if TYPE_CHECKING:
     from datafusion import SessionContext
 
-    from cratepy.loop_thread import LoopThread
-
 #: Up to this many rows, evaluate() computes in Python. DataFusion needs a millisecond to start.
 PYTHON_ROWS_MAX: Final = 256
+
+
+def start_loop_thread() -> StreamLoop:
+    """Start a thread with an asyncio loop. This imports asyncio, which only streams need."""
+    from cratepy.loop_thread import LoopThread
+
+    return LoopThread()
 
 
 def _advance_mode(modes: list[ExecutionMode], error: BaseException) -> bool:
@@ -135,7 +140,13 @@ class Engine:
     """
 
     def __init__(
-        self, *, memory_bytes: int, spill_path: Path, partitions: int, operation_limit: Callable[[], int] = lambda: 0
+        self,
+        *,
+        memory_bytes: int,
+        spill_path: Path,
+        partitions: int,
+        operation_limit: Callable[[], int] = lambda: 0,
+        start_loop: Callable[[], StreamLoop] = start_loop_thread,
     ) -> None:
         assert memory_bytes > 0
         assert partitions > 0
@@ -151,7 +162,8 @@ class Engine:
         self.partitioning_limiter = trio.CapacityLimiter(max(1, memory_bytes // limits.ENGINE_MEMORY_BYTES))
         #: Lets one large PromQL evaluation run at a time while the node's memory is short.
         self.promql_limiter = trio.CapacityLimiter(1)
-        self._loop: LoopThread | None = None
+        self._start_loop = start_loop
+        self._loop: StreamLoop | None = None
         self._lock = threading.Lock()
 
     @property
@@ -191,16 +203,14 @@ class Engine:
             )
             self._sessions.take(kind).sql("SELECT count(DISTINCT value) FROM generate_series(1, 524288)").collect()
 
-    def _loop_thread(self) -> LoopThread:
+    def _loop_thread(self) -> StreamLoop:
         """Return the asyncio loop thread, starting it on first use.
 
         Call this on a worker thread: the first call imports asyncio, which only streams need.
         """
         with self._lock:
             if self._loop is None:
-                from cratepy.loop_thread import LoopThread
-
-                self._loop = LoopThread()
+                self._loop = self._start_loop()
             return self._loop
 
     def open(

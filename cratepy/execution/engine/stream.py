@@ -14,9 +14,9 @@ the pump, which ends the operators that yield.
 from __future__ import annotations
 
 import collections
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 import pyarrow as pa
 import trio
@@ -28,10 +28,21 @@ from cratepy.execution.engine.partitioning import Split
 if TYPE_CHECKING:
     import asyncio
 
-    from cratepy.loop_thread import LoopThread
-
 #: The most batches that are read from the engine ahead of the consumer.
 READY_BATCHES_MAX: Final = 4
+
+
+class StreamLoop(Protocol):
+    """The asyncio loop on which streams are read: a :class:`~cratepy.loop_thread.LoopThread`, or the simulation's."""
+
+    def start(self, coroutine: Coroutine[Any, Any, None]) -> Callable[[], None]:
+        """Start the coroutine on the loop, and return a function that cancels it."""
+
+    def call(self, function: Callable[[], None]) -> None:
+        """Schedule the function to be called on the loop."""
+
+    def close(self) -> None:
+        """Stop the loop."""
 
 
 class FragmentStream:
@@ -43,7 +54,7 @@ class FragmentStream:
     def __init__(
         self,
         *,
-        loop_of: Callable[[], LoopThread],
+        loop_of: Callable[[], StreamLoop],
         start: Callable[[], Any],
         restart: Callable[[BaseException], Callable[[], Any] | None],
         limiter: Callable[[], trio.CapacityLimiter | None],
@@ -53,7 +64,7 @@ class FragmentStream:
         is_result: bool = False,
     ) -> None:
         self._loop_of = loop_of
-        self._loop: LoopThread | None = None
+        self._loop: StreamLoop | None = None
         self._start = start
         self._restart = restart
         self._next_limiter = limiter
@@ -84,7 +95,7 @@ class FragmentStream:
         An error from planning is not raised but stored for ``receive``.
         """
 
-        def begin() -> tuple[LoopThread, Any]:
+        def begin() -> tuple[StreamLoop, Any]:
             return self._loop_of(), start()
 
         self._release_slot()

@@ -29,6 +29,7 @@ from cratepy.server.statement_services import StatementServices
 from cratepy.shards.snapshots.locations import RepositoryLocations
 from cratepy.types.data_types import DataType
 from tests.crash.disk import FIRST_DRAWN, KILLED, Image, SimulatedDisk
+from tests.simulation.nodes.engine_loop import SimulatedLoop
 from tests.simulation.nodes.sockets import HostNetwork
 
 if TYPE_CHECKING:
@@ -38,6 +39,8 @@ HOME: Final = Path("/d")
 PORT: Final = 4300
 #: The name of the node whose code is running, for log lines.
 PROCESS: Final = contextvars.ContextVar("PROCESS", default="")
+#: Returns False if the running code belongs to a process that has died.
+IS_ALIVE: Final = contextvars.ContextVar("IS_ALIVE", default=lambda: True)
 _MEMORY_BYTES: Final = 1024 * limits.MIB
 
 
@@ -48,8 +51,9 @@ class ConnectionLost(Exception):
 class _Clock:
     """The clock and random source of one process."""
 
-    def __init__(self, now: Any, chance: Random) -> None:
-        self._now = now
+    def __init__(self, world: World, chance: Random) -> None:
+        self._world = world
+        self._now = world.now
         self._chance = chance
         self._start = chance.uniform(0, 1e6)
 
@@ -57,7 +61,7 @@ class _Clock:
         return self._start + self._now()
 
     def wall_ms(self) -> int:
-        return 1_700_000_000_000 + round(self._now() * 1000)
+        return self._world.first_wall_ms + round(self._now() * 1000)
 
     def random(self) -> float:
         return self._chance.random()
@@ -76,7 +80,7 @@ class Process:
         self.disk = SimulatedDisk(image, faults=world.disk_faults.copy())
         self.disk.watcher = self._take_time
         self.network = HostNetwork(world.network, name)
-        clock = _Clock(world.now, self._chance)
+        clock = _Clock(world, self._chance)
         self.cluster = ClusterService(self._options(), clock=clock, files=self.disk, network=self.network)
         self.statements = StatementServices(
             self.cluster,
@@ -86,12 +90,14 @@ class Process:
             memory_bytes=_MEMORY_BYTES,
             files=self.disk,
             places=RepositoryLocations((HOME / "repositories",), files=world.shared_disk),
+            start_engine_loop=SimulatedLoop,
         )
         self.cluster.add_applier(world.on_state)
         self.cluster.tasks.record_failure = self._record_task_failure
         self.is_alive = True
         self.is_ready = False
         self._scope = trio.CancelScope()
+        self._has_ended = trio.Event()
         self._clients: dict[trio.CancelScope, None] = {}
         self._session = Session(self.statements.for_sessions, user="crate", aborts_transactions=False)
 
@@ -122,6 +128,7 @@ class Process:
     async def run(self) -> None:
         """Run the node until it dies or is stopped."""
         PROCESS.set(self.name)
+        IS_ALIVE.set(lambda: self.is_alive)
         try:
             with self._scope:
                 async with trio.open_nursery() as nursery:
@@ -129,6 +136,7 @@ class Process:
                     nursery.start_soon(self.statements.row_counts.run)
                     nursery.start_soon(self.statements.statistics.run)
                     nursery.start_soon(self.statements.backups.run)
+                    self._start_further_services(nursery)
                     await nursery.start(self.cluster.run)
                     await self.cluster.wait_for(lambda state: state.version > 0, timeout_s=float("inf"))
                     self.is_ready = True
@@ -139,6 +147,16 @@ class Process:
         finally:
             with trio.CancelScope(shield=True):
                 await trio.to_thread.run_sync(self.statements.store.close)
+            self.statements.engine.close()
+            self._has_ended.set()
+
+    def _start_further_services(self, nursery: trio.Nursery) -> None:
+        """Start the services that a subclass adds."""
+
+    async def stop(self) -> None:
+        """Stop the services and close the shards, as SIGTERM does. The process still has to :meth:`die`."""
+        self._scope.cancel()
+        await self._has_ended.wait()
 
     def die(self, *, is_power_cut: bool) -> Image:
         """Kill the process, and return the disk image that the next one will find."""

@@ -27,7 +27,7 @@ _SCRIPT_TIMEOUT_S: Final = 300.0
 
 
 def run_script(script: Callable[..., Awaitable[None]], *, nodes: int = 1) -> None:
-    """Start a simulated cluster and call the script with its processes. The script must not need the engine."""
+    """Start a simulated cluster and call the script with its processes."""
 
     async def start_and_run(world: World) -> None:
         for name in world.names:
@@ -41,7 +41,7 @@ def run_script(script: Callable[..., Awaitable[None]], *, nodes: int = 1) -> Non
 
 
 class LocalNode:
-    """A single node in the test's process that has real threads and files, and therefore can use the engine."""
+    """A single node in the test's process that has real threads and files."""
 
     def __init__(self, path: Path) -> None:
         options = ClusterOptions(

@@ -33,6 +33,7 @@ from tests.simulation.nodes.sockets import Network
 from tests.simulation.nodes.threads import Threads, simulated
 from tests.simulation.scheduling import deterministic_scheduling
 
+FIRST_WALL_MS: Final = 1_700_000_000_000
 #: Overrides for limits that a short history would not reach, or that would only cost time.
 _LIMITS: Final = {
     "STATE_LOG_RESERVE_BYTES": 16 * limits.KIB,
@@ -57,9 +58,18 @@ class World:
     """The simulated nodes by name, with their disks, the network between them and the event log."""
 
     def __init__(
-        self, seed: int, *, nodes: int = 3, disk_faults: Faults | None = None, story_length: int = 400
+        self,
+        seed: int,
+        *,
+        nodes: int = 3,
+        disk_faults: Faults | None = None,
+        story_length: int = 400,
+        make_process: Callable[[World, str, Image | None], Process] = Process,
     ) -> None:
         self.seed = seed
+        self._make_process = make_process
+        #: What the nodes' wall clocks show at the simulated time 0. Raising it lets days pass without any work.
+        self.first_wall_ms = FIRST_WALL_MS
         self.chance = RandomStreams(seed)
         self.names = [f"n{number}" for number in range(nodes)]
         weather = self.chance.stream("weather")
@@ -131,7 +141,7 @@ class World:
         if name not in self.processes:
             self.record_event(name, "starts")
             self.network.powered_off.pop(name, None)
-            self.processes[name] = Process(self, name, self.images.get(name))
+            self.processes[name] = self._make_process(self, name, self.images.get(name))
             self.nursery.start_soon(self.processes[name].run)
             self.network.on_change()
 
@@ -170,10 +180,16 @@ class World:
         self._failures.append(failure)
         self._script.cancel()
 
+    def fail_soon(self, failure: BaseException) -> None:
+        """End the history with this failure. This may be called from any thread."""
+        self._failures.append(failure)
+        self._token.run_sync_soon(self._script.cancel)
+
     def run(self, script: Callable[[World], Any]) -> None:
         """Run the script as the main task, then kill all nodes. Raise the first failure, if there was one."""
 
         async def main() -> None:
+            self._token = trio.lowlevel.current_trio_token()
             async with trio.open_nursery() as self.nursery:
                 self.threads = Threads(self.now, self.nursery, self._failures.append)
                 with simulated(self.threads), mock.patch.object(leadership, "report_command_bug", _raise_bug):
