@@ -15,7 +15,7 @@ PYTEST := $(BIN)/python -m pytest --dist loadfile --no-loadscope-reorder
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: nightly coverage client-tools docs costs privileges packages console reference clients drivers corpus fuzz netns crash-sim crash-kill bit-flips sim help demo demo-check test test-portable test-long test-quick chaos stress soak check lint types layers bench bench-storage bench-cluster clean setup
+.PHONY: nightly coverage client-tools docs costs privileges packages console reference clients drivers corpus fuzz netns crash-sim crash-kill bit-flips sim histories help demo demo-check test test-portable test-long test-quick chaos stress soak check lint types layers bench bench-storage bench-cluster clean setup
 
 help:  ## this list
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{printf "  make %-14s %s\n", $$1, $$2}'
@@ -51,7 +51,7 @@ test-portable: $(COMPILED)  ## the tests with real processes, whose nodes use th
 	@CRATEPY_PORTABLE=1 $(PYTEST) -n $(or $(WORKERS),3) $(or $(ARGS),tests/processes)
 
 # exec lets the runner receive the signal that ends make, so that it stops its parts.
-nightly: $(COMPILED)  ## every long suite with fresh seeds, for up to five hours; resumes (PARTS="fuzz chaos" MINUTES=30 SEED=n ARGS=--help)
+nightly: $(COMPILED)  ## every long suite with fresh seeds, for about five hours; resumes (PARTS="fuzz chaos" MINUTES=30 SEED=n ARGS=--help)
 	@exec $(BIN)/python -m tests.nightly $(PARTS) $(if $(MINUTES),--minutes $(MINUTES)) $(if $(SEED),--seed $(SEED)) $(ARGS)
 
 # Measuring slows everything down, so a test that fails here does not prevent the report.
@@ -93,6 +93,9 @@ soak: $(COMPILED)  ## an hour of agents, dashboards, rollups, retention and snap
 
 sim: $(STAMP)  ## simulated clusters: coordination, replication, whole nodes, mutants, replays (ARGS=nodes; SCALE=100 times test-long)
 	@$(BIN)/python -m tests.simulation $(ARGS)
+
+histories: $(COMPILED)  ## random histories that mix all features, compared with a model; resumes (HISTORIES=500 SEED=0 ARGS=--help)
+	@$(BIN)/python -m tests.simulation.database run --histories $(or $(HISTORIES),500) --seed $(or $(SEED),0) --processes $(or $(WORKERS),2) $(ARGS)
 
 crash-sim: $(STAMP)  ## the shard on a simulated disk: a million crash and fault histories, and mutants (HISTORIES=n, REPLAY=name)
 	@$(BIN)/python -m tests.crash.simulate --histories $(or $(HISTORIES),1000000) $(if $(REPLAY),--replay $(REPLAY)) $(ARGS)

@@ -17,7 +17,7 @@ from tests.netns.network import unavailable
 
 ROOT: Final = Path(__file__).parents[2]
 CORES: Final = 2
-RUN_MINUTES_MAX: Final = 300
+RUN_MINUTES_MAX: Final = 330
 #: A part that takes longer is stopped, and has failed.
 PART_MINUTES_MAX: Final = 40
 
@@ -31,6 +31,8 @@ _FUZZ: Final = (
     *[("cratedb", 1, 15_000), ("cratedb", 3, 9_000)] * 3,
     *[("postgres", 1, 14_000)] * 2,
 )
+#: The number of histories and the options of each part of the model of the whole database.
+_HISTORIES: Final = ((1_200, ""), (500, "--steps 40"), (300, "--nodes 3 --steps 20"))
 #: Together, the fuzzer's parts must take each access path of reads so often.
 _PATH_TAKEN_MIN: Final = 100
 
@@ -67,7 +69,18 @@ def list_parts(run_seed: int, scale: float = 1.0) -> list[Part]:
     ``scale`` multiplies the counts and time budgets of the parts that have any.
     """
     sizes = _Sizes(run_seed, scale)
-    suites = (_tests, _fuzz, _corpus, _rollup_model, _chaos, _stress, _simulations, _storage, _single_suites)
+    suites = (
+        _tests,
+        _fuzz,
+        _corpus,
+        _rollup_model,
+        _histories,
+        _chaos,
+        _stress,
+        _simulations,
+        _storage,
+        _single_suites,
+    )
     numbered = [(turn, part) for suite in suites for turn, part in enumerate(suite(sizes))]
     return [part for turn, part in sorted(numbered, key=lambda one: (one[1].cores, one[0]))]
 
@@ -131,6 +144,15 @@ def _rollup_model(sizes: _Sizes) -> Iterator[Part]:
     for share in range(1, _ROLLUP_SHARES + 1):
         selection = f"{_ROLLUP_MODEL} --share {share}/{_ROLLUP_SHARES}"
         yield sizes.pytest(f"rollup-model-{share}", selection, minutes=14, cores=1, needs=(_needs_postgres,))
+
+
+def _histories(sizes: _Sizes) -> Iterator[Part]:
+    """Yield the histories of the whole database, each part with its report of pairs, and then the mutants."""
+    module, directory = "tests.simulation.database", f"build/nightly/{sizes.run_seed}/histories-at-{sizes.scale:g}"
+    for number, (count, options) in enumerate(_HISTORIES, 1):
+        command = f"{module} run --histories {sizes.count(count)} {options} --processes {CORES}"
+        yield sizes.program(f"histories-{number}", f"{command} --directory {directory}-{number}", minutes=8)
+    yield Part(name="histories-mutants", arguments=("-m", module, "mutants"), minutes=3, cores=1)
 
 
 def _fuzz(sizes: _Sizes) -> Iterator[Part]:

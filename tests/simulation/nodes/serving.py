@@ -61,6 +61,7 @@ class ServingProcess(Process):
     def _start_further_services(self, nursery: trio.Nursery) -> None:
         self._nursery = nursery
         nursery.start_soon(self.retention.run)
+        nursery.start_soon(self.statements.dump_holds.run)
         nursery.start_soon(RefreshSchedule(self.cluster, self.statements.views, self.statements.for_sessions).run)
 
     def connect(self, listener: ClientListener) -> Connection:

@@ -1,0 +1,64 @@
+"""Lists every kind of step by its subject, and the pairs of kinds that cannot meet."""
+
+from __future__ import annotations
+
+from itertools import permutations
+from typing import Final
+
+from tests.simulation.database.steps import (
+    columns,
+    deletes,
+    dumps,
+    faults,
+    maintenance,
+    overlaps,
+    retention,
+    rollups,
+    snapshots,
+    tables,
+    users,
+    writes,
+)
+from tests.simulation.database.steps.step import Step
+
+#: Each history favors a few subjects, so that it reaches states which take several of their steps.
+SUBJECTS: Final[dict[str, tuple[type[Step], ...]]] = {
+    "statements": (writes.Insert, writes.InsertSelect, writes.Upsert, writes.Merge, writes.Update, deletes.Increment),
+    "loading": (writes.Bulk, writes.Prepared, writes.Copy, writes.Upload, writes.ArrowStream),
+    "agents": (writes.LineProtocol, writes.RemoteWrite, writes.Otlp),
+    "deletes": (deletes.Delete, deletes.DeleteDay),
+    "types": (writes.Widen, writes.Conflict),
+    "columns": (columns.AddColumn, columns.DropColumn, columns.RenameColumn, columns.RetypeColumn),
+    "keys": (columns.AddKey, columns.DropKey, columns.RenameKey),
+    "tables": (tables.CreateTable, tables.DropTable, tables.AddPrimaryKey, maintenance.SetSortKey, maintenance.Resize),
+    "storage": (maintenance.Refresh, maintenance.Flush, maintenance.Optimize, maintenance.Idle),
+    "retention": (retention.SetRetention, retention.PassDays, retention.Expire),
+    "rollups": (rollups.CreateRollup, rollups.RefreshRollup, rollups.DropRollup, rollups.ChangeOwner),
+    "snapshots": (
+        snapshots.Snapshot,
+        snapshots.RestoreTable,
+        snapshots.RestoreCopy,
+        snapshots.RestorePartition,
+        snapshots.RestoreUsers,
+    ),
+    "dumps": (dumps.Dump, overlaps.ExpireDuringDump),
+    "users": (users.CreateUser, users.DropUser, users.Grant, users.Revoke, users.Deny),
+    "disks": (faults.FillDisks, faults.FreeDisks),
+    "restarts": (faults.Restart, faults.Kill, faults.CutPower),
+    "overlaps": (overlaps.KillDuring, overlaps.WriteDuring),
+}
+KINDS: Final = tuple(kind for kinds in SUBJECTS.values() for kind in kinds)
+
+#: The ordered pairs that can meet on no table, and so on no column, with the reason.
+CANNOT_MEET: Final[dict[tuple[type[Step], type[Step]], str]] = {
+    **dict.fromkeys(
+        permutations((writes.LineProtocol, writes.RemoteWrite, writes.Otlp), 2),
+        "Remote write and OTLP each write only to a table of their own.",
+    ),
+    **{
+        pair: "The tables of agents are created by their first write, and have a primary key."
+        for agent in (writes.RemoteWrite, writes.Otlp)
+        for step in (tables.CreateTable, tables.AddPrimaryKey)
+        for pair in permutations((agent, step))
+    },
+}
