@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import json
 
+import pyarrow as pa
 import pytest
 
 from harness.processes import Cluster, polls
+from harness.prometheus import compress, encode_fields, encode_labels, encode_series
 from tests.processes.test_agents import T0, query, write
 from tests.processes.test_refused_rows import MONTH_MS, login
 from tests.processes.web import request
@@ -100,6 +102,17 @@ def test_a_shard_without_a_primary_keeps_the_rows_out_of_the_others(node):
 
 
 @pytest.mark.long
+@pytest.mark.parametrize(("rule", "value"), [("enable", "none"), ("require._name", "nowhere")])
+def test_a_partition_that_no_node_may_take_defers_the_first_attempt(node, rule, value):
+    schema, setting = f"unplaced_{value}", f'"routing.allocation.{rule}"'
+    create_tables(node, schema)
+    cause, remedy = (
+        f"ALTER TABLE {schema}.other {one}" for one in (f"SET ({setting} = '{value}')", f"RESET ({setting})")
+    )
+    check_deferred(node, schema, f"other v=2 {LATER}", cause, remedy, sizes=(1,))
+
+
+@pytest.mark.long
 def test_a_time_that_a_rollup_skips_keeps_the_rows_out_of_the_others(node):
     create_tables(node, "sealed")
     for name in ("events", "saved"):
@@ -128,6 +141,41 @@ def test_the_metrics_of_otlp_are_deferred_as_a_whole(node):
     assert export(1) == 200
     node.sql(f'ALTER TABLE otel.metrics PARTITION (time_partition = {LATER}) SET ("blocks.write" = true)')
     assert (export(2), query(node, "SELECT count(*) FROM otel.metrics")) == (503, [[2]])
+
+
+@pytest.mark.parametrize("table", ["exemplars", "metadata"])
+def test_remote_write_stores_no_sample_while_another_of_its_tables_is_blocked(node, table):
+    schema = f"remote_{table}"
+
+    def send_sample(time_ms):
+        exemplar = encode_fields((3, encode_labels({"trace": "a"}) + encode_fields((2, 1.0), (3, time_ms))))
+        metadata = encode_fields((3, encode_fields((1, 2), (2, "up"), (4, f"Help at {time_ms}"))))
+        body = compress(encode_series({"__name__": "up"}, [(time_ms, 1)], exemplar) + metadata)
+        headers = {"content_type": "application/x-protobuf", "content_encoding": "snappy"}
+        status = request(node, "POST", f"/api/v1/write?schema={schema}", body, **headers)[0]
+        return status, query(node, f"SELECT count(*) FROM {schema}.samples")
+
+    assert send_sample(T0) == (204, [[1]])
+    node.sql(f'ALTER TABLE {schema}.{table} SET ("blocks.write" = true)')
+    assert send_sample(T0 + 1) == (503, [[1]])
+    node.sql(f'ALTER TABLE {schema}.{table} RESET ("blocks.write")')
+    assert send_sample(T0 + 1) == (204, [[2]])
+
+
+def test_an_arrow_stream_stores_no_row_while_one_of_its_partitions_is_blocked(node):
+    def upload(*times_ms):
+        rows, stream = pa.table({"time": pa.array(times_ms, pa.timestamp("ms", "UTC"))}), pa.BufferOutputStream()
+        with pa.ipc.new_stream(stream, rows.schema) as writer:
+            writer.write_table(rows, max_chunksize=1)
+        body, kind = stream.getvalue().to_pybytes(), "application/vnd.apache.arrow.stream"
+        status = request(node, "POST", "/_upload/frames.other?time_column=time", body, content_type=kind)[0]
+        return status, query(node, "SELECT count(*) FROM frames.other")
+
+    assert upload(T0) == (200, [[1]])
+    node.sql(f'ALTER TABLE {PARTITION.format(s="frames")} SET ("blocks.write" = true)')
+    assert upload(LATER, T0 + 1) == (503, [[1]])
+    node.sql(f'ALTER TABLE {PARTITION.format(s="frames")} RESET ("blocks.write")')
+    assert upload(LATER, T0 + 1) == (200, [[3]])
 
 
 def test_rows_for_writable_partitions_get_no_trial(node):

@@ -17,6 +17,8 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy import limits
+from cratepy.cluster.allocation.allocation import shard_counts
+from cratepy.cluster.allocation.deciders import Deciders
 from cratepy.errors import CrateError
 from cratepy.execution.writes.routing.attempts import has_enough_copies
 from cratepy.model.catalog.names import RelationName, check_relation_name
@@ -68,6 +70,7 @@ class Forecast:
         self._outlooks: dict[tuple[str, RelationName], _Outlook] = {}
         self._free_shards = 0
         self._schema_shards: Counter[str] | None = None
+        self._deciders: Deciders | None = None
         self._rollup_sources: set[RelationName] = set()
 
     def find_doubtful(self, session: Session, batches: Sequence[Batch], outcome: Outcome) -> list[Batch]:
@@ -110,12 +113,10 @@ class Forecast:
         return outlook
 
     def _read_state(self, state: ClusterState) -> None:
-        self._state, self._outlooks, self._schema_shards = state, {}, None
+        self._state, self._outlooks, self._schema_shards, self._deciders = state, {}, None, None
         allowed = int(state.setting("cluster.max_shards_per_node") or limits.SHARDS_PER_NODE_MAX)
         allowed *= sum(node.is_data for node in state.nodes.values())
-        # A new shard may find no node with enough disk space.
-        has_space = all(level == "low" for level in state.full_disks.values())
-        self._free_shards = allowed - sum(len(one.routing) for one in state.tables.values()) if has_space else 0
+        self._free_shards = allowed - sum(len(one.routing) for one in state.tables.values())
         self._rollup_sources = {view.sources[0].name for _, view in list_materialized_views(state) if view.rollup}
 
     def _build_outlook(self, state: ClusterState, table: TableDefinition) -> _Outlook:
@@ -137,6 +138,8 @@ class Forecast:
     def _count_free_partitions(self, state: ClusterState, table: TableDefinition, present: int) -> float:
         if not table.partitioned_by:
             return math.inf
+        if not self._has_node_for_new_shard(state, table):
+            return 0
         allowed = int(state.setting("cluster.max_partitions_per_table") or limits.TABLE_PARTITIONS_MAX)
         free_shards = self._free_shards
         if (copies_max := find_shard_limit(state, table.name.schema)) is not None:
@@ -145,6 +148,14 @@ class Forecast:
             free_copies = copies_max - self._schema_shards[table.name.schema]
             free_shards = min(free_shards, free_copies // (1 + wanted_replicas(table, len(state.nodes))))
         return min(allowed - present, free_shards // table.shards)
+
+    def _has_node_for_new_shard(self, state: ClusterState, table: TableDefinition) -> bool:
+        """Return False if full disks or the rules of allocation would leave a new partition without a primary."""
+        if self._deciders is None:
+            self._deciders = Deciders(state, shard_counts(state))
+        rules = self._deciders.for_table(table, {})
+        is_enabled = rules.reason_allocation_disabled(is_primary=True) is None
+        return is_enabled and any(rules.allows(node_id, ()) for node_id in self._deciders.data_nodes)
 
 
 def _takes_writes(table: TableState) -> bool:
