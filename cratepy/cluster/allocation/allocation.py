@@ -20,7 +20,11 @@ from typing import Final
 import msgspec
 
 from cratepy.cluster.allocation.deciders import Deciders
-from cratepy.cluster.allocation.full_disks import forget_former_members, unblock_relocated_tables
+from cratepy.cluster.allocation.full_disks import (
+    forget_former_members,
+    unblock_relocated_tables,
+    unblock_rollups_after_upgrade,
+)
 from cratepy.cluster.allocation.shard_copies import (
     NODE_LEFT,
     Placement,
@@ -147,9 +151,8 @@ def change_nodes(state: ClusterState, nodes: Mapping[str, NodeInfo], avoided: Co
         retired = tuple(node_id for node_id in state.coordination.retired if node_id not in fresh)
         state = replace(state, coordination=replace(state.coordination, retired=retired))
     ordered = {node_id: nodes[node_id] for node_id in sorted(nodes)}
-    return unblock_relocated_tables(
-        state, reroute(forget_former_members(replace(state, nodes=ordered, tables=tables)), avoided)
-    )
+    changed = unblock_rollups_after_upgrade(state, replace(state, nodes=ordered, tables=tables))
+    return unblock_relocated_tables(state, reroute(forget_former_members(changed), avoided))
 
 
 def _apply_membership_to_shard(routing: ShardRouting, gone: set[str], fresh: set[str]) -> ShardRouting:

@@ -15,6 +15,7 @@ import msgspec
 from cratepy.model.catalog.schema import FULL_DISK_BLOCK, SettingValue
 from cratepy.model.cluster.rollup_space import stores_rollup
 from cratepy.model.cluster.state import ClusterState, TableState
+from cratepy.protocols.node.capabilities import Capability
 
 replace = msgspec.structs.replace
 _FLOOD: Final = "flood_stage"
@@ -56,6 +57,21 @@ def unblock_relocated_tables(before: ClusterState, after: ClusterState) -> Clust
     return _unblock_tables(after, moved)
 
 
+def unblock_rollups_after_upgrade(before: ClusterState, after: ClusterState) -> ClusterState:
+    """Release the rollups on full disks if the last node that blocks rollups has left between the two states.
+
+    Such a block stops the retention that would free the disk. Any later one is an operator's, and stays.
+    """
+    if not before.full_disks or not _may_block_rollups(before) or _may_block_rollups(after):
+        return after
+    rollups = (uuid for uuid, table in before.tables.items() if stores_rollup(before, table.definition))
+    return _release_blocks(after, [uuid for uuid in rollups if _is_on_full_disk(before, before.tables[uuid])])
+
+
+def _may_block_rollups(state: ClusterState) -> bool:
+    return any(node.protocol_level < Capability.UNBLOCKED_ROLLUPS for node in state.nodes.values())
+
+
 def _block_tables_on_node(state: ClusterState, node_id: str) -> ClusterState:
     """Set the full-disk block on every table that has a shard copy on the node, except on rollups."""
     blocked = {
@@ -68,10 +84,16 @@ def _block_tables_on_node(state: ClusterState, node_id: str) -> ClusterState:
 
 def _unblock_tables(state: ClusterState, uuids: Iterable[str]) -> ClusterState:
     """Release the full-disk block of each of these tables whose nodes all have enough disk space."""
+    blocked = (uuid for uuid in uuids if _is_blocked(state.tables[uuid]))
+    return _release_blocks(state, [uuid for uuid in blocked if not _is_on_full_disk(state, state.tables[uuid])])
+
+
+def _release_blocks(state: ClusterState, uuids: Iterable[str]) -> ClusterState:
+    """Remove the full-disk block from those of these tables that have it."""
     released = {
         uuid: _replace_settings(table, {k: v for k, v in table.definition.settings.items() if k != FULL_DISK_BLOCK})
         for uuid in uuids
-        if _is_blocked(table := state.tables[uuid]) and not _is_on_full_disk(state, table)
+        if _is_blocked(table := state.tables[uuid])
     }
     return replace(state, tables={**state.tables, **released}) if released else state
 

@@ -15,15 +15,15 @@ from cratepy.model.catalog.schema import TableDefinition
 
 _READS: Final = frozenset({"READ", "COPY TO", "REFRESH", "OPTIMIZE"})
 _WRITES: Final = frozenset({"INSERT", "UPDATE", "DELETE"})
-#: ``ALTER BLOCKS`` changes only blocks, so it can lift one. ``ALTER ALLOCATION`` changes only the number and location
-#: of copies.
-_ALTERS: Final = frozenset({"ALTER", "ALTER RENAME", "ALTER BLOCKS", "ALTER ALLOCATION"})
+#: ``ALTER BLOCKS`` changes only blocks, so it can lift one. ``ALTER SPACE`` changes only settings with which an
+#: operator frees a disk: the number and location of copies, retention, and the schedule of refreshes.
+_ALTERS: Final = frozenset({"ALTER", "ALTER RENAME", "ALTER BLOCKS", "ALTER SPACE"})
 #: A closed table can be opened, altered and dropped. (CrateDB requires opening it before it can be dropped.)
 _REFUSED_WHEN_CLOSED: Final = _READS | _WRITES
 _ALLOWED_WHEN_SUBSCRIBED: Final = _READS | {"ALTER BLOCKS"}
 _ALLOWED: Final = {
     "blocks.read_only": _READS | {"ALTER BLOCKS"},
-    "blocks.read_only_allow_delete": _READS | {"DELETE", "DROP", "ALTER BLOCKS", "ALTER ALLOCATION"},
+    "blocks.read_only_allow_delete": _READS | {"DELETE", "DROP", "ALTER BLOCKS", "ALTER SPACE"},
     "blocks.read": _WRITES | _ALTERS | {"DROP", "REFRESH", "OPTIMIZE"},
     "blocks.write": _READS | _ALTERS,
     "blocks.metadata": _READS - {"COPY TO"} | _WRITES | {"ALTER BLOCKS"},
@@ -33,9 +33,9 @@ _ALLOWED: Final = {
 def operation_display_name(operation: str) -> str:
     """Return the operation's name for error messages.
 
-    CrateDB has no name for changes of allocation, so they are ALTER.
+    CrateDB has no name for the changes that free a disk, so they are ALTER.
     """
-    return operation.removesuffix(" ALLOCATION")
+    return operation.removesuffix(" SPACE")
 
 
 def check_blocks(definition: TableDefinition, operation: str) -> None:

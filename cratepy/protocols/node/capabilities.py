@@ -54,6 +54,7 @@ class Capability(IntEnum):
     PROMQL_PARAMETERS = 11  # Fills in the label values of that operator.
     SCHEMA_ISOLATION = 12  # Keeps the metrics of schemas apart in PromQL, and applies the limits of schemas.
     OBJECTS_IN_ROLLUPS = 12  # Maintains rollups whose keys or aggregates are objects or JSON.
+    UNBLOCKED_ROLLUPS = 12  # As master, puts no block on a rollup whose disk is full.
     BUILD_PROBLEMS = 12  # Takes ``shard/build_problems``.
     DUMP_HOLDS = 12  # Keeps the holds of dumps in the cluster state, and obeys them as master.
     ROLE_IDS = 12  # Keeps the ids of roles in the cluster state.

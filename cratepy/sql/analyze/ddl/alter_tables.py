@@ -177,11 +177,11 @@ def _reroute(
 def _table_block_operation(action: str, settings: Sequence[str]) -> str:
     """Return the operation name under which this ALTER TABLE action is checked against table blocks."""
     if action not in ("set", "reset"):
-        return "ALTER ALLOCATION" if action == "reroute" else "ALTER"
+        return "ALTER SPACE" if action == "reroute" else "ALTER"
     if all(name.startswith("blocks.") for name in settings):
         return "ALTER BLOCKS"
-    is_of_copies = all(name == "number_of_replicas" or name.startswith("routing.") for name in settings)
-    return "ALTER ALLOCATION" if is_of_copies else "ALTER"
+    freeing = ("number_of_replicas", "routing.", "retention.", "refresh.every")
+    return "ALTER SPACE" if all(name.startswith(freeing) for name in settings) else "ALTER"
 
 
 def _rename_relation(context: Context, node: statement_tree.AlterTableNode) -> Command:
