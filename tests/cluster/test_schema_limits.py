@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from cratepy import limits
 from cratepy.errors import BadRequest
 from tests.simulation.nodes.scenarios import find_master, run_scenario, wait_all_started
 from tests.simulation.nodes.world import World
@@ -63,9 +64,13 @@ async def _refresh_rollups(world: World) -> None:
     await node.sql("REFRESH MATERIALIZED VIEW a.expiring")
     with pytest.raises(BadRequest, match="Schema 'a'"):
         await node.sql("REFRESH MATERIALIZED VIEW a.lasting")
+    days = ", ".join(f"({day * 86_400_000})" for day in range(limits.ROLLUP_EXTRA_SHARDS_MAX))
+    await node.sql(f"INSERT INTO b.expiring VALUES {days}")
+    with pytest.raises(BadRequest, match="Schema 'a'"):
+        await node.sql("REFRESH MATERIALIZED VIEW a.expiring")
 
 
-def test_the_limit_does_not_stop_a_rollup_for_which_retention_waits() -> None:
+def test_a_rollup_for_which_retention_waits_may_exceed_the_limit_but_not_without_bound() -> None:
     run_scenario(_refresh_rollups, nodes=1)
 
 

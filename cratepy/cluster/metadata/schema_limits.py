@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from cratepy import limits
 from cratepy.errors import BadRequest
 from cratepy.model.catalog.retention import PERIOD
 from cratepy.model.cluster import commands
@@ -24,11 +25,11 @@ def check_schema_limits(before: ClusterState, after: ClusterState, command: comm
     """Raise BadRequest if the command has added shards to a schema that then has more than its limit."""
     if not isinstance(command, _GROWING) or after.tables is before.tables or not has_shard_limits(before):
         return
-    if isinstance(command, commands.CreatePartitions) and _may_hold_back_retention(before, command.table_uuid):
-        return
+    is_awaited = isinstance(command, commands.CreatePartitions) and _may_hold_back_retention(before, command.table_uuid)
+    extra = limits.ROLLUP_EXTRA_SHARDS_MAX if is_awaited else 0
     counts = count_schema_shards(before)
     for schema, added in sorted((count_schema_shards(after) - counts).items()):
-        if (allowed := find_shard_limit(before, schema)) is not None and counts[schema] + added > allowed:
+        if (allowed := find_shard_limit(before, schema)) is not None and counts[schema] + added > allowed + extra:
             own = SHARDS_OF_SCHEMA + schema
             raise BadRequest(
                 f"Schema '{schema}' has [{counts[schema]}] shard copies, and [{added}] more would exceed its limit of "
