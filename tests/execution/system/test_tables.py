@@ -145,7 +145,7 @@ def test_cluster_settings_have_the_types_of_their_columns(given: dict[str, Setti
     (row,) = PROVIDERS[RelationName("sys", "cluster")](
         SystemView(dataclasses.replace(LOCAL, state=state), CONTEXT, lambda _: {})
     )
-    types = {"text": str, "integer": int, "boolean": bool, "real": float, "array": list}
+    types = {"text": str, "integer": int, "bigint": int, "boolean": bool, "real": float, "array": list}
     seen = 0
     for path, kind in _leaves(dict(system_tables()[RelationName("sys", "cluster")])["settings"]):
         value: Any = row["settings"]
