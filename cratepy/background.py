@@ -275,19 +275,25 @@ class TaskSupervisor:
 
         It is cancelled when the node is deposed, because the next master takes the same steps.
         """
+        is_done = False
+        while not is_done:
+            await self._wait_until(self._is_master)
+            is_done = await self.run_until_deposed(work)
+
+    async def run_until_deposed(self, work: Callable[[], Awaitable[None]]) -> bool:
+        """Call ``work``, and cancel it once this node is not the master. Return True if it has run to its end."""
 
         async def cancel_when_deposed(scope: trio.CancelScope) -> None:
             await self._wait_until(lambda: not self._is_master())
             scope.cancel()
 
         is_done = False
-        while not is_done:
-            await self._wait_until(self._is_master)
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(cancel_when_deposed, nursery.cancel_scope)
-                await work()
-                is_done = True
-                nursery.cancel_scope.cancel()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(cancel_when_deposed, nursery.cancel_scope)
+            await work()
+            is_done = True
+            nursery.cancel_scope.cancel()
+        return is_done
 
     @contextmanager
     def _catch_errors(self, task: Task, subject: str) -> Iterator[list[BaseException]]:
@@ -349,6 +355,10 @@ class TaskSupervisor:
         if len(self._logged_at) > limits.TASK_FAILURES_KEPT_MAX:
             del self._logged_at[next(iter(self._logged_at))]
         return False
+
+    def is_failing(self, task: Task, subject: str) -> bool:
+        """Return True if the last attempt of a task's work for a subject has failed."""
+        return subject in self._statuses[task].failing
 
     def is_backing_off(self, task: Task, subject: str) -> bool:
         """Return True if a round should skip a subject, because its last attempt has failed a moment ago."""

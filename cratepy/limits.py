@@ -1259,6 +1259,11 @@ DUMP_EXPIRY_WAIT_S: Final = 600.0
 #: The dumps of one user on one node that hold back retention, and how often the node compares them with the state.
 DUMP_HOLDS_PER_USER_MAX: Final = 16
 DUMP_HOLDS_CHECK_S: Final = 10.0
+#: How long retention waits for one table before it starts on the next too.
+RETENTION_TABLE_WAIT_S: Final = 1.0
+#: The tables that retention works on at once, and the further ones whose last attempt has failed.
+RETENTION_TABLES_AT_ONCE_MAX: Final = 8
+RETENTION_RETRIES_AT_ONCE_MAX: Final = 2
 #: How long retention works on one table before it is shown as running.
 RETENTION_SLOW_S: Final = 10.0
 
@@ -1410,7 +1415,7 @@ ROLLUP_REPLACED_GENERATIONS_MAX: Final = 8
 ROLLUP_EXPIRED_PARTITIONS_KEPT: Final = 4_096
 #: How often one refresh of a rollup starts writing, each time under a new generation, if shards move meanwhile.
 ROLLUP_WRITE_ATTEMPTS_MAX: Final = 5
-#: The shards by which the new partitions of all rollups may exceed ``cluster.max_shards_per_node``.
+#: The shards by which the new partitions of all rollups may exceed the limit of the cluster or of a schema.
 ROLLUP_EXTRA_SHARDS_MAX: Final = 64
 #: The runs of failed refreshes of a rollup whose rows readers go on ignoring, in case more of them arrive.
 ROLLUP_ABORTED_RUNS_KEPT: Final = 8

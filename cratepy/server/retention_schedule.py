@@ -6,13 +6,17 @@ Otherwise a DELETE is run, which appears in ``sys.jobs`` like any other. Either 
 (:mod:`cratepy.server.views.downsampling`). Work that is left unfinished is in the cluster state, so a new master
 simply continues.
 What was removed and what has to wait is recorded in the cluster state, for ``sys.retention``.
+
+Tables are handled one after another, but one that takes long goes on beside the next. Those whose last attempt has
+failed wait for places of their own, so that no number of broken tables delays the others.
 """
 
 from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Sequence
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import aclosing
 from functools import partial
 from typing import Final
@@ -27,8 +31,8 @@ from cratepy.errors import CrateError, UnsupportedFeature, VersionConflict
 from cratepy.execution.engine.constants import fold
 from cratepy.functions.partition_pruning import partitions_before
 from cratepy.model.catalog.expiry import Boundary, Removal
-from cratepy.model.catalog.names import SUPERUSER, quoted_name
-from cratepy.model.catalog.retention import RetentionPolicy, retention_policy
+from cratepy.model.catalog.names import SUPERUSER, RelationName, quoted_name
+from cratepy.model.catalog.retention import PERIOD, READ_ONLY_AFTER, RetentionPolicy, retention_policy
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 from cratepy.model.catalog.table_blocks import check_blocks
 from cratepy.model.cluster.commands import AlterTableSettings, RecordRetention
@@ -67,42 +71,85 @@ class RetentionSchedule:
         self._services = services
         self._clock = services.clock
         self._downsampler = Downsampler(cluster, services, refresher)
-        #: The progress in the current round by table oid, which is ahead of the cluster state.
+        #: The progress by table oid, which is ahead of the cluster state, and the master's term that it belongs to.
         self._progress: dict[str, RetentionProgress] = {}
+        self._progress_term = -1
         self._unfinished = TableFindings(_has_unfinished_expiry)
         self._seals_checked_at = -math.inf
         self._last_round_at = self._clock.monotonic()
+        #: The subjects whose work has been started and has not ended, and the one that the loop is waiting for.
+        self._running: set[str] = set()
+        self._awaited: str | None = None
+        self._places = trio.CapacityLimiter(limits.RETENTION_TABLES_AT_ONCE_MAX)
+        self._retry_places = trio.CapacityLimiter(limits.RETENTION_RETRIES_AT_ONCE_MAX)
+        #: A table and the rollups above it share a lock, because the work for one changes the others.
+        self._locks: defaultdict[RelationName, trio.Lock] = defaultdict(trio.Lock)
 
     async def run(self) -> None:
         """Apply the retention policy of every table once per ``cluster.retention.interval``, until cancelled.
 
         Nothing is done unless this node is the master. While the interval is 0, only begun work is finished.
         """
-        await self._cluster.tasks.repeat(Task.RETENTION, self._do_due_work, delay_s=limits.RETENTION_WATCH_S)
+        async with trio.open_nursery() as nursery:
+            work = partial(self._do_due_work, nursery)
+            await self._cluster.tasks.repeat(Task.RETENTION, work, delay_s=limits.RETENTION_WATCH_S)
 
-    async def _do_due_work(self) -> Pause:
-        given = self._cluster.state.setting("cluster.retention.interval")
-        interval_s = float(limits.RETENTION_INTERVAL_MS if given is None else given) / 1000
+    async def _do_due_work(self, nursery: trio.Nursery) -> Pause:
+        interval_s = _read_interval_s(self._cluster.state)
         is_round = 0 < interval_s <= self._clock.monotonic() - self._last_round_at
-        await self._finish_begun_work(is_paused=interval_s <= 0, is_round=is_round)
+        await self._finish_begun_work(nursery, is_round=is_round)
         if is_round:
-            await self._run_round()
+            await self._run_round(nursery)
             self._last_round_at = self._clock.monotonic()
         return Pause(max(min(interval_s or math.inf, limits.RETENTION_WATCH_S), limits.RETENTION_WATCH_S_MIN))
 
-    async def _finish_begun_work(self, *, is_paused: bool, is_round: bool) -> None:
+    async def _start_work(
+        self, nursery: trio.Nursery, table: TableDefinition, subject: str, work: Callable[[], Awaitable[object]]
+    ) -> None:
+        """Start the work for a subject unless it is still running, and wait a moment for it unless it is a retry."""
+        if subject in self._running:
+            return
+        is_retry, has_ended = self._cluster.tasks.is_failing(Task.RETENTION, subject), trio.Event()
+        source = _find_first_source(self._cluster.state, table)
+
+        async def run() -> None:
+            async with self._retry_places if is_retry else self._places, self._locks[source]:
+                await work()
+            if self._awaited != subject:
+                await self._cluster.tasks.try_once(Task.RETENTION, self._record_progress)
+
+        async def run_as_master() -> None:
+            try:
+                await self._cluster.tasks.run_until_deposed(run)
+            finally:
+                self._running.remove(subject)
+                has_ended.set()
+
+        self._running.add(subject)
+        nursery.start_soon(run_as_master)
+        if not is_retry:
+            self._awaited = subject
+            with trio.move_on_after(limits.RETENTION_TABLE_WAIT_S):
+                await has_ended.wait()
+            self._awaited = None
+
+    async def _finish_begun_work(self, nursery: trio.Nursery, *, is_round: bool) -> None:
         """Settle the sealed tables, and repeat in subscribed tables what the retention of their publishers has done."""
         is_due = is_round or self._clock.monotonic() - self._seals_checked_at >= limits.RETENTION_SEAL_CHECK_S
         for uuid in list(self._unfinished.update(self._cluster.state.tables)):
             if (entry := self._cluster.state.tables.get(uuid)) is not None:
-                finish = partial(self._finish_expiry, entry.definition, is_paused=is_paused, is_due=is_due)
-                await self._cluster.tasks.try_once(Task.RETENTION, finish, _describe_expiry(entry.definition))
+                table, subject = entry.definition, _describe_expiry(entry.definition)
+                finish = partial(self._finish_expiry, uuid, is_due=is_due)
+                attempt = partial(self._cluster.tasks.try_once, Task.RETENTION, finish, subject)
+                await self._start_work(nursery, table, subject, attempt)
         if is_due:
             self._seals_checked_at = self._clock.monotonic()
 
-    async def _finish_expiry(self, table: TableDefinition, *, is_paused: bool, is_due: bool) -> None:
-        if (record := table.expiry) is None:
+    async def _finish_expiry(self, uuid: str, *, is_due: bool) -> None:
+        entry = self._cluster.state.tables.get(uuid)
+        if entry is None or (record := entry.definition.expiry) is None:
             return
+        table, is_paused = entry.definition, _read_interval_s(self._cluster.state) <= 0
         if (
             record.seal is not None
             and (is_due or not record.seal.is_lasting)
@@ -148,21 +195,29 @@ class RetentionSchedule:
             return "snapshot", "A dump is reading the table or one of its rollups"
         return None
 
-    async def _run_round(self) -> None:
-        """Apply the retention policy of every table, and record the progress."""
+    async def _run_round(self, nursery: trio.Nursery) -> None:
+        """Start to apply the retention policy of every table, and record the progress."""
         state = self._cluster.state
         tables = [table.definition for table in state.tables.values() if table.definition.is_relation]
-        oids = {str(table.oid) for table in tables}
-        self._progress = {oid: progress for oid, progress in state.retention.items() if oid in oids}
+        retained = [table for table in tables if PERIOD in table.settings or READ_ONLY_AFTER in table.settings]
+        oids = {str(table.oid) for table in retained}
+        self._load_progress()
+        self._progress = {oid: progress for oid, progress in self._progress.items() if oid in oids}
         tasks = self._cluster.tasks
-        for table in tables:
-            error = await tasks.try_once(Task.RETENTION, partial(self._apply_policy, table.uuid), _describe(table))
-            if error is not None:
-                self._set_delay(table, ("error", describe_error(error)[: limits.RECORDED_ERROR_CHARS_MAX]))
+        for table in retained:
+            await self._start_work(nursery, table, _describe(table), partial(self._try_policy, table))
         uuids = self._unfinished.update(self._cluster.state.tables)
         unfinished = [table for table in tables if table.uuid in uuids]
-        tasks.forget_other_subjects(Task.RETENTION, {*map(_describe, tables), *map(_describe_expiry, unfinished)})
+        tasks.forget_other_subjects(Task.RETENTION, {*map(_describe, retained), *map(_describe_expiry, unfinished)})
+        for name in [name for name, lock in self._locks.items() if not lock.locked()]:
+            del self._locks[name]
         await self._record_progress()
+
+    async def _try_policy(self, table: TableDefinition) -> None:
+        """Apply a table's policy, and show an error as its delay."""
+        apply = partial(self._apply_policy, table.uuid)
+        if (error := await self._cluster.tasks.try_once(Task.RETENTION, apply, _describe(table))) is not None:
+            self._set_delay(table, ("error", describe_error(error)[: limits.RECORDED_ERROR_CHARS_MAX]))
 
     async def _apply_policy(self, uuid: str) -> None:
         """Remove a table's expired rows and make its old partitions read-only, as its retention policy specifies.
@@ -170,7 +225,7 @@ class RetentionSchedule:
         A table that is read-only, closed or being restored is skipped.
         """
         entry = self._cluster.state.tables.get(uuid)
-        if entry is None:
+        if entry is None or _read_interval_s(self._cluster.state) <= 0:  # It may have been paused during the wait.
             return
         table = entry.definition
         if (policy := retention_policy(table)) is None:
@@ -226,8 +281,15 @@ class RetentionSchedule:
             partitions_dropped=progress.partitions_dropped + partitions,
         )
 
+    def _load_progress(self) -> None:
+        """Take the progress from the cluster state if another master may have changed it there."""
+        state = self._cluster.state
+        if self._progress_term != state.coordination.term:
+            self._progress, self._progress_term = dict(state.retention), state.coordination.term
+
     async def _record_progress(self) -> None:
         """Write the progress to the cluster state if it has changed, and if all nodes can keep it."""
+        self._load_progress()
         is_known = lowest_protocol_level(self._cluster) >= Capability.SNAPSHOT_POLICIES
         if is_known and self._cluster.is_master and self._progress != self._cluster.state.retention:
             try:
@@ -349,6 +411,23 @@ class RetentionSchedule:
                     AlterTableSettings(name=table.name, settings={WRITE_BLOCK: True}, partition=partition.uuid)
                 )
                 logger.info("partition %s of %s is read-only now", dict(typed_values(table, partition)), table.name)
+
+
+def _read_interval_s(state: ClusterState) -> float:
+    given = state.setting("cluster.retention.interval")
+    return float(limits.RETENTION_INTERVAL_MS if given is None else given) / 1000
+
+
+def _find_first_source(state: ClusterState, table: TableDefinition) -> RelationName:
+    """Return the name of the relation whose rows a rollup groups, through any other rollups, or a table's own name."""
+    names = [table.name]
+    while table.rollup is not None and table.materialized is not None:
+        source = state.table(table.materialized.sources[0].name)
+        if source is None or source.definition.name in names:
+            break
+        table = source.definition
+        names.append(table.name)
+    return names[-1]
 
 
 def _describe(table: TableDefinition) -> str:

@@ -5,8 +5,9 @@ from unittest import mock
 import pytest
 import trio
 
+from cratepy import limits
 from cratepy.cluster.coordination import leadership
-from cratepy.errors import InternalError
+from cratepy.errors import InternalError, ShardUnavailable
 from cratepy.execution.multi_step import collect_rows
 from cratepy.server import retention_schedule
 from cratepy.server.retention_schedule import RetentionSchedule
@@ -51,6 +52,38 @@ def test_retention_goes_on_after_an_unexpected_error(tmp_path):
         await wait_for(node, "SELECT count(*) FROM t", [(1,)])
 
     run_beside_schedules(script, tmp_path)
+
+
+@pytest.mark.parametrize("fails", [False, True])
+def test_tables_whose_retention_never_ends_do_not_hold_up_another(tmp_path, monkeypatch, fails):
+    """With ``fails``, there are more such tables than places, and each has failed once before it hangs."""
+    monkeypatch.setattr(limits, "RETENTION_TABLE_WAIT_S", 0.1)
+    monkeypatch.setattr(limits, "RETENTION_TABLES_AT_ONCE_MAX", 1 if fails else 4)
+    remove, attempts = RetentionSchedule._remove_old_rows, []
+
+    async def hang(schedule, table, *arguments):
+        if table.name.name == "t":
+            return await remove(schedule, table, *arguments)
+        attempts.append(table.name.name)
+        if fails and attempts.count(table.name.name) == 1:
+            raise ShardUnavailable("no primary")
+        return await trio.sleep_forever()
+
+    async def script(node):
+        for name in "abct":
+            await node.sql(
+                f"CREATE TABLE {name} (ts TIMESTAMPTZ) CLUSTERED INTO 1 SHARDS "
+                """WITH ("retention.column" = 'ts', "retention.period" = '1 day')"""
+            )
+        await node.sql("SET GLOBAL cluster.retention.interval = '200ms'")
+        for deleted in (1, 2, 3):
+            await node.sql("INSERT INTO t VALUES (0)")
+            await node.sql("REFRESH TABLE t")
+            await wait_for(node, "SELECT rows_deleted FROM sys.retention WHERE table_name = 't'", [(deleted,)])
+        assert len(attempts) == 3 + fails * limits.RETENTION_RETRIES_AT_ONCE_MAX
+
+    with mock.patch.object(RetentionSchedule, "_remove_old_rows", hang):
+        run_beside_schedules(script, tmp_path)
 
 
 def test_scheduled_refreshes_go_on_after_an_unexpected_error(tmp_path):

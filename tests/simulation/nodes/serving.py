@@ -32,10 +32,11 @@ class CountedRetention(RetentionSchedule):
     begun_rounds = 0
     ended_rounds = 0
 
-    async def _run_round(self) -> None:
+    async def _run_round(self, _nursery: trio.Nursery) -> None:
         self.begun_rounds += 1
         try:
-            await super()._run_round()
+            async with trio.open_nursery() as nursery:  # A round counts as ended once its slow tables are done too.
+                await super()._run_round(nursery)
         finally:
             self.ended_rounds += 1
 
