@@ -214,6 +214,34 @@ async def test_the_manuals_restore_in_place_keeps_denials():
             assert ("ERROR" in await node.attempt("SELECT * FROM readings", "bob")) == is_denied
 
 
+@pytest.mark.parametrize("partitions", ["", "PARTITIONED BY (n)"])
+def test_a_restored_table_has_the_denials_of_its_original_under_any_name(partitions):
+    restore = "RESTORE SNAPSHOT store.s TABLE t WITH (wait_for_completion = true, table_rename_replacement = '{}')"
+    denials = "SELECT ident, type FROM sys.privileges WHERE state = 'DENY' ORDER BY 1, 2"
+
+    async def run() -> None:
+        async with start_node((STORE, "CREATE USER bob; GRANT DQL, DML TO bob")) as node:
+            await node.run(f"CREATE TABLE t (n int, m int) {ONE_SHARD} {partitions}; INSERT INTO t VALUES (1, 1)")
+            await node.run(f"CREATE SNAPSHOT store.s TABLE t {WAIT}; DENY DQL, DML ON TABLE t TO bob")
+            both = [("doc.t", "DML"), ("doc.t", "DQL")]
+            await node.run(restore.format("copy"))
+            assert await node.run(denials) == [("doc.copy", "DQL"), *both]
+            assert "ERROR" in await node.attempt("SELECT * FROM copy", "bob")
+            for steps in (
+                ("DROP TABLE copy; ALTER TABLE t RENAME TO aside", restore.format("t"), "DROP TABLE aside"),
+                ("DROP TABLE t", restore.format("other"), "ALTER TABLE other RENAME TO t"),
+            ):
+                await node.run("; ".join(steps))
+                assert await node.run(denials) == both
+
+    trio.run(run)
+
+
+async def run_round(retention: RetentionSchedule) -> None:
+    async with trio.open_nursery() as nursery:
+        await retention._run_round(nursery)
+
+
 @pytest.mark.parametrize("partitions", ["", "PARTITIONED BY (day)"])
 def test_retention_waits_for_a_rollup_whose_owner_is_locked_out(partitions):
     async def run() -> None:
@@ -234,7 +262,7 @@ def test_retention_waits_for_a_rollup_whose_owner_is_locked_out(partitions):
                 ("GRANT DQL ON SCHEMA shop TO bob", 1, None),
             ):
                 await node.run(f"{change}; REFRESH TABLE shop.sales")
-                await retention._run_round()
+                await run_round(retention)
                 assert await node.run("REFRESH TABLE shop.sales; SELECT count(*) FROM shop.sales") == [(rows,)]
                 assert [problem in text for (text,) in await node.run(CHECK)] == [True] * bool(problem)
             assert await node.run("SELECT sum(n) FROM shop.daily") == [(2,)]
@@ -245,7 +273,7 @@ def test_retention_waits_for_a_rollup_whose_owner_is_locked_out(partitions):
                 await other.run(
                     "INSERT INTO shop.sales (ts) VALUES (now() - INTERVAL '60 days'); REFRESH TABLE shop.sales"
                 )
-                await RetentionSchedule(other.cluster, other.services.for_sessions, other.services.views)._run_round()
+                await run_round(RetentionSchedule(other.cluster, other.services.for_sessions, other.services.views))
                 await other.run("RESTORE SNAPSHOT store.s USERMANAGEMENT; REFRESH MATERIALIZED VIEW shop.daily")
                 assert await other.run("SELECT sum(n) FROM shop.daily") == [(3,)]
 

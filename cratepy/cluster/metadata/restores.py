@@ -46,10 +46,7 @@ def begin_restore(state: ClusterState, command: BeginRestore, avoided: Collectio
     if restore.id in state.restores:
         return state
     get_repository(state, restore.repository)
-    state = role_identities.restore_roles(state, command)
-    added = {table.definition.name for table in command.tables if table.definition.partition is None}
-    added = {name for name in added if state.table(name) is None}
-    added.update(view.name for view in command.views if str(view.name) not in state.views)
+    before, state = state, role_identities.restore_roles(state, command)
     state, restore = _add_restored_tables(state, restore, command.tables, avoided)
     for view in command.views:
         if state.table(view.name) is not None:
@@ -59,7 +56,7 @@ def begin_restore(state: ClusterState, command: BeginRestore, avoided: Collectio
         next_oid = max(state.next_oid, oid + 1)
         state = replace(state, views={**state.views, str(view.name): replace(view, oid=oid)}, next_oid=next_oid)
     state = put_objects(state, command.objects, "replace")
-    state = role_identities.restore_denials(state, added)
+    state = role_identities.restore_denials(before, state, command)
     if command.is_of_this_cluster:
         state = role_identities.return_views(state)
     if not restore.entries:

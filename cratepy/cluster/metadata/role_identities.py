@@ -18,7 +18,7 @@ from cratepy.errors import DependentObjects
 from cratepy.model.catalog.catalog_objects import ForeignServer, UserMapping
 from cratepy.model.catalog.named_tokens import NamedToken
 from cratepy.model.catalog.names import RelationName
-from cratepy.model.catalog.roles import Role
+from cratepy.model.catalog.roles import Privilege, Role, Securable
 from cratepy.model.cluster.commands import BeginRestore, ChangePrivileges, CreateRole, DropRole, DropToken
 from cratepy.model.cluster.revocations import DroppedDenial
 from cratepy.model.cluster.state import ClusterState
@@ -145,7 +145,40 @@ def remember_denials(before: ClusterState, after: ClusterState) -> ClusterState:
     return replace(after, revocations=after.revocations.add_denials(dropped)) if dropped else after
 
 
-def restore_denials(state: ClusterState, relations: Collection[RelationName]) -> ClusterState:
+def restore_denials(before: ClusterState, state: ClusterState, command: BeginRestore) -> ClusterState:
+    """Give the relations that a restore has added to ``before`` the denials of their originals.
+
+    An original may have been dropped or renamed. A copy that stands beside it under another name is only denied DQL,
+    because writing the copy harms nothing.
+    """
+    added = {view.name for view in command.views if str(view.name) not in before.views}
+    changed = state.roles
+    for table in command.tables:
+        name = table.definition.name
+        if table.definition.partition is not None or before.table(name) is not None:
+            continue
+        added.add(name)
+        saved_name = table.saved_name or name
+        original = before.current(table.saved_uuid) or before.table(saved_name)
+        for role, denial in _list_denials(state, saved_name if original is None else original.definition.name):
+            if original is None or name == saved_name or denial.permission == "DQL":
+                moved = replace(denial, on=Securable(name.schema, name.name))
+                changed = roles.change_roles(changed, ChangePrivileges(roles=(role,), privileges=(moved,)))
+    return _put_denials_back(state if changed is state.roles else replace(state, roles=changed), added)
+
+
+def _list_denials(state: ClusterState, name: RelationName) -> Iterator[tuple[str, Privilege]]:
+    """Yield each role with its denials on the table of this name, or those that it had when the table was dropped."""
+    if state.table(name) is None:
+        dropped = (one for one in state.revocations.denials if one.relation == name and one.role in state.roles)
+        yield from ((one.role, one.privilege) for one in dropped)
+    for role in state.roles.values():
+        for one in role.privileges:
+            if one.is_denied and (one.on.schema, one.on.relation) == (name.schema, name.name):
+                yield role.name, one
+
+
+def _put_denials_back(state: ClusterState, relations: Collection[RelationName]) -> ClusterState:
     """Put the denials back that the relations of these names had when they were dropped."""
     changed, kept = state.roles, []
     for one in state.revocations.denials:

@@ -558,6 +558,8 @@ class RestoredTable(msgspec.Struct, frozen=True, kw_only=True):
     may_join: bool = False
     #: The uuid that the table had when the snapshot was made.
     saved_uuid: str = ""
+    #: The name that it had then. An older node leaves it out.
+    saved_name: RelationName | None = None
 
 
 class BeginRestore(msgspec.Struct, frozen=True, tag_field="$", tag="begin_restore", kw_only=True):

@@ -97,6 +97,7 @@ def build_restore_command(
                 primary_terms=() if source is None else _get_shard_terms(plan, one.table, terms),
                 may_join=one.has_named_partitions,
                 saved_uuid=one.table.uuid,
+                saved_name=one.table.name,
             )
         )
         if source is not None:
