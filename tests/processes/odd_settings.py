@@ -16,7 +16,12 @@ from cryptography.hazmat.primitives.asymmetric import rsa
 from cratepy.model.cluster.repositories import ADDRESS_SETTINGS, REPOSITORY_TYPES
 from cratepy.model.cluster.snapshot_policies import PolicyOptions
 from cratepy.model.settings.cluster_settings import CLUSTER_PREFIXES, CLUSTER_SETTINGS
-from cratepy.model.settings.session_settings import DEFINITIONS, MAX_STATEMENT_MEMORY, MAX_STATEMENT_TIME
+from cratepy.model.settings.session_settings import (
+    DEFINITIONS,
+    MAX_STATEMENT_MEMORY,
+    MAX_STATEMENT_TIME,
+    USER_SQL_SETTINGS,
+)
 from cratepy.model.settings.table_settings import TABLE_PREFIXES, TABLE_SETTINGS
 from cratepy.sql.analyze.ddl.foreign import OPTIONS
 
@@ -41,7 +46,10 @@ VALUES = (
     *("INTERVAL '5 minutes'", "INTERVAL '-1 day'", "INTERVAL '100000 years'", "[1, 2]", "['a']", "[]", "{a = 1}"),
     "'9999-12-31'::TIMESTAMPTZ",
 )
-USER_SETTINGS = (*(name for name, one in DEFINITIONS.items() if not one.is_read_only), "timezone", "compatibility")
+USER_SETTINGS = (
+    *(name for name, one in DEFINITIONS.items() if not one.is_read_only),
+    *("timezone", "compatibility", *sorted(USER_SQL_SETTINGS)),
+)
 
 
 @dataclass(frozen=True)

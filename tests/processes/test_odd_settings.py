@@ -216,8 +216,8 @@ def test_set_and_alter_user_agree(cluster):
     pairs = random.Random(effort.seed(1)).sample(pairs, effort.choose(short=100, long=len(pairs)))
     try:
         for name, value in [("statement_timeout", "INTERVAL '5 minutes'"), *pairs]:
-            # Only PostgreSQL's protocol has other date styles.
-            if (name, value) == ("datestyle", "E'German'") or (name, value) == ("datestyle", "E'postgres'"):
+            # Only PostgreSQL's protocol has other date styles, and checks the style of intervals.
+            if name == "intervalstyle" or (name == "datestyle" and value in ("E'German'", "E'postgres'")):
                 continue
             with node_session(node) as send:
                 by_set, shown = send(f'SET "{name}" = {value}'), send(f'SHOW "{name}"')
@@ -233,6 +233,34 @@ def test_set_and_alter_user_agree(cluster):
             assert session.execute("SELECT current_setting('datestyle')").fetchall() == [("German, DMY",)]
     finally:
         node.sql("DROP USER agreeing")
+
+
+def test_a_users_dialect_and_read_only_mode_apply_only_to_their_own_sql(cluster):
+    node = cluster.nodes[0]
+    node.sql("CREATE USER own WITH (password = 'pw', sql_dialect = mysql, default_transaction_read_only = on)")
+    try:
+        node.sql("GRANT ALL ON SCHEMA own TO own")
+        node.sql("ALTER USER own SET intervalstyle = iso_8601")
+        assert "Invalid value" in ask(node, "ALTER USER own SET intervalstyle = iso")["error"]["message"]
+        assert request(node, "POST", "/write?db=own", b"cpu v=1", **authorize("own"))[0] == 204
+        assert ask(node, 'SELECT IFNULL(NULL, "a") AS `b`', "own")["rows"] == [["a"]]
+        assert "read-only" in ask(node, "DELETE FROM own.cpu", "own")["error"]["message"]
+        with connect(node, "own") as session:
+            assert session.execute("SHOW intervalstyle").fetchall() == [("iso_8601",)]
+            session.execute("SET dump_mode = restore")
+            assert session.execute("SHOW sql_dialect").fetchall() == [("crate",)]
+    finally:
+        node.sql("DROP TABLE IF EXISTS own.cpu")
+        node.sql("DROP USER own")
+
+
+def test_sys_cluster_shows_an_operation_limit_beyond_32_bits(cluster):
+    node = cluster.nodes[0]
+    node.sql("SET GLOBAL memory.operation_limit = '5gb'")
+    try:
+        assert node.sql("SELECT settings['memory'] FROM sys.cluster")["rows"][0][0]["operation_limit"] == 5 * 2**30
+    finally:
+        node.sql("RESET GLOBAL memory.operation_limit")
 
 
 @contextlib.contextmanager

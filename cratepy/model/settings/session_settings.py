@@ -300,6 +300,12 @@ _SILENT: Final = (
 )  # fmt: skip
 SILENT_SETTINGS: Final[dict[str, Setting]] = {definition.name: definition for definition in _SILENT}
 DEFINITIONS: Final[dict[str, Setting]] = {definition.name: definition for definition in SETTINGS}
+#: The unlisted settings that a user can have only for the SQL that they write, and not for the server's statements.
+USER_SQL_SETTINGS: Final = frozenset(one.name for one in _SILENT if not one.is_read_only) - {
+    COMPATIBILITY,
+    DUMP_MODE,
+    TIME_ZONE,
+}
 
 assert DEFINITIONS["server_version"].default == POSTGRES_VERSION
 assert DEFINITIONS["max_identifier_length"].default == str(IDENTIFIER_BYTES_MAX)

@@ -29,6 +29,7 @@ DATE_ORDERS: Final = {
     **dict.fromkeys(("dmy", "euro", "european"), "DMY"),
     "ymd": "YMD",
 }
+INTERVAL_STYLE_NAMES: Final = ("postgres", "postgres_verbose", "sql_standard", "iso_8601")
 #: The values of ``timezone`` that stand for the zone that the session would have without the setting.
 DEFAULT_ZONE_WORDS: Final = ("default", "local")
 _INTEGER: Final = re.compile(r"-?\d{1,100}")
@@ -50,6 +51,8 @@ def parse_user_setting(name: str, value: Any) -> SettingValue:
     text = format_value(value)
     if value is None or (name == TIME_ZONE and text.lower() in DEFAULT_ZONE_WORDS):
         return None
+    if name == "intervalstyle":
+        return check_choice(name, text.lower(), INTERVAL_STYLE_NAMES)
     normalized = parse_date_style(text, "ISO") if name == "datestyle" else normalize_value(name, text)
     if name in (TIME_ZONE, COMPATIBILITY):
         return normalized

@@ -57,6 +57,7 @@ class Capability(IntEnum):
     UNBLOCKED_ROLLUPS = 12  # As master, puts no block on a rollup whose disk is full.
     BUILD_PROBLEMS = 12  # Takes ``shard/build_problems``.
     DUMP_HOLDS = 12  # Keeps the holds of dumps in the cluster state, and obeys them as master.
+    USER_SQL_SETTINGS = 12  # Applies a user's ``sql_dialect`` and the like only to that user's own SQL.
     ROLE_IDS = 12  # Keeps the ids of roles in the cluster state.
 
 

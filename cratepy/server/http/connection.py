@@ -360,6 +360,7 @@ class HttpConnection:
                 session.id = self._services.sessions.add(session)
                 return session
         session = self._open_session(request, user)
+        session.settings.reset_user_sql_settings()
         if session.settings.is_postgres:
             session.settings.set(COMPATIBILITY, CRATEDB)  # The statements are ours, whatever the user's default is.
         self._agent_session = origin, session, session.settings.version

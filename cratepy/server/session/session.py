@@ -364,6 +364,7 @@ class Session:
         self.settings.apply_user_settings(given)
         if protocol not in _CLIENT_PROTOCOLS:  # The server's own statements are written for the default compatibility.
             self.settings.reset(COMPATIBILITY)
+            self.settings.reset_user_sql_settings()
         self.settings.keep_as_defaults()
         self.id = services.sessions.add(self)
 

@@ -28,11 +28,14 @@ from cratepy.model.settings.session_settings import (
     RESTORE,
     SETTINGS,
     SILENT_SETTINGS,
+    SQL_DIALECT,
     TIME_ZONE,
     UNENFORCED,
+    USER_SQL_SETTINGS,
 )
 from cratepy.model.settings.session_values import (
     DEFAULT_ZONE_WORDS,
+    INTERVAL_STYLE_NAMES,
     TRUE_WORDS,
     check_choice,
     duration_ms,
@@ -43,7 +46,7 @@ from cratepy.model.settings.session_values import (
     read_user_settings,
     split_search_path,
 )
-from cratepy.protocols.postgres.styles import INTERVAL_STYLES, Styles
+from cratepy.protocols.postgres.styles import Styles
 from cratepy.types.time_zones import UTC, TimeZone, parse_zone_setting, session_zone
 
 #: pg_dump, and the script that it writes, first empty the search path and then set one of these.
@@ -125,7 +128,7 @@ class SessionSettings:
         elif name == "datestyle" and self._has_styles:
             self._values[name] = parse_date_style(text, self._values.get(name, "ISO"))
         elif name == "intervalstyle" and self._has_styles:
-            self._values[name] = check_choice(name, text.lower(), INTERVAL_STYLES)
+            self._values[name] = check_choice(name, text.lower(), INTERVAL_STYLE_NAMES)
         elif name in ("intervalstyle", "bytea_output") and text.lower() != SILENT_SETTINGS[name].default:
             self._values[name] = text
             notice = f"{name} {text} has no effect: values are written in the style {SILENT_SETTINGS[name].default}"
@@ -142,6 +145,8 @@ class SessionSettings:
                 self._values[name] = _DUMP_MODE_SETTINGS[DUMP][name]
         elif name == DUMP_MODE:
             self._values |= _DUMP_MODE_SETTINGS.get(text, {})
+            if text in _DUMP_MODE_SETTINGS:
+                self._values.pop(SQL_DIALECT, None)  # The user may have a dialect, but a dump is PostgreSQL's SQL.
         elif name in _DUMP_MODE_MARKERS and self._has_empty_search_path and DUMP_MODE not in self._values:
             self.set(DUMP_MODE, _DUMP_MODE_MARKERS[name])
             notice = f"This is the start of a dump, so the session now has {COMPATIBILITY} = {POSTGRES}"
@@ -150,10 +155,15 @@ class SessionSettings:
         return notice
 
     def apply_user_settings(self, stored: Mapping[str, SettingValue]) -> None:
-        """Set the stored settings of a user. Invalid ones are ignored, and so is a date style without styles."""
+        """Set the stored settings of a user. Invalid ones are ignored, and so are styles if the protocol has none."""
         for name, value in read_user_settings(stored).items():
-            if name != "datestyle" or self._has_styles:
+            if name not in ("datestyle", "intervalstyle") or self._has_styles:
                 self.set(name, value)
+
+    def reset_user_sql_settings(self) -> None:
+        """Reset the settings that are meant for the SQL of a user, in a session whose statements the server writes."""
+        for name in sorted(USER_SQL_SETTINGS.intersection(self._values)):
+            self.reset(name)
 
     def set_local(self, name: str, value: Any) -> str | None:
         """Change a setting like :meth:`set`, but only until :meth:`end_local` is called."""

@@ -46,6 +46,7 @@ from cratepy.model.settings.session_settings import (
     MAX_STATEMENT_MEMORY,
     MAX_STATEMENT_TIME,
     TIME_ZONE,
+    USER_SQL_SETTINGS,
 )
 from cratepy.model.settings.session_values import parse_user_setting
 from cratepy.model.settings.values import size_bytes, time_ms
@@ -225,14 +226,16 @@ def _analyze_options(
             settings[name] = parse_user_setting(name, evaluate_session_value(context, name, node))
             if name == COMPATIBILITY and settings[name] is not None:
                 context.require(Capability.POSTGRES_COMPATIBILITY, f"The {COMPATIBILITY} of a user")
+            if name in USER_SQL_SETTINGS and settings[name] is not None:
+                context.require(Capability.USER_SQL_SETTINGS, f"The {name} of a user")
     return password, jwt, settings
 
 
 def _check_option(name: str) -> None:
     """Raise SQLParseError unless the name is ``password``, ``jwt``, a ceiling or a writable session setting."""
     definition = DEFINITIONS.get(name)
-    is_special = name in ("password", "jwt", TIME_ZONE, COMPATIBILITY, *_CEILINGS)
-    if not is_special and (definition is None or definition.is_read_only):
+    is_special = name in ("password", "jwt", TIME_ZONE, COMPATIBILITY, "standard_conforming_strings", *_CEILINGS)
+    if not is_special and name not in USER_SQL_SETTINGS and (definition is None or definition.is_read_only):
         raise SQLParseError(f"Setting '{name}' is not supported")
 
 

@@ -224,6 +224,8 @@ def test_what_an_older_node_would_drop_waits_for_the_upgrade() -> None:
     ("search_path to default", {"search_path": None}),
     ("(statement_timeout = default, enable_hashjoin = false)", {"statement_timeout": None, "enable_hashjoin": False}),
     ("statement_timeout = interval '5 minutes'", {"statement_timeout": "300000ms"}),
+    ("sql_dialect = mysql", {"sql_dialect": "mysql"}),
+    ("(lock_timeout = '5s', intervalstyle = 'ISO_8601')", {"lock_timeout": "5s", "intervalstyle": "iso_8601"}),
     ("time zone local", {"timezone": None}),
     ("time zone interval '+02:00' hour to minute", {"timezone": "<+02>-02"}),
 ])  # fmt: skip
