@@ -54,7 +54,7 @@ class Task(Enum):
     UNVERIFIED_CONSTRAINTS = "Removes new constraints whose statement did not check all rows"
 
     # Shard copies
-    COLUMN_INDEXES = "Builds the column indexes that scans have requested"
+    COLUMN_INDEXES = "Builds the column indexes that queries have requested"
     SHARD_FLUSH = "Turns write buffers into segments, and flushes shard copies"
     SHARD_IDLING = "Releases the memory of idle shard copies, and wakes them"
     SHARD_LIFECYCLE = "Opens, reports and deletes shard copies as the cluster state changes"
