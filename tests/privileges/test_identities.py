@@ -233,6 +233,8 @@ def test_a_restored_table_has_the_denials_of_its_original_under_any_name(partiti
             ):
                 await node.run("; ".join(steps))
                 assert await node.run(denials) == both
+            await node.run("SET GLOBAL cluster.max_shards_per_schema = 1")
+            assert "would exceed its limit" in await node.attempt(restore.format("more"), "crate")
 
     trio.run(run)
 

@@ -138,6 +138,26 @@ def test_blob_tables_and_closed_tables_do_not_stop_the_replication_of_others(nod
     publisher.sql("DROP BLOB TABLE images")
 
 
+def test_a_table_beyond_the_limit_of_its_schema_waits_and_holds_up_no_other(nodes):
+    publisher, subscriber = nodes
+    publisher.sql("CREATE TABLE a (x INT) CLUSTERED INTO 1 SHARDS")
+    publisher.sql("CREATE PUBLICATION p FOR ALL TABLES")
+    try:
+        subscriber.sql("SET GLOBAL cluster.max_shards_per_schema = 0")
+        with pytest.raises(SqlError, match="would exceed its limit"):
+            subscribe(subscriber, publisher)
+        subscriber.sql("SET GLOBAL cluster.max_shards_per_schema = 1")
+        subscribe(subscriber, publisher)
+        publisher.sql("CREATE TABLE b (x INT) CLUSTERED INTO 1 SHARDS")
+        publisher.sql("ALTER TABLE a ADD COLUMN y INT")
+        publisher.sql("INSERT INTO a VALUES (1, 2)")
+        wait_same(publisher, subscriber, "a")
+        assert subscriber.sql("SELECT shard_copies FROM sys.schema_shards")["rows"] == [[1]]
+    finally:
+        subscriber.sql("RESET GLOBAL cluster.max_shards_per_schema")
+    wait_for(subscriber, "SHOW TABLES", [["a"], ["b"]])
+
+
 def test_a_subscriber_gets_what_its_user_may_read(nodes):
     publisher, subscriber = nodes
     for statement in (

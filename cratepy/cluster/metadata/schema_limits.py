@@ -14,19 +14,26 @@ from cratepy.model.cluster.view_dependencies import find_filled_view
 from cratepy.model.settings.cluster_settings import SHARDS_OF_SCHEMA, SHARDS_PER_SCHEMA
 
 #: The commands that can add shards to a schema. Those that finish what one of these has begun are never refused.
+#: A subscription checks each of its tables alone, so that one does not hold up the others.
 _GROWING: Final = (
     *(commands.CreateTable, commands.CreatePartitions, commands.AlterTableSettings, commands.ChangeTable),
     *(commands.RenameTable, commands.SwapTables, commands.BeginResize, commands.BeginRewrite, commands.BeginRefresh),
-    *(commands.BeginRestore, commands.CreateSubscription, commands.SyncSubscription),
+    commands.BeginRestore,
 )
 
 
 def check_schema_limits(before: ClusterState, after: ClusterState, command: commands.Command) -> None:
     """Raise BadRequest if the command has added shards to a schema that then has more than its limit."""
-    if not isinstance(command, _GROWING) or after.tables is before.tables or not has_shard_limits(before):
+    if not isinstance(command, _GROWING) or not has_shard_limits(before):
         return
     is_awaited = isinstance(command, commands.CreatePartitions) and _may_hold_back_retention(before, command.table_uuid)
-    extra = limits.ROLLUP_EXTRA_SHARDS_MAX if is_awaited else 0
+    check_growth(before, after, extra=limits.ROLLUP_EXTRA_SHARDS_MAX if is_awaited else 0)
+
+
+def check_growth(before: ClusterState, after: ClusterState, *, extra: int = 0) -> None:
+    """Raise BadRequest if a schema has gained shards, and exceeds its limit by more than ``extra``."""
+    if after.tables is before.tables or not has_shard_limits(before):
+        return
     counts = count_schema_shards(before)
     for schema, added in sorted((count_schema_shards(after) - counts).items()):
         if (allowed := find_shard_limit(before, schema)) is not None and counts[schema] + added > allowed + extra:

@@ -26,6 +26,7 @@ from cratepy.cluster.metadata.replacements import (
     mark_outdated,
     switch_complete,
 )
+from cratepy.cluster.metadata.schema_limits import check_growth
 from cratepy.cluster.metadata.table_commands import (
     check_shard_limit,
     drop_tables,
@@ -161,7 +162,9 @@ def _sync_subscription(
         if remote.partition is None and is_publishable(remote.make_standalone()):
             try:
                 known, remotes = _pop_mirror(mirrors, remote), partitions.get(remote.uuid, ())
-                state = _sync_mirror(state, subscription, known, remote, remotes, avoided, may_stage=may_stage)
+                synced = _sync_mirror(state, subscription, known, remote, remotes, avoided, may_stage=may_stage)
+                check_growth(state, synced)
+                state = synced
             except CrateError as error:
                 problems.append(error)
     state = _detach_mirrors(state, (table for source, table in mirrors.items() if source not in published.withheld))
