@@ -11,11 +11,11 @@ from cratepy.model.cluster.schema_shards import count_schema_shards, find_shard_
 
 
 def _schema_shards(view: SystemView) -> Iterator[Row]:
-    """Yield a row for each schema that has shards, if the user has AL or can see the schema."""
+    """Yield a row for each schema that has shards, if the user can see the schema."""
     state = view.whole_state
     access = Access(state.roles, view.context.user)
     for schema, copies in sorted(count_schema_shards(state).items()):
-        if access.may("AL") or access.sees(schema):
+        if access.sees(schema):
             yield {"schema_name": schema, "shard_copies": copies, "shard_limit": find_shard_limit(state, schema)}
 
 
