@@ -208,10 +208,22 @@ CONNECTION_CLOSE_TIMEOUT_S: Final = 5.0
 #: The node's memory is divided by these for the requests that it has received or is receiving, and for unsent replies.
 REQUESTS_MEMORY_FRACTION: Final = 8
 REPLIES_MEMORY_FRACTION: Final = 12
+#: Replies may exceed their share while the process uses less than this share of the node's memory.
+REPLIES_SPARE_MEMORY_SHARE: Final = 0.45
+#: The node's memory is divided by this for the cursors, suspended portals and prepared statements of all sessions.
+SESSIONS_MEMORY_FRACTION: Final = 8
+#: A cursor or portal up to this size is never refused for lack of memory, nor are a session's prepared statements.
+SESSION_SMALL_BYTES: Final = MIB
+#: A prepared statement and its plan count as this many times its text.
+PREPARED_TEXT_COPIES: Final = 2
+#: The rows of a result whose sizes are averaged to estimate its memory.
+RESULT_SAMPLE_ROWS: Final = 16
 #: A request up to this size is part of the fixed cost of a connection, and is not counted.
 UNCOUNTED_REQUEST_BYTES: Final = 16 * KIB
 #: A body of unknown size reserves this many times what it has so far, whenever it outgrows its reservation.
 UNKNOWN_SIZE_FACTOR: Final = 8
+#: A large body of ``/_sql`` reserves this many times its size while it is parsed and its statement runs.
+SQL_BODY_MEMORY_FACTOR: Final = 24
 #: A request or reply up to this size never waits for memory.
 SMALL_TRANSFER_BYTES: Final = 64 * KIB
 #: How long a larger one waits before it is refused.

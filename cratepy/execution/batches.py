@@ -20,6 +20,7 @@ from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import arrow_schema, to_arrow
 from cratepy.types.fixed_width import view_numbers
 from cratepy.types.memory_checks import reserve
+from cratepy.types.value_sizes import value_bytes
 
 #: Strings of up to this many bytes are stored inline in their 16-byte view (Arrow columnar format, "Variable-size
 #: Binary View").
@@ -61,6 +62,14 @@ def reserve_for_rows(name: str, batch: pa.RecordBatch, *, kept_bytes: int = 0) -
     if size >= limits.LARGE_VALUE_BYTES:
         reserve(name, size, work_bytes=kept_bytes)
     return size
+
+
+def estimate_rows_bytes(rows: Sequence[Sequence[Any]]) -> int:
+    """Estimate the memory of rows of SQL values from a few of them."""
+    if not rows:
+        return 0
+    sample = rows[:: len(rows) // limits.RESULT_SAMPLE_ROWS + 1]
+    return sum([sum(map(value_bytes, row), _OBJECT_BYTES * len(row)) for row in sample]) * len(rows) // len(sample)
 
 
 def copied_bytes(array: pa.Array) -> int:

@@ -15,7 +15,9 @@ from typing import Any, Protocol
 
 import pyarrow as pa
 
+from cratepy import limits
 from cratepy.errors import CrateError
+from cratepy.execution.batches import batch_bytes, estimate_rows_bytes
 from cratepy.model.plan.relations import OutputColumn
 from cratepy.records import dataclass
 
@@ -90,6 +92,8 @@ class Result:
         self.late_warnings: Callable[[], tuple[str, ...]] = tuple
         #: The warnings that the client gets among the notices, and that :attr:`warnings` therefore leaves out.
         self.early_warnings: tuple[str, ...] = ()
+        #: True if the statement has written nothing, so that its client may be told to repeat it.
+        self.is_repeatable = False
         self._ready = deque(batches)
         self._source = source
         if rows is not None:
@@ -107,6 +111,11 @@ class Result:
     @warnings.setter
     def warnings(self, warnings: tuple[str, ...]) -> None:
         self._warnings = warnings
+
+    def estimate_bytes(self) -> int:
+        """Estimate the memory of the rows that have not been received, with those that the query makes in advance."""
+        ahead_bytes = 0 if self._source is None else limits.RESULT_BATCHES_AHEAD * limits.RESULT_BATCH_BYTES
+        return estimate_rows_bytes(self.rows or ()) + sum(map(batch_bytes, self._ready)) + ahead_bytes
 
     async def receive(self) -> pa.RecordBatch | None:
         """Return the next non-empty batch, or None at the end. Raises the CrateError that ended the job.

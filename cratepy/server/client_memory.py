@@ -8,7 +8,8 @@
 
 The node alone decides how long ``decoded`` and ``work`` are held, and any thread takes from them through an
 ``Allowance``. How long ``requests`` and ``replies`` are held depends on the client, so they are each a :class:`Share`,
-which takes memory back from slow clients. ``ClientSocket`` uses those two for every route. See decision 0094.
+which takes memory back from slow clients. ``ClientSocket`` uses those two for every route. What a session keeps
+between its requests is counted in ``sessions``, and is never taken back. See decision 0094.
 """
 
 from __future__ import annotations
@@ -30,7 +31,9 @@ class ClientMemory:
 
     def __init__(self) -> None:
         self.requests = Share(share_of_memory(limits.REQUESTS_MEMORY_FRACTION, sys.maxsize))
-        self.replies = Share(share_of_memory(limits.REPLIES_MEMORY_FRACTION, sys.maxsize))
+        self.replies = Share(share_of_memory(limits.REPLIES_MEMORY_FRACTION, sys.maxsize), has_spare=_has_spare)
+        #: Cursors, suspended portals and prepared statements. See :class:`KeptMemory`.
+        self.sessions = Share(share_of_memory(limits.SESSIONS_MEMORY_FRACTION, sys.maxsize))
         #: What is decoded from the bodies of agents, and results while they are built.
         self.decoded = MemoryPool(
             share_of_memory(limits.INGEST_DECODED_MEMORY_FRACTION, sys.maxsize), is_node_full=_is_node_full
@@ -43,6 +46,10 @@ class ClientMemory:
 
 def _is_node_full() -> bool:
     return 0 < NODE_MEMORY.limit_bytes * limits.INGEST_FULL_MEMORY_SHARE < machine.private_memory_bytes()
+
+
+def _has_spare(size_bytes: int) -> bool:
+    return machine.private_memory_bytes() + size_bytes < NODE_MEMORY.limit_bytes * limits.REPLIES_SPARE_MEMORY_SHARE
 
 
 class Pace:
@@ -118,16 +125,42 @@ class Holding:
             await self.share.wait_granted(self, size_bytes)
 
 
+class KeptMemory(Holding):
+    """The bytes of a cursor, a portal or prepared statements, which their session keeps for as long as it likes."""
+
+    __slots__ = ()
+
+    def __init__(self, memory: ClientMemory) -> None:
+        super().__init__(memory.sessions, Pace())
+
+    def grow(self, size_bytes: int) -> None:
+        """Hold this many bytes. Raises TooManyRequests if the others have filled the share, and the node is full."""
+        share = self.share
+        is_taken = share.held_bytes - self.size_bytes > share.capacity_bytes
+        if is_taken and size_bytes > max(self.size_bytes, limits.SESSION_SMALL_BYTES) and _is_node_full():
+            share.refusals += 1
+            raise TooManyRequests(
+                "Open cursors and prepared statements hold too much of the node's memory. "
+                "Close some, or raise memory.limit."
+            )
+        self.hold(size_bytes)
+
+
 class Share:
     """A part of the node's memory for bytes that come from clients or go to them. Use it only on the event loop.
 
     Holdings that do not wait have the capacity together, and those that wait have half as much again. One holding at a
     time may overdraw the share by any amount. So a request that is larger than the capacity is still served, and
     requests that have arrived in part cannot block each other.
+
+    ``has_spare`` returns True if the process has plenty of memory left after allocating that many bytes. While it has,
+    nobody is evicted, and the share lends more. It suits holdings that are allocated as soon as they are granted.
     """
 
-    def __init__(self, capacity_bytes: int) -> None:
+    def __init__(self, capacity_bytes: int, *, has_spare: Callable[[int], bool] = lambda _: False) -> None:
         self.capacity_bytes = capacity_bytes
+        self._has_spare = has_spare
+        self._lent_bytes = 0
         self.held_bytes = 0
         #: How many holdings were refused memory, and how many lost it because their clients were slow.
         self.refusals = self.evictions = 0
@@ -135,7 +168,7 @@ class Share:
         self._waiters: dict[Holding, _Waiter] = {}
         self._waiting_bytes = 0
         self._overdrawn: Holding | None = None
-        self._checked_at = self._evicted_at = -float("inf")
+        self._checked_at = self._evicted_at = self._lent_at = -float("inf")
 
     @property
     def waiting(self) -> int:
@@ -144,7 +177,7 @@ class Share:
 
     @property
     def is_full(self) -> bool:
-        """True if small holdings, which never wait, have taken the share beyond its capacity."""
+        """True if loans, or holdings that never wait, have taken the share beyond its capacity."""
         return self._active_bytes > self.capacity_bytes
 
     @property
@@ -158,7 +191,16 @@ class Share:
             return True
         if self._overdrawn is None or self.held_bytes - self._waiting_bytes <= self.capacity_bytes:
             self._overdrawn = holding
-        return holding is self._overdrawn
+        return holding is self._overdrawn or self._try_lend(size_bytes, new_bytes=size_bytes - holding.size_bytes)
+
+    def _try_lend(self, size_bytes: int, *, new_bytes: int) -> bool:
+        """Lend spare memory, but only about the capacity at a time, so that each measurement sees the earlier loans."""
+        if (now := trio.current_time()) >= self._lent_at + limits.CLIENT_PACE_CHECK_S:
+            self._lent_at, self._lent_bytes = now, 0
+        if self._lent_bytes >= self.capacity_bytes or not self._has_spare(self._lent_bytes + new_bytes):
+            return False
+        self._lent_bytes += size_bytes
+        return True
 
     def resize(self, holding: Holding, size_bytes: int) -> None:
         """Change the size of a holding that does not wait, and pass on the memory that this frees."""
@@ -189,12 +231,14 @@ class Share:
         self._waiting_bytes += holding.size_bytes
         try:
             self._grant()
-            while self._waiting_bytes > self.capacity_bytes // 2 and len(self._waiters) > 1:
+            while self._waiting_bytes > self.capacity_bytes // 2 and len(self._waiters) > 1 and not self._has_spare(0):
                 self._end_wait(next(iter(self._waiters)))
             while not waiter.is_decided.is_set() and trio.current_time() < waiter.since + limits.CLIENT_MEMORY_WAIT_S:
                 self._evict_slow()
                 with trio.move_on_after(limits.CLIENT_PACE_CHECK_S):
                     await waiter.is_decided.wait()
+                if holding is next(iter(self._waiters), None):
+                    self._grant()  # Nothing announces that there is more to lend.
         finally:
             if holding in self._waiters:
                 self._end_wait(holding)
@@ -229,6 +273,8 @@ class Share:
         if now < self._checked_at + limits.CLIENT_PACE_CHECK_S:
             return
         self._checked_at = now
+        if self._has_spare(max((one.wanted_bytes - own.size_bytes for own, one in self._waiters.items()), default=0)):
+            return
         # Thousands of small holdings can arrive within the usual patience.
         is_flooded = self._active_bytes > 2 * self.capacity_bytes
         patience_s = limits.CLIENT_PACE_CHECK_S if is_flooded else limits.CLIENT_BEHIND_S

@@ -125,3 +125,29 @@ def test_a_wait_for_memory_that_the_node_itself_holds_ends_with_a_refusal() -> N
         assert (share.refusals, share.evictions) == (1, 0)
 
     simulate(main)
+
+
+def test_while_the_node_has_memory_to_spare_nobody_is_refused_or_evicted() -> None:
+    outcomes, has_spare = Counter[str](), True
+    share = Share(CAPACITY, has_spare=lambda _: has_spare)
+
+    async def client() -> None:
+        holding = Holding(share, Pace())
+        await holding.reserve(CAPACITY, present_bytes=CAPACITY)
+        holding.pace.begin_wait(lambda: outcomes.update(["evicted"]))
+        outcomes.update(["granted"])
+
+    async def main() -> None:
+        nonlocal has_spare
+        async with trio.open_nursery() as nursery:
+            for _ in range(30):
+                nursery.start_soon(client)
+            await trio.sleep(limits.CLIENT_PACE_CHECK_S / 2)
+            assert outcomes["granted"] == 3, "the capacity, the overdraft and one loan"
+        assert outcomes == {"granted": 30}
+        has_spare = False
+        await trio.sleep(limits.CLIENT_BEHIND_S)
+        Holding(share, Pace()).hold(KIB)
+        assert outcomes["evicted"] == 29
+
+    simulate(main)

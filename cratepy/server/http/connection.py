@@ -18,6 +18,7 @@ import trio
 from cratepy import limits
 from cratepy.errors import (
     BodyTooLarge,
+    CircuitBreaking,
     CrateError,
     SessionLost,
     TooManyRequests,
@@ -38,6 +39,7 @@ from cratepy.protocols.http.requests import (
 )
 from cratepy.protocols.http.service_info import root_body
 from cratepy.protocols.http.statements import SqlRequest, has_query_flag, parse_body
+from cratepy.protocols.ingest.allowances import Allowance
 from cratepy.records import dataclass
 from cratepy.server.auth.authentication import Authenticator
 from cratepy.server.console.serving import console_reply, is_for_console
@@ -328,7 +330,7 @@ class HttpConnection:
         """Serve the request of an agent. Most get a session of their own, which no earlier SET can have changed."""
         settings = self._settings
         if endpoint.uses_sql_session:
-            session = self._get_session(request, user)
+            session = await self._get_session(request, user)
             session.settings.use_request_zone(None)
         else:
             session = self._resume_agent_session(request, user)
@@ -444,14 +446,14 @@ class HttpConnection:
         self._saved_state = save_session(self._session)
         return f"X-Cratepy-Session: {self._saved_state}\r\n"
 
-    def _get_session(self, request: Request, user: str) -> Session:
+    async def _get_session(self, request: Request, user: str) -> Session:
         """Return the connection's session, or replace it with a new one if there is none or the user has changed.
 
         The request's Default-Schema header applies only to a new session.
         """
         if self._session is None or self._session.login_user != user:
             if self._session is not None:
-                self._services.sessions.remove(self._session.id)
+                await self._session.aclose()
             self._session = self._open_session(request, user)
         self._session.token = self._login.token
         return self._session
@@ -479,7 +481,7 @@ class HttpConnection:
         Return False if the connection has to close afterwards.
         """
         started = self._services.clock.monotonic()
-        session = self._get_session(request, user)
+        session = await self._get_session(request, user)
         session.traceparent = request.headers.get("traceparent", "")[: limits.TRACEPARENT_CHARS_MAX]
         reply = SqlReply(
             client=self._client,
@@ -508,11 +510,9 @@ class HttpConnection:
             if statement is not None:
                 return await reply.execute(statement, None, compiled) and request.is_kept_alive
             body = await self._decompress_body(request)
-            if len(body) <= limits.HTTP_INLINE_BODY_BYTES:
-                read = _parse_request(body)
-            else:
-                read = await trio.to_thread.run_sync(_parse_request, body)
-            return await reply.execute(*read) and request.is_kept_alive
+            if len(body) > limits.HTTP_INLINE_BODY_BYTES:
+                return await self._execute_large(body, reply) and request.is_kept_alive
+            return await reply.execute(*_parse_request(body)) and request.is_kept_alive
         except BodyRefused as refused:
             self._refuse(refused.refusal, is_head=reply.is_head)
             drop_tracebacks(refused)
@@ -522,6 +522,30 @@ class HttpConnection:
         except Exception as error:  # a bug must end only its statement, not the server
             self._write_error(error, request, reply)
         return request.is_kept_alive
+
+    async def _execute_large(self, body: bytes, reply: SqlReply) -> bool:
+        """Parse a large body on a worker thread and execute it, once there is memory for its values.
+
+        Return like :meth:`SqlReply.execute`. Raises TooManyRequests if other requests have that memory.
+        """
+        load, memory = self._settings.ingest_load, self._client.request_memory
+        allowance = Allowance(load.decoded)
+        try:
+            # A statement may run for long, so it leaves half of the pool to the agents.
+            size_bytes = min(limits.SQL_BODY_MEMORY_FACTOR * len(body), allowance.bytes_max // 2)
+            with trio.move_on_after(limits.CLIENT_MEMORY_WAIT_S) as scope:
+                await load.wait_reserved(allowance, size_bytes)
+            if scope.cancelled_caught:
+                raise TooManyRequests("The node holds too much data of other requests. Try again later.")
+            try:
+                read = await trio.to_thread.run_sync(_parse_request, body)
+            except CircuitBreaking as error:
+                if error.is_node_full and memory.share.held_bytes > memory.size_bytes:
+                    raise TooManyRequests(f"The node is busy with other requests. {error.message}") from None
+                raise
+            return await reply.execute(*read, on_result=partial(load.release, allowance))
+        finally:
+            load.release(allowance)
 
     async def _decompress_body(self, request: Request) -> bytes:
         """Return the body without its Content-Encoding, and count it. Raises BodyRefused or TooManyRequests."""

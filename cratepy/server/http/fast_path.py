@@ -111,6 +111,9 @@ class HttpFastPath:
             if statement is None or (compiled := session.compile_nowait(statement.text, types)) is None:
                 self._declined = request, statement, None
                 return False
+            if compiled.columns is not None and self._client.is_congested:
+                self._declined = request, statement, compiled
+                return False
             parameters = bind_arguments(compiled, statement.arguments, types, session.settings.zone)
             reply.columns, self._warnings = compiled.columns, ()
             if compiled.key_parameters:

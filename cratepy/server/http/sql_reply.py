@@ -33,7 +33,7 @@ from cratepy.server.http.arguments import (
     get_target_types,
 )
 from cratepy.server.http.result_formats import ArrowEncoder, CsvEncoder, JsonEncoder, JsonLinesEncoder, ResultEncoder
-from cratepy.server.net.slices import count_result_bytes, is_quick, rows_per_slice
+from cratepy.server.net.slices import admit_rows, count_result_bytes, is_quick, rows_per_slice
 from cratepy.server.net.sockets import ClientSocket
 from cratepy.server.session.session import BULK_PLANS, Session, SessionServices
 from cratepy.types.time_zones import UTC
@@ -67,11 +67,17 @@ class SqlReply:
         return result_formats.choose_format(self.accept) == result_formats.JSON
 
     async def execute(
-        self, request: SqlRequest, bulk: BulkArguments | None, compiled: CompiledStatement | None = None
+        self,
+        request: SqlRequest,
+        bulk: BulkArguments | None,
+        compiled: CompiledStatement | None = None,
+        *,
+        on_result: Callable[[], None] = lambda: None,
     ) -> bool:
         """Execute the request and write the response. ``bulk`` holds its bulk arguments, and ``compiled`` its plan.
 
-        Return False if the end of the response has to be signalled by closing the connection.
+        ``on_result`` is called before the client is waited for. Return False if the end of the response has to be
+        signalled by closing the connection.
         """
         session = self.session
         pieces = await session.split(request.text)
@@ -89,9 +95,10 @@ class SqlReply:
         compiled = compiled or await session.compile(pieces[0][1], types)
         parameters = bind_arguments(compiled, request.arguments, types, session.settings.zone)
         result = await session.execute(compiled, parameters, is_refreshed=self.is_refreshed)
+        on_result()
         if compiled.key_parameters:
             result.warnings += find_cut_keys(compiled, [(value,) for value in request.arguments])
-        self.client.may_refuse_reply = compiled.tag == "SELECT"
+        self.client.may_refuse_reply = result.is_repeatable
         try:
             is_kept = await self.write_result(result)
         finally:
@@ -167,6 +174,7 @@ class SqlReply:
             self.write_answer(result.rowcount, _collect_warnings(result))
             return True
         if result.rows is not None and self.is_json:
+            await admit_rows(self.client, result.rows)
             self.columns = columns
             self.write_answer(result.rows, _collect_warnings(result))
             return True

@@ -252,7 +252,7 @@ def _collect_client_memory(memory: ClientMemory) -> Iterator[Any]:
     waiting = GaugeMetricFamily(f"{name}_waiting", "Connections that wait for memory", labels=labels)
     refusals = CounterMetricFamily(f"{name}_refusals", "Requests that were refused for lack of memory", labels=labels)
     evictions = CounterMetricFamily(f"{name}_evictions", "Slow clients that lost their memory", labels=labels)
-    for part, share in (("requests", memory.requests), ("replies", memory.replies)):
+    for part, share in (("requests", memory.requests), ("replies", memory.replies), ("sessions", memory.sessions)):
         held.add_metric([part], share.held_bytes)
         capacity.add_metric([part], share.capacity_bytes)
         waiting.add_metric([part], share.waiting)

@@ -5,11 +5,15 @@ Both protocols use it, so that they reject the same oversized rows.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from typing import Any
+
 import pyarrow as pa
 
 from cratepy import limits
 from cratepy.errors import CircuitBreaking
-from cratepy.execution.batches import batch_bytes
+from cratepy.execution.batches import batch_bytes, estimate_rows_bytes
+from cratepy.server.net.sockets import ClientSocket
 from cratepy.types.memory_checks import row_bytes_max
 
 
@@ -30,6 +34,13 @@ def rows_per_slice(batch: pa.RecordBatch, size_bytes: int, *, rows_max: int = li
 def count_result_bytes(batch: pa.RecordBatch) -> int:
     """Return the memory of a result that is sending this batch, with those that its query makes in advance."""
     return batch_bytes(batch) * (1 + limits.RESULT_BATCHES_AHEAD)
+
+
+async def admit_rows(client: ClientSocket, rows: Sequence[Sequence[Any]]) -> int:
+    """Wait until there is memory to send rows of SQL values, and return their size. Raises TooManyRequests."""
+    size_bytes = estimate_rows_bytes(rows)
+    await client.admit_reply(size_bytes)
+    return size_bytes
 
 
 def is_quick(batch: pa.RecordBatch, inline_rows: int) -> bool:

@@ -329,6 +329,11 @@ class ClientSocket:
             self.may_refuse_reply = False
             await self._reply_memory.reserve(size_bytes, present_bytes=size_bytes if is_made else 0)
 
+    @property
+    def is_congested(self) -> bool:
+        """True if rows may be written only after :meth:`admit_reply`, and after a flush of those before them."""
+        return self.pending_bytes >= limits.RESULT_CHUNK_BYTES or self._reply_memory.share.is_full
+
     def write(self, data: bytes | memoryview) -> None:
         """Append data to the write buffer. Nothing is sent until the buffer is flushed."""
         self._write_buffer.append(data)
@@ -349,9 +354,13 @@ class ClientSocket:
                 raise ClientGone from error
             if sent < len(data):
                 self._unsent, self.has_unsent_data = memoryview(data)[sent:], True
+                if not self._reply_memory.size_bytes:  # Other connections may be served before the flush.
+                    self._reply_memory.hold(self.pending_bytes + len(data))
                 return False
             self._unsent = b""
-        self.has_unsent_data = False
+        if self.has_unsent_data:
+            self.has_unsent_data = False
+            self._reply_memory.hold(0)
         return True
 
     def _take_piece(self) -> bytes | memoryview:
@@ -386,14 +395,14 @@ class ClientSocket:
     async def _wait_sent(self) -> None:
         is_sent = False
         while not is_sent:
-            left_bytes = self.pending_bytes + len(self._unsent)
+            left_bytes, held_bytes = self.pending_bytes + len(self._unsent), self._reply_memory.size_bytes
             self._pace.begin_wait(self._evict_reader)
             try:
                 await trio.lowlevel.wait_writable(self._socket)
             finally:
                 self._pace.end_wait()
             is_sent = self.send_nowait()
-            self._pace.advance((left_bytes - self.pending_bytes - len(self._unsent)) / self._reply_memory.size_bytes)
+            self._pace.advance((left_bytes - self.pending_bytes - len(self._unsent)) / held_bytes)
         self._pace.reset()
 
     def _evict_reader(self) -> None:

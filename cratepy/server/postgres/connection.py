@@ -67,6 +67,7 @@ from cratepy.protocols.postgres.messages import (
     UnreadableMessage,
 )
 from cratepy.protocols.postgres.rows import RowEncoder
+from cratepy.server.client_memory import KeptMemory
 from cratepy.server.net.failures import drop_tracebacks, explain_failure
 from cratepy.server.net.open_connections import OpenConnections
 from cratepy.server.net.sockets import ClientGone, ClientSocket
@@ -99,13 +100,15 @@ class PostgresConnection:
         self._decoder = decoder
         self._open_connections = open_connections
         self._statements: dict[str, PreparedStatement] = {}
+        #: Counts the named ones.
+        self._statement_memory = KeptMemory(session.services.client_memory)
         self._portals: dict[str, Portal] = {}
         self._batch: ExecuteBatch | None = None
         self._skips_until_sync = False
         self._is_ended = False
-        #: True during COPY FROM STDIN, when the client's messages carry rows instead of statements.
         #: The warnings that arose while parameters were decoded. They are sent before ReadyForQuery.
         self._warnings: list[str] = []
+        #: True during COPY FROM STDIN, when the client's messages carry rows instead of statements.
         self._is_copying = False
         self._fast_path = ExtendedFastPath(
             client,
@@ -216,6 +219,7 @@ class PostgresConnection:
         """Close the portals and the session, which cancels any running statement."""
         self._decoder.clear()
         self._batch = None
+        self._deallocate(None)
         await self._close_portals()
         await self.session.aclose()
 
@@ -336,13 +340,15 @@ class PostgresConnection:
         For a COPY from or to the client, all rows have been transferred on return.
         """
         plan = compiled.plan
-        self._client.may_refuse_reply = compiled.tag == "SELECT"
+        self._client.may_refuse_reply = False
         if isinstance(plan, FetchPlan) and plan.is_move and plan.name in self._portals:
             return await self._move(self._portals[plan.name], plan)
         if isinstance(plan, CopyFromPlan):
             return await copy_with_notices(self._client, self.session, compiled, parameters)
         if not isinstance(plan, CopyStreamPlan):
-            return await self.session.execute(compiled, parameters)
+            result = await self.session.execute(compiled, parameters)
+            self._client.may_refuse_reply = result.is_repeatable
+            return result
         if self.session.transaction_status == "E":
             raise InFailedTransaction("current transaction is aborted, commands ignored until end of transaction block")
         if not plan.is_from_client:
@@ -428,6 +434,8 @@ class PostgresConnection:
             await statement.prepare(self.session)
         if message.name and message.name in self._statements:
             raise DuplicateStatement(f'prepared statement "{message.name}" already exists')
+        if message.name:
+            self._statement_memory.grow(self._statement_memory.size_bytes + limits.PREPARED_TEXT_COPIES * len(text))
         self._statements[message.name] = statement
         self._client.write(encoder.PARSE_COMPLETE)
 
@@ -478,7 +486,12 @@ class PostgresConnection:
         elif len(self._portals) >= limits.PG_PORTALS_MAX:
             raise TooManyRequests(f"A session has at most {limits.PG_PORTALS_MAX} portals")
         self._portals[message.portal] = Portal(
-            statement, compiled, parameters, message.result_formats, parameter_bytes=count_parameter_bytes(message)
+            statement,
+            compiled,
+            parameters,
+            message.result_formats,
+            parameter_bytes=count_parameter_bytes(message),
+            memory=KeptMemory(self.session.services.client_memory),
         )
         self._client.write(encoder.BIND_COMPLETE)
 
@@ -578,6 +591,7 @@ class PostgresConnection:
             else:
                 count = await send_all(self._client, result, rows)
         # In a transaction block the portal outlives its rows.
+        portal.memory.hold(0)
         portal.is_complete, portal.result = (
             True,
             Result(columns=result.columns, rows=None if result.columns is None else []),
@@ -608,7 +622,7 @@ class PostgresConnection:
     async def _close(self, message: Close) -> None:
         """Handle a Close message: drop the named prepared statement, portal or cursor."""
         if message.kind == "S":
-            self._statements.pop(message.name, None)
+            self._deallocate(message.name)
         else:
             portal = self._portals.pop(message.name, None) or self.session.cursors.pop(message.name, None)
             if portal is not None:
@@ -638,8 +652,12 @@ class PostgresConnection:
         """Remove one prepared statement, or all for None. Return False if the name is unknown."""
         if name is None:
             self._statements.clear()
+            self._statement_memory.hold(0)
             return True
-        return self._statements.pop(name, None) is not None
+        statement, memory = self._statements.pop(name, None), self._statement_memory
+        if name and statement is not None:
+            memory.hold(memory.size_bytes - limits.PREPARED_TEXT_COPIES * len(statement.text))
+        return statement is not None
 
 
 def _check_message_size(size_bytes: int) -> None:

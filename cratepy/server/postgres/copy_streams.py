@@ -23,7 +23,7 @@ from cratepy.protocols.postgres import encoder
 from cratepy.protocols.postgres.copy_input import Row, copy_input
 from cratepy.protocols.postgres.copy_output import BinaryOutput, LineOutput, copy_output
 from cratepy.protocols.postgres.messages import CopyMessage, Flush, FrontendMessage, Sync, UnreadableMessage
-from cratepy.server.net.slices import count_result_bytes, inline_rows_by_value, is_quick
+from cratepy.server.net.slices import admit_rows, count_result_bytes, inline_rows_by_value, is_quick
 from cratepy.server.net.sockets import ClientSocket
 from cratepy.server.postgres.portals import PreparedStatement, decode_parameters
 from cratepy.server.session.session import Session
@@ -37,7 +37,7 @@ async def copy_to_client(plan: CopyStreamPlan, session: Session, client: ClientS
     """Run COPY TO STDOUT: stream the rows of the plan's query to the client, as fast as it reads them."""
     compiled = await session.compile(plan.statement)
     result = await session.execute(compiled)
-    client.may_refuse_reply = compiled.tag == "SELECT"
+    client.may_refuse_reply = result.is_repeatable
     try:
         if result.columns is None:
             raise ProtocolViolation("COPY TO STDOUT needs a query that returns rows")
@@ -54,6 +54,7 @@ async def copy_to_client(plan: CopyStreamPlan, session: Session, client: ClientS
 async def _send_rows(result: Result, output: BinaryOutput | LineOutput, client: ClientSocket) -> int:
     """Write the result's rows as COPY data, and return their number."""
     if result.rows is not None:
+        await admit_rows(client, result.rows)
         client.write(output.rows(result.rows))
         return len(result.rows)
     count = 0

@@ -122,6 +122,8 @@ class ExtendedFastPath:
         frames = None if compiled is None else peek_execution_frames(decoder)
         if compiled is None or frames is None or session.transaction_status == "E":
             return False
+        if compiled.columns is not None and self._client.is_congested:
+            return False
         try:
             query = get_extended_query(statement, compiled, bind)
             parameters = decode_parameters(query.decoders, bind.parameters)

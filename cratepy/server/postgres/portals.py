@@ -42,6 +42,7 @@ from cratepy.protocols.postgres.repeated_binds import RepeatedColumn
 from cratepy.protocols.postgres.rows import RowEncoder
 from cratepy.protocols.postgres.styles import Styles, described_oid
 from cratepy.protocols.postgres.transcoding import Converter, value_converter
+from cratepy.server.client_memory import KeptMemory
 from cratepy.server.postgres.cut_keys import has_finer_parameters
 from cratepy.server.session.session import Session
 from cratepy.sql.analyze.expression.coercion import deepen_array
@@ -486,7 +487,10 @@ class Portal:
         result_formats: tuple[int, ...],
         *,
         parameter_bytes: int,
+        memory: KeptMemory,
     ) -> None:
+        #: Counts the result while it is read in parts.
+        self.memory = memory
         #: The size of the parameters as they were sent. The portal keeps them until its statement starts.
         self.parameter_bytes = parameter_bytes
         self.statement = statement
@@ -502,6 +506,7 @@ class Portal:
 
     async def aclose(self) -> None:
         """Discard the unsent rows and close the result if it is still running."""
+        self.memory.hold(0)
         self.rows.clear()
         self.batch = None
         result, self.result = self.result, None

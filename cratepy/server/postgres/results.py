@@ -15,13 +15,14 @@ import trio
 
 from cratepy import limits
 from cratepy.errors import CrateError
+from cratepy.execution.batches import batch_bytes
 from cratepy.execution.results import Result
 from cratepy.model.catalog.cut_keys import WarningText
 from cratepy.model.plan.plans import CompiledStatement
 from cratepy.protocols.postgres.batches import encode_batch, inline_rows
 from cratepy.protocols.postgres.encoder import notice_response
 from cratepy.protocols.postgres.rows import RowEncoder
-from cratepy.server.net.slices import count_result_bytes, is_quick, rows_per_slice
+from cratepy.server.net.slices import admit_rows, count_result_bytes, is_quick, rows_per_slice
 from cratepy.server.net.sockets import ClientSocket
 from cratepy.server.postgres.portals import Portal
 from cratepy.server.session.session import Session
@@ -34,12 +35,13 @@ async def send_all(client: ClientSocket, result: Result, encoder: RowEncoder) ->
     """Send all rows of a result and return their number."""
     if result.rows is not None:
         rows = result.rows
+        result_bytes = await admit_rows(client, rows)
         if len(rows) <= _ROWS_PER_CHUNK:
             client.write(encoder.encode(rows))
             return len(rows)
         for start in range(0, len(rows), _ROWS_PER_CHUNK):
             client.write(encoder.encode(rows[start : start + _ROWS_PER_CHUNK]))
-            await _flush_if_full(client)
+            await _flush_if_full(client, result_bytes)
             await trio.lowlevel.checkpoint()
         return len(rows)
     count = 0
@@ -74,12 +76,16 @@ async def send_portal_rows(
     """Send at most ``row_limit`` rows of a portal, or skip them if ``encoder`` is None. Return the row count and
     whether more may follow.
 
-    Like PostgreSQL, this suspends the portal as soon as the limit is reached, even if no row is left.
+    Like PostgreSQL, this suspends the portal as soon as the limit is reached, even if no row is left. Raises
+    TooManyRequests before the first row if the session may not keep the others.
     """
     result = portal.result
     assert result is not None
     assert row_limit > 0
+    if client.may_refuse_reply:
+        portal.memory.grow(result.estimate_bytes())
     if result.rows is not None and not portal.rows:
+        await admit_rows(client, result.rows)
         portal.rows = deque(result.rows)
         result.rows = []
     count = 0
@@ -105,6 +111,8 @@ async def send_portal_rows(
             if portal.batch is None:
                 return count, False
         await _flush_if_full(client)
+    if portal.batch is not None:  # The rest of a batch keeps all of it.
+        portal.memory.hold(max(portal.memory.size_bytes, result.estimate_bytes() + batch_bytes(portal.batch)))
     return count, True
 
 

@@ -15,6 +15,7 @@ from cratepy.execution.batches import reserve_for_rows
 from cratepy.execution.results import Result
 from cratepy.model.plan.plans import FetchPlan
 from cratepy.model.plan.relations import OutputColumn
+from cratepy.server.client_memory import KeptMemory
 from cratepy.types.arrow import from_arrow
 
 Row = tuple[Any, ...]
@@ -35,6 +36,7 @@ class Cursor:
         result: Result,
         *,
         job_id: str,
+        memory: KeptMemory,
         is_scrollable: bool,
         is_holdable: bool,
         statement: str = "",
@@ -48,6 +50,9 @@ class Cursor:
         self.statement = statement
         self.created_ms = created_ms
         self._result = result
+        self._memory = memory
+        #: The average size of a row in the last batch.
+        self._row_bytes = 0
         #: The buffered rows, starting with row number ``_first`` (counted from 1).
         self._rows: list[Row] = []
         self._first = 1
@@ -88,6 +93,8 @@ class Cursor:
 
     async def aclose(self) -> None:
         """Close the result of the cursor's query, without reading its remaining rows."""
+        self._rows = []
+        self._memory.hold(0)
         await self._result.aclose()
 
     @property
@@ -149,16 +156,24 @@ class Cursor:
             if passed > 0:
                 del self._rows[:passed]
                 self._first += passed
+                self._memory.hold(min(self._memory.size_bytes, self._estimate_bytes()))
+
+    def _estimate_bytes(self) -> int:
+        return len(self._rows) * self._row_bytes + self._result.estimate_bytes()
 
     async def _read(self, position: int | None) -> None:
         """Buffer rows until the row at ``position`` is available or the result ends. None reads all rows."""
         while not self._is_drained and (position is None or self._end <= position):
+            # A cursor that is read in small steps is never refused once it is open.
+            if len(self._rows) * self._row_bytes > limits.WIDE_RESULT_BYTES:
+                self._memory.grow(self._estimate_bytes() + limits.RESULT_BATCH_BYTES)
             batch = await self._result.receive()
             if batch is None:
                 self._is_drained = True
                 return
-            reserve_for_rows("the rows of a cursor", batch)
+            self._row_bytes = reserve_for_rows("the rows of a cursor", batch) // max(batch.num_rows, 1)
             self._buffer_rows(batch_rows(batch, self.columns))
+            self._memory.hold(self._estimate_bytes())
 
     def _buffer_rows(self, rows: Iterable[Row]) -> None:
         """Add rows to the cursor's buffer. Raises CircuitBreaking if it then holds too many."""

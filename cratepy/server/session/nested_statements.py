@@ -62,6 +62,7 @@ async def prepare(session: Session, compiled: CompiledStatement, _parameters: Se
     if len(session.prepared) >= limits.PG_STATEMENTS_MAX:
         raise TooManyRequests(f"A session has at most {limits.PG_STATEMENTS_MAX} prepared statements")
     checked = await session.compile(plan.text, plan.types)
+    session.prepared_memory.grow(session.prepared_memory.size_bytes + limits.PREPARED_TEXT_COPIES * len(plan.text))
     session.prepared[plan.name] = replace(plan, types=checked.parameter_types, declared_count=len(plan.types))
     return Result()
 

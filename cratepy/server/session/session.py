@@ -112,7 +112,7 @@ from cratepy.protocols.ingest.batches import FlatRows
 from cratepy.records import dataclass
 from cratepy.server.auth.authentication import Authenticator
 from cratepy.server.auth.logins import admit_by_secret
-from cratepy.server.client_memory import ClientMemory
+from cratepy.server.client_memory import ClientMemory, KeptMemory
 from cratepy.server.session.compiling import ClusterView, Compiler
 from cratepy.server.session.cursors import Cursor
 from cratepy.server.session.dump_holds import DumpHolds
@@ -331,6 +331,7 @@ class Session:
         self.transaction_block = TransactionBlock()
         #: The statements created by SQL PREPARE, by name.
         self.prepared: dict[str, PreparePlan] = {}
+        self.prepared_memory = KeptMemory(services.client_memory)
         #: The sequence values that this session allocated last, as passed to :class:`StatementContext`.
         self.sequence_values: dict[str, int] = {}
         self.backend_pid = -1
@@ -628,6 +629,7 @@ class Session:
             self._apply_effects(context, compiled.plan)
             if dumps is not None:
                 await dumps.confirm_start(self, result)
+            result.is_repeatable = plan_type is QueryPlan
             if context.warnings:
                 result.early_warnings = tuple(map(WarningText, context.warnings))
                 result.notices += result.early_warnings
@@ -884,6 +886,7 @@ class Session:
             self.running_job_id = None
         self.services.sessions.remove(self.id)
         self.end_dump()
+        self.prepared_memory.hold(0)
         await self.close_cursors()
 
     def get_result_columns(self, compiled: CompiledStatement) -> tuple[OutputColumn, ...] | None:

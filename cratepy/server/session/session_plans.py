@@ -39,6 +39,7 @@ from cratepy.model.plan.plans import (
     TransactionPlan,
 )
 from cratepy.model.plan.relations import OutputColumn
+from cratepy.server.client_memory import KeptMemory
 from cratepy.server.session import nested_statements, new_columns
 from cratepy.server.session.cursors import Cursor
 from cratepy.server.session.explain import run_explain
@@ -141,9 +142,16 @@ async def _declare(session: Session, compiled: CompiledStatement, parameters: Se
     context = session.make_context(query, parameters)
     # No statement timeout applies, because the cursor outlives its DECLARE. The user's ceiling does apply.
     result = await session.services.execution.execute(query, context, timeout_s=None)
+    memory = KeptMemory(session.services.client_memory)
+    try:
+        memory.grow(result.estimate_bytes())
+    except TooManyRequests:
+        await result.aclose()
+        raise
     session.cursors[plan.name] = Cursor(
         result,
         job_id=context.job_id,
+        memory=memory,
         is_scrollable=plan.is_scrollable,
         is_holdable=plan.is_holdable,
         statement=compiled.text,
@@ -189,6 +197,7 @@ async def _deallocate_plan(session: Session, compiled: CompiledStatement, parame
     assert isinstance(plan, DeallocatePlan)
     session.deallocate(plan.name)
     session.prepared = {name: known for name, known in session.prepared.items() if plan.name not in (None, name)}
+    session.prepared_memory.hold(limits.PREPARED_TEXT_COPIES * sum(len(one.text) for one in session.prepared.values()))
     if plan.discards_session:
         if session.user != session.login_user:
             session.set_authorization(None)

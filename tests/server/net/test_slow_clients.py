@@ -27,13 +27,14 @@ from cratepy.types.data_types import TEXT
 from cratepy.types.memory_checks import NODE_MEMORY
 from tests.protocols.postgres.frames import frame
 from tests.server.auth.logins import tls_config
-from tests.server.fakes import Fakes, columns_of, serving
+from tests.server.fakes import INSERT, Fakes, columns_of, serving
 from tests.server.http import test_listener as http
 from tests.server.postgres.wire import SYNC, Wire, execute, parse, plain_bind
 
 _SELECT = b'{"stmt": "select 1 as a"}'
 _LARGE = b"x" * (2 * MIB)
 _ECHO = json.dumps({"stmt": "select $1 as x", "args": [_LARGE.decode()]}).encode()
+_LONG = "select " + "a" * 200_000
 _INSERT = "insert into t values ($1, $2)"
 
 
@@ -254,3 +255,96 @@ def test_a_client_that_does_not_read_is_disconnected_when_others_need_its_memory
         wait_until(lambda: memory.replies.held_bytes == 0)
 
     talk(client, pki=pki if is_encrypted else None)
+
+
+def test_a_query_that_writes_is_not_refused_for_its_reply(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Its client would repeat it. A data-modifying WITH query has the tag SELECT."""
+    monkeypatch.setattr(limits, "CLIENT_MEMORY_WAIT_S", 0.05)
+    fakes, columns = Fakes(), columns_of(("a", TEXT))
+    fakes.known["writes"] = (INSERT, columns, (), "SELECT")
+    fakes.runs["writes"] = lambda _: Result(columns=columns, batches=[pa.record_batch({"a": ["x" * 200 * KIB]})])
+
+    def client(http_port: int, port: int, _: ClientMemory) -> None:
+        assert ask(http_port, http.request('{"stmt": "writes"}'))[0] == 200
+        assert Wire(port).query("writes") == "T D C(SELECT 1) ZI"
+
+    talk(client, fakes, full=lambda memory: memory.replies)
+
+
+def test_large_rows_that_are_read_by_key_wait_for_memory_too(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "CLIENT_MEMORY_WAIT_S", 0.05)
+    fakes = Fakes()
+    fakes.know("by key", columns_of(("a", TEXT)), rows=[("x" * MIB,)])
+
+    def client(http_port: int, port: int, memory: ClientMemory) -> None:
+        trio.from_thread.run_sync(Holding(memory.replies, Pace()).hold, KIB)
+        wire = Wire(port)
+        assert wire.query("by key") == "T E(53300) ZI"
+        wire.send(parse("by key"), plain_bind(), execute(), SYNC)
+        assert wire.kinds() == "1 2 E(53300) ZI"
+        assert ask(http_port, http.request('{"stmt": "by key"}'))[0] == 429
+
+    talk(client, fakes, full=lambda memory: memory.replies)
+
+
+def test_pipelined_reads_by_key_pause_while_their_replies_are_unread() -> None:
+    fakes = Fakes()
+    fakes.know("by key", columns_of(("a", TEXT)), rows=[("x" * MIB,)])
+
+    def client(_: int, port: int, memory: ClientMemory) -> None:
+        wire = Wire(port)
+        wire.send(parse("by key"), SYNC)
+        wire.kinds()
+        wire.send((plain_bind() + execute() + SYNC) * 30)
+        wait_until(lambda: memory.replies.held_bytes)
+        assert memory.replies.held_bytes < 3 * MIB
+        assert [wire.kinds() for _ in range(30)] == ["2 D C(SELECT 1) ZI"] * 30
+
+    talk(client, fakes)
+
+
+def test_the_values_of_a_large_statement_wait_for_memory(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "CLIENT_MEMORY_WAIT_S", 0.05)
+
+    def client(port: int, _: int, memory: ClientMemory) -> None:
+        assert ask(port, http.request(_ECHO))[0] == 200
+        assert ask(port, http.request(_ECHO[:-1]))[0] == 400
+        assert memory.decoded.try_reserve(memory.decoded.capacity_bytes, own_bytes=0)
+        assert ask(port, http.request(_ECHO))[0] == 429
+        assert ask(port, http.request(_SELECT))[0] == 200
+
+    talk(client)
+
+
+@pytest.mark.parametrize(
+    ("opening", "closing"),
+    [
+        (frame(b"Q", b"declare c cursor for select 1 as a\0"), frame(b"Q", b"close c\0")),
+        (parse("big", "") + plain_bind("") + execute(limit=2) + SYNC, frame(b"Q", b"rollback\0")),
+        (b"".join(parse(_LONG, f"s{n}") for n in range(6)) + SYNC, frame(b"Q", b"deallocate all\0")),
+    ],
+    ids=["cursor", "portal", "prepared"],
+)
+def test_a_full_node_lets_sessions_keep_only_their_share(opening: bytes, closing: bytes) -> None:
+    fakes = Fakes()
+    fakes.know(_LONG, columns_of(("a", TEXT)))
+    fakes.know("select 1 as a", columns_of(("a", TEXT)), rows=[("x" * 3 * MIB,)])
+
+    def client(_: int, port: int, memory: ClientMemory) -> None:
+        first, second = Wire(port), Wire(port)
+        for wire, is_refused in ((first, False), (second, True)):
+            wire.query("begin")
+            wire.send(opening)
+            assert ("E(53300)" in wire.kinds()) == is_refused
+        assert second.query("rollback") == "C(ROLLBACK) ZI"
+        first.send(closing)
+        first.kinds()
+        assert memory.sessions.held_bytes < MIB
+        first.query("begin")
+        first.send(opening)
+        assert "E(" not in first.kinds()
+        first.socket.close()
+        second.socket.close()
+        wait_until(lambda: memory.sessions.held_bytes == 0)
+
+    talk(client, fakes)

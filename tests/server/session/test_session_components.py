@@ -21,6 +21,7 @@ from cratepy.errors import (
 from cratepy.execution.results import Result
 from cratepy.model.plan.plans import FetchPlan
 from cratepy.model.settings.session_values import duration_ms, duration_text
+from cratepy.server.client_memory import ClientMemory, KeptMemory
 from cratepy.server.session.cursors import Cursor
 from cratepy.server.session.session import Session
 from cratepy.server.session.session_settings import SessionSettings
@@ -136,7 +137,7 @@ def test_a_scrollable_cursor_supports_every_direction(is_streamed: bool) -> None
     columns = columns_of(("a", BIGINT), ("b", TEXT))
     rows = [(i, "x") for i in range(10)]
     result = big_result(10, 3)(None) if is_streamed else Result(columns=columns, rows=list(rows))  # type: ignore[arg-type]
-    cursor = Cursor(result, job_id="j", is_scrollable=True, is_holdable=False)
+    cursor = Cursor(result, job_id="j", memory=KeptMemory(ClientMemory()), is_scrollable=True, is_holdable=False)
     assert fetch(cursor, "forward", 3) == [0, 1, 2]
     assert fetch(cursor, "backward", 1) == [1]
     assert fetch(cursor, "absolute", 5) == [4]
@@ -155,7 +156,9 @@ def test_a_scrollable_cursor_supports_every_direction(is_streamed: bool) -> None
 
 
 def test_a_forward_only_cursor_drops_passed_rows_and_keeps_its_position_after_an_error() -> None:
-    cursor = Cursor(big_result(10, 3)(None), job_id="j", is_scrollable=False, is_holdable=False)  # type: ignore[arg-type]
+    cursor = Cursor(
+        big_result(10, 3)(None), job_id="j", memory=KeptMemory(ClientMemory()), is_scrollable=False, is_holdable=False
+    )  # type: ignore[arg-type]
     assert fetch(cursor, "forward", 4) == [0, 1, 2, 3]
     with pytest.raises(CursorIsForwardOnly):
         fetch(cursor, "backward", 2)
