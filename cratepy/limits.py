@@ -779,6 +779,9 @@ PROMQL_API_SLICE_BYTES: Final = MIB
 PROMQL_API_SLICE_PYTHON_ROWS: Final = 512
 #: The memory that every request of the API reserves for its statements and for one slice.
 PROMQL_API_CALL_BYTES: Final = 2 * MIB
+#: A node builds one reply of unknown size at a time for each this many bytes of its memory, but at least so many.
+UNSIZED_REPLY_MEMORY_BYTES: Final = 64 * MIB
+UNSIZED_REPLIES_MIN: Final = 8
 #: A reply that has found no memory waits for at least its pool divided by this, and is then built again.
 REBUILT_REPLY_MEMORY_FRACTION: Final = 4
 #: The bytes of a form that is parsed, and of a reply that is compressed, on the event loop.

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import traceback
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import asynccontextmanager, contextmanager, nullcontext
 from functools import partial
 from typing import Final, TypeVar
 from urllib.parse import parse_qsl
@@ -57,6 +57,10 @@ class IngestLoad:
         self.turns = trio.CapacityLimiter(limits.INGEST_REQUESTS_MAX)
         self.threads = trio.CapacityLimiter(limits.INGEST_DECODE_THREADS_MAX)
         self.reads = trio.CapacityLimiter(limits.REMOTE_READS_MAX)
+        #: Limits the first attempts of :meth:`Call.build_reply`, whose statements have reserved next to nothing.
+        self.unsized_replies = trio.CapacityLimiter(
+            max(share_of_memory(limits.UNSIZED_REPLY_MEMORY_BYTES, limits.CONNECTIONS_MAX), limits.UNSIZED_REPLIES_MIN)
+        )
         self.decoded, self.work = memory.decoded, memory.work
         #: The identities of the series that agents send. See ``protocols.ingest.series``.
         self.series = BulkCache(
@@ -225,7 +229,8 @@ class Call:
         allowance, wanted_bytes = self.allowance, 0
         while True:
             try:
-                return await build()
+                async with nullcontext() if wanted_bytes else self._hold(self.load.unsized_replies):
+                    return await build()
             except TooManyRequests:
                 if not allowance.is_short or wanted_bytes >= allowance.bytes_max:
                     raise

@@ -98,6 +98,25 @@ def test_replies_that_fit_only_one_at_a_time_are_all_built(load: IngestLoad) -> 
     assert load.decoded.reserved_bytes == 0
 
 
+def test_only_a_few_replies_of_unknown_size_are_built_at_once(load: IngestLoad) -> None:
+    load.unsized_replies.total_tokens = 3
+    running, counts = set(), []
+
+    async def build(call: Call) -> None:
+        running.add(call)
+        await trio.testing.wait_all_tasks_blocked()
+        counts.append(len(running))
+        running.remove(call)
+
+    async def main() -> None:
+        async with trio.open_nursery() as nursery:
+            for _ in range(12):
+                nursery.start_soon(build_reply, load, build)
+
+    trio.run(main)
+    assert (len(counts), max(counts)) == (12, 3)
+
+
 @pytest.mark.parametrize(
     ("is_node_full", "others", "expected", "count"),
     [(False, 1, CircuitBreaking, 1), (True, 0, CircuitBreaking, 2), (True, 1, TooManyRequests, 2)],
