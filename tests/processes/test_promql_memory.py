@@ -46,6 +46,7 @@ def list_at_once(node, schema, target):
     return json.loads(ask_at_once(node, lambda: request(node, "GET", f"/schemas/{schema}/api/v1/{target}")))["data"]
 
 
+@pytest.mark.long
 def test_exemplars_for_many_panels(node):
     def encode(number):
         own = (encode_labels({"trace_id": f"{number * 1000 + age:032x}"}) for age in range(100))

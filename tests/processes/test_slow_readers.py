@@ -58,12 +58,12 @@ def start_http(node, stack, accept, query):
     ("way", "query"),
     [
         ("stream", "SELECT * FROM wide"),
-        ("application/json", "SELECT * FROM wide"),
         *(
             pytest.param(way, query, marks=pytest.mark.long)
             for way, query in (
                 ("cursor", "SELECT * FROM wide"),
                 ("copy", "SELECT * FROM wide"),
+                ("application/json", "SELECT * FROM wide"),
                 ("text/csv", "SELECT * FROM wide"),
                 ("application/vnd.apache.arrow.stream", "SELECT * FROM wide"),
                 ("stream", "SELECT body FROM wide WHERE id > 10 LIMIT 5900"),
