@@ -110,6 +110,8 @@ class Rollup:
     column: str
     #: The name and the id of the owner, or None for the superuser.
     owner: tuple[str, int] | None
+    #: The rollup that this one reads, or "" if it reads the table.
+    source: str = ""
     #: The bucket, group and value of each row that retention has removed.
     expired: tuple[tuple[int, Any, Any], ...] = ()
 

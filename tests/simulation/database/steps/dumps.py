@@ -92,8 +92,9 @@ async def read_dump(
         if meanwhile is None and counts[name] != Counter(time_ms for _, time_ms in table.rows):
             raise Violation(f"a dump has other rows than the model: {counts[name]}")
     for name, rollup in database.rollups.items():
-        found, expected = Counter(counts.get(name + _BUCKETS)), Counter[int]()
-        for time_ms, count in counts[rollup.table].items():
+        found, expected = Counter[int](), Counter[int]()
+        buckets = counts.get((rollup.source or name) + _BUCKETS, Counter())
+        for time_ms, count in (buckets + counts[rollup.table]).items():
             found[rollup.find_bucket(time_ms)] += count
         for (bucket, _), (count, *_) in compute_groups(rollup, database.tables[rollup.table]).items():
             expected[bucket] += count

@@ -1,4 +1,4 @@
-"""The steps in which something happens while longer work runs: a node is killed, a row is written, or rows expire."""
+"""The steps in which something happens while longer work runs: a kill, a write, or the expiry of rows."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from cratepy.errors import first_cause
 from tests.simulation.database.choices import Choices
 from tests.simulation.database.cluster import Cluster
 from tests.simulation.database.model import Database, is_key
-from tests.simulation.database.steps import columns, maintenance, rollups, tables, writes
+from tests.simulation.database.steps import columns, deletes, maintenance, rollups, tables, writes
 from tests.simulation.database.steps.dumps import read_dump
 from tests.simulation.database.steps.faults import CutPower, Kill, Restart
 from tests.simulation.database.steps.retention import RESUME_RETENTION, Expire, list_old_keys, wait_for_round
@@ -26,6 +26,8 @@ _WORK: Final = (
     *(columns.RetypeColumn, columns.DropKey, columns.RenameKey, tables.AddPrimaryKey),
 )
 _WRITES: Final = (writes.Insert, writes.Bulk, writes.Upsert, writes.Update, writes.LineProtocol, writes.Widen)
+#: A client may repeat these too. They end too soon for a write to overlap with them.
+_SHORT_WORK: Final = (writes.Upsert, writes.Update, columns.DropColumn, columns.RenameColumn, deletes.DeleteDay)
 _DELAYS_MS: Final = (0, 2, 5, 10, 20, 40, 80, 150, 300, 600)
 
 
@@ -47,6 +49,15 @@ class Overlap(Step):
         except MustRefuse:
             raise Inapplicable from None
 
+    async def run(self, cluster: Cluster, database: Database) -> None:
+        try:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self.work.run, cluster, database)
+                await self.wait_for_moment(cluster)
+                await self.other.run(cluster, database)
+        except ExceptionGroup as group:
+            raise first_cause(group) from None
+
     async def wait_for_moment(self, cluster: Cluster) -> None:
         if isinstance(self.work, Expire):
             begun = sum(process.retention.begun_rounds for process in cluster.processes)
@@ -67,6 +78,8 @@ class KillDuring(Overlap):
     @classmethod
     def draw(cls, choices: Choices) -> Step:
         fault = choices.pick((Kill, CutPower, Restart))
+        if choices.happens(0.3):
+            return cls(choices.pick(_SHORT_WORK).draw(choices), fault.draw(choices), choices.pick(_DELAYS_MS[:4]))
         return cls(choices.pick(_WORK).draw(choices), fault.draw(choices), choices.pick(_DELAYS_MS))
 
     async def run(self, cluster: Cluster, database: Database) -> None:
@@ -112,14 +125,20 @@ class WriteDuring(Overlap):
         require(self.other.get_table() in database.tables)
         return self.other.list_columns(database)
 
-    async def run(self, cluster: Cluster, database: Database) -> None:
-        try:
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(self.work.run, cluster, database)
-                await self.wait_for_moment(cluster)
-                await self.other.run(cluster, database)
-        except ExceptionGroup as group:
-            raise first_cause(group) from None
+
+class WorkDuringExpiry(Overlap):
+    """Resizes, rewrites or merges a table, or refreshes a rollup, while retention runs."""
+
+    weight = 4.0
+
+    @classmethod
+    def draw(cls, choices: Choices) -> Step:
+        other = choices.pick(kind for kind in _WORK if kind is not Expire).draw(choices)
+        return cls(Expire(), other, choices.pick(_DELAYS_MS[:7]))
+
+    def apply(self, database: Database) -> None:
+        Overlap(self.other, self.work, 0).apply(database.copy())
+        super().apply(database)
 
 
 class ExpireDuringDump(Expire):

@@ -33,11 +33,18 @@ SUBJECTS: Final[dict[str, tuple[type[Step], ...]]] = {
     "tables": (tables.CreateTable, tables.DropTable, tables.AddPrimaryKey, maintenance.SetSortKey, maintenance.Resize),
     "storage": (maintenance.Refresh, maintenance.Flush, maintenance.Optimize, maintenance.Idle),
     "retention": (retention.SetRetention, retention.PassDays, retention.Expire),
-    "rollups": (rollups.CreateRollup, rollups.RefreshRollup, rollups.DropRollup, rollups.ChangeOwner),
+    "rollups": (
+        rollups.CreateRollup,
+        rollups.StackRollup,
+        rollups.RefreshRollup,
+        rollups.DropRollup,
+        rollups.ChangeOwner,
+    ),
     "snapshots": (
         snapshots.Snapshot,
         snapshots.RestoreTable,
         snapshots.RestoreCopy,
+        snapshots.SwapCopy,
         snapshots.RestorePartition,
         snapshots.RestoreUsers,
     ),
@@ -45,7 +52,7 @@ SUBJECTS: Final[dict[str, tuple[type[Step], ...]]] = {
     "users": (users.CreateUser, users.DropUser, users.Grant, users.Revoke, users.Deny),
     "disks": (faults.FillDisks, faults.FreeDisks),
     "restarts": (faults.Restart, faults.Kill, faults.CutPower),
-    "overlaps": (overlaps.KillDuring, overlaps.WriteDuring),
+    "overlaps": (overlaps.KillDuring, overlaps.WriteDuring, overlaps.WorkDuringExpiry),
 }
 KINDS: Final = tuple(kind for kinds in SUBJECTS.values() for kind in kinds)
 

@@ -95,6 +95,32 @@ class RollupStep(Step):
         return database.rollups[self.rollup]
 
 
+class StackRollup(RollupStep):
+    """Creates a rollup by day that reads a rollup by hour. Both then stay the superuser's."""
+
+    weight = 2.0
+
+    @property
+    def name(self) -> str:
+        return f"{self.table}_by_day"
+
+    def apply(self, database: Database) -> None:
+        lower = self.require_rollup(database)
+        require(lower.bucket == "hour" and self.name not in database.rollups and not database.is_disk_full)
+        require(lower.owner is None, ChangeOwner(self.table, self.rollup))
+        upper = replace(lower, bucket="day", source=self.rollup)
+        expired = tuple((upper.find_bucket(bucket), group, value) for bucket, group, value in lower.expired)
+        database.rollups[self.name] = replace(upper, expired=expired)
+
+    async def run(self, cluster: Cluster, database: Database) -> None:
+        group = "part, " if database.rollups[self.rollup].group else ""
+        await cluster.sql(
+            f"CREATE MATERIALIZED VIEW {self.name} CLUSTERED INTO 1 SHARDS AS "
+            f"SELECT date_trunc('day', bucket) AS bucket, {group}sum(n) AS n, sum(total) AS total, max(peak) AS peak "
+            f"FROM {self.rollup} GROUP BY 1{', 2' if group else ''}"
+        )
+
+
 class RefreshRollup(RollupStep):
     """REFRESH MATERIALIZED VIEW."""
 
@@ -109,16 +135,18 @@ class RefreshRollup(RollupStep):
 
 
 class DropRollup(RollupStep):
-    """DROP MATERIALIZED VIEW."""
+    """Drops a rollup, and any that reads it."""
 
     works_on_full_disks = True
 
     def apply(self, database: Database) -> None:
         self.require_rollup(database)
-        del database.rollups[self.rollup]
+        database.rollups = {
+            name: one for name, one in database.rollups.items() if self.rollup not in (name, one.source)
+        }
 
     async def run(self, cluster: Cluster, database: Database) -> None:
-        await cluster.sql(f"DROP MATERIALIZED VIEW {self.rollup}")
+        await cluster.sql(f"DROP MATERIALIZED VIEW {self.rollup} CASCADE")
 
 
 @dataclass(frozen=True)
@@ -135,6 +163,7 @@ class ChangeOwner(RollupStep):
 
     def apply(self, database: Database) -> None:
         owner = _identify_owner(database, self.owner)
+        require(not any(rollup.source for rollup in database.find_rollups(self.table).values()))
         database.rollups[self.rollup] = replace(self.require_rollup(database), owner=owner)
 
     async def run(self, cluster: Cluster, database: Database) -> None:

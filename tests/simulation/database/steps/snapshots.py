@@ -8,10 +8,12 @@ from typing import Final
 from tests.simulation.database.choices import Choices
 from tests.simulation.database.cluster import Cluster
 from tests.simulation.database.layouts import PARTITION_COLUMN, find_day, find_start_ms
-from tests.simulation.database.model import Database, Table
+from tests.simulation.database.model import Database, Table, is_key
 from tests.simulation.database.steps.deletes import DeleteDay
+from tests.simulation.database.steps.maintenance import TableStep
 from tests.simulation.database.steps.step import Step, require, require_table
 from tests.simulation.database.steps.tables import TABLES_MAX, DropTable
+from tests.simulation.database.values import NUMBERS
 from tests.simulation.nodes.ledger import Violation
 
 _WAIT: Final = "wait_for_completion = true"
@@ -92,7 +94,7 @@ class RestoreTable(Restore):
 class RestoreCopy(Restore):
     """Restores a table without its rollups, under another name."""
 
-    weight = 1.5
+    weight = 2.0
 
     def apply(self, database: Database) -> None:
         require(self.table + COPY_SUFFIX not in database.tables and not self.table.endswith(COPY_SUFFIX))
@@ -102,13 +104,35 @@ class RestoreCopy(Restore):
         await self.restore(cluster, self.table, f", table_rename_replacement = '$1{COPY_SUFFIX}'")
 
 
+class SwapCopy(TableStep):
+    """Swaps a table with its restored copy, and drops the former. The rollups then read the copy."""
+
+    weight = 4.0
+
+    def apply(self, database: Database) -> None:
+        require(not database.is_disk_full)
+        old = require_table(database, self.table)
+        latest = next(reversed(database.snapshots), "")
+        require(self.table + COPY_SUFFIX in database.tables, RestoreCopy(latest, self.table))
+        new = database.tables[self.table] = database.tables.pop(self.table + COPY_SUFFIX)
+        require(new.layout is old.layout and not database.find_rollups(self.table + COPY_SUFFIX))
+        for rollup in database.find_rollups(self.table).values():
+            require(not rollup.expired and database.owner_may(rollup, "DQL") and database.owner_may(rollup, "DDL"))
+            require(rollup.column in new.columns and new.columns[rollup.column].type in NUMBERS)
+            require(not is_key(rollup.group) or rollup.group in new.columns)
+
+    async def run(self, cluster: Cluster, database: Database) -> None:
+        await cluster.sql(f"ALTER CLUSTER SWAP TABLE {self.table}{COPY_SUFFIX} TO {self.table}")
+        await cluster.sql(f"DROP TABLE {self.table}{COPY_SUFFIX}")
+
+
 @dataclass(frozen=True)
 class RestorePartition(Restore):
     """Restores the partition of a day into its table, whose columns may have changed since."""
 
     day: int
 
-    weight = 4.0
+    weight = 7.0
 
     @classmethod
     def draw(cls, choices: Choices) -> Step:

@@ -33,7 +33,7 @@ class CreateTable(Step):
     refreshes_itself: bool = False
     retention_days: int | None = None
 
-    weight = 0.5
+    weight = 0.7
 
     @classmethod
     def draw(cls, choices: Choices) -> Step:
@@ -94,7 +94,7 @@ class DropTable(TableStep):
 class AddPrimaryKey(TableStep):
     """Adds a primary key, which rewrites the table."""
 
-    weight = 3.0
+    weight = 4.0
 
     def apply(self, database: Database) -> None:
         table = require_table(database, self.table)
