@@ -19,7 +19,7 @@ from tests.simulation.database.generator import STEPS
 from tests.simulation.database.history import replay
 from tests.simulation.database.mutants import MUTANTS, find_mutant
 from tests.simulation.database.results import Results
-from tests.simulation.database.runner import run_histories
+from tests.simulation.database.runner import run_histories, run_unmet_pairs
 from tests.simulation.database.scripts import parse_script
 from tests.simulation.database.shrinking import shrink
 
@@ -37,7 +37,9 @@ def main(arguments: Sequence[str]) -> int:
     parser.add_argument("--nodes", type=int, help="by default, every eighth history has three nodes")
     parser.add_argument("--directory", type=Path, default=Path("build/histories"), help="where results add up")
     parser.add_argument("--no-shrinking", action="store_true", help="do not shrink the first failure of each kind")
-    parser.add_argument("--all-pairs", action="store_true", help="fail unless every possible pair has met")
+    parser.add_argument(
+        "--all-pairs", action="store_true", help="run further seeds for the unmet pairs, and require all"
+    )
     options = parser.parse_args(arguments)
     match options.command:
         case "replay":
@@ -49,6 +51,8 @@ def main(arguments: Sequence[str]) -> int:
         case "mutants":
             return _find_mutants(range(options.seed, options.seed + options.histories))
     has_ended = options.command != "run" or run_histories(options)
+    if options.command == "run" and options.all_pairs and has_ended:
+        run_unmet_pairs(options)
     return 0 if Results(options.directory).report(requires_pairs=options.all_pairs) and has_ended else 1
 
 

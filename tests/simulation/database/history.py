@@ -24,7 +24,7 @@ from tests.simulation.database.choices import Choices
 from tests.simulation.database.cluster import Cluster
 from tests.simulation.database.generator import Generator, Setup
 from tests.simulation.database.model import Database
-from tests.simulation.database.pairs import Touch
+from tests.simulation.database.pairs import Touch, find_touch
 from tests.simulation.database.steps import faults, maintenance, rollups
 from tests.simulation.database.steps.retention import PAUSE_RETENTION
 from tests.simulation.database.steps.step import Inapplicable, MustRefuse, Step
@@ -144,7 +144,7 @@ class _Run:
         if scope.cancelled_caught:
             raise Violation(f"{type(step).__name__} does not end")
         if not is_closing:
-            self._history.touches.append(Touch(type(step), (table,) if table else tuple(before.tables), columns))
+            self._history.touches.append(find_touch(step, before))
         if self._choices is not None:
             self._choices.note(self._database, table, columns)
 

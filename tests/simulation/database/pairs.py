@@ -8,8 +8,10 @@ from dataclasses import dataclass
 from itertools import product
 from typing import Final
 
+from tests.simulation.database.generator import Generator, Setup
+from tests.simulation.database.model import Database
 from tests.simulation.database.steps.registry import CANNOT_MEET, KINDS
-from tests.simulation.database.steps.step import Step
+from tests.simulation.database.steps.step import Inapplicable, MustRefuse, Step
 
 #: Two steps meet on a table if the second is among the next so many on it. On a column, any distance counts.
 TABLE_DISTANCE_MAX: Final = 5
@@ -22,6 +24,27 @@ class Touch:
     kind: type[Step]
     tables: tuple[str, ...]
     columns: tuple[str, ...]
+
+
+def find_touch(step: Step, before: Database) -> Touch:
+    table = step.get_table()
+    return Touch(type(step), (table,) if table else tuple(before.tables), step.list_columns(before))
+
+
+def predict_pairs(setup: Setup, steps: int) -> Counter[str]:
+    """Return the pairs that a history will probably have. This runs only the model, and takes a few milliseconds."""
+    generator, touches = Generator(setup), []
+    for step in generator.draw_steps(steps):
+        before = generator.choices.database
+        try:
+            step.apply(after := before.copy())
+        except Inapplicable:
+            continue
+        except MustRefuse:
+            after = before
+        touches.append(find_touch(step, before))
+        generator.choices.note(after, step.get_table(), touches[-1].columns)
+    return count_pairs(touches)
 
 
 def count_pairs(touches: Iterable[Touch]) -> Counter[str]:

@@ -51,6 +51,10 @@ class Results:
         found = [Result(**json.loads(line)) for text in texts for line in text.split("\n")[:-1]]
         return {(one.seed, one.nodes, one.length): one for one in sorted(found, key=lambda one: one.ended_at)}
 
+    def count_pairs(self) -> Counter[str]:
+        """Return for each pair of steps the number of histories that have passed with it."""
+        return Counter(pair for result in self.read().values() for pair in result.pairs)
+
     def add(self, history: History, *, length: int, cpu_s: float) -> None:
         result = Result(
             seed=history.setup.seed,
@@ -83,7 +87,7 @@ class Results:
             print(
                 f"{len(seeds)} × {signature}\n    {self.directory}/seed-N.txt for N in {sorted(seeds)[:_SEEDS_SHOWN]}"
             )
-        are_pairs_met = self._report_pairs(Counter(pair for result in results for pair in result.pairs))
+        are_pairs_met = self._report_pairs(self.count_pairs())
         for nodes in sorted({result.nodes for result in results}):
             some = [result for result in results if result.nodes == nodes]
             steps, cpu_s = sum(one.steps for one in some), sum(one.cpu_s for one in some) / len(some)

@@ -11,11 +11,14 @@ from typing import Final
 
 from tests.simulation.database.generator import draw_setup
 from tests.simulation.database.history import explore
+from tests.simulation.database.pairs import find_unmet_pairs, predict_pairs
 from tests.simulation.database.results import Results
 from tests.simulation.database.shrinking import shrink
 
 #: A process is replaced after so many histories, because the nodes that have died in it leave memory behind.
 _HISTORIES_PER_PROCESS: Final = 250
+#: The search for the rarest pairs looks at so many seeds for each one in the range.
+_SEARCHED_PER_HISTORY: Final = 10
 
 
 def run_histories(options: argparse.Namespace) -> bool:
@@ -43,6 +46,18 @@ def run_histories(options: argparse.Namespace) -> bool:
     return True
 
 
+def run_unmet_pairs(options: argparse.Namespace) -> None:
+    """Run those of the seeds after the range whose steps include a pair that has not met yet."""
+    results, first = Results(options.directory), options.seed + options.histories
+    unmet = set(find_unmet_pairs(results.count_pairs()))
+    for seed in range(first, first + options.histories * _SEARCHED_PER_HISTORY):
+        if not unmet:
+            break
+        if not unmet.isdisjoint(predict_pairs(draw_setup(seed, options.nodes), options.steps)):
+            _run_seeds([seed], options, 0)
+            unmet = set(find_unmet_pairs(results.count_pairs()))
+
+
 def _run_seeds(seeds: list[int], options: argparse.Namespace, worker: int) -> None:
     if hasattr(os, "sched_setaffinity"):  # Simulated threads take turns, which costs more between processors.
         processors = sorted(os.sched_getaffinity(0))
@@ -54,7 +69,7 @@ def _run_seeds(seeds: list[int], options: argparse.Namespace, worker: int) -> No
         started = time.process_time()
         history = explore(draw_setup(seed, options.nodes), options.steps)
         gc.collect()
-        if number == 0:
+        if number == 0 and len(seeds) > 1:
             gc.freeze()
         results.add(history, length=options.steps, cpu_s=time.process_time() - started)
         if history.failure is not None:

@@ -49,7 +49,9 @@ class CreateRollup(Step):
 
     def apply(self, database: Database) -> None:
         table, owner = require_table(database, self.table), _identify_owner(database, self.owner)
-        require(self.name not in database.rollups and not database.is_disk_full)
+        known = database.rollups.get(self.name)
+        require(known is None, DropRollup(self.table, self.name) if known and known.source else None)
+        require(not database.is_disk_full)
         require(not is_key(self.group) or self.group in table.columns)
         require(self.column in table.columns, AddColumn(self.table, self.column, BIGINT))
         require(table.columns[self.column].type in NUMBERS)
@@ -98,7 +100,7 @@ class RollupStep(Step):
 class StackRollup(RollupStep):
     """Creates a rollup by day that reads a rollup by hour. Both then stay the superuser's."""
 
-    weight = 2.0
+    weight = 2.5
 
     @property
     def name(self) -> str:

@@ -11,9 +11,9 @@ from tests.simulation.database.layouts import PARTITION_COLUMN, find_day, find_s
 from tests.simulation.database.model import Database, Table, is_key
 from tests.simulation.database.steps.deletes import DeleteDay
 from tests.simulation.database.steps.maintenance import TableStep
-from tests.simulation.database.steps.step import Step, require, require_table
+from tests.simulation.database.steps.step import MustRefuse, Step, require, require_table
 from tests.simulation.database.steps.tables import TABLES_MAX, DropTable
-from tests.simulation.database.values import NUMBERS
+from tests.simulation.database.values import NUMBERS, WIDER
 from tests.simulation.nodes.ledger import Violation
 
 _WAIT: Final = "wait_for_completion = true"
@@ -132,7 +132,7 @@ class RestorePartition(Restore):
 
     day: int
 
-    weight = 7.0
+    weight = 10.0
 
     @classmethod
     def draw(cls, choices: Choices) -> Step:
@@ -142,10 +142,15 @@ class RestorePartition(Restore):
     def apply(self, database: Database) -> None:
         saved, table = self.require_saved(database), require_table(database, self.table)
         rows = {key: row for key, row in saved.rows.items() if find_day(key[1]) == self.day}
-        require(rows and table.is_partitioned and table.id == saved.id and table.rewrites == saved.rewrites)
+        require(rows and table.is_partitioned and table.id == saved.id)
         require(not any(rollup.expired for rollup in database.find_rollups(self.table).values()))
         require(all(find_day(time_ms) != self.day for _, time_ms in table.rows), DeleteDay(self.table, self.day))
-        known = {column.id for column in saved.columns.values()}
+        known = {column.id: column.type for column in saved.columns.values()}
+        if table.rewrites != saved.rewrites:
+            retyped = [one for one in table.columns.values() if known.get(one.id, one.type) != one.type]
+            is_incompatible = any(WIDER.get(known[one.id]) != one.type for one in retyped)
+            require(is_incompatible or table.has_primary_key != saved.has_primary_key)
+            raise MustRefuse
         defaults = {one.id: one.default for one in table.columns.values() if one.id not in known}
         for key, row in rows.items():
             table.store(key, {**{column: one for column, one in defaults.items() if one is not None}, **row})
@@ -161,7 +166,7 @@ class RestoreUsers(Step):
 
     snapshot: str
 
-    weight = 3.0
+    weight = 4.0
     works_on_full_disks = True
 
     @classmethod

@@ -251,12 +251,14 @@ class ArrowStream(Write):
 class Upsert(Write):
     """INSERT … ON CONFLICT DO UPDATE."""
 
+    weight = 1.3
     send = routes.send_upsert
     on_existing = "replace"
     fits = _LITERAL_FITS
 
     def apply(self, database: Database) -> None:
-        require(require_table(database, self.table).has_primary_key)
+        if not require_table(database, self.table).has_primary_key:
+            raise MustRefuse
         super().apply(database)
 
 
