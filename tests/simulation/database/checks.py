@@ -14,7 +14,7 @@ from cratepy.model.catalog.names import RelationName
 from tests.simulation.database.cluster import Cluster
 from tests.simulation.database.layouts import RowKey
 from tests.simulation.database.model import COLUMN_NAMES, Database, Rollup, Row, Table
-from tests.simulation.database.values import NUMBERS, TYPE_IDS, Fit, find_fit, make_comparable
+from tests.simulation.database.values import NUMBERS, TYPE_IDS, make_comparable
 from tests.simulation.nodes.ledger import Violation
 from tests.simulation.nodes.protocol_clients import Refused
 
@@ -56,7 +56,7 @@ async def check_filter(cluster: Cluster, database: Database, name: str, column: 
     table = database.tables[name]
     if table.unrefreshed or column not in table.columns or table.columns[column].type not in NUMBERS:
         return
-    values = [one for row in table.rows.values() if (one := _read_typed(table, row, column)) is not None]
+    values = [one for row in table.rows.values() if (one := table.read_typed(row, column)) is not None]
     least = cluster.chance.choice(values or [0])
     values, spelled = [one for one in values if one >= least], table.format_column(column)
     query = f"SELECT count(*), sum({spelled}), max({spelled}) FROM {name} WHERE {spelled} >= {least}"
@@ -94,14 +94,8 @@ def describe_row(table: Table, row: Row | None) -> dict[str, Any] | None:
     """Return the comparable values of a row's columns, of its keys and of its whole object."""
     if row is None:
         return None
-    values = {name: _read_typed(table, row, name) for name in table.columns} | {_OBJECT: table.read_object(row)}
+    values = {name: table.read_typed(row, name) for name in table.columns} | {_OBJECT: table.read_object(row)}
     return {name: make_comparable(value) for name, value in values.items()}
-
-
-def _read_typed(table: Table, row: Row, name: str) -> Any:
-    """Return the value of a column or key. A key reads as NULL where the object has kept a value of another type."""
-    value = table.read(row, name)
-    return value if find_fit(value, table.columns[name].type, is_inferred=True) is Fit.EXACT else None
 
 
 def _read_rows(table: Table, reply: Mapping[str, Any]) -> dict[RowKey, dict[str, Any]]:

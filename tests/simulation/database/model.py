@@ -11,6 +11,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
 from tests.simulation.database.layouts import DAY_MS, PARTITION_COLUMN, Layout, RowKey
+from tests.simulation.database.values import Fit, find_fit
 
 SUPERUSER: Final = "crate"
 #: The names that steps give to columns and to keys. There are few, so that steps meet.
@@ -82,6 +83,11 @@ class Table:
     def read(self, row: Row, name: str) -> Any:
         return row.get(self.columns[name].id)
 
+    def read_typed(self, row: Row, name: str) -> Any:
+        """Return what a query reads. A key reads as NULL where the object has kept a value of another type."""
+        value = self.read(row, name)
+        return value if find_fit(value, self.columns[name].type, is_inferred=True) is Fit.EXACT else None
+
     def read_object(self, row: Row) -> dict[str, Any]:
         return {name[1:]: row[one.id] for name, one in self.columns.items() if is_key(name) and one.id in row}
 
@@ -126,8 +132,8 @@ class Rollup:
             case "object":
                 group = table.read_object(row)
             case name:
-                group = table.read(row, name) if name else None
-        return self.find_bucket(key[1]), group, table.read(row, self.column)
+                group = table.read_typed(row, name) if name else None
+        return self.find_bucket(key[1]), group, table.read_typed(row, self.column)
 
     def reads(self, name: str) -> bool:
         """Return True if the view's query reads a column or key."""
