@@ -18,8 +18,11 @@ from cratepy.storage.io.filesystem import SyncFailed
 SECTOR = 512
 
 
-class PowerCut(Exception):
-    """The machine has lost power. Nothing that the program does afterwards has any effect."""
+class PowerCut(BaseException):
+    """The machine has lost power. Nothing that the program does afterwards has any effect.
+
+    It is not an Exception, because a program gets no chance to handle it.
+    """
 
 
 class Inode:

@@ -11,7 +11,6 @@ from typing import Final
 
 import numpy as np
 import pyarrow as pa
-import pyarrow.compute as pc
 import trio
 
 from cratepy.errors import ColumnValidation, SQLParseError
@@ -19,6 +18,7 @@ from cratepy.model.catalog.retention import parse_age_ms
 from cratepy.model.settings.cluster_settings import TIME_AHEAD
 from cratepy.protocols.ingest.batches import TIME_COLUMN, Batch, Outcome, TableBatch, TupleBatch
 from cratepy.server.session.session import Session
+from cratepy.types import lazy_compute as pc
 
 _TICKS_PER_S: Final = {"s": 1, "ms": 10**3, "us": 10**6, "ns": 10**9}
 
