@@ -280,11 +280,16 @@ class WriteService:
     async def _on_all_shards(self, tables: Sequence[str], ask: _Ask, *, with_replicas: bool = False) -> Result:
         """Call ``ask`` for every node that has started primaries of the tables, retrying shards that have moved.
 
-        Shards without a started primary are skipped with a warning. With ``with_replicas``, nodes with replicas are
-        asked too, but a missing replica is not retried. The result's row count is the number of tables. Raises
-        ShardUnavailable if a primary cannot be reached.
+        New shards are waited for, and other shards without a started primary are skipped with a warning. With
+        ``with_replicas``, nodes with replicas are asked too, but a missing replica is not retried. The result's row
+        count is the number of tables. Raises ShardUnavailable if a primary cannot be reached.
         """
         wanted = {entry for uuid in tables for entry in tables_with_shards(self._cluster.state, uuid)}
+        await wait_for_routing(
+            self._cluster,
+            lambda state: not any(_has_new_primary(state, uuid) for uuid in wanted),
+            timeout_s=limits.ROUTING_WAIT_S,
+        )
         pending: set[tuple[str, int]] | None = None
         skipped: list[str] = []
         for attempt in range(limits.ROUTING_RETRIES_MAX):
@@ -407,3 +412,11 @@ class WriteService:
             request.shards, self._store.copy, optimize, self._optimizing, may_be_abandoned=True
         )
         return Counted(missing=missing)
+
+
+def _has_new_primary(state: ClusterState, table_uuid: str) -> bool:
+    """Return True if a shard of the table or partition is being created, as by a concurrent write."""
+    table = state.tables.get(table_uuid)
+    if table is None or table.definition.restored_from is not None:
+        return False
+    return any(not routing.in_sync and routing.copies[0].state == "initializing" for routing in table.routing)
