@@ -13,8 +13,9 @@ import pytest
 from harness.processes import Cluster, SqlError, checked_out, polls
 from tests.processes.web import request
 
-FIRST_FORMAT, WITH_REPLICAS, FIRST_RELEASE, LATEST_RELEASE = "790f2d3", "c5023aa", "d204bc2", "08eecb55"
-BEFORE_ROLE_IDS = "006f5d27"
+FIRST_FORMAT, WITH_REPLICAS, FIRST_RELEASE, LATEST_RELEASE = "790f2d3", "c5023aa", "d204bc2", "006f5d27"
+#: A version from before segments of format 3 and the limits of users.
+BEFORE_FORMAT_3 = "08eecb55"
 #: Queries that old and new nodes run together, with their answers. Each release alone answers them correctly.
 MIXED_QUERIES = {
     "SELECT count(*) FROM m a JOIN m b ON a.x = b.x AND a.id = b.id": 60_000,
@@ -102,7 +103,7 @@ def test_a_rolling_upgrade_keeps_all_rows(tmp_path):
                 assert len(asked.sql("SELECT s, _id, _seq_no FROM wide ORDER BY s LIMIT 2000")["rows"]) == 2_000
 
 
-@pytest.mark.parametrize("release", [FIRST_RELEASE, LATEST_RELEASE])
+@pytest.mark.parametrize("release", [FIRST_RELEASE, BEFORE_FORMAT_3, LATEST_RELEASE])
 def test_a_rolling_upgrade_from_a_release_keeps_queries_and_ddl_working(tmp_path, release):
     with written_cluster(release, tmp_path) as (cluster, goes_on):
         first = cluster.nodes[0]
@@ -119,7 +120,7 @@ def test_a_rolling_upgrade_from_a_release_keeps_queries_and_ddl_working(tmp_path
 
 
 def test_users_keep_their_sessions_views_and_tokens_through_a_rolling_upgrade(tmp_path):
-    with written_cluster(BEFORE_ROLE_IDS, tmp_path, f"path.repo={tmp_path / 'repos'}") as (cluster, _):
+    with written_cluster(LATEST_RELEASE, tmp_path, f"path.repo={tmp_path / 'repos'}") as (cluster, _):
         first = cluster.nodes[0]
         for text in ("CREATE USER ann PASSWORD 'pw'", "GRANT ALL TO ann", "CREATE VIEW v AS SELECT 1"):
             first.sql(text)
@@ -159,7 +160,7 @@ def _formats_on_disk(cluster):
     return formats
 
 
-@pytest.mark.parametrize("release", [FIRST_RELEASE, LATEST_RELEASE])
+@pytest.mark.parametrize("release", [FIRST_RELEASE, BEFORE_FORMAT_3])
 def test_segments_keep_their_format_until_the_last_node_is_upgraded(tmp_path, release):
     query = "SELECT _id, device, ts, tags, readings, _seq_no, _version FROM series ORDER BY device, ts"
     with written_cluster(release, tmp_path, f"path.repo={tmp_path}/store") as (cluster, goes_on):
@@ -268,7 +269,7 @@ def test_a_node_with_another_protocol_version_logs_why_it_cannot_join(tmp_path):
 def test_a_node_that_would_ignore_nologin_delays_it_and_cannot_join_afterwards(tmp_path):
     cluster = Cluster(tmp_path)
     first, _, old = cluster.nodes
-    old.prefix = prefix = checked_out(LATEST_RELEASE, tmp_path / "old")
+    old.prefix = prefix = checked_out(BEFORE_FORMAT_3, tmp_path / "old")
     with cluster:
         first.sql("CREATE USER u PASSWORD 'x'")
         for text in ("GRANT ALL TO u", "REVOKE ALL FROM u", "ALTER USER u RESET ALL"):
