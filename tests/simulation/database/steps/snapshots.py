@@ -120,6 +120,9 @@ class SwapCopy(TableStep):
             require(not rollup.expired and database.owner_may(rollup, "DQL") and database.owner_may(rollup, "DDL"))
             require(rollup.column in new.columns and new.columns[rollup.column].type in NUMBERS)
             require(not is_key(rollup.group) or rollup.group in new.columns)
+        read = [rollup.column for rollup in database.find_rollups(self.table).values() if not is_key(rollup.column)]
+        if any(new.columns[name].type != old.columns[name].type for name in read):
+            raise MustRefuse
 
     async def run(self, cluster: Cluster, database: Database) -> None:
         await cluster.sql(f"ALTER CLUSTER SWAP TABLE {self.table}{COPY_SUFFIX} TO {self.table}")
