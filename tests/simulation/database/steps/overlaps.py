@@ -122,8 +122,13 @@ class WriteDuring(Overlap):
             }
 
     def _list_written_columns(self, database: Database) -> tuple[str, ...]:
-        require(self.other.get_table() in database.tables)
-        return self.other.list_columns(database)
+        """Return the columns that the write names, and those that it adds, such as the tag of an agent's host."""
+        require((name := self.other.get_table()) in database.tables)
+        after = database.copy()
+        with suppress(MustRefuse):
+            self.other.apply(after)
+        added = [column for column in after.tables[name].columns if column not in database.tables[name].columns]
+        return (*self.other.list_columns(database), *added)
 
 
 class WorkDuringExpiry(Overlap):
