@@ -154,7 +154,6 @@ class Failure:
     is_unexpected: bool
     attempts: int
     at_ms: int
-    retry_at_s: float
 
 
 @dataclass(slots=True)
@@ -335,7 +334,6 @@ class TaskSupervisor:
             is_unexpected=is_unexpected,
             attempts=attempts,
             at_ms=self._clock.wall_ms(),
-            retry_at_s=self._clock.monotonic() + _compute_backoff_s(attempts),
         )
         if len(status.failing) > limits.TASK_FAILURES_KEPT_MAX:
             del status.failing[next(iter(status.failing))]
@@ -359,11 +357,6 @@ class TaskSupervisor:
     def is_failing(self, task: Task, subject: str) -> bool:
         """Return True if the last attempt of a task's work for a subject has failed."""
         return subject in self._statuses[task].failing
-
-    def is_backing_off(self, task: Task, subject: str) -> bool:
-        """Return True if a round should skip a subject, because its last attempt has failed a moment ago."""
-        failure = self._statuses[task].failing.get(subject)
-        return failure is not None and self._clock.monotonic() < failure.retry_at_s
 
     def forget_other_subjects(self, task: Task, subjects: Collection[str]) -> None:
         """Stop showing a task as failing for the subjects that it no longer works on."""

@@ -7,7 +7,6 @@ since, or that it was taken by an earlier version.
 from __future__ import annotations
 
 import functools
-import logging
 from collections.abc import Callable
 
 from cratepy.cluster.service import ClusterService, lowest_protocol_level
@@ -31,8 +30,6 @@ from cratepy.storage.repository.layout import (
     snapshot_name_of,
 )
 from cratepy.storage.repository.object_store import ObjectDamaged, ObjectMissing
-
-logger = logging.getLogger(__name__)
 
 
 class Inventory:

@@ -10,7 +10,6 @@ master handles those of departed nodes.
 
 from __future__ import annotations
 
-import logging
 from typing import Final
 
 from cratepy import limits
@@ -102,9 +101,6 @@ class TemporaryRelations:
         schema, definitions = self._schema, (table.definition for table in state.tables.values())
         oids = {one.name: one.oid for one in definitions if one.name.schema == schema and one.is_relation}
         return oids | {view.name: view.oid for view in state.views.values() if view.name.schema == schema}
-
-
-logger = logging.getLogger(__name__)
 
 
 async def sweep_temporary_tables(cluster: ClusterService, sessions: SessionRegistry) -> None:
