@@ -36,7 +36,7 @@ class Capability(IntEnum):
     LOW_PRECISIONS = 8  # Rounds to ``timestamp(0)`` to ``(2)``, and to the precision of a time or an interval.
     DECIMAL_WIDENING = 8  # As master, gives an inferred numeric more digits.
     STAGED_SUBSCRIPTIONS = 8  # Knows the staging tables that replace subscribed tables and partitions.
-    LEVEL_8_FUNCTIONS = 8  # Has the built-in functions that are in none of the lists in ``functions/``.
+    LEVEL_8_FUNCTIONS = 8  # Has the built-in functions that ``functions/level_8.txt`` lists.
     MORE_ROLLUPS = 8  # Maintains rollups with joins, and with buckets of dates, integers and converted times.
     CONSTRAINT_VERIFICATIONS = 8  # Keeps ``TableDefinition.unverified``, and applies ``EndVerification`` as master.
     MISSING_VALUES = 8  # Gives the default of an added column to older rows, in place or by a rewrite.
@@ -59,6 +59,7 @@ class Capability(IntEnum):
     DUMP_HOLDS = 12  # Keeps the holds of dumps in the cluster state, and obeys them as master.
     USER_SQL_SETTINGS = 12  # Applies a user's ``sql_dialect`` and the like only to that user's own SQL.
     ROLE_IDS = 12  # Keeps the ids of roles in the cluster state.
+    LEVEL_13_FUNCTIONS = 13  # Has the built-in functions that are in none of the lists in ``functions/``.
 
 
 #: The protocol level of this node.
