@@ -25,13 +25,13 @@ CAST_COLUMN_VALUES_MIN: Final = 48
 #: Expansions of WITH queries and views in one statement. Each can refer to others twice, so the count can grow
 #: exponentially.
 QUERY_EXPANSIONS_MAX: Final = 500
-#: The step budget for compiling a statement (``model.plan.compile_budget``): a base, an allowance for each character of
+#: The step budget for compiling a statement (``cratepy.work_budget``): a base, an allowance for each character of
 #: the statement and its views, and a maximum. A step takes about three microseconds.
 COMPILE_BASE_STEPS: Final = 300_000
 COMPILE_STEPS_PER_CHAR: Final = 100
 COMPILE_STEPS_MAX: Final = 10_000_000
-#: A statement that needs more steps than this is compiled on a worker thread instead of the event loop.
-COMPILE_INLINE_STEPS_MAX: Final = 4_000
+#: What a step counts against INLINE_WORK_NS. It is less than its time, because a compilation is rarely repeated.
+COMPILE_STEP_NS: Final = 1_000
 #: Statements that a node compiles on worker threads at the same time. Further statements wait.
 COMPILE_THREADS_MAX: Final = 8
 #: The nodes that the analyzer or the optimizer may add to an expression by copying subexpressions.
@@ -122,16 +122,14 @@ OPTIMIZER_PASSES_MAX: Final = 10
 PRIMARY_KEY_GETS_MAX: Final = 10_000
 #: Keys that are read on the event loop, at some 5 µs each; more are read on a worker thread.
 GET_INLINE_KEYS: Final = 128
-#: The bytes that a lookup may unpack or index on the event loop, in about a millisecond; more on a worker thread.
-COLD_INLINE_BYTES: Final = 512 * KIB
-#: The estimated work, in nanoseconds, that one fragment of a query may do on the event loop; more on a worker thread.
-INLINE_FRAGMENT_WORK_NS: Final = 4_000_000
-#: After this much such work, the event loop serves its other tasks and sockets before the next fragment.
+#: The estimated work, in nanoseconds, that one attempt may do on the event loop (``cratepy.work_budget``).
+INLINE_WORK_NS: Final = 4_000_000
+#: The same for a lookup by key, of which one request can make many.
+INLINE_LOOKUP_WORK_NS: Final = 512 * KIB
+#: After this much work of fragments, the event loop serves its other tasks and sockets before the next fragment.
 INLINE_TURN_WORK_NS: Final = 8_000_000
 #: The turns of the event loop that a short fragment waits for, before it takes a worker thread instead.
 INLINE_TURNS_AWAITED_MAX: Final = 16
-#: The executions that stay on worker threads after a fragment has met values too large for the event loop.
-INLINE_PAUSE_RUNS: Final = 16
 #: The searches whose number of hits is kept for each searcher of a shard. A long query counts as several.
 TEXT_HIT_COUNTS_MAX: Final = 64
 #: The sets of applied conditions for which a bound program keeps its remaining operators.
@@ -358,8 +356,6 @@ RESULT_COPIES: Final = 3
 LARGE_VALUES_MEMORY_SHARE: Final = 0.9
 #: The process's memory is measured again, in about 20 µs, after this many bytes were reserved for large values.
 MEMORY_MEASURE_BYTES: Final = 16 * MIB
-#: Bytes that functions may process for one constant, or for a few rows, on the event loop: some milliseconds of work.
-INLINE_VALUE_BYTES: Final = 4 * MIB
 #: Characters of lpad and rpad (CrateDB's limit), and the width or precision of a specifier of format.
 PADDED_CHARS_MAX: Final = 50_000
 #: array_set fills an array up to the index that it sets, but not beyond this one.

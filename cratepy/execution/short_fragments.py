@@ -3,9 +3,9 @@
 A trip to a thread costs as much as a small query. Worse, a thread and the event loop hand the interpreter's lock back
 and forth at every call of NumPy or of the kernel, so that many clients together got fewer answers than one.
 
-Both places run the same function, which announces its work before it does it (:mod:`storage.chunks.cold_reads`). On a
+Both places run the same function, which announces its work before it does it (:mod:`cratepy.work_budget`). On a
 thread that work is only counted. If it was little, the program's next execution is tried on the event loop, where it is
-interrupted before it exceeds ``limits.INLINE_FRAGMENT_WORK_NS``, as cold blocks or a wider range of time may make it.
+interrupted before it exceeds ``limits.INLINE_WORK_NS``, as cold blocks or a wider range of time may make it.
 Binding, and the imports of a first execution, therefore never hold the event loop.
 """
 
@@ -26,8 +26,7 @@ from cratepy.execution.scan.programs import FragmentProgram, Pace, bind_fragment
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import Relation
 from cratepy.model.settings.access_paths import AccessPath, Declined, is_forced, run_path, take_path
-from cratepy.storage.chunks.cold_reads import Budget, spend_work
-from cratepy.types.memory_checks import TooLargeForEventLoop, call_on_event_loop
+from cratepy.work_budget import NeedsWorkerThread, WorkBudget, spend_work
 
 if TYPE_CHECKING:
     from cratepy.shards.lifecycle.workers import Workers
@@ -99,14 +98,13 @@ class ShortFragments:
     ) -> tuple[Relation, OperatorResult] | Declined:
         if self.is_busy:
             return _BUSY
-        budget, notes = Budget(limits.INLINE_FRAGMENT_WORK_NS), context.path_notes.copy()
+        budget, notes = WorkBudget(), context.path_notes.copy()
         try:
-            done = budget.run(call_on_event_loop, _read_and_run, program, read, context)
-        except TooLargeForEventLoop:
-            # A thread does not notice this, and would call the program short at once.
-            done, program.threaded_runs_left = None, limits.INLINE_PAUSE_RUNS
+            done = budget.run(_read_and_run, program, read, context)
+        except NeedsWorkerThread:
+            done = None
         finally:
-            self._spent += limits.INLINE_FRAGMENT_WORK_NS - budget.left
+            self._spent += limits.INLINE_WORK_NS - budget.left_ns
             if self.is_busy:  # Otherwise the next query would be declined, however much later it came.
                 trio.lowlevel.spawn_system_task(self.wait_for_turn)
         if done is None:
@@ -134,11 +132,9 @@ def _run_and_measure(
     program: FragmentProgram, read: ReadInputs, context: StatementContext
 ) -> tuple[Relation, OperatorResult]:
     """Run a fragment on a worker thread, and record whether the event loop could do that once the caches are filled."""
-    budget = Budget(math.inf)
+    budget = WorkBudget(math.inf)
     done = budget.run(_read_and_run, program, read, context)
-    assert done is not None, "nothing exceeds an infinite budget"
-    program.threaded_runs_left = max(program.threaded_runs_left - 1, 0)
-    if budget.repeated <= limits.INLINE_FRAGMENT_WORK_NS and program.may_run_inline and not program.threaded_runs_left:
+    if budget.repeated_ns <= limits.INLINE_WORK_NS and program.may_run_inline:
         _record_outcome(program, done[1])
     else:
         program.pace = Pace.LONG

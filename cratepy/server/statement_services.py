@@ -32,7 +32,6 @@ from cratepy.model.catalog.schema import ViewDefinition
 from cratepy.model.catalog.sequences import SequenceDefinition
 from cratepy.model.catalog.temporary_schemas import is_temporary
 from cratepy.model.cluster.state import ClusterState
-from cratepy.model.plan.compile_budget import CompileBudget
 from cratepy.model.plan.plans import (
     CompiledStatement,
     DeclarePlan,
@@ -44,7 +43,7 @@ from cratepy.model.plan.plans import (
 from cratepy.model.settings.access_paths import add_notes
 from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.server.backups.schedule import BackupSchedule
-from cratepy.server.session.compiling import Compiler
+from cratepy.server.session.compiling import Compiler, run_compiler
 from cratepy.server.session.created_tables import hide_created, keep_created
 from cratepy.server.session.dump_holds import DumpHolds
 from cratepy.server.session.nested_statements import run_text
@@ -64,6 +63,7 @@ from cratepy.storage.io.filesystem import FileSystem
 from cratepy.storage.store import ShardStore
 from cratepy.types.data_types import DataType, innermost
 from cratepy.types.registry import type_oid
+from cratepy.work_budget import budget_for_compiling
 
 #: The fraction of the process's memory for each of the engine's two pools, and the largest fraction on a node with
 #: little memory.
@@ -282,7 +282,7 @@ class StatementServices:
         query = f"SELECT * FROM {quoted_name(view.name.schema, view.name.name)}"
         try:
             work = partial(self._compile, query, session, (), self._cluster.state)
-            (compiled,) = CompileBudget(is_inline=False).run(work)
+            (compiled,) = budget_for_compiling().run(run_compiler, work)
         except CrateError:
             return ()
         return tuple((column.name, column.type) for column in compiled.columns or ())

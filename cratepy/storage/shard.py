@@ -31,7 +31,6 @@ from cratepy.model.catalog.full_text import TextQuery
 from cratepy.model.catalog.rollups import ShardMark
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.storage.buffer.buffered_segment import BufferedSegment, SearchableSegment
-from cratepy.storage.chunks.cold_reads import TOO_SLOW, run_if_warm, spend_bytes
 from cratepy.storage.chunks.column_cache import ColumnCache
 from cratepy.storage.chunks.statistics import combine_bounds
 from cratepy.storage.core.build_attempts import BuildProblem
@@ -68,6 +67,7 @@ from cratepy.storage.text.top_k import ShortSearch
 from cratepy.storage.tombstones import read_tombstones
 from cratepy.storage.write.writer import ShardWriter
 from cratepy.types.time_spans import Spans, cover
+from cratepy.work_budget import TOO_SLOW, run_if_warm, spend_bytes
 
 T = TypeVar("T")
 Q = TypeVar("Q")

@@ -15,24 +15,17 @@ from __future__ import annotations
 
 import ctypes
 import gc
-from collections.abc import Callable
-from contextvars import ContextVar
-from typing import Final, TypeVar, TypeVarTuple
+from typing import Final
 
 import pyarrow as pa
 
 from cratepy import limits, machine
 from cratepy.errors import CircuitBreaking, StatementTooComplex
 from cratepy.types.value_sizes import parsed_input_bytes
+from cratepy.work_budget import spend_work
 
-_Result = TypeVar("_Result")
-_Arguments = TypeVarTuple("_Arguments")
 #: Parsing takes up to a hundred times the input's size, so an input below memory / this fits in a fifth of the memory.
 _UNCOUNTED_INPUT_FRACTION: Final = 512
-
-
-class TooLargeForEventLoop(Exception):
-    """A computation under :func:`call_on_event_loop` met large values. The caller repeats it on a worker thread."""
 
 
 class _NodeMemory:
@@ -47,8 +40,6 @@ class _NodeMemory:
 
 #: Memory belongs to the process, not to a statement. A limit of 0 means that no node has set one.
 NODE_MEMORY: Final = _NodeMemory()
-#: Holds the bytes that the computation on the event loop may still process; None outside of such a computation.
-_inline_budget: Final[ContextVar[list[int] | None]] = ContextVar("inline_budget", default=None)
 
 
 def value_bytes_max() -> int:
@@ -105,13 +96,10 @@ def reserve(name: str, size: int, *, work_bytes: int = 0) -> None:
     """Raise CircuitBreaking if the node lacks memory for results of ``size`` bytes plus ``work_bytes``.
 
     Nothing is held, so nothing has to be released. The node's memory use is measured only once the requests since the
-    last measurement add up to ``MEMORY_MEASURE_BYTES``. Under :func:`call_on_event_loop`, raises TooLargeForEventLoop
-    once the budget is used up.
+    last measurement add up to ``MEMORY_MEASURE_BYTES``. The bytes are also announced as work, which raises
+    NeedsWorkerThread if the event loop may not process that many.
     """
-    if (budget := _inline_budget.get()) is not None:
-        budget[0] -= size + work_bytes
-        if budget[0] < 0:
-            raise TooLargeForEventLoop
+    spend_work(size + work_bytes)
     needed = limits.RESULT_COPIES * size + work_bytes
     # Threads may lose each other's additions. That only delays the next measurement a little.
     NODE_MEMORY.unmeasured_bytes += needed
@@ -142,25 +130,6 @@ def release_free_memory() -> None:
     pa.default_memory_pool().release_unused()
     if trim := getattr(ctypes.CDLL(None), "malloc_trim", None):  # glibc's
         trim(ctypes.c_size_t(0))
-
-
-def call_on_event_loop(compute: Callable[[*_Arguments], _Result], *arguments: *_Arguments) -> _Result:
-    """Call ``compute`` on the current thread with a budget that keeps it from blocking the event loop.
-
-    Raises TooLargeForEventLoop before its functions process more than a few megabytes, as counted by :func:`reserve`,
-    or if one calls :func:`require_worker_thread`.
-    """
-    token = _inline_budget.set([limits.INLINE_VALUE_BYTES])
-    try:
-        return compute(*arguments)
-    finally:
-        _inline_budget.reset(token)
-
-
-def require_worker_thread() -> None:
-    """Raise TooLargeForEventLoop under :func:`call_on_event_loop`. For work that takes long without much memory."""
-    if _inline_budget.get() is not None:
-        raise TooLargeForEventLoop
 
 
 def nested_too_deeply(name: str) -> StatementTooComplex:

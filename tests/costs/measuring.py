@@ -14,12 +14,12 @@ from cratepy.execution.engine.engine import Engine
 from cratepy.execution.engine.inputs import FragmentInput
 from cratepy.execution.engine.kernels import FragmentStatus
 from cratepy.execution.engine.sessions import ExecutionMode
-from cratepy.model.plan.compile_budget import CompileBudget
 from cratepy.model.plan.plans import QueryPlan, StatementContext
 from cratepy.model.plan.relations import ExchangeInput, KeyRead, Relation, RowCount, Scan, output_columns
 from cratepy.model.plan.walk import operators
 from cratepy.sql.compiler import compile_text
 from cratepy.sql.session_view import SessionView
+from cratepy.work_budget import budget_for_compiling
 from tests.sql.plan.building import state
 
 CONTEXT = StatementContext(
@@ -29,7 +29,7 @@ CONTEXT = StatementContext(
 
 def compile_query(text: str, *, nodes: int = 1) -> QueryPlan:
     """Compile the query within the budget that a worker thread has."""
-    (compiled,) = CompileBudget(is_inline=False).run(
+    (compiled,) = budget_for_compiling().run(
         lambda: compile_text(
             text,
             parameter_types=(),

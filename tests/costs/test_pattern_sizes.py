@@ -13,7 +13,7 @@ from cratepy.functions.scalar.text import patterns
 from cratepy.functions.scalar.text.pattern_kernels import regex_match_kernel
 from cratepy.functions.scalar.text.pattern_sizes import ITEM_BYTES, compile_bounded
 from cratepy.types.data_types import BOOLEAN, TEXT
-from cratepy.types.memory_checks import TooLargeForEventLoop, call_on_event_loop
+from cratepy.work_budget import NeedsWorkerThread, WorkBudget
 from tests.costs.allocations import measure, small_node
 
 #: Without the check each takes 100 to 300 MB: enough to fail, and too little to endanger the machine.
@@ -69,8 +69,8 @@ def test_a_like_with_quadratic_cost_has_a_time_limit_and_runs_off_the_event_loop
     like = row_function("op_like", (TEXT, TEXT), BOOLEAN)
     pattern = "%" + "a_" * 200 + "b%"
     assert like("a" * 20_000 + "b", pattern) is True
-    with pytest.raises(TooLargeForEventLoop):
-        call_on_event_loop(like, "a" * 20_000, pattern)
+    with pytest.raises(NeedsWorkerThread):
+        WorkBudget().run(like, "a" * 20_000, pattern)
     monkeypatch.setattr(limits, "REGEX_S", 1e-6)
     monkeypatch.setattr(limits, "REGEX_CHARACTER_S", 0.0)
     assert "took longer than" in str(measure(lambda: like("b" + "a" * 200_000, pattern)).error)

@@ -220,7 +220,7 @@ def test_long_and_cold_executions_leave_the_event_loop_and_short_ones_return(mon
         encode(block, *arguments, **options)
 
     monkeypatch.setattr(BufferedBlock, "encode_columns", watch_encoding)
-    monkeypatch.setattr(limits, "INLINE_FRAGMENT_WORK_NS", 700_000)
+    monkeypatch.setattr(limits, "INLINE_WORK_NS", 700_000)
     text = "SELECT count(*), sum(v) FROM m WHERE ts >= $1 AND ts < $2"
 
     async def test(client: Client) -> None:

@@ -68,12 +68,12 @@ def test_the_library_of_a_function_is_imported_off_the_event_loop() -> None:
     script = """
 import sys
 from cratepy.functions.registry import resolve
-from cratepy.model.plan.compile_budget import CompileBudget, NeedsWorkerThread
 from cratepy.types.data_types import GEO_SHAPE
+from cratepy.work_budget import NeedsWorkerThread, WorkBudget, budget_for_compiling
 
-for is_inline in (True, False, True):
+for budget in (WorkBudget(), budget_for_compiling(), WorkBudget()):
     try:
-        CompileBudget(is_inline=is_inline).run(lambda: resolve("intersects", (GEO_SHAPE, GEO_SHAPE)))
+        budget.run(lambda: resolve("intersects", (GEO_SHAPE, GEO_SHAPE)))
     except NeedsWorkerThread:
         print("deferred")
     print("shapely" in sys.modules)

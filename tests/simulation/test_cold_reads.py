@@ -32,7 +32,7 @@ def on_loop(monkeypatch: pytest.MonkeyPatch) -> list[bool]:
 
         return watched
 
-    monkeypatch.setattr(limits, "COLD_INLINE_BYTES", 0)
+    monkeypatch.setattr(limits, "INLINE_LOOKUP_WORK_NS", 0)
     monkeypatch.setattr(limits, "SEGMENT_BLOCK_ROWS", 32)
     monkeypatch.setattr(segment_writing, "BALANCED", ALWAYS_PACK)
     for name in ("unpacked", "indexes"):

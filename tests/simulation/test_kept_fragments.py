@@ -293,7 +293,7 @@ def test_kill_ends_a_fragment_that_runs_in_a_task(monkeypatch: pytest.MonkeyPatc
             with pytest.raises(JobKilled):
                 await table.check(1)
 
-        monkeypatch.setattr(limits, "INLINE_FRAGMENT_WORK_NS", 0)
+        monkeypatch.setattr(limits, "INLINE_WORK_NS", 0)
         monkeypatch.setattr(ShortFragments, "run", hang)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(ask)

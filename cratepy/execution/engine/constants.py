@@ -24,7 +24,6 @@ from cratepy.errors import (
 from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
 from cratepy.functions.registry import SCALARS
 from cratepy.functions.volatility import is_foldable
-from cratepy.model.plan.compile_budget import leave_event_loop, spend
 from cratepy.model.plan.expressions import Call, Case, Cast, Expression, Literal, Parameter
 from cratepy.model.plan.plans import NO_STATEMENT, StatementContext
 from cratepy.model.plan.walk import child_expressions, has_columns, map_child_expressions, replace_subexpressions
@@ -34,6 +33,7 @@ from cratepy.types.data_types import DataType, TypeKind, innermost
 from cratepy.types.literal_format import literal_text, type_text
 from cratepy.types.memory_checks import row_bytes_max
 from cratepy.types.value_sizes import value_bytes
+from cratepy.work_budget import leave_event_loop, spend_steps
 
 
 def compute_constants(expressions: Sequence[Expression], context: StatementContext) -> list[Any]:
@@ -107,7 +107,7 @@ def _fold_expression(expression: Expression, large: _LargeValues) -> Expression:
     except CrateError as error:
         raise to_constant_error(error) from error
     size_bytes = value_bytes(value.value)
-    spend(4 + size_bytes // _BYTES_PER_STEP)
+    spend_steps(4 + size_bytes // _BYTES_PER_STEP)
     if size_bytes <= limits.FOLDED_BYTES_MAX:
         return value
     large[id(expression)] = (expression, value)  # Plans are cached, so they must stay small.

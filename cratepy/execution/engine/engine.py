@@ -68,7 +68,7 @@ from cratepy.model.settings.access_paths import AccessPath, Declined, may_try, n
 from cratepy.model.settings.session_settings import OPERATION_LIMIT
 from cratepy.records import dataclass
 from cratepy.types.arrow import arrow_schema, arrow_type, from_arrow
-from cratepy.types.memory_checks import require_worker_thread
+from cratepy.work_budget import leave_event_loop
 
 if TYPE_CHECKING:
     from datafusion import SessionContext
@@ -341,7 +341,7 @@ class Engine:
             except BatchTooLarge as error:
                 raise self._translate_error(error, FragmentStatus(), context) from error
         else:
-            require_worker_thread()
+            leave_event_loop()
             return self._evaluate_in_engine(items, batch, context)
         fields = [pa.field(f"c{item.id}", arrow_type(item.expression.type)) for item in items]
         return pa.RecordBatch.from_arrays(arrays, schema=pa.schema(fields))

@@ -66,8 +66,8 @@ class ArrayProgram:
     def run(self, batches: Sequence[pa.RecordBatch], context: StatementContext) -> pa.RecordBatch:
         """Return the result, given one batch for each leaf, from left to right, with the leaf's columns in order.
 
-        Raise NeedsEngine if the engine has to compute it, which includes every error. Under ``call_on_event_loop``,
-        raise TooLargeForEventLoop before the rows multiply or many values are computed in Python.
+        Raise NeedsEngine if the engine has to compute it, which includes every error. On the event loop,
+        raise NeedsWorkerThread before the rows multiply or many values are computed in Python.
         """
         if sum([batch.num_rows for batch in batches]) * self.weight > limits.ARRAY_EXECUTOR_VALUES_MAX:
             raise NeedsEngine

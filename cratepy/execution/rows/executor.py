@@ -62,9 +62,10 @@ from cratepy.types.data_types import (
     DataType,
     TypeKind,
 )
-from cratepy.types.memory_checks import TooLargeForEventLoop, call_on_event_loop, check_result
+from cratepy.types.memory_checks import check_result
 from cratepy.types.value_sizes import value_bytes
 from cratepy.types.values import INTEGER_RANGES
+from cratepy.work_budget import NeedsWorkerThread, WorkBudget
 
 Row = tuple[Any, ...]
 Rows = list[Row]
@@ -134,8 +135,8 @@ def _attempt(relation: Relation, given: Input, context: StatementContext, values
     if cost > values_max:
         return Declined("an operator or function is not supported" if cost == math.inf else "there are too many rows")
     try:
-        rows = call_on_event_loop(_execute, relation, given, context)
-    except (NeedsEngine, BatchTooLarge, TooLargeForEventLoop):
+        rows = WorkBudget().run(_execute, relation, given, context)
+    except (NeedsEngine, BatchTooLarge, NeedsWorkerThread):
         return Declined("a value is too large or out of range")
     if context.is_profiled:
         note_path(AccessPath.FEW_ROWS, context, rows=len(rows))

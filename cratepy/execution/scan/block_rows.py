@@ -16,7 +16,6 @@ from cratepy.execution.batches import batch_of
 from cratepy.model.catalog.inferred_types import find_widened
 from cratepy.model.plan.relations import MATCH_SOURCE_PREFIX, Scan, ScanColumn, output_columns
 from cratepy.records import dataclass
-from cratepy.storage.chunks.cold_reads import spend_work
 from cratepy.storage.chunks.column_cache import VIEW_BYTES
 from cratepy.storage.chunks.dictionary_codes import Codes
 from cratepy.storage.chunks.encoding import ColumnChunk, Encoding
@@ -27,6 +26,7 @@ from cratepy.storage.shard import Shard
 from cratepy.storage.text.matches import Matches
 from cratepy.types.arrow import arrow_schema, arrow_type, from_arrow, to_arrow
 from cratepy.types.fixed_width import from_numpy, is_fixed_width
+from cratepy.work_budget import spend_work
 
 #: The source name of a virtual column that numbers a scan's rows: the block's number in the high bits, and the row's
 #: index in the low bits.

@@ -18,7 +18,7 @@ from cratepy.execution.scan.top_k import TopKPlan, as_top_k_plan
 from cratepy.model.plan.expressions import Expression, Literal, Parameter
 from cratepy.model.plan.plans import NO_STATEMENT, Plan, QueryPlan, StatementContext
 from cratepy.records import dataclass
-from cratepy.storage.chunks.cold_reads import run_if_warm
+from cratepy.work_budget import run_if_warm
 
 if TYPE_CHECKING:
     from cratepy.shards.lifecycle.searchable_copies import SearchableCopies

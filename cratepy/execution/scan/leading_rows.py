@@ -40,10 +40,10 @@ from cratepy.functions.volatility import is_volatile
 from cratepy.model.plan.expressions import Aggregate, Call, Column, Expression, Literal, SortKey, Window, conjuncts
 from cratepy.model.plan.relations import Aggregation, Filter, Item, Limit, Sort, WindowCalculation
 from cratepy.model.settings.access_paths import AccessPath, Declined, may_try, note_path, pays
-from cratepy.storage.chunks.cold_reads import spend_work
 from cratepy.types.arrow import arrow_type
 from cratepy.types.data_types import TypeKind
 from cratepy.types.fixed_width import from_numpy, view_numbers
+from cratepy.work_budget import spend_work
 
 #: The search reads about one block or run of each shard that it visits, and this many more. If the bounds have not
 #: ruled out the other blocks by then, the column does not follow the order of writing, and the engine's threads are

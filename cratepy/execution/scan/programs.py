@@ -137,10 +137,9 @@ class FragmentProgram:
         self.leaves = leaves(relation)
         #: The programs of the table scans, by the identity of their plans.
         self.scans = {id(leaf): ScanProgram(leaf, relation) for leaf in self.leaves if type(leaf) is Scan}
-        #: These three only predict where the next execution is best tried. No result depends on them.
+        #: These two only predict where the next execution is best tried. No result depends on them.
         self.pace = Pace.LONG
         self.reply_rows = 0.0
-        self.threaded_runs_left = 0
         self._arrays: dict[int, tuple[ArrayProgram | None, Relation]] = {}
         self._remaining: dict[tuple[int, ...], tuple[Relation, list[Scan | None]]] = {}
 

@@ -31,7 +31,6 @@ from cratepy.execution.scan.block_scan import BlockScan
 from cratepy.functions.evaluate import limit_end
 from cratepy.model.plan.relations import Limit
 from cratepy.model.settings.access_paths import Declined, is_forced, pays
-from cratepy.storage.chunks.cold_reads import spend_work
 from cratepy.storage.chunks.encoding import Encoding
 from cratepy.storage.operations import ColumnRange
 from cratepy.storage.read.column_index import (
@@ -45,6 +44,7 @@ from cratepy.storage.read.scanning import LiveBlock
 from cratepy.storage.segment.runs import find_run
 from cratepy.storage.segment.stored_blocks import StoredBlock
 from cratepy.types import lazy_compute as pc
+from cratepy.work_budget import spend_work
 
 #: Comparing a dictionary code is this many times as fast as comparing a number.
 _CODES_PER_NUMBER: Final = 16

@@ -54,8 +54,8 @@ from cratepy.model.plan.relations import (
 from cratepy.model.plan.walk import referenced_column_ids
 from cratepy.model.settings.access_paths import pays
 from cratepy.records import dataclass
-from cratepy.storage.chunks.cold_reads import TOO_SLOW, spend_work
 from cratepy.types.arrow import arrow_type
+from cratepy.work_budget import leave_event_loop, spend_work
 
 if TYPE_CHECKING:
     from cratepy.execution.system.tables import SystemTables
@@ -144,7 +144,7 @@ def read_scan(
     state = BlockScan(program, shards, context, has_peers=_has_peers(phase, context))
     blocks = choose_blocks(state)
     if program.costly_conditions & ~state.applied:
-        spend_work(TOO_SLOW)
+        leave_event_loop()
     return _read_kept(state, blocks)
 
 

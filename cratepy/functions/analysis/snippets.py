@@ -26,7 +26,8 @@ from cratepy.functions.analysis.analyzers import find_analyzer, may_be_costly
 from cratepy.functions.analysis.match_options import MatchOptions, match_options
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.model.catalog.full_text import AnalyzerDefinition
-from cratepy.types.memory_checks import require_worker_thread, reserve
+from cratepy.types.memory_checks import reserve
+from cratepy.work_budget import leave_event_loop
 
 if TYPE_CHECKING:
     from cratepy.functions.analysis.word_offsets import LocatedToken
@@ -93,7 +94,7 @@ def highlight(text: str, length: int = DEFAULT_LENGTH, searches: str = "{}", *va
 
     if not 0 < length <= limits.HIGHLIGHT_CHARS_MAX:
         raise BadRequest(f"The length of highlight must be from 1 to {limits.HIGHLIGHT_CHARS_MAX}, not {length}")
-    require_worker_thread()
+    leave_event_loop()
     queries = _analyze_queries(searches, values)
     analyzers = dict.fromkeys(query.analyzer for query in queries)
     is_cut, text = len(text) > limits.HIGHLIGHT_CHARS_MAX, text[: limits.HIGHLIGHT_CHARS_MAX]

@@ -7,7 +7,6 @@ from typing import Any, Final
 
 import msgspec
 
-from cratepy.model.plan.compile_budget import spend
 from cratepy.model.plan.expressions import Column, Literal, OuterColumn
 from cratepy.model.plan.relations import (
     Apply,
@@ -20,6 +19,7 @@ from cratepy.model.plan.relations import (
 )
 from cratepy.model.plan.walk import operators
 from cratepy.types.data_types import DataType
+from cratepy.work_budget import spend_steps
 
 _WITH_COLUMN_ID: Final = (Column, OuterColumn, OutputColumn, ScanColumn, Item, Apply)
 #: The columns in the expression of a PartitionColumn are numbered by their oids, and not by the statement.
@@ -39,7 +39,7 @@ def renumber_columns(relation: Relation, new_id: Callable[[], int]) -> Relation:
             return tuple(map(copy, node))
         if not isinstance(node, msgspec.Struct) or isinstance(node, _WITHOUT_COLUMN_IDS):
             return node
-        spend(2)
+        spend_steps(2)
         fields = {name: copy(getattr(node, name)) for name in node.__struct_fields__}
         if isinstance(node, _WITH_COLUMN_ID):
             fields["id"] = ids.get(node.id, node.id)

@@ -15,7 +15,6 @@ from typing import Final, TypeVar, assert_never
 
 import msgspec
 
-from cratepy.model.plan.compile_budget import spend
 from cratepy.model.plan.expressions import (
     FALSE,
     TRUE,
@@ -67,6 +66,7 @@ from cratepy.model.plan.relations import (
     with_children,
 )
 from cratepy.types.data_types import BOOLEAN
+from cratepy.work_budget import spend_steps
 
 ExpressionMap = Callable[[Expression], Expression]
 _Struct = TypeVar("_Struct", bound=msgspec.Struct)
@@ -91,7 +91,7 @@ def child_expressions(expression: Expression) -> tuple[Expression, ...]:
     if type(expression) in _LEAVES:
         return ()
     found = expression.arguments if type(expression) is Call else _list_children(expression)
-    spend(len(found))
+    spend_steps(len(found))
     return found
 
 
@@ -324,7 +324,7 @@ def balance_chains(expression: Expression) -> Expression:
 
 def map_relations(relation: Relation, change: Callable[[Relation], Relation]) -> Relation:
     """Rewrite an operator tree bottom-up by applying ``change`` to every operator."""
-    spend(2)
+    spend_steps(2)
     return change(with_children(relation, [map_relations(child, change) for child in children(relation)]))
 
 
@@ -332,7 +332,7 @@ def operators(relation: Relation) -> Iterator[Relation]:
     """Yield the operator and all operators below it, depth first and from left to right."""
     stack = [relation]
     while stack:
-        spend(1)
+        spend_steps(1)
         operator = stack.pop()
         yield operator
         stack += children(operator)[::-1]
@@ -456,14 +456,14 @@ def _map_optional(expression: Expression | None, change: ExpressionMap) -> Expre
 
 def _map_each(expressions: tuple[Expression, ...], change: ExpressionMap) -> tuple[Expression, ...]:
     """Apply ``change`` to each expression. Return the same tuple if none changes."""
-    spend(len(expressions))
+    spend_steps(len(expressions))
     new = tuple(change(expression) for expression in expressions)
     return expressions if _are_same(expressions, new) else new
 
 
 def map_items(items: tuple[Item, ...], change: ExpressionMap) -> tuple[Item, ...]:
     """Apply ``change`` to the expression of each item. Return the same tuple if none changes."""
-    spend(len(items))
+    spend_steps(len(items))
     new = tuple(_map_item(item, change) for item in items)
     return items if _are_same(items, new) else new
 
@@ -486,7 +486,7 @@ def map_keys(keys: tuple[SortKey, ...], change: ExpressionMap) -> tuple[SortKey,
 def expressions_of(relation: Relation) -> list[Expression]:
     """Return an operator's own expressions, excluding those of its inputs."""
     if type(relation) is Project:  # It may have hundreds of items, and none has to be rebuilt.
-        spend(len(relation.items))
+        spend_steps(len(relation.items))
         return [item.expression for item in relation.items]
     found: list[Expression] = []
 
@@ -501,7 +501,7 @@ def expressions_of(relation: Relation) -> list[Expression]:
 def output_ids(relation: Relation) -> frozenset[int]:
     """Return the ids of the relation's output columns, charging the work to the compile budget."""
     columns = output_columns(relation)
-    spend(len(columns))
+    spend_steps(len(columns))
     return frozenset(column.id for column in columns)
 
 

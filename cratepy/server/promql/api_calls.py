@@ -19,7 +19,6 @@ from cratepy.execution.results import Result
 from cratepy.execution.rows.executor import Row, rows_of_batch
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.sql_text import quote_literal
-from cratepy.model.plan.compile_budget import CompileBudget, NeedsWorkerThread
 from cratepy.protocols.ingest.batches import table_name
 from cratepy.protocols.ingest.compression import decompress
 from cratepy.protocols.ingest.prometheus_messages import TIME_MS_MAX, TIME_MS_MIN
@@ -29,9 +28,11 @@ from cratepy.server.ingest.calls import Call
 from cratepy.server.ingest.endpoint import Reply
 from cratepy.server.ingest.remote_read import describe_relation
 from cratepy.server.ingest.tables import session_catalog
+from cratepy.server.session.compiling import run_compiler
 from cratepy.sql.analyze.catalog import CatalogView
 from cratepy.sql.promql.sources import Columns, check_may_read, list_readable
 from cratepy.types.data_types import DataType
+from cratepy.work_budget import NeedsWorkerThread, WorkBudget
 
 _FORM: Final = "application/x-www-form-urlencoded"
 
@@ -76,7 +77,7 @@ class ApiCall:
         """Return what the parser makes of a parameter's value."""
         try:
             with contextlib.suppress(NeedsWorkerThread):
-                return CompileBudget(is_inline=True).run(partial(parser, text))
+                return WorkBudget().run(run_compiler, partial(parser, text))
             return await trio.to_thread.run_sync(parser, text)
         except ParsingError as error:
             raise invalid_parameter(parameter, error.message) from error

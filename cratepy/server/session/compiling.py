@@ -21,10 +21,9 @@ import trio
 from cratepy import limits
 from cratepy.caches import Cache, CacheName
 from cratepy.clock import Clock
-from cratepy.errors import CrateError, NotJoined, ParsingError, StatementTooLong
+from cratepy.errors import CrateError, NotJoined, ParsingError, StatementTooComplex, StatementTooLong
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.cluster.state_reads import StateReads, StateRecorder, identify_state
-from cratepy.model.plan.compile_budget import CompileBudget, NeedsWorkerThread
 from cratepy.model.plan.expressions import Expression
 from cratepy.model.plan.plans import CompiledStatement, InsertPlan, QueryPlan
 from cratepy.model.settings.access_paths import AccessPath, Declined, PlanningScope, run_path_async, take_path
@@ -35,6 +34,7 @@ from cratepy.sql.parse.literal_slots import SplitText, split_text
 from cratepy.sql.plan.rollups.reading import follow_refreshes
 from cratepy.sql.session_view import SessionView
 from cratepy.types.data_types import DataType
+from cratepy.work_budget import NeedsWorkerThread, WorkBudget, budget_for_compiling
 
 _ERROR_POSITION: Final = re.compile(r"line (\d+):(\d+)")
 _T = TypeVar("_T")
@@ -310,7 +310,7 @@ class Compiler:
         """
         if len(text) <= limits.COMPILE_INLINE_CHARS_MAX:
             try:
-                return CompileBudget(is_inline=True).run(work)
+                return WorkBudget().run(run_compiler, work)
             except NeedsWorkerThread:
                 pass
         return await (self.run_on_thread(work) if off_loop is None else off_loop(text, work))
@@ -320,11 +320,13 @@ class Compiler:
 
         If the caller is cancelled, the thread stops at the compiler's next step.
         """
-        budget = CompileBudget(is_inline=False)
+        budget = budget_for_compiling()
         try:
-            return await trio.to_thread.run_sync(budget.run, work, limiter=self._threads, abandon_on_cancel=True)
+            return await trio.to_thread.run_sync(
+                budget.run, run_compiler, work, limiter=self._threads, abandon_on_cancel=True
+            )
         finally:
-            budget.cancel()
+            budget.is_cancelled = True
 
     def _compile_uncached(
         self, text: str, parameter_types: Sequence[DataType | None], *, view: SessionView, state: ClusterState
@@ -359,6 +361,14 @@ def _for_state(compiled: CompiledStatement, state: ClusterState) -> CompiledStat
     elif type(plan) is InsertPlan and plan.query is not None:
         plan = msgspec.structs.replace(plan, query=follow_refreshes(plan.query, state))
     return msgspec.structs.replace(compiled, plan=plan, state_version=state.version)
+
+
+def run_compiler(work: Callable[[], _T]) -> _T:
+    """Call ``work``, which compiles a statement. Raises StatementTooComplex if it exhausts Python's stack."""
+    try:
+        return work()
+    except RecursionError:
+        raise StatementTooComplex("Statement is nested too deeply") from None
 
 
 def _only_statement(compiled: list[CompiledStatement]) -> CompiledStatement:

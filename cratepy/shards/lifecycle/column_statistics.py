@@ -14,7 +14,6 @@ from typing import Final, TypeVar
 from cratepy import limits
 from cratepy.errors import ShardFailed, StaleRouting
 from cratepy.model.catalog.subcolumns import Subcolumn
-from cratepy.model.plan.compile_budget import leave_event_loop
 from cratepy.model.plan.statistics import ColumnStatistics
 from cratepy.storage.buffer.buffered_segment import BufferedBlock, BufferedSegment
 from cratepy.storage.chunks.encoding import ColumnChunk, Encoding
@@ -26,6 +25,7 @@ from cratepy.storage.segment.stored_blocks import SegmentDamaged, StoredBlock
 from cratepy.storage.shard import Shard
 from cratepy.types.data_types import DATE
 from cratepy.types.temporal import TICKS_PER_DAY
+from cratepy.work_budget import leave_event_loop
 
 _T = TypeVar("_T")
 _FLAG_VALUES_MAX: Final = 4

@@ -28,11 +28,11 @@ from cratepy.future import OnDone
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.table_blocks import check_blocks
 from cratepy.shards.primary.durability import Durability
-from cratepy.storage.chunks.cold_reads import run_if_warm
 from cratepy.storage.operations import WriteBatch, WriteResult
 from cratepy.storage.rows.tuple_rows import TupleRow
 from cratepy.storage.shard import Shard
 from cratepy.storage.store import ShardStore
+from cratepy.work_budget import run_if_warm
 
 #: The number of small writes, or of their bytes, between two checks of the write buffer's size.
 _CHECK_EVERY_WRITES: Final = 64

@@ -42,11 +42,11 @@ from cratepy.shards.replication.replica_messages import (
     StartFileTransfer,
     StartRecovery,
 )
-from cratepy.storage.chunks.cold_reads import run_if_warm
 from cratepy.storage.replica.follower import Diverged, OutOfOrder, PrimaryHistory
 from cratepy.storage.replica.incoming import INCOMING_SUFFIX, IncomingCopy
 from cratepy.storage.translog.log_batches import LogBatch
 from cratepy.storage.translog.records import uncompressed_record_size
+from cratepy.work_budget import run_if_warm
 
 if TYPE_CHECKING:
     from cratepy.errors import CrateError

@@ -10,7 +10,7 @@ from sqlglot.errors import ErrorLevel
 from cratepy import limits
 from cratepy.errors import StatementTooComplex
 from cratepy.functions.registry import is_aggregate
-from cratepy.model.plan.compile_budget import spend
+from cratepy.work_budget import spend_steps
 
 #: SQL templates in which ``:name`` is sqlglot's argument of that name. A call with more arguments is not rewritten.
 _TEMPLATES: Final[dict[type, str]] = {
@@ -77,7 +77,7 @@ def rewrite_tree(tree: exp.Expr, dialect: str, *, source_chars: int) -> exp.Expr
     chars_max = limits.TRANSLATED_CHARS_BASE + limits.TRANSLATED_CHARS_FACTOR * source_chars
     argument_chars: dict[int, list[int]] = {}
     for node in reversed(list(tree.walk())):
-        spend(4)
+        spend_steps(4)
         parent, sizes = node.parent, argument_chars.pop(id(node), [])
         may_repeat = isinstance(node, exp.Func | exp.Predicate) and not isinstance(node, exp.And | exp.Or)
         chars = _NODE_CHARS + sum(sizes) + (max(sizes) * len(sizes) if may_repeat and sizes else 0)
@@ -85,7 +85,7 @@ def rewrite_tree(tree: exp.Expr, dialect: str, *, source_chars: int) -> exp.Expr
             node.replace(new)
         if may_repeat and chars > chars_max:
             chars = len((new or node).sql("postgres", unsupported_level=ErrorLevel.IGNORE, comments=False))
-            spend(chars)
+            spend_steps(chars)
             if chars > chars_max:
                 raise StatementTooComplex(
                     f"Translated from {dialect}, the statement has more than {chars_max} characters"

@@ -12,7 +12,6 @@ tokens of its parser generator.
 from __future__ import annotations
 
 from cratepy.errors import ParsingError
-from cratepy.model.plan.compile_budget import count_text
 from cratepy.model.settings.access_paths import AccessPath, PlanningScope, run_path
 from cratepy.nested_comments import blank_nested_comments
 from cratepy.sql.parse.grammar.statements import parse_statement
@@ -20,6 +19,7 @@ from cratepy.sql.parse.literal_rows import scan_insert
 from cratepy.sql.parse.other_systems import explain_syntax_error
 from cratepy.sql.parse.statement_tree import ParsedStatement
 from cratepy.sql.parse.tokens import Cursor, tokenize_statements
+from cratepy.work_budget import count_text
 
 
 def parse(text: str, paths: PlanningScope | None = None) -> list[ParsedStatement]:

@@ -19,7 +19,6 @@ from cratepy.functions.registry import declaration_of
 from cratepy.functions.shard_pruning import prune_phases
 from cratepy.functions.volatility import is_foldable_function
 from cratepy.model.cluster.state import ClusterState
-from cratepy.model.plan.compile_budget import spend
 from cratepy.model.plan.expressions import (
     MIRRORED_COMPARISONS,
     Call,
@@ -38,6 +37,7 @@ from cratepy.model.plan.walk import has_columns, subexpressions
 from cratepy.sql.plan.rules.constants import simplify_node
 from cratepy.types.arrow import is_text
 from cratepy.types.data_types import BOOLEAN, DOUBLE, TEXT, DataType, TypeKind, innermost
+from cratepy.work_budget import spend_steps
 
 #: The fields that do not change what a plan returns: names that only EXPLAIN shows, and estimates.
 _DISPLAYED_NAMES: Final = (Column, Item, ScanColumn, TextMatch)
@@ -131,7 +131,7 @@ def is_plain_json(kind: DataType) -> bool:
 
 def _list_parameters(expression: Expression) -> list[Parameter]:
     found = list(subexpressions(expression))
-    spend(len(found) // 8)
+    spend_steps(len(found) // 8)
     return [one for one in found if isinstance(one, Parameter)]
 
 
@@ -200,7 +200,7 @@ class _Rewriter:
     def rewrite(self, node: Any) -> Any:
         if not isinstance(node, tuple | msgspec.Struct) or isinstance(node, DataType | Literal):
             return node
-        spend(1)
+        spend_steps(1)
         self._nodes_left -= 1
         if self._nodes_left < 0:
             raise Unsuitable("the plan is too large")

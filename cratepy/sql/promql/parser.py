@@ -15,7 +15,6 @@ from typing import Any, Final, Literal
 from cratepy import limits
 from cratepy.caches import Cache, CacheName
 from cratepy.errors import ParsingError, UnsupportedFeature
-from cratepy.model.plan.compile_budget import leave_event_loop
 from cratepy.model.plan.promql import (
     AT_END,
     AT_START,
@@ -36,6 +35,7 @@ from cratepy.model.plan.promql import (
 )
 from cratepy.protocols.promql.parameters import parse_units_ms
 from cratepy.sql.promql.tokens import ADDED_LABEL, NAME_PREFIX, MaskedQuery, mask_literals
+from cratepy.work_budget import leave_event_loop
 
 #: The step of a subquery that gives none, which is Prometheus' default for ``evaluation_interval``.
 _DEFAULT_STEP_MS: Final = 60_000

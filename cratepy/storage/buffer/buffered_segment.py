@@ -17,10 +17,8 @@ import pyarrow as pa
 from pyroaring import BitMap
 
 from cratepy.model.catalog.subcolumns import Subcolumn
-from cratepy.model.plan.compile_budget import leave_event_loop
 from cratepy.records import dataclass
 from cratepy.storage.buffer.write_buffer import WriteBuffer
-from cratepy.storage.chunks.cold_reads import spend_bytes
 from cratepy.storage.chunks.column_cache import ColumnCache
 from cratepy.storage.chunks.dictionary_arrays import concatenate
 from cratepy.storage.chunks.dictionary_codes import Codes
@@ -38,11 +36,10 @@ from cratepy.storage.segment.shredding import shred
 from cratepy.storage.segment.stored_blocks import StoredBlock
 from cratepy.types.arrow import stored_type
 from cratepy.types.data_types import DataType
+from cratepy.work_budget import spend_bytes
 
 #: When a second sub-column of an object is read, all are extracted together if there are at most this many.
 _SIBLINGS_MAX: Final = 32
-#: A column of more rows than this is not encoded on the event loop.
-_INLINE_ROWS_MAX: Final = 256
 #: The time that encoding a column takes at least, and at most for each byte of the rows.
 _ENCODING_NS: Final = 400_000
 _ENCODING_BYTE_NS: Final = 4
@@ -189,8 +186,6 @@ class BufferedBlock:
         """Record that a column is read, and return its encoded form."""
         self._reads.read_at[source] = self._reads.now
         if source not in self._encoded:
-            if self.row_count > _INLINE_ROWS_MAX:
-                leave_event_loop()  # The planner asks for statistics.
             sources = self._with_siblings(source)
             spend_bytes(len(sources) * _ENCODING_NS + _ENCODING_BYTE_NS * self.raw_bytes)
             self.encode_columns(sources)

@@ -21,7 +21,6 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy import limits
-from cratepy.storage.chunks.cold_reads import spend_bytes, spend_work
 from cratepy.storage.chunks.encoding import Encoding
 from cratepy.storage.operations import ColumnRange
 from cratepy.storage.read.scanning import LiveBlock
@@ -30,6 +29,7 @@ from cratepy.storage.segment.stored_blocks import SegmentDamaged
 from cratepy.types import lazy_compute as pc
 from cratepy.types.data_types import TypeKind
 from cratepy.types.fixed_width import from_numpy, view_numbers
+from cratepy.work_budget import spend_bytes, spend_work
 
 #: An index is used only if at most one in this many rows matches.
 _SELECTIVE: Final = 64

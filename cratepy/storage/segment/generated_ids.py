@@ -17,7 +17,6 @@ import pyarrow as pa
 from cratepy import limits
 from cratepy.decoders import make_json_decoder
 from cratepy.records import dataclass
-from cratepy.storage.chunks.cold_reads import spend_bytes
 from cratepy.storage.chunks.derivation import Derivation, DerivedChunk, SourceBlock
 from cratepy.storage.chunks.encoding import (
     ALPHABET,
@@ -32,6 +31,7 @@ from cratepy.storage.rows.cells import CellReader
 from cratepy.storage.segment.blocks import ID, SEQ_NO
 from cratepy.types.data_types import DataType
 from cratepy.types.fixed_width import view_numbers
+from cratepy.work_budget import spend_bytes
 
 _PREFIX_CHARS: Final = KEY_CHARS - TAIL_CHARS
 _COUNTER_BYTES: Final = 6

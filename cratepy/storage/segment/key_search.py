@@ -17,7 +17,6 @@ from typing import Any, Final, TypeAlias
 import numpy as np
 
 from cratepy.model.cluster.routing import key_text
-from cratepy.storage.chunks.cold_reads import spend_bytes
 from cratepy.storage.chunks.column_cache import ColumnCache
 from cratepy.storage.chunks.encoding import Encoding
 from cratepy.storage.rows.cells import CellReader
@@ -30,6 +29,7 @@ from cratepy.storage.segment.series_index import SeriesIndex, build_series_index
 from cratepy.storage.segment.stored_blocks import StoredBlock
 from cratepy.storage.segment.wanted_keys import Key, KeyBatch, KeyValues, hash_key, hash_keys, key_values, shape_of
 from cratepy.types.data_types import DataType
+from cratepy.work_budget import spend_bytes
 
 #: An entry of a block's hash index is the high bits of a key's hash, followed by this many bits of its position.
 _POSITION_BITS: Final = 24

@@ -14,9 +14,7 @@ import pyarrow as pa
 
 from cratepy.model.catalog.full_text import subcolumn_path
 from cratepy.model.catalog.subcolumns import Subcolumn
-from cratepy.model.plan.compile_budget import leave_event_loop
 from cratepy.records import dataclass
-from cratepy.storage.chunks.cold_reads import spend_bytes
 from cratepy.storage.chunks.column_cache import take_rows
 from cratepy.storage.chunks.dictionary_codes import Codes
 from cratepy.storage.chunks.encoding import ColumnChunk, Encoding
@@ -28,6 +26,7 @@ from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import arrow_type
 from cratepy.types.data_types import TEXT, DataType, innermost
 from cratepy.types.fixed_width import is_fixed_width, view_numbers
+from cratepy.work_budget import spend_bytes
 
 #: The overhead of a cache entry in addition to its buffers.
 _ENTRY_BYTES: Final = 512
@@ -147,7 +146,6 @@ def _resolve(block: ObjectBlock, subcolumn: Subcolumn) -> _ResolvedKey:
 
 def _extract(block: ObjectBlock, subcolumn: Subcolumn) -> _ResolvedKey:
     """Extract a key from each distinct text of a block, and describe its values."""
-    leave_event_loop()  # The planner asks for statistics.
     texts = _text_codes(block, subcolumn)
     if (stored := block.chunk_metadata(_text_source(block, subcolumn))) is not None:
         spend_bytes(_EXTRACTION_NS + _EXTRACTION_BYTE_NS * max(stored.size, stored.raw_size))

@@ -32,8 +32,8 @@ from cratepy.sql.plan.optimizer import optimize
 from cratepy.storage.chunks.column_cache import take_rows
 from cratepy.types.arrow import to_arrow
 from cratepy.types.data_types import TEXT, DataType, TypeKind, array_of
-from cratepy.types.memory_checks import TooLargeForEventLoop, call_on_event_loop
 from cratepy.types.registry import DEFINITIONS
+from cratepy.work_budget import NeedsWorkerThread, WorkBudget
 from tests import effort
 from tests.sql.analyze.helpers import analysis, with_tables
 
@@ -342,10 +342,10 @@ def test_longer_work_is_refused_on_the_event_loop(sql: str) -> None:
     program = compile_arrays(relation)
     assert program is not None
     few, more = ([combine_batches(one) for one in _to_inputs(relation, [{}] * count)] for count in (5, 200))
-    assert call_on_event_loop(program.run, few, NO_STATEMENT).num_rows
+    assert WorkBudget().run(program.run, few, NO_STATEMENT).num_rows
     assert program.run(more, NO_STATEMENT).num_rows
-    with pytest.raises(TooLargeForEventLoop):
-        call_on_event_loop(program.run, more, NO_STATEMENT)
+    with pytest.raises(NeedsWorkerThread):
+        WorkBudget().run(program.run, more, NO_STATEMENT)
 
 
 @pytest.mark.parametrize("kind", [kind for kind, definition in DEFINITIONS.items() if definition.arrow is not None])

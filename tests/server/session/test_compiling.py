@@ -10,9 +10,9 @@ import pytest
 import trio
 
 from cratepy.execution.engine.constants import fold
-from cratepy.model.plan.compile_budget import CompilationCancelled, spend
 from cratepy.sql.compiler import compile_text
 from cratepy.sql.session_view import SessionView
+from cratepy.work_budget import CompilationCancelled, spend_steps
 from tests.costs.constructs import NESTED_QUERIES
 from tests.server.fakes import Fakes
 from tests.sql.plan.building import state
@@ -59,7 +59,7 @@ def test_the_thread_of_a_cancelled_compilation_ends() -> None:
         has_started.set()
         may_go_on.wait()
         try:
-            spend(1)
+            spend_steps(1)
         except CompilationCancelled:
             has_ended.set()
 

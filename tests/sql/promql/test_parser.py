@@ -11,10 +11,10 @@ import trio
 
 from cratepy import limits
 from cratepy.errors import CrateError, ParsingError, StatementTooComplex, UnsupportedFeature
-from cratepy.model.plan.compile_budget import CompileBudget, NeedsWorkerThread
 from cratepy.model.plan.promql import LabelMatcher, Negation, Number, Operation, Selector, String, Subquery, type_of
 from cratepy.server.promql.api_calls import ApiCall
 from cratepy.sql.promql.parser import parse_query, parse_selector
+from cratepy.work_budget import NeedsWorkerThread, WorkBudget
 from tests import effort
 
 _A = LabelMatcher("__name__", "=", "a")
@@ -201,7 +201,7 @@ def test_experimental_modifiers_are_named_wherever_they_stand(text: str) -> None
 def test_patterns_and_long_texts_are_not_read_on_the_event_loop(text: str) -> None:
     parse_query("abs(a)")
     with pytest.raises(NeedsWorkerThread):
-        CompileBudget(is_inline=True).run(lambda: parse_query(text))
+        WorkBudget().run(lambda: parse_query(text))
 
     def find_thread(given: str) -> threading.Thread:
         parse_query(given)

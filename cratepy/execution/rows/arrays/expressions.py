@@ -62,8 +62,8 @@ from cratepy.model.plan.walk import (
 )
 from cratepy.types.arrow import arrow_type
 from cratepy.types.data_types import BOOLEAN, DOUBLE, NUMERIC, TypeKind
-from cratepy.types.memory_checks import require_worker_thread
 from cratepy.types.value_sizes import value_bytes
+from cratepy.work_budget import leave_event_loop
 
 #: A compiled expression that only has to be right in the rows of a mask.
 ComputeSome = Callable[[VectorBatch, np.ndarray], Vector]
@@ -304,7 +304,7 @@ def _compile_membership(
         if (values := list_values(batch.run.context)) is None:
             raise NeedsEngine
         if len(values) > limits.ARRAY_EXECUTOR_INLINE_ROWS_MAX:
-            require_worker_thread()
+            leave_event_loop()
         operands = to_array(compute_operand(batch), kind)
         check_bytes(copied_bytes(operands))
         return from_array(membership_kernel(values, operand.type, is_all=is_all)(operands))

@@ -55,7 +55,7 @@ from cratepy.model.plan.relations import (
 from cratepy.model.plan.walk import expressions_of, identity_items
 from cratepy.types.arrow import arrow_type
 from cratepy.types.fixed_width import view_numbers
-from cratepy.types.memory_checks import require_worker_thread
+from cratepy.work_budget import leave_event_loop
 
 #: A compiled operator. It takes the batches of its leaves from the iterator, from left to right.
 Produce = Callable[[Iterator[pa.RecordBatch], Run], VectorBatch]
@@ -143,7 +143,7 @@ def _compile_generated_rows(leaf: Values | TableFunction) -> Produce:
             run.spend_in_python(len(leaf.rows) * width)
             rows = values_input(leaf, run.context)
         else:
-            require_worker_thread()
+            leave_event_loop()
             generated = table_function_input(leaf, run.context, rows_max=rows_max)
             if not isinstance(generated, FragmentInput):
                 raise NeedsEngine

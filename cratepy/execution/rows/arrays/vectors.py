@@ -22,7 +22,7 @@ from cratepy.model.plan.plans import StatementContext
 from cratepy.storage.chunks.column_cache import take_rows
 from cratepy.types.data_types import FLOAT_KINDS, INTEGER_KINDS, TIMESTAMP_KINDS, DataType, TypeKind
 from cratepy.types.fixed_width import from_numpy, is_fixed_width, unpack_booleans, unpack_validity, view_numbers
-from cratepy.types.memory_checks import require_worker_thread
+from cratepy.work_budget import leave_event_loop
 
 #: Kinds whose values are equal and ordered exactly as the integers that represent them.
 WHOLE_KINDS: Final = INTEGER_KINDS | TIMESTAMP_KINDS | {TypeKind.DATE}
@@ -102,7 +102,7 @@ class Run:
         if self._python_values > limits.ARRAY_EXECUTOR_PYTHON_VALUES_MAX:
             raise NeedsEngine
         if self._python_values > VALUES_MAX:
-            require_worker_thread()
+            leave_event_loop()
 
 
 class VectorBatch(msgspec.Struct, frozen=True):
@@ -133,15 +133,15 @@ def check_row_count(count: int) -> None:
     if count > limits.ARRAY_EXECUTOR_ROWS_MAX:
         raise NeedsEngine
     if count > limits.ARRAY_EXECUTOR_INLINE_ROWS_MAX:
-        require_worker_thread()
+        leave_event_loop()
 
 
 def check_bytes(size: int) -> None:
     """Raise NeedsEngine if strings or lists of this size are too large to be made without the engine's accounting."""
     if size > limits.ARRAY_EXECUTOR_BYTES_MAX:
         raise NeedsEngine
-    if size > limits.INLINE_VALUE_BYTES:
-        require_worker_thread()
+    if size > limits.INLINE_WORK_NS:
+        leave_event_loop()
 
 
 def both(one: np.ndarray | None, other: np.ndarray | None) -> np.ndarray | None:
@@ -187,7 +187,7 @@ def to_array(vector: Vector, kind: pa.DataType) -> pa.Array:
     if is_valid is not None:
         values = np.where(is_valid, values, len(dictionary))
         dictionary = pa.concat_arrays([dictionary, pa.nulls(1, dictionary.type)])
-    if dictionary.get_total_buffer_size() * len(values) > limits.INLINE_VALUE_BYTES:
+    if dictionary.get_total_buffer_size() * len(values) > limits.INLINE_WORK_NS:
         check_bytes(_count_repeated_bytes(dictionary, values))
     return take_rows(dictionary, values)
 

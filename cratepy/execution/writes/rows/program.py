@@ -65,8 +65,8 @@ from cratepy.storage.rows.tuple_rows import TupleRow
 from cratepy.types.casts import convert
 from cratepy.types.data_types import BOOLEAN, DOUBLE, UNDEFINED, DataType, Field, TypeKind
 from cratepy.types.input_casts import convert_parameter
-from cratepy.types.memory_checks import TooLargeForEventLoop, call_on_event_loop
 from cratepy.types.registry import definition_of
+from cratepy.work_budget import NeedsWorkerThread, WorkBudget
 
 #: The Python types of raw values, which a column of inferred type accepts without a cast.
 _RAW_TYPES: Final = frozenset[type]({bool, int, float, decimal.Decimal, str, list, dict})
@@ -75,7 +75,7 @@ _UNCHECKED_TYPES: Final[Mapping[DataType, type]] = {DOUBLE: float, BOOLEAN: bool
 _INTEGER_BOUNDS: Final = tuple(2**bits - 1 for bits in (63, 53, 44, 31, 15, 7))
 #: The exceptions by which a single-row step signals that the row must take the columnar path.
 _FALLBACK_ERRORS: Final = (
-    TooLargeForEventLoop,
+    NeedsWorkerThread,
     CrateError,
     IndexError,
     ValueError,
@@ -258,7 +258,7 @@ class RowChange:
                 if isinstance(expression, Parameter):
                     value = _convert_parameter(context.parameters[expression.index], expression.type)
                 else:
-                    value = call_on_event_loop(evaluate_expression, expression, named, context)
+                    value = WorkBudget().run(evaluate_expression, expression, named, context)
                 row[position] = None if value is None else fit(value)
             for step in self.steps:
                 step(row, context)
@@ -350,7 +350,7 @@ def _compute_values(
     row: list[Any], computed: Sequence[tuple[int, Expression, ValueConverter]], context: StatementContext
 ) -> None:
     """Evaluate expressions that read no column, and store their values in the row."""
-    values = call_on_event_loop(compute_constants, [one for _, one, _ in computed], context)
+    values = WorkBudget().run(compute_constants, [one for _, one, _ in computed], context)
     for (position, _, fit), value in zip(computed, values, strict=True):
         row[position] = None if value is None else fit(value)
 

@@ -23,7 +23,8 @@ from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import Item
 from cratepy.model.plan.walk import referenced_columns, replace_subexpressions, subexpressions
 from cratepy.types.arrow import arrow_type
-from cratepy.types.memory_checks import TooLargeForEventLoop, call_on_event_loop, reserve
+from cratepy.types.memory_checks import reserve
+from cratepy.work_budget import NeedsWorkerThread, WorkBudget
 
 _Result = TypeVar("_Result")
 _Arguments = TypeVarTuple("_Arguments")
@@ -38,8 +39,8 @@ async def compute_inline_or_in_thread(
     is abandoned and runs on.
     """
     if not context.calls_user_functions:
-        with contextlib.suppress(TooLargeForEventLoop):
-            return call_on_event_loop(compute, *arguments)
+        with contextlib.suppress(NeedsWorkerThread):
+            return WorkBudget().run(compute, *arguments)
     return await trio.to_thread.run_sync(compute, *arguments, abandon_on_cancel=True)
 
 

@@ -40,7 +40,8 @@ from cratepy.functions.signatures import Declaration, signatures
 from cratepy.functions.size_prediction import check_text_length
 from cratepy.model.plan.expressions import Call, Column, Literal
 from cratepy.types.data_types import BOOLEAN, TEXT, DataType
-from cratepy.types.memory_checks import check_result, require_worker_thread
+from cratepy.types.memory_checks import check_result
+from cratepy.work_budget import leave_event_loop
 
 _PATTERNS_CACHED: Final = 512
 _LIKE_TESTS_MAX: Final = 64
@@ -102,7 +103,7 @@ def _make_like(ignores_case: bool) -> Callable[..., bool]:
         expression = compile_like(pattern, escape, ignores_case=ignores_case)
         if len(text) * len(pattern) <= _LIKE_STEPS_MAX or "%" not in pattern[:-1]:
             return expression.fullmatch(text) is not None
-        require_worker_thread()
+        leave_event_loop()
         timed = _compile(expression.pattern, "si" if ignores_case else "s")
         return _match_with_limits(
             lambda s, c: timed.fullmatch(text, timeout=s, concurrent=c) is not None, pattern, text

@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, Any
 
 from cratepy import limits
 from cratepy.errors import FunctionUnknown, SQLParseError, StatementTooComplex
-from cratepy.model.plan.compile_budget import spend
 from cratepy.model.plan.expressions import Branch, Call, Case, Expression, InList, Literal
 from cratepy.sql.analyze.expression.coercion import cast_to, cast_to_common_type, default_to_any_json, find_common_type
 from cratepy.sql.analyze.expression.object_comparisons import align_object_keys
@@ -37,6 +36,7 @@ from cratepy.types.data_types import (
     row_of,
     unbounded,
 )
+from cratepy.work_budget import spend_steps
 
 if TYPE_CHECKING:
     from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
@@ -199,7 +199,7 @@ def _check_key_count(types: list[DataType]) -> None:
                 f"The values of an object have more than {limits.CONSTRUCTED_OBJECT_KEYS_MAX} keys"
             )
         types.extend(field.type for field in fields)
-    spend(4 * count)
+    spend_steps(4 * count)
 
 
 def _to_json_object(entries: dict[str, Expression]) -> dict[str, Any]:

@@ -19,7 +19,6 @@ from cratepy.errors import (
 )
 from cratepy.functions import registry
 from cratepy.functions.time_bounds import round_time_bound
-from cratepy.model.plan.compile_budget import spend
 from cratepy.model.plan.expressions import (
     Call,
     Expression,
@@ -101,6 +100,7 @@ from cratepy.types.data_types import (
     array_of,
     innermost,
 )
+from cratepy.work_budget import spend_steps
 
 #: Functions that treat the padding spaces of a ``character(n)`` as part of the string.
 _KEEPS_PADDING: Final = frozenset({"op_like", "op_ilike", "op_~", "op_~*", "_postgres_match", "octet_length"})
@@ -149,7 +149,7 @@ class ExpressionAnalyzer:
 
     def analyze(self, node: Node) -> Expression:
         """Return the typed expression for a syntax node. Errors have CrateDB's messages."""
-        spend(8)
+        spend_steps(8)
         if self.analyzed and id(node) in self.analyzed:
             return self.analyzed[id(node)]
         return _HANDLERS[type(node)](self, node)

@@ -23,7 +23,6 @@ from cratepy.model.catalog.schema import TableDefinition, ViewDefinition
 from cratepy.model.catalog.stored_compatibility import is_postgres_sql
 from cratepy.model.catalog.stored_sql import FILE_FUNCTIONS
 from cratepy.model.catalog.table_blocks import check_blocks
-from cratepy.model.plan.compile_budget import leave_event_loop
 from cratepy.model.plan.expressions import Column, Expression
 from cratepy.model.plan.external import ForeignQuery
 from cratepy.model.plan.relations import (
@@ -68,6 +67,7 @@ from cratepy.sql.analyze.view_binding import ViewBinding
 from cratepy.sql.parse import tree
 from cratepy.sql.parse.parser import parse
 from cratepy.types.data_types import BIGINT, innermost
+from cratepy.work_budget import leave_event_loop
 
 RelationBuilder = Callable[[], Relation]
 

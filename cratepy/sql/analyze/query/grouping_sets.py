@@ -18,7 +18,6 @@ from typing import Final
 from cratepy import limits
 from cratepy.errors import GroupingError, SQLParseError, StatementTooComplex
 from cratepy.functions.dependent_join import default_for_empty_group
-from cratepy.model.plan.compile_budget import spend
 from cratepy.model.plan.expressions import Branch, Call, Case, Column, Expression, InList, Literal
 from cratepy.model.plan.relations import (
     Aggregation,
@@ -37,6 +36,7 @@ from cratepy.sql.analyze.context import Context
 from cratepy.sql.parse import tree
 from cratepy.sql.plan.distribute.aggregations import SplitAggregates, split_aggregates
 from cratepy.types.data_types import BOOLEAN, INTEGER, array_of
+from cratepy.work_budget import spend_steps
 
 WrittenSet = tuple[tree.Node, ...]
 #: The bits of a positive integer.
@@ -72,7 +72,7 @@ def _expand_element(element: tree.GroupingElement) -> Iterator[WrittenSet]:
 def _concatenate(sets: Iterable[WrittenSet]) -> WrittenSet:
     """Return the expressions of all the sets as one set."""
     joined = tuple(itertools.chain.from_iterable(sets))
-    spend(len(joined))
+    spend_steps(len(joined))
     return joined
 
 

@@ -29,7 +29,6 @@ from cratepy.errors import ColumnUnknown, GroupingError, SQLParseError, Unsuppor
 from cratepy.functions import registry
 from cratepy.functions.aggregate.aggregates import ORDERED_SETS
 from cratepy.model.catalog.schema import TableDefinition
-from cratepy.model.plan.compile_budget import spend
 from cratepy.model.plan.expressions import Aggregate, Call, Column, Expression, Literal, SortKey, Window
 from cratepy.model.plan.relations import (
     Aggregation,
@@ -57,6 +56,7 @@ from cratepy.sql.analyze.query.queries import QueryRelation, ordinal, sort_key
 from cratepy.sql.analyze.query.scope import Scope, TableSource, WithBinding
 from cratepy.sql.parse import tree
 from cratepy.types.data_types import BIGINT, BOOLEAN, INTEGER, TypeKind
+from cratepy.work_budget import spend_steps
 
 _ALL_FUNCTION_KINDS = frozenset({"aggregate", "window", "set"})
 
@@ -109,7 +109,7 @@ def analyze_select(
     with_names: dict[str, WithBinding],
 ) -> QueryRelation:
     """Analyze one SELECT into a relation whose output columns are its select list."""
-    spend(100)
+    spend_steps(100)
     source = analyze_from(context, select.tables, parent=parent, with_names=with_names)
     windows = _named_windows(select)
     where = analyze_where(context, source.scope, select.where)
@@ -167,7 +167,7 @@ def _analyze_select_list(clauses: Clauses, select: tree.Select, windows: dict[st
             if clauses.context.name_trace is not None and not clauses.context.open_views:
                 clauses.context.name_trace.stars.append((item.expression, clauses.source.scope))
             for name, column in clauses.source.scope.expand_star(item.expression.qualifier):
-                spend(4)
+                spend_steps(4)
                 clauses.outputs.append(Output(name, column, None))
             continue
         expression = default_to_any_json(a.analyze(item.expression))
