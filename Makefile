@@ -15,7 +15,7 @@ PYTEST := $(BIN)/python -m pytest --dist loadfile --no-loadscope-reorder
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: nightly coverage client-tools docs costs privileges packages console reference clients drivers corpus fuzz netns crash-sim crash-kill bit-flips sim histories help demo demo-check test test-portable test-long test-quick chaos stress soak check lint types layers bench bench-storage bench-cluster clean setup
+.PHONY: nightly coverage client-tools docs costs privileges packages console reference clients drivers corpus fuzz smith netns crash-sim crash-kill bit-flips sim histories help demo demo-check test test-portable test-long test-quick chaos stress soak check lint types layers bench bench-storage bench-cluster clean setup
 
 help:  ## this list
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{printf "  make %-14s %s\n", $$1, $$2}'
@@ -75,6 +75,9 @@ corpus: $(COMPILED)  ## every SQL record of tests/corpus in every combination of
 
 fuzz: $(COMPILED)  ## random queries compared with Debian's PostgreSQL and with rewritten forms of themselves (QUERIES=200000 SEED=0 COMPATIBILITY=cratedb)
 	@$(BIN)/python -m tests.fuzz --queries $(or $(QUERIES),200000) --seed $(or $(SEED),0) --compatibility $(or $(COMPATIBILITY),cratedb) $(ARGS)
+
+smith: $(COMPILED)  ## half an hour of SQLsmith's statements, none of which may end in an internal error (needs Debian's sqlsmith; ARGS=--help)
+	@$(BIN)/python -m tests.fuzz.smith $(ARGS)
 
 privileges: $(COMPILED)  ## every kind of statement, run by random users who lack its privilege (USERS=200 SEED=0)
 	@$(BIN)/python -m tests.privileges --users $(or $(USERS),200) --seed $(or $(SEED),0) $(ARGS)

@@ -19,7 +19,8 @@ from pathlib import Path
 
 from cratepy.model.settings.session_settings import CRATEDB, POSTGRES
 from tests.fuzz.comparing import Failure
-from tests.fuzz.fuzzer import DASHBOARDS, GRAMMARS, Fuzzer, choose_grammar
+from tests.fuzz.fuzzer import DASHBOARDS, GRAMMARS, OPERANDS, Fuzzer, choose_grammar
+from tests.fuzz.operands.checking import SEEDS_PER_SHAPE
 from tests.fuzz.report import Finding, Report
 from tests.fuzz.servers import postgres_dsn
 from tests.fuzz.tables import SEEDS_PER_TABLES
@@ -113,9 +114,11 @@ def _claim_seeds(next_seed: Synchronized[int], end: int) -> Iterator[range]:
 
 
 def _format_command(failure: Failure, options: argparse.Namespace) -> str:
-    """Return the command that repeats a failure. A dashboard's earlier queries run too, to fill the caches."""
-    is_dashboard = choose_grammar(failure.seed, options.grammar) == DASHBOARDS
-    earlier = failure.seed % SEEDS_PER_TABLES if is_dashboard else 0
+    """Return the command that repeats a failure. Earlier queries of its shape run too, to fill the caches."""
+    period = {DASHBOARDS: SEEDS_PER_TABLES, OPERANDS: SEEDS_PER_SHAPE}.get(
+        choose_grammar(failure.seed, options.grammar)
+    )
+    earlier = failure.seed % period if period else 0
     arguments = f"--grammar {options.grammar} --nodes {options.nodes} --compatibility {options.compatibility}"
     return f'make fuzz SEED={failure.seed - earlier} QUERIES={earlier + 1} ARGS="{arguments}"'
 

@@ -19,11 +19,17 @@ from tests.fuzz.queries import Queries
 from tests.fuzz.report import STATEMENTS
 from tests.fuzz.rewriting import forms
 from tests.fuzz.servers import ORDINARY, SMALL_BATCHES, Servers
+from tests.fuzz.subqueries import FailingSubqueries
 from tests.fuzz.tables import NAMES, SEEDS_PER_TABLES, create_statement, random_rows
 
 #: The generator of each grammar. The grammar "all" rotates through them, and through "differing" for PostgreSQL's
 #: compatibility. The grammar "time" has a table and a session time zone of its own.
-GENERATORS = {"expressions": Queries, "nested": NestedQueries, "analytical": AnalyticalQueries}
+GENERATORS = {
+    "expressions": Queries,
+    "nested": NestedQueries,
+    "analytical": AnalyticalQueries,
+    "subqueries": FailingSubqueries,
+}
 #: The kind of cluster and the number of shards of each of cratepy's sessions.
 _SESSIONS = ((ORDINARY, 1), (ORDINARY, 4), (SMALL_BATCHES, 4))
 _WRITE_SHARE = 0.04
@@ -82,7 +88,7 @@ class Checker:
             while " ASOF " in text:  # PostgreSQL has none.
                 text, _ = queries.statement()
             return text, []
-        return text, [] if self.postgres and (isinstance(queries, NestedQueries) or seed % 5) else [
+        return text, [] if self.postgres and (isinstance(queries, NestedQueries | FailingSubqueries) or seed % 5) else [
             forms(chance, kinds)
         ]
 

@@ -40,20 +40,16 @@ class Comparison:
             wanted = answer(self.database, statement)
         except Refused as error:
             counts["refused by the reference"] += 1
-            return f"{self.database.name}{_ERROR}{error}" if "internal error" in str(error) else None
+            return describe_error(self.database.name, error) if "internal error" in str(error) else None
         try:
             found = answer(self.other, self.form.replace(AS_IT_IS, statement))
         except Refused as error:
             counts["refused by cratepy"] += 1
-            return f"{self.other.name}{_ERROR}{error}"
+            return describe_error(self.other.name, error)
         counts["answers compared" if wanted else "empty answers compared"] += 1
         if not statement.endswith(SORTED) or self.form != AS_IT_IS:
             wanted, found = sorted(wanted, key=repr), sorted(found, key=repr)
-        if wanted == found:
-            return None
-        pairs = enumerate(zip(wanted, found, strict=False))
-        first = next((place for place, (one, other) in pairs if one != other), min(len(wanted), len(found)))
-        return f"{self.database.name}: {_shown(wanted, first)}\n  {self.other.name}: {_shown(found, first)}"
+        return None if wanted == found else describe_rows(self.database.name, wanted, self.other.name, found)
 
     def shrink(self, text: str, difference: str) -> tuple[str, str]:
         """Return the simplest text that still gives wrong rows, or still gives the same error, and its difference."""
@@ -69,6 +65,17 @@ class Comparison:
                     text, difference, is_smaller = candidate, found, True
                     break
         return text, difference
+
+
+def describe_error(name: str, error: Refused) -> str:
+    return f"{name}{_ERROR}{error}"
+
+
+def describe_rows(name: str, wanted: Rows, other_name: str, found: Rows) -> str:
+    """Return the rows of two databases, from where they begin to differ."""
+    pairs = enumerate(zip(wanted, found, strict=False))
+    first = next((place for place, (one, other) in pairs if one != other), min(len(wanted), len(found)))
+    return f"{name}: {_shown(wanted, first)}\n  {other_name}: {_shown(found, first)}"
 
 
 def answer(database: Database, statement: str) -> Rows:
@@ -91,12 +98,16 @@ class Failure:
     #: Lines that show what the statement ran on, such as the rows of its tables.
     context: Sequence[str] = ()
     is_shrunk: bool = True
+    #: What is wrong, if the statement's keywords do not tell.
+    label: str = ""
 
     @property
     def kind(self) -> str:
         """Return a short label that is the same for failures that probably have the same cause."""
         if error := _find_error(self.difference):
             return f"error: {error}"
+        if self.label:
+            return f"wrong rows: {self.label}"
         if not self.is_shrunk:
             return "wrong rows, not made smaller"
         return "wrong rows: " + ", ".join(sorted(set(_FEATURES.findall(written_for(self.statement, is_ours=True)))))

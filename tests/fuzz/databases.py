@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import contextlib
 import math
 import re
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 from decimal import Decimal
@@ -66,20 +67,26 @@ class Database:
         sql, values = (inline_values(sql), []) if protocol == PROTOCOLS[0] else bind_values(sql)
         if self.mutation[0]:
             sql = sql.replace(*self.mutation)
-        try:
+        with self.refusals():
             if isinstance(self.connection, duckdb.DuckDBPyConnection):
                 cursor = self.connection.execute(sql)
             else:
                 cursor = self.connection.execute(sql, values or None, prepare=protocol == "prepared")
             return [tuple(map(comparable, row)) for row in cursor.fetchall()] if cursor.description else []
+
+    @contextlib.contextmanager
+    def refusals(self) -> Iterator[None]:
+        """Raise Refused instead of the driver's error about a statement."""
+        try:
+            yield
         except psycopg.OperationalError as error:
             if self.connection.closed:
                 raise  # The server is gone, so all further results would be meaningless.
             raise Refused(str(error)) from None
         except (psycopg.Error, duckdb.Error) as error:
-            raise Refused(self._with_cause(str(error))) from None
+            raise Refused(self.with_cause(str(error))) from None
 
-    def _with_cause(self, message: str) -> str:
+    def with_cause(self, message: str) -> str:
         """Replace the job id in the message of an internal error by the last exception in the logs."""
         if "internal error" not in message:
             return message

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from typing import Final
+from typing import Final, Protocol
 
 import psycopg
 
@@ -12,18 +12,34 @@ from tests.fuzz.checking import GENERATORS, Checker
 from tests.fuzz.comparing import Failure
 from tests.fuzz.dashboards.checking import DashboardChecker
 from tests.fuzz.databases import Refused
+from tests.fuzz.operands.checking import OperandChecker
 from tests.fuzz.path_counts import PathCounts
+from tests.fuzz.sampling import SamplingChecker
 from tests.fuzz.scalars import ScalarChecker
 from tests.fuzz.servers import Servers
 from tests.fuzz.tables import SEEDS_PER_TABLES
 
 DASHBOARDS: Final = "dashboards"
 SCALARS: Final = "scalars"
-GRAMMARS: Final = ("all", "time", "differing", *GENERATORS, DASHBOARDS, SCALARS)
+OPERANDS: Final = "operands"
+SAMPLES: Final = "samples"
+GRAMMARS: Final = ("all", "time", "differing", *GENERATORS, DASHBOARDS, OPERANDS, SAMPLES, SCALARS)
 #: The turns of the grammar "all", each for one set of tables. In its own turns, the seeds rotate through the grammars
 #: that share the three small tables.
-_TURNS: Final = ("all", DASHBOARDS, "all", "time", DASHBOARDS, "all", DASHBOARDS)
-_CHECKERS: Final = {DASHBOARDS: DashboardChecker, SCALARS: ScalarChecker}
+_TURNS: Final = (
+    *("all", DASHBOARDS, OPERANDS, "all", "time", DASHBOARDS, OPERANDS, "all", DASHBOARDS, OPERANDS, "all", SAMPLES),
+    OPERANDS,
+)
+_CHECKERS: Final = {
+    DASHBOARDS: DashboardChecker,
+    OPERANDS: OperandChecker,
+    SAMPLES: SamplingChecker,
+    SCALARS: ScalarChecker,
+}
+
+
+class SeedChecker(Protocol):
+    def check(self, seed: int, grammar: str, *, shrinks: bool) -> Failure | None: ...
 
 
 def choose_grammar(seed: int, grammar: str) -> str:
@@ -41,7 +57,7 @@ class Fuzzer:
         #: The number of statements, and the outcomes of their comparisons.
         self.counts: Counter[str] = Counter()
         self._paths = PathCounts()
-        self._checkers: dict[type, Checker | DashboardChecker | ScalarChecker] = {}
+        self._checkers: dict[type, SeedChecker] = {}
         self._number: int | None = None
         self._abandoned_number: int | None = None
 
@@ -66,7 +82,7 @@ class Fuzzer:
             self.servers.close()
             return failure
 
-    def find_checker(self, grammar: str) -> Checker | DashboardChecker | ScalarChecker:
+    def find_checker(self, grammar: str) -> SeedChecker:
         kind = _CHECKERS.get(grammar, Checker)
         if kind not in self._checkers:
             self._checkers[kind] = kind(self.servers, self.counts)

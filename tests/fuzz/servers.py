@@ -6,7 +6,7 @@ import contextlib
 import glob
 import sys
 import tempfile
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -46,7 +46,7 @@ class Servers:
 
     def __init__(self, postgres: str | None, *, name: str, nodes: int, ours: str | None, compatibility: str) -> None:
         self._postgres, self._name, self._nodes, self._ours = postgres, name, nodes, ours
-        self._compatibility = compatibility
+        self.compatibility = compatibility
         self.is_postgres = compatibility == POSTGRES
         self._stack = contextlib.ExitStack()
         self._clusters: dict[str, _Nodes] = {}
@@ -59,7 +59,7 @@ class Servers:
             self._observers.append(self.connect(kind, name=kind, schema="sys"))
         nodes = self._clusters[kind]
         dsn = nodes.dsns[node % len(nodes.dsns)]
-        return self.close_later(open_ours(dsn, nodes.logs, name=name, schema=schema, compatibility=self._compatibility))
+        return self.close_later(open_ours(dsn, nodes.logs, name=name, schema=schema, compatibility=self.compatibility))
 
     def connect_postgres(self, purpose: str) -> Database | None:
         """Open an empty database in PostgreSQL, or return None if there is no such server."""
@@ -70,8 +70,12 @@ class Servers:
         return Path(self._stack.enter_context(tempfile.TemporaryDirectory(prefix="fuzz-")))
 
     def close_later(self, database: Database) -> Database:
-        self._stack.callback(database.connection.close)
+        self.call_later(database.connection.close)
         return database
+
+    def call_later(self, close: Callable[[], None]) -> None:
+        """Call the function when the servers are closed."""
+        self._stack.callback(close)
 
     def list_observers(self) -> Sequence[Database]:
         """Return a session for the system tables of each cluster that runs."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import glob
 import math
 import shlex
+import shutil
 import subprocess
 import zlib
 from collections.abc import Callable, Iterator
@@ -166,6 +167,8 @@ def _fuzz(sizes: _Sizes) -> Iterator[Part]:
     for compatibility in ("cratedb", "postgres"):
         command = f"tests.fuzz --grammar scalars --queries {sizes.count(10_000)} --compatibility {compatibility}"
         yield sizes.program(f"fuzz-scalars-{compatibility}", command, minutes=3, needs=(_needs_postgres,))
+    command, needs = f"tests.fuzz.smith --seconds {sizes.count(600)}", (_needs_postgres, _needs_sqlsmith)
+    yield sizes.program("fuzz-smith", command, minutes=10, cores=1, needs=needs)
     least = ("--queries-min", str(total), "--taken-min", str(int(_PATH_TAKEN_MIN * sizes.scale)))
     arguments = ("-m", "tests.fuzz.report", *least, *reports)
     yield Part(name="fuzz-total", arguments=arguments, minutes=0, needs=(_needs_postgres,), last_lines=40)
@@ -214,6 +217,10 @@ def _single_suites(sizes: _Sizes) -> Iterator[Part]:
 
 def _needs_postgres() -> str | None:
     return None if glob.glob("/usr/lib/postgresql/*/bin/initdb") else "needs PostgreSQL: apt-get install -y postgresql"
+
+
+def _needs_sqlsmith() -> str | None:
+    return None if shutil.which("sqlsmith") else "needs SQLsmith: apt-get install -y sqlsmith"
 
 
 def _needs_history() -> str | None:
