@@ -42,6 +42,7 @@ from benchmarks.promql import report as promql
 from benchmarks.requests import report as requests
 from benchmarks.scale import report as scale
 from benchmarks.series import report as series
+from benchmarks.size import report as size
 
 BENCHMARKS = {
     "machine_data": machine_data.run,
@@ -49,6 +50,7 @@ BENCHMARKS = {
     "requests": requests.run,
     "nodes": scale.run_small_requests,
     "promql": promql.run,
+    "size": size.run,
     "agents": agents.run,
     "point_read": point_read.run,
     "single_insert": single_insert.run,
