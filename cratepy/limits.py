@@ -1498,8 +1498,7 @@ PROMQL_QUERY_CHARS_MAX: Final = 256 * KIB
 PROMQL_TOKENS_MAX: Final = 5_000
 PROMQL_OPERATORS_MAX: Final = 128
 PROMQL_NESTING_MAX: Final = 50
-#: A query with more tokens or characters is not parsed on the event loop while it is compiled.
-PROMQL_INLINE_TOKENS_MAX: Final = 120
+#: A query with more characters is not parsed on the event loop.
 PROMQL_INLINE_CHARS_MAX: Final = 1_000
 #: The characters of the queries whose syntax trees are kept.
 PROMQL_PARSED_CHARS_MAX: Final = 1 * MIB

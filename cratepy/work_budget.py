@@ -101,6 +101,11 @@ def leave_event_loop() -> None:
     spend_work(TOO_SLOW)
 
 
+def is_on_event_loop() -> bool:
+    """Return True if the current work has a limited budget, and so may be holding the event loop."""
+    return (budget := _BUDGET.get()) is not None and budget.left_ns < math.inf
+
+
 def spend_steps(steps: int) -> None:
     """Announce steps of a walk over expressions or operators, whose result is cached as a plan or a program.
 

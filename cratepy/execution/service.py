@@ -57,6 +57,7 @@ from cratepy.execution.scan.inline_searches import InlineSearches
 from cratepy.execution.scan.key_reads import KeyReads
 from cratepy.execution.scan.row_reader import RowReader
 from cratepy.execution.sequences import Sequences
+from cratepy.execution.short_fragments import ShortFragments
 from cratepy.execution.system.load_history import LoadHistory
 from cratepy.execution.system.tables import SystemTables
 from cratepy.execution.writes.admission import WriteAdmission
@@ -135,6 +136,7 @@ class ExecutionService:
             name_of=self._node_name,
             clock=clock,
             external=self.external,
+            short_fragments=ShortFragments(engine=engine, workers=shards.workers),
         )
         reader = RowReader(cluster=cluster, store=store, durability=shards.durability)
         key_reads = KeyReads(cluster=cluster, reader=reader, engine=engine, workers=shards.workers)
@@ -247,9 +249,9 @@ class ExecutionService:
             context = context.with_parameters(compiled.literals)
         rows = await self._fast_path.answer_in_turn(compiled.plan, context)
         if isinstance(rows, list):
-            return Result(columns=compiled.columns, rows=rows)
+            return Result(columns=compiled.columns, rows=rows, warnings=tuple(context.warnings))
         if rows is not None:
-            return Result(columns=compiled.columns, batches=[rows])
+            return Result(columns=compiled.columns, batches=[rows], warnings=tuple(context.warnings))
         await self._check_master(compiled.plan)
         if isinstance(compiled.plan, CopyFromPlan | CopyToPlan) and not compiled.plan.waits:
             return self._copy_in_background(replace(compiled, plan=replace(compiled.plan, waits=True)), context)

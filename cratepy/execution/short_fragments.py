@@ -1,5 +1,7 @@
 """Reads and computes a short fragment in one go: on the event loop if its work allows that, and otherwise on a thread.
 
+This is the one driver of short fragments, those of SQL and of PromQL alike, for every caller and on every node.
+
 A trip to a thread costs as much as a small query. Worse, a thread and the event loop hand the interpreter's lock back
 and forth at every call of NumPy or of the kernel, so that many clients together got fewer answers than one.
 
@@ -21,14 +23,16 @@ from cratepy import limits
 from cratepy.execution.batches import batch_bytes
 from cratepy.execution.engine.inputs import FragmentInput
 from cratepy.execution.interpreter_turns import INTERPRETER
-from cratepy.execution.local_operators import OperatorResult, run_without_engine
-from cratepy.execution.scan.programs import FragmentProgram, Pace, bind_fragment, find_program
+from cratepy.execution.local_operators import OperatorResult, finish_in_engine, run_without_engine
+from cratepy.execution.promql.fragments import SeriesFragment
+from cratepy.execution.scan.programs import FragmentProgram, Pace, bind_fragment, find_program, has_series
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import Relation
 from cratepy.model.settings.access_paths import AccessPath, Declined, is_forced, run_path, take_path
 from cratepy.work_budget import NeedsWorkerThread, WorkBudget, spend_work
 
 if TYPE_CHECKING:
+    from cratepy.execution.engine.engine import Engine
     from cratepy.shards.lifecycle.workers import Workers
 
 #: Returns the inputs of a fragment's leaves. It may be called more than once.
@@ -53,7 +57,8 @@ _BUSY: Final = Declined("other queries keep the event loop busy")
 class ShortFragments:
     """Runs the short fragments of one node, and keeps them from monopolizing its event loop. Use it on that loop."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, engine: Engine, workers: Workers) -> None:
+        self._engine, self._workers = engine, workers
         #: The work that has been done on the event loop since it is known to have served everything else.
         self._spent = 0.0
         #: Counts the times that ``_spent`` was reset.
@@ -64,8 +69,15 @@ class ShortFragments:
         """Return True if the next fragment has to wait for a turn of the event loop."""
         return self._spent > limits.INLINE_TURN_WORK_NS
 
-    async def run(
-        self, relation: Relation, read: ReadInputs, context: StatementContext, workers: Workers
+    async def run(self, relation: Relation, read: ReadInputs, context: StatementContext) -> OperatorResult:
+        """Return the complete result of a fragment, or only its inputs if they have too many rows for one call."""
+        rest, result = await self._run_without_engine(relation, read, context)
+        if not result.is_complete and has_series(rest):
+            return await SeriesFragment(context, engine=self._engine, workers=self._workers).finish(rest, result.inputs)
+        return await finish_in_engine(rest, result, context, engine=self._engine)
+
+    async def _run_without_engine(
+        self, relation: Relation, read: ReadInputs, context: StatementContext
     ) -> tuple[Relation, OperatorResult]:
         """Read the inputs. Return the operators that remain to be done, and their result unless it needs the engine."""
         is_eager = is_forced(context)
@@ -74,8 +86,8 @@ class ShortFragments:
             await self.wait_for_turn()
             if (done := self.try_inline(program, read, context)) is not None:
                 return done
-            return await workers.compute(INTERPRETER.run, _run_and_measure, program, read, context)
-        return await workers.compute(INTERPRETER.run, _bind_and_measure, relation, read, context)
+            return await self._workers.compute(INTERPRETER.run, self._run_and_measure, program, read, context)
+        return await self._workers.compute(INTERPRETER.run, self._bind_and_measure, relation, read, context)
 
     async def wait_for_turn(self) -> None:
         """Let the event loop serve its other tasks and sockets, if fragments have held it for long enough."""
@@ -90,7 +102,7 @@ class ShortFragments:
     def try_inline(
         self, program: FragmentProgram, read: ReadInputs, context: StatementContext
     ) -> tuple[Relation, OperatorResult] | None:
-        """Do what :meth:`run` does without waiting, or return None. The program must be one that may run inline."""
+        """Run a program that may run inline, without waiting and without the engine, or return None."""
         return run_path(AccessPath.EVENT_LOOP, context, self._attempt, program, read, context)
 
     def _attempt(
@@ -100,7 +112,7 @@ class ShortFragments:
             return _BUSY
         budget, notes = WorkBudget(), context.path_notes.copy()
         try:
-            done = budget.run(_read_and_run, program, read, context)
+            done = budget.run(self._read_and_run, program, read, context)
         except NeedsWorkerThread:
             done = None
         finally:
@@ -112,45 +124,45 @@ class ShortFragments:
             for key in context.path_notes.keys() - notes.keys():
                 context.path_notes.pop(key, None)  # The repetition makes its own notes.
             return _TOO_LONG
-        _record_outcome(program, done[1])
+        _record_outcome(program, done[1], context)
         return done
 
+    def _bind_and_measure(
+        self, relation: Relation, read: ReadInputs, context: StatementContext
+    ) -> tuple[Relation, OperatorResult]:
+        """Do what :meth:`_run_and_measure` does, for a fragment that was not tried on the event loop."""
+        program = bind_fragment(relation)
+        if program.may_run_inline:
+            take_path(AccessPath.EVENT_LOOP, context, unless=_TOO_LONG.reason)
+        elif program.scans:
+            take_path(AccessPath.EVENT_LOOP, context, unless=_UNBOUNDED.reason)
+        return self._run_and_measure(program, read, context)
 
-def _bind_and_measure(
-    relation: Relation, read: ReadInputs, context: StatementContext
-) -> tuple[Relation, OperatorResult]:
-    """Do what :func:`_run_and_measure` does, for a fragment that was not tried on the event loop."""
-    program = bind_fragment(relation)
-    if program.may_run_inline:
-        take_path(AccessPath.EVENT_LOOP, context, unless=_TOO_LONG.reason)
-    elif program.scans:
-        take_path(AccessPath.EVENT_LOOP, context, unless=_UNBOUNDED.reason)
-    return _run_and_measure(program, read, context)
+    def _run_and_measure(
+        self, program: FragmentProgram, read: ReadInputs, context: StatementContext
+    ) -> tuple[Relation, OperatorResult]:
+        """Run a fragment on a thread, and record whether the event loop could do that once the caches are filled."""
+        budget = WorkBudget(math.inf)
+        done = budget.run(self._read_and_run, program, read, context)
+        if budget.repeated_ns <= limits.INLINE_WORK_NS and program.may_run_inline:
+            _record_outcome(program, done[1], context)
+        else:
+            program.pace = Pace.LONG
+        return done
 
-
-def _run_and_measure(
-    program: FragmentProgram, read: ReadInputs, context: StatementContext
-) -> tuple[Relation, OperatorResult]:
-    """Run a fragment on a worker thread, and record whether the event loop could do that once the caches are filled."""
-    budget = WorkBudget(math.inf)
-    done = budget.run(_read_and_run, program, read, context)
-    if budget.repeated_ns <= limits.INLINE_WORK_NS and program.may_run_inline:
-        _record_outcome(program, done[1])
-    else:
-        program.pace = Pace.LONG
-    return done
-
-
-def _read_and_run(
-    program: FragmentProgram, read: ReadInputs, context: StatementContext
-) -> tuple[Relation, OperatorResult]:
-    spend_work(_EXECUTION_NS + _PART_NS * program.size + _estimate_values(context))
-    inputs = read()
-    relation = program.find_remaining(inputs)
-    rows = sum([given.row_count for given in inputs])
-    if rows <= limits.SMALL_FRAGMENT_ROWS_MAX:
-        spend_work(program.row_work * rows)
-    return relation, run_without_engine(relation, inputs, context, program.find_arrays)
+    def _read_and_run(
+        self, program: FragmentProgram, read: ReadInputs, context: StatementContext
+    ) -> tuple[Relation, OperatorResult]:
+        spend_work(_EXECUTION_NS + _PART_NS * program.size + _estimate_values(context))
+        inputs = read()
+        relation = program.find_remaining(inputs)
+        if program.has_series:
+            series = SeriesFragment(context, engine=self._engine, workers=self._workers)
+            return relation, series.run_without_engine(relation, inputs)
+        rows = sum([given.row_count for given in inputs])
+        if rows <= limits.SMALL_FRAGMENT_ROWS_MAX:
+            spend_work(program.row_work * rows)
+        return relation, run_without_engine(relation, inputs, context, program.find_arrays)
 
 
 def _estimate_values(context: StatementContext) -> int:
@@ -164,13 +176,13 @@ def _estimate_values(context: StatementContext) -> int:
     return work
 
 
-def count_reply_rows(result: OperatorResult) -> float:
-    """Return the rows of a complete result, or infinity if it has too many bytes to be encoded on the event loop."""
-    if sum(map(batch_bytes, result.batches or ())) > limits.ENCODE_INLINE_BYTES:
+def count_reply_rows(result: OperatorResult, context: StatementContext) -> float:
+    """Return the rows of a complete result, or infinity if only a task can send it: it is large, or has warnings."""
+    if context.warnings or sum(map(batch_bytes, result.batches or ())) > limits.ENCODE_INLINE_BYTES:
         return math.inf
     return result.count_rows() or 0
 
 
-def _record_outcome(program: FragmentProgram, result: OperatorResult) -> None:
+def _record_outcome(program: FragmentProgram, result: OperatorResult, context: StatementContext) -> None:
     program.pace = Pace.SHORT if result.is_complete else Pace.NEEDS_ENGINE
-    program.reply_rows = count_reply_rows(result)
+    program.reply_rows = count_reply_rows(result, context)

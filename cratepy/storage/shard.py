@@ -772,9 +772,13 @@ class Shard:
         core.visibility.record_search()
 
     def refresh_if_older(self, age_s: float) -> None:
-        """Refresh if scans may lack a row that was written this long ago. A full disk is no error. Call on a thread."""
+        """Refresh if scans may lack a row that was written this long ago. That ends an attempt on the event loop.
+
+        A full disk is no error.
+        """
         core = self._core
         if core.has_unrefreshed_changes and core.clock.monotonic() - core.visibility.refreshed_at > age_s:
+            spend_bytes(TOO_SLOW)
             self._maintainer.refresh_if_possible()
 
     def catch_up(self) -> None:

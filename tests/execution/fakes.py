@@ -33,6 +33,7 @@ from cratepy.execution.results import Result
 from cratepy.execution.scan.key_reads import KeyReads
 from cratepy.execution.scan.row_reader import RowReader
 from cratepy.execution.service import ExecutionService
+from cratepy.execution.short_fragments import ShortFragments
 from cratepy.execution.system.tables import SystemTables
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
@@ -367,12 +368,14 @@ async def _start_node(node_id: str, nursery: trio.Nursery, tmp_path: Path, excha
             shards=store.shards,
         )
 
+    workers = Workers()
     parts = NodeServices(
         external=None,
         node_id=node_id,
         engine=engine,
         streams=transport,
-        workers=Workers(),
+        workers=workers,
+        short_fragments=ShortFragments(engine=engine, workers=workers),
         jobs=jobs,
         system_tables=FakeSystemTables(),
         view=view,

@@ -11,15 +11,14 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from cratepy.errors import CrateError, StaleRouting
-from cratepy.execution.distributed.phases import NodeServices
+from cratepy.execution.distributed.phases import NodeServices, read_local_inputs
 from cratepy.execution.engine.inputs import FragmentInput
 from cratepy.execution.local_operators import OperatorResult
 from cratepy.execution.scan.programs import FragmentProgram, Pace, find_program
-from cratepy.execution.scan.sources import Shards, read_scan, resolve_shards
+from cratepy.execution.scan.sources import Shards, resolve_shards
 from cratepy.execution.short_fragments import count_reply_rows
 from cratepy.functions.shard_pruning import prune_phases
 from cratepy.model.plan.plans import Phase, QueryPlan, StatementContext
-from cratepy.model.plan.relations import Scan
 from cratepy.model.settings.access_paths import AccessPath, is_forced, note_path
 from cratepy.shards.lifecycle.searchable_copies import SearchableCopies, is_replicated
 
@@ -82,8 +81,10 @@ class InlinePhases:
             return None
 
         def read() -> Sequence[FragmentInput]:
-            scans = (leaf for leaf in program.leaves if type(leaf) is Scan)
-            return received or [read_scan(program, scan, phase, context, shards, services.node_id) for scan in scans]
+            if received:
+                return received
+            sources = services.list_sources(shards, {})
+            return read_local_inputs(phase, program.leaves, context, sources, has_series=program.has_series)
 
         started_ms = services.clock.wall_ms()
         try:
@@ -93,7 +94,7 @@ class InlinePhases:
             return None
         if done is None or (rows := done[1].count_rows()) is None:
             return None
-        if rows_max < math.inf and count_reply_rows(done[1]) > rows_max:
+        if rows_max < math.inf and count_reply_rows(done[1], context) > rows_max:
             return None
         note_path(AccessPath.SHORT_FRAGMENTS, context)
         services.jobs.log_operation(context, "merge" if received else "collect", started_ms=started_ms, rows=rows)

@@ -17,7 +17,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from dataclasses import field
 from functools import partial
 from pathlib import Path
@@ -62,15 +62,16 @@ from cratepy.execution.engine.inputs import FileChunks, FragmentInput, with_rema
 from cratepy.execution.engine.partitioning import Partitioning
 from cratepy.execution.external.service import ExternalData
 from cratepy.execution.jobs import JobRegistry, Operation
-from cratepy.execution.local_operators import OperatorResult, finish_in_engine, run_operators
+from cratepy.execution.local_operators import OperatorResult, run_operators
 from cratepy.execution.local_view import LocalView
-from cratepy.execution.promql.fragments import SeriesFragment, has_series, read_series_leaf
-from cratepy.execution.scan.programs import leaves
+from cratepy.execution.promql.fragments import SeriesFragment, read_series_leaf
+from cratepy.execution.scan.materialized_rows import MaterializedRows
+from cratepy.execution.scan.programs import Leaf, has_series, leaves
 from cratepy.execution.scan.reduction import reduce_scans
-from cratepy.execution.scan.sources import LocalSources, read_leaf
+from cratepy.execution.scan.sources import LocalSources, Shards, read_leaf
 from cratepy.execution.scan.top_k import TopKPlan, TopKSearch, as_top_k_plan, create_top_k_search
 from cratepy.execution.short_fragments import ShortFragments
-from cratepy.model.plan.plans import Broadcast, HashPartition, Output, Phase
+from cratepy.model.plan.plans import Broadcast, HashPartition, Output, Phase, StatementContext
 from cratepy.model.plan.relations import (
     Aggregation,
     ExchangeInput,
@@ -112,11 +113,30 @@ class NodeServices:
     spill_path: Path
     name_of: Callable[[str], str]
     external: ExternalData
+    short_fragments: ShortFragments
     profiles: Profiles = field(default_factory=Profiles)
-    short_fragments: ShortFragments = field(default_factory=ShortFragments)
     clock: Clock = field(default_factory=SystemClock)
     exchange_memory_bytes: int = limits.EXCHANGE_MEMORY_BYTES_MAX
     phase_inline_values_max: int = limits.PHASE_VALUES_HERE_MAX
+
+    def list_sources(self, shards: Shards, materialized: Mapping[int, MaterializedRows]) -> LocalSources:
+        """Return the local data sources that a phase can read."""
+        return LocalSources(
+            node_id=self.node_id,
+            shards=shards,
+            engine=self.engine,
+            system_tables=self.system_tables,
+            view=self.view,
+            materialized=materialized,
+        )
+
+
+def read_local_inputs(
+    phase: Phase, found: Sequence[Leaf], context: StatementContext, sources: LocalSources, *, has_series: bool
+) -> list[FragmentInput]:
+    """Read the inputs of those of a phase's leaves that scan local shards or system tables. This may take long."""
+    read = read_series_leaf if has_series else read_leaf
+    return [read(leaf, phase, context, sources) for leaf in found if not isinstance(leaf, ExchangeInput | ExternalScan)]
 
 
 async def run_phases(run: QueryContext, services: NodeServices, deliver: Deliver | None) -> None:
@@ -185,9 +205,7 @@ class PhaseRun:
     ) -> None:
         self._phase, self._run, self._services, self._operation, self._stack = phase, run, services, operation, stack
         self._context, self._leaves = run.plan.context, leaves(phase.relation)
-        self._series: SeriesFragment | None = None
-        if has_series(phase.relation):
-            self._series = SeriesFragment(self._context, engine=services.engine, workers=services.workers)
+        self._has_series = has_series(phase.relation)
 
     async def run_short(self, received: Sequence[FragmentInput] = ()) -> OperatorResult:
         """Return the phase's complete result, or only its inputs if they have too many rows for one call.
@@ -196,10 +214,7 @@ class PhaseRun:
         """
         relation, workers = self._phase.relation, self._services.workers
         best = as_top_k_plan(relation) if self._phase.output is None else None
-        if self._series is not None:
-            self._count_rows_read(received)
-            result = await self._series.run_short(relation, received or await workers.compute(self._read_local))
-        elif best is not None and (search := await workers.compute(self._start_search, best)) is not None:
+        if best is not None and (search := await workers.compute(self._start_search, best)) is not None:
             result = OperatorResult(rows=await search.finish(workers) if search.unread_shards else search.merge_rows())
         else:
             result = await self._read_and_compute(received)
@@ -210,12 +225,11 @@ class PhaseRun:
 
     async def _read_and_compute(self, received: Sequence[FragmentInput]) -> OperatorResult:
         relation, context, services = self._phase.relation, self._context, self._services
-        if not self._leaves:
+        if not (self._leaves or self._has_series):
             return await run_operators(relation, (), context, engine=services.engine, workers=services.workers)
         self._count_rows_read(received)
         read = (lambda: received) if received else self._read_local
-        rest, result = await services.short_fragments.run(relation, read, context, services.workers)
-        return await finish_in_engine(rest, result, context, engine=services.engine)
+        return await services.short_fragments.run(relation, read, context)
 
     async def stream(self, deliver: Deliver | None) -> bool:
         """Run the phase, and send its rows on or, for the last phase, pass them to ``deliver``.
@@ -260,21 +274,12 @@ class PhaseRun:
 
     def _list_sources(self) -> LocalSources:
         """Return the local data sources that the phase can read."""
-        return LocalSources(
-            node_id=self._services.node_id,
-            shards=self._run.shards,
-            engine=self._services.engine,
-            system_tables=self._services.system_tables,
-            view=self._services.view,
-            materialized=self._run.materialized,
-        )
+        return self._services.list_sources(self._run.shards, self._run.materialized)
 
     def _read_local(self) -> list[FragmentInput]:
         """Read the inputs of the leaves that scan local shards or system tables. This may take long."""
-        local = (leaf for leaf in self._leaves if not isinstance(leaf, ExchangeInput | ExternalScan))
         sources = self._list_sources()
-        read = read_leaf if self._series is None else read_series_leaf
-        inputs = [read(leaf, self._phase, self._context, sources) for leaf in local]
+        inputs = read_local_inputs(self._phase, self._leaves, self._context, sources, has_series=self._has_series)
         self._count_rows_read(inputs)
         return inputs
 
@@ -381,8 +386,9 @@ class PhaseRun:
         if exchanges_top_k_keys(phase, self._run.plan):
             peers = RemoteTopKPeers(phase.nodes.index(self._services.node_id), self._open_side_streams(phase, phase))
         relation = with_remaining_scans(phase.relation, inputs)
-        if self._series is not None:
-            relation, inputs = await self._series.replace_evaluations(relation, inputs)
+        if self._has_series:
+            series = SeriesFragment(context, engine=engine, workers=workers)
+            relation, inputs = await series.replace_evaluations(relation, inputs)
         relation, inputs = await reduce_scans(relation, inputs, context, engine=engine, workers=workers, peers=peers)
         if peers is not None:
             await peers.streams.skip_exchange()

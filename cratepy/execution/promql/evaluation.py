@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from typing import Final, Protocol, TypeAlias, assert_never
+from typing import Final, Protocol, TypeAlias, TypeVar, assert_never
 
 import numpy as np
 
@@ -29,10 +29,14 @@ from cratepy.model.plan.promql import (
     Subquery,
     type_of,
 )
+from cratepy.work_budget import spend_work
 
 Value: TypeAlias = Vector | Scalar | str
+_Value = TypeVar("_Value", bound=Value)
 #: The aggregations that choose series. They prefer the earlier of two equal ones, and their order has a meaning.
 _CHOOSING: Final = frozenset({"topk", "bottomk", "limitk", "limit_ratio"})
+#: Rough times in nanoseconds that an operator takes: in any case, and for each float, native histogram and label.
+_OPERATOR_NS, _CELL_NS, _HISTOGRAM_NS, _LABEL_NS = 60_000, 30, 3_000, 150
 
 
 class SampleSupply(Protocol):
@@ -54,9 +58,10 @@ class Evaluator:
     def evaluate(self, node: Node, steps: Steps) -> Value:
         """Return the value of an expression that is no range vector."""
         self._context.check()
+        spend_work(_CELL_NS * steps.count)
         if (part := as_part(node)) is not None:
-            return self._finish_part(part, steps)
-        value = self._compute(node, steps, lambda operand: self.evaluate(operand, steps))
+            return _announce_use(self._finish_part(part, steps))
+        value = _announce_use(self._compute(node, steps, lambda operand: self.evaluate(operand, steps)))
         # Each operator around this one may hold a value of the same size, and its own result needs as much again.
         self._context.reserve(_count_bytes(value))
         return value
@@ -84,10 +89,10 @@ class Evaluator:
 
         def evaluate_series(node: Node, selected: Vector) -> Value:
             if node is part.reader:
-                return selected
+                return _announce_use(selected)
             if type_of(node) != VECTOR:
                 return evaluate_once(node)
-            return self._compute(node, steps, lambda operand: evaluate_series(operand, selected))
+            return _announce_use(self._compute(node, steps, lambda operand: evaluate_series(operand, selected)))
 
         results: list[Vector] = []
         for samples, mask in chunks:
@@ -209,6 +214,15 @@ def to_vector(value: Value) -> Vector:
         return value
     row = _as_scalar(value)[np.newaxis]
     return Vector(Labels(1, {}), row, np.ones(row.shape, np.bool_))
+
+
+def _announce_use(value: _Value) -> _Value:
+    """Announce the work of the operator that will take a value, and return the value."""
+    if isinstance(value, Vector):
+        cell_ns = _CELL_NS if value.histograms is None else _HISTOGRAM_NS
+        labels = value.labels.count * len(value.labels.columns)
+        spend_work(_OPERATOR_NS + cell_ns * value.values.size + _LABEL_NS * labels)
+    return value
 
 
 def _count_bytes(value: Value) -> int:

@@ -10,7 +10,7 @@ import contextlib
 import itertools
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import numpy as np
 import pyarrow as pa
@@ -20,10 +20,10 @@ from msgspec.structs import replace
 from cratepy import limits
 from cratepy.errors import CircuitBreaking
 from cratepy.execution.engine.engine import Engine
-from cratepy.execution.engine.inputs import FragmentInput, with_remaining_scans
+from cratepy.execution.engine.inputs import FragmentInput
 from cratepy.execution.local_operators import OperatorResult, run_operators
-from cratepy.execution.promql.sample_rows import ComputedRows, InputRows, StoredRows
-from cratepy.execution.promql.turns import EvaluationTurn
+from cratepy.execution.promql.sample_rows import ComputedRows, InputRows, StoredRows, as_column
+from cratepy.execution.promql.turns import EvaluationTurn, TurnTaken
 from cratepy.execution.scan.block_rows import BlockRows
 from cratepy.execution.scan.block_scan import BlockScan
 from cratepy.execution.scan.programs import bind_fragment, leaves
@@ -41,6 +41,7 @@ from cratepy.model.plan.relations import (
     SeriesEvaluation,
     SeriesInput,
     SystemScan,
+    Values,
     children,
     output_columns,
     with_children,
@@ -48,23 +49,21 @@ from cratepy.model.plan.relations import (
 from cratepy.model.plan.walk import column_ids, identity_items, map_items, operators, unused_ids
 from cratepy.model.settings.access_paths import AccessPath, may_try
 from cratepy.shards.lifecycle.workers import Workers
-from cratepy.types.arrow import arrow_schema
 from cratepy.types.memory_checks import reserve
+from cratepy.work_budget import is_on_event_loop, spend_work
 
 if TYPE_CHECKING:
     from cratepy.functions.promql.series import Context
     from cratepy.storage.shard import Shard
 
-
-def has_series(relation: Relation) -> bool:
-    """Return True if the fragment evaluates PromQL."""
-    return isinstance(relation, SeriesEvaluation) or any(map(has_series, children(relation)))
+#: The time in nanoseconds that the calls of NumPy and Arrow between two checks take, however few their values are.
+_STEP_NS: Final = 30_000
 
 
 def read_series_leaf(
     leaf: Scan | SystemScan, phase: Phase, context: StatementContext, sources: LocalSources
 ) -> FragmentInput:
-    """Return the input for a leaf of a fragment that evaluates PromQL. Call this on a worker thread.
+    """Return the input for a leaf of a fragment that evaluates PromQL.
 
     The shards of a table with samples are refreshed first, unless they just were.
     """
@@ -95,7 +94,7 @@ def _select_blocks(scan: Scan, shards: Sequence[Shard], context: StatementContex
         return None
     selected = []
     for block in blocks:
-        trio.from_thread.check_cancelled()
+        _check_progress()
         rows = selection.select(block)
         if rows.positions is None or rows.row_count == block.row_count:
             selected.append(block)
@@ -103,6 +102,13 @@ def _select_blocks(scan: Scan, shards: Sequence[Shard], context: StatementContex
             reserve("a PromQL query", 0, work_bytes=2 * rows.row_count)
             selected.append(block.with_positions(rows.positions.astype(np.uint16)))
     return selected
+
+
+def _check_progress() -> None:
+    """Announce the fixed cost of one step of an evaluation, and on a thread raise Cancelled if its caller is."""
+    spend_work(_STEP_NS)
+    if not is_on_event_loop():
+        trio.from_thread.check_cancelled()
 
 
 def _list_row_expressions(given: SeriesInput) -> list[Expression]:
@@ -122,16 +128,31 @@ class SeriesFragment:
         self._context, self._engine, self._workers = context, engine, workers
         self._memory_bytes_max = engine.memory_limit(context)
 
-    async def run_short(self, relation: Relation, inputs: Sequence[FragmentInput]) -> OperatorResult:
-        """Return the complete result of a fragment that only picks columns of a PromQL query, or else its inputs."""
-        evaluation = relation.child if isinstance(relation, Project) else relation
-        items = relation.items if isinstance(relation, Project) else identity_items(output_columns(relation))
-        picked = [f"c{item.expression.id}" for item in items if isinstance(item.expression, Column)]
-        if not isinstance(evaluation, SeriesEvaluation) or len(picked) < len(items):
+    def run_without_engine(self, relation: Relation, inputs: Sequence[FragmentInput]) -> OperatorResult:
+        """Evaluate a fragment in one call that announces its work. Return the inputs if :meth:`finish` has to."""
+        if (operator := _find_evaluation(relation)) is None:
             return OperatorResult(inputs=inputs)
-        _, (result,) = await self.replace_evaluations(with_remaining_scans(evaluation, inputs), inputs)
-        names = arrow_schema(output_columns(relation)).names
-        return OperatorResult(batches=[batch.select(picked).rename_columns(names) for batch in result.partitions[0]])
+        turn, remaining = EvaluationTurn(self._engine.promql_limiter), iter(inputs)
+        try:
+            if operator.spreads and not operator.inputs:
+                return _pick_columns(relation, self._finish(operator, inputs[0], turn))
+            omitted, rows = self._decide_contests(operator) if operator.contests else {}, []
+            for number, (child, given) in enumerate(zip(operator.children, operator.inputs, strict=True)):
+                own_inputs, names = [next(remaining) for _ in leaves(child)], omitted.get(number, frozenset())
+                own = InputRows(given, (), {}) if names is None else _find_stored_rows(child, own_inputs, given)
+                if own is None:
+                    return OperatorResult(inputs=inputs)
+                rows.append(InputRows(own.given, own.parts, own.sources, names) if names else own)
+            return _pick_columns(relation, self._evaluate(operator, rows, turn))
+        except TurnTaken:
+            return OperatorResult(inputs=inputs)
+
+    async def finish(self, relation: Relation, inputs: Sequence[FragmentInput]) -> OperatorResult:
+        """Return the complete result of a fragment that only picks columns of a PromQL query, or else its inputs."""
+        if (operator := _find_evaluation(relation)) is None:
+            return OperatorResult(inputs=inputs)
+        _, (result,) = await self.replace_evaluations(operator, inputs)
+        return _pick_columns(relation, result.partitions[0])
 
     async def replace_evaluations(
         self, relation: Relation, inputs: Sequence[FragmentInput]
@@ -159,12 +180,8 @@ class SeriesFragment:
 
     async def _prepare_rows(self, child: Relation, inputs: Sequence[FragmentInput], given: SeriesInput) -> InputRows:
         """Return the rows of one input, as blocks if they can be read as they are stored."""
-        if isinstance(child, Scan) and child.filter is None and _reads_columns(given) and not inputs[0].partitions:
-            blocks = [one for one in inputs[0].unread if isinstance(one, BlockRows)]
-            if len(blocks) == len(inputs[0].unread):
-                sources = {column.id: column.source for column in child.columns}
-                parts = [(StoredRows(one.block, sources), one.positions, one.row_count) for one in blocks]
-                return InputRows(given, [part for part in parts if part[2]], sources)
+        if (stored := _find_stored_rows(child, inputs, given)) is not None:
+            return stored
         child, given = _compute_row_expressions(child, given)
         batches = await self._run(child, inputs)
         return InputRows(given, [(ComputedRows(one), None, one.num_rows) for one in batches if one.num_rows], {})
@@ -218,7 +235,7 @@ class SeriesFragment:
             turn.count(size)
             self._reserve(size, held_bytes=size + context.held_bytes)
 
-        context: Context = Context(check=trio.from_thread.check_cancelled, reserve=reserve_in_turn)
+        context: Context = Context(check=_check_progress, reserve=reserve_in_turn)
         with np.errstate(all="ignore"):
             yield context
         self._context.warnings.update(dict.fromkeys(sorted(context.warnings | context.infos)))
@@ -230,6 +247,35 @@ class SeriesFragment:
                 f"A PromQL query needs more memory than the statement's limit of {self._memory_bytes_max} bytes"
             )
         reserve("a PromQL query", 0, work_bytes=size)
+
+
+def _find_evaluation(relation: Relation) -> SeriesEvaluation | None:
+    """Return the evaluation that a fragment consists of, apart from a choice of its columns."""
+    if isinstance(relation, Project) and all(isinstance(item.expression, Column) for item in relation.items):
+        relation = relation.child
+    return relation if isinstance(relation, SeriesEvaluation) else None
+
+
+def _pick_columns(relation: Relation, batches: Sequence[pa.RecordBatch]) -> OperatorResult:
+    """Return the result of a fragment that :func:`_find_evaluation` accepts, given that of its evaluation."""
+    if not isinstance(relation, Project):
+        return OperatorResult(batches=list(batches))
+    picked = [f"c{as_column(item.expression).id}" for item in relation.items]
+    names = [f"c{item.id}" for item in relation.items]
+    return OperatorResult(batches=[batch.select(picked).rename_columns(names) for batch in batches])
+
+
+def _find_stored_rows(child: Relation, inputs: Sequence[FragmentInput], given: SeriesInput) -> InputRows | None:
+    """Return the rows of one input if they can be read as they are stored, and None if they have to be computed."""
+    if isinstance(child, Values) and not child.rows:
+        return InputRows(given, (), {})
+    if isinstance(child, Scan) and child.filter is None and _reads_columns(given) and not inputs[0].partitions:
+        blocks = [one for one in inputs[0].unread if isinstance(one, BlockRows)]
+        if len(blocks) == len(inputs[0].unread):
+            sources = {column.id: column.source for column in child.columns}
+            parts = [(StoredRows(one.block, sources), one.positions, one.row_count) for one in blocks]
+            return InputRows(given, [part for part in parts if part[2]], sources)
+    return None
 
 
 def _compute_row_expressions(child: Relation, given: SeriesInput) -> tuple[Relation, SeriesInput]:

@@ -20,6 +20,7 @@ from cratepy.model.plan.promql import NAME_LABEL
 from cratepy.model.plan.relations import SeriesInput
 from cratepy.model.plan.walk import subexpressions, substitute
 from cratepy.types.data_types import TypeKind
+from cratepy.work_budget import spend_bytes, spend_work
 
 LabelSet = Mapping[str, str]
 
@@ -53,6 +54,7 @@ class SeriesNumbers:
 
     def number_runs(self, runs: Runs) -> list[int]:
         """Return the number of each run's series."""
+        spend_work(5_000 * len(runs.starts))
         firsts, numbers = runs.first_positions, self._numbers
         keys = read_keys(runs, self._keys)
         if new := {key: index for index, key in enumerate(keys) if key not in numbers}:
@@ -65,6 +67,7 @@ class SeriesNumbers:
         origin, signature = runs.rows.origin, self._signature
         found = {key: None if origin is None else _LABEL_SETS.get((origin, signature, key)) for key in wanted}
         if missing := [key for key, labels in found.items() if labels is None]:
+            spend_bytes(40_000 * len(missing))
             positions = firsts[[wanted[key] for key in missing]]
             columns = {one.id: read_values(runs.rows, one, positions) for one in self._columns.values()}
             for index, key in enumerate(missing):

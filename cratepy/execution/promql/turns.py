@@ -18,46 +18,50 @@ from cratepy.types.memory_checks import NODE_MEMORY
 _T = TypeVar("_T")
 
 
-class _TurnTaken(Exception):
+class TurnTaken(Exception):
     """Another evaluation has the turn."""
 
 
 class EvaluationTurn:
-    """Runs one evaluation on a worker thread. ``limiter`` is the node's."""
+    """Runs one evaluation on a worker thread. ``limiter`` is the node's.
+
+    An evaluation that was not started by :meth:`run` cannot wait, so it never gets the turn.
+    """
 
     def __init__(self, limiter: trio.CapacityLimiter) -> None:
         self._limiter = limiter
-        self._is_held = self._is_over = False
+        self._is_held = self._is_running = False
         self._requested_bytes = 0
 
     async def run(self, workers: Workers, evaluate: Callable[[EvaluationTurn], _T]) -> _T:
         """Return the result of the evaluation, which may be called twice and must tell :meth:`count` its memory."""
+        self._is_running = True
         try:
             try:
                 return await workers.compute(evaluate, self)
-            except _TurnTaken as error:
+            except TurnTaken as error:
                 error.__traceback__ = None  # Its frames hold the work so far.
             await self._limiter.acquire_on_behalf_of(self)
             self._is_held = True
             return await workers.compute(evaluate, self)
         finally:
-            self._is_over = True
+            self._is_running = False
             if self._is_held:
                 self._limiter.release_on_behalf_of(self)
 
     def count(self, size_bytes: int) -> None:
-        """Count memory that the evaluation is about to use. Call this on its thread, and let any exception pass."""
+        """Count memory that the evaluation is about to use. The evaluation must let any exception pass."""
         self._requested_bytes += size_bytes
         limit_bytes = NODE_MEMORY.limit_bytes
         if self._is_held or not 0 < limit_bytes // limits.PROMQL_LARGE_MEMORY_FRACTION < self._requested_bytes:
             return
         is_full = machine.private_memory_bytes() + size_bytes > limit_bytes * limits.PROMQL_FULL_MEMORY_SHARE
-        if is_full and not trio.from_thread.run_sync(self._try_take):
-            raise _TurnTaken
+        if is_full and not (self._is_running and trio.from_thread.run_sync(self._try_take)):
+            raise TurnTaken
 
     def _try_take(self) -> bool:
         """Take the turn if it is free. The thread of a cancelled evaluation may still ask, and must not get it."""
-        if not self._is_over and self._limiter.available_tokens:
+        if self._is_running and self._limiter.available_tokens:
             self._limiter.acquire_on_behalf_of_nowait(self)
             self._is_held = True
         return self._is_held

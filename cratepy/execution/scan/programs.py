@@ -34,6 +34,7 @@ from cratepy.model.plan.relations import (
     RecursiveQuery,
     Relation,
     Scan,
+    SeriesEvaluation,
     SetOperation,
     Sort,
     SystemScan,
@@ -137,6 +138,7 @@ class FragmentProgram:
         self.leaves = leaves(relation)
         #: The programs of the table scans, by the identity of their plans.
         self.scans = {id(leaf): ScanProgram(leaf, relation) for leaf in self.leaves if type(leaf) is Scan}
+        self.has_series = has_series(relation)
         #: These two only predict where the next execution is best tried. No result depends on them.
         self.pace = Pace.LONG
         self.reply_rows = 0.0
@@ -159,7 +161,7 @@ class FragmentProgram:
     @cached_property
     def may_run_inline(self) -> bool:
         """Return True if the fragment's work is announced before it is done, and an attempt may be repeated."""
-        if not self.leaves or any(scan.may_use_text_index for scan in self.scans.values()):
+        if not (self.leaves or self.has_series) or any(scan.may_use_text_index for scan in self.scans.values()):
             return False
         # A scan announces its costly conditions itself, unless it has applied them.
         tests = [one for scan in self.scans.values() for one in scan.conditions if _is_costly_test(one)]
@@ -211,6 +213,11 @@ def leaves(relation: Relation) -> list[Leaf]:
     if isinstance(relation, Scan | SystemScan | ExchangeInput):
         return [relation]
     return [leaf for child in children(relation) for leaf in leaves(child)]
+
+
+def has_series(relation: Relation) -> bool:
+    """Return True if the fragment evaluates PromQL."""
+    return isinstance(relation, SeriesEvaluation) or any(map(has_series, children(relation)))
 
 
 def narrow_scan(scan: Scan, remaining_filter: Expression | None, fragment: Relation) -> Scan:

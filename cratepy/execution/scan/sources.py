@@ -32,7 +32,7 @@ from cratepy.execution.scan.block_scan import BlockScan, narrow_blocks
 from cratepy.execution.scan.index_scans import ScanReader, build_scan_reader
 from cratepy.execution.scan.materialized_rows import MaterializedRows
 from cratepy.execution.scan.nearest import build_knn_reader
-from cratepy.execution.scan.programs import FragmentProgram, ScanProgram, bind_fragment
+from cratepy.execution.scan.programs import ScanProgram, bind_fragment
 from cratepy.execution.scan.pruning import column_ranges
 from cratepy.execution.scan.reduction import choose_blocks, choose_leading_rows
 from cratepy.functions.evaluate import limit_end
@@ -115,33 +115,31 @@ def read_leaf(leaf: Scan | SystemScan, phase: Phase, context: StatementContext, 
 
     Large table scans are read lazily. Raise ShardFailed, or the error of a system table.
     """
-    columns = output_columns(leaf)
     if isinstance(leaf, MaterializedScan):
         return sources.materialized[leaf.number].read(leaf)
     if isinstance(leaf, SystemScan):
         view = replace(sources.view(), is_only_node_queried=len(phase.nodes) == 1)
         batch = sources.system_tables.read_table(leaf.table, leaf.columns, context, view)
-        return FragmentInput(columns, [[batch]])
-    program = bind_fragment(phase.relation)
-    if (scan := program.scans[id(leaf)]).may_use_text_index:
-        shards = local_shards(leaf, phase, sources)
-        has_peers = _has_peers(phase, context)
-        if (found := _read_by_index(scan, shards, context, sources.engine, has_peers=has_peers)) is not None:
+        return FragmentInput(output_columns(leaf), [[batch]])
+    scan = bind_fragment(phase.relation).scans[id(leaf)]
+    shards, has_peers = local_shards(leaf, phase, sources), _has_peers(phase, context)
+    if scan.may_use_text_index:
+        found = _read_by_index(scan, shards, context, sources.engine, has_peers=has_peers)
+        if found is not None:
             return found
-    return read_scan(program, leaf, phase, context, sources.shards, sources.node_id)
+    return _read_scan(scan, shards, context, has_peers=has_peers)
 
 
-def read_scan(
-    fragment: FragmentProgram, scan: Scan, phase: Phase, context: StatementContext, opened: Shards, node_id: str
+def _read_scan(
+    program: ScanProgram, shards: Sequence[Shard], context: StatementContext, *, has_peers: bool
 ) -> FragmentInput:
     """Return the input for a table scan that uses no text or vector index.
 
     If conditions were applied here, the input's ``remaining_scan`` is the scan with the rest of the filter and only the
     columns still needed.
     """
-    program, shards = fragment.scans[id(scan)], _list_shards(scan, phase, opened, node_id)
     spend_work(_SHARD_NS * len(shards))
-    state = BlockScan(program, shards, context, has_peers=_has_peers(phase, context))
+    state = BlockScan(program, shards, context, has_peers=has_peers)
     blocks = choose_blocks(state)
     if program.costly_conditions & ~state.applied:
         leave_event_loop()
@@ -296,10 +294,7 @@ def _read_shards(scan: Scan, reader: ScanReader, shards: Sequence[Shard], limit:
 
 def local_shards(scan: Scan, phase: Phase, sources: LocalSources) -> list[Shard]:
     """Return the shards of the scanned table that the phase reads on this node."""
-    return _list_shards(scan, phase, sources.shards, sources.node_id)
-
-
-def _list_shards(scan: Scan, phase: Phase, opened: Shards, node_id: str) -> list[Shard]:
+    opened, node_id = sources.shards, sources.node_id
     own = (one for one in phase.shards if one.node_id == node_id and one.scanned_uuid == scan.table_uuid)
     return [opened[source.table_uuid, number] for source in own for number in source.shards]
 

@@ -17,6 +17,7 @@ from cratepy.errors import PromqlEvaluationError
 from cratepy.functions.promql import labels as label_sets
 from cratepy.functions.promql import series
 from cratepy.functions.promql.labels import EMPTY
+from cratepy.functions.promql.matchers import announce_pattern
 from cratepy.functions.promql.series import Context, Vector
 from cratepy.types import lazy_compute as pc
 
@@ -32,6 +33,7 @@ _NUMBER: Final = re.compile(r"0|[1-9][0-9]{0,8}")
 
 def replace(vector: Vector, context: Context, *, target: str, replacement: str, source: str, pattern: str) -> Vector:
     """Set a label of the series whose source label matches. Raises PromqlEvaluationError."""
+    announce_pattern(pattern, vector.labels.column(source))
     named, names = _name_groups(pattern)
     # The added value makes Arrow compile the pattern even if there are no series.
     values = pa.concat_arrays([vector.labels.column(source), pa.repeat(EMPTY, 1)])

@@ -20,11 +20,16 @@ from cratepy.errors import ParsingError
 from cratepy.functions.promql.arrays import Mask
 from cratepy.functions.promql.labels import Labels
 from cratepy.model.plan.promql import LabelMatcher
+from cratepy.work_budget import leave_event_loop, spend_work
 
 _ESCAPED: Final = r"\\[!-/:-@\[-`{-~]"
 _PLAIN: Final = r"[^\\.+*?()|\[\]{}^$]"
 _ALTERNATIVE: Final = re.compile(rf"((?:{_PLAIN}|{_ESCAPED})*)(?:\||\Z)")
 _ESCAPE: Final = re.compile(r"\\(.)")
+#: What makes RE2's program much larger than its pattern: a counted repetition, or a class of Unicode characters.
+_EXPANDING: Final = re.compile(r"\{[0-9]{2}|,[0-9]{2}|\}.*\{|\\[pP]", re.DOTALL)
+#: Rough times in nanoseconds for compiling a pattern, and each of its characters.
+_PATTERN_NS, _CHARACTER_NS = 40_000, 2_000
 
 
 def match_labels(labels: Labels, matchers: Sequence[LabelMatcher]) -> Mask:
@@ -57,6 +62,7 @@ def matches_missing_label(matcher: LabelMatcher) -> bool:
         return bool(matcher.value) == (matcher.operator == "!=")
     try:
         if list_values(matcher) is None:
+            announce_pattern(matcher.value)
             # A pattern such as "a)|(b" would become valid inside the group that anchors it.
             pc.match_substring_regex(pa.array([""], pa.string()), matcher.value)
         return bool(_test_values(pa.array([""], pa.string()), matcher)[0])
@@ -68,7 +74,7 @@ def list_values(matcher: LabelMatcher) -> list[str] | None:
     """Return the values that a matcher compares with, or None if it has a pattern that is no list such as ``a|b``."""
     if matcher.operator in ("=", "!="):
         return [matcher.value]
-    pattern = matcher.value
+    spend_work(_CHARACTER_NS // 10 * len(pattern := matcher.value))
     if pattern.startswith("(") and pattern.endswith(")"):
         pattern = pattern[1:-1]  # Grafana writes the values of a variable so.
     position = 0
@@ -82,10 +88,19 @@ def list_values(matcher: LabelMatcher) -> list[str] | None:
     return values
 
 
+def announce_pattern(pattern: str, values: pa.Array | None = None) -> None:
+    """Announce the work of compiling a regular expression, and of matching it with some values."""
+    if _EXPANDING.search(pattern):
+        leave_event_loop()
+    searched = 0 if values is None else values.nbytes * (2 + len(pattern) // 8)
+    spend_work(_PATTERN_NS + _CHARACTER_NS * len(pattern) + searched)
+
+
 def _test_values(values: pa.Array, matcher: LabelMatcher) -> Mask:
     if (listed := list_values(matcher)) is not None:
         found = pc.is_in(values, pa.array(listed, pa.string()))
     else:
+        announce_pattern(matcher.value, values)
         found = pc.match_substring_regex(values, f"^(?s:{matcher.value})$")
     is_found: Mask = found.to_numpy(zero_copy_only=False)
     return ~is_found if matcher.operator in ("!=", "!~") else is_found

@@ -14,6 +14,10 @@ from cratepy import limits
 from cratepy.functions.promql.arrays import Floats, Indexes, Mask, quantiles
 from cratepy.functions.promql.sums import SHRINK, cancelling_windows, kahan_sums, window_sums
 from cratepy.functions.promql.windows import Windows
+from cratepy.work_budget import spend_work
+
+#: The time in nanoseconds that sorting or merging takes for a value.
+_VALUE_NS = 30
 
 
 def total(windows: Windows) -> Floats:
@@ -75,6 +79,7 @@ def _copy_windows(windows: Windows, is_wanted: Mask) -> Iterator[tuple[Indexes, 
         positions = np.arange(counts[cells[0]])
         size = max(1, limits.PROMQL_CHUNK_CELLS // len(positions))
         some, cells = cells[:size], cells[size:]
+        spend_work(_VALUE_NS * len(some) * len(positions))
         yield some, windows.values.take(starts[some, None] + positions, mode="clip"), positions < counts[some, None]
 
 
@@ -138,6 +143,7 @@ def _fold(windows: Windows, leaves: Floats, merge: Callable[[Floats, Floats], Fl
     result, blocks = leaves.take(starts - 1, axis=1, mode="clip"), leaves
     while (starts < ends).any():
         windows.context.check()
+        spend_work(_VALUE_NS * (result.size + blocks.size) // 2)
         cells = ((starts < ends) & (starts & 1 == 1)).nonzero()[0]
         result[:, cells] = merge(result.take(cells, axis=1), blocks.take(starts[cells], axis=1))
         starts[cells] += 1

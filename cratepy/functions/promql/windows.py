@@ -17,9 +17,12 @@ from cratepy.functions.promql.histograms import HistogramCells
 from cratepy.functions.promql.labels import Labels
 from cratepy.functions.promql.series import Context, Samples, Scalar, Steps
 from cratepy.records import dataclass
+from cratepy.work_budget import spend_work
 
 #: One round of bisection for one time costs as much as shifting this many samples.
 _BISECTION_COST: Final = 4
+#: Rough times in nanoseconds for a window of floats, and for a sample that is a native histogram.
+_WINDOW_NS, _HISTOGRAM_NS = 50, 3_000
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -53,6 +56,11 @@ def split_series(samples: Samples, step_count: int, context: Context) -> Iterato
         end = min(start + size, max(start + 1, fitting))
         some = slice(offsets[start], offsets[end])
         cells = samples.histograms and HistogramCells(samples.histograms.slots[some], samples.histograms.table)
+        spend_work(
+            _WINDOW_NS * (end - start) * step_count
+            if cells is None
+            else _HISTOGRAM_NS * max(len(cells.slots), (end - start) * step_count)
+        )
         own_offsets = offsets[start : end + 1] - offsets[start]
         yield (
             slice(start, end),

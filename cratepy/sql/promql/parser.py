@@ -35,7 +35,7 @@ from cratepy.model.plan.promql import (
 )
 from cratepy.protocols.promql.parameters import parse_units_ms
 from cratepy.sql.promql.tokens import ADDED_LABEL, NAME_PREFIX, MaskedQuery, mask_literals
-from cratepy.work_budget import leave_event_loop
+from cratepy.work_budget import leave_event_loop, spend_steps
 
 #: The step of a subquery that gives none, which is Prometheus' default for ``evaluation_interval``.
 _DEFAULT_STEP_MS: Final = 60_000
@@ -47,6 +47,8 @@ _TIME_MS_MAX: Final = 2**60
 _UNIT: Final = re.compile(r"^[^xX]*[smhdwy]$")
 _MATCH_OPERATORS: Final = {"Equal": "=", "NotEqual": "!=", "Re": "=~", "NotRe": "!~"}
 _GROUPS: Final[dict[str, Literal["left", "right"]]] = {"ManyToOne": "left", "OneToMany": "right"}
+#: The steps of a compilation that parsing and converting a token count as.
+_TOKEN_STEPS: Final = 15
 _PARSED: Final[Cache[tuple[str, int], Node]] = Cache(CacheName.PROMQL_QUERIES, limits.PROMQL_PARSED_CHARS_MAX)
 
 
@@ -63,16 +65,10 @@ def parse_selector(text: str, parameter_count: int = 0) -> Selector:
     return node
 
 
-def leave_event_loop_if_costly(text: str) -> None:
-    """Move a compilation to a thread if the query is long or may have a pattern, even a short one of which is slow."""
-    if len(text) > limits.PROMQL_INLINE_CHARS_MAX or "~" in text:
-        leave_event_loop()
-
-
 def _parse(text: str, parameter_count: int) -> Node:
-    leave_event_loop_if_costly(text)
     masked = mask_literals(text, parameter_count)
-    if masked.token_count > limits.PROMQL_INLINE_TOKENS_MAX or "cratepy.functions.promql.instant" not in sys.modules:
+    spend_steps(_TOKEN_STEPS * masked.token_count)
+    if "cratepy.functions.promql.instant" not in sys.modules:
         leave_event_loop()
     import promql_parser
 

@@ -19,6 +19,7 @@ from cratepy.model.plan.promql import NAME_LABEL
 from cratepy.protocols.ingest.allowances import Allowance
 from cratepy.protocols.ingest.invalid_text import repair_utf8
 from cratepy.records import dataclass
+from cratepy.work_budget import spend_work
 
 _NUMBER: Final = r"(?:0[xX]\w+|(?:\d[\d_]*\.?[\d_]*|\.\d[\d_]*)(?:[eE][-+]?[\d_]+)?\w*)"
 _TOKEN: Final = re.compile(
@@ -49,6 +50,8 @@ NAME_PREFIX: Final = ":m"
 _MARK: Final = "~"
 #: The label of a matcher that is added to each selector with braces.
 ADDED_LABEL: Final = _MARK
+#: The time in nanoseconds that splitting and masking a query take at most for a character.
+_CHARACTER_NS: Final = 2_000
 _PLACEHOLDER: Final = re.compile(rf"{_MARK}(\d+)")
 
 
@@ -139,6 +142,7 @@ def _split(query: str) -> list[tuple[str, str]]:
     """Return the kind and the text of each token, without spaces and comments."""
     if len(query) > limits.PROMQL_QUERY_CHARS_MAX:
         raise StatementTooComplex(f"A PromQL query may have {limits.PROMQL_QUERY_CHARS_MAX:,} characters")
+    spend_work(_CHARACTER_NS * len(query))
     tokens: list[tuple[str, str]] = []
     position = count = 0
     while found := (_AFTER_NUMBER if tokens and tokens[-1][0] == "number" else _TOKEN).match(query, position):

@@ -98,7 +98,7 @@ class _Arguments:
 
 def analyze_promql(context: Context, call: tree.Function) -> SeriesEvaluation:
     """Return the operator for a call of one of the PROMQL_FUNCTIONS."""
-    from cratepy.sql.promql.parser import leave_event_loop_if_costly, parse_query, parse_selector
+    from cratepy.sql.promql.parser import parse_query, parse_selector
     from cratepy.sql.promql.precedence import list_names
     from cratepy.sql.promql.sources import find_sources
 
@@ -106,7 +106,6 @@ def analyze_promql(context: Context, call: tree.Function) -> SeriesEvaluation:
     context.text_objects.add(_LABELS[1])
     output, columns, _ = PROMQL_FUNCTIONS[call.name[-1]]
     arguments = _analyze_arguments(context, call)
-    leave_event_loop_if_costly(arguments.text)
     expression = (parse_selector if output == LABEL_SETS else parse_query)(arguments.text, len(arguments.label_values))
     kind = promql.type_of(expression)
     if kind == promql.STRING or (kind == promql.MATRIX and arguments.step is not None):
