@@ -90,6 +90,8 @@ TIME_ZONES_CACHED_MAX: Final = 1_024
 TIME_ZONE_NAME_CHARS_MAX: Final = 255
 #: The longest template of ``to_char`` and ``to_timestamp``, and the number of parsed templates that are kept.
 TEMPLATE_CHARS_MAX: Final = 2_048
+#: The length of a date or time in a notation other than ISO 8601, which several regular expressions search.
+WRITTEN_TIME_CHARS_MAX: Final = 128
 TEMPLATES_CACHED_MAX: Final = 64
 #: A longer pattern of ``to_char`` or ``date_format`` is applied row by row, where the sizes of results are checked.
 PATTERN_KERNEL_PARTS_MAX: Final = 128

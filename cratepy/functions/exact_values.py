@@ -321,8 +321,8 @@ def _keep_time(value: Any, data_type: DataType) -> int:
             raise ValueChanged("the value is a string of digits")
         if _FINER_THAN_TICK[unit].search(value):
             raise ValueChanged(f"the value is more precise than {'microseconds' if unit is MICROS else 'milliseconds'}")
-        ticks = parsing.parse_timestamp(value, keeps_zone=True, unit=unit)
-        if data_type.kind != TypeKind.TIMESTAMPTZ and ticks != parsing.parse_timestamp(
+        ticks = parsing.parse_standard_timestamp(value, keeps_zone=True, unit=unit)
+        if data_type.kind != TypeKind.TIMESTAMPTZ and ticks != parsing.parse_standard_timestamp(
             value, keeps_zone=False, unit=unit
         ):
             raise ValueChanged("the value has an offset from UTC")

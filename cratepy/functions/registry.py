@@ -47,6 +47,7 @@ from cratepy.functions.scalar.time import (
     number_templates,
     template_parsing,
     templates,
+    times_with_zones,
     zones,
 )
 from cratepy.functions.signatures import CONSTRUCTED, Binding, Declaration, Signature, TableFunctionDeclaration, bind
@@ -91,6 +92,7 @@ SCALARS: Final[tuple[Declaration, ...]] = (
     *summary_accessors.DECLARATIONS,
     *sketches.DECLARATIONS,
     *zones.DECLARATIONS,
+    *times_with_zones.DECLARATIONS,
     *constructors.DECLARATIONS,
     *interval_functions.DECLARATIONS,
     *templates.DECLARATIONS,
@@ -173,6 +175,7 @@ _OVERLOADING: Final = {
     TypeKind.BYTEA: "_bytea_",
     TypeKind.JSONB: "_jsonb_",
     TypeKind.TIME: "_time_",
+    TypeKind.TIMETZ: "_timetz_",
     TypeKind.ARRAY: "_array_",
     TypeKind.RANGE: "_range_",
     TypeKind.ENUM: "_enum_",

@@ -11,7 +11,8 @@ from typing import Any, Final
 
 from cratepy.errors import CrateError
 from cratepy.types.casts import cast_json_value
-from cratepy.types.data_types import DataType, TypeKind
+from cratepy.types.data_types import DATETIME_KINDS, DataType, TypeKind
+from cratepy.types.parsing import parse_standard_timestamp
 
 #: The only Python type that decoded JSON has for a value of these kinds.
 _JSON_TYPES: Final[dict[TypeKind, type]] = {
@@ -76,4 +77,9 @@ def _is_of_type(value: Any, data_type: DataType) -> bool:
         return (kind is int and abs(value) < _BIGINT_LIMIT**2 and float(value) == value) or value in _NON_FINITE
     if data_type.is_integer:
         return kind is int and -_BIGINT_LIMIT <= value < _BIGINT_LIMIT
+    if kind is str and data_type.kind in DATETIME_KINDS:  # A cast takes more notations than an inferred type does.
+        try:
+            parse_standard_timestamp(value, keeps_zone=True, unit=data_type.unit)
+        except ValueError:
+            return False
     return data_type.is_any_json or kind is _JSON_TYPES.get(data_type.kind, kind)

@@ -53,6 +53,7 @@ from cratepy.types.system_relations import system_relation_name, system_relation
 from cratepy.types.temporal import FLOAT_SECONDS_MAX
 from cratepy.types.time_formatting import epoch_millis_text
 from cratepy.types.value_sizes import cast_bytes
+from cratepy.types.written_times import explain_ambiguity
 
 _OBJECTS: Final = frozenset({TypeKind.OBJECT, TypeKind.GEO_SHAPE})
 #: A cast to one of these kinds can make a large value of a small one.
@@ -119,7 +120,8 @@ def conversion_error(value: Any, source: DataType, target: DataType) -> ValueCon
     shown = (
         epoch_millis_text(value * source.unit.micros) if source.kind in DATETIME_KINDS else cast_to_text(value, source)
     )
-    return ValueConversionError(f"Cannot cast value `{shown}` to type `{target.name}`")
+    hint = explain_ambiguity(value) if target.kind in DATETIME_KINDS else ""
+    return ValueConversionError(f"Cannot cast value `{shown}` to type `{target.name}`{hint}")
 
 
 def _convert(value: Any, source: DataType, target: DataType, is_implicit: bool) -> Any:

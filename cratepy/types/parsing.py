@@ -18,6 +18,7 @@ import msgspec
 from cratepy import limits
 from cratepy.decoders import make_json_decoder
 from cratepy.types import intervals
+from cratepy.types.canonical_strings import parse_time_of_day
 from cratepy.types.temporal import (
     DAYS_PER_MONTH,
     MICROS,
@@ -28,6 +29,7 @@ from cratepy.types.temporal import (
     days_of_month,
 )
 from cratepy.types.time_zones import OFFSET_MAX_S, TimeZone, find_zone_or_abbreviation, offset_text
+from cratepy.types.written_times import split_written_time, to_iso_timestamp
 
 _decode_point: Final = make_json_decoder(tuple[float, float]).decode
 _decode_list: Final = make_json_decoder(list[Any]).decode
@@ -116,11 +118,24 @@ def parse_timestamp(text: str, *, keeps_zone: bool, is_lenient: bool = False, un
     A UTC offset in the text is ignored unless ``keeps_zone`` is true. ``is_lenient`` also accepts what is probably a
     mistake: a year of fewer than four digits (``01-02-24`` is in the year 1), a time after 24:00 and an impossible
     offset. Parameters have always accepted these, but a cast or an import must not turn them into wrong values.
+
+    The text may also be in one of the notations of :mod:`cratepy.types.written_times`.
     """
     plain = parse_iso_timestamp(text, keeps_zone=keeps_zone, unit=unit)
     if plain is not None:
         return plain
-    return parse_general_timestamp(text, keeps_zone=keeps_zone, is_lenient=is_lenient, unit=unit)
+    try:
+        return parse_general_timestamp(text, keeps_zone=keeps_zone, is_lenient=is_lenient, unit=unit)
+    except Unparsable:
+        if (rewritten := to_iso_timestamp(text)) is None:
+            raise
+    return parse_general_timestamp(rewritten, keeps_zone=keeps_zone, unit=unit)
+
+
+def parse_standard_timestamp(text: str, *, keeps_zone: bool, unit: TimeUnit) -> int:
+    """Parse a timestamp like :func:`parse_timestamp`, but only in ISO 8601, as an inferred type requires."""
+    plain = parse_iso_timestamp(text, keeps_zone=keeps_zone, unit=unit)
+    return parse_general_timestamp(text, keeps_zone=keeps_zone, unit=unit) if plain is None else plain
 
 
 def parse_iso_timestamp(text: str, *, keeps_zone: bool, unit: TimeUnit = MILLIS) -> int | None:
@@ -145,7 +160,7 @@ def parse_iso_timestamp(text: str, *, keeps_zone: bool, unit: TimeUnit = MILLIS)
 
 
 def parse_general_timestamp(text: str, *, keeps_zone: bool, is_lenient: bool = False, unit: TimeUnit = MILLIS) -> int:
-    """Parse a timestamp in any supported format. This is the general path of :func:`parse_timestamp`."""
+    """Parse a number or any supported form of ISO 8601. This is the general path of :func:`parse_timestamp`."""
     if _INTEGER.fullmatch(text):
         return check_int64(int(text) * unit.per_millisecond)
     match = _TIMESTAMP.fullmatch(text)
@@ -174,6 +189,8 @@ def parse_general_timestamp(text: str, *, keeps_zone: bool, is_lenient: bool = F
 def attach_offset(text: str, zone: TimeZone) -> str:
     """Add a zone's offset to the text of a timestamp that has none. Return any other string unchanged."""
     match = _TIMESTAMP.fullmatch(text)
+    if match is None or (match["zone_name"] or "").upper() in ("AM", "PM"):
+        match = _TIMESTAMP.fullmatch(to_iso_timestamp(text) or "")
     if match is None or match["zone"] or match["zone_name"]:
         return text
     try:
@@ -181,7 +198,8 @@ def attach_offset(text: str, zone: TimeZone) -> str:
     except Unparsable:
         return text
     offset = offset_text((local - zone.from_local(local, MILLIS)) // MILLIS.per_second)
-    return f"{text[: match.end('end')]}{'' if match['hour'] else ' 00:00:00'}{offset}{text[match.end('end') :]}"
+    before, after = match.string[: match.end("end")], match.string[match.end("end") :]
+    return f"{before}{'' if match['hour'] else ' 00:00:00'}{offset}{after}"
 
 
 def check_int64(value: int) -> int:
@@ -228,8 +246,32 @@ def parse_time(text: str, *, is_lenient: bool = False) -> list[int]:
         return [micros, 0]
     match = _TIME.fullmatch(text)
     if match is None:
-        raise Unparsable(text)
+        return _parse_written_time(text)
     return [_time_micros(match, is_lenient), _zone_seconds(match, is_lenient)]
+
+
+def parse_local_time(text: str) -> str:
+    """Parse a time of day in any notation into its canonical string. A date and a time zone are ignored."""
+    try:
+        return parse_time_of_day(text)
+    except ValueError:
+        if (parts := split_written_time(text)) is None or not parts.clock:
+            raise
+    if parts.date:
+        parse_general_timestamp(parts.date, keeps_zone=False)  # This raises if the day does not exist.
+    return parse_time_of_day(parts.clock)
+
+
+def _parse_written_time(text: str) -> list[int]:
+    """Parse a time with time zone such as ``1:05 PM PST``. A zone with daylight saving time needs a date."""
+    if (parts := split_written_time(text)) is None or not parts.clock:
+        raise Unparsable(text)
+    zone = find_zone_or_abbreviation(parts.zone) if parts.zone[:1].isalpha() else None
+    if zone is not None and not parts.date and len(zone.settings) > 1:
+        raise Unparsable(text)
+    whole = f"{parts.date or '2000-01-01'} {parts.clock} {parts.zone}"
+    local, moment = (parse_general_timestamp(whole, keeps_zone=keeps, unit=MICROS) for keeps in (False, True))
+    return [parse_time(parts.clock)[0], (local - moment) // MICROS.per_second]
 
 
 # --- intervals -------------------------------------------------------------------------------------------------------
@@ -248,21 +290,31 @@ _UNITS: Final[dict[str, tuple[int, int]]] = {
     **dict.fromkeys(("hour", "hr", "h"), (_MICROS, MICROS.per_hour)),
     **dict.fromkeys(("minute", "min", "m"), (_MICROS, MICROS.per_minute)),
     **dict.fromkeys(("second", "sec", "s"), (_MICROS, MICROS.per_second)),
-    **dict.fromkeys(("millisecond", "msec", "ms"), (_MICROS, MICROS.per_millisecond)),
-    **dict.fromkeys(("microsecond", "usec", "us"), (_MICROS, 1)),
+    **dict.fromkeys(("millisecond", "millisecon", "msecond", "msec", "ms"), (_MICROS, MICROS.per_millisecond)),
+    **dict.fromkeys(("microsecond", "microsecon", "usecond", "usec", "us"), (_MICROS, 1)),
 }
+_AMOUNT: Final = r"(-?\d++(?:\.\d++)?+)"
 _PERIOD: Final = re.compile(
-    r"(-?)P(?:(-?\d+)Y)?(?:(-?\d+)M)?(?:(-?\d+)W)?(?:(-?\d+)D)?(?:T(?:(-?\d+)H)?(?:(-?\d+)M)?(?:(-?\d+(?:\.\d+)?)S)?)?"
+    rf"(-?)P(?:{_AMOUNT}Y)?(?:{_AMOUNT}M)?(?:{_AMOUNT}W)?(?:{_AMOUNT}D)?"
+    rf"(?:T(?:{_AMOUNT}H)?(?:{_AMOUNT}M)?(?:{_AMOUNT}S)?)?"
 )
+#: The alternative formats of ISO 8601, which look like a timestamp. They have the groups of ``_PERIOD``.
+_EXTENDED_PERIOD: Final = re.compile(
+    rf"()P(?:{_AMOUNT}-{_AMOUNT}()(?:-{_AMOUNT})?)?(?:T{_AMOUNT}:{_AMOUNT}(?::{_AMOUNT})?)?"
+)
+_BASIC_PERIOD: Final = re.compile(r"()P(?:(\d{4})(\d\d)()(\d\d))?(?:T(\d\d)(\d\d)(\d\d))?")
 _PERIOD_UNITS: Final = ("year", "month", "week", "day", "hour", "minute", "second")
-_NUMBER: Final = r"[+-]?\d++(?:\.\d++)?(?>e[+-]?\d++)?+"
+_NUMBER: Final = r"[+-]?(?:\d++(?:\.\d*+)?|(?<![\d.])\.\d++)(?>e[+-]?\d++)?+"
 #: One component of an interval. A number without a unit counts days before a time, and seconds at the end.
 _COMPONENT: Final = re.compile(
     rf"\s*+(?:(?P<count>{_NUMBER})\s*+(?P<unit>[a-z]++)"
-    r"|(?P<sign>[+-]?)(?P<hour>\d++):(?P<minute>\d{1,2})(?::(?P<second>\d{1,2}(?:\.\d++)?))?(?![\d.:])"
+    r"|(?P<sign>[+-]?)(?:(?P<hour>\d++):|(?=\d\d?:\d\d?\.\d))(?P<minute>\d{1,2})"
+    r"(?::(?P<second>\d{1,2}(?:\.\d++)?))?(?![\d.:])"
     r"|(?<!\S)(?P<year_sign>[+-]?)(?P<year>\d++)-(?P<month>\d++)(?!\S)"
     rf"|(?<!\S)(?P<bare>{_NUMBER})(?:\Z|(?=(?P<before_time>\s++[+-]?\d++:))))"
 )
+#: A sign that stands apart from its number, or a comma after a unit.
+_LOOSE_PUNCTUATION: Final = re.compile(r"(?<![\d+-])([+-])\s++(?=[\d.])|(?<=[a-z]),")
 
 
 def parse_interval(text: str) -> list[int]:
@@ -276,12 +328,13 @@ def parse_interval_fields(text: str) -> list[int]:
     It may be in the format of standard SQL (``1-2 3 4:05:06``), PostgreSQL (``1 year 2 mons``) or ISO 8601
     (``P1Y2M3DT4H``). A fraction of a month or a day is carried down, and the time is rounded to microseconds.
     """
-    period = _PERIOD.fullmatch(text.strip())
+    bare = text.strip()
+    period = _PERIOD.fullmatch(bare) or _EXTENDED_PERIOD.fullmatch(bare) or _BASIC_PERIOD.fullmatch(bare)
     if period is not None:
         is_negated = bool(period[1])
         parts = [(count, unit) for count, unit in zip(period.groups()[1:], _PERIOD_UNITS, strict=True) if count]
     else:
-        words = text.strip().lower().removeprefix("@")
+        words = _LOOSE_PUNCTUATION.sub(r" \1", bare.lower().removeprefix("@"))
         is_negated = words.endswith("ago") and words[-4:-3].isspace()
         parts = _split_interval(words[:-3].rstrip() if is_negated else words)
     if not parts:
@@ -309,7 +362,7 @@ def _split_interval(text: str) -> list[tuple[str, str]]:
         position = found.end()
         if found["count"]:
             parts.append((found["count"], found["unit"]))
-        elif found["hour"]:
+        elif found["minute"]:
             parts += [(found["sign"] + found[unit], unit) for unit in ("hour", "minute", "second") if found[unit]]
         elif found["year"]:
             parts += [(found["year_sign"] + found[unit], unit) for unit in ("year", "month")]

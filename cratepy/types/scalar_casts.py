@@ -16,7 +16,7 @@ from typing import Any
 from cratepy import limits
 from cratepy.errors import UnsupportedFeature, ValueConversionError
 from cratepy.types import parsing
-from cratepy.types.canonical_strings import parse_time_of_day, time_text
+from cratepy.types.canonical_strings import time_text
 from cratepy.types.data_types import (
     CATALOG_ID_KINDS,
     CHARACTER_KINDS,
@@ -194,7 +194,7 @@ def to_date(value: Any, source: DataType, target: DataType) -> int:
 def to_time(value: Any, source: DataType, _target: DataType) -> str:
     """Cast a string, a timestamp or a time with time zone to the text of its time of day."""
     if source.kind in CHARACTER_KINDS:
-        return parse_time_of_day(value)
+        return parsing.parse_local_time(value)
     if source.is_timestamp:
         return time_text(value * source.unit.micros % MICROS.per_day)
     if source.kind == TypeKind.TIMETZ:

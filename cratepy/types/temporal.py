@@ -22,6 +22,13 @@ FLOAT_SECONDS_MAX: Final = 253_402_300_800
 DAYS_PER_MONTH: Final = 30
 #: The strings that stand for a time relative to the statement's start, each with its days after today or None for now.
 RELATIVE_TIMES: Final = {"now": None, "today": 0, "tomorrow": 1, "yesterday": -1}
+MONTHS: Final = (
+    "January", "February", "March", "April", "May", "June", "July", "August", "September", "October", "November",
+    "December",
+)  # fmt: skip
+WEEKDAYS: Final = ("Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday", "Sunday")
+#: The Julian day number of 1970-01-01.
+JULIAN_EPOCH: Final = 2_440_588
 
 _DAYS_BEFORE_EPOCH: Final = 719_468
 

@@ -6,6 +6,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from cratepy.functions.exact_values import ValueChanged, keep_value
+from cratepy.functions.stored_keys import read_stored_value
+from cratepy.types.casts import convert
+from cratepy.types.data_types import TEXT, TIMESTAMPTZ
 from cratepy.types.parsing import (
     Unparsable,
     parse_general_timestamp,
@@ -73,3 +77,10 @@ def test_points_are_parsed_from_wkt_json_and_pairs() -> None:
     for text in ("(1)", "(1,2,3)", "(x,y)", "1,2", "(181,0)"):
         with pytest.raises(Unparsable):
             parse_point(text)
+
+
+def test_an_inferred_or_stored_time_takes_only_iso_8601():
+    assert convert("Feb 3 2022", TEXT, TIMESTAMPTZ) == read_stored_value("2022-02-03", TIMESTAMPTZ)
+    assert read_stored_value("Feb 3 2022", TIMESTAMPTZ) is None
+    with pytest.raises(ValueChanged):
+        keep_value("Feb 3 2022", TIMESTAMPTZ)

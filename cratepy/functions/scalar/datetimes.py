@@ -193,6 +193,18 @@ def _declare_seconds(field: str, micros: int, result: str) -> Declaration:
     )
 
 
+def find_field(written: str) -> str:
+    """Return the field of ``extract`` that a word such as ``Years`` or ``hr`` stands for."""
+    return PERIODS.get(written.lower(), written.lower())
+
+
+def _check_field(written: str, known: list[str]) -> str:
+    """Return the field that a word stands for. Raise SQLParseError unless it is one of those that are ``known``."""
+    if (field := find_field(written)) not in known:
+        raise SQLParseError(f"'{written}' is not a valid field of this type for date_part")
+    return field
+
+
 # --- truncating ------------------------------------------------------------------------------------------------------
 
 
@@ -329,6 +341,14 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         signatures=signatures("timestamp -> double", "timestamptz -> double", "date -> double", "interval -> double"),
         row_of=_epoch_row,
         arrow=_epoch_arrow,
+    ),
+    Declaration(name="_time_field", signatures=signatures("text,text[] -> text"), row=_check_field),
+    Declaration(
+        name="isfinite",
+        signatures=signatures(*(f"{kind} -> boolean" for kind in ("timestamptz", "timestamp", "date", "interval"))),
+        row=lambda _value: True,
+        sql="nullif({0} IS NOT NULL, false)",
+        can_raise=False,
     ),
     Declaration(
         name="_time_of_float",

@@ -10,8 +10,6 @@ from typing import Any, Final
 from cratepy import limits
 from cratepy.functions.scalar.datetime_kernels import time_kernel
 from cratepy.functions.scalar.time.fields import (
-    MONTHS,
-    WEEKDAYS,
     Element,
     Fields,
     Pattern,
@@ -22,7 +20,7 @@ from cratepy.functions.scalar.time.fields import (
 )
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.types.data_types import DataType
-from cratepy.types.temporal import TimeUnit, civil_from_days, days_from_civil
+from cratepy.types.temporal import MONTHS, WEEKDAYS, TimeUnit, civil_from_days, days_from_civil
 from cratepy.types.time_zones import require_iso_zone
 
 _DEFAULT_FORMAT: Final = "%Y-%m-%dT%H:%i:%s.%fZ"

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import cached_property
-from typing import Any, Final, NamedTuple
+from typing import Any, NamedTuple
 
 import numpy as np
 import pyarrow as pa
@@ -18,14 +18,6 @@ from cratepy.functions.scalar.datetime_kernels import dictionary_encode, take_as
 from cratepy.types import lazy_compute as pc
 from cratepy.types.temporal import DAYS_PER_MONTH, MICROS, TimeUnit, civil_from_days, days_from_civil
 from cratepy.types.time_zones import TimeZone
-
-MONTHS: Final = (
-    "January", "February", "March", "April", "May", "June", "July", "August", "September", "October", "November",
-    "December",
-)  # fmt: skip
-WEEKDAYS: Final = ("Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday", "Sunday")
-#: The Julian day number of 1970-01-01.
-JULIAN_EPOCH: Final = 2_440_588
 
 
 def divide(dividend: Any, divisor: int) -> Any:

@@ -13,14 +13,16 @@ from typing import Any, Final
 
 import numpy as np
 
-from cratepy.errors import RowDivisionByZero, RowOverflow
-from cratepy.functions.kernel_utils import PartialResult, null_mask, to_numbers
+from cratepy.errors import RowDivisionByZero, RowOverflow, SQLParseError
+from cratepy.functions.kernel_utils import PartialResult, constant_value_of, null_mask, to_numbers
 from cratepy.functions.scalar.datetime_kernels import build_intervals, interval_fields
 from cratepy.functions.scalar.time.fields import divide
+from cratepy.functions.scalar.time.truncation import truncate_interval
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.types import intervals
 from cratepy.types.data_types import DataType, TypeKind
 from cratepy.types.temporal import DAYS_PER_MONTH, MICROS
+from cratepy.types.time_zones import offset_text
 
 #: The months, days and microseconds of an interval, or arrays of them. A function may return floats, which are whole.
 IntervalFields = tuple[Any, Any, Any]
@@ -113,6 +115,20 @@ def make_interval_kernel(compute: Callable[..., IntervalFields], arguments: tupl
     return kernel
 
 
+def _truncate_kernel(periods: Any, values: Any) -> PartialResult | None:
+    if (period := constant_value_of(periods)) is None or values.null_count == len(values):
+        return None
+    return build_intervals(*truncate_interval(period, interval_fields(values)), null_mask(values))
+
+
+def _offset_zone(interval: list[int]) -> str:
+    """Return the name of the time zone that is an interval east of Greenwich."""
+    months, days, micros = intervals.unpack(interval)
+    if months or days:
+        raise SQLParseError("An interval that stands for a time zone must not have months or days")
+    return offset_text(divide(micros, MICROS.per_second))
+
+
 def _declare(name: str, parameters: str, compute: Callable[..., IntervalFields]) -> Declaration:
     return Declaration(
         name=name,
@@ -128,6 +144,13 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
     _declare("justify_days", "interval", _justify_days),
     _declare("justify_interval", "interval", _justify),
     _declare("_carry_hours", "interval", _carry_hours),
+    Declaration(
+        name="_interval_date_trunc",
+        signatures=signatures("text,interval -> interval"),
+        row=lambda period, value: intervals.pack(*truncate_interval(period, intervals.unpack(value))),
+        arrow=lambda _arguments, _result: _truncate_kernel,
+    ),
+    Declaration(name="_offset_zone", signatures=signatures("interval -> text"), row=_offset_zone),
     _declare("_interval_times", "interval,double", partial(_scale, operator.mul)),
     _declare("_interval_divided", "interval,double", _divide),
     _declare("_interval_plus", "interval,interval", lambda one, other: tuple(map(operator.add, one, other))),

@@ -25,12 +25,12 @@ from cratepy.functions.kernel_utils import (
     to_numbers,
 )
 from cratepy.functions.scalar.time.constructors import build_date
-from cratepy.functions.scalar.time.fields import JULIAN_EPOCH, weekday_of
+from cratepy.functions.scalar.time.fields import weekday_of
 from cratepy.functions.scalar.time.templates import WORDS, Token, split_template
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.types import lazy_compute as pc
 from cratepy.types.data_types import DataType, TypeKind
-from cratepy.types.temporal import MICROS, civil_from_days, days_from_civil
+from cratepy.types.temporal import JULIAN_EPOCH, MICROS, civil_from_days, days_from_civil
 from cratepy.types.time_zones import require_zone
 
 #: The keywords that read a number: the field that they set, and their digits.

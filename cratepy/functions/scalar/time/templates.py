@@ -15,9 +15,6 @@ from cratepy.errors import InvalidDatetimeFormat
 from cratepy.functions.kernel_utils import constant_value_of
 from cratepy.functions.scalar.datetime_kernels import interval_fields, time_kernel
 from cratepy.functions.scalar.time.fields import (
-    JULIAN_EPOCH,
-    MONTHS,
-    WEEKDAYS,
     Element,
     Fields,
     Pattern,
@@ -34,6 +31,7 @@ from cratepy.functions.signatures import Declaration, signatures
 from cratepy.types import intervals
 from cratepy.types import lazy_compute as pc
 from cratepy.types.data_types import DataType, TypeKind
+from cratepy.types.temporal import JULIAN_EPOCH, MONTHS, WEEKDAYS
 from cratepy.types.time_zones import UTC, ClockSetting, TimeZone, offset_text, require_zone
 
 ROMAN_MONTHS: Final = ("I", "II", "III", "IV", "V", "VI", "VII", "VIII", "IX", "X", "XI", "XII")

@@ -10,6 +10,7 @@ from typing import Any, Final
 import numpy as np
 
 from cratepy.errors import SQLParseError
+from cratepy.functions.scalar.time.fields import remainder
 from cratepy.types.temporal import MICROS, TimeUnit, civil_from_days, days_from_civil
 from cratepy.types.time_zones import TimeZone
 
@@ -28,8 +29,15 @@ _MONTHS: Final = {
     "month": (1, 0), "quarter": (3, 0), "year": (12, 0), "decade": (120, 0), "century": (1200, 1),
     "millennium": (12_000, 1),
 }  # fmt: skip
-#: Each period by its singular and its plural.
+#: PostgreSQL's abbreviations of the periods.
+_ABBREVIATIONS: Final = {
+    "microsecond": "us usec usecs usecond useconds", "millisecond": "ms msec msecs msecond mseconds",
+    "second": "s sec secs", "minute": "m min mins", "hour": "h hr hrs", "day": "d", "week": "w", "month": "mon mons",
+    "quarter": "qtr", "year": "y yr yrs", "decade": "dec decs", "century": "c cent", "millennium": "mil mils",
+}  # fmt: skip
+#: Each period by its singular, its plural and its abbreviations.
 PERIODS: Final = {
+    **{short: name for name, words in _ABBREVIATIONS.items() for short in words.split()},
     **{name + ending: name for name in (*_LENGTHS, *_MONTHS) for ending in ("", "s")},
     "centuries": "century",
     "millennia": "millennium",
@@ -49,6 +57,16 @@ def truncate(period: str, ticks: Any, unit: TimeUnit) -> Any:
         # The calendar is consulted once for each day: 12 ns per row instead of 150.
         return (_first_day(np.arange(first, last + 1), *_MONTHS[name]) * unit.per_day)[days - first]
     return _first_day(days, *_MONTHS[name]) * unit.per_day
+
+
+def truncate_interval(period: str, fields: tuple[Any, Any, Any]) -> tuple[Any, Any, Any]:
+    """Return the months, days and microseconds of an interval without what is less than the period."""
+    name, (months, days, micros) = PERIODS.get(period.lower()), fields
+    if name is None or name == "week":
+        raise SQLParseError(f"date_trunc cannot truncate an interval to '{period}'")
+    if name in _MONTHS:
+        return months - remainder(months, _MONTHS[name][0]), 0 * days, 0 * micros
+    return months, days, 0 * micros if name == "day" else micros - remainder(micros, _LENGTHS[name])
 
 
 def _first_day(days: Any, months: int, origin_year: int) -> Any:

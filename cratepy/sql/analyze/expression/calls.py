@@ -47,7 +47,8 @@ from cratepy.sql.analyze.expression.summary_calls import (
     order_named_arguments,
     require_merging,
 )
-from cratepy.sql.analyze.expression.time_calls import adapt_table_call, order_interval_fields
+from cratepy.sql.analyze.expression.time_calls import adapt_table_call, order_interval_fields, times_as_intervals
+from cratepy.sql.analyze.expression.time_fields import analyze_date_part, analyze_extract
 from cratepy.sql.analyze.expression.user_calls import analyze_user_call
 from cratepy.sql.analyze.query import view_texts
 from cratepy.sql.analyze.query.table_sizes import SIZE_FUNCTIONS, rewrite_size_call
@@ -65,7 +66,6 @@ from cratepy.types.data_types import (
     INTERVAL,
     NUMERIC_KINDS,
     TEXT,
-    TIMESTAMPTZ,
     UNDEFINED,
     DataType,
     Field,
@@ -103,10 +103,8 @@ def analyze_call(a: ExpressionAnalyzer, node: tree.Function) -> Expression:
     a.context.require_function(name)
     node = order_named_arguments(node)
     match name.removeprefix("pg_catalog."), node.arguments:
-        case "date_part", ((tree.StringLiteral() as unit) | tree.CastNode(tree.StringLiteral() as unit), moment) if (
-            registry.is_built_in(f"extract_{unit.value.lower()}")
-        ):
-            return a.call(f"extract_{unit.value.lower()}", [a.analyze(moment)], node)
+        case "date_part", (_, _):
+            return analyze_date_part(a, node)
         case "pg_get_viewdef", (tree.CastNode(tree.StringLiteral(oid)),) if a.context.dump_mode == DUMP:
             return view_texts.format_dumped_view(a.context, oid)
         case "_rounded", (argument,):  # Emitted for other SQL dialects, whose casts to integers round.
@@ -164,7 +162,7 @@ def _analyze_scalar(a: ExpressionAnalyzer, name: str, node: tree.Function) -> Ex
     if plain == "extract" and len(node.arguments) == 2:
         field, operand = node.arguments
         if isinstance(field, tree.StringLiteral):
-            return _analyze_extract(a, field.value, operand, node)
+            return analyze_extract(a, field.value, operand, node)
     written = order_interval_fields(node.arguments) if plain == "make_interval" else node.arguments
     arguments = [a.analyze(argument) for argument in written]
     if plain in ("trim", "ltrim", "rtrim") and len(arguments) == 2:
@@ -193,16 +191,6 @@ def _refuse_unknown_elements(name: str, arguments: list[Expression]) -> None:
         raise SQLParseError(
             "When used with only one argument, the inner type of the array argument cannot be undefined"
         )
-
-
-def _analyze_extract(a: ExpressionAnalyzer, field: str, operand: tree.Node, node: tree.Function) -> Expression:
-    name = f"extract_{field}"
-    if not registry.is_scalar(name):
-        raise SQLParseError(f"'{field}' is not a valid EXTRACT field")
-    value = a.analyze(operand)
-    if value.type.kind in (TypeKind.TEXT, TypeKind.UNDEFINED):
-        value = cast_to(a.context, value, TIMESTAMPTZ)
-    return a.call(name, [value], node)
 
 
 # --- aggregates ------------------------------------------------------------------------------------------------------
@@ -277,6 +265,7 @@ def _resolve_aggregate(
     Only float literals and untyped subscripts may be retyped, as in :func:`resolve_overload`. Raise FunctionUnknown if
     no overload fits.
     """
+    arguments = times_as_intervals(name, arguments)
     types = [argument.type for argument in arguments]
     try:
         return resolve_overload(partial(registry.resolve_aggregate, name), arguments)
@@ -357,6 +346,7 @@ def _resolve_window(
     Only float literals and untyped subscripts may be retyped, as in :func:`resolve_overload`. Raise FunctionUnknown if
     no overload fits.
     """
+    arguments = times_as_intervals(name, arguments)
     types = [argument.type for argument in arguments]
     try:
         chosen, arguments = resolve_overload(partial(registry.resolve_window, name), arguments)

@@ -39,6 +39,7 @@ from cratepy.sql.analyze.expression.coercion import (
 from cratepy.sql.analyze.expression.postgres_casts import round_seconds
 from cratepy.sql.analyze.expression.session_zone import build_cast
 from cratepy.sql.analyze.expression.shared_operands import share_operands
+from cratepy.sql.analyze.expression.time_calls import interval_as_time, time_as_interval
 from cratepy.sql.analyze.expression.timestamp_precision import cast_target, follows_postgres, keep_micros
 from cratepy.sql.parse import tree
 from cratepy.types.data_types import (
@@ -171,6 +172,10 @@ def _rewrite_cast(
     if target.is_integer and isinstance(node.operand, tree.Function) and node.operand.name[-1] == "pg_typeof":
         # The function returns the name of a type, as in CrateDB. In PostgreSQL it returns a regtype.
         return Cast(a.call("_regtype", [operand], node), target) if source == TEXT else None
+    if (source, target) == (TIME, INTERVAL):
+        return time_as_interval(operand)
+    if (source, target) == (INTERVAL, TIME):
+        return interval_as_time(operand)
     if source == GEO_POINT and target.element is not None and target.element.is_numeric:
         return build_cast(a.context, share_operands([operand], _point_to_array, uses=3), target, is_try=node.is_try)
     if source.element is not None and target.kind in CHARACTER_KINDS:

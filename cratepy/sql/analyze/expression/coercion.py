@@ -35,6 +35,7 @@ from cratepy.types.casts import convert, format_for_message
 from cratepy.types.data_types import (
     ANY_JSON,
     BYTEA,
+    DATETIME_KINDS,
     DOUBLE,
     INTEGER,
     INTEGER_KINDS,
@@ -56,6 +57,7 @@ from cratepy.types.data_types import (
 from cratepy.types.literal_format import literal_text
 from cratepy.types.registry import TYPE_NAMES
 from cratepy.types.values import INTEGER_RANGES
+from cratepy.types.written_times import explain_ambiguity
 from cratepy.types.zoned_casts import convert_in_zone
 
 #: The maximum precision of a decimal in columns and in the engine.
@@ -339,7 +341,8 @@ def _conversion_error(literal: Literal, target: DataType) -> ConversionError:
     if isinstance(value, str) and target.kind == TypeKind.OBJECT and literal.type.kind == TypeKind.TEXT:
         return ConversionError(f"Cannot cast value `{value}` to type `object`")
     shown = literal_text(value, literal.type)
-    return ConversionError(f"Cannot cast `{shown}` of type `{literal.type.name}` to type `{target.name}`")
+    hint = explain_ambiguity(value) if target.kind in DATETIME_KINDS else ""
+    return ConversionError(f"Cannot cast `{shown}` of type `{literal.type.name}` to type `{target.name}`{hint}")
 
 
 def merge_types(left: DataType, right: DataType) -> DataType:

@@ -282,7 +282,7 @@ def _analyze_unary(a: ExpressionAnalyzer, node: tree.Unary) -> Expression:
         raise UnsupportedFeature(
             f"Cannot negate {format_syntax_node(node.operand)}. You may need to add explicit type casts"
         )
-    if isinstance(operand, Literal) and operand.type == INTERVAL:
+    if isinstance(operand, Literal) and operand.type == INTERVAL and operand.value is not None:
         return Literal([-part for part in operand.value], INTERVAL)
     if operand.type.kind == TypeKind.BYTE:
         operand = cast_to(a.context, operand, INTEGER)

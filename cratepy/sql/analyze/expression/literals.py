@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import decimal
 import math
+import re
 from typing import TYPE_CHECKING, Final
 
 from cratepy.errors import (
@@ -28,6 +29,7 @@ from cratepy.sql.analyze.expression.postgres_casts import decimal_literal
 from cratepy.sql.analyze.expression.session_zone import zone_of_cast
 from cratepy.sql.parse import tree
 from cratepy.types import intervals
+from cratepy.types.casts import try_convert
 from cratepy.types.data_types import (
     BIGINT,
     BOOLEAN,
@@ -109,6 +111,9 @@ def analyze_bit_string(_a: ExpressionAnalyzer, node: tree.BitStringLiteral) -> E
 
 
 _INTERVAL_FIELD_ORDER: Final = {"year": 0, "month": 1, "day": 2, "hour": 3, "minute": 4, "second": 5}
+_MINUTES_AND_SECONDS: Final = re.compile(r"(?<!\S)([+-]?)(\d\d?:\d\d?)\Z")
+_DAYS_AND_HOURS: Final = re.compile(r"(?<!\S)([+-]?\d++)\s++([+-]?\d++)\Z")
+_LAST_NUMBER: Final = re.compile(r"(?<!\S)[+-]?[\d.]++\Z")
 
 
 def analyze_interval(a: ExpressionAnalyzer, node: tree.IntervalLiteral) -> Expression:
@@ -120,6 +125,8 @@ def analyze_interval(a: ExpressionAnalyzer, node: tree.IntervalLiteral) -> Expre
         raise SQLParseError("Startfield must be less significant than Endfield")
     if node.unit is not None and node.end is None and text.strip().lstrip("+-").replace(".", "", 1).isdigit():
         text = f"{text.strip()} {node.unit}"
+    elif node.unit is not None and (a.context.is_postgres or try_convert(text, TEXT, INTERVAL) is None):
+        text = _name_interval_fields(text.strip(), node.unit, node.end or node.unit)
     value = _parse_interval(text, zone_of_cast(a.context, TEXT, INTERVAL))
     last = node.end or node.unit
     if last is not None and last in _INTERVAL_FIELD_ORDER:
@@ -128,6 +135,15 @@ def analyze_interval(a: ExpressionAnalyzer, node: tree.IntervalLiteral) -> Expre
         value = [-part for part in value]
     is_exact = a.context.all_nodes_have(Capability.MICROSECONDS)
     return Literal(value if is_exact else intervals.without_micros(value), INTERVAL)
+
+
+def _name_interval_fields(text: str, first: str, last: str) -> str:
+    """Rewrite the text of an interval whose meaning depends on its fields, such as ``'1 2' DAY TO HOUR``."""
+    if (first, last) == ("minute", "second"):
+        text = _MINUTES_AND_SECONDS.sub(r"\g<1>0:\2", text)
+    if last == "hour":
+        text = _DAYS_AND_HOURS.sub(r"\1 day \2", text)
+    return f"{text} {last}" if _LAST_NUMBER.search(text) else text
 
 
 def _parse_interval(text: str, zone: TimeZone | None) -> list[int]:

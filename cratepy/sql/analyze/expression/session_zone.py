@@ -16,6 +16,7 @@ from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.postgres_casts import adapt_cast_operand
 from cratepy.sql.analyze.expression.timestamp_precision import follows_postgres, is_whole_seconds, may_have_finer_digits
+from cratepy.types.casts import try_convert
 from cratepy.types.data_types import (
     CHARACTER_KINDS,
     DATE,
@@ -24,6 +25,8 @@ from cratepy.types.data_types import (
     FLOAT_KINDS,
     INTEGER,
     TEXT,
+    TIME,
+    TIMESTAMP,
     TIMESTAMPTZ,
     DataType,
     TypeKind,
@@ -33,6 +36,7 @@ from cratepy.types.data_types import (
 )
 from cratepy.types.temporal import MILLIS, RELATIVE_TIMES
 from cratepy.types.time_zones import UTC, TimeZone, unambiguous_name
+from cratepy.types.written_times import split_written_time
 from cratepy.types.zoned_casts import depends_on_zone
 
 
@@ -62,22 +66,34 @@ def build_cast(
 
 def prepare_cast_operand(context: Context, operand: Expression, target: DataType) -> Expression:
     """Return the expression that is cast in place of the operand, which in most cases is the operand itself."""
-    is_string = isinstance(operand, Literal) and operand.type == TEXT and operand.value is not None
-    word = (
-        operand.value.strip().lower()
-        if isinstance(operand, Literal) and is_string and target.kind in DATETIME_KINDS
-        else ""
-    )
+    if isinstance(operand, Literal) and operand.type == TEXT and operand.value is not None:
+        if (relative := _read_relative_time(context, operand.value, target)) is not None:
+            return relative
+    if not context.is_postgres:
+        return operand
+    if _needs_rounding(context, operand, target):
+        # The cast to milliseconds rounds down, so a cast to microseconds with three digits has to come first.
+        rounded = replace(innermost(target), precision=MILLIS.digits)
+        return build_cast(context, operand, with_element(target, rounded))
+    return adapt_cast_operand(context, operand, target)
+
+
+def _read_relative_time(context: Context, text: str, target: DataType) -> Expression | None:
+    """Return the expression for a time such as ``now``, ``today`` or ``tomorrow 13:00``, or None for another text."""
+    if target.kind not in DATETIME_KINDS and target.kind not in (TypeKind.TIME, TypeKind.TIMETZ):
+        return None
+    word, _, clock = text.strip().lower().partition(" ")
     if word not in RELATIVE_TIMES:
-        if not context.is_postgres:
-            return operand
-        if _needs_rounding(context, operand, target):
-            # The cast to milliseconds rounds down, so a cast to microseconds with three digits has to come first.
-            rounded = replace(innermost(target), precision=MILLIS.digits)
-            return build_cast(context, operand, with_element(target, rounded))
-        return adapt_cast_operand(context, operand, target)
+        return None
     now, days = Call("now", (), TIMESTAMPTZ), RELATIVE_TIMES[word]
-    return now if days is None else Call("op_+", (build_cast(context, now, DATE), Literal(days, INTEGER)), DATE)
+    if days is None or target.kind not in DATETIME_KINDS:
+        return now if days is None and not clock else None
+    day = Call("op_+", (build_cast(context, now, DATE), Literal(days, INTEGER)), DATE)
+    if not clock:
+        return day
+    parts = split_written_time(clock)
+    time = None if parts is None or parts.date or parts.zone else try_convert(parts.clock, TEXT, TIME)
+    return None if time is None else Call("_time_op_+", (Literal(time, TIME), day), TIMESTAMP)
 
 
 def _needs_rounding(context: Context, operand: Expression, target: DataType) -> bool:

@@ -28,6 +28,7 @@ from cratepy.types import intervals
 from cratepy.types.cast_rules import can_cast
 from cratepy.types.casts import try_convert
 from cratepy.types.data_types import (
+    CHARACTER_KINDS,
     DATE,
     DATETIME_KINDS,
     DOUBLE,
@@ -37,6 +38,7 @@ from cratepy.types.data_types import (
     TIME,
     TIMESTAMP,
     TIMESTAMPTZ,
+    TIMETZ,
     DataType,
     TypeKind,
     array_of,
@@ -47,6 +49,7 @@ from cratepy.types.time_zones import find_zone_or_abbreviation, offset_text
 
 _MIDNIGHT: Final = Literal("00:00:00", TIME)
 _INTERVAL_FIELDS: Final = ("years", "months", "weeks", "days", "hours", "mins", "secs")
+_JOINED_KINDS: Final = frozenset({TypeKind.INTERVAL, TypeKind.TIME, TypeKind.TIMETZ})
 #: The versions of the operators on two intervals that do not carry hours into days.
 _INTERVAL_SUMS: Final = {"op_+": "_interval_plus", "op_-": "_interval_minus"}
 
@@ -60,12 +63,30 @@ def build_time_call(context: Context, bind: Bind, name: str, arguments: list[Exp
     """Return the call of any scalar function, adapted if it is about time."""
     adapt = _ADAPTERS.get(name.removeprefix("pg_catalog."))
     found = (adapt and adapt(context, bind, name.removeprefix("pg_catalog."), arguments)) or bind(name, arguments)
+    if isinstance(found, Call) and found.function.startswith("_timetz_"):
+        context.require(Capability.LEVEL_13_FUNCTIONS, "This operation on a time with time zone")
     if not isinstance(found, Call) or not context.has_local_times:
         return found
     if found.function in _INTERVAL_SUMS and all(argument.type == INTERVAL for argument in found.arguments):
         context.require(Capability.ADDED_FUNCTIONS, "A sum of intervals that keeps their hours")
         return replace(found, function=_INTERVAL_SUMS[found.function])
     return found if context.zone is None else _apply_zone(context, found)
+
+
+def time_as_interval(time: Expression) -> Expression:
+    """Return a time of day as the interval since midnight. Return an expression of any other type unchanged."""
+    return Call("_time_op_-", (time, _MIDNIGHT), INTERVAL) if time.type == TIME else time
+
+
+def interval_as_time(interval: Expression) -> Expression:
+    """Return the time of day that is an interval after midnight."""
+    return Call("_time_op_+", (_MIDNIGHT, interval), TIME)
+
+
+def times_as_intervals(aggregate: str, arguments: list[Expression]) -> list[Expression]:
+    """Return the arguments of an aggregate. ``sum`` and ``avg`` take a time of day as an interval."""
+    is_additive = aggregate.removeprefix("pg_catalog.") in ("sum", "avg")
+    return list(map(time_as_interval, arguments)) if is_additive else arguments
 
 
 def as_moments(context: Context, arguments: list[Expression], wanted: Sequence[DataType]) -> list[Expression] | None:
@@ -166,7 +187,11 @@ def _adapt_sum(context: Context, bind: Bind, name: str, arguments: list[Expressi
         return bind(name, [cast_to(context, argument, TIMESTAMP) for argument in arguments])
     if TypeKind.TIME in kinds and not kinds.isdisjoint(DATETIME_KINDS) and follows_postgres(context):
         # The overload for a date would drop the hours of a timestamp, and the microseconds of the time of day.
-        return bind(name, [bind("op_-", [one, _MIDNIGHT]) if one.type == TIME else one for one in arguments])
+        return bind(name, list(map(time_as_interval, arguments)))
+    if name == "op_-" and arguments[0].type == INTERVAL and arguments[1].type == TIME:
+        return bind(name, list(map(time_as_interval, arguments)))
+    if TypeKind.TIMETZ in kinds or (name == "op_+" and TypeKind.TIME in kinds):
+        return bind(name, [_as_interval(context, one) if is_interval_string(one) else one for one in arguments])
     if TypeKind.TEXT not in kinds or kinds.isdisjoint({*DATETIME_KINDS, TypeKind.INTERVAL}):
         return None
     return bind(name, [_as_interval(context, one) if is_interval_string(one) else one for one in arguments])
@@ -174,13 +199,14 @@ def _adapt_sum(context: Context, bind: Bind, name: str, arguments: list[Expressi
 
 def _adapt_product(context: Context, bind: Bind, name: str, arguments: list[Expression]) -> Expression | None:
     """Adapt the product of an interval and a number, or their quotient."""
+    arguments = list(map(time_as_interval, arguments))
     interval, number = arguments[::-1] if name == "op_*" and arguments[1].type == INTERVAL else arguments
     is_untyped = number.type.kind == TypeKind.UNDEFINED
     if interval.type != INTERVAL or not (number.type.is_numeric or number.type == TEXT or is_untyped):
         return None
     if name == "op_*" and not context.has_local_times:
         if number.type == INTEGER or _keeps_old_form(context, may_be_right=number.type.is_integer or is_untyped):
-            return None
+            return bind(name, arguments)
     context.require(Capability.ADDED_FUNCTIONS, "This multiplication or division of an interval")
     scaled = bind("_interval_times" if name == "op_*" else "_interval_divided", [interval, number])
     return scaled if context.has_local_times else Call("_carry_hours", (scaled,), INTERVAL)
@@ -192,6 +218,9 @@ def _adapt_date_trunc(context: Context, bind: Bind, name: str, arguments: list[E
     As in CrateDB the result has a time zone, which in UTC does not change its meaning. It has none, as in PostgreSQL,
     if the argument is a local time: in a session that has local times, or from AT TIME ZONE.
     """
+    if len(arguments) == 2 and arguments[1].type in (INTERVAL, TIME):
+        context.require(Capability.LEVEL_13_FUNCTIONS, "date_trunc of an interval")
+        return bind("_interval_date_trunc", list(map(time_as_interval, arguments)))
     if len(arguments) == 3 and _has_zone_last(*arguments[1:]):
         context.require(Capability.ADDED_FUNCTIONS, "date_trunc with the time zone last")
         return bind(TRUNCATE_IN_ZONE, arguments)
@@ -226,12 +255,63 @@ def _is_from_zone(time: Expression) -> bool:
     return isinstance(time, Cast) and _is_from_zone(time.argument)
 
 
-def _adapt_timezone(_context: Context, bind: Bind, name: str, arguments: list[Expression]) -> Expression | None:
+def _adapt_offset_zone(context: Context, bind: Bind, name: str, arguments: list[Expression]) -> Expression | None:
     """Adapt ``AT TIME ZONE INTERVAL '-08:00'``."""
     match arguments:
         case [Literal([0, 0, *_] as interval, kind), time] if kind == INTERVAL:
             return bind(name, [Literal(offset_text(intervals.unpack(interval)[2] // MICROS.per_second), TEXT), time])
+        case [zone, time] if zone.type == INTERVAL:
+            context.require(Capability.LEVEL_13_FUNCTIONS, "AT TIME ZONE with an interval that is not a constant")
+            return bind(name, [bind("_offset_zone", [zone]), time])
     return None
+
+
+def _adapt_timezone(context: Context, bind: Bind, name: str, arguments: list[Expression]) -> Expression | None:
+    """Adapt AT TIME ZONE, which reads a time of day at the offset that the session's zone has now."""
+    if len(arguments) == 2 and arguments[1].type == TIME:
+        midnight = bind("timezone", [zone_argument(context), Literal([0, 0], TIMETZ)])
+        since = bind("op_-", [arguments[1], Cast(midnight, TIME)])
+        arguments = [arguments[0], bind("op_+", [midnight, since])]
+    return _adapt_offset_zone(context, bind, name, arguments) or bind(name, arguments)
+
+
+def _adapt_negation(context: Context, bind: Bind, _name: str, arguments: list[Expression]) -> Expression | None:
+    """Adapt unary minus, which subtracts an interval from zero without carrying its hours into days."""
+    if len(arguments) != 1 or arguments[0].type not in (INTERVAL, TIME):
+        return None
+    context.require(Capability.ADDED_FUNCTIONS, "The negation of an interval")
+    return bind("_interval_minus", [Literal(intervals.pack(0, 0, 0), INTERVAL), time_as_interval(arguments[0])])
+
+
+def _adapt_comparison(_context: Context, bind: Bind, name: str, arguments: list[Expression]) -> Expression | None:
+    """Adapt the comparison of a time of day with an interval."""
+    is_mixed = arguments[0].type.kind != arguments[1].type.kind and {one.type for one in arguments} == {TIME, INTERVAL}
+    return bind(name, list(map(time_as_interval, arguments))) if is_mixed else None
+
+
+def _adapt_concatenation(context: Context, bind: Bind, name: str, arguments: list[Expression]) -> Expression | None:
+    """Adapt ``||`` and ``concat``, which join intervals and times of day with text although no implicit cast does."""
+    kinds = {one.type.kind for one in arguments}
+    if kinds.isdisjoint(_JOINED_KINDS) or TypeKind.ARRAY in kinds:
+        return None
+    if name == "op_||" and kinds.isdisjoint(CHARACTER_KINDS):
+        return None
+    return bind(name, [build_cast(context, one, TEXT) if one.type.kind in _JOINED_KINDS else one for one in arguments])
+
+
+def _adapt_timeofday(context: Context, bind: Bind, _name: str, arguments: list[Expression]) -> Expression | None:
+    now, template = bind("clock_timestamp", arguments), Literal("Dy Mon DD HH24:MI:SS.US YYYY TZ", TEXT)
+    context.require(Capability.ADDED_FUNCTIONS, "timeofday")
+    return bind("to_char", [now, template])
+
+
+def _adapt_timestamp(context: Context, bind: Bind, name: str, arguments: list[Expression]) -> Expression | None:
+    """Adapt ``timestamp(date, time)`` and ``timestamptz(date, time)``, which put the two together."""
+    if len(arguments) != 2 or arguments[0].type != DATE or arguments[1].type not in (TIME, TIMETZ):
+        return None
+    moment = build_time_call(context, bind, "op_+", arguments[::-1])
+    kind = TypeKind.TIMESTAMP if name == "timestamp" else TypeKind.TIMESTAMPTZ
+    return cast_to(context, moment, with_timestamp_kind(moment.type, kind))
 
 
 def _adapt_to_char(context: Context, bind: Bind, name: str, arguments: list[Expression]) -> Expression | None:
@@ -240,7 +320,7 @@ def _adapt_to_char(context: Context, bind: Bind, name: str, arguments: list[Expr
         return None
     value, template = arguments
     if value.type == TIME:
-        return bind(name, [bind("op_-", [value, Literal("00:00:00", TIME)]), template])
+        return bind(name, [time_as_interval(value), template])
     text = _string_of(template)
     if not value.type.is_numeric or _keeps_old_form(context, may_be_right=text is None):
         return None
@@ -288,6 +368,11 @@ _ADAPTERS: Final[dict[str, _Adapter]] = {
     **dict.fromkeys(("op_*", "op_/"), _adapt_product),
     **dict.fromkeys(("make_timestamp", "make_timestamptz"), _adapt_make_timestamp),
     **dict.fromkeys(("localtimestamp", "localtime"), _adapt_local_clock),
+    **dict.fromkeys(("op_=", "op_<>", "op_<", "op_<=", "op_>", "op_>="), _adapt_comparison),
+    **dict.fromkeys(("op_||", "concat", "concat_ws"), _adapt_concatenation),
+    **dict.fromkeys(("timestamp", "timestamptz"), _adapt_timestamp),
+    "op_negate": _adapt_negation,
+    "timeofday": _adapt_timeofday,
     "date": _adapt_date,
     "date_trunc": _adapt_date_trunc,
     "timezone": _adapt_timezone,

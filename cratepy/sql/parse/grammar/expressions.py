@@ -415,7 +415,7 @@ def _parse_keyword_primary(cursor: Cursor) -> Node:
             cursor.advance()
             cursor.advance()
             return tree.RowNode(_parse_list_until(cursor, ")"))
-    if key in TYPE_WORDS and is_typed_literal(cursor):
+    if (key in TYPE_WORDS or (key == "interval" and cursor.peek() == "(")) and is_typed_literal(cursor):
         written = parse_type(cursor)
         return tree.CastNode(tree.StringLiteral(cursor.string()), written)
     special = parse_special_form(cursor)

@@ -80,6 +80,10 @@ def _parse_cast(cursor: Cursor) -> Node:
     operand = _parse_expression(cursor)
     cursor.expect("as")
     written = parse_type(cursor)
+    if written.name == "interval" and cursor.key in _UNITS and isinstance(operand, tree.StringLiteral) and not is_try:
+        literal = _parse_interval_fields(cursor, operand.value, is_negative=False)
+        cursor.expect(")")
+        return literal
     cursor.expect(")")
     return tree.CastNode(operand, written, is_try)
 
@@ -158,14 +162,23 @@ def _parse_interval(cursor: Cursor) -> Node:
     is_negative = False
     if cursor.key in ("+", "-"):
         is_negative = cursor.advance() == "-"
-    text = cursor.string()
+    return _parse_interval_fields(cursor, cursor.string(), is_negative=is_negative)
+
+
+def _parse_interval_fields(cursor: Cursor, text: str, *, is_negative: bool) -> Node:
+    """Parse the fields that may follow the text of an interval, such as ``DAY TO SECOND(3)``."""
     unit = end = None
     if cursor.key in _UNITS:
         unit = cursor.advance()
         if cursor.key == "to" and cursor.peek() in _UNITS:
             cursor.advance()
             end = cursor.advance()
-    return tree.IntervalLiteral(text, unit, end, is_negative)
+    literal = tree.IntervalLiteral(text, unit, end, is_negative)
+    if (end or unit) != "second" or not cursor.take("("):
+        return literal
+    digits = cursor.integer()
+    cursor.expect(")")
+    return tree.CastNode(literal, tree.TypeName("interval", (digits,)))
 
 
 def _parse_match(cursor: Cursor) -> Node:
