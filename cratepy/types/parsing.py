@@ -293,7 +293,7 @@ _UNITS: Final[dict[str, tuple[int, int]]] = {
     **dict.fromkeys(("millisecond", "millisecon", "msecond", "msec", "ms"), (_MICROS, MICROS.per_millisecond)),
     **dict.fromkeys(("microsecond", "microsecon", "usecond", "usec", "us"), (_MICROS, 1)),
 }
-_AMOUNT: Final = r"(-?\d++(?:\.\d++)?+)"
+_AMOUNT: Final = r"(-?\d++(?>\.\d++)?+)"
 _PERIOD: Final = re.compile(
     rf"(-?)P(?:{_AMOUNT}Y)?(?:{_AMOUNT}M)?(?:{_AMOUNT}W)?(?:{_AMOUNT}D)?"
     rf"(?:T(?:{_AMOUNT}H)?(?:{_AMOUNT}M)?(?:{_AMOUNT}S)?)?"

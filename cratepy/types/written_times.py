@@ -40,7 +40,7 @@ _COMPACT_CLOCK: Final = re.compile(
     _FLAGS,
 )
 _LAST_OFFSET: Final = re.compile(rf"\s({_OFFSET})\s*+\Z", _FLAGS)
-_WORD: Final = re.compile(r"(?<=\d)(?:st|nd|rd|th)\b|(?P<word>[a-z_]++(?:/[a-z][a-z_-]*+)*+)\.?", _FLAGS)
+_WORD: Final = re.compile(r"(?<=\d)(?:st|nd|rd|th)\b|(?P<word>[a-z_]++(?>/[a-z][a-z_-]*+)*+)\.?", _FLAGS)
 _YEAR_FIRST: Final = re.compile(r"(\d{4,6})([-/. ])(\d\d?)\2(\d\d?)|(\d{4})()(\d\d)(\d\d)", _FLAGS)
 _DAY_OF_YEAR: Final = re.compile(r"(\d{4})[-.](\d{3})", _FLAGS)
 _JULIAN_DAY: Final = re.compile(r"j(\d{1,8})", _FLAGS)

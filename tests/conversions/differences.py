@@ -44,7 +44,7 @@ DIFFERENCES = (
     ),
     Difference(
         "Files and Arrow",
-        "`2024/01/31` is a date, and so is `20240131`, which elsewhere counts milliseconds.",
+        "`20240131` is a date, and elsewhere milliseconds. An inferred type also takes `2024/01/31`.",
         _FILES,
         _TIMES,
         _spelled("2024/01/31", "20240131"),

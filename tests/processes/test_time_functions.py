@@ -91,8 +91,8 @@ def test_written_dates_and_times_are_read_as_postgresql_reads_them(servers, seed
     for text in rng.sample(texts, 10):
         assert_same(servers, f"SELECT '{text}'::timestamptz, %s::timestamptz, %s::date", text, text)
     clocks = [draw_moment(rng).strftime(form + zone) for form in (*CLOCKS, "%H%M%S") for zone in (" PST", " +0530")]
-    query = f"SELECT s, s::time, s::timetz::time, date_part('timezone', s::timetz) FROM {as_values([*clocks, 'allballs'])} ORDER BY n"
-    assert_same(servers, query)
+    parts = "s::time, s::timetz::time, date_part('timezone', s::timetz)"
+    assert_same(servers, f"SELECT s, {parts} FROM {as_values([*clocks, 'allballs'])} ORDER BY n")
 
 
 @pytest.mark.parametrize("seed", SEEDS)

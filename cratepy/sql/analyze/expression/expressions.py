@@ -370,7 +370,8 @@ def _refuse_unordered(a: ExpressionAnalyzer, operator: str, left: Expression, ri
     if ANY_JSON in types or JSONB in types:
         return
     try:
-        registry.resolve(f"op_{operator}", [find_common_type(types)] * 2)
+        common = [find_common_type(types)] * 2
+        registry.resolve(registry.overload(f"op_{operator}", common), common)
     except FunctionUnknown as error:
         raise a.unknown_function(error, types, node) from None
 
