@@ -122,6 +122,10 @@ SUGGESTED_NAMES_MAX: Final = 5
 OPTIMIZER_PASSES_MAX: Final = 10
 #: Key combinations up to which a WHERE clause on the primary key becomes key lookups instead of a scan.
 PRIMARY_KEY_GETS_MAX: Final = 10_000
+#: The integer or decimal keys that a read by key tries for one double, which is enough for every bigint.
+ROUNDED_KEYS_MAX: Final = 2_048
+#: The keys that all the doubles of one read by key may stand for in that way.
+ROUNDED_KEYS_PER_READ_MAX: Final = 100_000
 #: Keys that are read on the event loop, at some 5 µs each; more are read on a worker thread.
 GET_INLINE_KEYS: Final = 128
 #: The estimated work, in nanoseconds, that one attempt may do on the event loop (``cratepy.work_budget``).

@@ -122,6 +122,8 @@ class Resolution(msgspec.Struct, frozen=True):
     argument_types: tuple[DataType, ...]
     result_type: DataType
     returns_set: bool = False
+    #: See ``Binding.shared``.
+    shared: tuple[int, ...] = ()
 
 
 def _index_by_name(declarations: Iterable[Declaration]) -> dict[str, Declaration]:
@@ -284,7 +286,7 @@ def resolve(name: str, argument_types: Sequence[DataType], *, shown: str | None 
         importlib.import_module(declaration.library)
     binding = _bind_or_raise(declaration.name, declaration.signatures, tuple(argument_types), shown)
     result = bounded_result(declaration.name, binding.parameters, binding.result)
-    return Resolution(declaration.name, binding.parameters, result)
+    return Resolution(declaration.name, binding.parameters, result, shared=binding.shared)
 
 
 def resolve_aggregate(name: str, argument_types: Sequence[DataType], *, shown: str | None = None) -> Resolution:
@@ -310,7 +312,7 @@ def resolve_window(name: str, argument_types: Sequence[DataType], *, shown: str 
     if declaration is None:
         return resolve_aggregate(name, argument_types, shown=shown)
     binding = _bind_or_raise(declaration.name, declaration.signatures, tuple(argument_types), shown)
-    return Resolution(declaration.name, binding.parameters, binding.result)
+    return Resolution(declaration.name, binding.parameters, binding.result, shared=binding.shared)
 
 
 class TableResolution(msgspec.Struct, frozen=True):

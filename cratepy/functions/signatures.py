@@ -149,6 +149,8 @@ class Binding:
 
     parameters: tuple[DataType, ...]
     result: DataType
+    #: The positions of the arguments that share the type variable ``E``, if there are several.
+    shared: tuple[int, ...] = ()
 
 
 def signatures(*texts: str, is_strict: bool = False) -> tuple[Signature, ...]:
@@ -291,13 +293,16 @@ def _bind_one(signature: Signature, arguments: Sequence[DataType], coercion: str
     for parameter, declared, argument in zip(bound, parameters, arguments, strict=True):
         if not _accepts(parameter, argument, coercion, is_variable=isinstance(declared, TypeVariable)):
             return None
-    binding = Binding(_keep_lengths(bound, parameters, arguments), _substitute(signature.result, variables))
+    shared = tuple([at for at, one in enumerate(parameters) if isinstance(one, TypeVariable) and one.letter == "E"])
+    result = _substitute(signature.result, variables)
+    binding = Binding(_keep_lengths(bound, parameters, arguments), result, shared if len(shared) > 1 else ())
     if not any(innermost(one).has_micros for one in (*arguments, *bound)):
         return binding
     pairs = zip(parameters, binding.parameters, strict=True)
     return Binding(
         tuple(with_micros(one) if isinstance(declared, DataType) else one for declared, one in pairs),
         with_micros(binding.result) if isinstance(signature.result, DataType) else binding.result,
+        binding.shared,
     )
 
 

@@ -213,6 +213,8 @@ UNDEFINED: Final = DataType(TypeKind.UNDEFINED)
 #: The type of an undeclared object key whose context gives it no type. It is represented as JSON text like an object,
 #: but may be any JSON value, and clients see its type as undefined.
 ANY_JSON: Final = DataType(TypeKind.OBJECT, policy=_ANY_VARIANT)
+#: What a client declares for a parameter whose JSON values are numbers mixed with strings. It is still untyped.
+MIXED_NUMBERS: Final = DataType(TypeKind.UNDEFINED, policy="mixed")
 BOOLEAN: Final = DataType(TypeKind.BOOLEAN)
 BYTE: Final = DataType(TypeKind.BYTE)
 SMALLINT: Final = DataType(TypeKind.SMALLINT)

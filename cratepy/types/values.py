@@ -20,6 +20,8 @@ from cratepy.types.temporal import (
     TICKS_PER_DAY,
 )
 
+#: For each floating point kind, the magnitude up to which it holds all integers.
+EXACT_INTEGER_LIMITS: Final = {TypeKind.REAL: 2**24, TypeKind.DOUBLE: 2**53}
 INTEGER_RANGES: Final[dict[TypeKind, tuple[int, int]]] = {
     TypeKind.BYTE: (-(2**7), 2**7 - 1),
     TypeKind.SMALLINT: (-(2**15), 2**15 - 1),

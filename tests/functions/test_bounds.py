@@ -44,6 +44,7 @@ from cratepy.types.data_types import (
     TypeKind,
     array_of,
 )
+from cratepy.types.equal_values import make_equal_finder
 from tests import effort
 from tests.functions.partitions import CONTEXT, DAY, partitioned_scan
 from tests.sql.analyze.helpers import with_tables
@@ -243,10 +244,13 @@ def test_a_read_by_key_finds_exactly_the_matching_rows() -> None:
         if not isinstance(read, KeyRead):
             continue
         reads, context = reads + 1, maker.context
-        keys = [evaluate_expression(value, {}, context) for (value,) in read.keys]
+        given = [(evaluate_expression(value, {}, context), value.type) for (value,) in read.keys]
         if read.key_list is not None:
-            keys = evaluate_expression(read.key_list, {}, context) or []
-        texts = {key_text(key, kind) for key in keys if key is not None}
+            given = [(one, read.key_list.type.element) for one in evaluate_expression(read.key_list, {}, context) or []]
+        texts = set()
+        for value, compared in given:
+            find = make_equal_finder(kind, compared) or (lambda one: [one])
+            texts |= set() if value is None else {key_text(key, kind) for key in find(value)}
         for row, is_true in maker.evaluate(condition):
             if row[1] is not None:
                 is_read = key_text(row[1], kind) in texts

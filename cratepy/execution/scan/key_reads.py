@@ -7,13 +7,15 @@ Lookups are real-time: they go to the primaries and see every acknowledged write
 
 from __future__ import annotations
 
+import itertools
+import math
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from cratepy import limits
 from cratepy.caches import Cache, CacheName
 from cratepy.cluster.service import ClusterService
-from cratepy.errors import CrateError, RelationUnknown, StaleRouting
+from cratepy.errors import CrateError, RelationUnknown, StaleRouting, UnsupportedFeature
 from cratepy.execution.column_values import all_exact, evaluate_constants
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.local_operators import run_operators
@@ -31,6 +33,8 @@ from cratepy.model.plan.relations import KeyRead, Relation, output_columns
 from cratepy.records import dataclass
 from cratepy.shards.lifecycle.workers import Workers
 from cratepy.shards.primary.write_requests import ShardRows
+from cratepy.types.data_types import innermost
+from cratepy.types.equal_values import FindEqual, make_equal_finder
 
 #: Types of key values whose string form is the row id.
 _ID_TYPES: Final = frozenset({int, str, type(None)})
@@ -53,6 +57,9 @@ class _PreparedLookup:
     shard_of: Callable[[str], int]
     #: The expressions of all keys, flattened.
     key_expressions: tuple[Expression, ...]
+    #: For each of those or for the list of keys, what finds the stored values that equal it, or None if it is one.
+    #: The tuple is empty if no value needs that.
+    finders: tuple[FindEqual | None, ...]
     #: True if there is one single-column key, whose string form is both the id and the routing value.
     is_single: bool
     #: True if the id does not determine the shard: ``WHERE _id = x`` on a table that is routed by another column, or
@@ -213,6 +220,9 @@ class KeyReads:
         if not prepared.is_single:
             return None
         (value,) = evaluate_constants(prepared.key_expressions, context)
+        if prepared.finders:
+            found = _find_equal(prepared.finders[0], value)
+            value = found[0] if len(found) == 1 else None
         return str(value) if type(value) is int or type(value) is str else None
 
     def keys_of_rows(
@@ -224,7 +234,7 @@ class KeyReads:
         """
         prepared = self._prepare(plan)
         part = prepared.key_expressions[0]
-        if prepared.is_single and isinstance(part, Parameter):
+        if prepared.is_single and not prepared.finders and isinstance(part, Parameter):
             given = columns_of_rows(rows)
             values = values_of_column(given[part.index]) if part.index < len(given) else ()
             if (
@@ -265,6 +275,8 @@ class KeyReads:
             else _evaluate_key_list(leaf.key_list, context)
         )
         width = len(leaf.keys[0]) if leaf.keys and leaf.key_list is None else 1
+        if prepared.finders:
+            values = _find_stored_keys(prepared.finders, values, width)
         if width == 1 and _ID_TYPES.issuperset(map(type, values)):
             routings = {text: text for text in [str(value) for value in values if value is not None]}
         else:
@@ -281,6 +293,22 @@ class KeyReads:
         if len(ids) == 1:
             return _Keys(ids, [prepared.shard_of(routings[ids[0]])])
         return _Keys(ids, shards_of(list(routings.values()), definition).tolist())
+
+
+def _find_stored_keys(finders: Sequence[FindEqual | None], values: list[Any], width: int) -> list[Any]:
+    """Replace the flattened values of keys with ``width`` columns by those of the stored keys that equal them.
+
+    Raises UnsupportedFeature if floats stand for too many more keys than there were.
+    """
+    parts = list(map(_find_equal, itertools.cycle(finders), values))
+    keys = [parts[start : start + width] for start in range(0, len(parts), width)]
+    if sum(math.prod(map(len, key)) for key in keys) > 2**width * len(keys) + limits.ROUNDED_KEYS_PER_READ_MAX:
+        raise UnsupportedFeature("Floating point values equal too many primary keys. Send them as exact numbers")
+    return [value for key in keys for stored in itertools.product(*key) for value in stored]
+
+
+def _find_equal(find: FindEqual | None, value: Any) -> list[Any]:
+    return [value] if find is None or value is None else find(value)
 
 
 def _routing_by_id(prepared: _PreparedLookup, keys: list[list[Any]]) -> dict[str, str]:
@@ -306,6 +334,9 @@ def _prepare_lookup(plan: QueryPlan, leaf: KeyRead, definition: TableDefinition)
         asks_all = not definition.primary_key
     else:
         asks_all = leaf.is_by_id and clustered not in (None, "_id") and definition.primary_key != (clustered,)
+    stored = [] if leaf.is_by_id else [get_key_column(definition, name).type for name in definition.primary_key]
+    compared = [innermost(part.type) for part in (parts if leaf.key_list is None else (leaf.key_list,))]
+    finders = tuple(map(make_equal_finder, itertools.cycle(stored), compared))
     relation = plan.phases[0].relation
     return _PreparedLookup(
         plan=plan,
@@ -316,6 +347,7 @@ def _prepare_lookup(plan: QueryPlan, leaf: KeyRead, definition: TableDefinition)
         routing_position=routing_position,
         shard_of=shard_router(definition),
         key_expressions=parts,
+        finders=finders if any(finders) else (),
         is_single=len(parts) == 1 and not asks_all and not definition.partitioned_by,
         asks_all_shards=asks_all,
     )

@@ -144,6 +144,7 @@ def is_by_one_key(plan: UpdatePlan | DeletePlan) -> bool:
     return (
         read is not None
         and len(read.keys) == 1
+        and not read.may_find_several
         and not read.is_by_id
         and read.filter is None
         and not plan.returning

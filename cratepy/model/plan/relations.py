@@ -126,9 +126,10 @@ class KeyRead(msgspec.Struct, frozen=True, tag_field="$", tag="key", kw_only=Tru
     """Reads the current rows of a user table by key from the primaries, refreshed or not. It runs only on the handler
     node.
 
-    Each of ``keys`` is a tuple of expressions without column references, in the order and with the types of the primary
-    key. With ``is_by_id``, each key is a single string, the ``_id``. If the number of keys is not known in advance (``=
-    ANY($1)``), ``key_list`` replaces them with an array of single-column keys.
+    Each of ``keys`` is a tuple of expressions without column references, in the order of the primary key. They have the
+    types in which they are compared with it, and the reader finds the keys that equal them. With ``is_by_id``, each key
+    is a single string, the ``_id``. If the number of keys is not known in advance (``= ANY($1)``), ``key_list``
+    replaces them with an array of single-column keys.
 
     A key that contains NULL finds nothing, and duplicate keys return their row once. Rows are returned in the order of
     the keys. ``filter`` is an additional predicate, which the reader evaluates.
@@ -141,6 +142,8 @@ class KeyRead(msgspec.Struct, frozen=True, tag_field="$", tag="key", kw_only=Tru
     is_by_id: bool = False
     key_list: Expression | None = None
     filter: Expression | None = None
+    #: True if one of ``keys`` may find more than one row, as 0.0 finds -0.0 too.
+    may_find_several: bool = False
 
 
 class RowCount(msgspec.Struct, frozen=True, tag_field="$", tag="rows", kw_only=True):

@@ -25,6 +25,7 @@ from cratepy.types.data_types import (
     BOOLEAN,
     DOUBLE,
     INTEGER,
+    MIXED_NUMBERS,
     NUMERIC,
     OBJECT,
     TEXT,
@@ -145,8 +146,8 @@ def _token_name(value: Any) -> str:
 def value_type(value: Any, *, depth: int = 0) -> DataType | None:
     """Infer the SQL type of a JSON value. Return None for null, which fits any type.
 
-    The result is also None for an array whose elements are all null or disagree in type. Raises SQLParseError for
-    arrays that are nested too deeply for any column.
+    An array whose elements are all null or disagree in type gives what :func:`column_type` gives for them. Raises
+    SQLParseError for arrays that are nested too deeply for any column.
     """
     if (kind := type(value)) in _SCALAR_TYPES:
         return _SCALAR_TYPES[kind]
@@ -157,7 +158,7 @@ def value_type(value: Any, *, depth: int = 0) -> DataType | None:
     if depth >= limits.ARRAY_DEPTH_MAX:
         raise SQLParseError(f"Arrays are nested deeper than {limits.ARRAY_DEPTH_MAX} levels")
     element = column_type(value, depth=depth + 1)
-    return array_of(element) if element is not None else None
+    return element if element is None or element is MIXED_NUMBERS else array_of(element)
 
 
 def _integer_type(value: int) -> DataType:
@@ -171,7 +172,7 @@ def _integer_type(value: int) -> DataType:
 def column_type(values: Sequence[Any], *, depth: int = 0) -> DataType | None:
     """Infer one SQL type for all the JSON values.
 
-    Return None if all are null or they disagree, so that the analyzer decides.
+    Return None if all are null or they disagree, so that the analyzer decides. It also decides for MIXED_NUMBERS.
     """
     kinds = set(map(type, values))
     kinds.discard(type(None))
@@ -188,10 +189,12 @@ def column_type(values: Sequence[Any], *, depth: int = 0) -> DataType | None:
     if Decimal in kinds and kinds <= {int, float, Decimal}:
         return NUMERIC
     if len(kinds) > 1:
-        return None
+        return MIXED_NUMBERS if kinds <= {int, float, Decimal, str} else None
     found: DataType | None = None
     for value in values:
         suggested = value_type(value, depth=depth)
+        if suggested is MIXED_NUMBERS:
+            return suggested
         if suggested is not None:
             found = suggested if found is None else common_type(found, suggested)
     return found

@@ -31,12 +31,12 @@ from cratepy.types.data_types import (
     TypeKind,
 )
 from cratepy.types.time_zones import UTC, TimeZone
-from cratepy.types.values import INTEGER_RANGES
+from cratepy.types.values import EXACT_INTEGER_LIMITS, INTEGER_RANGES
 from cratepy.types.zoned_casts import convert_in_zone
 
 NUMBER_TYPES: Final = {Kind.INTEGER: INTEGER, Kind.BIGINT: BIGINT, Kind.DOUBLE: DOUBLE, Kind.LARGE_DOUBLE: DOUBLE}
 _AFTER_SIGN: Final = re.compile(r"[-+]\s{0,9}\Z")
-_EXACT_DOUBLE_MAX: Final = 2**53
+_EXACT_DOUBLE_MAX: Final = EXACT_INTEGER_LIMITS[TypeKind.DOUBLE]
 
 #: Converts the text of a literal to a SQL value. Returns None if only the compiler can tell what it means.
 Converter = Callable[[str], Any]
@@ -73,7 +73,10 @@ def choose_converter(
         # The magnitude is checked, because the analyzer may see the sign as an operator.
         largest = INTEGER_RANGES[target.kind][1]
         return lambda text: value if abs(value := int(text[start:])) <= largest else None
-    if target.kind in TIMESTAMP_KINDS | FLOAT_KINDS:
+    if target.kind in FLOAT_KINDS:
+        limit = EXACT_INTEGER_LIMITS[target.kind]
+        return lambda text: float(value) if abs(value := int(text[start:])) <= limit else None
+    if target.kind in TIMESTAMP_KINDS:
         return lambda text: convert(int(text[start:]), BIGINT, target, is_implicit=True)
     return None
 
@@ -118,8 +121,9 @@ def _choose_text_converter(before: str, target: DataType, view: SessionView) -> 
 
 
 def _convert_double(literal: str) -> float | None:
-    """Return the value of a decimal, or None if a double does not hold all of its digits."""
-    return float(literal) if number_literal(literal.lstrip("-")).written is None else None
+    """Return the value of a decimal, or None if a double does not hold all of its digits or may equal two integers."""
+    number = number_literal(literal.lstrip("-"))
+    return float(literal) if number.written is None and number.value < _EXACT_DOUBLE_MAX else None
 
 
 def _may_be_added(literal: str) -> bool:

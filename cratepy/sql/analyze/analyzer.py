@@ -30,6 +30,7 @@ from cratepy.sql.analyze.dml.added_aggregates import add_aggregates
 from cratepy.sql.analyze.dml.copy_streams import analyze_copy_stream
 from cratepy.sql.analyze.dml.expired_buckets import analyze_history_change, analyze_history_restore, find_owned_rollup
 from cratepy.sql.analyze.dml.multi_step import analyze_multi_step
+from cratepy.sql.analyze.expression.operand_types import widen_shared_parameters
 from cratepy.sql.analyze.expression.session_calls import extract_session_calls
 from cratepy.sql.analyze.query import shows
 from cratepy.sql.analyze.query.queries import analyze_query
@@ -79,6 +80,7 @@ def analyze(
             for reason in parsed.unenforced:
                 context.report_unenforced(reason)
             statement, tag = _analyze_statement(context, parsed.tree, parsed)
+            widen_shared_parameters(context, given)
             if context.are_parameters_resolved:
                 break
             given = [kind if kind is not None else TEXT for kind in context.parameter_types]

@@ -18,7 +18,7 @@ from cratepy.model.settings.session_settings import DUMP_MODE, UNENFORCED
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.catalog import CatalogView
 from cratepy.sql.session_view import SessionView
-from cratepy.types.data_types import UNDEFINED, DataType
+from cratepy.types.data_types import MIXED_NUMBERS, UNDEFINED, DataType
 
 if TYPE_CHECKING:
     from cratepy.sql.analyze.query.scope import NameTrace, WithBinding
@@ -54,7 +54,9 @@ class Context:
         self.uses_exact_times = False
         self.fold = fold
         self.new_uuid = new_id
-        self.parameter_types = list(parameter_types)
+        self.parameter_types = [None if kind == MIXED_NUMBERS else kind for kind in parameter_types]
+        #: The untyped parameters that may be given as JSON numbers, which a conversion to an integer would truncate.
+        self.mixed_parameters = {index for index, kind in enumerate(parameter_types) if kind == MIXED_NUMBERS}
         #: Uuids of user tables read, in order.
         self.tables: dict[str, None] = {}
         #: Each place outside views where the statement names a relation, its qualified name, and the names of the

@@ -24,9 +24,7 @@ from cratepy.model.catalog.subcolumns import get_key_column
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.expressions import (
     Aggregate,
-    Branch,
     Call,
-    Case,
     Cast,
     Column,
     Expression,
@@ -55,8 +53,8 @@ from cratepy.records import dataclass
 from cratepy.sql.plan.distribute.placement import shard_sources
 from cratepy.sql.plan.predicates import merge_predicates
 from cratepy.sql.plan.rules.columns import prune_columns
-from cratepy.types.data_types import BOOLEAN, FLOAT_KINDS, DataType, TypeKind, array_of, innermost, with_micros
-from cratepy.types.temporal import MICROS
+from cratepy.types.data_types import innermost
+from cratepy.types.equal_values import is_reversible, may_equal_several
 
 #: The system columns available in a read by key. ``_score`` is NULL because nothing is scored; ``_docid`` needs a scan.
 GET_SYSTEM_COLUMNS: Final = frozenset({"_id", "_uid", "_version", "_seq_no", "_primary_term", "_raw", "_doc", "_score"})
@@ -126,7 +124,8 @@ def as_key_read(relation: Relation, state: ClusterState, *, has_subqueries: bool
         scan = scan.child
     if not isinstance(scan, Scan) or scan.filter is None:
         return Declined("the query does more than select, sort and limit the rows of one table")
-    if (pinned := _extract_keys(scan, state.tables[scan.table_uuid].definition)) is None:
+    table = state.tables[scan.table_uuid].definition
+    if (pinned := _extract_keys(scan, table)) is None:
         return Declined("the filter does not limit every column of the primary key to a short list of values")
     expressions = [expression for operator in above for expression in expressions_of(operator)]
     if scan.matches or any(map(_needs_index, (scan.filter, *expressions))):
@@ -141,16 +140,23 @@ def as_key_read(relation: Relation, state: ClusterState, *, has_subqueries: bool
         is_by_id=pinned.is_by_id,
         key_list=pinned.key_list,
         filter=pinned.residual,
+        may_find_several=not pinned.is_by_id and _may_find_several(pinned.keys, table),
     )
     result: Relation = read
     for operator in reversed(above):
-        if len(pinned.keys) != 1 or not _is_no_op_for_one_row(operator):
+        if len(pinned.keys) != 1 or read.may_find_several or not _is_no_op_for_one_row(operator):
             result = _attach_operator(operator, result)
     result = prune_columns(result)
     read_columns = [column for leaf in operators(result) if isinstance(leaf, KeyRead) for column in leaf.columns]
     if not all(map(_is_readable, read_columns)):
         return Declined("the query selects a system column that only a scan has")
     return result
+
+
+def _may_find_several(keys: Sequence[Sequence[Expression]], table: TableDefinition) -> bool:
+    """Return True if one of the keys may equal the keys of several rows."""
+    stored = [get_key_column(table, name).type for name in table.primary_key]
+    return any(may_equal_several(kind, part.type) for key in keys for kind, part in zip(stored, key, strict=True))
 
 
 def _filters_by_key(scan: Scan, state: ClusterState) -> bool:
@@ -242,45 +248,36 @@ def _extract_keys(scan: Scan, table: TableDefinition) -> _PinnedKeys | None:
             return _PinnedKeys(keys, merge_predicates(others) if keyed.is_exact else scan.filter, is_by_id)
         for condition, part in zip(conditions, parts, strict=True) if len(wanted) == 1 else ():
             if isinstance(part, Term) and (key_list := _as_key_list(part, kept)) is not None:
-                # A cast to milliseconds cuts digits off, so the rows that it finds are compared again.
-                others = [other for other in conditions if other is not condition or part.bucket is not None]
+                others = [other for other in conditions if other is not condition]
                 return _PinnedKeys((), merge_predicates(others), is_by_id, key_list)
     return None
 
 
 def _as_key_list(term: Term, sources: dict[int, str]) -> Expression | None:
     """Return the array of keys of a term ``key = ANY(array)`` whose array is known only at run time, or None."""
-    column = _key_column(term, sources)
-    if column is None or not term.is_array or column.type.kind == TypeKind.NUMERIC:
+    if _key_column(term, sources) is None or not term.is_array:
         return None
     (array,) = term.values
     if isinstance(array, Literal) or (element := array.type.element) is None or element.element is not None:
         return None
-    if term.bucket is not None:
-        return Cast(array, array_of(column.type))
-    return _with_both_zeros(array, element) if element.kind in FLOAT_KINDS else array
+    return array
 
 
 def _key_column(term: Term, sources: dict[int, str]) -> Column | None:
-    """Return the key column that a term makes equal to its values, or None.
-
-    The term has a bucket only if it casts a timestamp in milliseconds to all six digits.
-    """
-    column, operand = term.column, term.operand
-    if column is None or column.id not in sources or not term.is_equality:
+    """Return the key column that a term makes equal to its values, or None. The term may cast it to a wider type."""
+    operand, column = term.operand, term.plain_column
+    if not term.is_equality or any(innermost(value.type).kind != operand.type.kind for value in term.values):
         return None
-    if any(innermost(value.type).kind != operand.type.kind for value in term.values):
-        return None
-    is_cast = isinstance(operand, Cast) and operand.argument == column and operand.type.is_timestamp
-    is_refined = is_cast and operand.type == with_micros(operand.type) and not column.type.has_micros
-    return column if is_refined else term.plain_column
+    if column is None and isinstance(operand, Cast) and not operand.is_try and isinstance(operand.argument, Column):
+        column = operand.argument if is_reversible(operand.argument.type, operand.type) else None
+    return column if column is not None and column.id in sources else None
 
 
 def _deduplicate_keys(keys: list[tuple[Expression, ...]]) -> tuple[tuple[Expression, ...], ...]:
     """Remove duplicate keys if all their values are literals. Otherwise return the keys unchanged."""
     if all(isinstance(value, Literal) for key in keys for value in key):
         # Compare as strings, which distinguishes 0.0 from -0.0.
-        seen = {tuple(str(value.value) for value in key if isinstance(value, Literal)): key for key in keys}
+        seen = {tuple((str(one.value), one.type) for one in key if isinstance(one, Literal)): key for key in keys}
         return tuple(seen.values())
     return tuple(keys)
 
@@ -301,41 +298,8 @@ def _allowed_keys(restriction: Restriction, sources: dict[int, str]) -> KeySet |
     column = _key_column(restriction, sources)
     if column is None or restriction.is_array or len(restriction.values) > limits.PRIMARY_KEY_GETS_MAX:
         return None
-    values = [_in_milliseconds(one, column.type) if restriction.bucket else one for one in restriction.values]
-    known = [value for value in values if not is_null_literal(value)]
-    if column.type.kind == TypeKind.NUMERIC and any(value.type != column.type for value in known):
-        return None  # Equal numbers of different scale have different strings, and the string is the key.
-    if column.type.kind in FLOAT_KINDS:
-        known = [key for value in known for key in _equal_floats(value)]
+    known = [value for value in restriction.values if not is_null_literal(value)]
     return KeySet(tuple({sources[column.id]: value} for value in known), is_exact=True)
-
-
-def _in_milliseconds(time: Expression, millis: DataType) -> Expression:
-    """Return the key in milliseconds that equals a time in microseconds. It is NULL if there is none."""
-    if isinstance(time, Literal):
-        is_whole = time.value is not None and not time.value % MICROS.per_millisecond
-        return Literal(time.value // MICROS.per_millisecond if is_whole else None, millis)
-    key = Cast(time, millis)
-    return Case((Branch(Call("op_=", (Cast(key, time.type), time), BOOLEAN), key),), Literal(None, millis), millis)
-
-
-def _equal_floats(value: Expression) -> list[Expression]:
-    """Return the keys that equal a float: 0.0 and -0.0 are equal, but their rows have different ids.
-
-    For a value that is not a literal, the second key is an expression that gives NULL unless the value is zero.
-    """
-    if isinstance(value, Literal):
-        return [value, Literal(-float(value.value), value.type)] if value.value == 0 else [value]
-    is_zero = Call("op_=", (value, Literal(0.0, value.type)), BOOLEAN)
-    other_zero = Branch(is_zero, Call("op_negate", (value,), value.type))
-    return [value, Case((other_zero,), Literal(None, value.type), value.type)]
-
-
-def _with_both_zeros(array: Expression, element: DataType) -> Expression:
-    """Return an array of floats with both 0.0 and -0.0 appended if it contains a zero."""
-    has_zero = Call("op_any_=", (Literal(0.0, element), array), BOOLEAN)
-    extended = Call("array_cat", (array, Literal([0.0, -0.0], array.type)), array.type)
-    return Case((Branch(has_zero, extended),), array, array.type)
 
 
 def _combine_and(found: Sequence[KeySet | None]) -> KeySet | None:

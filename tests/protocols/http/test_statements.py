@@ -17,6 +17,7 @@ from cratepy.types.data_types import (
     BOOLEAN,
     DOUBLE,
     INTEGER,
+    MIXED_NUMBERS,
     NUMERIC,
     OBJECT,
     TEXT,
@@ -57,7 +58,8 @@ def test_the_error_for_unreadable_json_gives_the_reason(body: bytes, reason: str
     ("value", "data_type"),
     [
         (None, None), (True, BOOLEAN), (1, INTEGER), (2**31, BIGINT), (1.0, DOUBLE), ("x", TEXT), ({}, OBJECT),
-        ([], array_of(UNDEFINED)), ([1, None], array_of(INTEGER)), ([1, 2.5], array_of(DOUBLE)), ([1, "a"], None),
+        ([], array_of(UNDEFINED)), ([1, None], array_of(INTEGER)), ([1, 2.5], array_of(DOUBLE)), ([1, True], None),
+        ([1, "a"], MIXED_NUMBERS),
         ([[1], [2**40]], array_of(array_of(BIGINT))),
     ],
 )  # fmt: skip
@@ -80,7 +82,7 @@ def test_numbers_beyond_64_bits_are_numerics() -> None:
     assert column_type([1, None, 2**63]) == bounded_numeric(38, 0)
     assert column_type([1, 0.5, Decimal("1.000000000000000001")]) == NUMERIC
     assert column_type([1, None, 2**40]) == BIGINT
-    assert column_type([1, "x"]) is None
+    assert column_type([1, "x"]) is MIXED_NUMBERS
 
 
 def test_query_flags_are_read_as_in_cratedb() -> None:

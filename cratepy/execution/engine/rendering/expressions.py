@@ -10,6 +10,7 @@ or a row function from :mod:`cratepy.functions`.
 
 from __future__ import annotations
 
+import functools
 import itertools
 import re
 from collections import Counter
@@ -60,6 +61,7 @@ from cratepy.functions.registry import declaration_of, table_function_of
 from cratepy.functions.scalar.cast_kernels import cast_name, find_cast_kernel
 from cratepy.functions.scalar.comparison_keys import SORTED_BY, canonicalize_nan, comparison_key
 from cratepy.functions.scalar.engine_casts import arrow_cast, arrow_name, native_cast
+from cratepy.functions.scalar.operators import array_depth, flatten_levels
 from cratepy.functions.scalar.text.patterns import compile_like, expand_quantified_like
 from cratepy.functions.scalar.text.strings import is_native_split_part
 from cratepy.functions.signatures import Volatility
@@ -91,7 +93,16 @@ from cratepy.records import dataclass
 from cratepy.types.arrow import arrow_type, is_text
 from cratepy.types.cast_rules import common_type
 from cratepy.types.casts import convert, try_convert
-from cratepy.types.data_types import NUMERIC, TEXT, DataType, TypeKind, array_of, decimal_digits, numeric_of
+from cratepy.types.data_types import (
+    NUMERIC,
+    TEXT,
+    DataType,
+    TypeKind,
+    array_of,
+    decimal_digits,
+    numeric_of,
+    with_element,
+)
 from cratepy.types.memory_checks import row_bytes_max
 from cratepy.types.value_sizes import value_bytes
 
@@ -406,12 +417,12 @@ def _render_call(expression: Call, ctx: RenderContext) -> str:
     if (tests := expand_quantified_like(expression)) is not None:
         operator = "OR" if "_any_" in expression.function else "AND"
         return f"({join_conditions([render(test, ctx) for test in tests], operator)})"
+    if expression.function in _DECIMAL_COMPARISONS:
+        expression = msgspec.structs.replace(expression, arguments=_as_decimals(expression.arguments, ctx))
     if expression.function.startswith(("op_any_", "op_all_")):
         quantified = _render_quantified(expression, ctx)
         if quantified is not None:
             return quantified
-    if expression.function in _DECIMAL_COMPARISONS:
-        expression = _as_decimals(expression, ctx)
     (inner, *_) = expression.arguments or (expression,)
     if expression.function == "op_not" and isinstance(inner, Call) and inner.function == "op_is_distinct_from":
         expression = msgspec.structs.replace(inner, function="op_is_not_distinct_from")
@@ -572,29 +583,30 @@ def _render_membership(operand: Expression, values: Sequence[Any], ctx: RenderCo
 
 _EQUALITIES: Final = frozenset({"op_=", "op_<>"})
 _PATTERNS: Final = frozenset({"op_like", "op_ilike"})
-_DECIMAL_COMPARISONS: Final = frozenset(f"op_{symbol}" for symbol in _ORDERS)
+_DECIMAL_COMPARISONS: Final = frozenset(
+    {"op_is_distinct_from", *(f"op_{quantifier}{symbol}" for quantifier in ("", "any_", "all_") for symbol in _ORDERS)}
+)
 
 
-def _as_decimals(comparison: Call, ctx: RenderContext) -> Call:
-    """Rewrite the comparison of a decimal with a constant unbounded numeric, such as a parameter, to use a decimal type
-    that holds both.
+def _as_decimals(operands: tuple[Expression, ...], ctx: RenderContext) -> tuple[Expression, ...]:
+    """Cast a decimal, and the constant unbounded numerics that it is compared with, to a decimal type that holds all.
 
-    Return the comparison unchanged if there is no such type.
+    The constants are usually parameters, and may be arrays. Return the operands unchanged if there is no such type.
     """
-    for index, argument in enumerate(comparison.arguments):
-        other = comparison.arguments[1 - index]
-        if argument.type != NUMERIC or not isinstance(argument, Cast) or not is_constant(other):
-            continue
-        value = evaluate_expression(other, NO_COLUMNS, ctx.context)
-        target = NUMERIC if value is None else common_type(argument.argument.type, numeric_of(value))
-        if decimal_digits(argument.argument.type) is None or decimal_digits(target) is None:
-            continue
-        sides = (
-            Cast(argument.argument, target, is_implicit=True),
-            Cast(Literal(value, NUMERIC), target, is_implicit=True),
-        )
-        return msgspec.structs.replace(comparison, arguments=sides if index == 0 else sides[::-1])
-    return comparison
+    if operands[0].type != NUMERIC or len(varying := [one for one in operands if not is_constant(one)]) != 1:
+        return operands
+    (cast,) = varying
+    if not isinstance(cast, Cast) or cast.type != NUMERIC or decimal_digits(target := cast.argument.type) is None:
+        return operands
+    values = [None if one is cast else evaluate_expression(one, NO_COLUMNS, ctx.context) for one in operands]
+    for one, value in zip(operands, values, strict=True):
+        numbers = [] if value is None else flatten_levels([value], array_depth(one.type))
+        target = functools.reduce(common_type, {numeric_of(text) for text in numbers if text is not None}, target)
+    if target.kind != TypeKind.NUMERIC or decimal_digits(target) is None:
+        return operands
+    pairs = zip(operands, values, strict=True)
+    sides = (cast.argument if one is cast else Literal(value, one.type) for one, value in pairs)
+    return tuple(Cast(side, with_element(side.type, target), is_implicit=True) for side in sides)
 
 
 _NULL_SAFE: Final = frozenset({"op_is_distinct_from", "op_is_not_distinct_from"})
@@ -802,6 +814,9 @@ def check_unnested(column: OutputColumn, sets: Sequence[Item], ctx: RenderContex
 
 
 def _render_in_list(expression: InList, ctx: RenderContext) -> str:
+    if expression.operand.type == NUMERIC:
+        decimals = _as_decimals((expression.operand, *expression.items), ctx)
+        expression = InList(decimals[0], decimals[1:])
     operand = expression.operand
     template = declaration_of("op_=").sql
     assert callable(template)

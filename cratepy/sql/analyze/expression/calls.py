@@ -37,6 +37,7 @@ from cratepy.sql.analyze.expression.json_calls import JSON_CALLS, rewrite_json_c
 from cratepy.sql.analyze.expression.matching import analyze_highlight
 from cratepy.sql.analyze.expression.naming import format_syntax_node, output_name
 from cratepy.sql.analyze.expression.object_comparisons import COMPARING_FUNCTIONS, align_object_keys
+from cratepy.sql.analyze.expression.operand_types import cast_shared_arguments
 from cratepy.sql.analyze.expression.postgres_calls import adapt_aggregate, adapt_table_arguments, numerics_to_doubles
 from cratepy.sql.analyze.expression.series_calls import adapt_series_arguments
 from cratepy.sql.analyze.expression.shared_operands import share_operands
@@ -355,6 +356,8 @@ def _resolve_window(
     doubles = numerics_to_doubles(a.context, arguments, chosen.argument_types) if a.context.is_postgres else None
     if retyped := doubles or a.read_all_digits(arguments, chosen.argument_types):
         return _resolve_window(a, name, retyped, node)
+    if fitted := cast_shared_arguments(a.context, chosen, arguments):
+        return registry.resolve_window(name, [one.type for one in fitted]), fitted
     return chosen, arguments
 
 

@@ -14,10 +14,9 @@ import msgspec
 from cratepy.errors import ConversionError, CrateError, SQLParseError, UnsupportedFeature
 from cratepy.functions import registry
 from cratepy.functions.scalar.operators import array_depth
-from cratepy.model.plan.expressions import Call, Column, Expression, Literal, Parameter, is_null_literal
+from cratepy.model.plan.expressions import Call, Column, Expression, Literal, Parameter
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.session_zone import (
-    adjust_common_type,
     build_cast,
     prepare_cast_operand,
     zone_of_cast,
@@ -26,7 +25,6 @@ from cratepy.sql.analyze.expression.timestamp_precision import (
     keep_micros,
     operand_type,
     resolve_precision,
-    widen_for_operands,
 )
 from cratepy.sql.parse.statement_tree import ColumnDef
 from cratepy.sql.parse.tree import TypeName
@@ -34,11 +32,8 @@ from cratepy.types.cast_rules import common_type, keeps_ticks
 from cratepy.types.casts import convert, format_for_message
 from cratepy.types.data_types import (
     ANY_JSON,
-    BYTEA,
     DATETIME_KINDS,
     DOUBLE,
-    INTEGER,
-    INTEGER_KINDS,
     INTERVAL,
     JSON_TEXT_KINDS,
     NUMERIC,
@@ -56,7 +51,6 @@ from cratepy.types.data_types import (
 )
 from cratepy.types.literal_format import literal_text
 from cratepy.types.registry import TYPE_NAMES
-from cratepy.types.values import INTEGER_RANGES
 from cratepy.types.written_times import explain_ambiguity
 from cratepy.types.zoned_casts import convert_in_zone
 
@@ -188,7 +182,7 @@ def cast_to(context: Context, expression: Expression, target: DataType) -> Expre
         return context.override_parameter_type(expression, target)
     if isinstance(expression, Literal):
         return _cast_literal(context, expression, target)
-    if not registry.can_cast(source, target, explicit=_is_untyped_string(expression, target)):
+    if not registry.can_cast(source, target, explicit=is_untyped_string(expression, target)):
         deeper = deepen_array(source, array_depth(target))
         if isinstance(expression, Parameter) and source.element and registry.can_cast(deeper, target, explicit=False):
             # The type that a client declares for an array says nothing about its dimensions.
@@ -206,7 +200,7 @@ def deepen_array(target: DataType, depth: int) -> DataType:
     return target
 
 
-def _is_untyped_string(expression: Expression, target: DataType) -> bool:
+def is_untyped_string(expression: Expression, target: DataType) -> bool:
     """Return True for a string constant that stands for an interval or an array, which others must be cast to."""
     if isinstance(expression, Parameter) and expression.type == TEXT and target.element is not None:
         return True
@@ -375,160 +369,6 @@ def find_common_type(types: Sequence[DataType]) -> DataType:
     return result
 
 
-def choose_common_type(context: Context, types: Sequence[DataType]) -> DataType:
-    """Return the type that :func:`find_common_type` finds, adjusted for the session."""
-    return adjust_common_type(context, find_common_type(types), types)
-
-
-def cast_to_common_type(
-    context: Context, expressions: Sequence[Expression], *, keeps_column: bool = False
-) -> tuple[Expression, ...]:
-    """Cast all expressions to their common type.
-
-    ``keeps_column`` is for comparisons: constants that fit take the type of an integer or numeric column, and strings
-    that meet a ``character(n)`` are padded to its length.
-    """
-    expressions = floats_to_numerics(expressions)
-    target = choose_common_type(context, [expression.type for expression in expressions])
-    if target.kind == TypeKind.UNDEFINED:
-        return tuple(map(default_to_any_json, expressions))
-    target = widen_for_operands(context, target, expressions)
-    filled = pad_character_operands(context, expressions) if keeps_column else None
-    if filled is not None:
-        return filled
-    if keeps_column:
-        target = _prefer_column_type(expressions, target)
-    return tuple(cast_to(context, expression, target) for expression in expressions)
-
-
-def coerce_for_comparison(context: Context, left: Expression, right: Expression) -> tuple[Expression, Expression]:
-    """Return both sides of a comparison, cast to a common type if there is one.
-
-    An integer literal that is compared with an integer column takes the column's type if it fits. The column then needs
-    no cast, which would prevent the use of an index or the primary key.
-    """
-    if left.type == right.type:
-        return left, right
-    if (
-        isinstance(right, Parameter)
-        and right.type == BYTEA
-        and isinstance(left, Column)
-        and left.type.kind == TypeKind.TEXT
-    ):
-        return coerce_for_comparison(context, left, context.override_parameter_type(right, TEXT))
-    left, right = floats_to_numerics((left, right))
-    filled = pad_character_operands(context, (left, right))
-    if filled is not None:
-        return filled[0], filled[1]
-    narrowed = _narrow_literal(left, right)
-    if narrowed is not None:
-        return left, narrowed
-    narrowed = _narrow_literal(right, left)
-    if narrowed is not None:
-        return narrowed, right
-    # As in CrateDB, a number compared with a text column becomes text, so the column's values need not be numbers.
-    if (
-        isinstance(left, Column)
-        and isinstance(right, Literal)
-        and left.type.kind == TypeKind.TEXT
-        and right.type.is_numeric
-    ):
-        return left, cast_to(context, right, left.type)
-    if (
-        isinstance(right, Column)
-        and isinstance(left, Literal)
-        and right.type.kind == TypeKind.TEXT
-        and left.type.is_numeric
-    ):
-        return cast_to(context, left, right.type), right
-    if {left.type, right.type} == {TEXT, INTERVAL} and any(_is_untyped_string(e, INTERVAL) for e in (left, right)):
-        return cast_to(context, left, INTERVAL), cast_to(context, right, INTERVAL)
-    target = adjust_common_type(context, merge_types(left.type, right.type), (left.type, right.type))
-    target = widen_for_operands(context, target, (left, right))
-    if ANY_JSON not in (left.type, right.type) and not (
-        registry.can_cast(left.type, target, explicit=False) and registry.can_cast(right.type, target, explicit=False)
-    ):
-        # No overload accepts these types either, and that error names the whole comparison.
-        return left, right
-    return cast_to(context, left, target), cast_to(context, right, target)
-
-
-def pad_character_operands(context: Context, expressions: Sequence[Expression]) -> tuple[Expression, ...] | None:
-    """Pad the operands of a comparison with a ``character(n)`` to one length, so that trailing spaces do not matter.
-
-    Return None if there is no ``character(n)``, or if another operand is neither one nor a string constant. All
-    operands are then compared as text, without the padding.
-    """
-    lengths = [e.type.length or 1 for e in expressions if e.type.kind == TypeKind.CHARACTER]
-    if not lengths:
-        return None
-    target = DataType(TypeKind.CHARACTER, length=max(lengths))
-    filled: list[Expression] = []
-    for expression in expressions:
-        if expression.type.kind == TypeKind.CHARACTER:
-            filled.append(cast_to(context, expression, target))
-        elif isinstance(expression, Literal | Parameter) and expression.type.kind in (
-            TypeKind.TEXT,
-            TypeKind.UNDEFINED,
-        ):
-            filled.append(pad_constant(context, expression, target))
-        else:
-            return None
-    return tuple(filled)
-
-
-def pad_constant(context: Context, constant: Expression, target: DataType) -> Expression:
-    """Pad a string constant, or an array of them, to a ``character(n)`` type. A longer string equals no such value."""
-    wanted, given = target, TEXT
-    if constant.type.element is not None:
-        wanted, given = array_of(target), array_of(TEXT)
-    if is_null_literal(constant):
-        return Literal(None, wanted)
-    return Call("_filled_up", (cast_to(context, constant, given), Literal(target.length, INTEGER)), wanted)
-
-
-def _narrow_literal(operand: Expression, literal: Expression) -> Literal | None:
-    """Return the literal converted to the operand's integer or numeric type, or None if it does not fit exactly.
-
-    Also return None if ``literal`` is not a number literal, or if the operand is a literal too or has another type.
-    """
-    kind = operand.type.kind
-    if not isinstance(literal, Literal) or isinstance(operand, Literal):
-        return None
-    if (
-        kind == TypeKind.NUMERIC
-        and operand.type.precision is not None
-        and literal.type.is_numeric
-        and literal.value is not None
-    ):
-        # A numeric(p, s) is compared with a number that it may be able to hold.
-        exact = to_exact_numeric(literal)
-        return (
-            Literal(convert(exact.value, exact.type, operand.type), operand.type)
-            if _fits_numeric(exact, operand)
-            else None
-        )
-    if kind not in INTEGER_KINDS:
-        return None
-    value = literal.value
-    if (
-        isinstance(value, bool)
-        or not isinstance(value, int | float)
-        or value != value
-        or value in (_INFINITE, -_INFINITE)
-    ):
-        return None
-    low, high = INTEGER_RANGES[kind]
-    if literal.type.is_numeric and value == int(value) and low <= value <= high:
-        return Literal(int(value), operand.type)
-    return None
-
-
-def _fits_numeric(number: Literal, operand: Expression) -> bool:
-    """Return True if the operand's numeric type can hold the literal exactly."""
-    return number.type.kind == TypeKind.NUMERIC and common_type(operand.type, number.type) == operand.type
-
-
 #: The types for which ``||`` reads an untyped NULL as a value of the same type.
 _CONCATENATED_KINDS: Final = frozenset(
     {
@@ -550,26 +390,3 @@ def coerce_concat_operand(operand: Expression, other: Expression) -> Expression:
     """
     is_null = isinstance(operand, Literal) and operand.type == UNDEFINED
     return Literal(None, array_of(other.type)) if is_null and other.type.kind not in _CONCATENATED_KINDS else operand
-
-
-_INFINITE: Final = float("inf")
-
-
-def _prefer_column_type(expressions: Sequence[Expression], target: DataType) -> DataType:
-    """Return the type that the non-constant expressions share if all literals fit it, and otherwise ``target``.
-
-    Only an integer type or a type with a precision is preferred in this way. For example, ``id IN (1, 2)`` on a
-    smallint column is compared as smallint.
-    """
-    others = {e.type for e in expressions if not isinstance(e, Literal | Parameter)}
-    if len(others) != 1:
-        return target
-    (single,) = others
-    if (single.kind not in INTEGER_KINDS and single.precision is None) or single.has_micros or single == target:
-        return target
-    probe = next(e for e in expressions if e.type == single)
-    for expression in expressions:
-        if isinstance(expression, Literal) and expression.value is not None and expression.type != single:
-            if _narrow_literal(probe, expression) is None:
-                return target
-    return single

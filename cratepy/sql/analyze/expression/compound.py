@@ -13,8 +13,9 @@ from typing import TYPE_CHECKING, Any
 from cratepy import limits
 from cratepy.errors import FunctionUnknown, SQLParseError, StatementTooComplex
 from cratepy.model.plan.expressions import Branch, Call, Case, Expression, InList, Literal
-from cratepy.sql.analyze.expression.coercion import cast_to, cast_to_common_type, default_to_any_json, find_common_type
+from cratepy.sql.analyze.expression.coercion import cast_to, default_to_any_json, find_common_type
 from cratepy.sql.analyze.expression.object_comparisons import align_object_keys
+from cratepy.sql.analyze.expression.operand_types import cast_list_operands, cast_to_common_type
 from cratepy.sql.analyze.expression.postgres_casts import decimals_as_doubles
 from cratepy.sql.analyze.expression.shared_operands import share_operands
 from cratepy.sql.analyze.expression.storable import check_composite
@@ -67,11 +68,14 @@ def _build_case(a: ExpressionAnalyzer, node: tree.CaseNode, operand: Expression 
     return Case(branches, default, find_common_type([*(v.type for v in results), default.type]))
 
 
-def analyze_array(a: ExpressionAnalyzer, node: tree.ArrayNode) -> Expression:
-    """Analyze an array constructor, casting its items to a common type. Constant items yield a literal."""
+def analyze_array(a: ExpressionAnalyzer, node: tree.ArrayNode, *, is_compared: bool = False) -> Expression:
+    """Analyze an array constructor, casting its items to a common type. Constant items yield a literal.
+
+    ``is_compared`` tells that only ANY or ALL reads the array.
+    """
     analyzed = [a.analyze(item) for item in node.items]
     check_common_type(a, analyzed, node, valid="(E)")
-    items = cast_to_common_type(a.context, analyzed)
+    items = cast_to_common_type(a.context, analyzed, is_comparison=is_compared)
     element = find_common_type([item.type for item in items])
     if all(isinstance(item, Literal) for item in items):
         return Literal([item.value for item in items if isinstance(item, Literal)], array_of(element))
@@ -92,7 +96,7 @@ def analyze_in_list(a: ExpressionAnalyzer, node: tree.InItems) -> InList:
     operand, *items = align_object_keys(a.context, a.analyze(node.operand), *map(a.analyze, node.items))
     expressions = align_list_with_time(a.context, operand, items)
     check_common_type(a, expressions, node, valid="(E, array(E))")
-    operand, *items = cast_to_common_type(a.context, expressions, keeps_column=True)
+    operand, *items = cast_list_operands(a.context, expressions[0], expressions[1:])
     return InList(operand, tuple(items))
 
 

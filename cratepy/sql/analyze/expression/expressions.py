@@ -12,6 +12,8 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from cratepy.errors import (
     FunctionUnknown,
     SQLParseError,
@@ -33,10 +35,8 @@ from cratepy.sql.analyze.expression.casts import analyze_cast
 from cratepy.sql.analyze.expression.coercion import (
     cast_to,
     coerce_concat_operand,
-    coerce_for_comparison,
     default_to_any_json,
     find_common_type,
-    pad_constant,
     resolve_overload,
 )
 from cratepy.sql.analyze.expression.compound import (
@@ -64,6 +64,12 @@ from cratepy.sql.analyze.expression.literals import (
 )
 from cratepy.sql.analyze.expression.naming import format_syntax_node
 from cratepy.sql.analyze.expression.object_comparisons import align_object_keys
+from cratepy.sql.analyze.expression.operand_types import (
+    cast_shared_arguments,
+    coerce_for_comparison,
+    fit_operands,
+    pad_constant,
+)
 from cratepy.sql.analyze.expression.postgres_calls import build_postgres_call, numerics_to_doubles
 from cratepy.sql.analyze.expression.shared_operands import share_operands
 from cratepy.sql.analyze.expression.subscripts import (
@@ -206,6 +212,8 @@ class ExpressionAnalyzer:
             return self._bind(node, name, doubles)
         if finer := self.read_all_digits(arguments, chosen.argument_types):
             return self._bind(node, name, finer)
+        if fitted := cast_shared_arguments(self.context, chosen, arguments):
+            chosen, arguments = registry.resolve(name, [one.type for one in fitted]), fitted
         if chosen.function in _KEEPS_PADDING:
             arguments = [
                 Call("_with_blanks", (e,), TEXT) if e.type.kind == TypeKind.CHARACTER else e for e in arguments
@@ -407,6 +415,12 @@ def _analyze_boolean_test(a: ExpressionAnalyzer, node: tree.IsTruth) -> Expressi
 
 
 def _analyze_is_distinct(a: ExpressionAnalyzer, node: tree.IsDistinct) -> Expression:
+    """Analyze IS [NOT] DISTINCT FROM. Two written rows are compared value by value."""
+    if isinstance(node.left, tree.RowNode) and isinstance(node.right, tree.RowNode):
+        if len(node.left.items) == len(node.right.items) > 0:
+            pairs = zip(node.left.items, node.right.items, strict=True)
+            tests = [a.analyze(replace(node, left=one, right=other)) for one, other in pairs]
+            return build_balanced_tree("op_and" if node.is_negated else "op_or", tests)
     left, right = align_object_keys(a.context, a.analyze(node.left), a.analyze(node.right))
     left, right = coerce_for_comparison(a.context, *align_with_time(a.context, left, right))
     return negate_if(a.call("op_is_distinct_from", [left, right], node), node.is_negated)
@@ -458,7 +472,11 @@ def _analyze_quantified(a: ExpressionAnalyzer, node: tree.Quantified) -> Express
 
     if isinstance(node.right, tree.Query):
         return analyze_quantified_subquery(a, node, node.right)
-    left, right = align_object_keys(a.context, a.analyze(node.left), a.analyze(node.right))
+    left = a.analyze(node.left)
+    if isinstance(node.right, tree.ArrayNode) and left.type.is_numeric:
+        right = analyze_array(a, node.right, is_compared=True)
+    else:
+        left, right = align_object_keys(a.context, left, a.analyze(node.right))
     if (
         left.type.kind == TypeKind.CHARACTER
         and node.operator in _COMPARISONS
@@ -468,29 +486,16 @@ def _analyze_quantified(a: ExpressionAnalyzer, node: tree.Quantified) -> Express
             right = cast_to(a.context, right, array_of(TEXT))
         if right.type.element == TEXT:
             right = pad_constant(a.context, right, left.type)
-    if right.type.kind != TypeKind.ARRAY and right.type.kind in (TypeKind.UNDEFINED, TypeKind.TEXT):
-        element = widen_for_operands(a.context, left.type, (right,)) if left.type.kind != TypeKind.UNDEFINED else TEXT
-        right = cast_to(a.context, right, array_of(element))
+    if right.type.kind in (TypeKind.UNDEFINED, TypeKind.TEXT):
+        element = TEXT if left.type.kind == TypeKind.UNDEFINED else left.type
+        right = cast_to(a.context, right, fit_operands(a.context, array_of(element), (left, right), is_comparison=True))
     if left.type.kind == TypeKind.UNDEFINED and right.type.element is not None:
-        left = cast_to(a.context, left, operand_type(a.context, right.type.element))
-    left, right = _align_integer_array(a, *align_with_time(a.context, left, right))
+        left = cast_to(a.context, left, fit_operands(a.context, right.type.element, (left, right), is_comparison=True))
+    left, right = align_with_time(a.context, left, right)
     operator = node.operator.replace(" ", "_")
     if node.quantifier == "any" and operator.endswith("like") and _is_literal_or_parameter(left):
         operator += "_either"
     return a.call(f"op_{node.quantifier}_{operator}", [left, right], node)
-
-
-def _align_integer_array(a: ExpressionAnalyzer, left: Expression, right: Expression) -> tuple[Expression, Expression]:
-    """Cast a literal integer array to the type of the integer operand if it fits, so that a column needs no cast."""
-    element = right.type.element
-    if element is None or element == left.type or not isinstance(right, Literal) or isinstance(left, Literal):
-        return left, right
-    if left.type.is_integer and element.is_integer and left.type != element:
-        try:
-            return left, cast_to(a.context, right, array_of(left.type))
-        except SQLParseError:
-            return left, right
-    return left, right
 
 
 # --- expressions that other modules analyze ---------------------------------------------------------------------------

@@ -25,10 +25,11 @@ from cratepy.model.plan.relations import (
 )
 from cratepy.records import dataclass
 from cratepy.sql.analyze.context import Context
-from cratepy.sql.analyze.expression.coercion import UNORDERED_KINDS, cast_to, choose_common_type
+from cratepy.sql.analyze.expression.coercion import UNORDERED_KINDS, cast_to
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.expression.naming import format_syntax_node
-from cratepy.sql.analyze.expression.timestamp_precision import operand_type, widen_for_operands
+from cratepy.sql.analyze.expression.operand_types import choose_operand_type
+from cratepy.sql.analyze.expression.timestamp_precision import operand_type
 from cratepy.sql.analyze.query.from_clause import empty_row, with_applies
 from cratepy.sql.analyze.query.materialization import WithReaders
 from cratepy.sql.analyze.query.multisets import keep_duplicates
@@ -117,7 +118,7 @@ def _analyze_values(
     for written in node.rows:
         rows.append([a.analyze(value) for value in written])
         apply_offsets.append(len(a.applies))
-    types = [choose_common_type(context, [row[index].type for row in rows]) for index in range(width)]
+    types = [choose_operand_type(context, [row[index] for row in rows]) for index in range(width)]
     cast = tuple(tuple(cast_to(context, value, kind) for value, kind in zip(row, types, strict=True)) for row in rows)
     prefix = "column" if context.is_postgres else "col"
     columns = tuple(OutputColumn(context.next_id(), f"{prefix}{index + 1}", kind) for index, kind in enumerate(types))
@@ -175,10 +176,9 @@ def build_set_operation(context: Context, kind: str, results: list[QueryRelation
     width = len(results[0].columns)
     if any(len(result.columns) != width for result in results):
         raise UnsupportedFeature(f"Number of output columns must be the same for all parts of a {shown.upper()}")
-    types = [choose_common_type(context, [result.columns[index].type for result in results]) for index in range(width)]
     types = [
-        widen_for_operands(context, common, (_projected(one.relation, one.columns[index]) for one in results))
-        for index, common in enumerate(types)
+        choose_operand_type(context, [_projected(one.relation, one.columns[index]) for one in results])
+        for index in range(width)
     ]
     first = results[0].columns
     columns = tuple(OutputColumn(context.next_id(), c.name, kind_) for c, kind_ in zip(first, types, strict=True))

@@ -10,13 +10,11 @@ from cratepy.sql.analyze.expression.coercion import cast_to
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer, PendingApply, negate_if
 from cratepy.sql.analyze.expression.naming import format_syntax_node, output_name
 from cratepy.sql.analyze.expression.object_comparisons import align_object_keys
-from cratepy.sql.analyze.expression.session_zone import adjust_common_type
+from cratepy.sql.analyze.expression.operand_types import choose_operand_type
 from cratepy.sql.analyze.expression.time_comparisons import align_with_time, note_milliseconds
-from cratepy.sql.analyze.expression.timestamp_precision import widen_for_operands
 from cratepy.sql.analyze.query.materialization import evaluate_once
 from cratepy.sql.parse import tree
 from cratepy.sql.plan.row_subqueries import ROW_OPERAND
-from cratepy.types.cast_rules import common_type
 from cratepy.types.data_types import BOOLEAN, DataType, array_of
 
 
@@ -55,8 +53,7 @@ def _compare_with_subquery(
         return _compare_row_with_subquery(a, kind, operator, written, relation, name)
     column = _only_column(columns)
     operand, value = _align_operands(a, written, column)
-    target = adjust_common_type(a.context, common_type(operand.type, value.type), (operand.type, value.type))
-    target = widen_for_operands(a.context, target, (operand, value))
+    target = choose_operand_type(a.context, (operand, value), is_comparison=True)
     if operator in ("like", "ilike", "not like", "not ilike"):
         raise UnsupportedFeature(f"{operator.upper()} {kind.upper()} (subquery) is not supported")
     cast_operand = cast_to(a.context, operand, target)
@@ -79,8 +76,7 @@ def _compare_row_with_subquery(
     items: list[Item] = []
     for written, column in zip(row.items, columns, strict=True):
         operand, value = _align_operands(a, written, column)
-        target = adjust_common_type(a.context, common_type(operand.type, value.type), (operand.type, value.type))
-        target = widen_for_operands(a.context, target, (operand, value))
+        target = choose_operand_type(a.context, (operand, value), is_comparison=True)
         values.append(cast_to(a.context, operand, target))
         items.append(Item(a.context.next_id(), column.name, cast_to(a.context, value, target)))
         a.call("op_=", [values[-1], items[-1].expression], row)  # Raises for a type without an equality.

@@ -1,0 +1,341 @@
+"""Chooses the one type in which values are compared or combined, so that no operand is changed on the way.
+
+Every construct that brings values together asks :func:`fit_operands`: comparisons, IN, ANY and ALL, CASE, arrays,
+VALUES, set operations, and the functions whose arguments share a type, such as ``coalesce`` and ``lag``. Decision 0102
+has the reasons.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import math
+from collections.abc import Iterator, Sequence
+from decimal import Decimal
+from typing import Any, Final
+
+from cratepy.errors import CrateError
+from cratepy.functions.registry import Resolution
+from cratepy.model.plan.expressions import Call, Column, Expression, Literal, Parameter, is_null_literal
+from cratepy.model.plan.walk import has_columns
+from cratepy.sql.analyze.context import Context
+from cratepy.sql.analyze.expression.coercion import cast_to, find_common_type, floats_to_numerics, is_untyped_string
+from cratepy.sql.analyze.expression.session_zone import adjust_common_type
+from cratepy.sql.analyze.expression.timestamp_precision import widen_for_operands
+from cratepy.types import parsing
+from cratepy.types.cast_rules import can_cast, common_type
+from cratepy.types.casts import convert, try_convert
+from cratepy.types.data_types import (
+    ANY_JSON,
+    BIGINT,
+    BYTEA,
+    CHARACTER_KINDS,
+    DOUBLE,
+    FLOAT_KINDS,
+    INTEGER,
+    INTERVAL,
+    NUMERIC,
+    REAL,
+    TEXT,
+    DataType,
+    Field,
+    TypeKind,
+    array_of,
+    decimal_digits,
+    innermost,
+    numeric_of,
+    object_of,
+    with_element,
+)
+from cratepy.types.values import EXACT_INTEGER_LIMITS, INTEGER_RANGES
+
+#: The functions that only compare the arguments which share a type, and return none of them.
+_COMPARING_FUNCTIONS: Final = ("op_any_", "op_all_", "_array_op_", "array_overlap", "array_position", "width_bucket")
+
+
+# --- the rule --------------------------------------------------------------------------------------------------------
+
+
+def fit_operands(
+    context: Context, common: DataType, operands: Sequence[Expression], *, is_comparison: bool = False
+) -> DataType:
+    """Return the type to cast the operands to, given the common type of their types. It changes none of their values.
+
+    A string, an untyped parameter or an undeclared key takes the kind of the other operands, but not their length,
+    precision or scale. A literal keeps those limits if it fits them, so that a column needs no cast. An operand may be
+    an array of the values in question. ``is_comparison`` tells that no operand becomes a result, so that the type is
+    free to be wider or narrower than users expect of a value.
+    """
+    element = innermost(common)
+    if element.is_numeric:
+        element = _fit_numbers(context, element, operands, is_comparison=is_comparison)
+    elif element.is_timestamp:
+        return widen_for_operands(context, common, operands)
+    elif element.kind in (*CHARACTER_KINDS, TypeKind.BIT) and element.length is not None:
+        if not all(_has_length_of(element, one) for one in operands):
+            element = DataType(TypeKind.BIT) if element.kind == TypeKind.BIT else TEXT
+    elif element.fields and is_comparison:
+        element = _fit_keys(element, [innermost(one.type) for one in operands if not is_null_literal(one)])
+    return common if element == innermost(common) else with_element(common, element)
+
+
+def _fit_numbers(
+    context: Context, common: DataType, operands: Sequence[Expression], *, is_comparison: bool
+) -> DataType:
+    """Apply :func:`fit_operands` to operands whose common type is a number."""
+    numbers = [one for one in operands if innermost(one.type).is_numeric]
+    if is_comparison and (narrow := _find_type_without_literals(numbers)) is not None:
+        common = narrow
+    elif common == REAL and is_comparison and any(_may_round(one, REAL) for one in numbers):
+        common = DOUBLE
+    if common == DOUBLE and _needs_exact_digits(numbers, is_comparison=is_comparison):
+        return NUMERIC
+    for one in operands if len(numbers) < len(operands) else ():
+        if _is_untyped(one):
+            common = _fit_untyped_number(context, common, one, is_comparison=is_comparison)
+    return common
+
+
+def _find_type_without_literals(numbers: Sequence[Expression]) -> DataType | None:
+    """Return the integer or decimal type that the numbers have apart from the literals, if it holds those too."""
+    kind = find_common_type([innermost(one.type) for one in numbers if not isinstance(one, Literal)])
+    if not kind.is_integer and kind.precision is None:
+        return None
+    literals = (one for one in numbers if isinstance(one, Literal) and innermost(one.type) != kind)
+    return kind if all(_holds(kind, value) for one in literals for value in _list_values(one)) else None
+
+
+def _holds(kind: DataType, value: int | float | str) -> bool:
+    """Return True if an integer or decimal type has a value that equals a number, which may be given as its text."""
+    if kind.is_integer:
+        low, high = INTEGER_RANGES[kind.kind]
+        number = Decimal(value) if isinstance(value, str) else value
+        return low <= number <= high and number == int(number)
+    text = try_convert(str(value), TEXT, NUMERIC)
+    return text is not None and common_type(kind, numeric_of(text)) == kind
+
+
+def _may_round(number: Expression, floating: DataType) -> bool:
+    """Return True for an integer, or an array of them, that a floating point type may not hold."""
+    kind, limit = innermost(number.type), EXACT_INTEGER_LIMITS[floating.kind]
+    if not kind.is_integer or INTEGER_RANGES[kind.kind][1] <= limit:
+        return False
+    return not isinstance(number, Literal) or any(abs(int(value)) > limit for value in _list_values(number))
+
+
+def _needs_exact_digits(numbers: Sequence[Expression], *, is_comparison: bool) -> bool:
+    """Return True if only constants make doubles of some numbers, and a double would round another constant."""
+    floats = [one for one in numbers if innermost(one.type).kind in FLOAT_KINDS]
+    if not is_comparison:
+        are_written = all(isinstance(one, Literal) for one in numbers)
+        return are_written and any(_may_round(one, DOUBLE) for one in numbers) and all(map(_is_finite, floats))
+    if len(floats) == len(numbers) or any(has_columns(one) or not _is_finite(one) for one in floats):
+        return False
+    is_long = any(isinstance(one, Literal) and one.written is not None for one in floats)
+    return is_long or any(_may_round(one, DOUBLE) and not has_columns(one) for one in numbers)
+
+
+def _is_finite(number: Expression) -> bool:
+    return not isinstance(number, Literal) or all(math.isfinite(float(value)) for value in _list_values(number))
+
+
+def _is_untyped(operand: Expression) -> bool:
+    """Return True for a string, an untyped parameter or an undeclared key, which the other operands give a type."""
+    kind = innermost(operand.type)
+    if kind.kind == TypeKind.UNDEFINED:
+        is_key = isinstance(operand, Call) and operand.function == "subscript"
+        return is_key or (isinstance(operand, Parameter) and operand.type == kind)
+    return kind.kind in CHARACTER_KINDS or kind == ANY_JSON
+
+
+def _fit_untyped_number(context: Context, common: DataType, operand: Expression, *, is_comparison: bool) -> DataType:
+    """Widen a number type for an operand that is read as one. Only a float may round it, as it does when stored."""
+    if common.kind in FLOAT_KINDS:
+        return common
+    if isinstance(operand, Literal):
+        if common.is_integer and context.is_postgres:
+            return common  # PostgreSQL refuses a string that is no value of the integer type, and so does the cast.
+        for value in _list_values(operand):
+            if (text := try_convert(str(value), TEXT, NUMERIC)) is None:
+                return common  # The cast reports it.
+            if not common.is_integer or try_convert(str(value), TEXT, common) is None:
+                common = common_type(common, numeric_of(text))
+        return common
+    is_text = innermost(operand.type).kind in CHARACTER_KINDS
+    is_read_as_text = isinstance(operand, Parameter) and operand.index not in context.mixed_parameters
+    if not common.is_integer or not (is_text or is_read_as_text):
+        return NUMERIC
+    # Text is never rounded to an integer, but refused. Clients are told the integer type of an untyped parameter.
+    return BIGINT if is_text and is_comparison and not has_columns(operand) else common
+
+
+def _list_values(literal: Literal) -> Iterator[Any]:
+    """Yield the scalars of a literal other than NULL: its value as it was written, or the elements of its array."""
+    values = [literal.written or literal.value]
+    if literal.type.kind in CHARACTER_KINDS and literal.value and literal.value.lstrip().startswith(("{", "[")):
+        with contextlib.suppress(ValueError, RecursionError, CrateError):
+            values = parsing.split_array(literal.value)
+    while values:
+        yield from (value for value in values if value is not None and not isinstance(value, list))
+        values = [item for value in values if isinstance(value, list) for item in value]
+
+
+def _has_length_of(limited: DataType, operand: Expression) -> bool:
+    """Return True if a cast to a string or bit type with a length neither changes nor refuses the operand."""
+    if not _is_untyped(operand):
+        return True
+    kind = innermost(operand.type)
+    if isinstance(operand, Literal) and limited.kind == TypeKind.BIT:
+        return all(len(str(value)) == limited.length for value in _list_values(operand))
+    return limited.kind != TypeKind.BIT and kind.length is not None and kind.length <= (limited.length or 0)
+
+
+def _fit_keys(common: DataType, objects: Sequence[DataType]) -> DataType:
+    """Return an object type without the limits of the keys that one of the ``objects`` does not declare."""
+    fields = []
+    for field in common.fields:
+        element = innermost(field.type)
+        if element.fields:
+            element = _fit_keys(element, [innermost(one.field(field.name) or TEXT) for one in objects])
+        elif any(one.field(field.name) is None for one in objects):
+            is_limited_text = element.kind == TypeKind.TEXT and element.length is not None
+            element = NUMERIC if decimal_digits(element) else TEXT if is_limited_text else element
+        fields.append(Field(field.name, with_element(field.type, element)))
+    return object_of(tuple(fields), common.policy)
+
+
+# --- the constructs --------------------------------------------------------------------------------------------------
+
+
+def choose_operand_type(context: Context, operands: Sequence[Expression], *, is_comparison: bool = False) -> DataType:
+    """Return the type to cast the operands to. Incompatible types raise no error here; the later cast reports it."""
+    types = [operand.type for operand in operands]
+    common = adjust_common_type(context, find_common_type(types), types)
+    return fit_operands(context, common, operands, is_comparison=is_comparison)
+
+
+def cast_to_common_type(
+    context: Context, operands: Sequence[Expression], *, is_comparison: bool = False
+) -> tuple[Expression, ...]:
+    """Cast all operands to the type that :func:`choose_operand_type` gives them."""
+    operands = floats_to_numerics(operands)
+    if is_comparison and (padded := _pad_character_operands(context, operands)) is not None:
+        return padded
+    target = choose_operand_type(context, operands, is_comparison=is_comparison)
+    return tuple(_cast_operand(context, operand, target) for operand in operands)
+
+
+def _cast_operand(context: Context, operand: Expression, target: DataType) -> Expression:
+    """Cast an operand. A decimal literal is converted from its written digits, which a double may not hold."""
+    if isinstance(operand, Literal) and operand.written is not None and target.is_integer:
+        return Literal(convert(operand.written, NUMERIC, target), target)
+    return cast_to(context, operand, target)
+
+
+def cast_list_operands(context: Context, operand: Expression, items: Sequence[Expression]) -> tuple[Expression, ...]:
+    """Cast the operand and the items of an IN list to one type.
+
+    PostgreSQL reads several constants as an array of the operand's type, so a list of decimals finds reals there.
+    """
+    if context.is_postgres and operand.type == REAL and sum(not has_columns(item) for item in items) > 1:
+        if all(item.type != DOUBLE for item in items):
+            items = [cast_to(context, item, REAL) if _is_read_as_real(item) else item for item in items]
+    return cast_to_common_type(context, [operand, *items], is_comparison=True)
+
+
+def _is_read_as_real(item: Expression) -> bool:
+    if item.type.kind != TypeKind.NUMERIC or has_columns(item):
+        return False
+    return not isinstance(item, Literal) or try_convert(item.value, item.type, REAL) is not None
+
+
+def cast_shared_arguments(
+    context: Context, chosen: Resolution, arguments: Sequence[Expression]
+) -> list[Expression] | None:
+    """Cast the arguments that share a type in an overload, if the type that it has for them would change one.
+
+    Return None if the overload is right as it is.
+    """
+    if not chosen.shared or all(arguments[at].type == chosen.argument_types[at] for at in chosen.shared):
+        return None
+    common = innermost(chosen.argument_types[chosen.shared[0]])
+    operands = [arguments[at] for at in chosen.shared]
+    element = fit_operands(context, common, operands, is_comparison=chosen.function.startswith(_COMPARING_FUNCTIONS))
+    if element == common:
+        return None
+    cast = list(arguments)
+    for at in chosen.shared:
+        cast[at] = _cast_operand(context, arguments[at], with_element(chosen.argument_types[at], element))
+    return cast
+
+
+def widen_shared_parameters(context: Context, declared: Sequence[DataType | None]) -> None:
+    """Give the type numeric to each untyped parameter that has several uses, if its first use would round it for all.
+
+    In ``SET price = $1 WHERE price <> $1``, only the assignment may round. Call this after a pass of the analysis.
+    """
+    for index, kind in enumerate(context.parameter_types):
+        is_mixed = index in context.mixed_parameters
+        is_untyped = is_mixed or index >= len(declared) or declared[index] is None
+        if kind is not None and is_untyped and context.parameter_uses.get(index, 0) > 1:
+            if decimal_digits(element := innermost(kind)) is not None and (is_mixed or not element.is_integer):
+                context.override_parameter_type(Parameter(index, kind), with_element(kind, NUMERIC))
+
+
+def coerce_for_comparison(context: Context, left: Expression, right: Expression) -> tuple[Expression, Expression]:
+    """Return both sides of a comparison, cast to a common type if there is one."""
+    if left.type == right.type:
+        return left, right
+    if isinstance(right, Parameter) and right.type == BYTEA and _is_text_column(left):
+        return coerce_for_comparison(context, left, context.override_parameter_type(right, TEXT))
+    left, right = floats_to_numerics((left, right))
+    if (padded := _pad_character_operands(context, (left, right))) is not None:
+        return padded[0], padded[1]
+    pairs = ((left, right), (right, left))
+    if any(_is_text_column(one) and isinstance(other, Literal) and other.type.is_numeric for one, other in pairs):
+        target = TEXT  # As in CrateDB, the number becomes text, so the column's values need not be numbers.
+    elif {left.type, right.type} == {TEXT, INTERVAL} and any(is_untyped_string(e, INTERVAL) for e in (left, right)):
+        target = INTERVAL
+    else:
+        target = choose_operand_type(context, (left, right), is_comparison=True)
+        are_cast = can_cast(left.type, target, explicit=False) and can_cast(right.type, target, explicit=False)
+        if not are_cast and ANY_JSON not in (left.type, right.type):
+            return left, right  # No overload accepts these types either, and that error names the whole comparison.
+    return _cast_operand(context, left, target), _cast_operand(context, right, target)
+
+
+def _is_text_column(expression: Expression) -> bool:
+    return isinstance(expression, Column) and expression.type.kind == TypeKind.TEXT
+
+
+def _pad_character_operands(context: Context, expressions: Sequence[Expression]) -> tuple[Expression, ...] | None:
+    """Pad the operands of a comparison with a ``character(n)`` to one length, so that trailing spaces do not matter.
+
+    Return None if there is no ``character(n)``, or if another operand is neither one nor a string constant. All
+    operands are then compared as text, without the padding.
+    """
+    lengths = [e.type.length or 1 for e in expressions if e.type.kind == TypeKind.CHARACTER]
+    if not lengths:
+        return None
+    target = DataType(TypeKind.CHARACTER, length=max(lengths))
+    filled: list[Expression] = []
+    for expression in expressions:
+        if expression.type.kind == TypeKind.CHARACTER:
+            filled.append(cast_to(context, expression, target))
+        elif isinstance(expression, Literal | Parameter) and expression.type.kind in (
+            TypeKind.TEXT,
+            TypeKind.UNDEFINED,
+        ):
+            filled.append(pad_constant(context, expression, target))
+        else:
+            return None
+    return tuple(filled)
+
+
+def pad_constant(context: Context, constant: Expression, target: DataType) -> Expression:
+    """Pad a string constant, or an array of them, to a ``character(n)`` type. A longer string equals no such value."""
+    wanted, given = target, TEXT
+    if constant.type.element is not None:
+        wanted, given = array_of(target), array_of(TEXT)
+    if is_null_literal(constant):
+        return Literal(None, wanted)
+    return Call("_filled_up", (cast_to(context, constant, given), Literal(target.length, INTEGER)), wanted)
