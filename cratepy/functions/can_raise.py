@@ -67,11 +67,11 @@ def may_fail(expression: Expression, is_bad_constant: Callable[[Expression], boo
 
 def _analyze_errors(expression: Expression, is_bad_constant: Callable[[Expression], bool]) -> tuple[bool, bool]:
     """Return whether the expression depends on the row and, if so, whether it can raise. Each node is visited once."""
-    if isinstance(expression, Literal | Column):
-        return isinstance(expression, Column), False
+    if isinstance(expression, Literal | Column | OuterColumn):
+        return not isinstance(expression, Literal), False
     if isinstance(expression, Call) and expression.function == BOUND_OPERAND:
         return True, False
-    depends_on_row = isinstance(expression, OuterColumn | Aggregate | Window)
+    depends_on_row = isinstance(expression, Aggregate | Window)
     constants: list[Expression] = []
     for part in child_expressions(expression):
         part_depends, part_raises = _analyze_errors(part, is_bad_constant)

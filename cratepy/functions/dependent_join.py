@@ -14,7 +14,9 @@ from typing import Final, assert_never
 import msgspec
 
 from cratepy.errors import UnsupportedFeature
+from cratepy.functions.can_raise import may_fail
 from cratepy.functions.scalar.comparison_keys import reciprocal
+from cratepy.functions.subquery_effects import split_outer_equality
 from cratepy.functions.table_functions import ordinality_of
 from cratepy.model.plan.expressions import (
     Aggregate,
@@ -57,6 +59,7 @@ from cratepy.model.plan.walk import (
     conjunction,
     identity_items,
     map_all_expressions,
+    map_expressions,
     map_keys,
     not_distinct_from,
     operators,
@@ -84,7 +87,8 @@ class DependentJoinPushdown:
     """Pushes the distinct values of the ``wanted`` columns down into a subquery.
 
     ``read_values`` returns a relation with the values of these columns, in their order. It is called for each place in
-    the subquery that needs them.
+    the subquery that needs them. With ``is_exact`` the subquery is computed for no other values. Otherwise it may be
+    computed for all values that its own rows have, which saves reading them.
     """
 
     def __init__(
@@ -93,8 +97,10 @@ class DependentJoinPushdown:
         wanted: tuple[OutputColumn, ...],
         ids: Iterator[int],
         *,
+        is_exact: bool,
         recursions: frozenset[str] = _NONE,
     ) -> None:
+        self._is_exact = is_exact
         self._read_values = read_values
         self._wanted = wanted
         self._outer = frozenset(column.id for column in wanted)
@@ -166,6 +172,8 @@ class DependentJoinPushdown:
     def _push_filter(self, relation: Filter) -> Decorrelated:
         """Decorrelate a Filter, taking the outer values from its own equalities where possible."""
         if not self._is_correlated(relation.child):
+            if self._is_exact:
+                return self._join_with_domain(relation)
             known = self._equal_columns(relation)
             if known is not None:
                 return Decorrelated(Filter(relation.child, bind_outer_columns(relation.predicate, known)), known)
@@ -173,6 +181,19 @@ class DependentJoinPushdown:
         return Decorrelated(
             Filter(child.relation, bind_outer_columns(relation.predicate, child.outer_values)), child.outer_values
         )
+
+    def _join_with_domain(self, relation: Filter) -> Decorrelated:
+        """Decorrelate a Filter over uncorrelated rows as a join, which tests what can raise only on matching rows."""
+        rows, conditions = relation.child, conjuncts(relation.predicate)
+        keys = [(one, key[1]) for one in conditions if (key := split_outer_equality(one, self._outer))]
+        safe = [one for one, inside in keys if not may_fail(inside)]
+        if safe and len(safe) < len(keys):
+            # A join computes its keys for all rows, so the other keys have to select the rows first.
+            domain = self._domain()
+            rows = Join("semi", rows, domain.relation, bind_outer_columns(conjunction(safe), domain.outer_values))
+        domain = self._domain()
+        condition = bind_outer_columns(relation.predicate, domain.outer_values)
+        return Decorrelated(Join("inner", rows, domain.relation, condition), domain.outer_values)
 
     def _equal_columns(self, relation: Filter) -> dict[int, Column] | None:
         """Return the column that the filter equates with each outer column, or None if one has no such column.
@@ -336,7 +357,11 @@ class DependentJoinPushdown:
         Every row of an iteration carries the outer values it belongs to.
         """
         inner = DependentJoinPushdown(
-            self._read_values, self._wanted, self._ids, recursions=self._recursions | {relation.name}
+            self._read_values,
+            self._wanted,
+            self._ids,
+            is_exact=self._is_exact,
+            recursions=self._recursions | {relation.name},
         )
         base = self._append_outer_values(self.push(relation.base), relation.base)
         step = self._append_outer_values(inner.push(relation.step), relation.step)
@@ -365,10 +390,10 @@ class DependentJoinPushdown:
         side.
         """
         left = self.push(relation.left)
-        operand = None if relation.operand is None else bind_outer_columns(relation.operand, left.outer_values)
         right = _rename_outer_columns(relation.right, left.outer_values)
-        changed = msgspec.structs.replace(relation, left=left.relation, right=right, operand=operand)
-        return Decorrelated(changed, left.outer_values)
+        changed = msgspec.structs.replace(relation, left=left.relation, right=right)
+        bound = map_expressions(changed, lambda expression: bind_outer_columns(expression, left.outer_values))
+        return Decorrelated(bound, left.outer_values)
 
     def _push_table_function(self, relation: TableFunction) -> Decorrelated:
         """Decorrelate a table function by evaluating it for each combination of outer values.

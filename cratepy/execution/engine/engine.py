@@ -46,6 +46,7 @@ from cratepy.execution.engine.rendering.repetition import check_nesting
 from cratepy.execution.engine.rewrite.asof_joins import rewrite_asof_joins
 from cratepy.execution.engine.rewrite.decorrelate import decorrelate_subqueries
 from cratepy.execution.engine.rewrite.float_keys import apply_comparison_keys
+from cratepy.execution.engine.rewrite.volatile_conditions import pin_volatile_conditions
 from cratepy.execution.engine.sessions import ExecutionMode, SessionOptions, SessionPool, hash_function
 from cratepy.execution.engine.stream import FragmentStream, StreamLoop
 from cratepy.execution.engine.wide_results import choose_result_rows, limit_result_threads
@@ -393,7 +394,8 @@ class Engine:
         """
         bound, inputs = bind(relation, given, context)
         may_index = mode in (ExecutionMode.PARALLEL, ExecutionMode.SPILLING)
-        flat = apply_comparison_keys(rewrite_asof_joins(decorrelate_subqueries(bound), may_index=may_index))
+        flat = pin_volatile_conditions(decorrelate_subqueries(bound))
+        flat = apply_comparison_keys(rewrite_asof_joins(flat, may_index=may_index))
         row_bytes = repeated_row_bytes(flat, inputs)
         flat = with_frame_sizes(flat, has_wide_rows=row_bytes >= limits.LARGE_VALUE_BYTES)
         flat = split_windows(flat, context, prefers_streaming=mode in NARROW_BATCH_ROWS)

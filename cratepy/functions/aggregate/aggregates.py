@@ -266,7 +266,6 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
     # This is covar_pop in a cluster whose nodes can all merge its partial results.
     _declare_aggregate("_covariance", "double,double -> double", sql="covar_pop({0}, {1}){filter}"),
     _declare_aggregate("_merge_covariance", "bigint,double,double,double -> double"),
-    _declare_aggregate("_only", "T -> T"),
     _declare_aggregate("_sum_of_logarithms", *_TO_DOUBLE, sql=_sum_of_logarithms_sql),
     _declare_aggregate("_merge_sets", "E[] -> E[]"),
     _declare_aggregate("_merge_summary_parts", "double[] -> double[]"),

@@ -14,7 +14,7 @@ import math
 from collections.abc import Callable
 from typing import Any, Final
 
-from cratepy.errors import CardinalityViolation, NumericOverflow, SQLParseError
+from cratepy.errors import NumericOverflow, SQLParseError
 from cratepy.functions.scalar.arithmetic import decimal_quotient, truncated_division
 from cratepy.types import intervals
 from cratepy.types.casts import to_document_value, to_json_value
@@ -57,17 +57,6 @@ def _group_equal_values(values: list[Any], data_type: DataType) -> dict[Any, lis
 def _any_value(_types: Types, _result: DataType) -> Collector:
     """Return a collector that picks the first non-NULL value of a group."""
     return lambda values: next(iter(_drop_nulls(values)), None)
-
-
-def _single_value(_types: Types, _result: DataType) -> Collector:
-    """Return the collector for a scalar subquery, which yields its single value and raises if there are several."""
-
-    def only(values: list[Any]) -> Any:
-        if len(values) > 1:
-            raise CardinalityViolation("Subquery returned more than 1 row when it shouldn't.")
-        return values[0] if values else None
-
-    return only
 
 
 def _array_agg(_types: Types, _result: DataType) -> Collector:
@@ -425,7 +414,6 @@ def _largest_triangles(points: list[tuple[Any, Any]], limit: int) -> list[tuple[
 
 _COLLECTOR_FACTORIES: Final[dict[str, Callable[[Types, DataType], Collector]]] = {
     "any_value": _any_value,
-    "_only": _single_value,
     "array_agg": _array_agg,
     "collect_set": _collect_set,
     "_merge_sets": _merge_sets,

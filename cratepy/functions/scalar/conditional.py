@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
+from cratepy.errors import CardinalityViolation
 from cratepy.functions.scalar.operators import make_comparator
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.model.plan.expressions import BIND, BOUND_OPERAND
@@ -19,6 +20,13 @@ from cratepy.types.ordering import order_key
 
 def _coalesce(*values: Any) -> Any:
     return next((value for value in values if value is not None), None)
+
+
+def _is_single_row(count: int) -> bool:
+    """Return True for the row count of a scalar subquery, or raise CardinalityViolation if it is more than one."""
+    if count > 1:
+        raise CardinalityViolation("Subquery returned more than 1 row when it shouldn't.")
+    return True
 
 
 def _nullif_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[[Any, Any], Any]:
@@ -101,6 +109,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         takes_null=True,
         can_raise=False,
     ),
+    Declaration(name="_is_single_row", signatures=signatures("bigint -> boolean"), row=_is_single_row),
     # These two have no signatures, so SQL cannot call them. ``is_costly`` keeps an operand from being constant-folded.
     Declaration(name=BIND, signatures=(), row=_computed_by_evaluator, takes_null=True, can_raise=False),
     Declaration(name=BOUND_OPERAND, signatures=(), row=_computed_by_evaluator, is_costly=True),

@@ -188,6 +188,11 @@ def strip_casts(expression: Expression) -> Expression:
     return expression
 
 
+def case_when(condition: Expression, value: Expression) -> Case:
+    """Return ``CASE WHEN condition THEN value END``."""
+    return Case((Branch(condition, value),), Literal(None, value.type), value.type)
+
+
 def bind_operands(operands: Sequence[Expression], build: Callable[[Sequence[Expression]], Expression]) -> Call:
     """Return an expression that computes each operand once.
 

@@ -136,17 +136,21 @@ class Phase(msgspec.Struct, frozen=True, kw_only=True):
 MATERIALIZED: Final = "materialized"
 #: The same in a step of a ChainPlan: the first step that has the subplan runs it, and later steps reuse its rows.
 MATERIALIZED_FOR_STEPS: Final = "materialized for all steps"
+#: The kind of a subplan that has a row if some row needs the subqueries in the slots from ``first_slot`` up to its own.
+#: It runs only after one of them has failed.
+DEMAND: Final = "only after an error"
 
 
 class SubPlan(msgspec.Struct, frozen=True, kw_only=True):
     """An uncorrelated subquery that runs first and stores its value in ``slot``.
 
-    ``kind`` is as in Apply, or MATERIALIZED.
+    ``kind`` is as in Apply, or MATERIALIZED or DEMAND.
     """
 
     slot: int
     kind: str
     plan: QueryPlan
+    first_slot: int = 0
 
     @property
     def is_materialized(self) -> bool:

@@ -309,6 +309,9 @@ class Apply(msgspec.Struct, frozen=True, tag_field="$", tag="app", kw_only=True)
     - ``array``: an array of the values of the subquery's only column, in the subquery's order.
 
     A correlated subquery refers to columns of ``left`` as OuterColumn.
+
+    ``guard`` is a condition on ``left`` that is true wherever the value is read. For the other rows the subquery must
+    raise no error, and the value is arbitrary. An Apply runs only on the node that has planned it.
     """
 
     kind: str
@@ -319,6 +322,7 @@ class Apply(msgspec.Struct, frozen=True, tag_field="$", tag="app", kw_only=True)
     type: DataType = BOOLEAN
     operand: Expression | None = None
     operator: str | None = None
+    guard: Expression | None = None
 
 
 class Sort(msgspec.Struct, frozen=True, tag_field="$", tag="sort"):

@@ -244,6 +244,14 @@ def column_ids(*expressions: Expression) -> frozenset[int]:
     return frozenset([node.id for node in nodes if type(node) is Column])
 
 
+def is_join_key(condition: Expression, left: frozenset[int]) -> bool:
+    """Return True if the condition equates an expression of a join's ``left`` columns with one of its other columns."""
+    if not isinstance(condition, Call) or condition.function != "op_=":
+        return False
+    one, other = map(column_ids, condition.arguments)
+    return bool(one and other) and ((one <= left and not other & left) or (other <= left and not one & left))
+
+
 def referenced_columns(items: Iterable[Item]) -> dict[int, Column]:
     """Return the columns that the items' expressions read, keyed by id."""
     return {part.id: part for item in items for part in subexpressions(item.expression) if isinstance(part, Column)}
@@ -372,7 +380,8 @@ def map_expressions(relation: Relation, change: ExpressionMap) -> Relation:
         case Join():
             return _replace_if_changed(relation, condition=_map_optional(relation.condition, change))
         case Apply():
-            return _replace_if_changed(relation, operand=_map_optional(relation.operand, change))
+            operand, guard = _map_optional(relation.operand, change), _map_optional(relation.guard, change)
+            return _replace_if_changed(relation, operand=operand, guard=guard)
         case Sort():
             return _replace_if_changed(relation, keys=map_keys(relation.keys, change))
         case Limit():
@@ -540,6 +549,11 @@ def with_output(relation: Relation, columns: Sequence[OutputColumn]) -> Relation
     return Project(relation, identity_items(columns))
 
 
+def with_items(relation: Relation, items: Sequence[Item]) -> Relation:
+    """Return the relation with these computed columns after its own."""
+    return Project(relation, (*identity_items(output_columns(relation)), *items)) if items else relation
+
+
 def outer_references(relation: Relation) -> frozenset[int]:
     """Return the ids of the enclosing queries' columns that the tree refers to: outer columns that no Apply in it
     binds.
@@ -572,6 +586,12 @@ def has_subquery_or_recursion(relation: Relation) -> bool:
     outer values.
     """
     return any(isinstance(node, Apply | RecursiveQuery) for node in operators(relation))
+
+
+def has_outer_recursion(relation: Relation) -> bool:
+    """Return True if the tree refers to a recursive query that is defined outside it."""
+    bound = {node.name for node in operators(relation) if isinstance(node, RecursiveQuery)}
+    return any(isinstance(node, RecursiveReference) and node.name not in bound for node in operators(relation))
 
 
 def largest_id(relation: Relation) -> int:

@@ -11,10 +11,13 @@ from collections.abc import Sequence
 
 import msgspec
 
+from cratepy.functions.can_raise import may_fail
+from cratepy.functions.subquery_effects import find_failing_operators, split_outer_equality, varies_by_outer_row
 from cratepy.model.plan.expressions import Call, Column, Expression, Literal, OuterColumn, conjuncts
 from cratepy.model.plan.relations import Filter, Item, Join, Limit, Project, Relation, Sort
 from cratepy.model.plan.walk import (
     column_ids,
+    operators,
     outer_column_ids,
     outer_references,
     output_ids,
@@ -37,11 +40,8 @@ class Decorrelated:
     predicates: tuple[Expression, ...]
 
 
-def pull_for_existence(right: Relation, outer: Ids) -> Decorrelated | None:
-    """Pull up the correlated predicates of an EXISTS subquery, like :func:`pull_up_predicates`.
-
-    Only the existence of a row matters, so projections, sorts and positive limits at the top are dropped first.
-    """
+def simplify_for_existence(right: Relation) -> Relation:
+    """Drop the projections, sorts and positive limits at the top of an EXISTS subquery, where they have no effect."""
     while True:
         match right:
             case Project() | Sort():
@@ -49,7 +49,7 @@ def pull_for_existence(right: Relation, outer: Ids) -> Decorrelated | None:
             case Limit(count=Literal(value=int(n)), offset=None | Literal(value=None | 0)) if n >= 1:
                 right = right.child
             case _:
-                return pull_up_predicates(right, outer)
+                return right
 
 
 def pull_up_predicates(relation: Relation, outer: Ids) -> Decorrelated | None:
@@ -85,7 +85,7 @@ def _pull(relation: Relation, outer: Ids) -> Decorrelated | None:
 
 
 def _pull_filter(relation: Filter, outer: Ids) -> Decorrelated | None:
-    """Pull up the correlated predicates of a filter and its input. The other predicates stay in the filter.
+    """Pull up the correlated predicates of a filter and its input, and those that need their match.
 
     Return None if those of the input cannot be pulled up.
     """
@@ -93,9 +93,33 @@ def _pull_filter(relation: Filter, outer: Ids) -> Decorrelated | None:
     if below is None:
         return None
     own, pulled = _split_correlated(conjuncts(relation.predicate), outer)
-    predicate = merge_predicates(own)
+    pulled += [predicate for predicate in own if needs_outer_match(predicate, relation.child)]
+    predicate = merge_predicates([predicate for predicate in own if not needs_outer_match(predicate, relation.child)])
     child = below.relation if predicate is None else Filter(below.relation, predicate)
     return Decorrelated(child, (*below.predicates, *pulled))
+
+
+def needs_outer_match(predicate: Expression, child: Relation) -> bool:
+    """Return True if a predicate of a correlated filter over ``child`` has to wait for the match with the outer row.
+
+    That is so if it can raise, unless it may be the key of a join in the subquery.
+    """
+    if not may_fail(predicate):
+        return False
+    is_key = isinstance(predicate, Call) and predicate.function == "op_=" and all(map(column_ids, predicate.arguments))
+    return not is_key or not any(isinstance(operator, Join) for operator in operators(child))
+
+
+def is_joinable(subquery: Relation, outer: Ids) -> bool:
+    """Return True if pulling up the predicates evaluates nothing that can raise or vary on rows without a match."""
+    for operator in find_failing_operators(subquery):
+        if not isinstance(operator, Filter):
+            return False
+        # A join computes its keys for all rows, whether or not the other keys match.
+        keys = [key for one in conjuncts(operator.predicate) if (key := split_outer_equality(one, outer))]
+        if len(keys) > 1 and any(may_fail(inside) for _, inside in keys):
+            return False
+    return not varies_by_outer_row(subquery)
 
 
 def _pull_project(relation: Project, outer: Ids) -> Decorrelated | None:

@@ -222,6 +222,8 @@ def _apply_text(apply: Apply) -> str:
     what = apply.kind.upper()
     if apply.operand is not None and apply.operator is not None:
         what = f"{expression_text(apply.operand)} {apply.operator.removeprefix('op_')} {what}"
+    if apply.guard is not None:
+        what += f" | if {expression_text(apply.guard)}"
     return f"CorrelatedJoin[{_join_names(output_columns(apply.left))} | {what}]"
 
 

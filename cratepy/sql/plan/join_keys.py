@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from cratepy.functions.scalar.comparison_keys import may_hold_floats
+from cratepy.functions.volatility import is_volatile
 from cratepy.model.plan.expressions import Call, Expression, conjuncts
 from cratepy.model.plan.relations import Join
 from cratepy.model.plan.walk import column_ids, output_ids
@@ -36,7 +37,7 @@ def find_equi_join_keys(join: Join) -> list[KeyPair]:
             continue
         # Equal decimals of different scale have different bits.
         same = one.type == other.type or (one.type.kind == other.type.kind and one.type.kind != TypeKind.NUMERIC)
-        if same and is_partitionable(one.type):
+        if same and is_partitionable(one.type) and not is_volatile(predicate):
             found.append((one, other))
     return found
 

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from functools import partial, update_wrapper
 from typing import Final
 
@@ -39,6 +40,8 @@ from cratepy.sql.plan.rules.limits import push_limits_down, push_sorts_down
 from cratepy.sql.plan.rules.matches import require_matches, take_best_matches
 from cratepy.sql.plan.rules.subcolumns import take_leaves
 from cratepy.sql.plan.subqueries import Subqueries, Subquery, rewrite_subqueries
+from cratepy.sql.plan.subquery_placement import place_subqueries
+from cratepy.sql.plan.volatile_operands import isolate_volatile_operands
 
 Rule = Callable[[Relation], Relation]
 
@@ -110,9 +113,14 @@ def optimize(
     current = _record_step(relation, fold_constants(relation, fold), "fold_constants", steps)
     current = _record_step(current, split_disjunctions(current), "split_disjunctions", steps)
     subqueries = Subqueries(unused_ids(current).__next__)
-    current = _record_step(current, rewrite_subqueries(current, subqueries), "rewrite_subqueries", steps)
+    isolate = partial(isolate_volatile_operands, new_id=subqueries.new_id, precompute=subqueries.precompute)
+    current = _record_step(current, place_subqueries(current), "place_subqueries", steps)
+    current = _record_step(current, isolate(current), "isolate_volatile_operands", steps)
+    rewritten = _record_step(current, rewrite_subqueries(current, subqueries), "rewrite_subqueries", steps)
+    if rewritten is not current:  # The new joins can have volatile keys too.
+        current = _record_step(rewritten, isolate(rewritten), "isolate_volatile_operands", steps)
     current = apply_rules(current, steps, rules)
-    optimized = [Subquery(s.slot, s.kind, apply_rules(s.relation, [], rules)) for s in subqueries.found]
+    optimized = [replace(s, relation=apply_rules(isolate(s.relation), [], rules)) for s in subqueries.found]
     return Optimized(current, tuple(optimized), tuple(steps))
 
 

@@ -37,6 +37,11 @@ def _is_order_sensitive(node: Expression) -> bool:
     return node.function not in _ORDER_INSENSITIVE_AGGREGATES
 
 
+def is_volatile_relation(relation: Relation) -> bool:
+    """Return True if an operator of the tree has a volatile expression."""
+    return any(is_volatile(expression) for operator in operators(relation) for expression in expressions_of(operator))
+
+
 def is_repeatable_relation(relation: Relation) -> bool:
     """Return True if the tree has no limit and no volatile expression, so that it can be evaluated twice.
 

@@ -2,7 +2,8 @@
 - An uncorrelated subquery becomes a :class:`SubqueryValue`, and is added to the ordered list of queries to run first.
 - ``IN``, ``NOT IN``, ``EXISTS`` and ``NOT EXISTS`` as conjuncts of WHERE become semi and anti joins.
 - An aggregate that is correlated by equalities becomes a left join with a grouped aggregation.
-- Any other Apply is left for the engine to evaluate on the handler node.
+- Any other Apply is left for the engine to evaluate on the handler node. So is a correlated one whose join would show,
+  by an error or a volatile call, that it was not evaluated once for each outer row (``functions.subquery_effects``).
 
 ``x NOT IN (S)`` is true if S is empty, or if x is not NULL and S has neither a NULL nor a value equal to x. An anti
 join on ``x = s`` checks the last condition; the others use one small summary of S that is computed first.
@@ -18,6 +19,7 @@ from typing import Final
 
 import msgspec
 
+from cratepy.functions.subquery_effects import find_failing_operators, varies_by_outer_row
 from cratepy.functions.volatility import is_volatile
 from cratepy.model.plan.expressions import (
     FALSE,
@@ -32,6 +34,7 @@ from cratepy.model.plan.expressions import (
     SubqueryValue,
     conjuncts,
 )
+from cratepy.model.plan.plans import DEMAND
 from cratepy.model.plan.relations import (
     NEAREST,
     Aggregation,
@@ -41,17 +44,18 @@ from cratepy.model.plan.relations import (
     Join,
     Limit,
     Project,
-    RecursiveQuery,
-    RecursiveReference,
     Relation,
     Scan,
     SeriesEvaluation,
+    Values,
     children,
     output_columns,
     with_children,
 )
 from cratepy.model.plan.walk import (
     column_ids,
+    has_outer_recursion,
+    item_reference,
     map_relations,
     operators,
     outer_column_ids,
@@ -60,17 +64,19 @@ from cratepy.model.plan.walk import (
     pass_through,
     reference,
     substitute,
+    with_items,
     with_output,
 )
 from cratepy.records import dataclass
 from cratepy.sql.plan.decorrelation import (
+    is_joinable,
     localize_outer_columns,
-    pull_for_existence,
     pull_up_predicates,
+    simplify_for_existence,
     split_correlated_equality,
 )
 from cratepy.sql.plan.predicates import merge_predicates
-from cratepy.sql.plan.repeatability import is_repeatable_relation
+from cratepy.sql.plan.repeatability import is_repeatable_relation, is_volatile_relation
 from cratepy.sql.plan.row_subqueries import compare_row, expand_row_subquery, is_row_operand
 from cratepy.types.data_types import BIGINT, BOOLEAN, INTEGER, TypeKind, array_of
 
@@ -82,11 +88,12 @@ _EMPTY_VALUES: Final[dict[str, int | None]] = {"count": 0, "sum": None, "avg": N
 
 @dataclass(frozen=True, slots=True)
 class Subquery:
-    """A query that runs first and stores its value in ``slot``. ``kind`` is as in Apply."""
+    """A query that runs first and stores its value in ``slot``. The fields are as in SubPlan."""
 
     slot: int
     kind: str
     relation: Relation
+    first_slot: int = 0
 
 
 @dataclass(slots=True)
@@ -102,6 +109,11 @@ class Subqueries:
         self.found.append(Subquery(slot, kind, relation))
         return slot
 
+    def precompute(self, value: Expression) -> Expression:
+        """Register an expression without columns to be computed first, and return the reference to its value."""
+        row = Project(Values(rows=((),), columns=()), (Item(self.new_id(), "value", value),))
+        return SubqueryValue(self.add("scalar", row), value.type)
+
 
 def rewrite_subqueries(relation: Relation, subqueries: Subqueries) -> Relation:
     """Replace each Apply that can be precomputed or turned into a join.
@@ -113,11 +125,13 @@ def rewrite_subqueries(relation: Relation, subqueries: Subqueries) -> Relation:
     if isinstance(relation, Apply) and is_row_operand(relation.operand):
         return rewrite_subqueries(expand_row_subquery(relation, subqueries.new_id), subqueries)
     if isinstance(relation, Apply) and _has_volatile_operand(relation):
-        return rewrite_subqueries(_with_operand_column(relation, subqueries.new_id()), subqueries)
+        compared = _with_operand_columns(relation, subqueries.new_id)
+        return with_output(rewrite_subqueries(compared, subqueries), output_columns(relation))
     if isinstance(relation, Apply):
         left = rewrite_subqueries(relation.left, subqueries)
+        first_slot = len(subqueries.found)
         right = rewrite_subqueries(relation.right, subqueries)
-        return _rewrite_value(with_children(relation, [left, right]), subqueries)
+        return _rewrite_value(msgspec.structs.replace(relation, left=left, right=right), first_slot, subqueries)
     relation = with_children(relation, [rewrite_subqueries(child, subqueries) for child in children(relation)])
     return _precompute_metric_lists(relation, subqueries) if isinstance(relation, SeriesEvaluation) else relation
 
@@ -134,30 +148,24 @@ def _precompute_metric_lists(evaluation: SeriesEvaluation, subqueries: Subquerie
 
 
 def _has_volatile_operand(apply: Apply) -> bool:
-    return apply.operand is not None and is_volatile(apply.operand, counts_user_functions=False)
+    return apply.operand is not None and is_volatile(apply.operand)
 
 
-def _with_operand_column(apply: Apply, column_id: int) -> Relation:
+def _with_operand_columns(apply: Apply, new_id: Callable[[], int]) -> Apply:
     """Rewrite IN, ANY or ALL to compute its operand once per outer row, and not once per value that it is compared
-    with.
+    with. The result has additional columns.
     """
     assert apply.operand is not None
-    left = Project(
-        apply.left, (*map(pass_through, output_columns(apply.left)), Item(column_id, "operand", apply.operand))
-    )
-    compared = msgspec.structs.replace(apply, left=left, operand=Column(column_id, "operand", apply.operand.type))
-    return with_output(compared, output_columns(apply))
+    values = apply.operand.arguments if is_row_operand(apply.operand) else (apply.operand,)
+    items = [Item(new_id(), "operand", value) for value in values]
+    columns = tuple(map(item_reference, items))
+    operand = msgspec.structs.replace(apply.operand, arguments=columns) if is_row_operand(apply.operand) else columns[0]
+    return msgspec.structs.replace(apply, left=with_items(apply.left, items), operand=operand)
 
 
 def is_self_contained(relation: Relation) -> bool:
     """Return True if the tree can run on its own: it refers to no outer column and to no enclosing recursive query."""
-    return not outer_references(relation) and not _has_outer_recursion(relation)
-
-
-def _has_outer_recursion(relation: Relation) -> bool:
-    """Return True if the tree refers to a recursive query that is defined outside it."""
-    bound = {node.name for node in operators(relation) if isinstance(node, RecursiveQuery)}
-    return any(isinstance(node, RecursiveReference) and node.name not in bound for node in operators(relation))
+    return not outer_references(relation) and not has_outer_recursion(relation)
 
 
 # --- conditions of WHERE ---------------------------------------------------------------------------------------------
@@ -180,8 +188,10 @@ def _rewrite_filter(relation: Filter, subqueries: Subqueries) -> Relation:
         wants_false = next((p for p in asked if p == Call("op_not", (column,), BOOLEAN)), None)
         predicate: Expression | None = wants_true or wants_false
         joined = None
-        if predicate is not None and not _has_volatile_operand(apply):
-            joined = _as_join(apply, base, is_wanted=wants_true is not None, subqueries=subqueries)
+        if predicate is not None:
+            test = msgspec.structs.replace(apply, left=base)
+            test = _with_operand_columns(test, subqueries.new_id) if _has_volatile_operand(test) else test
+            joined = _as_join(test, test.left, is_wanted=wants_true is not None, subqueries=subqueries)
         if predicate is None or joined is None:
             base = msgspec.structs.replace(apply, left=base)
             continue
@@ -231,10 +241,13 @@ def _as_join(apply: Apply, left: Relation, *, is_wanted: bool, subqueries: Subqu
     Return None unless the test is a correlated EXISTS, an IN (``= ANY``), or a ``<> ALL`` that is wanted to be true.
     Also return None if the subquery cannot be decorrelated.
     """
+    rows = simplify_for_existence(apply.right) if apply.kind == "exists" else apply.right
+    if not is_joinable(rows, output_ids(left)) and not has_outer_recursion(left):
+        return None
     if apply.kind == "exists":
         if is_self_contained(apply.right):
             return None  # It has one value for all rows.
-        pulled = pull_for_existence(apply.right, output_ids(left))
+        pulled = pull_up_predicates(rows, output_ids(left))
         if pulled is None:
             return None
         right = rewrite_subqueries(pulled.relation, subqueries)
@@ -319,19 +332,33 @@ def _summarize_for_not_in(right: Relation, value: Expression, new_id: Callable[[
 # --- values ----------------------------------------------------------------------------------------------------------
 
 
-def _rewrite_value(apply: Relation, subqueries: Subqueries) -> Relation:
+def _rewrite_value(apply: Apply, first_slot: int, subqueries: Subqueries) -> Relation:
     """Replace an uncorrelated Apply with a precomputed value, or a correlated aggregate with a left join.
 
-    Return the Apply unchanged if neither rewrite is possible.
+    Return the Apply unchanged if neither rewrite is possible. The slots from ``first_slot`` on belong to the subqueries
+    inside this one.
     """
-    assert isinstance(apply, Apply)
-    if is_self_contained(apply.right):
-        value = _precompute_value(apply, subqueries)
-        if value is not None:
-            return _with_value(apply, _substitute_match_term(apply.left, apply.id, value), value)
-    elif apply.kind == "scalar":
-        return _decorrelate_aggregate(apply, subqueries.new_id) or apply
-    return apply
+    if not is_self_contained(apply.right):
+        may_join = apply.kind == "scalar" and (_may_group_all_keys(apply) or has_outer_recursion(apply.left))
+        return (_decorrelate_aggregate(apply, subqueries.new_id) if may_join else None) or apply
+    asking = None if apply.guard is None else Filter(apply.left, apply.guard)
+    if asking is not None and apply.kind == "scalar" and not is_self_contained(asking):
+        return apply
+    value = _precompute_value(apply, subqueries)
+    if value is None:
+        return apply
+    if asking is not None and is_self_contained(asking) and not is_volatile_relation(asking):
+        row = Project(Limit(asking, Literal(1, BIGINT)), (Item(subqueries.new_id(), "exists", TRUE),))
+        subqueries.found.append(Subquery(len(subqueries.found), DEMAND, row, first_slot))
+    return _with_value(apply, _substitute_match_term(apply.left, apply.id, value), value)
+
+
+def _may_group_all_keys(apply: Apply) -> bool:
+    """Return True if no error or volatile call shows that an aggregate was also computed for unasked keys."""
+    # The select list above the aggregation is computed after the join, but for the rows that a guard excludes too.
+    after_join = apply.right if isinstance(apply.right, Project) and apply.guard is None else None
+    is_safe = all(operator is after_join for operator in find_failing_operators(apply.right))
+    return is_safe and not varies_by_outer_row(apply.right)
 
 
 def _substitute_match_term(left: Relation, apply_id: int, value: Expression) -> Relation:

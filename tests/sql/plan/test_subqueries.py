@@ -149,12 +149,12 @@ def test_a_correlated_subquery_with_a_limit_stays() -> None:
     assert _kinds(done.relation) == ["scalar"]
 
 
-def test_an_unread_scalar_subquery_is_kept_for_its_error() -> None:
+def test_an_unread_scalar_subquery_is_dropped_as_in_postgresql() -> None:
     b = Builder()
     left, right = b.scan("ta", "id"), b.scan("tb", "ta_id", "c")
     inner = where(right, gt(b["tb.ta_id"], _outer(b["ta.id"])))
     apply, _ = _apply(b, "scalar", left, b.project(inner, b["tb.c"]), type=INTEGER)
-    assert _kinds(_optimized(b.project(apply, b["ta.id"])).relation) == ["scalar"]
+    assert _kinds(_optimized(b.project(apply, b["ta.id"])).relation) == []
 
 
 def test_a_subquery_that_became_a_join_still_provides_its_value() -> None:

@@ -263,7 +263,11 @@ def render_item(item: Item, ctx: RenderContext) -> str:
     """
     ctx.repetition.height = 0
     sql = render(item.expression, ctx)
-    if not ctx.repetition.record_item(item):
+    is_small = ctx.repetition.record_item(item)
+    if not isinstance(item.expression, Column) and is_volatile(item.expression):
+        # The engine takes items with the same SQL for equal, and would sort by one instead of the other.
+        sql = with_barrier(sql, item.expression.type, number=item.id)
+    elif not is_small:
         sql = with_barrier(sql, item.expression.type)
     return f"{sql} AS c{item.id}"
 

@@ -108,15 +108,15 @@ def added_height(sql: str) -> int:
     return int(sql.endswith(")") and not sql.startswith("("))
 
 
-def with_barrier(sql: str, data_type: DataType) -> str:
+def with_barrier(sql: str, data_type: DataType, *, number: int = 1) -> str:
     """Wrap SQL in a no-op optimization barrier that the engine neither inspects for its type nor copies into a filter.
 
     To find the type and nullability of a CASE or a cast, the engine walks its operands several times, so the time
     doubles with each level of nesting. It stops at a first branch that is NULL. ``random()`` keeps that branch from
     being simplified away, and the expression from being copied. ``greatest`` is there because the physical plan caches
-    the type of a function call.
+    the type of a function call. Barriers with different values of ``number`` are different expressions.
     """
-    return f"greatest(CASE random() WHEN -1 THEN {arrow_cast('NULL', data_type)} ELSE {sql} END)"
+    return f"greatest(CASE random() WHEN {-max(abs(number), 1)} THEN {arrow_cast('NULL', data_type)} ELSE {sql} END)"
 
 
 def check_nesting(sql: str) -> None:

@@ -18,8 +18,8 @@ from typing import Final
 import msgspec
 
 from cratepy.functions.volatility import is_volatile
-from cratepy.model.plan.expressions import FALSE, TRUE, Aggregate, Branch, Call, Case, Expression, Literal
-from cratepy.model.plan.walk import column_ids, conjunction
+from cratepy.model.plan.expressions import FALSE, TRUE, Aggregate, Branch, Call, Case, Expression, Literal, case_when
+from cratepy.model.plan.walk import column_ids, conjunction, is_join_key
 from cratepy.types.data_types import BOOLEAN, DataType
 
 MayFail = Callable[[Expression], bool]
@@ -102,11 +102,6 @@ def _guard(condition: Expression, value: Expression, may_fail: MayFail) -> Expre
     return case_when(condition, value)
 
 
-def case_when(condition: Expression, value: Expression) -> Case:
-    """Return ``CASE WHEN condition THEN value END``."""
-    return Case((Branch(condition, value),), _null(value.type), value.type)
-
-
 def _null(data_type: DataType) -> Literal:
     return Literal(None, data_type)
 
@@ -122,20 +117,14 @@ def guard_join_conditions(
     if not any(may_fail(condition) for condition in conditions):
         return list(conditions)
     safe = [condition for condition in conditions if not may_fail(condition)]
-    keys = [c for c in conditions if may_fail(c) and _is_join_key(c, left)]
-    others = [c for c in conditions if may_fail(c) and not _is_join_key(c, left)]
+    keys = [c for c in conditions if may_fail(c) and is_join_key(c, left)]
+    others = [c for c in conditions if may_fail(c) and not is_join_key(c, left)]
     found = [*safe, *(_guard_join_key(key, safe, left, may_fail) for key in keys)]
     if others:
         rest = _short_circuit_and(others, may_fail)
-        found.append(_guard(conjunction(safe), rest, may_fail) if safe else rest)
+        guards = [condition for condition in found if not is_volatile(condition)]
+        found.append(_guard(conjunction(guards), rest, may_fail) if guards else rest)
     return found
-
-
-def _is_join_key(condition: Expression, left: frozenset[int]) -> bool:
-    """Return True if the condition equates an expression of the join's left side with one of its right side."""
-    if not isinstance(condition, Call) or condition.function != "op_=":
-        return False
-    return sorted(_side(argument, left) for argument in condition.arguments) == ["left", "right"]
 
 
 def _side(expression: Expression, left: frozenset[int]) -> str:

@@ -12,7 +12,9 @@ them. Its result carries D's columns and is joined back to the left side. ::
                                                ├ left
                                                └ right(d), with d = D = SELECT DISTINCT x FROM left
 
-Where a filter says ``column = outer``, the column itself serves as d and D is not needed.
+Where a filter says ``column = outer``, the column itself serves as d and D is not needed. That computes the subquery
+for values that no row asks for, so it is not done if the subquery can raise an error or is volatile. D is then limited
+to the rows that pass the Apply's guard, and numbers equal rows if the subquery is volatile.
 """
 
 from __future__ import annotations
@@ -26,6 +28,7 @@ import msgspec
 from cratepy import limits
 from cratepy.errors import StatementTooComplex
 from cratepy.functions.dependent_join import DependentJoinPushdown, sign_items
+from cratepy.functions.subquery_effects import fails_by_outer_row, has_one_row_at_most, varies_by_outer_row
 from cratepy.model.plan.expressions import (
     FALSE,
     TRUE,
@@ -37,6 +40,8 @@ from cratepy.model.plan.expressions import (
     Expression,
     Literal,
     SortKey,
+    Window,
+    case_when,
 )
 from cratepy.model.plan.relations import (
     Aggregation,
@@ -49,12 +54,15 @@ from cratepy.model.plan.relations import (
     Project,
     Relation,
     Sort,
+    WindowCalculation,
     children,
     output_columns,
     with_children,
 )
 from cratepy.model.plan.walk import (
+    column_ids,
     conjunction,
+    has_outer_recursion,
     identity_items,
     is_pass_through,
     item_reference,
@@ -63,10 +71,12 @@ from cratepy.model.plan.walk import (
     outer_columns,
     reference,
     unused_ids,
+    with_items,
     with_output,
 )
 from cratepy.types.data_types import BIGINT, BOOLEAN, TypeKind, array_of
 
+_ROWS_NEVER_REACHED: Final = 2**62
 _NEGATED: Final = {"op_=": "op_<>", "op_<>": "op_=", "op_<": "op_>=", "op_<=": "op_>", "op_>": "op_<=", "op_>=": "op_<"}
 _NEGATED_PATTERNS: Final = {
     "op_like": "op_not_like",
@@ -115,14 +125,12 @@ class _Decorrelator:
         right = relation.right
         keys: dict[int, Column] = {}
         if outer:
-            wanted = tuple(column for column in columns if column.id in outer)
-            source = self._outer_value_source(relation, outer.keys())
-            if signs := sign_items(wanted, self._ids):
-                left = Project(left, (*identity_items(columns), *signs))
-                source = Project(source, (*identity_items(wanted), *signs))
-                wanted += output_columns(left)[len(columns) :]
-            values = with_output(source, wanted)
-            pushed = DependentJoinPushdown(lambda: values, wanted, self._ids).push(right)
+            # The engine can read the previous iteration of a recursive query only once.
+            is_exact = (fails_by_outer_row(right) or varies_by_outer_row(right)) and not has_outer_recursion(left)
+            left, values = self._find_outer_values(relation, left, outer.keys(), is_exact=is_exact)
+            pushed = DependentJoinPushdown(lambda: values, output_columns(values), self._ids, is_exact=is_exact).push(
+                right
+            )
             right, keys = pushed.relation, pushed.outer_values
         right = self.rewrite(right)
         match relation.kind:
@@ -145,6 +153,29 @@ class _Decorrelator:
                 f"Statement is too complex: its correlated subqueries need more than {self._operators_max} operators"
             )
         return Project(joined, (*identity_items(columns), Item(relation.id, relation.name, value)))
+
+    def _find_outer_values(
+        self, relation: Apply, left: Relation, outer: Set[int], *, is_exact: bool
+    ) -> tuple[Relation, Relation]:
+        """Return the left side with any columns that it needs for joining back, and the values of all such columns."""
+        guard = relation.guard if is_exact else None
+        wanted = [column for column in output_columns(left) if column.id in outer]
+        source = self._outer_value_source(relation, outer if guard is None else outer | column_ids(guard))
+        signs = sign_items(wanted, self._ids)
+        left, source = with_items(left, signs), with_items(source, signs)
+        keys = [*map(reference, wanted), *map(item_reference, signs)]
+        if is_exact and varies_by_outer_row(relation.right):
+            # Both sides number equal rows in their own order, which gives them the same set of numbers.
+            groups = tuple(keys if guard is None else [*keys, guard])
+            number = self._new_item("number", Window("row_number", (), BIGINT, groups))
+            left, source = WindowCalculation(left, (number,)), WindowCalculation(source, (number,))
+            keys.append(item_reference(number))
+        items = tuple(Item(key.id, key.name, key) for key in keys)
+        if guard is not None:
+            # The engine would push a filter down, to rows for which the guard itself may raise.
+            is_asked = self._new_item("asked", Aggregate("bool_or", (guard,), BOOLEAN))
+            source = Filter(Aggregation(source, items, (is_asked,)), item_reference(is_asked))
+        return left, with_output(source, [OutputColumn(key.id, key.name, key.type) for key in keys])
 
     def _outer_value_source(self, relation: Apply, outer: Set[int]) -> Relation:
         """Return the relation to take the outer values from, which is the one below any earlier subqueries if possible.
@@ -189,9 +220,15 @@ class _Decorrelator:
     ) -> tuple[Relation, Expression]:
         """Return the join and the value expression for a scalar subquery."""
         value = reference(_value_column(relation.right))
-        only = self._new_item("only", Aggregate("_only", (value,), relation.type))
-        grouped, keys = self._group_by_outer_values(right, keys, (only,))
-        return self._join_back(left, grouped, keys), Column(only.id, only.name, relation.type)
+        only = self._new_item("only", Aggregate("any_value", (value,), relation.type))
+        rows = self._new_item("rows", Aggregate("count", (), BIGINT))
+        grouped, keys = self._group_by_outer_values(right, keys, (only, rows))
+        joined, result = self._join_back(left, grouped, keys), item_reference(only)
+        if has_one_row_at_most(relation.right):
+            return joined, result
+        # The rows are checked after the join, so that only the values that are asked for count.
+        count = item_reference(rows) if relation.guard is None else case_when(relation.guard, item_reference(rows))
+        return joined, case_when(Call("_is_single_row", (count,), BOOLEAN), result)
 
     def _rewrite_exists(self, left: Relation, right: Relation, keys: dict[int, Column]) -> tuple[Relation, Expression]:
         """Return the join and the value expression for an EXISTS subquery."""
@@ -244,7 +281,7 @@ class _Decorrelator:
     ) -> tuple[Relation, Expression]:
         """Return the join and the value expression for ``operand <operator> ANY (subquery)``."""
         assert relation.operand is not None
-        if operator == "op_=":
+        if operator == "op_=" and not varies_by_outer_row(relation.right):  # That plan reads the subquery twice.
             return self._rewrite_equals_any(relation, left, right, keys)
         value = reference(_value_column(relation.right))
         kind = array_of(value.type)
@@ -271,7 +308,10 @@ class _Decorrelator:
 
         distinct_value = self._new_item("value", value)
         distinct_keys = {outer: self._new_item(column.name, column) for outer, column in keys.items()}
-        distinct = Aggregation(right, (*distinct_keys.values(), distinct_value), ())
+        distinct: Relation = Aggregation(right, (*distinct_keys.values(), distinct_value), ())
+        if fails_by_outer_row(relation.right):
+            # The engine would push a comparison with a constant operand down, and compute the value for all rows.
+            distinct = Limit(distinct, Literal(_ROWS_NEVER_REACHED, BIGINT))
         marker = self._new_item("marker", TRUE)
         marked = Project(distinct, (*identity_items(output_columns(distinct)), marker))
         columns = {column.id: column for column in output_columns(left)}

@@ -20,7 +20,8 @@ from cratepy.sql.analyze.dml.key_updates import analyze_key_update
 from cratepy.sql.analyze.dml.targets import analyze_assignment, highest_oid, returned_columns, returning_items
 from cratepy.sql.analyze.expression import stored_expressions
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
-from cratepy.sql.analyze.query.from_clause import RelationBuilder, cross_join_tables, with_applies
+from cratepy.sql.analyze.query.applies import filter_with_applies, with_applies
+from cratepy.sql.analyze.query.from_clause import RelationBuilder, cross_join_tables
 from cratepy.sql.analyze.query.scope import TableSource
 from cratepy.sql.analyze.query.selects import analyze_where, equals_one, row_number
 from cratepy.sql.analyzed_statements import (
@@ -133,7 +134,7 @@ def _build_find_query(
     relation = source.relation() if join is None else join()
     others = [] if join is None else [column for column in output_columns(relation) if column.id in ids - read]
     if where is not None:
-        relation = Filter(with_applies(relation, where[1]), where[0])
+        relation = filter_with_applies(relation, where[1], where[0])
     if join is not None:
         # A row that joins several rows is changed once, using an arbitrary one of them, as in PostgreSQL.
         row_id = source.find_system("_id")[0]
@@ -141,7 +142,7 @@ def _build_find_query(
         numbered = WindowCalculation(relation, (number,))
         relation = Filter(numbered, equals_one(Column(number.id, number.name, number.expression.type)))
     computed = [] if values is None else values.applies
-    relation = with_applies(relation, computed)
+    relation = with_applies(relation, computed, needed)
     columns: list[OutputColumn] = []
     for name in _VERSION_COLUMNS:
         found = source.used[name]

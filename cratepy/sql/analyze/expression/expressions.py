@@ -110,6 +110,8 @@ from cratepy.work_budget import spend_steps
 
 #: Functions that treat the padding spaces of a ``character(n)`` as part of the string.
 _KEEPS_PADDING: Final = frozenset({"op_like", "op_ilike", "op_~", "op_~*", "_postgres_match", "octet_length"})
+#: The kind of a PendingApply that is no subquery. It makes its ``operand`` a column, to which a later subquery refers.
+OUTER_VALUE: Final = "outer value"
 
 
 @dataclass(frozen=True, slots=True)

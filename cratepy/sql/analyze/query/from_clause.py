@@ -26,7 +26,6 @@ from cratepy.model.catalog.table_blocks import check_blocks
 from cratepy.model.plan.expressions import Column, Expression
 from cratepy.model.plan.external import ForeignQuery
 from cratepy.model.plan.relations import (
-    Apply,
     ExternalScan,
     Filter,
     Item,
@@ -53,6 +52,7 @@ from cratepy.sql.analyze.expression.coercion import cast_to
 from cratepy.sql.analyze.expression.compound import build_balanced_tree
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer, PendingApply, compare
 from cratepy.sql.analyze.expression.naming import format_syntax_node, output_name
+from cratepy.sql.analyze.query.applies import filter_with_applies, with_applies
 from cratepy.sql.analyze.query.asof_joins import build_asof_join
 from cratepy.sql.analyze.query.file_functions import file_scan, split_hidden_columns
 from cratepy.sql.analyze.query.lateral import analyze_lateral_function, column_names
@@ -146,7 +146,7 @@ def _build_join(context: Context, right: tree.TableNode, join: Join, applies: Se
         if join.kind != "inner" or join.condition is None:
             raise UnsupportedFeature("The condition of an outer join with LATERAL cannot have a subquery")
         pairs = build_lateral_join(context, Join("cross", join.left, join.right, None), outer)
-        return Filter(with_applies(pairs, list(applies)), join.condition)
+        return filter_with_applies(pairs, applies, join.condition)
     if not applies or join.condition is None:
         return join
     return _join_with_subqueries(join.kind, join.left, join.right, join.condition, list(applies))
@@ -454,7 +454,7 @@ def _scalar_table(context: Context, table: tree.FunctionTable, a: ExpressionAnal
         raise UnsupportedFeature("WITH ORDINALITY needs a table function")
     value = a.analyze(call)
     column = OutputColumn(context.next_id(), table.alias or output_name(call), value.type)
-    relation = Project(with_applies(empty_row(), a.applies), (Item(column.id, column.name, value),))
+    relation = Project(with_applies(empty_row(), a.applies, [value]), (Item(column.id, column.name, value),))
     alias = table.alias if table.alias is not None else column.name
     source = _make_derived_source(relation, (column,), alias, None, table.columns)
     source.is_function = True
@@ -523,12 +523,12 @@ def _join_with_subqueries(
             raise UnsupportedFeature(
                 "A subquery in the condition of an outer join can refer to only one side of the join"
             )
-        return Filter(with_applies(Join("cross", left, right, None), applies), on)
+        return filter_with_applies(Join("cross", left, right, None), applies, on)
     for apply, named in zip(applies, all_named, strict=True):
         if named & right_ids:
-            right = with_applies(right, [apply])
+            right = with_applies(right, [apply], ())
         else:
-            left = with_applies(left, [apply])
+            left = with_applies(left, [apply], ())
     return Join(kind, left, right, on)
 
 
@@ -594,22 +594,6 @@ def _resolve_using_column(scope: Scope, name: str, side: str) -> Expression:
 def _is_merged_from(scope: Scope, name: str, sources: list[Source]) -> bool:
     """Return True if the merged USING column ``name`` comes from one of the sources."""
     return any(merged is source for merged in scope.merged_sources.get(name, ()) for source in sources)
-
-
-def with_applies(relation: Relation, applies: list[PendingApply]) -> Relation:
-    """Wrap the relation in one Apply operator per subquery, each of which adds a column for the subquery's value."""
-    for apply in applies:
-        relation = Apply(
-            kind=apply.kind,
-            left=relation,
-            right=apply.right,
-            id=apply.id,
-            name=apply.name,
-            type=apply.type,
-            operand=apply.operand,
-            operator=apply.operator,
-        )
-    return relation
 
 
 def foreign_scan(context: Context, table: ForeignTable) -> ExternalScan:

@@ -86,7 +86,7 @@ def _push_outer_values(
             raise StatementTooComplex("Statement is too complex: too many LATERAL subqueries depend on each other")
         return renumber_columns(Project(source, values.items), context.next_id)
 
-    pushed = DependentJoinPushdown(copy_values, keys, ids).push(right)
+    pushed = DependentJoinPushdown(copy_values, keys, ids, is_exact=False).push(right)
     # Without the list of values, the right side has taken them from its own equalities, and so has no NULL in them.
     equal = "op_is_not_distinct_from" if is_read_twice else "op_="
     equalities: list[Expression] = [Call(equal, (reference(key), pushed.outer_values[key.id]), BOOLEAN) for key in keys]

@@ -30,7 +30,8 @@ from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.expression.naming import format_syntax_node
 from cratepy.sql.analyze.expression.operand_types import choose_operand_type
 from cratepy.sql.analyze.expression.timestamp_precision import operand_type
-from cratepy.sql.analyze.query.from_clause import empty_row, with_applies
+from cratepy.sql.analyze.query.applies import with_applies
+from cratepy.sql.analyze.query.from_clause import empty_row
 from cratepy.sql.analyze.query.materialization import WithReaders
 from cratepy.sql.analyze.query.multisets import keep_duplicates
 from cratepy.sql.analyze.query.scope import Scope, WithBinding
@@ -128,7 +129,7 @@ def _analyze_values(
     children = []
     for row, (start, end) in zip(cast, itertools.pairwise(apply_offsets), strict=True):
         items = tuple(Item(context.next_id(), c.name, value) for c, value in zip(columns, row, strict=True))
-        children.append(Project(with_applies(empty_row(), a.applies[start:end]), items))
+        children.append(Project(with_applies(empty_row(), a.applies[start:end], row), items))
     if len(children) == 1:
         return _result_of(children[0])
     return QueryRelation(SetOperation(kind="union_all", children=tuple(children), columns=columns), columns)

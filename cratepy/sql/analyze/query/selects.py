@@ -4,7 +4,7 @@
   └ Sort
     └ Project      select list + hidden sort keys
       └ ProjectSet         set-returning functions
-        └ WindowCalculation        (a subquery compared with a window function is above it)
+        └ WindowCalculation        (only the subqueries that it uses are below it)
           └ Apply …        subqueries of the select list and ORDER BY
             └ Filter       HAVING
               └ Aggregation
@@ -28,6 +28,7 @@ import msgspec
 from cratepy.errors import ColumnUnknown, GroupingError, SQLParseError, UnsupportedFeature
 from cratepy.functions import registry
 from cratepy.functions.aggregate.aggregates import ORDERED_SETS
+from cratepy.functions.volatility import is_volatile
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.plan.expressions import Aggregate, Call, Column, Expression, Literal, SortKey, Window
 from cratepy.model.plan.relations import (
@@ -42,14 +43,25 @@ from cratepy.model.plan.relations import (
     WindowCalculation,
     output_columns,
 )
-from cratepy.model.plan.walk import column_ids, expression_key, map_child_expressions, outer_columns, subexpressions
+from cratepy.model.plan.walk import (
+    column_ids,
+    expression_key,
+    item_reference,
+    map_child_expressions,
+    outer_columns,
+    output_ids,
+    replace_subexpressions,
+    subexpressions,
+    with_items,
+)
 from cratepy.records import dataclass
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.coercion import UNORDERED_KINDS, default_to_any_json
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer, PendingApply
 from cratepy.sql.analyze.expression.naming import format_syntax_node, item_name, output_name
 from cratepy.sql.analyze.expression.time_comparisons import note_milliseconds
-from cratepy.sql.analyze.query.from_clause import FromClause, analyze_from, with_applies
+from cratepy.sql.analyze.query.applies import filter_with_applies, read_ids, with_applies
+from cratepy.sql.analyze.query.from_clause import FromClause, analyze_from
 from cratepy.sql.analyze.query.gap_filling import GapFiller, find_gap_filler
 from cratepy.sql.analyze.query.grouping_sets import GroupingSets, list_grouping_sets
 from cratepy.sql.analyze.query.queries import QueryRelation, ordinal, sort_key
@@ -91,11 +103,23 @@ class Clauses:
     has_window: bool = False
     is_grouped: bool = False
 
+    def expressions(self) -> list[Expression]:
+        """Return the expressions of the select list, ORDER BY, the set-returning calls and QUALIFY."""
+        return [
+            *(output.expression for output in self.outputs),
+            *(expression for expression, _ in self.sort),
+            *(item.expression for item in self.sets),
+            *filter(None, (self.qualify,)),
+        ]
+
     def rewrite(self, change: Callable[[Expression], Expression]) -> None:
         """Apply ``change`` to the select list, ORDER BY, QUALIFY and the set-returning calls."""
+        # A sort key that is an item of the select list stays that object, which tells equal volatile items apart.
+        written = [output.expression for output in self.outputs]
+        changed = {id(expression): change(expression) for expression in written}
         for output in self.outputs:
-            output.expression = change(output.expression)
-        self.sort = [(change(expression), item) for expression, item in self.sort]
+            output.expression = changed[id(output.expression)]
+        self.sort = [(changed.get(id(expression)) or change(expression), item) for expression, item in self.sort]
         self.qualify = None if self.qualify is None else change(self.qualify)
         self.sets = [Item(item.id, item.name, change(item.expression)) for item in self.sets]
 
@@ -125,7 +149,7 @@ def analyze_select(
     # All expressions are analyzed now, so the scans know which columns to read.
     relation = source.relation()
     if where is not None:
-        relation = Filter(with_applies(relation, where[1]), where[0])
+        relation = filter_with_applies(relation, where[1], where[0])
     if context.fills_gaps and (filler := _find_gap_filler(clauses, relation, None if where is None else where[0])):
         relation = _add_filled_aggregation(clauses, relation, filler)
     elif clauses.is_grouped:
@@ -289,7 +313,10 @@ def _analyze_order_by(
         a = ExpressionAnalyzer(
             clauses.context, clauses.source.scope, clause="ORDER BY", allows=_ALL_FUNCTION_KINDS, windows=windows
         )
-        clauses.sort.append((default_to_any_json(a.analyze(item.expression)), item))
+        key = default_to_any_json(a.analyze(item.expression))
+        if is_volatile(key):
+            key = next((output.expression for output in clauses.outputs if output.expression == key), key)
+        clauses.sort.append((key, item))
         _collect(clauses, a)
         if a.has_aggregate:
             clauses.is_grouped = True
@@ -403,7 +430,7 @@ def _add_aggregation(clauses: Clauses, relation: Relation) -> Relation:
                 replaced(expression.arguments[1])  # Raises unless the fraction is the same for the whole group.
             encoded = expression_key(expression)
             column = aggregate_columns.get(encoded)
-            if column is None:
+            if column is None or is_volatile(expression):
                 column = Column(clauses.context.next_id(), expression.function, expression.type)
                 aggregate_columns[encoded] = column
                 note_milliseconds(clauses.context, column.id, expression)
@@ -430,25 +457,19 @@ def _add_aggregation(clauses: Clauses, relation: Relation) -> Relation:
     clauses.applies = [replace(apply, operand=operands[apply.id]) for apply in late]
     if not keys and not aggregates:  # Without any column, no rows would not become one group.
         aggregates.append(Item(clauses.context.next_id(), "count", Aggregate("count", (), BIGINT)))
-    result = grouping.expand(
-        clauses.context, Aggregation(with_applies(relation, early), tuple(keys), tuple(aggregates))
-    )
+    rows = with_applies(relation, early, [item.expression for item in (*keys, *aggregates)])
+    result = grouping.expand(clauses.context, Aggregation(rows, tuple(keys), tuple(aggregates)))
     if clauses.having is not None:
         inside, clauses.applies = _partition_applies(clauses.applies, column_ids(clauses.having))
-        result = Filter(with_applies(result, inside), clauses.having)
+        result = filter_with_applies(result, inside, clauses.having)
     return result
 
 
 def _find_gap_filler(clauses: Clauses, relation: Relation, where: Expression | None) -> GapFiller | None:
     """Return the gap filler if the query is grouped by ``time_bucket_gapfill``."""
-    shown = [
-        *(output.expression for output in clauses.outputs),
-        *(expression for expression, _ in clauses.sort),
-        *(item.expression for item in clauses.sets),
-        *filter(None, (clauses.qualify, *(apply.operand for apply in clauses.applies))),
-    ]
+    shown = [*clauses.expressions(), *filter(None, (apply.operand for apply in clauses.applies))]
     a = ExpressionAnalyzer(clauses.context, clauses.source.scope, clause="GROUP BY")
-    rows = with_applies(relation, clauses.applies)
+    rows = with_applies(relation, clauses.applies, ())
     return find_gap_filler(a, [key for key, _ in clauses.group_keys], shown, rows, where)
 
 
@@ -515,8 +536,8 @@ def _partition_applies(applies: list[PendingApply], ids: Set[int]) -> tuple[list
     """
     needed = set(ids)
     for apply in reversed(applies):
-        if apply.id in needed and apply.operand is not None:
-            needed |= column_ids(apply.operand)
+        if apply.id in needed:
+            needed |= read_ids(apply)
     return [one for one in applies if one.id in needed], [one for one in applies if one.id not in needed]
 
 
@@ -525,28 +546,32 @@ def _partition_applies(applies: list[PendingApply], ids: Set[int]) -> tuple[list
 
 def _add_projection(clauses: Clauses, relation: Relation, *, is_distinct: bool) -> QueryRelation:
     """Add the remaining operators: windows, set-returning functions, QUALIFY, projection, DISTINCT and sorting."""
-    relation = _add_windows(clauses, relation) if clauses.has_window else with_applies(relation, clauses.applies)
+    if clauses.has_window:
+        relation = _add_windows(clauses, relation)
+    elif clauses.applies:
+        relation = with_applies(relation, clauses.applies, clauses.expressions())
     relation = _add_project_sets(clauses, relation)
     if clauses.qualify is not None:
         relation = Filter(relation, clauses.qualify)
     context = clauses.context
     items: list[Item] = []
     taken: set[int] = set()
-    by_key: dict[bytes, Column] = {}
+    by_key: dict[bytes | int, Column] = {}
     for output in clauses.outputs:
         expression = output.expression
         item_id = expression.id if isinstance(expression, Column) and expression.id not in taken else context.next_id()
         taken.add(item_id)
         items.append(Item(item_id, output.name, expression))
         note_milliseconds(context, item_id, expression)
-        by_key.setdefault(expression_key(expression), Column(item_id, output.name, expression.type))
+        by_key[id(expression)] = Column(item_id, output.name, expression.type)
+        by_key.setdefault(expression_key(expression), by_key[id(expression)])
     columns = tuple(OutputColumn(item.id, item.name, item.expression.type) for item in items)
     if is_distinct:
         return _add_distinct(clauses, relation, items, columns, by_key)
     keys: list[SortKey] = []
     hidden: list[Item] = []
     for expression, written in clauses.sort:
-        column = by_key.get(expression_key(expression))
+        column = _find_sorted_output(by_key, expression)
         if column is None:
             hidden_id = (
                 expression.id if isinstance(expression, Column) and expression.id not in taken else context.next_id()
@@ -564,12 +589,17 @@ def _add_projection(clauses: Clauses, relation: Relation, *, is_distinct: bool) 
     return QueryRelation(result, columns)
 
 
+def _find_sorted_output(by_key: dict[bytes | int, Column], key: Expression) -> Column | None:
+    """Return the first output column that equals a sort key. A volatile key finds the very item that it names."""
+    return (by_key.get(id(key)) if is_volatile(key) else None) or by_key.get(expression_key(key))
+
+
 def _add_distinct(
     clauses: Clauses,
     relation: Relation,
     items: list[Item],
     columns: tuple[OutputColumn, ...],
-    by_key: dict[bytes, Column],
+    by_key: dict[bytes | int, Column],
 ) -> QueryRelation:
     """Plan SELECT DISTINCT as an Aggregation by the whole select list. ORDER BY can only use items of that list."""
     result: Relation = Project(relation, tuple(items))
@@ -580,7 +610,7 @@ def _add_distinct(
     result = Aggregation(result, passed, ())
     keys: list[SortKey] = []
     for expression, written in clauses.sort:
-        found = by_key.get(expression_key(expression))
+        found = _find_sorted_output(by_key, expression)
         if found is None:
             raise SQLParseError(
                 f"ORDER BY '{format_syntax_node(written.expression)}' must appear in the select list of SELECT DISTINCT"
@@ -592,17 +622,17 @@ def _add_distinct(
 def _add_windows(clauses: Clauses, relation: Relation) -> Relation:
     """Add the WindowCalculation and the pending subqueries to the relation.
 
-    Subqueries go below the window functions, which may use them, except for those that are compared with a window
-    function.
+    Only the subqueries that the window functions use go below them.
     """
     windows: list[Item] = []
     known: dict[bytes, Column] = {}
+    relation = _compute_volatile_outputs(clauses, relation)
 
     def replaced(expression: Expression) -> Expression:
         if isinstance(expression, Window):
             encoded = expression_key(expression)
             column = known.get(encoded)
-            if column is None:
+            if column is None or is_volatile(expression):
                 column = Column(clauses.context.next_id(), expression.function, expression.type)
                 known[encoded] = column
                 note_milliseconds(clauses.context, column.id, expression)
@@ -611,18 +641,30 @@ def _add_windows(clauses: Clauses, relation: Relation) -> Relation:
         return map_child_expressions(expression, replaced)
 
     clauses.rewrite(replaced)
-    early: list[PendingApply] = []
-    late: list[PendingApply] = []
-    late_ids: set[int] = set()
-    for apply in clauses.applies:
-        operand = None if apply.operand is None else replaced(apply.operand)
-        if operand is apply.operand and (operand is None or not column_ids(operand) & late_ids):
-            early.append(apply)
-        else:
-            late.append(replace(apply, operand=operand))
-            late_ids.add(apply.id)
-    relation = with_applies(relation, early)
-    return with_applies(WindowCalculation(relation, tuple(windows)) if windows else relation, late)
+    applies = [replace(apply, operand=apply.operand and replaced(apply.operand)) for apply in clauses.applies]
+    calls = [item.expression for item in windows]
+    early, late = _partition_applies(applies, column_ids(*calls))
+    relation = with_applies(relation, early, [*calls, *clauses.expressions()])
+    relation = WindowCalculation(relation, tuple(windows)) if windows else relation
+    return with_applies(relation, late, clauses.expressions())
+
+
+def _compute_volatile_outputs(clauses: Clauses, relation: Relation) -> Relation:
+    """Compute the volatile items of the select list that QUALIFY or DISTINCT ON uses, so that both see one value."""
+    if clauses.qualify is None:
+        return relation
+    used = [node for node in subexpressions(clauses.qualify) if is_volatile(node)]
+    items = [
+        Item(clauses.context.next_id(), output.name, output.expression)
+        for output in clauses.outputs
+        if output.expression in used
+        and column_ids(output.expression) <= output_ids(relation)
+        and not any(isinstance(node, Window) for node in subexpressions(output.expression))
+    ]
+    columns = {expression_key(item.expression): item_reference(item) for item in items}
+    if columns:
+        clauses.rewrite(lambda value: replace_subexpressions(value, lambda node: columns.get(expression_key(node))))
+    return with_items(relation, items)
 
 
 def _add_project_sets(clauses: Clauses, relation: Relation) -> Relation:

@@ -57,7 +57,7 @@ from cratepy.model.plan.relations import (
     output_columns,
     with_children,
 )
-from cratepy.model.plan.walk import expressions_of, unused_ids, with_output
+from cratepy.model.plan.walk import expressions_of, has_subquery_or_recursion, unused_ids, with_output
 from cratepy.model.settings.access_paths import AccessPath, PlanningScope, may_try
 from cratepy.sql.plan.cost.estimates import Estimates
 from cratepy.sql.plan.cost.size_hints import add_size_hints
@@ -108,7 +108,9 @@ def plan_query(
         return QueryPlan(phases=prune_phases(phases, state, paths=paths), columns=wanted)
 
     subplans = tuple(
-        SubPlan(slot=s.slot, kind=s.kind, plan=phases_of(s.relation, output_columns(s.relation)))
+        SubPlan(
+            slot=s.slot, kind=s.kind, plan=phases_of(s.relation, output_columns(s.relation)), first_slot=s.first_slot
+        )
         for s in optimized.subqueries
     )
     plan = msgspec.structs.replace(phases_of(optimized.relation, columns), subplans=subplans, tables=tables)
@@ -139,7 +141,8 @@ def distribute(relation: Relation, builder: FragmentBuilder) -> Fragment:
             return distribute_window(relation, distribute(relation.child, builder), builder)
         case Join():
             left, right = distribute(relation.left, builder), distribute(relation.right, builder)
-            return add_key_summary(relation, distribute_join(relation, left, right, builder), builder)
+            joined = _pin_if_volatile(distribute_join(relation, left, right, builder), relation, builder)
+            return add_key_summary(relation, joined, builder)
         case Sort():
             return _apply_on_single_node(relation, builder.move_to_one_node(distribute(relation.child, builder)))
         case Limit():
@@ -241,7 +244,9 @@ def _run_on_handler(relation: Relation, builder: FragmentBuilder) -> Fragment:
         fragment = distribute(part, builder)
         # The engine reads a correlated subquery's outer rows twice: to get the lookup values, and to join the results.
         is_outer = isinstance(relation, Apply) and part is relation.left
-        must_run_once = is_outer and (not is_repeatable_relation(part) or depends_on_row_order(part))
+        # If a guard depends on an earlier subquery, each further one would double the plan.
+        is_chained = isinstance(relation, Apply) and relation.guard is not None and has_subquery_or_recursion(part)
+        must_run_once = is_outer and (is_chained or not is_repeatable_relation(part) or depends_on_row_order(part))
         parts.append(builder.gather(fragment) if must_run_once else builder.move_to_handler(fragment))
         return parts[-1].relation
 

@@ -214,13 +214,10 @@ def _prune_join(join: Join, needed: Ids) -> Relation:
 
 
 def _prune_apply(apply: Apply, needed: Ids) -> Relation:
-    """Prune both sides of an Apply, or remove an unused subquery unless it is scalar."""
-    # A scalar subquery stays even if its value is not read: it may have too many rows, which is an error.
-    if apply.id not in needed and apply.kind != "scalar":
+    """Prune both sides of an Apply, or remove the subquery if its value is not read."""
+    if apply.id not in needed:
         return prune(apply.left, needed & output_ids(apply.left))
-    used = needed | outer_references(apply.right)
-    if apply.operand is not None:
-        used |= column_ids(apply.operand)
+    used = needed | outer_references(apply.right) | column_ids(*expressions_of(apply))
     right = prune(apply.right, frozenset()) if apply.kind == "exists" else prune_columns(apply.right)
     return with_children(apply, [prune(apply.left, used & output_ids(apply.left)), right])
 

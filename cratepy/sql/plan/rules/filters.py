@@ -2,7 +2,9 @@
 
 A predicate moves below an operator if that cannot change the result; each case below says why. Volatile predicates
 never move. Neither do predicates on an outer query's columns: decorrelation needs them, and a scan could not evaluate
-them. Follows CrateDB's ``MoveFilterBeneath*``, ``MergeFilters`` and ``RewriteFilterOnOuterJoin*``.
+them. A predicate that can raise stays beside those.
+
+Follows CrateDB's ``MoveFilterBeneath*``, ``MergeFilters`` and ``RewriteFilterOnOuterJoin*``.
 """
 
 from __future__ import annotations
@@ -57,6 +59,7 @@ from cratepy.model.plan.walk import (
     subexpressions,
     substitute,
 )
+from cratepy.sql.plan.decorrelation import needs_outer_match
 from cratepy.sql.plan.predicates import is_false, merge_predicates
 
 Predicates = Sequence[Expression]
@@ -77,9 +80,10 @@ def _push_predicates(relation: Relation, predicates: Predicates) -> Relation:
             own = conjuncts(relation.predicate)
             stuck = [p for p in own if not _is_movable(p)]
             # The lower filter's predicates come first, because they were written to be evaluated first.
-            return _add_filter(
-                _push_predicates(relation.child, [*(p for p in own if _is_movable(p)), *predicates]), stuck
-            )
+            moved = [*_without(own, stuck), *predicates]
+            if any(map(outer_column_ids, stuck)):
+                stuck += [p for p in moved if needs_outer_match(p, relation.child)]
+            return _add_filter(_push_predicates(relation.child, _without(moved, stuck)), stuck)
         case Scan() | SystemScan():
             if not predicates:
                 return relation

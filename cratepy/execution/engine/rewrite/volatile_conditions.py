@@ -1,0 +1,86 @@
+"""Keeps DataFusion from moving volatile conditions.
+
+DataFusion pushes a condition down as far as the columns that it names allow, and ``random() < 0.5`` names none. It
+would sample the rows below a GROUP BY, a window or a join instead of those above. Two things stop it:
+
+- A filter's volatile conditions become a column of a projection. No filter passes the projection that computes it.
+- A join's volatile conditions become one call that also names a column of each side.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+import msgspec
+
+from cratepy.functions.can_raise import may_fail
+from cratepy.functions.volatility import is_volatile
+from cratepy.model.plan.expressions import FALSE, TRUE, Branch, Call, Case, Expression, conjuncts
+from cratepy.model.plan.relations import ASOF, ExchangeInput, Filter, Item, Join, Relation, output_columns
+from cratepy.model.plan.walk import (
+    conjunction,
+    is_join_key,
+    item_reference,
+    map_relations,
+    output_ids,
+    unused_ids,
+    with_items,
+    with_output,
+)
+from cratepy.types.data_types import BOOLEAN
+
+
+def pin_volatile_conditions(relation: Relation) -> Relation:
+    """Return an equivalent tree whose volatile conditions the engine evaluates at the operators that have them."""
+    ids = unused_ids(relation)
+
+    def change(operator: Relation) -> Relation:
+        match operator:
+            case Filter() if not isinstance(operator.child, ExchangeInput) and is_volatile(operator.predicate):
+                return _pin_filter(operator, ids)
+            case Join() if operator.kind != ASOF and operator.condition and is_volatile(operator.condition):
+                return _pin_join_condition(operator, ids)
+            case _:
+                return operator
+
+    return map_relations(relation, change)
+
+
+def _pin_filter(operator: Filter, ids: Iterator[int]) -> Relation:
+    free, pinned = _split_conditions(conjuncts(operator.predicate))
+    rows = Filter(operator.child, conjunction(free)) if free else operator.child
+    passes = Item(next(ids), "passes", pinned)
+    return with_output(Filter(with_items(rows, [passes]), item_reference(passes)), output_columns(operator))
+
+
+def _pin_join_condition(join: Join, ids: Iterator[int]) -> Relation:
+    # As in the planner, a user's function in a key is called for each row and not for each pair.
+    written, left_ids = conjuncts(join.condition), output_ids(join.left)
+    keys = [one for one in written if is_join_key(one, left_ids) and not is_volatile(one, counts_user_functions=False)]
+    others = [one for one in written if one not in keys]
+    if not any(map(is_volatile, others)):
+        return join
+    free, pinned = _split_conditions(others)
+    left, right = Item(next(ids), "left", TRUE), Item(next(ids), "right", TRUE)
+    # A CASE would be simplified into ANDs, which the engine takes apart.
+    of_pair = Call("least", (Call("op_is_true", (pinned,), BOOLEAN), *map(item_reference, (left, right))), BOOLEAN)
+    changed = msgspec.structs.replace(
+        join,
+        left=with_items(join.left, [left]),
+        right=with_items(join.right, [right]),
+        condition=conjunction([*keys, *free, of_pair]),
+    )
+    return with_output(changed, output_columns(join))
+
+
+def _split_conditions(conditions: Sequence[Expression]) -> tuple[list[Expression], Expression]:
+    """Return the conditions that may move, and one for the volatile conditions and those that they guard."""
+    free: list[Expression] = []
+    pinned: list[Expression] = []
+    for condition in conditions:
+        is_key = isinstance(condition, Call) and condition.function == "op_="
+        (pinned if is_volatile(condition) or (pinned and not is_key and may_fail(condition)) else free).append(
+            condition
+        )
+    failing = [Branch(Call("op_not", (Call("op_is_true", (one,), BOOLEAN),), BOOLEAN), FALSE) for one in pinned[:-1]]
+    return free, Case(tuple(failing), pinned[-1], BOOLEAN) if failing else pinned[0]

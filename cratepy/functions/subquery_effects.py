@@ -1,0 +1,84 @@
+"""Determines whether it matters for which outer rows a subquery is evaluated.
+
+Decorrelation computes a subquery for many outer values at once, and is fastest if it may include values that no outer
+row has. That cannot be noticed unless the subquery can raise an error or is volatile. The parts of a subquery below its
+references to the outer row are the same for all rows, so they do not count for a correlated subquery.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Set
+
+from cratepy.functions.can_raise import may_fail
+from cratepy.functions.volatility import is_volatile
+from cratepy.model.plan.expressions import Aggregate, Call, Expression, Literal, Window
+from cratepy.model.plan.relations import Aggregation, Apply, Filter, Limit, Project, Relation, Sort, Values
+from cratepy.model.plan.walk import (
+    child_expressions,
+    column_ids,
+    expressions_of,
+    operators,
+    outer_column_ids,
+    outer_references,
+)
+
+
+def subquery_may_fail(kind: str, subquery: Relation) -> bool:
+    """Return True if any part of a subquery can raise an error. ``kind`` is as in Apply."""
+    return (kind == "scalar" and not has_one_row_at_most(subquery)) or any(map(operator_may_fail, operators(subquery)))
+
+
+def has_one_row_at_most(relation: Relation) -> bool:
+    """Return True if the form of the tree shows that it never has two rows."""
+    match relation:
+        case Limit(count=Literal(value=0 | 1)) | Aggregation(keys=()):
+            return True
+        case Project(child=child) | Filter(child=child) | Sort(child=child) | Limit(child=child) | Apply(left=child):
+            return has_one_row_at_most(child)
+        case _:
+            return isinstance(relation, Values) and len(relation.rows) <= 1
+
+
+def operator_may_fail(operator: Relation) -> bool:
+    """Return True if the operator itself can raise an error. Of an aggregate, only the arguments are examined."""
+    if isinstance(operator, Apply) and operator.kind == "scalar" and not has_one_row_at_most(operator.right):
+        return True
+    return any(
+        any(map(may_fail, child_expressions(one))) if isinstance(one, Aggregate | Window) else may_fail(one)
+        for one in expressions_of(operator)
+    )
+
+
+def find_failing_operators(subquery: Relation) -> Iterator[Relation]:
+    """Yield the operators of a subquery that can raise an error for some outer rows and not for others."""
+    for operator in operators(subquery):
+        if isinstance(operator, Apply):
+            can_raise = bool(outer_references(operator.right)) and subquery_may_fail(operator.kind, operator.right)
+            can_raise = can_raise or (operator.operand is not None and may_fail(operator.operand))
+        else:
+            can_raise = operator_may_fail(operator)
+        if can_raise and outer_references(operator):
+            yield operator
+
+
+def fails_by_outer_row(subquery: Relation) -> bool:
+    """Return True if computing the subquery's rows can raise an error for some outer rows and not for others."""
+    return next(find_failing_operators(subquery), None) is not None
+
+
+def varies_by_outer_row(subquery: Relation) -> bool:
+    """Return True if the subquery is correlated and volatile, so that equal outer rows can get different results."""
+    return any(
+        any(map(is_volatile, expressions_of(operator))) and outer_references(operator)
+        for operator in operators(subquery)
+    )
+
+
+def split_outer_equality(condition: Expression, outer: Set[int]) -> tuple[Expression, Expression] | None:
+    """Return the outer and the inner operand of an equality between the ``outer`` columns and the subquery's own."""
+    if isinstance(condition, Call) and condition.function == "op_=":
+        for outside, inside in (condition.arguments, condition.arguments[::-1]):
+            is_outside = not column_ids(outside) and not outer_column_ids(outside).isdisjoint(outer)
+            if is_outside and column_ids(inside) and outer_column_ids(inside).isdisjoint(outer):
+                return outside, inside
+    return None

@@ -1,0 +1,142 @@
+"""Reorders operators so that a correlated subquery that can raise an error sees only the rows that need it.
+
+This runs before subqueries are rewritten, and changes nothing where no error is possible:
+
+- A correlated condition moves below the projections, groupings and subqueries that can raise. Filter pushdown does this
+  for other conditions, but never moves a correlated one.
+- ORDER BY and LIMIT move below the subqueries of the select list, as in PostgreSQL.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import msgspec
+
+from cratepy.functions.can_raise import may_fail
+from cratepy.functions.subquery_effects import operator_may_fail, subquery_may_fail
+from cratepy.functions.volatility import is_volatile
+from cratepy.model.plan.expressions import Column, Expression, conjuncts
+from cratepy.model.plan.relations import (
+    Aggregation,
+    Apply,
+    Filter,
+    Limit,
+    Project,
+    Relation,
+    SetOperation,
+    Sort,
+    children,
+    output_columns,
+    with_children,
+)
+from cratepy.model.plan.walk import (
+    column_ids,
+    conjunction,
+    item_reference,
+    map_relations,
+    operators,
+    outer_column_ids,
+    outer_references,
+    output_ids,
+    reference,
+    substitute,
+    with_items,
+)
+
+
+def place_subqueries(relation: Relation) -> Relation:
+    """Return the tree with conditions and limits below the correlated work that can fail on the rows that they drop."""
+    if not any(isinstance(operator, Apply) for operator in operators(relation)):
+        return relation
+
+    def change(operator: Relation) -> Relation:
+        if isinstance(operator, Filter):
+            return lower_correlated_conditions(operator)
+        return _limit_before_subqueries(operator) if isinstance(operator, Limit) else operator
+
+    return map_relations(relation, change)
+
+
+def lower_correlated_conditions(operator: Filter) -> Relation:
+    """Move the correlated conditions of a filter below the operators that can raise. Volatile ones pass subqueries."""
+    written = conjuncts(operator.predicate)
+    stuck = [one for one in written if outer_column_ids(one) or is_volatile(one)]
+    if not stuck or (lowered := _lower_conditions(operator.child, stuck)) is None:
+        return operator
+    child, moved = lowered
+    return _filter(child, [one for one in written if all(one is not other for other in moved)])
+
+
+def _lower_conditions(relation: Relation, conditions: Sequence[Expression]) -> tuple[Relation, list[Expression]] | None:
+    """Filter the input of an operator by those conditions that allow it, if something in that tree can raise.
+
+    Return the new tree and the conditions that it includes, or None if none moves.
+    """
+    passed: list[dict[int, Expression]]
+    match relation:
+        case Apply() | Filter() | Sort():
+            passed = [{column.id: reference(column) for column in output_columns(children(relation)[0])}]
+        case Project(items=items) | Aggregation(keys=items):
+            passed = [{item.id: item.expression for item in items if isinstance(item.expression, Column)}]
+        case SetOperation():
+            ids = [column.id for column in relation.columns]
+            passed = [dict(zip(ids, map(reference, output_columns(one)), strict=True)) for one in relation.children]
+        case _:
+            return None
+    moved = [one for one in conditions if column_ids(one) <= passed[0].keys()]
+    if isinstance(relation, Apply):
+        moved = moved if _has_failing_subquery(relation) else []
+    else:
+        moved = [one for one in moved if column_ids(one) and not is_volatile(one) and not may_fail(one)]
+    if not moved or not any(map(operator_may_fail, operators(relation))):
+        return None
+    if isinstance(relation, Filter):
+        return lower_correlated_conditions(Filter(relation.child, conjunction([*moved, relation.predicate]))), moved
+    inputs = list(children(relation))
+    for index, values in enumerate(passed):
+        below = Filter(inputs[index], conjunction([substitute(one, values) for one in moved]))
+        inputs[index] = lower_correlated_conditions(below)
+    return with_children(relation, inputs), moved
+
+
+def _filter(relation: Relation, conditions: Sequence[Expression]) -> Relation:
+    return Filter(relation, conjunction(conditions)) if conditions else relation
+
+
+def _has_failing_subquery(relation: Relation) -> bool:
+    """Return True if one of the subqueries at the top of the tree is correlated and can raise."""
+    while isinstance(relation, Apply):
+        if outer_references(relation.right) and subquery_may_fail(relation.kind, relation.right):
+            return True
+        relation = relation.left
+    return False
+
+
+def _limit_before_subqueries(limit: Limit) -> Relation:
+    """Move a limit and its sort below the subqueries of the select list that the sort does not need."""
+    sort = limit.child if isinstance(limit.child, Sort) else None
+    select = limit.child if sort is None else sort.child
+    if not isinstance(select, Project) or not _has_failing_subquery(select.child):
+        return limit
+    sorted_ids = column_ids(*(key.expression for key in sort.keys)) if sort else frozenset()
+    keys = [item for item in select.items if item.id in sorted_ids]
+    needed = column_ids(*(item.expression for item in keys))
+    later: list[Apply] = []
+    rows = select.child
+    while isinstance(rows, Apply) and rows.id not in needed:
+        later.append(rows)
+        rows = rows.left
+    if not later:
+        return limit
+    given = output_ids(rows)
+    rows = with_items(rows, [item for item in keys if item.id not in given])
+    rows = with_children(limit, [rows if sort is None else Sort(rows, sort.keys)])
+    for apply in reversed(later):
+        rows = msgspec.structs.replace(apply, left=rows)
+    items = [
+        msgspec.structs.replace(item, expression=item_reference(item)) if item.id in sorted_ids else item
+        for item in select.items
+    ]
+    # The joins that compute the subqueries lose the order.
+    return Project(rows, tuple(items)) if sort is None else Sort(Project(rows, tuple(items)), sort.keys)
