@@ -198,6 +198,12 @@ class FunctionUnknown(UnsupportedFeature):
     sqlstate, label = "42883", "UnsupportedFunctionException"
 
 
+class FunctionLeftOut(FunctionUnknown):
+    """A statement calls a function that PostgreSQL has, and that is not supported."""
+
+    sqlstate = "0A000"
+
+
 class AmbiguousColumn(CrateError):
     code, sqlstate, label = 4006, "42702", "AmbiguousColumnException"
 

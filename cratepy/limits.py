@@ -335,6 +335,8 @@ ENGINE_MEMORY_BYTES: Final = 1_024 * MIB
 TEXT_RESULT_CHARS_MAX: Final = 64 * MIB
 #: Digits involved in a multiplication, modulo or power of numerics: about a millisecond of work.
 NUMERIC_WORK_DIGITS_MAX: Final = 16_384
+#: The largest number whose factorial a numeric holds.
+FACTORIAL_ARGUMENT_MAX: Final = 32_177
 #: The largest result of constant folding. A larger constant stays in the plan as an expression.
 FOLDED_BYTES_MAX: Final = 64 * KIB
 #: Rows in a window frame when the input of a moving aggregate does not fit in memory and each frame becomes a list.
@@ -1319,6 +1321,11 @@ VIEW_ERROR_CHARS_MAX: Final = 1_000
 
 #: Nesting of arrays and objects in a jsonb value.
 JSONB_DEPTH_MAX: Final = 200
+#: The longest JSON path.
+JSON_PATH_CHARS_MAX: Final = 8_192
+#: The items that a JSON path may visit: so many, and so many more for each character of the document.
+JSON_PATH_STEPS_MIN: Final = 20_000
+JSON_PATH_STEPS_PER_CHARACTER: Final = 16
 #: A jsonb number with a larger exponent keeps it, instead of being written out.
 JSONB_PLAIN_EXPONENT_MAX: Final = 400
 #: What a statement keeps in memory between two of its steps: the rows that a MERGE changes, the RETURNING of a WITH.

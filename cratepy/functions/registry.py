@@ -24,6 +24,7 @@ from cratepy.functions.scalar import (
     analytics,
     arithmetic,
     arrays,
+    bit_strings,
     bitwise,
     comparison_keys,
     conditional,
@@ -31,19 +32,32 @@ from cratepy.functions.scalar import (
     enums_and_composites,
     ip_addresses,
     json_functions,
+    json_records,
     json_texts,
     mathematics,
     objects,
     operators,
+    postgres_arrays,
+    postgres_math,
     postgres_meanings,
     postgres_overloads,
     ranges,
 )
 from cratepy.functions.scalar.geo import functions
-from cratepy.functions.scalar.text import date_format, patterns, postgres_patterns, strings, urls
+from cratepy.functions.scalar.json_path import path_functions
+from cratepy.functions.scalar.text import (
+    date_format,
+    patterns,
+    postgres_patterns,
+    postgres_regexps,
+    postgres_strings,
+    strings,
+    urls,
+)
 from cratepy.functions.scalar.time import (
     constructors,
     interval_functions,
+    number_parsing,
     number_templates,
     template_parsing,
     templates,
@@ -97,13 +111,21 @@ SCALARS: Final[tuple[Declaration, ...]] = (
     *interval_functions.DECLARATIONS,
     *templates.DECLARATIONS,
     *number_templates.DECLARATIONS,
+    *number_parsing.DECLARATIONS,
     *template_parsing.DECLARATIONS,
     *arrays.DECLARATIONS,
     *objects.DECLARATIONS,
     *json_functions.DECLARATIONS,
+    *json_records.DECLARATIONS,
+    *path_functions.DECLARATIONS,
     *postgres_overloads.DECLARATIONS,
     *postgres_meanings.DECLARATIONS,
     *postgres_patterns.DECLARATIONS,
+    *postgres_regexps.DECLARATIONS,
+    *postgres_strings.DECLARATIONS,
+    *postgres_math.DECLARATIONS,
+    *postgres_arrays.DECLARATIONS,
+    *bit_strings.DECLARATIONS,
     *enums_and_composites.DECLARATIONS,
     *ranges.DECLARATIONS,
     *functions.DECLARATIONS,
@@ -124,6 +146,8 @@ class Resolution(msgspec.Struct, frozen=True):
     returns_set: bool = False
     #: See ``Binding.shared``.
     shared: tuple[int, ...] = ()
+    #: The protocol level that all nodes need for this overload, if it is newer than the function.
+    protocol_level: int = 0
 
 
 def _index_by_name(declarations: Iterable[Declaration]) -> dict[str, Declaration]:
@@ -144,7 +168,8 @@ _MEASURE_MILLISECONDS: Final = frozenset({"avg", "stddev_samp", "stddev_pop", "v
 _WINDOWS: Final = _index_by_name(windows.DECLARATIONS)
 _TABLES: Final = {
     name: t
-    for t in (*table_functions.TABLE_FUNCTIONS, *json_functions.TABLE_FUNCTIONS)
+    for module in (table_functions, json_functions, json_records, path_functions, postgres_regexps)
+    for t in module.TABLE_FUNCTIONS
     for name in (t.name, *t.aliases)
 }
 
@@ -175,6 +200,7 @@ CATALOG_READERS: Final = frozenset(declaration.name for declaration in SCALARS i
 
 _OVERLOADING: Final = {
     TypeKind.BYTEA: "_bytea_",
+    TypeKind.BIT: "_bit_",
     TypeKind.JSONB: "_jsonb_",
     TypeKind.TIME: "_time_",
     TypeKind.TIMETZ: "_timetz_",
@@ -286,7 +312,8 @@ def resolve(name: str, argument_types: Sequence[DataType], *, shown: str | None 
         importlib.import_module(declaration.library)
     binding = _bind_or_raise(declaration.name, declaration.signatures, tuple(argument_types), shown)
     result = bounded_result(declaration.name, binding.parameters, binding.result)
-    return Resolution(declaration.name, binding.parameters, result, shared=binding.shared)
+    level = binding.protocol_level
+    return Resolution(declaration.name, binding.parameters, result, shared=binding.shared, protocol_level=level)
 
 
 def resolve_aggregate(name: str, argument_types: Sequence[DataType], *, shown: str | None = None) -> Resolution:

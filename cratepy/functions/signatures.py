@@ -87,12 +87,14 @@ class Signature:
     """The parameter and result types of one overload.
 
     The last ``variadic`` parameters repeat one or more times. ``is_strict`` forbids implicit casts.
+    ``protocol_level`` is the level that all nodes need for an overload that was added to an older function or operator.
     """
 
     parameters: tuple[DeclaredType, ...]
     result: DeclaredType
     variadic: int = 0
     is_strict: bool = False
+    protocol_level: int = 0
 
     def __str__(self) -> str:
         return "(" + ", ".join(_format_parameter(parameter) for parameter in self.parameters) + ")"
@@ -151,25 +153,26 @@ class Binding:
     result: DataType
     #: The positions of the arguments that share the type variable ``E``, if there are several.
     shared: tuple[int, ...] = ()
+    protocol_level: int = 0
 
 
-def signatures(*texts: str, is_strict: bool = False) -> tuple[Signature, ...]:
+def signatures(*texts: str, is_strict: bool = False, protocol_level: int = 0) -> tuple[Signature, ...]:
     """Parse signature strings such as ``"text,integer -> text"``, ``"E... -> E"`` and ``"E[],E -> E[]"``.
 
     A single capital letter is a type variable, and ``...`` marks a variadic parameter. With ``is_strict``, a parameter
     of a concrete type accepts only that kind of type or NULL, without implicit casts.
     """
-    return tuple(_parse_signature(text, is_strict) for text in texts)
+    return tuple(_parse_signature(text, is_strict, protocol_level) for text in texts)
 
 
 @functools.cache
-def _parse_signature(text: str, is_strict: bool) -> Signature:
+def _parse_signature(text: str, is_strict: bool, protocol_level: int) -> Signature:
     """Parse a signature written as ``type, type... -> result``, where ``...`` marks a variadic parameter."""
     left, _, right = text.partition("->")
     parts = [part.strip() for part in left.split(",") if part.strip()]
     variadic = sum(part.endswith("...") for part in parts)
     parameters = tuple(_parse_type(part.removesuffix("...")) for part in parts)
-    return Signature(parameters, _parse_type(right.strip()), variadic, is_strict)
+    return Signature(parameters, _parse_type(right.strip()), variadic, is_strict, protocol_level)
 
 
 def _parse_type(text: str) -> DeclaredType:
@@ -295,7 +298,8 @@ def _bind_one(signature: Signature, arguments: Sequence[DataType], coercion: str
             return None
     shared = tuple([at for at, one in enumerate(parameters) if isinstance(one, TypeVariable) and one.letter == "E"])
     result = _substitute(signature.result, variables)
-    binding = Binding(_keep_lengths(bound, parameters, arguments), result, shared if len(shared) > 1 else ())
+    kept = _keep_lengths(bound, parameters, arguments)
+    binding = Binding(kept, result, shared if len(shared) > 1 else (), signature.protocol_level)
     if not any(innermost(one).has_micros for one in (*arguments, *bound)):
         return binding
     pairs = zip(parameters, binding.parameters, strict=True)
@@ -303,6 +307,7 @@ def _bind_one(signature: Signature, arguments: Sequence[DataType], coercion: str
         tuple(with_micros(one) if isinstance(declared, DataType) else one for declared, one in pairs),
         with_micros(binding.result) if isinstance(signature.result, DataType) else binding.result,
         binding.shared,
+        signature.protocol_level,
     )
 
 

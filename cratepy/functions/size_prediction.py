@@ -7,6 +7,8 @@ allocates more than these tables predict.
 
 from __future__ import annotations
 
+import itertools
+import operator
 import re
 from collections.abc import Callable, Mapping
 from typing import Any, Final
@@ -27,6 +29,8 @@ from cratepy.types.value_sizes import (
 
 #: A number, a time or an interval as text.
 _SCALAR_TEXT_BYTES: Final = 24
+#: The most characters that Unicode decomposes one character into.
+_NORMALIZED_GROWTH_MAX: Final = 18
 #: The width and the precision of a specifier of ``format``.
 _FORMAT_SIZES: Final = re.compile(r"%(?:\d+\$)?[-#+ 0,(<]*+(\d{0,9})(?:\.(\d{1,9}))?")
 
@@ -129,6 +133,19 @@ def _predict_array_set(array: list[Any] | None, index: Any, value: Any) -> int:
     return value_bytes(array) + value_bytes(value) + ELEMENT_BYTES * min(last, limits.ARRAY_SET_INDEX_MAX)
 
 
+def _predict_array_fill(value: Any, lengths: list[int | None] | None, *_lower: Any) -> int:
+    """Predict the bytes of the result of array_fill. Each array of a dimension is an element of the one before."""
+    if not lengths or not all(length and length > 0 for length in lengths) or len(lengths) > limits.ARRAY_DEPTH_MAX:
+        return 0
+    counts = list(itertools.accumulate(filter(None, lengths), operator.mul))
+    return ELEMENT_BYTES * sum(counts) + value_bytes(value) * counts[-1]
+
+
+def _predict_array_replace(array: list[Any] | None, old: Any, new: Any) -> int:
+    """Predict the bytes of the result of array_replace, for the case that it replaces every element."""
+    return value_bytes(array) + len(array or ()) * max(value_bytes(new) - value_bytes(old), 0)
+
+
 def _predict_pretty_json(text: str) -> int:
     """Predict the bytes of the result of jsonb_pretty, which puts each value on a line indented by four spaces per
     level.
@@ -157,6 +174,9 @@ PREDICTIONS: Final[Mapping[str, Callable[..., int]]] = {
     "format": _predict_format,
     "_postgres_format": _predict_format,
     "array_set": _predict_array_set,
+    "array_fill": _predict_array_fill,
+    "array_replace": _predict_array_replace,
+    "normalize": lambda text, *_: value_bytes(text) * (1 if text.isascii() else _NORMALIZED_GROWTH_MAX),
     "jsonb_pretty": _predict_pretty_json,
 }
 
@@ -188,9 +208,12 @@ WORK_PREDICTIONS: Final[Mapping[str, Callable[..., int]]] = {
     **dict.fromkeys(("array_unique", "array_difference", "array_overlap", "array_to_string"), _predict_array_objects),
     **dict.fromkeys(("_array_op_@>", "_array_op_<@"), _predict_array_objects),
     "date_format": lambda *values: OBJECT_BYTES * sum(len(value) for value in values if isinstance(value, str)),
+    "to_number": _objects_per_item(1),
     "translate": _objects_per_item(1, 8),
     "decode": lambda text, form: 4 * len(text) + 2 * OBJECT_BYTES * text.count("\\"),
     "string_to_array": _predict_parts,
+    "_postgres_split_part": lambda text, delimiter, _index: _predict_parts(text, delimiter),
+    "unistr": lambda text: 4 * len(text) + OBJECT_BYTES * text.count("\\"),
 }
 
 #: Functions that return one of their arguments, a piece of one, or something as small.
@@ -198,6 +221,7 @@ NON_GROWING_FUNCTIONS: Final = frozenset(
     {
         *("coalesce", "nullif", "greatest", "least", "if", "case", "subscript", "_with_blanks"),
         *("substring", "left", "right", "trim", "btrim", "ltrim", "rtrim", "split_part"),
+        *("trim_array", "regexp_substr", "_postgres_split_part"),
         *("array_slice", "array_remove", "array_min", "array_max", "pg_typeof", "md5", "sha1", "blake3"),
     }
 )

@@ -16,11 +16,13 @@ from cratepy.errors import RowOverflow, SQLParseError, UnsupportedFeature
 from cratepy.functions.scalar.arrays import element_of, flatten_array
 from cratepy.functions.scalar.operators import array_depth
 from cratepy.functions.scalar.text.patterns import regexp_matches
+from cratepy.functions.scalar.text.strings import string_to_array
 from cratepy.functions.signatures import Columns, Row, TableFunctionDeclaration, signatures
+from cratepy.functions.size_prediction import with_size_check
 from cratepy.model.catalog.keywords import KEYWORDS
 from cratepy.model.plan.expressions import Call, Cast, Literal
 from cratepy.types import intervals
-from cratepy.types.data_types import BIGINT, INT2VECTOR, INTEGER, TEXT, DataType, TypeKind, innermost
+from cratepy.types.data_types import BIGINT, INT2VECTOR, INTEGER, JSONB, TEXT, DataType, TypeKind, array_of, innermost
 from cratepy.types.temporal import (
     MICROS_PER_DAY,
     TimeUnit,
@@ -32,14 +34,19 @@ from cratepy.types.values import EXACT_CONTEXT, INTEGER_RANGES, numeric_text
 def ordinality_of(call: Call) -> Call:
     """Return a generate_series call that numbers the rows of a set-returning call from 1, for WITH ORDINALITY.
 
-    Raises UnsupportedFeature unless the call returns the elements of arrays.
+    Raises UnsupportedFeature for a call whose rows cannot be counted in advance.
     """
     array = call.arguments[0]
     if call.function == "unnest" and all(array_depth(argument.type) == 1 for argument in call.arguments):
         lengths = (Call("array_length", (argument, Literal(1, INTEGER)), INTEGER) for argument in call.arguments)
         count = Call("greatest", (Literal(0, INTEGER), *lengths), INTEGER)
-    elif "_array_elements" in call.function:
+    elif call.function.endswith(("_array_elements", "_array_elements_text", "_to_recordset")):
         count = Call(f"{array.type.kind}_array_length", (array,), INTEGER)
+    elif call.function == "jsonb_path_query":
+        count = Call("jsonb_array_length", (Call("jsonb_path_query_array", call.arguments, JSONB),), INTEGER)
+    elif call.function in ("string_to_table", "regexp_split_to_table"):
+        parts = Call(call.function.replace("table", "array"), call.arguments, array_of(TEXT))
+        count = Call("cardinality", (parts,), INTEGER)
     else:
         raise UnsupportedFeature(
             "WITH ORDINALITY on a function that reads columns is supported only if it returns the elements of arrays"
@@ -153,6 +160,11 @@ def _regexp_matches_rows(values: Sequence[Any], _types: tuple[DataType, ...]) ->
     return ((groups,) for groups in regexp_matches(*values))
 
 
+def _split_string(values: Sequence[Any], types: tuple[DataType, ...]) -> Iterator[Row]:
+    """Return a row for each element of ``string_to_array``."""
+    return zip(with_size_check("string_to_array", string_to_array, types, array_of(TEXT))(*values) or ())
+
+
 def _single_column(name: str) -> Callable[[tuple[DataType, ...], DataType], Columns]:
     """Return a ``columns`` function for a single column with this name and the signature's result type."""
     return lambda _arguments, result: ((name, result),)
@@ -194,6 +206,12 @@ TABLE_FUNCTIONS: Final[tuple[TableFunctionDeclaration, ...]] = (
         signatures=signatures("text,text -> text[]", "text,text,text -> text[]"),
         columns=_single_column("regexp_matches"),
         rows=_regexp_matches_rows,
+    ),
+    TableFunctionDeclaration(
+        name="string_to_table",
+        signatures=signatures("text,text -> text", "text,text,text -> text"),
+        columns=_single_column("string_to_table"),
+        rows=_split_string,
     ),
     TableFunctionDeclaration(
         name="_pg_expandarray",

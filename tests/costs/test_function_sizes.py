@@ -52,6 +52,9 @@ ENLARGING: dict[str, tuple[Any, ...]] = {
     "format": ("%1$s" * 500, "a" * SIZE),
     "_postgres_format": ("%1$L" * 500, "a" * SIZE),
     "array_set": ([1], 1_000_000, 1),
+    "array_fill": ("a" * SIZE, [500]),
+    "array_replace": ([None] * 50_000, None, 1),
+    "normalize": ("\ufdfa" * SIZE, "NFKD"),
     "jsonb_pretty": ("[" * 150 + "1," * 1_500 + "1" + "]" * 150,),
     "regexp_replace": ("a" * 500, "a", "b" * SIZE, "g"),
     "concat": ("a" * SIZE,) * 500,
@@ -108,7 +111,7 @@ def test_a_function_stays_within_the_memory_of_the_node(declaration: Declaration
 @pytest.mark.parametrize("name", sorted({*ENLARGING, *size_prediction.PREDICTIONS}))
 def test_a_result_that_is_too_large_is_refused_before_it_is_allocated(name: str) -> None:
     values = ENLARGING[name]
-    kinds = {str: JSONB if name == "jsonb_pretty" else TEXT, int: INTEGER, list: array_of(INTEGER)}
+    kinds = {str: JSONB if name == "jsonb_pretty" else TEXT, int: INTEGER, list: array_of(INTEGER), type(None): INTEGER}
     found = resolve(name, [kinds[type(value)] for value in values])
     call = Call(name, tuple(map(Literal, values, found.argument_types)), found.result_type)
     outcome = measure(lambda: evaluate_expression(call, NO_COLUMNS, CONTEXT))

@@ -18,6 +18,7 @@ VALUES: dict[str, list[Any]] = {
     "double precision": [0.0, -0.0, 1.5, -2.5, 0.1, 1e300, -1e300, math.inf, -math.inf, math.nan, None],
     "numeric": ["0", "1.5", "-2.25", "12345678901234567890", "0.000000000000000001", "-1" + "0" * 50, None],
     "text": ["", "a", "A", "äÖ😀", "a%b", "_x\\", "line\nbreak", "x" * 40, None],
+    "bit": ["0", "1", None],
     "ip": ["127.0.0.1", "::1", None],
     "uuid": ["00000000-0000-0000-0000-000000000001", None],
     "timestamp with time zone": [0, 1_577_836_800_123, -1, -DAY, 4_102_444_800_000, None],

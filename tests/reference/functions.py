@@ -5,8 +5,10 @@ from collections import Counter, defaultdict
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from cratepy.functions.left_out import LEFT_OUT
 from cratepy.functions.registry import _AGGREGATES, _TABLES, _WINDOWS, SCALARS
 from cratepy.functions.signatures import TypeVariable
+from tests.postgres.function_differences import LEFT_OUT_OVERLOADS as OVERLOADS
 from tests.reference.markdown import GENERATED_NOTICE, format_names, format_paragraph, format_table
 
 DECLARATIONS = {one.name: one for one in (*SCALARS, *_AGGREGATES.values(), *_WINDOWS.values(), *_TABLES.values())}
@@ -17,6 +19,12 @@ INTRODUCTION = (
     "The last column lists the types of the arguments and of the result. Other types are converted where that is "
     "possible. A capital letter stands for any type, except that `C` is an enum, a composite type or a range, and `X` "
     "is one of the types listed after it. The argument before `…` can be repeated.",
+)
+LEFT_OUT_INTRODUCTION = (
+    "cratepy has PostgreSQL 15's functions for strings, bytes, regular expressions, numbers, dates, arrays and JSON, "
+    "except for those below. Calling one of these is an error with SQLSTATE 0A000 that gives the reason. Most "
+    "functions for types that cratepy lacks, and for administering PostgreSQL, are just unknown. "
+    "[Some results differ](../compatibility.md#what-stays-different)."
 )
 #: Creates the objects that the examples use.
 SETUP = (
@@ -32,6 +40,7 @@ SETUP = (
     "CREATE VIEW note_ids AS SELECT id FROM notes",
     "CREATE SEQUENCE numbers",
     "CREATE TYPE size AS ENUM ('small', 'medium', 'large')",
+    "CREATE TYPE pair AS (a integer, b text)",
     "CREATE USER guest",
     "GRANT DQL ON TABLE notes TO guest",
     *(f"COPY t TO DIRECTORY '/srv/export' WITH (format = '{name}')" for name in ("csv", "json_object", "parquet")),
@@ -103,7 +112,19 @@ def build_page(session):
             *map(format_paragraph, section.paragraphs),
             format_table(("Usage", "Description", "Example", "Types"), rows),
         ]
+    rows = [(_format_list(names), f"{reason}.") for reason, names in LEFT_OUT.items()]
+    parts += [
+        "## Functions of PostgreSQL that are left out\n",
+        format_paragraph(LEFT_OUT_INTRODUCTION),
+        format_table(("Functions", "Reason"), rows),
+        format_paragraph("These overloads and operators are left out too. Using one is an error."),
+        format_table(("Overloads", "Reason"), [(_format_list(names), why) for why, names in OVERLOADS.items()]),
+    ]
     return "\n".join(parts)
+
+
+def _format_list(names):
+    return ", ".join(f"`{one}`" for one in names.split())
 
 
 def _format_row(session, entry):

@@ -6,7 +6,7 @@ each group's values (``execution.engine.rendering.aggregates``, :mod:`cratepy.fu
 
 The functions follow CrateDB's. ``stddev`` is the sample standard deviation, integer sums are exact and overflow as
 bigint, and every aggregate accepts DISTINCT. Additions to CrateDB: bool_and, bool_or, every, corr, covar, bit_and,
-bit_or, median, and PostgreSQL's ordered-set and regression aggregates.
+bit_or, bit_xor, median, and PostgreSQL's ordered-set and regression aggregates.
 """
 
 from __future__ import annotations
@@ -249,6 +249,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
     _declare_aggregate("bool_or", "boolean -> boolean", sql="bool_or({0}){filter}"),
     _declare_aggregate("bit_and", *(f"{n} -> {n}" for n in _INTEGERS), sql="bit_and({0}){filter}"),
     _declare_aggregate("bit_or", *(f"{n} -> {n}" for n in _INTEGERS), sql="bit_or({0}){filter}"),
+    _declare_aggregate("bit_xor", *(f"{n} -> {n}" for n in _INTEGERS), sql="bit_xor({distinct}{0}){filter}"),
     _declare_aggregate("corr", "double,double -> double", sql=_CORRELATION_SQL),
     _declare_aggregate("covar_pop", "double,double -> double", sql="covar_pop({0}, {1}){filter}"),
     _declare_aggregate("covar_samp", "double,double -> double", sql="covar_samp({0}, {1}){filter}"),

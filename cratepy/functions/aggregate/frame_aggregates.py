@@ -27,6 +27,7 @@ Merge = Callable[[States, States], States]
 BITWISE_AGGREGATES: Final[dict[str, tuple[Merge, int]]] = {
     "bit_and": (np.bitwise_and, -1),
     "bit_or": (np.bitwise_or, 0),
+    "bit_xor": (np.bitwise_xor, 0),
     "bool_and": (np.bitwise_and, 1),
     "bool_or": (np.bitwise_or, 0),
 }

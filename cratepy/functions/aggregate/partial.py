@@ -57,6 +57,8 @@ def split_aggregate(aggregate: Aggregate, new_id: Callable[[], int]) -> SplitAgg
     if aggregate.is_distinct or aggregate.order_by:
         return None
     match function:
+        case "bit_xor":
+            return _split_simple(aggregate, function, aggregate.type, new_id)
         case "count":
             return _split_count(aggregate, new_id)
         case "sum":

@@ -9,7 +9,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
+import pyarrow as pa
+
 from cratepy.errors import CardinalityViolation
+from cratepy.functions.kernel_utils import to_mask
 from cratepy.functions.scalar.operators import make_comparator
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.model.plan.expressions import BIND, BOUND_OPERAND
@@ -64,6 +67,22 @@ def _greatest_least_sql(name: str) -> Callable[[tuple[DataType, ...], DataType],
     return lambda _arguments, result: f"{name}({{args}})" if result.kind in native else None
 
 
+def _declare_null_count(name: str, *, is_null: bool) -> Declaration:
+    """Declare the function that counts its arguments that are NULL, or those that are not."""
+
+    def kernel(*arrays: pa.Array) -> pa.Array:
+        return pa.array(sum(to_mask(array.is_null()) == is_null for array in arrays), pa.int32())
+
+    return Declaration(
+        name=name,
+        signatures=signatures("V... -> integer"),
+        row=lambda *values: sum((value is None) == is_null for value in values),
+        arrow=lambda _arguments, _result: kernel,
+        takes_null=True,
+        can_raise=False,
+    )
+
+
 DECLARATIONS: Final[tuple[Declaration, ...]] = (
     Declaration(
         name="coalesce",
@@ -99,6 +118,8 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         takes_null=True,
         can_raise=False,
     ),
+    _declare_null_count("num_nulls", is_null=True),
+    _declare_null_count("num_nonnulls", is_null=False),
     Declaration(
         name="if",
         signatures=signatures("boolean,E -> E", "boolean,E,E -> E"),

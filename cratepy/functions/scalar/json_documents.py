@@ -222,3 +222,15 @@ def object_of_pairs(keys: Sequence[Any], values: Sequence[Any]) -> dict[str, Any
     if None in keys:
         raise BadRequest("A key of a JSON object must not be NULL")
     return {key if isinstance(key, str) else document_text(key): value for key, value in zip(keys, values, strict=True)}
+
+
+def object_of_arrays(items: list[Any], values: list[Any] | None = None) -> dict[str, Any]:
+    """Implement ``json_object``. Without ``values``, the items are pairs, or alternating keys and values."""
+    if values is None and any(isinstance(item, list) for item in items):
+        if any(len(item or ()) != 2 for item in items):
+            raise BadRequest("Each array in the argument of json_object must have a key and a value")
+        items = [part for item in items for part in item]
+    keys, values = (items[::2], items[1::2]) if values is None else (items, values)
+    if len(keys) != len(values):
+        raise BadRequest(f"json_object got {len(keys)} keys and {len(values)} values")
+    return object_of_pairs(keys, values)

@@ -3,16 +3,21 @@
 from __future__ import annotations
 
 import operator
+import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, Final
 
+from cratepy.errors import BadRequest
 from cratepy.functions.scalar import json_documents as documents
 from cratepy.functions.scalar.json_documents import document_to_sql_value, expect, to_document
 from cratepy.functions.signatures import Columns, Declaration, Row, TableFunctionDeclaration, signatures
-from cratepy.types.canonical_strings import jsonb_text
+from cratepy.types.canonical_strings import document_text, jsonb_text
 from cratepy.types.data_types import JSON, JSONB, TEXT, DataType
 from cratepy.types.memory_checks import check_result
 from cratepy.types.value_sizes import parsed_bytes
+
+_EMPTY_CONTAINER: Final = re.compile(r"^( *+)(.*[\[{])([\]}],?)$", re.MULTILINE)
+_NULL_TREATMENTS: Final = ("use_json_null", "delete_key", "return_target", "raise_exception")
 
 
 def _declare_scalar(name: str, types: str, compute: Callable[..., Any], *, takes_null: bool = False) -> Declaration:
@@ -46,6 +51,9 @@ def _declare_scalars(kind: str) -> Iterator[Declaration]:
         f"{kind}_build_array", f"V... -> {kind}; -> {kind}", lambda *items: list(items), takes_null=True
     )
     yield _declare_scalar(
+        f"{kind}_object", f"text[] -> {kind}; text[][] -> {kind}; text[],text[] -> {kind}", documents.object_of_arrays
+    )
+    yield _declare_scalar(
         f"_{kind}_of_pairs",
         f"json[] -> {kind}",
         lambda pairs: documents.object_of_pairs(*zip(*pairs, strict=True)) if pairs else documents.MISSING,
@@ -62,6 +70,48 @@ def _declare_comparison(symbol: str, compare: Callable[[Any, Any], bool]) -> Dec
 def _has_keys(document: Any, keys: list[str | None]) -> Iterator[bool]:
     """Yield, for each non-NULL key, whether the document has it."""
     return (documents.has_key(document, key) for key in keys if key is not None)
+
+
+def _format_pretty(document: Any) -> str:
+    """Implement ``jsonb_pretty``, in which even an empty array or object ends on a line of its own."""
+    return _EMPTY_CONTAINER.sub(r"\1\2\n\1\3", jsonb_text(document, indent=4))
+
+
+def _set_leniently(
+    target: str | None,
+    path: list[str | None] | None,
+    value: str | None,
+    creates: bool | None = True,
+    treatment: str | None = "use_json_null",
+) -> str | None:
+    """Implement ``jsonb_set_lax``, which is ``jsonb_set`` with a choice of what a NULL value does."""
+    if target is None or path is None or creates is None:
+        return None
+    if treatment is None or (value is None and treatment not in _NULL_TREATMENTS):
+        raise BadRequest(f"null_value_treatment must be one of {', '.join(_NULL_TREATMENTS)}")
+    document = to_document(target, JSONB)
+    if value is not None or treatment == "use_json_null":
+        return jsonb_text(documents.set_path(document, path, to_document(value, JSONB), creates))
+    if treatment == "raise_exception":
+        raise BadRequest("JSON value must not be null")
+    return jsonb_text(documents.delete_path(document, path)) if treatment == "delete_key" else target
+
+
+def _declare_conversion(name: str, parameter: str) -> Declaration:
+    """Declare a conversion to ``json`` whose second argument puts each top-level element or key on its own line."""
+
+    def convert(document: Any, is_pretty: bool = False) -> str:
+        if not is_pretty or not document or not isinstance(document, dict | list):
+            return document_text(document)
+        items = [dict([pair]) for pair in document.items()] if isinstance(document, dict) else zip(document)
+        opening, closing = "{}" if isinstance(document, dict) else "[]"
+        return opening + ",\n ".join(document_text(item)[1:-1] for item in items) + closing
+
+    return Declaration(
+        name=name,
+        signatures=signatures(f"{parameter} -> json") + signatures(f"{parameter},boolean -> json", protocol_level=13),
+        row_of=lambda arguments, _result: lambda *values: convert(*map(to_document, values, arguments)),
+    )
 
 
 DECLARATIONS: Final[tuple[Declaration, ...]] = (
@@ -83,15 +133,23 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         "_jsonb_op_-", "jsonb,text -> jsonb; jsonb,integer -> jsonb; jsonb,text[] -> jsonb", documents.delete_items
     ),
     _declare_scalar("jsonb_exists", "J,text -> boolean", documents.has_key),
+    _declare_scalar("jsonb_exists_any", "J,text[] -> boolean", lambda document, keys: any(_has_keys(document, keys))),
+    _declare_scalar("jsonb_exists_all", "J,text[] -> boolean", lambda document, keys: all(_has_keys(document, keys))),
+    Declaration(
+        name="jsonb_set_lax",
+        signatures=signatures(*(f"jsonb,text[],jsonb{more} -> jsonb" for more in ("", ",boolean", ",boolean,text"))),
+        row=_set_leniently,
+        takes_null=True,
+    ),
     _declare_scalar(
         "jsonb_set", "jsonb,text[],jsonb -> jsonb; jsonb,text[],jsonb,boolean -> jsonb", documents.set_path
     ),
     _declare_scalar(
         "jsonb_insert", "jsonb,text[],jsonb -> jsonb; jsonb,text[],jsonb,boolean -> jsonb", documents.insert_at_path
     ),
-    _declare_scalar("jsonb_pretty", "jsonb -> text", lambda document: jsonb_text(document, indent=4)),
-    _declare_scalar("row_to_json", "V -> json", lambda document: document),
-    _declare_scalar("array_to_json", "E[] -> json", lambda document: document),
+    _declare_scalar("jsonb_pretty", "jsonb -> text", _format_pretty),
+    _declare_conversion("row_to_json", "V"),
+    _declare_conversion("array_to_json", "E[]"),
     _declare_scalar(
         "_whole_row", "V... -> json", lambda *parts: documents.object_of_pairs(parts[::2], parts[1::2]), takes_null=True
     ),

@@ -65,7 +65,7 @@ def _leading_group(number: decimal.Decimal) -> tuple[int, int]:
     return position, int(number.copy_abs().scaleb(-_GROUP_DIGITS * position, EXACT_CONTEXT))
 
 
-def _divide_numerics(left: str, right: str) -> str:
+def divide_numerics(left: str, right: str) -> str:
     """Divide two numerics, and round to at least 16 significant digits and the scale of either operand."""
     dividend, divisor = decimal_of(left), decimal_of(right)
     if not divisor:
@@ -150,7 +150,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
     Declaration(
         name="_postgres_divide",
         signatures=signatures("double,double -> double", "numeric,numeric -> numeric"),
-        row_of=lambda _arguments, result: _divide_numerics if result.kind == TypeKind.NUMERIC else _divide_floats,
+        row_of=lambda _arguments, result: divide_numerics if result.kind == TypeKind.NUMERIC else _divide_floats,
         arrow=lambda _arguments, result: None if result.kind == TypeKind.NUMERIC else _divide_float_arrays,
     ),
     Declaration(

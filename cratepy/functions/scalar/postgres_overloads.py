@@ -12,9 +12,11 @@ from typing import Any, Final
 
 from cratepy.errors import BadRequest, NotUtf8
 from cratepy.functions.scalar.arrays import flatten_array
+from cratepy.functions.scalar.bit_strings import check_bit, check_index
 from cratepy.functions.scalar.operators import array_depth
 from cratepy.functions.scalar.text.strings import ENCODERS
 from cratepy.functions.signatures import Declaration, signatures
+from cratepy.model.settings.client_encodings import find_client_encoding
 from cratepy.types import intervals
 from cratepy.types.canonical_strings import bytea_bytes, bytea_text, time_micros, time_text
 from cratepy.types.data_types import BYTEA, TIME, DataType, TypeKind, innermost
@@ -31,7 +33,7 @@ _WRITE: Final[dict[DataType, Callable[[Any], str]]] = {
 }
 
 
-def _declare(name: str, types: str, compute: Callable[..., Any]) -> Declaration:
+def _declare(name: str, types: str, compute: Callable[..., Any], *, protocol_level: int = 0) -> Declaration:
     """Declare a function whose ``compute`` takes and returns ``bytea`` as bytes and ``time`` as microseconds."""
 
     def row_of(arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any]:
@@ -41,7 +43,9 @@ def _declare(name: str, types: str, compute: Callable[..., Any]) -> Declaration:
 
         return row
 
-    return Declaration(name=name, signatures=signatures(*types.split("; ")), row_of=row_of)
+    return Declaration(
+        name=name, signatures=signatures(*types.split("; "), protocol_level=protocol_level), row_of=row_of
+    )
 
 
 def _substring(data: bytes, start: int, count: int | None = None) -> bytes:
@@ -53,9 +57,26 @@ def _substring(data: bytes, start: int, count: int | None = None) -> bytes:
 
 def _get_byte(data: bytes, index: int) -> int:
     """Return the byte at the 0-based index. Raises BadRequest if the index is out of range."""
-    if not 0 <= index < len(data):
-        raise BadRequest(f"index {index} out of valid range, 0..{len(data) - 1}")
-    return data[index]
+    return data[check_index(index, len(data))]
+
+
+def _set_byte(data: bytes, index: int, byte: int) -> bytes:
+    """Replace the byte at the 0-based index with the lowest eight bits of ``byte``."""
+    return data[: check_index(index, len(data))] + bytes([byte & 0xFF]) + data[index + 1 :]
+
+
+def _get_bit(data: bytes, index: int) -> int:
+    """Return the bit at the 0-based index. The bits of each byte are counted from the lowest."""
+    return data[check_index(index, 8 * len(data)) // 8] >> index % 8 & 1
+
+
+def _set_bit(data: bytes, index: int, bit: int) -> bytes:
+    change = (_get_bit(data, index) ^ check_bit(bit)) << index % 8
+    return _set_byte(data, index // 8, data[index // 8] ^ change)
+
+
+def _declare_hash(name: str) -> Declaration:
+    return _declare(name, "bytea -> bytea", lambda data: hashlib.new(name, data).digest())
 
 
 def _encode_bytes(data: bytes, name: str) -> str:
@@ -67,11 +88,14 @@ def _encode_bytes(data: bytes, name: str) -> str:
 
 def _convert_encoding(value: str | bytes, encoding: str) -> str | bytes:
     """Implement convert_to and convert_from: encode a string to bytes, or decode bytes to a string."""
-    codec = encoding.lower().replace("-", "")
-    if codec not in ("utf8", "latin1"):
-        raise BadRequest(f"Encoding '{encoding}' is not supported: UTF8 and LATIN1 are")
     try:
-        return value.encode(codec) if isinstance(value, str) else value.decode(codec)
+        codec = find_client_encoding(encoding)
+    except BadRequest:
+        raise BadRequest(f"Encoding '{encoding[:100]}' is not supported") from None
+    if codec is not None:
+        return codec.encode(value) if isinstance(value, str) else codec.decode(value)
+    try:
+        return value.encode() if isinstance(value, str) else value.decode()
     except UnicodeError as error:
         raise NotUtf8(str(error)) from error
 
@@ -126,7 +150,22 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
     _declare("_bytea_op_||", "bytea,bytea -> bytea", bytes.__add__),
     _declare("_bytea_encode", "bytea,text -> text", _encode_bytes),
     _declare("_bytea_md5", "bytea -> text", lambda data: hashlib.md5(data, usedforsecurity=False).hexdigest()),
-    _declare("sha256", "bytea -> bytea", lambda data: hashlib.sha256(data).digest()),
+    *(
+        _declare(f"_bytea_{name}", "bytea,bytea -> bytea", strip, protocol_level=13)
+        for name, strip in (("btrim", bytes.strip), ("ltrim", bytes.lstrip), ("rtrim", bytes.rstrip))
+    ),
+    _declare("_bytea_strpos", "bytea,bytea -> integer", lambda data, part: data.find(part) + 1, protocol_level=13),
+    _declare("_bytea_bit_length", "bytea -> integer", lambda data: 8 * len(data), protocol_level=13),
+    *map(_declare_hash, ("sha224", "sha256", "sha384", "sha512")),
+    _declare("bit_count", "bytea -> bigint", lambda data: int.from_bytes(data).bit_count()),
+    _declare("get_bit", "bytea,bigint -> integer", _get_bit),
+    _declare("set_bit", "bytea,bigint,integer -> bytea", _set_bit),
+    _declare("set_byte", "bytea,integer,integer -> bytea", _set_byte),
+    _declare(
+        "convert",
+        "bytea,text,text -> bytea",
+        lambda data, source, target: _convert_encoding(_convert_encoding(data, source), target),
+    ),
     _declare("get_byte", "bytea,integer -> integer", _get_byte),
     _declare("convert_from", "bytea,text -> text", _convert_encoding),
     _declare("convert_to", "text,text -> bytea", _convert_encoding),

@@ -185,6 +185,10 @@ class Context:
         if not self.all_nodes_have(capability):
             raise upgrade_needed(what)
 
+    def means_built_in(self, name: tuple[str, ...]) -> bool:
+        """Return True unless a call of this name is that of a user-defined function."""
+        return registry.hides_user_function(".".join(name)) or not self.catalog.functions(name)
+
     def require_function(self, name: str) -> None:
         """Raise UnsupportedFeature if the name is that of a built-in function which a node of the cluster lacks."""
         if registry.is_added(name):

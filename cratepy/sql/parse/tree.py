@@ -363,12 +363,13 @@ class DerivedTable(msgspec.Struct, frozen=True):
 
 
 class FunctionTable(msgspec.Struct, frozen=True):
-    """A table function call in FROM, with its alias and column aliases."""
+    """A table function call in FROM, with its alias, its column aliases and the types that are written after them."""
 
     call: Node
     alias: str | None = None
     columns: tuple[str, ...] = ()
     with_ordinality: bool = False
+    column_types: tuple[TypeName, ...] = ()
 
 
 class JoinTable(msgspec.Struct, frozen=True):

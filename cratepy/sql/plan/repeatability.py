@@ -11,7 +11,9 @@ from cratepy.model.plan.walk import expressions_of, operators, subexpressions
 from cratepy.types.data_types import TypeKind
 
 _RANKS: Final = frozenset({"rank", "dense_rank", "percent_rank", "cume_dist"})
-_ORDER_INSENSITIVE_AGGREGATES: Final = frozenset({"count", "min", "max", "bool_and", "bool_or", "bit_and", "bit_or"})
+_ORDER_INSENSITIVE_AGGREGATES: Final = frozenset(
+    {"count", "min", "max", "bool_and", "bool_or", "bit_and", "bit_or", "bit_xor"}
+)
 
 
 def depends_on_row_order(relation: Relation) -> bool:

@@ -122,7 +122,7 @@ def _format_as_postgres(value: Any, data_type: DataType, conversion: str) -> str
             raise BadRequest("null values cannot be formatted as an SQL identifier")
         return "NULL" if conversion == "L" else ""
     text = cast_to_text(value, data_type) if data_type.element is None else array_text(value, data_type)
-    return format_identifier(text) if conversion == "I" else quote_escaped(text) if conversion == "L" else text
+    return format_identifier(text) if conversion == "I" else quote_escaped(text).lstrip() if conversion == "L" else text
 
 
 def _format_general(value: Any, data_type: DataType, conversion: str) -> str:

@@ -23,6 +23,7 @@ from cratepy.functions.scalar.text.pattern_sizes import compile_bounded
 from cratepy.functions.scalar.text.string_kernels import replacement_fits_batch
 from cratepy.records import dataclass
 from cratepy.types import lazy_compute as pc
+from cratepy.types.memory_checks import batch_bytes_max
 
 _PATTERNS_CACHED: Final = 256
 _SPACE: Final = ord(" ")
@@ -56,6 +57,11 @@ class _Re2Pattern:
     is_anchored: bool
     #: Whether it may repeat a group that matches the empty string. RE2 then also finds a match, but a different one.
     may_repeat_empty: bool
+
+    @property
+    def can_search_rest(self) -> bool:
+        """True if Arrow finds all matches. It searches for each in the rest of the string, as if that were all."""
+        return not (self.may_repeat_empty or self.may_be_empty or self.looks_around or self.is_anchored)
 
     def unsafe_rows(self, texts: pa.Array) -> np.ndarray:
         """Return a mask of the strings that contain a character which RE2 may treat differently."""
@@ -176,20 +182,20 @@ def regexp_replace_kernel(
 
 
 def regexp_count_kernel(texts: pa.Array, patterns: pa.Array) -> PartialResult | None:
-    """Apply ``regexp_count`` to an array, or return None if RE2's result might differ from ours.
-
-    Arrow searches for each match in the rest of the string as if that were the whole string.
-    """
+    """Apply ``regexp_count`` to an array, or return None if RE2's result might differ from ours."""
     pattern, given = _translate_for_re2(constant_value_of(patterns)), as_large_string(texts)
-    if (
-        pattern is None
-        or pattern.may_repeat_empty
-        or pattern.may_be_empty
-        or pattern.looks_around
-        or pattern.is_anchored
-    ):
+    if pattern is None or not pattern.can_search_rest:
         return None
     return PartialResult(pc.count_substring_regex(given, pattern.source), pattern.unsafe_rows(given))
+
+
+def regex_split_kernel(texts: pa.Array, patterns: pa.Array) -> PartialResult | None:
+    """Apply ``regexp_split_to_array`` to an array, or return None if RE2's result might differ from ours."""
+    pattern, given = _translate_for_re2(constant_value_of(patterns)), as_large_string(texts)
+    # Each element takes a view of 16 bytes.
+    if pattern is None or not pattern.can_search_rest or 17 * given.nbytes > batch_bytes_max():
+        return None
+    return PartialResult(pc.split_pattern_regex(given, pattern.source), pattern.unsafe_rows(given))
 
 
 def regex_substring_kernel(texts: pa.Array, patterns: pa.Array) -> PartialResult | None:

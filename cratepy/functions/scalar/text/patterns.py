@@ -39,7 +39,7 @@ from cratepy.functions.scalar.text.regex_timeout import match_within
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.functions.size_prediction import check_text_length
 from cratepy.model.plan.expressions import Call, Column, Literal
-from cratepy.types.data_types import BOOLEAN, TEXT, DataType
+from cratepy.types.data_types import BOOLEAN, INTEGER, TEXT, DataType
 from cratepy.types.memory_checks import check_result
 from cratepy.work_budget import leave_event_loop
 
@@ -185,11 +185,13 @@ def _full_match(pattern: str, flags: str, text: str) -> bool:
     )
 
 
-def _find_matches(
+def find_matches(
     pattern: str, flags: str, text: str, start: int = 0, *, count: int | None = None
 ) -> list[regex.Match[str]]:
     """Return the first ``count`` matches from position ``start``, or all matches if ``count`` is None."""
     expression = compile_regex(pattern, flags)
+    if start > len(text):
+        return []
 
     def find(seconds: float, is_concurrent: bool) -> list[regex.Match[str]]:
         matches = itertools.islice(expression.finditer(text, start, timeout=seconds, concurrent=is_concurrent), count)
@@ -226,13 +228,13 @@ def _matches_ignoring_case(text: str, pattern: str) -> bool:
     return _full_match(pattern, "i", text)
 
 
-def _contains_match(text: str, pattern: str) -> bool:
+def contains_match(text: str, pattern: str) -> bool:
     """Return True if the regular expression matches anywhere in the text."""
     if _NESTED_REPETITION.search(pattern):
         found = match_with_re2(regex_search_kernel, text, pattern)
         if found is not None:
             return found
-    return bool(_find_matches(pattern, "", text, count=1))
+    return bool(find_matches(pattern, "", text, count=1))
 
 
 #: In a replacement string: an escaped character, a group reference by number or name, or an incomplete one of these.
@@ -279,9 +281,10 @@ def _parse_replacement(expression: regex.Pattern[str], written: str) -> tuple[st
 _short_replacement = functools.lru_cache(maxsize=_PATTERNS_CACHED)(_parse_replacement)
 
 
-def regexp_replace(text: str, pattern: str, written: str, flags: str = "") -> str:
+def regexp_replace(text: str, pattern: str, written: str, flags: str = "", *, start: int = 0, skipped: int = 0) -> str:
     """Replace the first match in the string, or all matches with flag ``g``.
 
+    The search begins at the index ``start``, and the first ``skipped`` matches stay as they are.
     ``written`` is the replacement in Java's syntax, with ``$1`` or ``${name}`` for groups. Raise SQLParseError for an
     invalid argument, or if the time or size limit is exceeded.
     """
@@ -291,6 +294,9 @@ def regexp_replace(text: str, pattern: str, written: str, flags: str = "") -> st
 
     def expanded(match: regex.Match[str]) -> str:
         nonlocal parts, taken, checked, replaced
+        if replaced < skipped:
+            replaced += 1
+            return match[0]
         if parts is None:  # an invalid replacement is an error only if something matches
             parts = _get_replacement(expression, written)
         taken += sum(
@@ -305,17 +311,36 @@ def regexp_replace(text: str, pattern: str, written: str, flags: str = "") -> st
             checked = taken
         return "".join(part if isinstance(part, str) else match.group(part[0]) or "" for part in parts)
 
-    count = 0 if "g" in flags else 1
+    count = 0 if "g" in flags else skipped + 1
     return _match_with_limits(
-        lambda s, c: expression.sub(expanded, text, count, timeout=s, concurrent=c), pattern, text
+        lambda s, c: expression.sub(expanded, text, count, pos=start, timeout=s, concurrent=c), pattern, text
     )
+
+
+def check_at_least(least: int, **arguments: int) -> None:
+    """Raise SQLParseError if one of the named arguments is less than ``least``."""
+    for name, number in arguments.items():
+        if number < least:
+            raise SQLParseError(f"{name} must be >= {least}")
+
+
+def _replace_from(text: str, pattern: str, written: str, start: int, nth: int | None = None, flags: str = "") -> str:
+    """Replace the nth match from the 1-based position ``start``, or all matches from there if ``nth`` is 0."""
+    check_at_least(1, start=start)
+    check_at_least(0, N=nth or 0)
+    found = find_matches(pattern, flags, text, start - 1, count=1 if nth is None else nth or None)
+    if len(found) < (nth or 1):
+        return text
+    if nth == 0:
+        return regexp_replace(text, pattern, written, flags + "g", start=start - 1)
+    return regexp_replace(text, pattern, written, flags.replace("g", ""), start=start - 1, skipped=len(found) - 1)
 
 
 def _regexp_count(text: str, pattern: str, start: int = 1, flags: str = "") -> int:
     """Count the matches of the pattern from the 1-based position ``start``."""
     if start < 1:
         raise SQLParseError("`start` must be greater than or equal to 1")
-    return len(_find_matches(pattern, flags, text, start - 1))
+    return len(find_matches(pattern, flags, text, start - 1))
 
 
 def _regexp_instr(
@@ -326,13 +351,12 @@ def _regexp_instr(
     The search begins at the 1-based ``start``. A ``group`` above 0 selects that capture group of the match. Return 0 if
     there is no such match or group.
     """
-    for name, number in (("start", start), ("N", nth)):
-        if number < 1:
-            raise SQLParseError(f"{name} must be >= 1")
+    check_at_least(1, start=start, N=nth)
+    check_at_least(0, subexpr=group)
     expression = compile_regex(pattern, flags)
     if group > expression.groups:
         return 0
-    found = _find_matches(pattern, flags, text, start - 1, count=nth)
+    found = find_matches(pattern, flags, text, start - 1, count=nth)
     if nth > len(found):
         return 0
     match = found[nth - 1]
@@ -344,7 +368,7 @@ def regexp_matches(text: str, pattern: str, flags: str = "") -> list[list[str | 
 
     A row holds the match's groups, or the whole match if the pattern has none.
     """
-    found = _find_matches(pattern, flags, text, count=None if "g" in flags else 1)
+    found = find_matches(pattern, flags, text, count=None if "g" in flags else 1)
     # Groups inside of look-arounds may overlap, so the rows can hold far more than the text.
     size = sum(end - start for match in found for start, end in match.regs[bool(match.re.groups) :])
     check_result("regexp_matches", size, largest_argument=len(text))
@@ -475,16 +499,22 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         name="_postgres_match",
         is_costly=True,
         signatures=signatures("text,text -> boolean"),
-        row=_contains_match,
+        row=contains_match,
         arrow=lambda _arguments, _result: regex_search_kernel,
     ),
     *_quantified_declarations(),
     Declaration(
         name="regexp_replace",
         is_costly=True,
-        signatures=signatures("text,text,text -> text", "text,text,text,text -> text"),
-        row=regexp_replace,
-        arrow=lambda _arguments, _result: regexp_replace_kernel,
+        signatures=signatures("text,text,text -> text", "text,text,text,text -> text")
+        + signatures(
+            "text,text,text,integer -> text",
+            "text,text,text,integer,integer -> text",
+            "text,text,text,integer,integer,text -> text",
+            protocol_level=13,
+        ),
+        row_of=lambda arguments, _result: _replace_from if INTEGER in arguments else regexp_replace,
+        arrow=lambda arguments, _result: None if INTEGER in arguments else regexp_replace_kernel,
     ),
     Declaration(
         name="regexp_match",

@@ -11,6 +11,8 @@ from typing import Final
 
 from cratepy.functions.signatures import Declaration, signatures
 
+#: The flags that become a part of the translated pattern.
+FLAGS: Final = "cimnpqstwx"
 _LEADING_FLAGS: Final = re.compile(r"\(\?([a-z]+)\)")
 _PATTERN_PIECE: Final = re.compile(r"\\.|\[\[:[<>]:\]\]|\[\^?+\]?+(?>\[:[a-z]+:\]|\\.|[^\]])*+\]|\$", re.DOTALL)
 _TRANSLATED: Final = {

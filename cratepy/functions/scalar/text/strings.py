@@ -145,7 +145,7 @@ def is_native_split_part(call: Call) -> bool:
     return False
 
 
-def _string_to_array(text: str | None, delimiter: str | None, null: str | None = None) -> list[str | None] | None:
+def string_to_array(text: str | None, delimiter: str | None, null: str | None = None) -> list[str | None] | None:
     """Split the text at the delimiter, or into characters if it is None. Fields equal to ``null`` are NULL."""
     if text is None:
         return None
@@ -237,7 +237,7 @@ def _unescape_byte(match: re.Match[bytes]) -> bytes:
     return bytes([int(match.group(1), 8) & 0xFF]) if match.group(1) else b"\\"
 
 
-_IDENTIFIER: Final = re.compile(r'\s*(?:"((?:[^"]|"")+)"|([A-Za-z_][A-Za-z0-9_$]*))\s*')
+_IDENTIFIER: Final = re.compile(r'\s*(?:"((?:[^"]|"")+)"|([A-Za-z_\x80-\U0010ffff][A-Za-z0-9_$\x80-\U0010ffff]*))\s*')
 
 
 def _parse_ident(text: str, is_strict: bool = True) -> list[str]:
@@ -249,7 +249,7 @@ def _parse_ident(text: str, is_strict: bool = True) -> list[str]:
         if match is None:
             raise SQLParseError(f'String is not a valid identifier: "{text}"')
         quoted, plain = match.groups()
-        parts.append(quoted.replace('""', '"') if quoted is not None else plain.lower())
+        parts.append(quoted.replace('""', '"') if quoted is not None else plain.encode().lower().decode())
         position = match.end()
         if position < len(text) and text[position] == ".":
             position += 1
@@ -377,6 +377,8 @@ def _substring_can_raise(call: Call) -> bool:
     return len(call.arguments) != 2 and not is_valid_length
 
 
+_FORMAT_SIGNATURES: Final = signatures("text,V... -> text") + signatures("text -> text", protocol_level=13)
+
 DECLARATIONS: Final[tuple[Declaration, ...]] = (
     _declare(
         "char_length",
@@ -484,16 +486,16 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
     Declaration(
         name="string_to_array",
         signatures=signatures("text,text -> text[]", "text,text,text -> text[]"),
-        row=_string_to_array,
+        row=string_to_array,
         arrow=lambda arguments, _result: string_to_array_kernel if len(arguments) == 2 else None,
         takes_null=True,
     ),
     _declare("quote_ident", "text -> text", format_identifier),
-    _declare("quote_literal", "text -> text", quote_escaped),
+    _declare("quote_literal", "text -> text", lambda text: quote_escaped(text).lstrip()),
     Declaration(
         name="quote_nullable",
         signatures=signatures("text -> text"),
-        row=lambda text: "NULL" if text is None else quote_escaped(text),
+        row=lambda text: "NULL" if text is None else quote_escaped(text).lstrip(),
         takes_null=True,
     ),
     _declare("parse_ident", ("text -> text[]", "text,boolean -> text[]"), _parse_ident),
@@ -531,10 +533,10 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         takes_null=True,
         can_raise=False,
     ),
-    Declaration(name="format", signatures=signatures("text,V... -> text"), row_of=_format_row, takes_null=True),
+    Declaration(name="format", signatures=_FORMAT_SIGNATURES, row_of=_format_row, takes_null=True),
     Declaration(
         name="_postgres_format",
-        signatures=signatures("text,V... -> text"),
+        signatures=_FORMAT_SIGNATURES,
         row_of=partial(_format_row, is_postgres=True),
         takes_null=True,
     ),

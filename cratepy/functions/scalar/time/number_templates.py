@@ -50,7 +50,7 @@ _QUOTED: Final = re.compile('"[^"]*+"')
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class _Template:
+class NumberTemplate:
     """A parsed template."""
 
     #: Each keyword in upper case with its spelling, or "" with literal text.
@@ -74,7 +74,7 @@ def is_number_template(template: str) -> bool:
 
 
 @functools.lru_cache(limits.TEMPLATES_CACHED_MAX)
-def _parse(text: str) -> _Template:
+def parse_number_template(text: str) -> NumberTemplate:
     """Parse a template. Raise SQLParseError if its keywords contradict each other."""
     check_template_length(text)
     tokens = tuple(
@@ -93,7 +93,7 @@ def _parse(text: str) -> _Template:
     before, _, after = places.replace("S", "").partition(".")
     shift = before.partition("V")[2].count("9")
     before = before.replace("V", "")
-    return _Template(
+    return NumberTemplate(
         tokens=tokens,
         keywords=frozenset(keywords),
         whole=len(before),
@@ -105,7 +105,7 @@ def _parse(text: str) -> _Template:
     )
 
 
-def _lay_out(template: _Template, digits: str, *, is_negative: bool) -> list[str | int]:
+def _lay_out(template: NumberTemplate, digits: str, *, is_negative: bool) -> list[str | int]:
     """Return the parts of a number's text: strings, and indexes of characters of ``digits``.
 
     ``digits`` is the rounded number without its sign, such as ``0.50``.
@@ -155,7 +155,7 @@ def _lay_out(template: _Template, digits: str, *, is_negative: bool) -> list[str
     return parts
 
 
-def _sign_marks(template: _Template, sign: str, blank: str) -> tuple[str, str]:
+def _sign_marks(template: NumberTemplate, sign: str, blank: str) -> tuple[str, str]:
     """Return what shows the sign directly before the digits, and what shows it directly after them."""
     if "S" in template.keywords:
         return ("", sign) if template.has_trailing_sign else (sign, "")
@@ -177,7 +177,7 @@ def _round(value: Any, kind: TypeKind, scale: int, shift: int = 0) -> str:
     return f"{value:.{max(0, min(scale, _FLOAT_DIGITS[kind] - len(f'{abs(value):.0f}')))}f}"
 
 
-def _write_scientific(template: _Template, value: Any, kind: TypeKind) -> str:
+def _write_scientific(template: NumberTemplate, value: Any, kind: TypeKind) -> str:
     if kind in _FLOAT_DIGITS and not math.isfinite(value):
         return f" {'#' * template.whole}.{'#' * (template.scale + 4)}"
     if kind != TypeKind.NUMERIC and kind != TypeKind.BIGINT:
@@ -187,7 +187,7 @@ def _write_scientific(template: _Template, value: Any, kind: TypeKind) -> str:
     return f"{'' if number < 0 else ' '}{_round(number, kind, template.scale, -exponent)}e{exponent:+03d}"
 
 
-def _write_roman(template: _Template, value: Any, kind: TypeKind) -> str:
+def _write_roman(template: NumberTemplate, value: Any, kind: TypeKind) -> str:
     text = _round(value, kind, 0)
     if text.isdigit() and len(text) <= 4 and 1 <= int(text) <= 3999:
         roman = "".join(
@@ -208,7 +208,7 @@ def _format_row(arguments: tuple[DataType, ...], result: DataType) -> Callable[[
     def write(value: Any, text: str) -> str:
         if not is_number_template(text):
             return write_timestamp(convert(value, arguments[0], TIMESTAMPTZ), text)
-        template = _parse(text)
+        template = parse_number_template(text)
         if "EEEE" in template.keywords:
             return _write_scientific(template, value, kind)
         if "RN" in template.keywords:
@@ -231,7 +231,7 @@ def _format_array(kind: TypeKind, numbers: Any, templates: Any) -> PartialResult
     text = constant_value_of(templates)
     if text is None or len(text) > limits.PATTERN_KERNEL_CHARS_MAX or not is_number_template(text):
         return None
-    template = _parse(text)
+    template = parse_number_template(text)
     scale = template.scale
     digits_max = min(_KERNEL_DIGITS_MAX, _FLOAT_DIGITS.get(kind, _KERNEL_DIGITS_MAX))
     if template.keywords & {"EEEE", "RN"} or scale + template.shift >= digits_max:
@@ -258,7 +258,7 @@ def _format_array(kind: TypeKind, numbers: Any, templates: Any) -> PartialResult
     return PartialResult(texts.take(pa.array(places, mask=null_mask(numbers))), ~is_sure)
 
 
-def _format_shape(template: _Template, units: np.ndarray, *, is_negative: bool) -> Any:
+def _format_shape(template: NumberTemplate, units: np.ndarray, *, is_negative: bool) -> Any:
     """Write numbers of one shape, which are given in units of the template's last place."""
     whole, fraction = divmod(int(units[0]), 10**template.scale)
     digits = f"{whole}.{fraction:0{template.scale}d}" if template.scale else str(whole)

@@ -9,10 +9,13 @@ from typing import Final
 
 import msgspec
 
-from cratepy.errors import FunctionUnknown, GroupingError, SQLParseError, UnsupportedFeature
-from cratepy.functions import registry
+from cratepy import limits
+from cratepy.errors import FunctionLeftOut, FunctionUnknown, GroupingError, SQLParseError, UnsupportedFeature
+from cratepy.functions import left_out, registry
 from cratepy.functions.aggregate.aggregates import ORDERED_SETS, REGRESSIONS
 from cratepy.functions.analysis.snippets import HIGHLIGHT
+from cratepy.functions.scalar.json_records import TO_RECORD
+from cratepy.functions.scalar.text.postgres_strings import NORMAL_FORMS
 from cratepy.model.plan.expressions import (
     Aggregate,
     Call,
@@ -25,6 +28,7 @@ from cratepy.model.plan.expressions import (
     Window,
     WindowFrame,
     is_null_literal,
+    strip_casts,
 )
 from cratepy.model.plan.relations import Item
 from cratepy.model.settings.session_settings import DUMP
@@ -101,6 +105,9 @@ def analyze_call(a: ExpressionAnalyzer, node: tree.Function) -> Expression:
     is_built_in = bool(node.within_group) or registry.hides_user_function(name)
     if not is_built_in and (overloads := a.context.catalog.functions(node.name)):
         return analyze_user_call(a, node, overloads)
+    if reason := left_out.REASONS.get(name.removeprefix("pg_catalog.")):
+        shown = a.format_node(node)
+        raise FunctionLeftOut(f"Unknown function: {shown}. PostgreSQL's {node.name[-1]} is not supported. {reason}")
     a.context.require_function(name)
     node = order_named_arguments(node)
     match name.removeprefix("pg_catalog."), node.arguments:
@@ -165,6 +172,9 @@ def _analyze_scalar(a: ExpressionAnalyzer, name: str, node: tree.Function) -> Ex
         if isinstance(field, tree.StringLiteral):
             return analyze_extract(a, field.value, operand, node)
     written = order_interval_fields(node.arguments) if plain == "make_interval" else node.arguments
+    match plain, written:
+        case "normalize", (subject, tree.Name((form,))) if form.upper() in NORMAL_FORMS:
+            written = (subject, tree.StringLiteral(form))
     arguments = [a.analyze(argument) for argument in written]
     if plain in ("trim", "ltrim", "rtrim") and len(arguments) == 2:
         name = "btrim" if plain == "trim" else plain
@@ -176,7 +186,22 @@ def _analyze_scalar(a: ExpressionAnalyzer, name: str, node: tree.Function) -> Ex
         case "format", _ if a.context.is_postgres:
             name = "_postgres_format"
     _refuse_unknown_elements(plain, arguments)
-    return a.call(name, arguments, node)
+    return _refine_result_type(a.call(name, arguments, node))
+
+
+def _refine_result_type(call: Expression) -> Expression:
+    """Give a call the result type that follows from its arguments, if a signature cannot express that."""
+    match call:
+        case Call("_bit_set_bit", (bits, *_)):
+            return msgspec.structs.replace(call, type=bits.type)
+        case Call("array_fill", (_, lengths, *_)):
+            match strip_casts(lengths):
+                case Literal(list() as items) | Call("_array", items):
+                    if len(items) > limits.ARRAY_DEPTH_MAX:
+                        raise SQLParseError(f"array_fill makes at most {limits.ARRAY_DEPTH_MAX} dimensions")
+                    for _ in items[1:]:
+                        call = msgspec.structs.replace(call, type=array_of(call.type))
+    return call
 
 
 def _refuse_unknown_elements(name: str, arguments: list[Expression]) -> None:
@@ -439,6 +464,8 @@ def _analyze_set_returning(a: ExpressionAnalyzer, name: str, node: tree.Function
     """Analyze a set-returning function in the select list, and return the ProjectSet column that holds its result."""
     if "set" not in a.allows:
         raise SQLParseError(f"Table functions are not allowed in {a.clause}")
+    if node.name[-1] in TO_RECORD and a.clause != "a function in FROM":
+        raise SQLParseError(f"{name} can stand only in FROM, with the names and types of its columns")
     arguments = analyze_table_arguments(a, name, node)
     types = [argument.type for argument in arguments]
     try:

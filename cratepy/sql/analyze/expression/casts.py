@@ -76,6 +76,8 @@ if TYPE_CHECKING:
 def analyze_cast(a: ExpressionAnalyzer, node: tree.CastNode) -> Expression:
     if node.type.name in _BY_NAME and not node.type.depth:
         return a.call(_BY_NAME[node.type.name], [a.analyze(node.operand)], node)
+    if node.type == tree.TypeName("jsonpath") and a.context.catalog.user_type(("jsonpath",)) is None:
+        return cast_to(a.context, a.analyze(node.operand), TEXT)  # The functions take a JSON path as text.
     target = resolve_type_name(a.context, node.type)
     operand = a.analyze(node.operand)
     target = cast_target(a.context, operand, target, has_precision=bool(node.type.arguments))

@@ -29,6 +29,7 @@ from cratepy.model.plan.expressions import (
     strip_casts,
 )
 from cratepy.model.plan.relations import Item, Relation
+from cratepy.protocols.node.capabilities import Capability
 from cratepy.records import dataclass
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.casts import analyze_cast
@@ -216,6 +217,8 @@ class ExpressionAnalyzer:
             return self._bind(node, name, finer)
         if fitted := cast_shared_arguments(self.context, chosen, arguments):
             chosen, arguments = registry.resolve(name, [one.type for one in fitted]), fitted
+        if chosen.protocol_level:
+            self.context.require(Capability(chosen.protocol_level), f"The call {self.format_node(node)}")
         if chosen.function in _KEEPS_PADDING:
             arguments = [
                 Call("_with_blanks", (e,), TEXT) if e.type.kind == TypeKind.CHARACTER else e for e in arguments
@@ -263,10 +266,10 @@ class ExpressionAnalyzer:
 def _types_with_untyped_strings(name: str, arguments: list[Expression]) -> list[DataType]:
     """Return the argument types, with string literals untyped in calls that take an array or a JSON path.
 
-    That is a call with an array argument, a JSON path or key operator, or a ``jsonb_`` function. This follows
-    PostgreSQL, and allows for example ``coalesce(names, '{}')``.
+    That is a call with an array argument, a JSON path or key operator, or a function that needs an array or jsonb. This
+    follows PostgreSQL, and allows for example ``coalesce(names, '{}')``.
     """
-    if not name.startswith(("op_#>", "op_#-", "op_?", "jsonb_")) and not any(
+    if not name.startswith(("op_#>", "op_#-", "op_?", "jsonb_", "json_object", "array_fill")) and not any(
         e.type.kind == TypeKind.ARRAY for e in arguments
     ):
         return [argument.type for argument in arguments]
@@ -304,7 +307,10 @@ def _analyze_binary(a: ExpressionAnalyzer, node: tree.Binary) -> Expression:
     if isinstance(node.left, tree.RowNode) and isinstance(node.right, tree.RowNode) and operator in _COMPARISONS:
         test = expand_row_comparison(operator, node.left, node.right)
         return analyze_row_test(a, test, (node.left, node.right), uses=2) if operator in _ORDERINGS else a.analyze(test)
-    left, right = a.analyze(node.left), a.analyze(node.right)
+    left = a.analyze(node.left)
+    if operator == "#" and left.type == JSONB and isinstance(node.right, tree.Unary) and node.right.operator == "-":
+        return a.call("op_#-", [left, a.analyze(node.right.operand)], node)  # The grammar has read ``# -path``.
+    right = a.analyze(node.right)
     if operator == "+" and right.type == TIME:
         left, right = right, left
     if operator in _JSON_OPERATORS or (operator == "-" and left.type == JSONB):

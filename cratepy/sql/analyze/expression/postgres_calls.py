@@ -12,7 +12,21 @@ from typing import Final, TypeVar
 from msgspec.structs import replace
 
 from cratepy.functions import registry
-from cratepy.model.plan.expressions import Aggregate, Branch, Call, Case, Cast, Expression, Literal, Parameter, Window
+from cratepy.functions.scalar.operators import array_depth
+from cratepy.functions.scalar.text.postgres_patterns import FLAGS
+from cratepy.model.plan.expressions import (
+    Aggregate,
+    Branch,
+    Call,
+    Case,
+    Cast,
+    Expression,
+    Literal,
+    Parameter,
+    Window,
+    strip_casts,
+)
+from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.coercion import cast_to
 from cratepy.sql.analyze.expression.postgres_casts import require_postgres_functions
@@ -46,8 +60,6 @@ from cratepy.types.temporal import MICROS, TICKS_PER_DAY
 _Call = TypeVar("_Call", Aggregate, Window)
 #: The position of the flags among the arguments of each function whose second argument is a regular expression.
 _FLAGS_AT: Final = {"regexp_replace": 3, "regexp_count": 3, "regexp_instr": 5, "regexp_match": 2, "regexp_matches": 2}
-#: The flags that become a part of the translated pattern.
-_PATTERN_FLAGS: Final = "cimnpqstwx"
 #: The functions that PostgreSQL has only for doubles.
 _OF_DOUBLES: Final = ("sin", "cos", "tan", "cot", "asin", "acos", "atan", "atan2", "degrees", "radians")
 
@@ -206,6 +218,8 @@ def _translate_patterns(context: Context, name: str, arguments: list[Expression]
         return arguments
     require_postgres_functions(context)
     adapted = list(arguments)
+    if name.endswith("replace") and (len(arguments) > 4 or arguments[-1].type.is_integer):
+        flags_at += 2  # The start and the number of the match come first.
 
     def apply(function: str, *given: Expression) -> Expression:
         return Call(function, tuple(cast_to(context, one, TEXT) for one in given), TEXT)
@@ -213,7 +227,7 @@ def _translate_patterns(context: Context, name: str, arguments: list[Expression]
     flags = arguments[flags_at : flags_at + 1]
     adapted[1] = apply("_postgres_pattern", arguments[1], *flags)
     if flags:
-        adapted[flags_at] = apply("translate", *flags, Literal(_PATTERN_FLAGS, TEXT), Literal("", TEXT))
+        adapted[flags_at] = apply("translate", *flags, Literal(FLAGS, TEXT), Literal("", TEXT))
     if name.endswith("replace") and len(arguments) > 2:
         adapted[2] = apply("_postgres_replacement", arguments[2])
     return adapted
@@ -234,12 +248,33 @@ def _adapt_substring(calls: _Calls, name: str, arguments: list[Expression]) -> E
     return found
 
 
+def _adapt_split_part(calls: _Calls, name: str, arguments: list[Expression]) -> Expression | None:
+    """Adapt ``split_part``, whose negative index counts from the end."""
+    match found := calls.call(name, *arguments):
+        case Call(arguments=(_, _, Literal(int() as index))) if index > 0:
+            return found
+    is_available = calls.context.all_nodes_have(Capability.LEVEL_13_FUNCTIONS)
+    return calls.call("_postgres_split_part", *arguments) if is_available else found
+
+
+def _adapt_cardinality(calls: _Calls, _name: str, arguments: list[Expression]) -> Expression | None:
+    """Adapt ``cardinality``, which counts the elements in all dimensions."""
+    is_nested = len(arguments) == 1 and array_depth(arguments[0].type) > 1
+    is_available = is_nested and calls.context.all_nodes_have(Capability.LEVEL_13_FUNCTIONS)
+    return calls.call("_postgres_cardinality", *arguments) if is_available else None
+
+
 def _adapt_concat(calls: _Calls, name: str, arguments: list[Expression]) -> Expression | None:
     """Adapt ``concat`` and ``concat_ws``, which write a boolean as a client receives it and not as a cast does."""
     return calls.call(name, *(Cast(one, TEXT) if one.type == BOOLEAN else one for one in arguments))
 
 
 def _adapt_decode(calls: _Calls, name: str, arguments: list[Expression]) -> Expression | None:
+    """Adapt ``decode``, which gives a ``bytea``, and skips white space in ``base64`` and ``hex``."""
+    match arguments[:1] + [strip_casts(one) for one in arguments[1:]]:
+        case [text, Literal(str() as form)] if form.lower() in ("base64", "hex"):
+            bare = calls.call("translate", text, Literal(" \t\r\n", TEXT), Literal("", TEXT))
+            arguments = [bare, Literal(form.lower(), TEXT)]
     return Cast(calls.call(name, *arguments), BYTEA)
 
 
@@ -309,8 +344,10 @@ _ADAPTERS: Final[dict[str, _Adapter]] = {
     **dict.fromkeys(("concat", "concat_ws"), _adapt_concat),
     **dict.fromkeys(("json_build_object", "jsonb_build_object"), _adapt_build_object),
     "age": _adapt_age,
+    "cardinality": _adapt_cardinality,
     "decode": _adapt_decode,
     "log": _adapt_log,
     "pg_typeof": _adapt_typeof,
+    "split_part": _adapt_split_part,
     "timezone": _adapt_timezone,
 }

@@ -8,6 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
+from msgspec.structs import replace
+
 from cratepy.errors import (
     ColumnUnknown,
     SQLParseError,
@@ -55,10 +57,11 @@ from cratepy.sql.analyze.expression.naming import format_syntax_node, output_nam
 from cratepy.sql.analyze.query.applies import filter_with_applies, with_applies
 from cratepy.sql.analyze.query.asof_joins import build_asof_join
 from cratepy.sql.analyze.query.file_functions import file_scan, split_hidden_columns
-from cratepy.sql.analyze.query.lateral import analyze_lateral_function, column_names
+from cratepy.sql.analyze.query.lateral import analyze_lateral_function, calls_table_function, column_names
 from cratepy.sql.analyze.query.lateral_joins import build_lateral_join, find_lateral_columns
 from cratepy.sql.analyze.query.materialization import needs_materializing, read_materialized
 from cratepy.sql.analyze.query.promql_functions import PROMQL_FUNCTIONS, analyze_promql
+from cratepy.sql.analyze.query.record_functions import expand_records, makes_records
 from cratepy.sql.analyze.query.sampling import analyze_sample
 from cratepy.sql.analyze.query.scope import DerivedSource, Scope, Source, TableSource, WithBinding, as_outer
 from cratepy.sql.analyze.query.sequence_views import sequence_view
@@ -168,6 +171,8 @@ def _analyze_table(context: Context, table: tree.TableNode, scope: Scope) -> Rel
             source = _analyze_table_name(context, table, scope)
         case tree.DerivedTable():
             source = _analyze_derived_table(context, table, scope)
+        case tree.FunctionTable() if makes_records(context, table):
+            source = expand_records(context, table, _analyze_function_table(context, replace(table, columns=()), scope))
         case tree.FunctionTable():
             source = _analyze_function_table(context, table, scope)
         case tree.JoinTable():
@@ -401,7 +406,7 @@ def _analyze_derived_table(context: Context, table: tree.DerivedTable, scope: Sc
     return _make_derived_source(result.relation, result.columns, table.alias, None, table.columns)
 
 
-def _analyze_function_table(context: Context, table: tree.FunctionTable, scope: Scope) -> Source:
+def _analyze_function_table(context: Context, table: tree.FunctionTable, scope: Scope) -> DerivedSource:
     """Analyze a function in FROM. A scalar function becomes a table with one row and one column."""
     call = table.call
     if isinstance(call, tree.Function) and call.name[-1] in FILE_FUNCTIONS and not table.with_ordinality:
@@ -416,7 +421,7 @@ def _analyze_function_table(context: Context, table: tree.FunctionTable, scope: 
     # The arguments of a function may refer to the tables on its left, with or without LATERAL.
     around = Scope(parent=scope, with_names=scope.with_names)
     a = ExpressionAnalyzer(context, around, clause="a function in FROM")
-    if not isinstance(call, tree.Function) or not registry.is_table_function(".".join(call.name)):
+    if not isinstance(call, tree.Function) or not calls_table_function(context, call):
         return _scalar_table(context, table, a)
     name = ".".join(call.name)
     context.require_function(name)
@@ -441,10 +446,10 @@ def _analyze_function_table(context: Context, table: tree.FunctionTable, scope: 
     return source
 
 
-def _scalar_table(context: Context, table: tree.FunctionTable, a: ExpressionAnalyzer) -> Source:
+def _scalar_table(context: Context, table: tree.FunctionTable, a: ExpressionAnalyzer) -> DerivedSource:
     """Analyze a scalar function in FROM into a source with one row and one column."""
     call = table.call
-    if isinstance(call, tree.Function):
+    if isinstance(call, tree.Function) and context.means_built_in(call.name):
         name = ".".join(call.name)
         if registry.is_aggregate(name) or registry.is_window(name):
             raise UnsupportedFeature(

@@ -14,6 +14,7 @@ from cratepy.model.plan.walk import column_ids
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.expression.stored_expressions import column_references
+from cratepy.sql.analyze.query.record_functions import expand_records, makes_records
 from cratepy.sql.analyze.query.scope import DerivedSource, Scope
 from cratepy.sql.parse import tree
 from cratepy.types.data_types import BIGINT, TEXT
@@ -27,6 +28,11 @@ def column_names(table: tree.FunctionTable, declared: list[str]) -> list[str]:
     return [table.alias] if table.alias is not None and len(declared) == 1 and declared != ["value"] else declared
 
 
+def calls_table_function(context: Context, call: tree.Function) -> bool:
+    """Return True for a call of a built-in table function, unless a user's function of that name comes first."""
+    return registry.is_table_function(".".join(call.name)) and context.means_built_in(call.name)
+
+
 def analyze_lateral_function(
     context: Context, table: tree.TableNode, scope: Scope
 ) -> tuple[DerivedSource, tuple[Item, ...]] | None:
@@ -36,7 +42,7 @@ def analyze_lateral_function(
     """
     if not isinstance(table, tree.FunctionTable) or not isinstance(written := table.call, tree.Function):
         return None
-    if not registry.is_table_function(".".join(written.name)) or not column_references(written):
+    if not calls_table_function(context, written) or not column_references(written):
         return None
     a = ExpressionAnalyzer(context, scope, clause="a function in FROM", allows=frozenset({"set"}))
     row = a.analyze(written)
@@ -54,6 +60,9 @@ def analyze_lateral_function(
         values.append(Column(a.sets[-1].id, "ordinality", BIGINT))
         names.append("ordinality")
     alias = table.alias or written.name[-1]
+    if makes_records(context, table):
+        source = DerivedSource(Values(rows=(), columns=()), tuple(zip(names, values, strict=True)), alias)
+        return expand_records(context, table, source), tuple(a.sets)
     if len(table.columns) > len(names):
         raise SQLParseError(
             f'table "{alias}" has {len(names)} columns available but {len(table.columns)} columns specified'

@@ -37,6 +37,7 @@ _LEVELS: Final[tuple[frozenset[str], ...]] = (
     frozenset({"*", "/", "%"}),
     frozenset({"^"}),
 )
+_NORMAL_FORMS: Final = frozenset({"nfc", "nfd", "nfkc", "nfkd"})
 _TRUTHS: Final[dict[str, bool | None]] = {"true": True, "false": False, "unknown": None}
 _LEVEL_OF: Final = {operator: level for level, operators in enumerate(_LEVELS) for operator in operators}
 #: The maximum number of operators in a chain such as ``1 + 1 + …``. Each one makes the tree a level deeper.
@@ -45,6 +46,7 @@ _POSTFIX: Final = frozenset({"::", "[", ".", "at"})
 _ITEM_ENDS: Final = frozenset({",", ")", "]"})
 #: The tokens that can follow a parenthesized query inside a larger query.
 _QUERY_CONTINUATIONS: Final = frozenset({")", "", "union", "intersect", "except", "order", "limit", "offset", "fetch"})
+_ALIAS_ENDS: Final = _QUERY_CONTINUATIONS | {",", "from", "where"}
 _NUMBER_WORD: Final = re.compile(r"[\w.]+")
 
 
@@ -86,6 +88,8 @@ def _parse_predicate(cursor: Cursor) -> Node:
         if operator is not None:
             cursor.advance()
             node = _parse_comparison(cursor, operator, node)
+        elif key in ("@", "@@", "^") and (call := _parse_function_operator(cursor, node)):
+            node = call
         elif key in _PREDICATE_WORDS:
             following = _parse_keyword_predicate(cursor, node)
             if following is None:
@@ -94,6 +98,23 @@ def _parse_predicate(cursor: Cursor) -> Node:
         else:
             return node
     raise StatementTooComplex(f"More than {_CHAIN_MAX} predicates in a chain")
+
+
+def _parse_function_operator(cursor: Cursor, left: Node) -> Node | None:
+    """Parse ``^@``, ``@?`` or ``@@`` and its right operand into a function call. Return None if none of them follows.
+
+    ``@`` and ``@@`` are also names, and may be the alias of ``left``.
+    """
+    if cursor.take_words("^", "@"):
+        return tree.Function(("pg_catalog", "starts_with"), (left, parse_value(cursor)), label="?column?")
+    if cursor.take_words("@", "?"):
+        name = "jsonb_path_exists"
+    elif cursor.peek() not in _ALIAS_ENDS and cursor.take("@@"):
+        name = "jsonb_path_match"
+    else:
+        return None
+    arguments = (left, parse_value(cursor), tree.StringLiteral("{}"), tree.BooleanLiteral(True))
+    return tree.Function(("pg_catalog", name), arguments, label="?column?")
 
 
 def _parse_comparison(cursor: Cursor, operator: str, left: Node) -> Node:
@@ -168,6 +189,11 @@ def _parse_is(cursor: Cursor, node: Node) -> Node:
         return tree.IsNull(node, is_negated)
     if cursor.take_words("distinct", "from"):
         return tree.IsDistinct(node, parse_value(cursor), is_negated)
+    if cursor.key == "normalized" or (cursor.key in _NORMAL_FORMS and cursor.peek() == "normalized"):
+        form = "nfc" if cursor.key == "normalized" else cursor.advance()
+        cursor.advance()
+        test = tree.Function(("pg_catalog", "is_normalized"), (node, tree.StringLiteral(form.upper())))
+        return tree.Unary("not", test) if is_negated else test
     if cursor.key not in _TRUTHS:
         raise cursor.error("expecting {'NULL', 'TRUE', 'FALSE', 'DISTINCT'}")
     return tree.IsTruth(node, _TRUTHS[cursor.advance()], is_negated)
@@ -218,6 +244,8 @@ def _parse_binary(cursor: Cursor, lowest: int) -> Node:
     while True:
         level = _LEVEL_OF.get(cursor.key)
         if level is None or level < lowest or (cursor.key == "?" and cursor.peek() in _ITEM_ENDS):
+            return node
+        if cursor.key == "^" and cursor.peek() == "@" and cursor.source.startswith("^@", cursor.start):
             return node
         chain += 1
         if chain > _CHAIN_MAX:

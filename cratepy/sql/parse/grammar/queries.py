@@ -350,8 +350,13 @@ def _parse_function_table(cursor: Cursor) -> TableNode:
     """Parse a function call in FROM, with its optional WITH ORDINALITY and alias."""
     call = parse_value(cursor)
     with_ordinality = cursor.take_words("with", "ordinality")
-    alias, columns = _parse_alias(cursor)
-    return tree.FunctionTable(call, alias, columns, with_ordinality)
+    types: list[tree.TypeName] = []
+    if cursor.key == "as" and cursor.peek() == "(":
+        cursor.advance()
+        alias, columns = None, _parse_alias_columns(cursor, types)
+    else:
+        alias, columns = _parse_alias(cursor, types)
+    return tree.FunctionTable(call, alias, columns, with_ordinality, tuple(types))
 
 
 def _parse_table_name(cursor: Cursor) -> tree.TableName:
@@ -391,8 +396,8 @@ def parse_qualified_name(cursor: Cursor) -> tuple[str, ...]:
     return tuple(parts)
 
 
-def _parse_alias(cursor: Cursor) -> tuple[str | None, tuple[str, ...]]:
-    """Parse an optional table alias and its optional column names."""
+def _parse_alias(cursor: Cursor, types: list[tree.TypeName] | None = None) -> tuple[str | None, tuple[str, ...]]:
+    """Parse an optional table alias and its optional column names, whose types are appended to ``types``."""
     alias = None
     if cursor.take("as"):
         alias = cursor.name()
@@ -403,7 +408,7 @@ def _parse_alias(cursor: Cursor) -> tuple[str | None, tuple[str, ...]]:
     elif cursor.key == QUOTED or (cursor.is_name() and cursor.key not in NO_IMPLICIT_ALIAS):
         alias = cursor.advance()
     if alias is not None and cursor.key == "(":
-        return alias, _parse_alias_columns(cursor)
+        return alias, _parse_alias_columns(cursor, types)
     return alias, ()
 
 
@@ -422,10 +427,10 @@ def _is_asof_alias(cursor: Cursor) -> bool:
     return not is_named_elsewhere and any(after == "." for _before, after in neighbours)
 
 
-def _parse_alias_columns(cursor: Cursor) -> tuple[str, ...]:
+def _parse_alias_columns(cursor: Cursor, types: list[tree.TypeName] | None = None) -> tuple[str, ...]:
     """Parse an alias's column names, ``(a, b)``.
 
-    Types after the names, as for PostgreSQL's functions in FROM, are skipped.
+    Types after the names, as for PostgreSQL's functions in FROM, are appended to ``types``, or else skipped.
     """
     cursor.expect("(")
     names: list[str] = []
@@ -434,7 +439,9 @@ def _parse_alias_columns(cursor: Cursor) -> tuple[str, ...]:
         if cursor.key not in (",", ")"):
             from cratepy.sql.parse.grammar.type_names import parse_type  # only for this rare form
 
-            parse_type(cursor)
+            written = parse_type(cursor)
+            if types is not None:
+                types.append(written)
         if not cursor.take(","):
             cursor.expect(")")
             return tuple(names)

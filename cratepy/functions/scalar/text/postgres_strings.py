@@ -1,0 +1,114 @@
+"""Implements the string functions that PostgreSQL has and CrateDB lacks (PostgreSQL's manual, section 9.4)."""
+
+from __future__ import annotations
+
+import re
+import unicodedata
+from collections.abc import Callable
+from typing import Any, Final
+
+import pyarrow as pa
+
+from cratepy.errors import BadRequest, SQLParseError
+from cratepy.functions.kernel_utils import PartialResult, as_large_string, constant_value_of, to_mask
+from cratepy.functions.signatures import Declaration, signatures
+from cratepy.types import lazy_compute as pc
+from cratepy.types.data_types import INTEGER, DataType
+
+NORMAL_FORMS: Final = ("NFC", "NFD", "NFKC", "NFKD")
+_UNICODE_ESCAPE: Final = re.compile(
+    r"\\(?:(\\)|u?([0-9a-fA-F]{4})|\+([0-9a-fA-F]{6})|U([0-9a-fA-F]{8}))?",
+)
+
+
+def _check_form(form: str) -> Any:
+    """Return the name of a Unicode normal form as Python spells it. Raise BadRequest for any other name."""
+    if form.upper() not in NORMAL_FORMS:
+        raise BadRequest(f"invalid normalization form: {form[:100]}")
+    return form.upper()
+
+
+def _for_ascii(compute: Callable[[pa.Array], pa.Array]) -> Callable[..., PartialResult | None]:
+    """Return a kernel that computes the rows in ASCII, which are in every normal form, and leaves the others."""
+
+    def kernel(texts: pa.Array, forms: pa.Array | None = None) -> PartialResult | None:
+        if forms is not None and str(constant_value_of(forms)).upper() not in NORMAL_FORMS:
+            return None
+        given = as_large_string(texts)
+        return PartialResult(compute(given), to_mask(pc.invert(pc.string_is_ascii(given))))
+
+    return kernel
+
+
+def _unescape_unicode(text: str) -> str:
+    """Implement ``unistr``. Two escapes that are a surrogate pair of UTF-16 stand for one character."""
+
+    def unescape(escape: re.Match[str]) -> str:
+        if escape.lastindex is None:
+            raise SQLParseError(r"invalid Unicode escape: write \XXXX, \+XXXXXX, \uXXXX or \UXXXXXXXX")
+        code = ord("\\") if escape[1] else int(escape[escape.lastindex], 16)
+        if not 0 < code < 0x110000:
+            raise BadRequest(f"invalid Unicode code point: {code:04X}")
+        return chr(code)
+
+    try:
+        return _UNICODE_ESCAPE.sub(unescape, text).encode("utf-16", "surrogatepass").decode("utf-16")
+    except UnicodeError:
+        raise SQLParseError("invalid Unicode surrogate pair") from None
+
+
+def _split_part(text: str, delimiter: str, index: int) -> str:
+    """Return the field at a 1-based index, which counts from the end if it is negative."""
+    if index == 0:
+        raise BadRequest("field position must not be zero")
+    count = text.count(delimiter) + 1 if delimiter else 1
+    if abs(index) > count:
+        return ""
+    return text.split(delimiter)[index - (index > 0)] if delimiter else text
+
+
+def _hex_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[[int], str]:
+    """Return the row function of ``to_hex``, which writes a negative number as its two's complement."""
+    modulus = 2**32 if arguments[0] == INTEGER else 2**64
+    return lambda number: f"{number % modulus:x}"
+
+
+def _hex_sql(arguments: tuple[DataType, ...], _result: DataType) -> str:
+    number = "CAST({0} AS BIGINT) & 4294967295" if arguments[0] == INTEGER else "{0}"
+    return f"arrow_cast(to_hex({number}), 'Utf8View')"
+
+
+DECLARATIONS: Final[tuple[Declaration, ...]] = (
+    Declaration(
+        name="character_length",
+        signatures=signatures("text -> integer"),
+        row=len,
+        sql="CAST(character_length({0}) AS INT)",
+        can_raise=False,
+    ),
+    Declaration(
+        name="normalize",
+        signatures=signatures("text -> text", "text,text -> text"),
+        row=lambda text, form="NFC": unicodedata.normalize(_check_form(form), text),
+        arrow=lambda _arguments, _result: _for_ascii(lambda texts: texts),
+    ),
+    Declaration(
+        name="is_normalized",
+        signatures=signatures("text -> boolean", "text,text -> boolean"),
+        row=lambda text, form="NFC": unicodedata.is_normalized(_check_form(form), text),
+        arrow=lambda _arguments, _result: _for_ascii(pc.string_is_ascii),
+    ),
+    Declaration(
+        name="to_hex",
+        signatures=signatures("integer -> text", "bigint -> text"),
+        row_of=_hex_row,
+        sql=_hex_sql,
+        can_raise=False,
+    ),
+    Declaration(name="unistr", signatures=signatures("text -> text"), row=_unescape_unicode),
+    Declaration(
+        name="_postgres_split_part",
+        signatures=signatures("text,text,integer -> text", protocol_level=13),
+        row=_split_part,
+    ),
+)

@@ -1,0 +1,97 @@
+"""Reads numbers by PostgreSQL's templates (``to_number``; its manual, section 9.8). The locale is C.
+
+Each place of the template takes one character, and what does not fit there is skipped.
+"""
+
+from __future__ import annotations
+
+from decimal import Decimal
+from typing import Final
+
+from cratepy.errors import ConversionError, NumericOverflow, UnsupportedFeature
+from cratepy.functions.scalar.time.number_templates import NumberTemplate, parse_number_template
+from cratepy.functions.signatures import Declaration, signatures
+from cratepy.types.values import EXACT_CONTEXT, numeric_text
+
+_DIGITS: Final = frozenset("0123456789")
+_SIGNS: Final = {"MI": ("-",), "PL": ("+",), "SG": ("-", "+")}
+
+
+class _Reader:
+    """The position in the text, with the sign and the digits that were read so far."""
+
+    def __init__(self, text: str, template: NumberTemplate) -> None:
+        self._text, self._template = text, template
+        self.position = 0
+        self.sign = ""
+        self.whole: list[str] = []
+        #: None until the decimal point is read.
+        self.fraction: list[str] | None = None
+
+    def peek(self, ahead: int = 0) -> str:
+        return self._text[self.position + ahead : self.position + ahead + 1]
+
+    def skip_text(self, count: int) -> None:
+        """Skip up to ``count`` characters that cannot be part of a number."""
+        for _ in range(count):
+            self.position += self.peek() not in "0123456789.,+-"
+
+    def read_place(self, keyword: str) -> None:
+        """Read a digit or the point, with a blank and a sign before it or a sign after it."""
+        keywords = self._template.keywords
+        self.position += self.peek() == " "
+        if keyword != "." and not (self.sign or self.whole or self.fraction):
+            if self.peek() in ("+", "-") or (self.peek() == "<" and "PR" in keywords):
+                self.sign = self.peek().replace("<", "-")
+                self.position += 1
+        character, is_read = self.peek(), True
+        if character in _DIGITS and self.fraction is not None and len(self.fraction) == self._template.scale:
+            self.position += 1
+            return
+        if character in _DIGITS:
+            (self.whole if self.fraction is None else self.fraction).append(character)
+        elif character == "." and "." in keywords and self.fraction is None:
+            self.fraction = []
+        else:
+            is_read = False
+        self.position += 1
+        if self.sign or not (self.whole or self.fraction):
+            return
+        if "S" in keywords and is_read and self.peek() in ("+", "-"):
+            self.sign = self.peek()
+            self.position += 1
+        elif "S" not in keywords and character in ("+", "-") and not keywords.isdisjoint(_SIGNS):
+            self.sign = character
+
+
+def _to_number(text: str, written: str) -> str | None:
+    if not written:
+        return None
+    template = parse_number_template(written)
+    if unsupported := template.keywords & {"RN", "EEEE"}:
+        raise UnsupportedFeature(f'"{min(unsupported)}" not supported for input')
+    reader = _Reader(text, template)
+    for keyword, literal in template.tokens:
+        match keyword:
+            case "9" | "0" | ".":
+                reader.read_place(keyword)
+            case "," if "FM" not in template.keywords:
+                reader.position += reader.peek() == ","
+            case "MI" | "PL" | "SG" if reader.peek() in _SIGNS[keyword]:
+                reader.sign = reader.peek()
+                reader.position += 1
+            case "MI" | "PL" | "SG" | "L":
+                reader.skip_text(1)
+            case "TH" if "." not in template.keywords:
+                reader.skip_text(2)
+            case "":
+                reader.position += len(literal)
+    if not (reader.whole or reader.fraction):
+        raise ConversionError(f"to_number found no digits in '{text[:100]}'")
+    number = Decimal(f"{reader.sign}{''.join(reader.whole)}.{''.join(reader.fraction or ())}")
+    if number and number.adjusted() >= template.whole:
+        raise NumericOverflow(f"numeric field overflow: the template has {template.whole} digits before the point")
+    return numeric_text(number.scaleb(-template.shift, EXACT_CONTEXT))
+
+
+DECLARATIONS: Final = (Declaration(name="to_number", signatures=signatures("text,text -> numeric"), row=_to_number),)
