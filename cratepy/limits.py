@@ -1511,8 +1511,6 @@ PROMQL_QUERY_CHARS_MAX: Final = 256 * KIB
 PROMQL_TOKENS_MAX: Final = 5_000
 PROMQL_OPERATORS_MAX: Final = 128
 PROMQL_NESTING_MAX: Final = 50
-#: A query with more characters is not parsed on the event loop.
-PROMQL_INLINE_CHARS_MAX: Final = 1_000
 #: The characters of the queries whose syntax trees are kept.
 PROMQL_PARSED_CHARS_MAX: Final = 1 * MIB
 #: The steps of a query or of a subquery. The HTTP API allows fewer, as Prometheus does.

@@ -63,7 +63,7 @@ def test_each_type_of_result_has_its_envelope(api, method):
     }
 
 
-def test_a_panel_has_one_plan_for_all_values_of_its_labels(api, cluster):
+def test_a_panel_has_one_plan_for_all_its_label_values_patterns_and_metrics(api, cluster):
     node, misses = cluster.nodes[-1], "SELECT sum(misses) FROM sys.caches WHERE name = 'plans'"
     form = "sum by (job) ({{'__name__'='up', job = '{}', era=''}} @ end() offset -1s) # job='c'"
     assert api.query(form.format("a"), START) == {"{job=a}": 1}
@@ -71,6 +71,9 @@ def test_a_panel_has_one_plan_for_all_values_of_its_labels(api, cluster):
     assert api.query(form.format("b"), START) == {"{job=b}": 0.5}
     for number in range(30):
         assert api.query(form.format(f"other-{number}"), START) == {}
+        assert api.query(f'other_{number}{{job=~"{number}.*"}} or up{{job=~"b|{number}.+", zone!="{number}"}}') == {
+            "up{job=b,zone=z}": 0.5
+        }
     assert node.sql(misses)["rows"][0][0] - before < 10
     assert node.sql("SELECT count(*) FROM sys.jobs_log WHERE stmt LIKE ?", ["%other-29%"])["rows"] == [[1]]
     assert api.send("query", query="up{job=$1}")[0] == 400

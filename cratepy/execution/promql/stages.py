@@ -30,10 +30,19 @@ from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
 from cratepy.functions.promql import exchange, series
 from cratepy.functions.promql import labels as label_sets
 from cratepy.functions.promql.arrays import Mask
+from cratepy.functions.promql.matchers import matches_empty_string
 from cratepy.functions.promql.series import Context, Samples, Steps, Vector
 from cratepy.model.plan.expressions import Column, Expression
 from cratepy.model.plan.plans import NO_STATEMENT, StatementContext
-from cratepy.model.plan.promql import MATRIX, TIME_MS_MAX, TIME_MS_MIN, Selector, bind_label_values, type_of
+from cratepy.model.plan.promql import (
+    MATRIX,
+    TIME_MS_MAX,
+    TIME_MS_MIN,
+    Selector,
+    bind_label_values,
+    list_selectors,
+    type_of,
+)
 from cratepy.model.plan.relations import LABEL_SETS, PartitionColumn, SeriesEvaluation, SeriesSpread
 from cratepy.model.plan.walk import subexpressions
 from cratepy.types.fixed_width import to_numpy
@@ -79,6 +88,13 @@ def _bind_labels(operator: SeriesEvaluation, statement: StatementContext) -> Ser
     if not all(values):
         # The scans have left out the series without the label, which an empty string would select.
         raise BadRequest('The label_values of a PromQL query must not be NULL or empty. Write label="" instead')
+    matchers = (one for selector, _ in list_selectors(operator.expression) for one in selector.matchers)
+    if any(
+        matches_empty_string(values[one.parameter])
+        for one in matchers
+        if one.parameter is not None and "~" in one.operator
+    ):
+        raise BadRequest("A pattern in the label_values of a PromQL query must not match the empty string")
     return replace(operator, expression=bind_label_values(operator.expression, values)) if values else operator
 
 

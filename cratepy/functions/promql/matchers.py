@@ -16,6 +16,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from cratepy import limits
+from cratepy.caches import Cache, CacheName
 from cratepy.errors import ParsingError
 from cratepy.functions.promql.arrays import Mask
 from cratepy.functions.promql.labels import Labels
@@ -30,6 +31,7 @@ _ESCAPE: Final = re.compile(r"\\(.)")
 _EXPANDING: Final = re.compile(r"\{[0-9]{2}|,[0-9]{2}|\}.*\{|\\[pP]", re.DOTALL)
 #: Rough times in nanoseconds for compiling a pattern, and each of its characters.
 _PATTERN_NS, _CHARACTER_NS = 40_000, 2_000
+_CHECKED: Final[Cache[str, bool]] = Cache(CacheName.PROMQL_QUERIES, limits.PROMQL_PARSED_CHARS_MAX)
 
 
 def match_labels(labels: Labels, matchers: Sequence[LabelMatcher]) -> Mask:
@@ -41,9 +43,9 @@ def match_labels(labels: Labels, matchers: Sequence[LabelMatcher]) -> Mask:
 
 
 def select_values(matchers: Sequence[LabelMatcher], values: Sequence[str]) -> list[str]:
-    """Return the values of one label that satisfy all its matchers."""
+    """Return the values of one label that satisfy all its matchers. Any value may satisfy one with a parameter."""
     kept = list(values)
-    for matcher in matchers:
+    for matcher in (one for one in matchers if one.parameter is None):
         if matcher.operator == "=":
             kept = [value for value in kept if value == matcher.value]
         elif kept:
@@ -53,19 +55,29 @@ def select_values(matchers: Sequence[LabelMatcher], values: Sequence[str]) -> li
 
 def list_accepted(matcher: LabelMatcher) -> list[str] | None:
     """Return the only values that satisfy a matcher, or None if it does not list them."""
-    return list_values(matcher) if matcher.operator in ("=", "=~") else None
+    return list_values(matcher) if matcher.operator in ("=", "=~") and matcher.parameter is None else None
 
 
 def matches_missing_label(matcher: LabelMatcher) -> bool:
     """Return True if a series without the label satisfies the matcher. Raises ParsingError for a bad pattern."""
     if matcher.operator in ("=", "!="):
         return bool(matcher.value) == (matcher.operator == "!=")
+    return (matcher.parameter is None and matches_empty_string(matcher.value)) == (matcher.operator == "=~")
+
+
+def matches_empty_string(pattern: str) -> bool:
+    """Return True if a regular expression matches the empty string. Raises ParsingError if it is not valid."""
+    return _CHECKED.get_or_build(pattern, lambda: (_check_pattern(pattern), len(pattern) + 100))
+
+
+def _check_pattern(pattern: str) -> bool:
+    if (listed := list_values(matcher := LabelMatcher("", "=~", pattern))) is not None:
+        return "" in listed
+    announce_pattern(pattern)
     try:
-        if list_values(matcher) is None:
-            announce_pattern(matcher.value)
-            # A pattern such as "a)|(b" would become valid inside the group that anchors it.
-            pc.match_substring_regex(pa.array([""], pa.string()), matcher.value)
-        return bool(_test_values(pa.array([""], pa.string()), matcher)[0])
+        # A pattern such as "a)|(b" would become valid inside the group that anchors it.
+        pc.match_substring_regex(empty := pa.array([""], pa.string()), pattern)
+        return bool(_test_values(empty, matcher)[0])
     except pa.ArrowInvalid as error:
         raise ParsingError(f"parse error: {str(error)[: limits.PROMQL_MESSAGE_CHARS_MAX]}") from None
 

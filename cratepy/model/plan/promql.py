@@ -25,7 +25,8 @@ class LabelMatcher(msgspec.Struct, frozen=True):
     name: str
     operator: str
     value: str
-    #: For ``$1`` and so on, the index of the label value that replaces ``value``. Neither of the two is empty.
+    #: For ``$1`` and so on, the index of the label value that replaces ``value``. That value is not
+    #: empty, and as a pattern it does not match the empty string.
     parameter: int | None = None
 
 

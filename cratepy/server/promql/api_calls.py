@@ -61,7 +61,7 @@ class ApiCall:
     @property
     def schema_option(self) -> str:
         """The last argument of a table function of PromQL, with its comma, if the request has chosen schemas."""
-        return f", schema => [{', '.join(map(quote_literal, self.schemas))}]" if self.schemas else ""
+        return write_schema_option(self.schemas)
 
     @property
     def catalog(self) -> CatalogView:
@@ -189,6 +189,11 @@ async def open_call(call: Call, schemas_in_path: str | None) -> ApiCall:
 
     is_quick = not encoding and len(form) + len(request.query) <= limits.PROMQL_API_INLINE_FORM_BYTES
     return ApiCall(call, await run_step(read, is_quick=is_quick), schemas_in_path)
+
+
+def write_schema_option(schemas: Sequence[str]) -> str:
+    """Return the option ``schema`` of a table function of PromQL, with its comma, or nothing for no schemas."""
+    return f", schema => [{', '.join(map(quote_literal, schemas))}]" if schemas else ""
 
 
 def is_few(rows: int) -> bool:

@@ -16,20 +16,20 @@ from cratepy.protocols.promql.parameters import invalid_parameter
 from cratepy.protocols.promql.replies import ListReply, encode_data, print_seconds
 from cratepy.protocols.promql.series import count_points, print_series, slice_series
 from cratepy.server.ingest.endpoint import Reply
-from cratepy.server.promql.api_calls import ApiCall, Arguments, run_step
-from cratepy.sql.promql.parser import parse_query
-from cratepy.sql.promql.tokens import extract_label_values
+from cratepy.server.promql.api_calls import ApiCall, Arguments, run_step, write_schema_option
+from cratepy.sql.promql.generic_queries import GenericQuery, generalize_query
+from cratepy.sql.promql.sources import find_schemas_for_any_name
 from cratepy.types.data_types import DOUBLE, TEXT, TIMESTAMPTZ
 
 
 async def query_instant(api: ApiCall) -> Reply:
     """Evaluate a query at one time."""
     time_ms = api.parameters.time_ms("time", default=api.session.services.clock.wall_ms())
-    tree = await api.parse(parse_query, api.parameters.text("query"), parameter="query")
-    items = api.start_list(result_type=(kind := type_of(tree)))
+    query = await api.parse(generalize_query, api.parameters.text("query"), parameter="query")
+    items = api.start_list(result_type=(kind := type_of(query.tree)))
     times = [(TIMESTAMPTZ, time_ms)]
-    if isinstance(tree, String):
-        value = tree.value
+    if isinstance(query.tree, String):
+        value = query.tree.value
     elif kind == "scalar":
         values: list[float] = []
 
@@ -37,10 +37,10 @@ async def query_instant(api: ApiCall) -> Reply:
             values.extend(batch.column(2).flatten().to_pylist())
             return True
 
-        await _run_query(api, times, keep)
+        await _run_query(api, query, times, keep)
         value = print_value(values[0])
     else:
-        await _run_query(api, times, partial(_add_series, items, is_instant=kind == "vector"))
+        await _run_query(api, query, times, partial(_add_series, items, is_instant=kind == "vector"))
         return await api.reply_with_list(items)
     data = {"resultType": kind, "result": (print_seconds(time_ms), value)}
     return api.reply_with(encode_data(data, api.annotations))
@@ -49,35 +49,37 @@ async def query_instant(api: ApiCall) -> Reply:
 async def query_range(api: ApiCall) -> Reply:
     """Evaluate a query at each step of a range of time."""
     start_ms, end_ms, step_ms = api.parameters.steps_ms()
-    kind = type_of(await api.parse(parse_query, api.parameters.text("query"), parameter="query"))
-    if kind not in ("scalar", "vector"):
+    query = await api.parse(generalize_query, api.parameters.text("query"), parameter="query")
+    if (kind := type_of(query.tree)) not in ("scalar", "vector"):
         shown = "range vector" if kind == "matrix" else kind
         reason = f'invalid expression type "{shown}" for range query, must be Scalar or instant Vector'
         raise invalid_parameter("query", reason)
     items = api.start_list(result_type="matrix")
     times = [(TIMESTAMPTZ, start_ms), (TIMESTAMPTZ, end_ms), (DOUBLE, step_ms / 1000)]
-    await _run_query(api, times, partial(_add_series, items, is_instant=False))
+    await _run_query(api, query, times, partial(_add_series, items, is_instant=False))
     return await api.reply_with_list(items)
 
 
-async def _run_query(api: ApiCall, times: Arguments, consume: Callable[[pa.RecordBatch], Awaitable[bool]]) -> None:
-    """Run the request's query. Its times and label values are parameters, so one plan serves a panel of any host."""
+async def _run_query(
+    api: ApiCall, query: GenericQuery, times: Arguments, consume: Callable[[pa.RecordBatch], Awaitable[bool]]
+) -> None:
+    """Run the request's query. Its times, labels and metrics are parameters, so one plan serves many panels."""
     arguments, placeholders = list(times), ", ".join(f"${number + 1}" for number in range(len(times)))
     # As in Prometheus, a look-back that is not positive means the default.
     if (lookback_ms := api.parameters.duration_ms("lookback_delta", default=0)) > 0:
         arguments.append((DOUBLE, lookback_ms / 1000))
         placeholders += f", lookback => ${len(arguments)}"
 
-    def write_statement(query: str, options: str = "") -> str:
-        return f"SELECT * FROM promql_arrays({quote_literal(query)}, {placeholders}{api.schema_option}{options})"
+    def write_statement(text: str, options: str) -> str:
+        return f"SELECT * FROM promql_arrays({quote_literal(text)}, {placeholders}{options})"
 
-    query = api.parameters.text("query")
-    text = shown = write_statement(query)
-    is_quick = len(query) <= limits.PROMQL_INLINE_CHARS_MAX
-    generic, values = await run_step(partial(extract_label_values, query), is_quick=is_quick)
-    if values and api.session.services.compiler.protocol_level() >= Capability.PROMQL_PARAMETERS:
+    text = shown = write_statement(api.parameters.text("query"), api.schema_option)
+    generic, values, options = query.text_with_names, query.values, api.schema_option
+    if query.metrics and (schemas := find_schemas_for_any_name(api.catalog, api.schemas, query.metrics)):
+        generic, values, options = query.text, values + query.metrics, write_schema_option(schemas)
+    if values and api.session.services.compiler.protocol_level() >= Capability.PROMQL_GENERIC_QUERIES:
         listed = ", ".join(f"${len(arguments) + 1 + index}" for index in range(len(values)))
-        text = write_statement(generic, f", label_values => [{listed}]")
+        text = write_statement(generic, f"{options}, label_values => [{listed}]")
         arguments += [(TEXT, value) for value in values]
     await api.stream(text, arguments, consume, shown=shown)
 

@@ -31,7 +31,7 @@ def find_measurements(
     catalog: CatalogView, schemas: Sequence[str], matchers: Sequence[LabelMatcher]
 ) -> dict[RelationName, list[str]]:
     """Return the tables that the user may read, each with those of its metrics that the selector's name accepts."""
-    of_names = tuple(matcher for matcher in matchers if matcher.name == NAME_LABEL)
+    of_names = tuple(matcher for matcher in matchers if matcher.name == NAME_LABEL and matcher.parameter is None)
     # The plan is kept for as long as this answer stays the same, whichever other tables change.
     return {
         name: select_values(of_names, list(_name_fields(_get_table(catalog, name))))

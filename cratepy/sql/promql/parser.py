@@ -34,7 +34,7 @@ from cratepy.model.plan.promql import (
     type_of,
 )
 from cratepy.protocols.promql.parameters import parse_units_ms
-from cratepy.sql.promql.tokens import ADDED_LABEL, NAME_PREFIX, MaskedQuery, mask_literals
+from cratepy.sql.promql.tokens import ADDED_LABEL, NAME_PARAMETER, NAME_PREFIX, MaskedQuery, mask_literals
 from cratepy.work_budget import leave_event_loop, spend_steps
 
 #: The step of a subquery that gives none, which is Prometheus' default for ``evaluation_interval``.
@@ -121,8 +121,12 @@ class _Converter:
 
         if node.matchers.or_matchers:
             raise ValueError('unexpected "or" in label matching')
-        metric = node.name and node.name.removeprefix(NAME_PREFIX)
-        matchers = [] if metric is None else [LabelMatcher(NAME_LABEL, "=", metric)]
+        if node.name and node.name.startswith(NAME_PARAMETER):
+            index = int(node.name.removeprefix(NAME_PARAMETER))
+            matchers = [LabelMatcher(NAME_LABEL, "=", metric := f"${index + 1}", index)]
+        else:
+            metric = node.name and node.name.removeprefix(NAME_PREFIX)
+            matchers = [] if metric is None else [LabelMatcher(NAME_LABEL, "=", metric)]
         for one in (one for one in node.matchers.matchers if one.name != ADDED_LABEL):
             name, value = self._masked.unmask(one.name), self._masked.unmask(one.value)
             if name == NAME_LABEL and metric is not None:

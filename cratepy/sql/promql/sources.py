@@ -42,6 +42,8 @@ _DEFAULT_SCHEMAS: Final = dict.fromkeys(("samples", "histograms", "exemplars", "
     "metrics": "otel"
 }
 _SERIES_COLUMNS: Final = frozenset({"time", "metric", "labels"})
+#: The tables whose rows hold the names of their metrics, each with the columns of its values.
+_STORED: Final[Mapping[str, Sequence[str]]] = {"samples": ("value",), "histograms": HISTOGRAM_FIELDS, "metrics": ()}
 
 #: The types of a relation's columns by their names.
 Columns = Mapping[str, DataType]
@@ -108,11 +110,27 @@ def find_sources(
     return replace(found, sources=_mark_shared_series(found.sources))
 
 
+def find_schemas_for_any_name(catalog: CatalogView, schemas: Sequence[str], metrics: Sequence[str]) -> Sequence[str]:
+    """Return schemas in which a selector without a name has just the sources that each of these metrics has.
+
+    ``schemas`` are those that the query has chosen. Return none if the sources depend on the names.
+    """
+    chosen = schemas
+    if not schemas:
+        stored = [name for table in _STORED for name in list_readable(catalog, (), table)]
+        chosen = sorted({name.schema for name in stored})
+        if len(chosen) != 1 or stored != [name for table in _STORED for name in list_readable(catalog, chosen, table)]:
+            return ()
+        if any(find_measurements(catalog, (), [LabelMatcher(NAME_LABEL, "=", metric)]) for metric in set(metrics)):
+            return ()
+    return () if find_measurements(catalog, chosen, ()) else chosen
+
+
 def _find_stored(
     catalog: CatalogView, schemas: Sequence[str], matchers: Sequence[LabelMatcher], describe: Callable[[str], Columns]
 ) -> Iterator[tuple[SampleSource, Columns]]:
     """Yield the sources whose rows hold the names of their metrics, each with the columns of its relation."""
-    for table, needed in (("samples", ("value",)), ("histograms", HISTOGRAM_FIELDS), ("metrics", ())):
+    for table, needed in _STORED.items():
         for name in list_readable(catalog, schemas, table):
             if isinstance(found := catalog.find((name.schema, name.name)), TableDefinition):
                 columns: Columns = {column.name: column.type for column in found.columns}

@@ -40,12 +40,16 @@ _ESCAPED: Final = dict(zip(b"abfnrtv\\", b"\a\b\f\n\r\t\v\\", strict=True))
 _DIGIT_SEPARATOR: Final = re.compile(r"(?<=[0-9a-fA-FxX])_(?=[0-9a-fA-F])")
 _OPERATORS: Final = frozenset({*"+-*/%^<>", "==", "!=", "<=", ">=", "and", "or", "unless", "atan2"})
 #: The keywords that a list of labels follows.
-_GROUPINGS: Final = frozenset({"by", "without", "on", "ignoring", "group_left", "group_right"})
+GROUPINGS: Final = frozenset({"by", "without", "on", "ignoring", "group_left", "group_right"})
 #: What can stand between ``offset`` and the first parenthesis of a computed duration.
 _IN_DURATIONS: Final = frozenset({"+", "-", "step", "range", "min", "max"})
 _RANGE_MODIFIERS: Final = ("anchored", "smoothed")
 #: This is put before a metric's name that begins with a colon, or that the library takes for a keyword.
 NAME_PREFIX: Final = ":m"
+#: With the index of a label value, this stands for a parameter in the place of a metric's name.
+NAME_PARAMETER: Final = ":p"
+#: The operators of matchers.
+MATCH_OPERATORS: Final = ("=", "!=", "=~", "!~")
 #: A placeholder is this character, which no name in a query has, and the index of the string.
 _MARK: Final = "~"
 #: The label of a matcher that is added to each selector with braces.
@@ -74,7 +78,7 @@ class MaskedQuery:
 
 def mask_literals(query: str, parameter_count: int = 0) -> MaskedQuery:
     """Replace the literals and labels of a query. Raises ParsingError, StatementTooComplex or UnsupportedFeature."""
-    tokens = _split(query)
+    tokens = split_tokens(query)
     _check_structure(tokens)
     strings: list[str] = []
     numbers: list[str] = []
@@ -86,12 +90,15 @@ def mask_literals(query: str, parameter_count: int = 0) -> MaskedQuery:
         is_label = kind == "word" and following in after_label and ":" not in token
         if kind == "string" or is_label:
             written.append(f'"{_MARK}{len(strings)}"')
-            strings.append(token if is_label else _decode_string(token))
+            strings.append(token if is_label else decode_string(token))
         elif kind == "parameter" and parameter_count:
             if int(token[1:]) > parameter_count:
                 raise ParsingError(f"parse error: label_values has no item for {token}")
-            if written[-1:] != ["="] or strings[-1:] == [NAME_LABEL]:
-                raise ParsingError(f"parse error: {token} must follow the = of a label other than {NAME_LABEL}")
+            if not after_label:
+                written.append(f"{NAME_PARAMETER}{int(token[1:]) - 1}")
+                continue
+            if written[-1] not in MATCH_OPERATORS or strings[-1:] == [NAME_LABEL]:
+                raise ParsingError(f"parse error: {token} must follow the operator of a label other than {NAME_LABEL}")
             parameters[f"{_MARK}{len(strings)}"] = int(token[1:]) - 1
             written.append(f'"{_MARK}{len(strings)}"')
             strings.append(token)
@@ -101,8 +108,8 @@ def mask_literals(query: str, parameter_count: int = 0) -> MaskedQuery:
         elif token == "{":
             # The library cannot tell from placeholders whether a selector has a matcher that requires a label.
             written.append(f'{{"{ADDED_LABEL}"="x",')
-            after_label = ("=", "!=", "=~", "!~")
-        elif token == "(" and written and written[-1].lower() in _GROUPINGS:
+            after_label = MATCH_OPERATORS
+        elif token == "(" and written and written[-1].lower() in GROUPINGS:
             written.append(token)
             after_label = (",", ")")
         elif kind == "number" or token.lower() in ("inf", "nan"):
@@ -122,23 +129,7 @@ def mask_literals(query: str, parameter_count: int = 0) -> MaskedQuery:
     )
 
 
-def extract_label_values(query: str) -> tuple[str, list[str]]:
-    """Return a valid query with ``$1`` and so on for the values that its labels must equal, and those values."""
-    written: list[str] = []
-    values: list[str] = []
-    for kind, token in _split(query):
-        if kind == "string" and written[-1:] == ["="] and (value := _decode_string(token)):
-            label = written[-2] if written[-2].isidentifier() else _decode_string(written[-2])
-            if label != NAME_LABEL:
-                values.append(value)
-                written.append(f"${len(values)}")
-                continue
-        written.append(token)
-    text = " ".join(written)
-    return (text, values) if values and len(text) <= limits.PLAN_CACHE_TEXT_CHARS_MAX else (query, [])
-
-
-def _split(query: str) -> list[tuple[str, str]]:
+def split_tokens(query: str) -> list[tuple[str, str]]:
     """Return the kind and the text of each token, without spaces and comments."""
     if len(query) > limits.PROMQL_QUERY_CHARS_MAX:
         raise StatementTooComplex(f"A PromQL query may have {limits.PROMQL_QUERY_CHARS_MAX:,} characters")
@@ -179,11 +170,11 @@ def _check_structure(tokens: list[tuple[str, str]]) -> None:
         if operators > limits.PROMQL_OPERATORS_MAX:
             raise StatementTooComplex(f"A PromQL query may have {limits.PROMQL_OPERATORS_MAX} operators")
         is_in_offset = (token == "offset" and follows_operand) or (is_in_offset and token in _IN_DURATIONS)
-        is_keyword = token in _OPERATORS or token in _GROUPINGS or token == "bool"
-        follows_operand = token in ("]", "}") or (kind in ("word", "number") and not is_keyword)
+        is_keyword = token in _OPERATORS or token in GROUPINGS or token == "bool"
+        follows_operand = token in ("]", "}") or (kind in ("word", "number", "parameter") and not is_keyword)
 
 
-def _decode_string(token: str) -> str:
+def decode_string(token: str) -> str:
     """Return the value of a string literal, by the rules of Go."""
     if token[0] == "`" or "\\" not in token:
         return token[1:-1]

@@ -5,7 +5,14 @@ from __future__ import annotations
 import pytest
 
 from cratepy import limits
-from cratepy.errors import BadRequest, CircuitBreaking, ParsingError, PromqlEvaluationError, StatementTooComplex
+from cratepy.errors import (
+    BadRequest,
+    CircuitBreaking,
+    ParsingError,
+    PromqlEvaluationError,
+    SQLParseError,
+    StatementTooComplex,
+)
 from cratepy.execution.promql.evaluation import Evaluator
 from cratepy.execution.promql.parts import QueryTimes
 from cratepy.functions.promql.labels import from_dicts, to_dicts
@@ -138,9 +145,16 @@ async def _pass_label_values(world: World) -> None:
         'absent(a{zone=$1, rack="$1"})': [({"zone": "x", "rack": "$1"}, 1)],
     }.items():
         assert await node.sql(form.format(query, """'x', '"}$2'""")) == wanted, query
-    for query in ("a{host=$2}", "a{host=$0}", "a{host=~$1}", "{__name__=$1}", "{$1}", "a + $1"):
+    for query in ("a{host=$2}", "a{host=$0}", "a[$1]", "{__name__=$1}", "{$1}", "sum by ($1) (a)"):
         with pytest.raises(ParsingError):
             await node.sql(form.format(query, "'x'"))
+    named = "SELECT value FROM promql('$1{{host=~$2, host!=$3}}', 0, label_values => ['a', '{}', 'x']{})"
+    assert await node.sql(named.format(".+", ", schema => 'prometheus'")) == [(2,)]
+    with pytest.raises(SQLParseError, match="needs the option schema"):
+        await node.sql(named.format(".+", ""))
+    for pattern, error in ((".*", BadRequest), ("a)|(b", ParsingError)):
+        with pytest.raises(error):
+            await node.sql(named.format(pattern, ", schema => 'prometheus'"))
     for value in ("''", "NULL"):
         with pytest.raises(BadRequest, match="NULL or empty"):
             await node.sql(form.format("a{host=$1}", value))

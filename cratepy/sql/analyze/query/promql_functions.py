@@ -119,6 +119,7 @@ def analyze_promql(context: Context, call: tree.Function) -> SeriesEvaluation:
         lists = _MetricLists(a, call)
         wanted = []
         for selector, around in promql.list_selectors(expression):
+            _check_parameters(context, selector, arguments)
             bounds = _bound_times(a, call, arguments, selector, around, is_listing=is_listing)
             # A further metric would change what is computed from a selector that does not list its metrics.
             is_exclusive = selector is not expression and list_names(selector.matchers) is None
@@ -211,6 +212,15 @@ def _analyze_label_values(a: ExpressionAnalyzer, node: tree.Node) -> tuple[Expre
     if not isinstance(node, tree.ArrayNode):
         raise SQLParseError("The option label_values is a list of strings or parameters, such as [?, 'node']")
     return tuple(cast_to(a.context, _analyze_constant(a, item), TEXT) for item in node.items)
+
+
+def _check_parameters(context: Context, selector: promql.Selector, arguments: _Arguments) -> None:
+    for matcher in (one for one in selector.matchers if one.parameter is not None):
+        if matcher.name == promql.NAME_LABEL or matcher.operator != "=":
+            context.require(Capability.PROMQL_GENERIC_QUERIES, "A name or a pattern in label_values")
+        if matcher.name == promql.NAME_LABEL and not arguments.schemas:
+            # Which schema has precedence depends on the name.
+            raise SQLParseError("A PromQL query with a metric's name in label_values needs the option schema")
 
 
 def _evaluate_query(context: Context, name: str, node: tree.Node) -> str:
@@ -402,7 +412,7 @@ def _list_required_values(matcher: promql.LabelMatcher, arguments: _Arguments) -
     from cratepy.functions.promql.matchers import list_accepted
 
     if matcher.parameter is not None:
-        return (arguments.label_values[matcher.parameter],)
+        return (arguments.label_values[matcher.parameter],) if matcher.operator == "=" else ()
     texts = list_accepted(matcher)
     return () if texts is None or "" in texts else tuple(Literal(text, TEXT) for text in texts)
 

@@ -1,0 +1,89 @@
+"""Checks that small PromQL queries are evaluated on the event loop of every node, and all others on threads."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Any
+
+import pytest
+import trio
+
+from cratepy.execution.multi_step import collect_rows
+from cratepy.execution.pending_jobs import Unanswered
+from cratepy.execution.promql import stages
+from cratepy.shards.lifecycle.workers import Workers
+from cratepy.types.data_types import TEXT
+from tests.privileges.node import start_node
+from tests.simulation.nodes.scenarios import find_master, run_scenario, wait_all_started
+from tests.simulation.nodes.world import World
+
+_CREATE = """CREATE TABLE prometheus.samples ("time" TIMESTAMPTZ, metric TEXT, labels OBJECT, series_id BIGINT,
+    value DOUBLE, PRIMARY KEY (series_id, "time")) CLUSTERED BY (series_id) INTO 3 SHARDS"""
+#: Each of 30 hosts has 40 samples, which grow by the host's number in a second.
+_FILL = """INSERT INTO prometheus.samples SELECT at * 1000, 'a', {host = 'h' || host}, host, at * host
+    FROM generate_series(0, 29) AS hosts (host), generate_series(0, 39) AS times (at)"""
+_REFRESH = "REFRESH TABLE prometheus.samples"
+
+
+async def _ask_small_queries(world: World, trips: list[object]) -> None:
+    node = find_master(world)
+    await node.sql(f"{_CREATE} WITH (number_of_replicas = '0-1')")
+    await wait_all_started(world)
+    for statement in (_FILL, _REFRESH):
+        await node.sql(statement)
+    await trio.sleep(15)  # The nodes learn the size of the table.
+    text = "SELECT value FROM promql('sum(irate(a{host=$1}[5s]))', 30000, label_values => [$1])"
+    for _ in range(2):
+        trips.clear()
+        for host in (1, 2, 3, 4, 5):
+            assert await node.sql(text, [f"h{host}"], [TEXT]) == [(host,)]
+    assert trips == []
+    # Only a thread may refresh the shard that has this sample.
+    await node.sql("INSERT INTO prometheus.samples VALUES (29500, 'a', {host = 'h1'}, 1, 0)")
+    await trio.sleep(0.9)
+    assert await node.sql(text, ["h1"], [TEXT]) == [(60,)]
+
+
+@pytest.mark.parametrize("nodes", [1, 3])
+def test_a_small_query_makes_no_trip_to_a_thread(nodes: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    trips, compute = list[object](), Workers.compute
+    monkeypatch.setattr(Workers, "compute", lambda *arguments: (trips.append(arguments), compute(*arguments))[1])
+    run_scenario(partial(_ask_small_queries, trips=trips), nodes=nodes)
+
+
+def test_long_work_leaves_the_event_loop_and_warnings_are_kept(monkeypatch: pytest.MonkeyPatch) -> None:
+    on_loop, build = list[bool](), stages.build_result_batches
+
+    def watch(*arguments: Any) -> Any:
+        on_loop.append(trio.lowlevel.in_trio_run())
+        return build(*arguments)
+
+    monkeypatch.setattr(stages, "build_result_batches", watch)
+
+    async def run() -> None:
+        async with start_node([_CREATE, _FILL, _REFRESH]) as node:
+            session = node.open_session("crate")
+
+            async def ask(query: str, value: str, step_s: float = 10) -> tuple[str, ...]:
+                text = f"SELECT value FROM promql('{query}', 0, 39000, $1::double, label_values => [$2])"
+                compiled = await session.compile(text)
+                if "quantile" in query:  # The callback of a socket cannot send warnings.
+                    assert session.start(compiled, (step_s, value), print, lambda: 1_000) is Unanswered.NEEDS_TASK
+                result = await session.execute(compiled, (step_s, value))
+                assert await collect_rows(result)
+                session.finish()
+                return result.warnings
+
+            for query, small, large in [
+                ("sum(a{host=~$1})", ("h1.*",), ("h.*", 0.01)),
+                ("a{host=~$1}", ("h1.*",), (r"\pL1",)),
+                ("quantile_over_time(2, a{host=$1}[1m])", ("h1",), ("h1", 0.004)),
+                ("sum_over_time(rate(a{host=$1}[5s])[9s:1s])", ("h1",), ("h1", 0.001)),
+            ]:
+                warnings = [await ask(query, *small) for _ in range(3)]
+                assert on_loop[-1], query
+                assert [len(one) for one in warnings] == ["quantile" in query] * 3
+                await ask(query, *large)
+                assert not on_loop[-1], query
+
+    trio.run(run)
