@@ -39,6 +39,7 @@ class Task(Enum):
     DISK_PROBE = "Tests that the disk takes small durable writes"
     DISK_WATERMARKS = "Reports to the master which disk watermarks the node exceeds"
     DUMP_HOLDS = "Tells the master which dumps on the node hold back retention"
+    PROMQL_PRELOAD = "Loads PromQL once the cluster has a table of series"
     ENGINE_PRELOAD = "Loads the query engine once the cluster has a table"
     EVENT_LOOP_PROBE = "Measures how late the event loop's timers fire"
     FIRST_USER = "Creates the user that the environment names"

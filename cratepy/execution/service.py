@@ -249,9 +249,9 @@ class ExecutionService:
             context = context.with_parameters(compiled.literals)
         rows = await self._fast_path.answer_in_turn(compiled.plan, context)
         if isinstance(rows, list):
-            return Result(columns=compiled.columns, rows=rows, warnings=tuple(context.warnings))
+            return Result(columns=compiled.columns, rows=rows)
         if rows is not None:
-            return Result(columns=compiled.columns, batches=[rows], warnings=tuple(context.warnings))
+            return Result(columns=compiled.columns, batches=[rows])
         await self._check_master(compiled.plan)
         if isinstance(compiled.plan, CopyFromPlan | CopyToPlan) and not compiled.plan.waits:
             return self._copy_in_background(replace(compiled, plan=replace(compiled.plan, waits=True)), context)

@@ -46,6 +46,7 @@ from cratepy.config import NodeConfig
 from cratepy.errors import CrateError
 from cratepy.model.catalog.roles import Role
 from cratepy.model.cluster.machines import format_process_name
+from cratepy.model.cluster.state import ClusterState
 from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.server.auth.authentication import Authenticator
 from cratepy.server.auth.client_tls import ClientCertificates, ClientTls
@@ -61,6 +62,7 @@ from cratepy.server.processes.process_config import configure_process
 from cratepy.server.processes.supervised import SupervisedProcess
 from cratepy.server.processes.supervisor import Assignment, FirstProcess, Report
 from cratepy.server.processes.systemd import ServiceManager
+from cratepy.server.promql.routes import load_promql
 from cratepy.server.retention_schedule import RetentionSchedule
 from cratepy.server.session.temporary_relations import sweep_temporary_tables
 from cratepy.server.statement_services import StatementServices
@@ -406,6 +408,7 @@ class _Node:
         nursery.start_soon(release_memory_periodically, tasks, self._statements.engine)
         nursery.start_soon(sweep_periodically, tasks)
         nursery.start_soon(tasks.complete, Task.ENGINE_PRELOAD, self._preload_engine)
+        nursery.start_soon(tasks.complete, Task.PROMQL_PRELOAD, self._preload_promql)
         nursery.start_soon(RetentionSchedule(self._cluster, services, self._statements.views).run)
         nursery.start_soon(self._statements.dump_holds.run)
         nursery.start_soon(self._statements.backups.run)
@@ -564,6 +567,15 @@ class _Node:
             await trio.sleep(limits.LOAD_AFTER_QUIET_S)
         await trio.to_thread.run_sync(lazy_compute.load)
         await trio.to_thread.run_sync(self._statements.engine.prepare)
+
+    async def _preload_promql(self) -> None:
+        """Load PromQL once an agent has written series, without a delay: dashboards ask as soon as a node is back."""
+
+        def has_series(state: ClusterState) -> bool:
+            return any("series_id" in table.definition.primary_key for table in state.tables.values())
+
+        await self._cluster.wait_for(has_series, timeout_s=float("inf"))
+        await trio.to_thread.run_sync(load_promql)
 
     def _log_ready(self) -> None:
         """Log that the node is ready, with addresses at which ``crate`` needs no password by default."""

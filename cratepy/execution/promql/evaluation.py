@@ -117,8 +117,11 @@ class Evaluator:
     def _finish_part(self, part: Part, steps: Steps) -> Vector:
         aggregate = part.aggregate
         width = steps.count * (1 if aggregate is None else aggregations.state_width(aggregate.name))
-        results = self._supply.read_results(part, width)
-        results += self.compute_part(part, steps, self._supply.read_chunks(part, steps))
+        received = self._supply.read_results(part, width)
+        results = received + self.compute_part(part, steps, self._supply.read_chunks(part, steps))
+        # What was received can have several states in one vector.
+        if aggregate is not None and aggregate.name not in _CHOOSING and len(results) == 1 and not received:
+            return _sort_series(aggregations.finalize(aggregate.name, results[0], self._context))
         self._context.reserve(sum(one.values.size for one in results) * series.CELL_BYTES)
         joined = series.concat(results, width)
         if aggregate is None:

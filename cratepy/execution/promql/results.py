@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import pairwise
 from typing import Any, Final
 
 import msgspec
@@ -21,25 +22,28 @@ from cratepy.model.plan.promql import MATRIX, type_of
 from cratepy.model.plan.relations import ARRAYS, OutputColumn, SeriesEvaluation
 from cratepy.storage.chunks.column_cache import take_rows
 from cratepy.types.arrow import arrow_schema, arrow_type
-from cratepy.types.data_types import TIMESTAMPTZ
+from cratepy.types.data_types import BIGINT, TEXT, TIMESTAMPTZ, array_of
 from cratepy.types.fixed_width import from_numpy
 
 #: The memory of a value in a result.
 _POINT_BYTES: Final = 64
 #: The copies of the labels' values while they are sorted and printed with their names, which count from so many series.
 _LABEL_COPIES, _MEASURED_SERIES_MIN = 3, 1_000
+_HISTOGRAM_TYPES: Final = (arrow_type(array_of(BIGINT)), arrow_type(array_of(TEXT)))
 
 
 def build_result_batches(samples: Samples, operator: SeriesEvaluation, context: Context) -> list[pa.RecordBatch]:
     """Return the rows for the series that have values. Those of a range query are ordered by their labels."""
     context.reserve(_POINT_BYTES * len(samples.times) + _measure_labels(samples.labels))
-    lengths = np.diff(samples.offsets)
+    lengths = samples.offsets[1:] - samples.offsets[:-1]
     is_vector = operator.step is None and type_of(operator.expression) != MATRIX
     order = np.arange(len(lengths)) if is_vector else label_sets.order(samples.labels)
     order = order[lengths[order] > 0]
-    cuts = (np.diff(lengths[order].cumsum() // limits.PROMQL_CHUNK_VALUES) != 0).nonzero()[0] + 1
+    numbers = lengths[order].cumsum() // limits.PROMQL_CHUNK_VALUES
+    cuts = ((numbers[1:] != numbers[:-1]).nonzero()[0] + 1).tolist()
     batches = []
-    for rows in np.split(order, cuts) if len(order) else ():
+    for start, end in pairwise([0, *cuts, len(order)]) if len(order) else ():
+        rows = order[start:end]
         context.check()
         chunk = _take_series(samples, rows, lengths[rows])
         build = _build_arrays if operator.output == ARRAYS else _build_points
@@ -72,6 +76,8 @@ def _measure_labels(labels: Labels) -> int:
 
 
 def _take_series(samples: Samples, rows: np.ndarray, lengths: np.ndarray) -> Samples:
+    if len(rows) == samples.labels.count and (rows[1:] > rows[:-1]).all():
+        return samples
     cells, positions = samples.histograms, expand_runs(samples.offsets[rows], lengths)
     cells = cells and HistogramCells(cells.slots[positions], cells.table)
     labels = label_sets.take(samples.labels, rows)
@@ -81,7 +87,7 @@ def _take_series(samples: Samples, rows: np.ndarray, lengths: np.ndarray) -> Sam
 def _build_arrays(samples: Samples, context: Context) -> list[pa.Array]:
     """Return the columns of ``promql_arrays``."""
     count, floats = samples.labels.count, samples
-    histograms = [pa.nulls(count, pa.list_(pa.int64())), pa.nulls(count, pa.list_(pa.string_view()))]
+    histograms = [pa.nulls(count, kind) for kind in _HISTOGRAM_TYPES]
     if samples.histograms is not None:
         floats, others = (
             filter_samples(samples, mask) for mask in (samples.histograms.slots < 0, samples.histograms.slots >= 0)

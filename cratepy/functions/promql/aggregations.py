@@ -68,7 +68,7 @@ def aggregate(name: str, vector: Vector, grouping: Grouping, context: Context, p
         assert isinstance(parameter, np.ndarray)
         _note_histograms(name, vector, context)
         return ranking.quantile(vector, grouping.of(vector.labels), parameter, context)
-    return _finalize(name, partial(name, vector, grouping, context, parameter), context)
+    return finalize(name, partial(name, vector, grouping, context, parameter), context)
 
 
 def state_width(name: str) -> int:
@@ -100,7 +100,7 @@ def combine(name: str, states: Vector, grouping: Grouping, context: Context, par
 
 def finish(name: str, states: Vector, grouping: Grouping, context: Context, parameter: Parameter = None) -> Vector:
     """Merge states, whose rows are stacked in one vector, into the result."""
-    return _finalize(name, combine(name, states, grouping, context, parameter), context)
+    return finalize(name, combine(name, states, grouping, context, parameter), context)
 
 
 def _note_histograms(name: str, vector: Vector, context: Context) -> None:
@@ -227,7 +227,8 @@ def _add_histograms(
     return result
 
 
-def _finalize(name: str, state: Vector, context: Context) -> Vector:
+def finalize(name: str, state: Vector, context: Context) -> Vector:
+    """Return the result for a single state."""
     width = state_width(name)
     if width == 1:
         return series.compact(state)

@@ -20,7 +20,7 @@ from cratepy.protocols.promql.replies import print_seconds
 def count_points(batch: pa.RecordBatch) -> np.ndarray:
     """Return the work of printing each series, as a number of floats."""
     counts: np.ndarray = _count_items(batch.column(1)) + limits.PROMQL_API_SERIES_POINTS
-    if batch.num_columns > 3:
+    if _has_histograms(batch):
         counts += limits.PROMQL_API_SERIES_POINTS * _count_items(batch.column(3))
     return counts
 
@@ -39,26 +39,35 @@ def print_series(batch: pa.RecordBatch, *, is_instant: bool) -> list[bytes]:
     return [b'{"metric":%b%b%b}' % texts for texts in zip(labels, floats, histograms, strict=True)]
 
 
+def _has_histograms(batch: pa.RecordBatch) -> bool:
+    return batch.num_columns > 3 and len(batch.column(3).values) > 0
+
+
 def _count_items(lists: pa.Array) -> np.ndarray:
-    counts: np.ndarray = np.diff(lists.offsets.to_numpy()).astype(np.int64)
+    offsets = lists.offsets.to_numpy()
+    counts: np.ndarray = np.subtract(offsets[1:], offsets[:-1], dtype=np.int64)
     return counts * lists.is_valid().to_numpy(zero_copy_only=False) if lists.null_count else counts
 
 
 def _print_floats(batch: pa.RecordBatch, *, is_instant: bool) -> list[bytes]:
     """Return for each series the key with its floats, or nothing if it has none."""
-    times = batch.column(1).flatten().dictionary_encode()
+    times = batch.column(1).flatten()
     if not len(times):
         return [b""] * batch.num_rows
-    printed_times = print_times(times.dictionary.to_numpy()).take(times.indices)
+    if batch.num_rows == 1:
+        printed_times = print_times(times.to_numpy())
+    else:
+        shared = times.dictionary_encode()
+        printed_times = print_times(shared.dictionary.to_numpy()).take(shared.indices)
     text, offsets = print_points(printed_times, batch.column(2).flatten().to_numpy())
-    ends = offsets[np.cumsum(_count_items(batch.column(1)))].tolist()
+    ends = offsets[_count_items(batch.column(1)).cumsum()].tolist()
     form = b',"value":%b]' if is_instant else b',"values":[%b]]'
     return [form % text[start + 2 : end] if start < end else b"" for start, end in pairwise([0, *ends])]
 
 
 def _print_histograms(batch: pa.RecordBatch, *, is_instant: bool) -> list[bytes]:
     """Return for each series the key with its native histograms, or nothing if it has none."""
-    if batch.num_columns <= 3 or not len(batch.column(3).flatten()):
+    if not _has_histograms(batch):
         return [b""] * batch.num_rows
     printed = []
     for times, texts in zip(batch.column(3).to_pylist(), batch.column(4).to_pylist(), strict=True):

@@ -21,6 +21,8 @@ _PATH: Final = re.compile(
     r"|(?P<resource>query|query_range|query_exemplars|series|labels|metadata|rules|alerts|status/buildinfo))",
     re.DOTALL,
 )
+#: Arrow imports the last one when it first converts an array of NumPy.
+_MODULES: Final = ("cratepy.server.promql.handlers", "cratepy.execution.promql.stages", "promql_parser", "numpy.ma")
 #: The status and Prometheus' type for each class of errors. The first match counts, and all others are "execution".
 _ERROR_TYPES: Final[tuple[tuple[int, str, tuple[type[CrateError], ...]], ...]] = (
     (400, "bad_data", (errors.BadRequest, errors.ParsingError, errors.UnsupportedFeature)),
@@ -44,16 +46,18 @@ def find_api_endpoint(request: Request) -> Endpoint | None:
 async def _handle(call: Call) -> Reply:
     path = _PATH.fullmatch(call.request.path)
     assert path is not None
-    if not _import_handlers.cache_info().currsize:
-        await trio.to_thread.run_sync(_import_handlers)
+    if not load_promql.cache_info().currsize:
+        await trio.to_thread.run_sync(load_promql)
     from cratepy.server.promql.handlers import answer
 
     return await answer(call, resource=path["resource"], label=path["label"], schemas=path["schemas"])
 
 
 @functools.cache
-def _import_handlers() -> None:
-    importlib.import_module("cratepy.server.promql.handlers")
+def load_promql() -> None:
+    """Import all that a query needs, which takes a fifth of a second. Call this on a worker thread."""
+    for name in _MODULES:
+        importlib.import_module(name)
 
 
 def _describe_error(_request: Request, status: int, error: CrateError) -> Reply:

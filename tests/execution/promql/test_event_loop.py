@@ -72,7 +72,7 @@ def test_long_work_leaves_the_event_loop_and_warnings_are_kept(monkeypatch: pyte
                 result = await session.execute(compiled, (step_s, value))
                 assert await collect_rows(result)
                 session.finish()
-                return result.warnings
+                return result.notices + result.warnings
 
             for query, small, large in [
                 ("sum(a{host=~$1})", ("h1.*",), ("h.*", 0.01)),
