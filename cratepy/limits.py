@@ -92,6 +92,8 @@ TIME_ZONE_NAME_CHARS_MAX: Final = 255
 TEMPLATE_CHARS_MAX: Final = 2_048
 #: The length of a date or time in a notation other than ISO 8601, which several regular expressions search.
 WRITTEN_TIME_CHARS_MAX: Final = 128
+#: The digits after the point up to which a computed numeric is filled with zeros when it is written.
+DISPLAY_SCALE_MAX: Final = 1000
 TEMPLATES_CACHED_MAX: Final = 64
 #: A longer pattern of ``to_char`` or ``date_format`` is applied row by row, where the sizes of results are checked.
 PATTERN_KERNEL_PARTS_MAX: Final = 128

@@ -41,6 +41,7 @@ from cratepy.functions.scalar import (
     postgres_math,
     postgres_meanings,
     postgres_overloads,
+    postgres_texts,
     ranges,
 )
 from cratepy.functions.scalar.geo import functions
@@ -120,6 +121,7 @@ SCALARS: Final[tuple[Declaration, ...]] = (
     *path_functions.DECLARATIONS,
     *postgres_overloads.DECLARATIONS,
     *postgres_meanings.DECLARATIONS,
+    *postgres_texts.DECLARATIONS,
     *postgres_patterns.DECLARATIONS,
     *postgres_regexps.DECLARATIONS,
     *postgres_strings.DECLARATIONS,

@@ -30,6 +30,7 @@ from cratepy.model.plan.relations import Item, OutputColumn, Relation
 from cratepy.model.plan.row_conversions import RowUpdate
 from cratepy.model.settings.access_paths import PathNotes
 from cratepy.types.data_types import BIGINT, BOOLEAN, DataType
+from cratepy.types.display_scales import Scales
 
 #: CrateDB's messages (``VersioningValidationException``) for misuse of version columns in an UPDATE or DELETE.
 SEQ_NO_USAGE: Final = (
@@ -62,6 +63,8 @@ class AnalyzedQuery(msgspec.Struct, frozen=True, kw_only=True):
     relation: Relation
     columns: tuple[OutputColumn, ...]
     tables: tuple[str, ...] = ()
+    #: The display scales of each column, or nothing if no column has any.
+    scales: tuple[Scales, ...] = ()
 
 
 class AnalyzedInsert(msgspec.Struct, frozen=True, kw_only=True):

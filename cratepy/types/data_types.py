@@ -117,6 +117,9 @@ class DataType(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     policy: str = ""
     #: Set for enum, composite and range types.
     named: NamedType | None = None
+    #: numeric without precision: the least digits after the point with which other numbers and zero are written. Only
+    #: the columns of a result have it (:mod:`cratepy.types.display_scales`).
+    display_scale: tuple[int, int] | None = None
 
     @property
     def attributes(self) -> tuple[Field, ...]:
@@ -353,7 +356,7 @@ def unbounded(data_type: DataType) -> DataType:
     """
     if data_type.element is not None:
         return array_of(unbounded(data_type.element))
-    return NUMERIC if data_type.bounds is not None else data_type
+    return NUMERIC if data_type.bounds is not None or data_type.display_scale is not None else data_type
 
 
 def decimal_digits(data_type: DataType) -> tuple[int, int] | None:

@@ -78,6 +78,15 @@ def map_component_strings(text: str, data_type: DataType, change: Callable[[str,
     return text[0] + _format_fields([part and change(part, one.type) for part, one in pairs], strings) + text[-1]
 
 
+def rewrite_components(text: str, data_type: DataType, write: Callable[[Any, DataType], str]) -> str:
+    """Return the canonical text of a range or composite value with each component written by ``write``."""
+    if text == EMPTY or not data_type.attributes:
+        return text
+    pairs = zip(_parse_fields(text[1:-1], data_type), data_type.attributes, strict=True)
+    parts = ("" if part is None else _quote_if_needed(write(part, one.type), _BARE_PART, '""') for part, one in pairs)
+    return text[0] + ",".join(parts) + text[-1]
+
+
 def user_type_order_key(value: str, data_type: DataType) -> Any:
     """Return the sort key of an enum, composite or range value, for :func:`order_key`."""
     assert data_type.named is not None

@@ -31,7 +31,7 @@ def answer(connection, statement, *, binary):
 
 
 def _without_trailing_zeros(rows):
-    """Normalize the numerics in an answer. Those that cratepy computes do not end in zeros."""
+    """Normalize the numerics in an answer. A quotient has fewer trailing zeros in cratepy."""
     return re.sub(r"(?<=Decimal\(')[^']+", lambda number: f"{Decimal(number[0]).normalize():f}", rows)
 
 

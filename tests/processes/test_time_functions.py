@@ -1,17 +1,14 @@
 """The notations, operators and functions of dates, times and intervals agree with PostgreSQL on generated values."""
 
 import datetime
-import random
 
 import psycopg
 import pytest
 
-from harness.processes import Cluster
 from tests import effort
-from tests.fuzz.servers import postgres_dsn
+from tests.processes.beside_postgres import assert_same, open_servers, read_texts, start_round
 
 SEEDS = range(effort.choose(short=1, long=20))
-ZONES = ("Europe/Berlin", "UTC", "America/St_Johns", "Asia/Kathmandu")
 DATES = (
     "%b %-d %Y", "%B %-d, %Y", "%d %b %Y", "%d-%b-%Y", "%b-%d-%Y", "%Y-%b-%d", "%Y/%m/%d", "%Y/%-m/%-d", "%Y.%m.%d",
     "%a, %d %b %Y", "%A, %B %d, %Y", "%Y.%j", "%d/%b/%Y", "%Y %B %d", "%Y-%m-%d", "%d%b%Y",
@@ -39,32 +36,8 @@ EXPRESSIONS = (
 
 @pytest.fixture(scope="module")
 def servers(tmp_path_factory):
-    """Yield a session of cratepy with PostgreSQL's meaning, and one of PostgreSQL."""
-    with postgres_dsn() as dsn:
-        if dsn is None:
-            pytest.skip("needs Debian's postgresql")
-        with (
-            Cluster(tmp_path_factory.mktemp("times"), size=1) as cluster,
-            psycopg.connect(cluster.node(0).dsn, autocommit=True, options="-c compatibility=postgres") as ours,
-            psycopg.connect(dsn, autocommit=True) as theirs,
-        ):
-            yield ours, theirs
-
-
-def read_texts(session, query, *parameters):
-    result = session.execute(query, parameters or None, prepare=False).pgresult
-    return [[result.get_value(row, column) for column in range(result.nfields)] for row in range(result.ntuples)]
-
-
-def assert_same(servers, query, *parameters):
-    ours, theirs = (read_texts(session, query, *parameters) for session in servers)
-    assert ours == theirs, query
-
-
-def start_round(servers, seed):
-    for session in servers:
-        session.execute(f"SET TIME ZONE '{ZONES[seed % len(ZONES)]}'")
-    return random.Random(seed)
+    with open_servers(tmp_path_factory.mktemp("times")) as sessions:
+        yield sessions
 
 
 def draw_moment(rng):

@@ -76,6 +76,11 @@ FEATURES: Final = (
         lambda state: any(stores_documents(table) for table, _ in list_materialized_views(state)),
     ),
     StateFeature(
+        Capability.LEVEL_13_FUNCTIONS,
+        "rollups that write times and numerics as text as PostgreSQL does",
+        lambda state: any(table.rollup and view.has_postgres_output for table, view in list_materialized_views(state)),
+    ),
+    StateFeature(
         Capability.EXPIRY_BOUNDARIES,
         "rollups with the history of tables without partitions, of other rollups or of their owners",
         lambda state: any(has_new_history(table.definition) for table in state.tables.values()),

@@ -11,6 +11,9 @@ from cratepy.errors import BadRequest, ConversionError
 from cratepy.types.canonical_strings import document_text, json_document, jsonb_text
 from cratepy.types.casts import cast_to_text
 from cratepy.types.data_types import JSON_TEXT_KINDS, DataType, TypeKind
+from cratepy.types.display_scales import pad_number
+from cratepy.types.postgres_output import output_text
+from cratepy.types.time_zones import TimeZone, offset_text
 from cratepy.types.user_type_values import parse_composite
 
 #: The result of looking up a key or index that does not exist. It becomes SQL's NULL.
@@ -20,8 +23,11 @@ _INDEX: Final = re.compile(r"\s*[+-]?[0-9]{1,10}")
 _TYPE_NAMES: Final = {dict: "object", list: "array", str: "string", bool: "boolean", type(None): "null"}
 
 
-def to_document(value: Any, data_type: DataType) -> Any:
-    """Convert any SQL value to a decoded JSON document. Raise ConversionError for invalid JSON text."""
+def to_document(value: Any, data_type: DataType, zone: TimeZone | None = None) -> Any:
+    """Convert any SQL value to a decoded JSON document. Raise ConversionError for invalid JSON text.
+
+    With a ``zone``, times are written in that zone and as by PostgreSQL.
+    """
     kind = data_type.kind
     if value is None:
         return None
@@ -31,19 +37,27 @@ def to_document(value: Any, data_type: DataType) -> Any:
         except ValueError as error:
             raise ConversionError(f"Cannot cast value `{value[:200]}` to type `json`") from error
     if data_type.element is not None:
-        return [to_document(item, data_type.element) for item in value]
+        return [to_document(item, data_type.element, zone) for item in value]
     if kind == TypeKind.COMPOSITE:
         pairs = zip(data_type.attributes, parse_composite(value, data_type), strict=True)
-        return {field.name: to_document(part, field.type) for field, part in pairs}
+        return {field.name: to_document(part, field.type, zone) for field, part in pairs}
     if kind == TypeKind.RECORD:
-        return {field.name: to_document(part, field.type) for field, part in zip(data_type.fields, value, strict=True)}
+        return {
+            field.name: to_document(part, field.type, zone) for field, part in zip(data_type.fields, value, strict=True)
+        }
+    if data_type.display_scale is not None:
+        return Decimal(pad_number(value, data_type.display_scale))
+    if zone is not None and kind in (TypeKind.INTERVAL, TypeKind.TIMETZ, TypeKind.RANGE):
+        return output_text(value, data_type, zone)
     if data_type.is_numeric and not data_type.is_integer:
         number = Decimal(cast_to_text(value, data_type).removesuffix("" if kind == TypeKind.NUMERIC else ".0"))
         return number if number.is_finite() else str(number)
     if data_type.is_timestamp:
-        text = cast_to_text(value, data_type).replace(" ", "T", 1)
+        offset_s = zone.offset_s(value, data_type.unit) if zone is not None and kind == TypeKind.TIMESTAMPTZ else 0
+        text = cast_to_text(value + offset_s * data_type.unit.per_second, data_type).replace(" ", "T", 1)
         text = text.rstrip("0").rstrip(".") if "." in text else text
-        return text + "+00:00" if kind == TypeKind.TIMESTAMPTZ else text
+        offset = offset_text(offset_s) + ("" if offset_s % 3600 else ":00")
+        return text + offset if kind == TypeKind.TIMESTAMPTZ else text
     return cast_to_text(value, data_type) if kind in (TypeKind.DATE, TypeKind.INTERVAL, TypeKind.TIMETZ) else value
 
 

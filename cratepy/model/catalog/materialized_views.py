@@ -76,6 +76,9 @@ class MaterializedView(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=
     settings: dict[str, bool | int | float | str | None] = {}
     #: True if the query rounds and compares times as PostgreSQL does. One of an earlier version cuts digits off.
     has_exact_times: bool = False
+    #: True if the query writes times and numerics as text as PostgreSQL does. A rollup of an earlier version keeps its
+    #: texts, because its stored columns are named after its expressions.
+    has_postgres_output: bool = False
     #: False if the view cannot be read, because it has not been filled yet or was refreshed WITH NO DATA.
     is_populated: bool = False
     claim: RefreshClaim | None = None

@@ -95,6 +95,8 @@ class ColumnDefinition(
     #: The value of the rows that are older than the column, as :mod:`cratepy.storage.rows.missing_values` encodes it.
     #: None means NULL. It is empty if a rewrite has given each of those rows a value of its own.
     missing_value: bytes | None = None
+    #: For a column that was made from a query, the trailing zeros with which its numerics are written.
+    display_scales: tuple[tuple[int, int], ...] = ()
     #: For a hidden column of a rollup, the places in the view's query whose values it has stored.
     roles: tuple[str, ...] = ()
 

@@ -22,6 +22,7 @@ from cratepy.model.plan.relations import OutputColumn
 from cratepy.types.arrow import from_arrow
 from cratepy.types.casts import has_time_form, to_json_value
 from cratepy.types.data_types import DATETIME_KINDS, DataType, TypeKind, innermost
+from cratepy.types.display_scales import pad_number
 from cratepy.types.float_format import double_text
 from cratepy.types.registry import definition_of, http_type_id
 from cratepy.types.time_formatting import iso_8601_text
@@ -304,6 +305,8 @@ def _converter(data_type: DataType, *, iso_zone: TimeZone | None = None) -> Conv
             item if item is None or convert is None else convert(item)
             for item, convert in zip(value, converts, strict=False)
         ]
+    if (scale := data_type.display_scale) is not None:
+        return lambda value: orjson.Fragment(pad_number(value, scale))
     return definition_of(data_type).to_json
 
 

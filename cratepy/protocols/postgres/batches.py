@@ -27,6 +27,7 @@ from cratepy.protocols.postgres.transcoding import convert_column
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import from_arrow, is_text
 from cratepy.types.data_types import FLOAT_KINDS, DataType, TypeKind
+from cratepy.types.display_scales import pad_numbers
 from cratepy.types.float_format import float_texts
 from cratepy.types.registry import definition_of
 from cratepy.types.string_arrays import string_offsets, take_strings
@@ -201,6 +202,8 @@ def _numeric_text(array: pa.Array, data_type: DataType) -> pa.Array | None:
     text = array.cast(pa.string())
     if pc.any(pc.match_substring(text, "E")).as_py():
         return None
-    if data_type.precision is None and array.type.scale:
+    if data_type.precision is None and array.type.scale and data_type.display_scale != (array.type.scale,) * 2:
         text = pc.utf8_rtrim(pc.utf8_rtrim(text, characters="0"), characters=".")
-    return text
+    elif array.type.scale:
+        return text
+    return text if data_type.display_scale is None else pad_numbers(text, data_type.display_scale)

@@ -11,11 +11,13 @@ from typing import Any
 
 from cratepy.protocols.postgres.text import json_array_encoder
 from cratepy.types.data_types import DataType, TypeKind
+from cratepy.types.display_scales import pad_number
 from cratepy.types.registry import codec_of, is_json_array, postgres_type_oid, type_oid
 from cratepy.types.user_type_values import Bounds, parse_composite, parse_range
 from cratepy.types.wire_formats import (
     NULL_LENGTH,
     encode_array,
+    encode_numeric,
     pack_int4,
 )
 
@@ -42,6 +44,8 @@ def binary_encoder(data_type: DataType) -> BinaryEncoder:
     if data_type.kind == TypeKind.RANGE:
         encode = binary_encoder(data_type.attributes[0].type)
         return lambda value: _encode_range(parse_range(value, data_type), encode)
+    if (scale := data_type.display_scale) is not None:
+        return lambda value: encode_numeric(pad_number(value, scale))
     return codec_of(data_type).encode
 
 

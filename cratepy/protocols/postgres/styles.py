@@ -12,6 +12,7 @@ from cratepy.model.settings.client_encodings import Encoding
 from cratepy.types import intervals
 from cratepy.types.data_types import FLOAT_KINDS, DataType, TypeKind
 from cratepy.types.float_format import postgres_float_text
+from cratepy.types.postgres_output import has_own_output, output_text
 from cratepy.types.registry import postgres_type_oid, type_oid
 from cratepy.types.temporal import (
     MICROS,
@@ -22,6 +23,7 @@ from cratepy.types.time_zones import UTC, TimeZone
 #: The weekdays starting from 1970-01-01.
 _WEEKDAYS: Final = ("Thu", "Fri", "Sat", "Sun", "Mon", "Tue", "Wed")
 _MONTHS: Final = ("Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec")
+_WRITTEN_BY_PARTS: Final = (TypeKind.COMPOSITE, TypeKind.RANGE, TypeKind.TIMETZ)
 
 
 class Styles(NamedTuple):
@@ -44,6 +46,8 @@ class Styles(NamedTuple):
             return INTERVAL_STYLES[self.interval] or (postgres_interval_text if self.is_postgres else None)
         if self.is_postgres and data_type.kind in FLOAT_KINDS:
             return partial(postgres_float_text, is_single=data_type.kind == TypeKind.REAL)
+        if self.is_postgres and data_type.kind in _WRITTEN_BY_PARTS and has_own_output(data_type):
+            return partial(output_text, data_type=data_type, zone=self.zone)
         is_styled = self.date != "ISO" and (data_type.is_timestamp or data_type.kind == TypeKind.DATE)
         if is_styled:
             return partial(_format_datetime, self, data_type)

@@ -12,6 +12,7 @@ from typing import Any
 from cratepy.protocols.postgres.styles import Styles
 from cratepy.types.casts import has_time_form
 from cratepy.types.data_types import INT2VECTOR, DataType, TypeKind
+from cratepy.types.display_scales import pad_number
 from cratepy.types.registry import codec_of, is_json_array
 from cratepy.types.wire_formats import (
     format_array,
@@ -35,6 +36,8 @@ def text_encoder(data_type: DataType, styles: Styles | None = None) -> TextEncod
     if data_type.kind == TypeKind.RECORD:
         encoders = [text_encoder(field.type, styles) for field in data_type.fields]
         return lambda value: _encode_record(value, encoders)
+    if (scale := data_type.display_scale) is not None:
+        return lambda value: pad_number(value, scale).encode()
     if styles is not None and (write := styles.writer(data_type)) is not None:
         return lambda value: write(value).encode()
     return str.encode if data_type.named is not None else codec_of(data_type).format

@@ -31,6 +31,7 @@ from cratepy.sql.analyze.dml.copy_streams import analyze_copy_stream
 from cratepy.sql.analyze.dml.expired_buckets import analyze_history_change, analyze_history_restore, find_owned_rollup
 from cratepy.sql.analyze.dml.multi_step import analyze_multi_step
 from cratepy.sql.analyze.expression.operand_types import widen_shared_parameters
+from cratepy.sql.analyze.expression.scales import find_column_scales
 from cratepy.sql.analyze.expression.session_calls import extract_session_calls
 from cratepy.sql.analyze.query import shows
 from cratepy.sql.analyze.query.queries import analyze_query
@@ -252,7 +253,8 @@ def _analyze_statement(
 def analyze_top_level_query(context: Context, node: tree.Query) -> AnalyzedQuery:
     """Analyze a top-level query."""
     result = analyze_query(context, node, parent=None, with_names={})
-    return AnalyzedQuery(relation=result.relation, columns=result.columns, tables=tuple(context.tables))
+    scales = find_column_scales(context, result.relation, result.columns)
+    return AnalyzedQuery(relation=result.relation, columns=result.columns, tables=tuple(context.tables), scales=scales)
 
 
 def _analyze_explain(

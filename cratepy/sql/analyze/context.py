@@ -19,6 +19,7 @@ from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.catalog import CatalogView
 from cratepy.sql.session_view import SessionView
 from cratepy.types.data_types import MIXED_NUMBERS, UNDEFINED, DataType
+from cratepy.types.display_scales import Scales
 
 if TYPE_CHECKING:
     from cratepy.sql.analyze.query.scope import NameTrace, WithBinding
@@ -52,6 +53,9 @@ class Context:
         self.has_exact_times = session.has_exact_times
         #: True once the analysis has made a choice that depends on ``has_exact_times`` being True.
         self.uses_exact_times = False
+        #: False for a rollup that must write values as text as earlier versions did, and True once that has mattered.
+        self.has_postgres_output = True
+        self.uses_postgres_output = False
         self.fold = fold
         self.new_uuid = new_id
         self.parameter_types = [None if kind == MIXED_NUMBERS else kind for kind in parameter_types]
@@ -93,6 +97,10 @@ class Context:
         self.key_parameters: dict[int, str] = {}
         #: The ids of the floating point columns that were computed from the milliseconds of a time.
         self.millisecond_ids: set[int] = set()
+        #: The display scales of columns by their ids, and of converted constants by the identity of the expression,
+        #: which is kept with them (``expression.scales``).
+        self.column_scales: dict[int, Scales] = {}
+        self.constant_scales: dict[int, tuple[Expression, Scales]] = {}
         #: The tables of the statement whose objects may hold values of other types than their keys, by uuid.
         self.tables_with_conflicts: dict[str, TableDefinition] = {}
         #: The types of the statement's objects in which any key is text, such as the labels of PromQL's series.

@@ -83,6 +83,7 @@ from cratepy.sql.plan.rollups.reading import RollupCatalog, attach_reads, descri
 from cratepy.sql.plan.rules.constants import Fold
 from cratepy.sql.plan.unique_columns import with_unique_columns
 from cratepy.types.data_types import JSON, TEXT
+from cratepy.types.display_scales import with_display_scales
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -248,6 +249,10 @@ def _plan_phases(
         estimates=context.estimates,
         paths=context.paths,
     )
+    if query.scales:
+        pairs = zip(columns, query.scales, strict=True)
+        columns = tuple(OutputColumn(one.id, one.name, with_display_scales(one.type, iter(own))) for one, own in pairs)
+        plan = msgspec.structs.replace(plan, columns=columns)
     return PlannedQuery(attach_reads(plan, reads) if reads else plan, columns, optimized)
 
 

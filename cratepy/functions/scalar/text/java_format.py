@@ -10,7 +10,7 @@ from __future__ import annotations
 import decimal
 import math
 import re
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from cratepy import limits
@@ -34,8 +34,21 @@ _SPECIFIER: Final = re.compile(r"%(?:(\d{1,99})\$)?([-#+ 0,(<]*+)(\d{1,99})?(?:\
 _DATES: Final = {"Y": "{0:04d}", "m": "{1:02d}", "d": "{2:02d}", "H": "{3:02d}", "M": "{4:02d}", "S": "{5:02d}"}
 
 
-def java_format(template: str, values: Sequence[Any], types: Sequence[DataType], *, is_postgres: bool = False) -> str:
+def _plain_text(value: Any, data_type: DataType) -> str:
+    return cast_to_text(value, data_type) if data_type.element is None else array_text(value, data_type)
+
+
+def java_format(
+    template: str,
+    values: Sequence[Any],
+    types: Sequence[DataType],
+    *,
+    is_postgres: bool = False,
+    write: Callable[[Any, DataType], str] = _plain_text,
+) -> str:
     """Format the values by a Java format string. With ``is_postgres``, ``%s`` follows PostgreSQL.
+
+    ``write`` gives the text of a value for PostgreSQL's conversions.
 
     Raises SQLParseError if a specifier has no value or does not match the value's type.
     """
@@ -51,7 +64,7 @@ def java_format(template: str, values: Sequence[Any], types: Sequence[DataType],
         if position >= len(values):
             raise SQLParseError(f"Format specifier '{match.group()}'")
         if conversion in ("I", "L") or (is_postgres and conversion == "s" and precision is None):
-            text = _format_as_postgres(values[position], types[position], conversion)
+            text = _format_as_postgres(values[position], types[position], conversion, write)
         else:
             text = _format_value(values[position], types[position], conversion, flags, precision)
         return _pad(text, flags, width)
@@ -115,13 +128,13 @@ def _format_value(value: Any, data_type: DataType, conversion: str, flags: str, 
     return text.upper() if conversion[0].isupper() else text
 
 
-def _format_as_postgres(value: Any, data_type: DataType, conversion: str) -> str:
+def _format_as_postgres(value: Any, data_type: DataType, conversion: str, write: Callable[[Any, DataType], str]) -> str:
     """Format a value for PostgreSQL's conversions ``%s``, ``%I`` and ``%L``."""
     if value is None:
         if conversion == "I":
             raise BadRequest("null values cannot be formatted as an SQL identifier")
         return "NULL" if conversion == "L" else ""
-    text = cast_to_text(value, data_type) if data_type.element is None else array_text(value, data_type)
+    text = write(value, data_type)
     return format_identifier(text) if conversion == "I" else quote_escaped(text).lstrip() if conversion == "L" else text
 
 

@@ -90,6 +90,7 @@ def create_view(context: Context, node: statement_tree.CreateMaterializedViewNod
         search_path=tuple(schema for schema in context.catalog.search_path if not is_temporary(schema)),
         settings=_settings_of_query(context),
         has_exact_times=context.uses_exact_times,
+        has_postgres_output=context.uses_postgres_output,
     )
     names = (*node.columns, *output_names[len(node.columns) :])
     columns = tuple(replace(column, name=given) for column, given in zip(result.columns, names, strict=True))

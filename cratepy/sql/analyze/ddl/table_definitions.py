@@ -54,6 +54,7 @@ from cratepy.sql.analyze.expression.coercion import cast_to
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.expression.option_values import evaluate_constant
 from cratepy.sql.analyze.expression.partition_clause import check_partition_column
+from cratepy.sql.analyze.expression.scales import find_column_scales
 from cratepy.sql.analyze.expression.storable import EARLIER_NUMERIC, to_column_type
 from cratepy.sql.analyze.expression.stored_expressions import as_written, table_scope, to_stored_sql
 from cratepy.sql.analyze.query.queries import analyze_query, cast_columns
@@ -468,7 +469,7 @@ def define_query_table(
     """Return the definition of a table for the rows of a query, with the statement's partitions,
     shards and settings.
     """
-    inferred = _find_inferred(context, relation)
+    inferred, scales = _find_inferred(context, relation), find_column_scales(context, relation, outputs)
     columns: list[ColumnDefinition] = []
     for oid, column in enumerate(outputs, 1):
         if any(known.name == column.name for known in columns):
@@ -477,7 +478,9 @@ def define_query_table(
         kind = to_column_type(column.type)
         if kind == NUMERIC and not context.all_nodes_have(Capability.BOUND_VIEWS):
             kind = EARLIER_NUMERIC
-        defined = ColumnDefinition(oid=oid, name=column.name, type=kind)
+        defined = ColumnDefinition(
+            oid=oid, name=column.name, type=kind, display_scales=scales[oid - 1] if scales else ()
+        )
         if (origin := inferred.get(column.id)) is not None:
             defined = msgspec.structs.replace(
                 defined,

@@ -33,6 +33,7 @@ from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.expression.literals import expand_quoted_path
 from cratepy.sql.analyze.expression.naming import format_syntax_node, item_name
 from cratepy.sql.analyze.expression.postgres_casts import decimals_as_doubles
+from cratepy.sql.analyze.expression.scales import show_scales
 from cratepy.sql.analyze.expression.storable import check_storable
 from cratepy.sql.analyze.expression.timestamp_precision import keep_micros
 from cratepy.sql.analyze.query.scope import Scope, TableSource
@@ -412,7 +413,7 @@ def returning_items(context: Context, items: tuple[tree.SelectItem, ...], source
                 found.append(Item(context.next_id(), name, column))
             continue
         name = item.alias if item.alias is not None else item_name(item.expression, is_postgres=context.is_postgres)
-        found.append(Item(context.next_id(), name, a.analyze(item.expression)))
+        found.append(Item(context.next_id(), name, show_scales(context, a.analyze(item.expression))))
     return tuple(found)
 
 

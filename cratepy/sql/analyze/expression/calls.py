@@ -42,7 +42,9 @@ from cratepy.sql.analyze.expression.matching import analyze_highlight
 from cratepy.sql.analyze.expression.naming import format_syntax_node, output_name
 from cratepy.sql.analyze.expression.object_comparisons import COMPARING_FUNCTIONS, align_object_keys
 from cratepy.sql.analyze.expression.operand_types import cast_shared_arguments
+from cratepy.sql.analyze.expression.outputs import numeric_as_text
 from cratepy.sql.analyze.expression.postgres_calls import adapt_aggregate, adapt_table_arguments, numerics_to_doubles
+from cratepy.sql.analyze.expression.postgres_casts import decimal_literal
 from cratepy.sql.analyze.expression.series_calls import adapt_series_arguments
 from cratepy.sql.analyze.expression.shared_operands import share_operands
 from cratepy.sql.analyze.expression.statistics import STATISTICS_OF_PAIRS, expand_statistic
@@ -183,6 +185,12 @@ def _analyze_scalar(a: ExpressionAnalyzer, name: str, node: tree.Function) -> Ex
             arguments[0] = cast_to(a.context, inner, GEO_SHAPE)  # A string would otherwise be taken for a point.
         case _, [first, second, *_] if plain in COMPARING_FUNCTIONS:
             arguments[:2] = align_object_keys(a.context, first, second)
+        case "scale", [number] if name.removeprefix("pg_catalog.") == plain:
+            if isinstance(written[0], tree.NumberLiteral):
+                number = decimal_literal(written[0].text)
+            if number.type.kind == TypeKind.NUMERIC:
+                parts = [numeric_as_text(a.context, number), Literal(".", TEXT), Literal(2, INTEGER)]
+                return a.call("length", [a.call("split_part", parts, node)], node)
         case "format", _ if a.context.is_postgres:
             name = "_postgres_format"
     _refuse_unknown_elements(plain, arguments)

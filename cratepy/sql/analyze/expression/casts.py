@@ -36,7 +36,9 @@ from cratepy.sql.analyze.expression.coercion import (
     resolve_type_name,
     to_exact_numeric,
 )
+from cratepy.sql.analyze.expression.outputs import as_output, writes_as_postgres
 from cratepy.sql.analyze.expression.postgres_casts import round_seconds
+from cratepy.sql.analyze.expression.scales import keep_scales
 from cratepy.sql.analyze.expression.session_zone import build_cast
 from cratepy.sql.analyze.expression.shared_operands import share_operands
 from cratepy.sql.analyze.expression.time_calls import interval_as_time, time_as_interval
@@ -130,7 +132,7 @@ def _build_cast(a: ExpressionAnalyzer, node: tree.CastNode, operand: Expression,
         source, wanted = type_text(operand.type), type_text(target)
         raise SQLParseError(f"Cannot cast expressions from type `{source}` to type `{wanted}`")
     if target.kind == TypeKind.NUMERIC and isinstance(operand, Literal) and operand.written is not None:
-        operand = to_exact_numeric(operand)
+        operand = keep_scales(a.context, to_exact_numeric(operand), operand)
     if target == NUMERIC and isinstance(operand, Literal) and isinstance(node.operand, tree.NumberLiteral):
         operand = replace(to_exact_numeric(operand), written=node.operand.text)  # Its scale shows in a cast to text.
     if target == NUMERIC:
@@ -182,10 +184,13 @@ def _rewrite_cast(
         return build_cast(a.context, share_operands([operand], _point_to_array, uses=3), target, is_try=node.is_try)
     if source.element is not None and target.kind in CHARACTER_KINDS:
         a.context.require(Capability.NEWEST_FUNCTIONS, "A cast from an array to text")
+        if (written := as_output(a.context, operand)) is not operand:
+            return Cast(written, target)
         if innermost(source).is_timestamp:  # Their text depends on the session's time zone.
             operand = build_cast(a.context, operand, deepen_array(TEXT, array_depth(source)))
         return Cast(Call("_array_text", (operand,), TEXT), target)
-    if source.kind == TypeKind.NUMERIC and source.precision is None and target.kind in CHARACTER_KINDS:
+    is_computed = source.kind == TypeKind.NUMERIC and source.precision is None
+    if is_computed and target.kind in CHARACTER_KINDS and not writes_as_postgres(a.context):
         scale = _find_written_scale(operand)
         whole = (digits[0] - digits[1]) if (digits := decimal_digits(source)) else NUMERIC_DIGITS_MAX
         if scale and whole + scale <= NUMERIC_DIGITS_MAX:
@@ -210,7 +215,8 @@ def _find_written_scale(expression: Expression) -> int | None:
     """Return the digits after the point that PostgreSQL prints for every value of a numeric, or None if they vary.
 
     A numeric without a precision keeps no trailing zeros, but those of constants, of columns with a scale, and of their
-    sums and products are known.
+    sums and products are known. This rule is for CrateDB's compatibility and for the expressions of tables, whose texts
+    must stay as they are. Everywhere else, :mod:`cratepy.sql.analyze.expression.scales` finds more.
     """
     match expression:
         case Literal(value=str() as text, written=written) if expression.type.kind in (TypeKind.TEXT, TypeKind.NUMERIC):

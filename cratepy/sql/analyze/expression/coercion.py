@@ -16,6 +16,7 @@ from cratepy.functions import registry
 from cratepy.functions.scalar.operators import array_depth
 from cratepy.model.plan.expressions import Call, Column, Expression, Literal, Parameter
 from cratepy.sql.analyze.context import Context
+from cratepy.sql.analyze.expression.scales import keep_scales
 from cratepy.sql.analyze.expression.session_zone import (
     build_cast,
     prepare_cast_operand,
@@ -303,7 +304,7 @@ def _cast_literal(context: Context, literal: Literal, target: DataType) -> Expre
         if "too long" in error.message or "length" in error.message:
             raise SQLParseError(error.message) from error
         raise _conversion_error(literal, target) from error
-    return Literal(value, target)
+    return keep_scales(context, Literal(value, target), literal)
 
 
 def _fits(part: Any, source: DataType | None, target: DataType) -> bool:

@@ -17,6 +17,7 @@ from cratepy.sql.analyze.expression.coercion import cast_to, default_to_any_json
 from cratepy.sql.analyze.expression.object_comparisons import align_object_keys
 from cratepy.sql.analyze.expression.operand_types import cast_list_operands, cast_to_common_type
 from cratepy.sql.analyze.expression.postgres_casts import decimals_as_doubles
+from cratepy.sql.analyze.expression.scales import keep_scales
 from cratepy.sql.analyze.expression.shared_operands import share_operands
 from cratepy.sql.analyze.expression.storable import check_composite
 from cratepy.sql.analyze.expression.time_comparisons import align_list_with_time
@@ -78,7 +79,8 @@ def analyze_array(a: ExpressionAnalyzer, node: tree.ArrayNode, *, is_compared: b
     items = cast_to_common_type(a.context, analyzed, is_comparison=is_compared)
     element = find_common_type([item.type for item in items])
     if all(isinstance(item, Literal) for item in items):
-        return Literal([item.value for item in items if isinstance(item, Literal)], array_of(element))
+        values = [item.value for item in items if isinstance(item, Literal)]
+        return keep_scales(a.context, Literal(values, array_of(element)), *items)
     return Call("_array", items, array_of(element))
 
 

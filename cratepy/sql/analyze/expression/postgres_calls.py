@@ -29,8 +29,9 @@ from cratepy.model.plan.expressions import (
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.coercion import cast_to
+from cratepy.sql.analyze.expression.outputs import adapt_format, as_json, as_output
 from cratepy.sql.analyze.expression.postgres_casts import require_postgres_functions
-from cratepy.sql.analyze.expression.session_zone import with_timestamp_kind
+from cratepy.sql.analyze.expression.session_zone import build_cast, with_timestamp_kind
 from cratepy.sql.analyze.expression.time_calls import Bind, build_time_call, is_interval_string
 from cratepy.types.data_types import (
     BIGINT,
@@ -62,6 +63,10 @@ _Call = TypeVar("_Call", Aggregate, Window)
 _FLAGS_AT: Final = {"regexp_replace": 3, "regexp_count": 3, "regexp_instr": 5, "regexp_match": 2, "regexp_matches": 2}
 #: The functions that PostgreSQL has only for doubles.
 _OF_DOUBLES: Final = ("sin", "cos", "tan", "cot", "asin", "acos", "atan", "atan2", "degrees", "radians")
+#: The functions that build JSON from their arguments, and from the elements of an array.
+_JSON_OF_VALUES: Final = ("to_json", "to_jsonb", "row_to_json", "json_build_array", "jsonb_build_array", "_whole_row")
+_JSON_OF_ARRAYS: Final = ("array_to_json", "_json_of_items", "_jsonb_of_items")
+_WITHOUT_IMPLICIT_TEXT: Final = (TypeKind.COMPOSITE, TypeKind.RANGE, TypeKind.INTERVAL, TypeKind.TIME, TypeKind.TIMETZ)
 
 
 class _Calls:
@@ -266,7 +271,42 @@ def _adapt_cardinality(calls: _Calls, _name: str, arguments: list[Expression]) -
 
 def _adapt_concat(calls: _Calls, name: str, arguments: list[Expression]) -> Expression | None:
     """Adapt ``concat`` and ``concat_ws``, which write a boolean as a client receives it and not as a cast does."""
+    if any(one.type.element is None for one in arguments):  # CrateDB's concat of arrays is an array.
+        arguments = [_as_text(calls.context, one) for one in arguments]
     return calls.call(name, *(Cast(one, TEXT) if one.type == BOOLEAN else one for one in arguments))
+
+
+def _as_text(context: Context, value: Expression) -> Expression:
+    """Return the text of an array, a row, a range or a time that has no implicit cast. Keep any other value."""
+    if value.type.element is None and value.type.kind not in _WITHOUT_IMPLICIT_TEXT:
+        return value
+    if (written := as_output(context, value)) is not value:
+        return written
+    if value.type.element is None:
+        return build_cast(context, value, TEXT)
+    context.require(Capability.NEWEST_FUNCTIONS, "A cast from an array to text")
+    return Call("_array_text", (value,), TEXT)
+
+
+def _adapt_quote(calls: _Calls, name: str, arguments: list[Expression]) -> Expression | None:
+    return calls.call(name, *(_as_text(calls.context, one) for one in arguments))
+
+
+def _adapt_format(calls: _Calls, name: str, arguments: list[Expression]) -> Expression | None:
+    found = calls.call(name, *arguments)
+    return adapt_format(calls.context, found) if isinstance(found, Call) else found
+
+
+def _adapt_array_to_string(calls: _Calls, name: str, arguments: list[Expression]) -> Expression | None:
+    if not arguments or arguments[0].type.element is None:
+        return None
+    array, *others = arguments
+    return calls.call(name, as_output(calls.context, array, with_element(array.type, TEXT)), *others)
+
+
+def _adapt_to_json(calls: _Calls, name: str, arguments: list[Expression]) -> Expression | None:
+    """Adapt the functions that build JSON from values of any type, or from the elements of an array."""
+    return calls.call(name, *(as_json(calls.context, one, keeps_array=name in _JSON_OF_ARRAYS) for one in arguments))
 
 
 def _adapt_decode(calls: _Calls, name: str, arguments: list[Expression]) -> Expression | None:
@@ -282,7 +322,7 @@ def _adapt_build_object(calls: _Calls, name: str, arguments: list[Expression]) -
     """Adapt ``json_build_object`` and ``jsonb_build_object``, which give JSON and not an object."""
     if not arguments or len(arguments) % 2:
         return None
-    document = calls.call("_whole_row", *arguments)
+    document = calls.call("_whole_row", *(as_json(calls.context, one) for one in arguments))
     return Cast(document, JSONB) if name.startswith("jsonb") else document
 
 
@@ -343,6 +383,10 @@ _ADAPTERS: Final[dict[str, _Adapter]] = {
     **dict.fromkeys(("substr", "substring"), _adapt_substring),
     **dict.fromkeys(("concat", "concat_ws"), _adapt_concat),
     **dict.fromkeys(("json_build_object", "jsonb_build_object"), _adapt_build_object),
+    **dict.fromkeys((*_JSON_OF_VALUES, *_JSON_OF_ARRAYS), _adapt_to_json),
+    **dict.fromkeys(("quote_literal", "quote_nullable"), _adapt_quote),
+    "_postgres_format": _adapt_format,
+    "array_to_string": _adapt_array_to_string,
     "age": _adapt_age,
     "cardinality": _adapt_cardinality,
     "decode": _adapt_decode,

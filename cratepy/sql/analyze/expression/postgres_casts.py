@@ -12,6 +12,7 @@ from typing import Final
 from cratepy.model.plan.expressions import Call, Cast, Expression, Literal, Parameter
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.context import Context
+from cratepy.sql.analyze.expression.outputs import as_output
 from cratepy.types.casts import convert
 from cratepy.types.data_types import (
     BOOLEAN,
@@ -73,6 +74,9 @@ def adapt_cast_operand(context: Context, operand: Expression, target: DataType) 
         return _apply(context, "op_<>", (operand, Literal(0, source)), BOOLEAN)
     if target.kind in CHARACTER_KINDS and source.kind in _WITH_OWN_TEXT:
         return _apply(context, "_postgres_text", (operand,), TEXT)
+    if target.kind in CHARACTER_KINDS and source.kind != TypeKind.TIMESTAMPTZ:
+        written = as_output(context, operand)
+        return context.fold([written])[0] if written is not operand and isinstance(operand, Literal) else written
     if target.kind in DATETIME_KINDS:
         return _separate_date(operand) if source == TEXT else decimals_as_doubles(context, operand)
     if innermost(target).kind in _OF_FLOATS and innermost(source).kind == TypeKind.NUMERIC:

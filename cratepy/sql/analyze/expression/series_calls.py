@@ -14,6 +14,7 @@ from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.coercion import cast_to, to_exact_numeric
 from cratepy.sql.analyze.expression.postgres_casts import may_have_fraction
+from cratepy.sql.analyze.expression.scales import keep_scales
 from cratepy.types.data_types import BIGINT, FLOAT_KINDS, INTEGER, NUMERIC, TypeKind
 
 
@@ -45,7 +46,7 @@ def adapt_series_arguments(
             rounded = call("floor" if increment > 0 else "ceil", [last])
             return [first, cast_to(context, rounded, last.type), *rest]
     context.require(Capability.NUMERIC_SERIES, "generate_series of numerics")
-    exact = (to_exact_numeric(one) if isinstance(one, Literal) else one for one in arguments)
+    exact = (keep_scales(context, to_exact_numeric(one), one) if isinstance(one, Literal) else one for one in arguments)
     return [one if one.type.kind == TypeKind.NUMERIC else cast_to(context, one, NUMERIC) for one in exact]
 
 

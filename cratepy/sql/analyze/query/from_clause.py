@@ -54,6 +54,7 @@ from cratepy.sql.analyze.expression.coercion import cast_to
 from cratepy.sql.analyze.expression.compound import build_balanced_tree
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer, PendingApply, compare
 from cratepy.sql.analyze.expression.naming import format_syntax_node, output_name
+from cratepy.sql.analyze.expression.scales import note_scales
 from cratepy.sql.analyze.query.applies import filter_with_applies, with_applies
 from cratepy.sql.analyze.query.asof_joins import build_asof_join
 from cratepy.sql.analyze.query.file_functions import file_scan, split_hidden_columns
@@ -179,6 +180,8 @@ def _analyze_table(context: Context, table: tree.TableNode, scope: Scope) -> Rel
             return _analyze_join(context, table, scope)
     _check_alias(scope, source)
     scope.sources.append(source)
+    if isinstance(source, DerivedSource):
+        note_scales(context, source.relation())
     if isinstance(table, tree.TableName) and table.sample is not None:
         context.require(Capability.ANALYTICAL_SQL, "TABLESAMPLE")
         is_chosen = analyze_sample(context, table.sample, source)

@@ -29,6 +29,7 @@ from cratepy.sql.analyze.expression.coercion import UNORDERED_KINDS, cast_to
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.expression.naming import format_syntax_node
 from cratepy.sql.analyze.expression.operand_types import choose_operand_type
+from cratepy.sql.analyze.expression.scales import has_derived_scale, note_scales
 from cratepy.sql.analyze.expression.timestamp_precision import operand_type
 from cratepy.sql.analyze.query.applies import with_applies
 from cratepy.sql.analyze.query.from_clause import empty_row
@@ -38,6 +39,7 @@ from cratepy.sql.analyze.query.scope import Scope, WithBinding
 from cratepy.sql.parse import tree
 from cratepy.types.data_types import (
     BIGINT,
+    CHARACTER_KINDS,
     DataType,
     TypeKind,
     unbounded,
@@ -224,6 +226,8 @@ def cast_output(context: Context, relation: Relation, column: Column, kind: Data
                 and column.type.kind == TypeKind.UNDEFINED
             ):
                 context.note_parameter_type(item.expression, operand_type(context, kind))
+    if kind.kind in CHARACTER_KINDS and has_derived_scale(column.type):
+        note_scales(context, relation)
     return cast_to(context, column, kind)
 
 

@@ -32,6 +32,7 @@ from cratepy.model.plan.walk import map_child_expressions
 from cratepy.records import dataclass
 from cratepy.sql.analyze.catalog import SystemTable
 from cratepy.sql.analyze.context import Context
+from cratepy.sql.analyze.expression.scales import has_derived_scale
 from cratepy.sql.analyze.query.materialization import WithReaders
 from cratepy.sql.analyze.similar_names import unknown_column
 from cratepy.sql.parse import tree
@@ -108,6 +109,9 @@ class TableSource:
         column_id = oid if self.by_oid else self.context.next_id()
         column = ScanColumn(column_id, name, data_type, f"c{oid}" if is_user else name)
         self.used[name] = column
+        if isinstance(self.definition, TableDefinition) and not self.by_oid and has_derived_scale(data_type):
+            stored = self.definition.column(name)
+            self.context.column_scales[column_id] = () if stored is None else stored.display_scales
         return column
 
     def find_system(self, name: str) -> list[Expression]:

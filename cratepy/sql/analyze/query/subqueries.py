@@ -11,6 +11,7 @@ from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer, Pendi
 from cratepy.sql.analyze.expression.naming import format_syntax_node, output_name
 from cratepy.sql.analyze.expression.object_comparisons import align_object_keys
 from cratepy.sql.analyze.expression.operand_types import choose_operand_type
+from cratepy.sql.analyze.expression.scales import find_scales, has_derived_scale, note_scales
 from cratepy.sql.analyze.expression.time_comparisons import align_with_time, note_milliseconds
 from cratepy.sql.analyze.query.materialization import evaluate_once
 from cratepy.sql.parse import tree
@@ -127,5 +128,8 @@ def _add_pending_apply(
 ) -> Column:
     """Add a subquery to the analyzer's pending Apply operators, and return the column for its result."""
     column_id = a.context.next_id()
+    if has_derived_scale(result):
+        note_scales(a.context, relation)
+        a.context.column_scales[column_id] = find_scales(a.context, reference(output_columns(relation)[0]))
     a.applies.append(PendingApply(kind, relation, column_id, name, result, operand, operator))
     return Column(column_id, name, result)
