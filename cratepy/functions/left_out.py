@@ -16,7 +16,7 @@ LEFT_OUT: Final = {
         "jsonb_path_query_first_tz"
     ),
     "An ip is a single address, without a network mask": (
-        "abbrev broadcast family host hostmask inet_merge inet_same_family masklen netmask network set_masklen"
+        "abbrev broadcast hostmask inet_merge inet_same_family masklen netmask network set_masklen"
     ),
     "There are no multiranges": "multirange range_agg range_intersect_agg",
     "There is no type xml": (

@@ -94,6 +94,13 @@ def make_address_comparison(comparison: str) -> Callable[[tuple[DataType, ...], 
 
 
 DECLARATIONS: Final[tuple[Declaration, ...]] = (
+    Declaration(name="host", signatures=signatures("ip -> text"), row=str, sql="{0}", can_raise=False),
+    Declaration(
+        name="family",
+        signatures=signatures("ip -> integer"),
+        row=lambda address: 6 if ":" in address else 4,
+        can_raise=False,
+    ),
     Declaration(
         name="_address_order",
         signatures=signatures("ip -> text"),

@@ -99,6 +99,8 @@ def _parse(sql: str) -> list[_Node]:
         if kind == "dollar":
             quote = len(token["tag"]) + 2
             kind, text = "string", quote_literal(text[quote:-quote])
+        elif text in ("@", "@@"):
+            kind = "sign"  # These words are operators too.
         elif kind == "word" and not _PORTABLE_WORD.fullmatch(text):
             kind, text = "quoted", quoted_name(text.lower())
         if "\n" in space:

@@ -115,6 +115,7 @@ CALLS = [
     ("trim", (TEXT, WORDS), (TEXT, "a ")),
     ("concat_ws", (TEXT, "ä,"), (TEXT, one_of(WORDS, None)), (TEXT, one_of(WORDS, None))),
     ("string_to_array", (TEXT, WORDS), (TEXT, "a")),
+    *(("regexp_split_to_array", (TEXT, WORDS), (TEXT, pattern)) for pattern in (r"\s+", "[/.] *", "(a)(b)?", r"\d|B")),
     ("array_to_string", (TEXTS, lists(TAG)), (TEXT, ", "), (TEXT, "null")),
     *(
         (f"op_{word}_{symbol}", (INTEGER, SMALL), (NUMBERS, lists(SMALL)))
@@ -233,6 +234,8 @@ PATTERN_CALLS = [
     ("op_~",),
     ("op_~*",),
     ("regexp_count",),
+    ("regexp_like", "i"),
+    ("regexp_substr",),
     ("substring",),
     ("regexp_replace", "<$1>"),
     ("regexp_replace", "-$0", "g"),

@@ -61,6 +61,17 @@ def test_only_functions_that_older_nodes_lack_are_refused():
 
 
 @pytest.mark.parametrize("settings", [{}, AS_POSTGRES])
+def test_a_new_overload_of_an_old_function_waits_for_all_nodes(settings):
+    session = SessionView(settings=settings, protocol_level=Capability.LEVEL_13_FUNCTIONS - 1)
+    for call in ("regexp_replace(s, 'a', 'b', 2)", "format(s)", "btrim(s::bytea, 'a')", "array_to_json([s], true)"):
+        assert "until all nodes" in error_of(f"SELECT {call} FROM plain", STATE, session=session)
+    calls = "regexp_replace(s, 'a', 'b', 'g'), format(s, 1), split_part(s, ',', year), cardinality([[year]])"
+    statement = repr(analysis(f"SELECT {calls} FROM plain", STATE, session=session).statement)
+    assert "_postgres_split_part" not in statement
+    assert "_postgres_cardinality" not in statement
+
+
+@pytest.mark.parametrize("settings", [{}, AS_POSTGRES])
 def test_a_series_of_numerics_waits_until_all_nodes_can_run_it(settings):
     session = SessionView(settings=settings, protocol_level=Capability.NUMERIC_SERIES - 1)
     for arguments in ("0.5, 2.5", "0, 6, 1.5", "-3, -0.5", "3, 0.5, -1", "0.5::numeric, NULL"):

@@ -198,15 +198,16 @@ def regex_split_kernel(texts: pa.Array, patterns: pa.Array) -> PartialResult | N
     return PartialResult(pc.split_pattern_regex(given, pattern.source), pattern.unsafe_rows(given))
 
 
-def regex_substring_kernel(texts: pa.Array, patterns: pa.Array) -> PartialResult | None:
+def regex_substring_kernel(texts: pa.Array, patterns: pa.Array, *, is_whole: bool = False) -> PartialResult | None:
     """Apply ``substring(text FROM pattern)`` to an array, or return None if RE2's result might differ from ours.
 
+    With ``is_whole``, the result is the whole match even if the pattern has groups.
     Empty results are marked for fallback, because a group that took no part in the match must give NULL.
     """
     pattern, given = _translate_for_re2(constant_value_of(patterns)), as_large_string(texts)
     if pattern is None or pattern.may_repeat_empty:
         return None
-    wanted = pattern.source if pattern.groups else f"({pattern.source})"
+    wanted = pattern.source if pattern.groups and not is_whole else f"({pattern.source})"
     matched = pc.if_else(pc.match_substring_regex(given, wanted), given, None)
     found = pc.replace_substring_regex(matched, rf"\A(?s:.*?){wanted}(?s:.*)", r"\1")
     return PartialResult(found, pattern.unsafe_rows(given) | to_mask(pc.equal(found, string_scalar(""))))

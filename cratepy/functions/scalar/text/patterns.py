@@ -324,6 +324,13 @@ def check_at_least(least: int, **arguments: int) -> None:
             raise SQLParseError(f"{name} must be >= {least}")
 
 
+def _replace(text: str, pattern: str, written: str, *options: Any) -> str:
+    """Implement ``regexp_replace``, whose fourth argument is either its flags or a start."""
+    if options and isinstance(options[0], int):
+        return _replace_from(text, pattern, written, *options)
+    return regexp_replace(text, pattern, written, *options)
+
+
 def _replace_from(text: str, pattern: str, written: str, start: int, nth: int | None = None, flags: str = "") -> str:
     """Replace the nth match from the 1-based position ``start``, or all matches from there if ``nth`` is 0."""
     check_at_least(1, start=start)
@@ -513,7 +520,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
             "text,text,text,integer,integer,text -> text",
             protocol_level=13,
         ),
-        row_of=lambda arguments, _result: _replace_from if INTEGER in arguments else regexp_replace,
+        row=_replace,
         arrow=lambda arguments, _result: None if INTEGER in arguments else regexp_replace_kernel,
     ),
     Declaration(

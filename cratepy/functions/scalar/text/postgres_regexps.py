@@ -14,7 +14,11 @@ import pyarrow as pa
 from cratepy import limits
 from cratepy.errors import BadRequest
 from cratepy.functions.kernel_utils import PartialResult, constant_value_of
-from cratepy.functions.scalar.text.pattern_kernels import regex_search_kernel, regex_split_kernel
+from cratepy.functions.scalar.text.pattern_kernels import (
+    regex_search_kernel,
+    regex_split_kernel,
+    regex_substring_kernel,
+)
 from cratepy.functions.scalar.text.patterns import check_at_least, compile_regex, contains_match, find_matches
 from cratepy.functions.scalar.text.postgres_patterns import FLAGS, translate_pattern
 from cratepy.functions.signatures import ArrowMaker, Declaration, Row, TableFunctionDeclaration, signatures
@@ -70,6 +74,8 @@ def _split_rows(values: Sequence[Any], _types: tuple[DataType, ...]) -> Iterator
     return zip(() if None in values else _split(*values))
 
 
+_FIRST_MATCH: Final = _with_constant_pattern(functools.partial(regex_substring_kernel, is_whole=True))
+
 DECLARATIONS: Final[tuple[Declaration, ...]] = (
     Declaration(
         name="regexp_like",
@@ -89,6 +95,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
             "text,text,integer,integer,text,integer -> text",
         ),
         row=_find_substring,
+        arrow=lambda arguments, result: _FIRST_MATCH(arguments, result) if len(arguments) == 2 else None,
     ),
     Declaration(
         name="regexp_split_to_array",

@@ -37,7 +37,8 @@ from cratepy.sql.analyze.expression.bucket_calls import BUCKET_CALLS, analyze_bu
 from cratepy.sql.analyze.expression.casts import boolean_to_integer
 from cratepy.sql.analyze.expression.coercion import UNORDERED_KINDS, cast_to, default_to_any_json, resolve_overload
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
-from cratepy.sql.analyze.expression.json_calls import JSON_CALLS, rewrite_json_call
+from cratepy.sql.analyze.expression.hypothetical_sets import HYPOTHETICAL_SETS, rewrite_hypothetical_set
+from cratepy.sql.analyze.expression.json_calls import JSON_CALLS, order_json_options, rewrite_json_call
 from cratepy.sql.analyze.expression.matching import analyze_highlight
 from cratepy.sql.analyze.expression.naming import format_syntax_node, output_name
 from cratepy.sql.analyze.expression.object_comparisons import COMPARING_FUNCTIONS, align_object_keys
@@ -99,8 +100,12 @@ _ACCEPT_IGNORE_NULLS: Final = frozenset({"lag", "lead", "first_value", "last_val
 
 def analyze_call(a: ExpressionAnalyzer, node: tree.Function) -> Expression:
     """Resolve a function call of any kind and return it as a typed expression."""
+    if node.within_group and node.name[-1] in HYPOTHETICAL_SETS:
+        a.context.require(Capability.LEVEL_13_FUNCTIONS, f"{node.name[-1]} WITHIN GROUP")
+        return a.analyze(rewrite_hypothetical_set(node))
     if node.within_group and node.name[-1] not in ORDERED_SETS:
-        raise UnsupportedFeature(f"WITHIN GROUP is supported only for {', '.join(sorted(ORDERED_SETS))}")
+        supported = ", ".join([*sorted(ORDERED_SETS), *sorted(HYPOTHETICAL_SETS)])
+        raise UnsupportedFeature(f"WITHIN GROUP is supported only for {supported}")
     if node.name[-1] in JSON_CALLS:
         node = rewrite_json_call(node, a.scope)
     name = ".".join(node.name)
@@ -111,7 +116,7 @@ def analyze_call(a: ExpressionAnalyzer, node: tree.Function) -> Expression:
         shown = a.format_node(node)
         raise FunctionLeftOut(f"Unknown function: {shown}. PostgreSQL's {node.name[-1]} is not supported. {reason}")
     a.context.require_function(name)
-    node = order_named_arguments(node)
+    node = order_json_options(order_named_arguments(node))
     match name.removeprefix("pg_catalog."), node.arguments:
         case "date_part", (_, _):
             return analyze_date_part(a, node)
@@ -462,7 +467,8 @@ def _analyze_frame_bound(a: ExpressionAnalyzer, edge: tree.FrameBoundNode, *, is
 
 def analyze_table_arguments(a: ExpressionAnalyzer, name: str, node: tree.Function) -> list[Expression]:
     """Analyze the arguments of a table function, and adapt them to the session's time zone and compatibility."""
-    arguments = adapt_table_call(a.context, name, [a.analyze(argument) for argument in node.arguments])
+    written = order_json_options(node).arguments
+    arguments = adapt_table_call(a.context, name, [a.analyze(argument) for argument in written])
     if name.removeprefix("pg_catalog.") == "generate_series":
         return adapt_series_arguments(a.context, arguments, lambda function, given: a.call(function, given, node))
     return adapt_table_arguments(a.context, name, arguments) if a.context.is_postgres else arguments

@@ -7,6 +7,7 @@ from typing import Final
 import msgspec
 
 from cratepy.errors import ColumnUnknown, FunctionUnknown
+from cratepy.sql.analyze.expression.bucket_calls import name_arguments
 from cratepy.sql.analyze.expression.naming import format_syntax_node
 from cratepy.sql.analyze.query.scope import Scope, matches_qualifier
 from cratepy.sql.parse import tree
@@ -15,7 +16,31 @@ replace = msgspec.structs.replace
 
 #: The number of arguments of each JSON aggregate.
 _AGGREGATES: Final = {"json_agg": 1, "jsonb_agg": 1, "json_object_agg": 2, "jsonb_object_agg": 2}
+_CREATES: Final[dict[str, tree.Node]] = {"create_if_missing": tree.BooleanLiteral(True)}
+_CHANGE: Final = ("jsonb_in", "path", "replacement")
+#: The names of the required arguments of a function, and those of the optional ones with their defaults.
+_OPTIONS: Final[dict[str, tuple[tuple[str, ...], dict[str, tree.Node]]]] = {
+    **{
+        f"jsonb_path_{name}": (
+            ("target", "path"),
+            {"vars": tree.StringLiteral("{}"), "silent": tree.BooleanLiteral(False)},
+        )
+        for name in ("exists", "match", "query", "query_array", "query_first")
+    },
+    "jsonb_set": (_CHANGE, _CREATES),
+    "jsonb_set_lax": (_CHANGE, _CREATES | {"null_value_treatment": tree.StringLiteral("use_json_null")}),
+    "jsonb_insert": (_CHANGE, {"insert_after": tree.BooleanLiteral(False)}),
+}
 JSON_CALLS: Final = frozenset({*_AGGREGATES, "to_json", "to_jsonb", "row_to_json"})
+
+
+def order_json_options(node: tree.Function) -> tree.Function:
+    """Return a call of a JSON function by position, if its optional arguments are given by name."""
+    required, options = _OPTIONS.get(node.name[-1], ((), {}))
+    if not options or not any(isinstance(one, tree.Binary) and one.operator == "=>" for one in node.arguments):
+        return node
+    named = options | name_arguments(node, (*required, *options), required=len(required))
+    return replace(node, arguments=tuple(named[name] for name in (*required, *options)))
 
 
 def rewrite_json_call(node: tree.Function, scope: Scope) -> tree.Function:
