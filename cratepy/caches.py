@@ -83,7 +83,7 @@ class _Entry(Generic[_V]):
     idle_sweeps: int = 0
 
 
-class _CountedCache:
+class CountedCache:
     """The size, limit and lock of a cache. Its size and limit count toward the totals of its name while it exists."""
 
     __slots__ = ("_counters", "_lock", "size", "size_limit")
@@ -99,7 +99,7 @@ class _CountedCache:
         self._counters.size_limit -= self.size_limit
 
 
-class Cache(_CountedCache, Generic[_K, _V]):
+class Cache(CountedCache, Generic[_K, _V]):
     """A cache whose entries' sizes add up to at most ``size_limit``, in the unit of its name. Any thread may use it."""
 
     __slots__ = ("__weakref__", "_entries")
@@ -207,7 +207,7 @@ def sweep_plan_details() -> None:
         cache.sweep()
 
 
-class BulkCache(_CountedCache):
+class BulkCache(CountedCache):
     """Remembers the results of pure functions from bytes to bytes, for callers that look up thousands of keys at once.
 
     A hit costs one dictionary lookup and marks nothing. Its callers go through their keys in cycles, and a cache that

@@ -729,6 +729,8 @@ INGEST_MERGE_RETRIES_MAX: Final = 64
 #: The node's memory is divided by this for the identities of agents' series, up to a number of bytes.
 INGEST_SERIES_MEMORY_FRACTION: Final = 12
 INGEST_SERIES_CACHE_BYTES_MAX: Final = 512 * MIB
+#: The full cache of the series of remote writes starts again after this many misses for each of its entries.
+SERIES_CACHE_MISSES_PER_ENTRY_MAX: Final = 16
 #: The encoded labels of a series whose identity is cached.
 INGEST_SERIES_KEY_BYTES_MAX: Final = 8 * KIB
 #: A body that is decoded on the event loop: its bytes, and its lines, tags and fields, tables and columns.

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import field, replace
 from enum import StrEnum
 from typing import Any, Final
@@ -201,6 +201,11 @@ def json_column(texts: Sequence[bytes | str | None] | pa.Array, indices: Any = N
 def series_id(labels: bytes) -> int:
     """Return the 64-bit id of a series from the canonical text of its labels. Ids are stored, so this never changes."""
     return int.from_bytes(xxhash.xxh3_64_digest(labels), "big", signed=True)
+
+
+def hash_series(texts: Iterable[bytes]) -> np.ndarray:
+    """Return the :func:`series_id` of each text (int64)."""
+    return np.frombuffer(b"".join(map(xxhash.xxh3_64_digest, texts)), ">i8").astype(np.int64)
 
 
 def table_name(schema: str, name: str) -> RelationName:

@@ -8,12 +8,10 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from google.protobuf.message import DecodeError
-
 from cratepy import limits
 from cratepy.protocols.ingest.batches import series_id, shorten
 from cratepy.protocols.ingest.fixed_tables import InvalidRecord, encode_json
-from cratepy.protocols.ingest.prometheus_messages import NAME_LABEL, Symbols, TimeSeries
+from cratepy.protocols.ingest.prometheus_messages import NAME_LABEL
 from cratepy.protocols.ingest.series import pack_series
 
 
@@ -38,22 +36,6 @@ def identify_series(labels: dict[str, str]) -> bytes:
     metric = labels.pop(NAME_LABEL, None)
     text = encode_json(labels)
     return pack_series(series_id(encode_json(metric) + text), metric, labels, text)
-
-
-def identify_labels(fields: bytes) -> bytes | None:
-    """Return the identity for the encoded labels of a series of version 1.0, or None if they have any fault."""
-    try:
-        return identify_series(read_labels(TimeSeries.FromString(fields)))
-    except (DecodeError, InvalidRecord):
-        return None
-
-
-def identify_symbols(fields: bytes) -> bytes | None:
-    """Return the identity for the encoded symbols that a series of version 2.0 refers to, or None for any fault."""
-    try:
-        return identify_series(pair_labels(Symbols.FromString(fields).symbols[:]))
-    except (DecodeError, InvalidRecord):
-        return None
 
 
 def _check_labels(labels: dict[str, str], count: int, list_names: Callable[[], Sequence[str]]) -> dict[str, str]:

@@ -65,8 +65,6 @@ _MESSAGES: Final = {
         4: "bytes* symbols",
         5: "TimeSeriesV2* timeseries",
     },
-    # This is not Prometheus' message. It reads some symbols of a request, and checks that they are UTF-8.
-    "Symbols": {4: "string* symbols"},
     "LabelMatcher": {1: "int32 type", 2: "string name", 3: "string value"},
     "Query": {1: "int64 start_timestamp_ms", 2: "int64 end_timestamp_ms", 3: "LabelMatcher* matchers"},
     "ReadRequest": {1: "Query* queries", 2: "int32* accepted_response_types"},
@@ -100,8 +98,6 @@ _POOL: Final = _build_pool()
 _CLASSES: Final = {name: message_factory.GetMessageClass(_POOL.FindMessageTypeByName(name)) for name in _MESSAGES}
 WriteRequest: Final = _CLASSES["WriteRequest"]
 WriteRequestV2: Final = _CLASSES["WriteRequestV2"]
-TimeSeries: Final = _CLASSES["TimeSeries"]
-Symbols: Final = _CLASSES["Symbols"]
 ReadRequest: Final = _CLASSES["ReadRequest"]
 ReadResponse: Final = _CLASSES["ReadResponse"]
 

@@ -1,4 +1,4 @@
-"""Decodes the plain series of a remote write with NumPy, and finds their identities in the node's cache.
+"""Decodes the plain series of a remote write with NumPy, and finds their labels in the node's cache.
 
 A series is *plain* if it has valid labels, valid samples and nothing else but metadata. Nearly all are. This module
 reports no errors: every other series is left to the protobuf library and ``prometheus_write``, which would give a plain
@@ -11,29 +11,28 @@ to request, so its key is the encoded symbols to which they refer, one after the
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from itertools import compress
-from typing import Any, Final
+from typing import Final
 
 import numpy as np
 import pyarrow as pa
 
 from cratepy import limits
-from cratepy.caches import BulkCache
 from cratepy.protocols.ingest.allowances import Allowance
 from cratepy.protocols.ingest.message_reader import Unparsed
-from cratepy.protocols.ingest.prometheus_labels import identify_labels, identify_symbols
 from cratepy.protocols.ingest.prometheus_messages import TIME_MS_MAX, WriteRequest, WriteRequestV2
-from cratepy.protocols.ingest.protobuf_arrays import Fields, WireBytes
+from cratepy.protocols.ingest.prometheus_series import LABELS_TAG, identify_labels, identify_symbols
+from cratepy.protocols.ingest.protobuf_arrays import Fields, WireBytes, take_items
+from cratepy.protocols.ingest.series_batches import SeriesBatch, concatenate_series
+from cratepy.protocols.ingest.series_cache import SeriesCache
 from cratepy.records import dataclass
-from cratepy.types import lazy_compute as pc
 
 #: The tags of the fields of a request, of a series, of a sample and of the metadata of version 2.0.
 _SERIES_1, _METADATA_1, _SYMBOL, _SERIES_2 = 0x0A, 0x1A, 0x22, 0x2A
-_LABELS, _SAMPLE, _METADATA_2, _CREATED = 0x0A, 0x12, 0x2A, 0x30
+_SAMPLE, _METADATA_2, _CREATED = 0x12, 0x2A, 0x30
 _SAMPLE_TAGS: Final = (0x09, 0x10, 0x18)
 _METADATA_TAGS: Final = (0x08, 0x18, 0x20)
-#: The most memory that a byte of a run takes while it is decoded, and that a byte of a key takes with its identity.
-_RUN_FACTOR, _KEY_FACTOR = 64, 16
+#: The most memory that a byte of a run, or of the keys that it refers to, takes while it is decoded.
+_RUN_FACTOR: Final = 64
 #: A run takes at most the request's memory divided by this.
 _RUN_MEMORY_FRACTION: Final = 8
 
@@ -46,7 +45,8 @@ class PlainSeries:
     counts: np.ndarray
     #: The other parts, each with its index among all parts.
     others: Iterator[tuple[int, Unparsed]]
-    identities: list[bytes]
+    #: The plain series, or None if there are none.
+    series: SeriesBatch | None
     #: Three rows with an item for each sample: the bits of its value, its time, and its start or 0, in milliseconds.
     samples: np.ndarray
     #: Three rows with an item for each plain series: its type, and the references to its help and its unit.
@@ -74,9 +74,11 @@ class PlainReader:
 
     def list_symbols(self) -> list[bytes]:
         """Return the symbols of a request of version 2.0."""
-        return _to_list(self._wire.slice(self._wire.find_contents(self._symbol_starts), self._symbol_ends))
+        starts = self._wire.find_contents(self._symbol_starts)
+        symbols: list[bytes] = self._wire.slice(starts, self._symbol_ends).to_pylist()
+        return symbols
 
-    def read(self, cache: BulkCache, count_expanded: Callable[[int], None]) -> Iterator[PlainSeries]:
+    def read(self, cache: SeriesCache, count_expanded: Callable[[int], None]) -> Iterator[PlainSeries]:
         """Yield all parts in runs. ``count_expanded`` is told the bytes of the labels that symbols stand for."""
         first, run_bytes = 0, self._run_bytes
         while first < len(self._starts):
@@ -85,9 +87,9 @@ class PlainReader:
             # A part that is no series, or is too large, is read as if it were empty.
             read_ends = np.where((tags == _METADATA_1) | (ends - starts > run_bytes), starts, ends)
             with self._allowance.borrow(_RUN_FACTOR * int(read_ends[-1] - starts[0])):
-                counts, identities, samples, metadata = self._decode(starts, read_ends, cache, count_expanded)
+                counts, series, samples, metadata = self._decode(starts, read_ends, cache, count_expanded)
             others = self._list_others(first, np.flatnonzero(counts == 0))
-            yield PlainSeries(counts=counts, others=others, identities=identities, samples=samples, metadata=metadata)
+            yield PlainSeries(counts=counts, others=others, series=series, samples=samples, metadata=metadata)
             first = last
 
     def _list_others(self, first: int, indexes: np.ndarray) -> Iterator[tuple[int, Unparsed]]:
@@ -97,12 +99,13 @@ class PlainReader:
             yield index, Unparsed(self._descriptors[int(self._tags[at])], body[self._starts[at] : self._ends[at]])
 
     def _decode(
-        self, starts: np.ndarray, ends: np.ndarray, cache: BulkCache, count_expanded: Callable[[int], None]
-    ) -> tuple[np.ndarray, list[bytes], np.ndarray, np.ndarray]:
-        """Return the counts, the identities, the samples and the metadata for a `PlainSeries`."""
+        self, starts: np.ndarray, ends: np.ndarray, cache: SeriesCache, count_expanded: Callable[[int], None]
+    ) -> tuple[np.ndarray, SeriesBatch | None, np.ndarray, np.ndarray]:
+        """Return the counts, the series, the samples and the metadata for a `PlainSeries`."""
         wire, count = self._wire, len(starts)
-        fields, is_plain = wire.split_messages(starts, ends)
-        is_label, is_sample = fields.tags == _LABELS, fields.tags == _SAMPLE
+        rests = wire.skip_repeated(starts, ends, LABELS_TAG) if self._version == 1 else starts
+        fields, is_plain = wire.split_messages(rests, ends)
+        is_label, is_sample = fields.tags == LABELS_TAG, fields.tags == _SAMPLE
         own = np.flatnonzero(is_sample)
         owners = fields.owners[own]
         samples, is_valid = wire.read_scalars(wire.find_contents(fields.starts[own]), fields.ends[own], _SAMPLE_TAGS)
@@ -116,38 +119,37 @@ class PlainReader:
         counts = np.bincount(owners, minlength=count)
         is_plain &= counts > 0
         if self._version == 1:
-            found = cache.map(identify_labels, self._cut_labels(fields, is_label, is_plain))
+            series, is_valid = cache.identify(self._cut_labels(starts, rests, fields, is_plain), identify_labels)
+            is_plain[is_plain] = is_valid
         else:
-            found = self._identify_references(fields, is_label, is_plain, cache, count_expanded)
-        if not all(found):
-            is_plain[is_plain] = is_found = list(map(bool, found))
-            found = list(compress(found, is_found))
-        identities: Any = found
+            series = self._identify_references(fields, is_label, is_plain, cache, count_expanded)
         if is_plain.all():
-            return counts, identities, samples, metadata
-        return counts * is_plain, identities, samples[:, is_plain[owners]], metadata[:, is_plain]
+            return counts, series, samples, metadata
+        return counts * is_plain, series, samples[:, is_plain[owners]], metadata[:, is_plain]
 
-    def _cut_labels(self, fields: Fields, is_label: np.ndarray, is_plain: np.ndarray) -> list[bytes]:
-        """Return the keys of the plain series of version 1.0, after clearing those whose labels are apart or long."""
-        is_joined = is_label[1:] & is_label[:-1] & (fields.starts[1:] == fields.ends[:-1])
-        is_first, is_last = is_label.copy(), is_label.copy()
-        is_first[1:] &= ~is_joined
-        is_last[:-1] &= ~is_joined
-        firsts = np.flatnonzero(is_first)
-        owners, starts, ends = fields.owners[firsts], fields.starts[firsts], fields.ends[np.flatnonzero(is_last)]
-        is_plain &= np.bincount(owners, minlength=len(is_plain)) == 1
-        is_plain[owners[ends - starts > limits.INGEST_SERIES_KEY_BYTES_MAX]] = False
-        return _to_list(self._wire.slice(starts[is_plain[owners]], ends[is_plain[owners]]))
+    def _cut_labels(
+        self, starts: np.ndarray, rests: np.ndarray, fields: Fields, is_plain: np.ndarray
+    ) -> pa.BinaryArray:
+        """Return the keys of the plain series of version 1.0, after clearing those without labels or with long ones.
+
+        A series has labels up to ``rests``, and then ``fields``. Its key reaches from its first label to its last.
+        """
+        firsts, ends = np.where(rests > starts, starts, len(self._wire.body)), rests.copy()
+        if len(later := np.flatnonzero(fields.tags == LABELS_TAG)):
+            np.minimum.at(firsts, fields.owners[later], fields.starts[later])
+            np.maximum.at(ends, fields.owners[later], fields.ends[later])
+        is_plain &= (firsts < ends) & (ends - firsts <= limits.INGEST_SERIES_KEY_BYTES_MAX)
+        return self._wire.slice(firsts[is_plain], ends[is_plain])
 
     def _identify_references(
         self,
         fields: Fields,
         is_label: np.ndarray,
         is_plain: np.ndarray,
-        cache: BulkCache,
+        cache: SeriesCache,
         count_expanded: Callable[[int], None],
-    ) -> list[bytes | None]:
-        """Return the identities of the plain series of version 2.0, after clearing those with unusual references."""
+    ) -> SeriesBatch | None:
+        """Return the plain series of version 2.0, after clearing those with unusual references or labels."""
         is_plain &= np.bincount(fields.owners[is_label], minlength=len(is_plain)) == 1
         own = np.flatnonzero(is_label & is_plain[fields.owners])
         references, counts = self._wire.read_packed(self._wire.find_contents(fields.starts[own]), fields.ends[own])
@@ -155,30 +157,33 @@ class PlainReader:
         sizes: np.ndarray = np.append(self._symbol_ends - self._symbol_starts, limits.INGEST_SERIES_KEY_BYTES_MAX + 1)
         totals = np.concatenate(([0], np.cumsum(sizes[np.minimum(references, len(sizes) - 1)])))
         key_bytes = np.diff(totals[np.cumsum(counts)], prepend=0)
-        is_kept = (key_bytes > 0) & (key_bytes <= limits.INGEST_SERIES_KEY_BYTES_MAX)
+        is_kept = (key_bytes > 0) & (key_bytes <= limits.INGEST_SERIES_KEY_BYTES_MAX) & (counts % 2 == 0)
         is_plain[fields.owners[own[~is_kept]]] = False
         if not is_kept.any():
-            return []
+            return None
         count_expanded(int(key_bytes[is_kept].sum()))
-        return self._identify_keys(references[np.repeat(is_kept, counts)], counts[is_kept], key_bytes[is_kept], cache)
+        kept = references[np.repeat(is_kept, counts)]
+        found, masks = zip(*self._identify_keys(kept, counts[is_kept], key_bytes[is_kept], cache), strict=True)
+        is_plain[is_plain] = np.concatenate(masks)
+        return concatenate_series(list(filter(None, found))) if any(found) else None
 
     def _identify_keys(
-        self, references: np.ndarray, counts: np.ndarray, key_bytes: np.ndarray, cache: BulkCache
-    ) -> list[bytes | None]:
-        """Return the identities of series with these numbers of references. Their keys can be far larger than a run."""
+        self, references: np.ndarray, counts: np.ndarray, key_bytes: np.ndarray, cache: SeriesCache
+    ) -> Iterator[tuple[SeriesBatch | None, np.ndarray]]:
+        """Identify series with these numbers of references, in parts: their keys can be far larger than a run."""
         offsets: np.ndarray = np.append(0, np.cumsum(key_bytes))
         starts: np.ndarray = np.append(0, np.cumsum(counts))
-        found, found_bytes = list[bytes | None](), 0
-        while (first := len(found)) < len(counts):
+        first = found_bytes = 0
+        while first < len(counts):
             last = max(int(np.searchsorted(offsets, offsets[first] + self._run_bytes, side="right")) - 1, first + 1)
-            own = offsets[first : last + 1] - offsets[first]
-            with self._allowance.borrow(found_bytes + _KEY_FACTOR * int(own[-1])):
-                symbols = pc.take(self._symbol_fields, pa.array(references[starts[first] : starts[last]]))
-                buffers = [None, pa.py_buffer(own), symbols.buffers()[2]]
-                keys = _to_list(pa.Array.from_buffers(pa.large_binary(), last - first, buffers))
-                found += cache.map(identify_symbols, keys)
-            found_bytes += sum(map(len, filter(None, found[first:])))
-        return found
+            own = (offsets[first : last + 1] - offsets[first]).astype(np.int32)
+            with self._allowance.borrow(2 * found_bytes + _RUN_FACTOR * int(own[-1])):
+                symbols = take_items(self._symbol_fields, references[starts[first] : starts[last]])
+                keys = pa.Array.from_buffers(pa.binary(), last - first, [None, pa.py_buffer(own), symbols.buffers()[2]])
+                series, is_valid = cache.identify(keys, identify_symbols)
+            found_bytes += 0 if series is None else int(series.text_bytes.sum())
+            yield series, is_valid
+            first = last
 
     def _read_metadata(self, fields: Fields, metadata: np.ndarray, is_plain: np.ndarray) -> np.ndarray:
         """Fill in the metadata of the series, and clear those where it is unusual. Return a mask of its fields."""
@@ -217,8 +222,3 @@ def open_plain(body: bytes, *, version: int, allowance: Allowance) -> PlainReade
         if tag not in own and (tag >> 3 in declared or not tag >> 3):
             return None
     return PlainReader(wire, fields, version=version, allowance=allowance)
-
-
-def _to_list(array: pa.LargeBinaryArray) -> list[bytes]:
-    values: list[bytes] = array.to_pylist()
-    return values

@@ -14,7 +14,8 @@ from cratepy.protocols.ingest.allowances import Allowance
 from cratepy.protocols.ingest.batches import FlatRows, json_column
 from cratepy.protocols.ingest.fixed_tables import JSON_FACTOR, TIME, ColumnRows, Row
 from cratepy.protocols.ingest.prometheus_messages import STALE_BITS
-from cratepy.protocols.ingest.series import SeriesColumns, unpack_one_series, unpack_series
+from cratepy.protocols.ingest.series import unpack_one_series
+from cratepy.protocols.ingest.series_batches import SeriesBatch, concatenate_series, unpack_identities
 
 #: The bits of a sample's value, its time, its start or 0, the index of its series, and its position in the request.
 _SAMPLE: Final = struct.Struct("=d4q")
@@ -29,15 +30,25 @@ class SampleCollector:
 
     def __init__(self, allowance: Allowance) -> None:
         self._allowance = allowance
+        #: The identities of the series that were added one by one, and the batches of the others.
         self._identities: list[bytes] = []
+        self._batches: list[SeriesBatch] = []
+        self._batched_count = 0
         self._singles = bytearray()
         self._arrays: list[np.ndarray] = []
 
-    def add_series(self, identities: Sequence[bytes]) -> int:
+    def add_series(self, identity: bytes) -> int:
+        """Add one series, and return its index. That is negative, because these series come last, in reverse."""
+        self._allowance.take((1 + JSON_FACTOR) * len(identity) + _SERIES_BYTES)
+        self._identities.append(identity)
+        return -len(self._identities)
+
+    def add_batch(self, series: SeriesBatch) -> int:
         """Add some series, and return the index of the first."""
-        self._allowance.take((1 + JSON_FACTOR) * sum(map(len, identities)) + _SERIES_BYTES * len(identities))
-        self._identities += identities
-        return len(self._identities) - len(identities)
+        self._allowance.take((1 + JSON_FACTOR) * int(series.text_bytes.sum()) + _SERIES_BYTES * len(series.ids))
+        self._batches.append(series)
+        self._batched_count += len(series.ids)
+        return self._batched_count - len(series.ids)
 
     def add(self, value: float, *, time_ms: int, start_ms: int, series: int, position: int) -> None:
         """Add one sample of the series with this index."""
@@ -50,9 +61,10 @@ class SampleCollector:
         self._arrays.append(np.vstack((samples, series, positions)))
 
     @cached_property
-    def series(self) -> SeriesColumns:
+    def series(self) -> SeriesBatch:
         """The columns of all series. No more may be added after the first use."""
-        return unpack_series(self._identities)
+        singles = [unpack_identities(self._identities[::-1])] if self._identities else []
+        return concatenate_series([*self._batches, *singles])
 
     def list_rows(self) -> tuple[list[Row], list[int]] | None:
         """Return the samples as rows with their positions, or None unless all were added one by one."""
@@ -62,7 +74,7 @@ class SampleCollector:
         for value, time_ms, start_ms, series, position in _SAMPLE.iter_unpack(self._singles):
             if value != value:
                 return None  # Only the bits tell a stale marker from other NaNs.
-            series_id, metric, _, labels = unpack_one_series(self._identities[series])
+            series_id, metric, _, labels = unpack_one_series(self._identities[-1 - series])
             row = {"time": time_ms * 1000, "metric": metric.decode() or None, "labels": labels, "series_id": series_id}
             rows.append(row | {"value": value, "is_stale": False, "start_time": start_ms * 1000 or None})
             positions.append(position)
@@ -79,7 +91,8 @@ class SampleCollector:
         if self._singles and self._arrays:
             samples = samples[:, np.argsort(samples[4])]
         bits, times, starts, indexes, positions = np.ascontiguousarray(samples)
-        series, codes = self.series, indexes.astype(np.int32)
+        series = self.series
+        codes = (indexes + (indexes < 0) * len(series.ids)).astype(np.int32)
         has_metric = series.has_metric[indexes]
         columns = {"time": pa.array(times * 1000).view(TIME.arrow)}
         if has_metric.any():
@@ -94,12 +107,15 @@ class SampleCollector:
         return ColumnRows(
             rows=pa.record_batch(columns),
             positions=positions.copy(),
-            flat=FlatRows(text_bytes=int(series.text_bytes[indexes].sum()), keys={"labels": series.collect_names()}),
+            flat=FlatRows(
+                text_bytes=int(series.text_bytes[indexes].sum()),
+                keys={"labels": frozenset[str]().union(*series.name_sets)},
+            ),
             conflicts=_find_conflicts(samples, series, key),
         )
 
 
-def _find_conflicts(samples: np.ndarray, series: SeriesColumns, key: Sequence[str]) -> np.ndarray:
+def _find_conflicts(samples: np.ndarray, series: SeriesBatch, key: Sequence[str]) -> np.ndarray:
     """Return the indexes of the samples that differ from the first one with their key. A NaN equals a NaN."""
     bits, times, starts, indexes, _ = samples
 

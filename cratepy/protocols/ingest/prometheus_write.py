@@ -14,7 +14,6 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy import limits
-from cratepy.caches import BulkCache
 from cratepy.errors import BodyTooLarge
 from cratepy.protocols.http.requests import BodyRefused, Refusal
 from cratepy.protocols.ingest.allowances import Allowance
@@ -51,7 +50,8 @@ from cratepy.protocols.ingest.prometheus_messages import (
 )
 from cratepy.protocols.ingest.prometheus_plain import PlainReader, open_plain
 from cratepy.protocols.ingest.prometheus_samples import SampleCollector
-from cratepy.protocols.ingest.series import NO_CACHE, unpack_one_series
+from cratepy.protocols.ingest.series import unpack_one_series
+from cratepy.protocols.ingest.series_cache import NO_SERIES_CACHE, SeriesCache
 
 _SERIES: Final = {"time": TIME, "metric": TEXT, "labels": OBJECT, "series_id": BIGINT}
 _INDEXES: Final = ColumnType("BIGINT[]", pa.list_(pa.int64()))
@@ -124,7 +124,7 @@ def decode_write_request(
     version: int = 1,
     allowance: Allowance | None = None,
     keys: TableKeys | None = None,
-    cache: BulkCache = NO_CACHE,
+    cache: SeriesCache = NO_SERIES_CACHE,
     tuples_max: int = 0,
 ) -> tuple[list[Batch], Outcome]:
     """Return the batches for the tables of the schema, and an outcome that counts the invalid records.
@@ -150,7 +150,7 @@ def decode_write_request(
 class _Decoder:
     """Adds the parts of one request to its records: the plain series in arrays, and the others one by one."""
 
-    def __init__(self, reader: MessageReader, records: RecordCollector, cache: BulkCache) -> None:
+    def __init__(self, reader: MessageReader, records: RecordCollector, cache: SeriesCache) -> None:
         self.samples = SampleCollector(records.allowance)
         self._reader, self._records, self._cache = reader, records, cache
         self._symbols = _Symbols(records.allowance)
@@ -212,9 +212,9 @@ class _Decoder:
                 yield part
                 other_counts[index], counted = records.count - before, int(totals[index])
             records.advance(int(totals[-1]) - counted)
-            if run.identities:
+            if run.series is not None:
                 counts = run.counts[run.counts > 0]
-                series: np.ndarray = np.arange(len(counts)) + self.samples.add_series(run.identities)
+                series: np.ndarray = np.arange(len(counts)) + self.samples.add_batch(run.series)
                 positions = np.arange(first, first + totals[-1]) + np.repeat(np.cumsum(other_counts), run.counts)
                 self.samples.extend(run.samples, series=np.repeat(series, counts), positions=positions)
                 if run.metadata.any():
@@ -264,7 +264,7 @@ class _Decoder:
             except InvalidRecord as error:
                 records.refuse(error)
                 continue
-            index = self.samples.add_series([identity]) if index is None else index
+            index = self.samples.add_series(identity) if index is None else index
             position = records.advance(1)
             self.samples.add(sample.value, time_ms=time_ms, start_ms=own_start_ms, series=index, position=position)
         for histogram in histograms:

@@ -16,13 +16,17 @@ from cratepy import limits
 from cratepy.protocols.ingest.allowances import Allowance
 from cratepy.records import dataclass
 from cratepy.types import lazy_compute as pc
+from cratepy.types.fixed_width import from_numpy
 
 _VARINT, _FIXED64, _LENGTH_DELIMITED = 0, 1, 2
+#: The tags of the fields 1 and 2, if they are strings.
+_FIRST_STRING, _SECOND_STRING = 0x0A, 0x12
 #: The size of a field that cannot be read. It leads beyond the end of any message.
 _BEYOND: Final = 2**57
 _HIGH_BITS: Final = np.uint64(0x8080808080808080)
 #: With fewer messages than this, a step through all of them with NumPy costs more than a loop over them.
 _STEP_MESSAGES_MIN: Final = 64
+_SKIPPED_FIELDS_MAX: Final = 64
 #: The memory for a field of the body, in all arrays that describe it.
 _FIELD_BYTES: Final = 64
 
@@ -38,6 +42,20 @@ class Fields:
     owners: np.ndarray
 
 
+def take_items(array: pa.Array, indexes: np.ndarray) -> pa.Array:
+    """Return the items at the indexes (int64), which must exist."""
+    return pc.take(array, from_numpy(indexes, pa.int64()), boundscheck=False)
+
+
+def cut_ranges(data: pa.Buffer, starts: np.ndarray, ends: np.ndarray) -> pa.BinaryArray:
+    """Return the bytes of ascending ranges that do not overlap."""
+    offsets: np.ndarray = np.empty(2 * len(starts) + 1, np.int32)
+    offsets[0] = starts[0] if len(starts) else 0
+    offsets[1::2], offsets[2::2] = starts, ends
+    with_gaps = pa.Array.from_buffers(pa.binary(), 2 * len(starts), [None, pa.py_buffer(offsets), data])
+    return take_items(with_gaps, np.arange(1, 2 * len(starts), 2))
+
+
 class WireBytes:
     """Encoded messages. The ranges that its methods take are ascending, and do not overlap."""
 
@@ -46,6 +64,7 @@ class WireBytes:
         self.body = body + bytes(24)
         self._size = len(body)
         self._bytes = np.frombuffer(self.body, np.uint8)
+        self._following = self._bytes[1:]
         self._words: np.ndarray = np.ndarray((len(self.body) - 7,), "<u8", self.body, strides=(1,))
 
     def list_fields(self, allowance: Allowance) -> Fields | None:
@@ -70,7 +89,7 @@ class WireBytes:
         at, end = starts[active], ends[active]
         while len(active) >= _STEP_MESSAGES_MIN:
             pieces.append(at)
-            at = at + self._measure_fields(at)
+            at = self._skip_fields(at)
             if not (goes_on := at < end).all():
                 last[active] = at
                 active, at, end = active[goes_on], at[goes_on], end[goes_on]
@@ -84,7 +103,20 @@ class WireBytes:
         field_ends[:-1] = positions[1:]
         field_ends[np.cumsum(counts)[counts > 0] - 1] = ends[counts > 0]
         owners: np.ndarray = np.repeat(np.arange(len(starts)), counts)
-        return Fields(tags=self._bytes[positions], starts=positions, ends=field_ends, owners=owners), is_regular
+        return Fields(tags=self._bytes.take(positions), starts=positions, ends=field_ends, owners=owners), is_regular
+
+    def skip_repeated(self, starts: np.ndarray, ends: np.ndarray, tag: int) -> np.ndarray:
+        """Return a position in each message before which it has only whole length-delimited fields with this tag.
+
+        That is usually the end of those fields, and costs a fraction of listing them.
+        """
+        at = starts
+        for _ in range(_SKIPPED_FIELDS_MAX if len(starts) >= _STEP_MESSAGES_MIN else 0):
+            following = self._read_lengths(at)[1]
+            if not (goes_on := (self._bytes.take(at) == tag) & (following <= ends)).any():
+                break
+            at = np.where(goes_on, following, at)
+        return at
 
     def find_contents(self, starts: np.ndarray) -> np.ndarray:
         """Return where the contents of the length-delimited fields at these positions start."""
@@ -135,7 +167,7 @@ class WireBytes:
         """
         ends = np.where(self._bytes[ends - 1] > 0x7F, starts, ends)
         _, offsets, contents = self.slice(starts, ends).buffers()
-        bounds = np.frombuffer(offsets, np.int64, len(starts) + 1)
+        bounds = np.frombuffer(offsets, np.int32, len(starts) + 1)
         data = np.frombuffer(contents or b"", np.uint8, bounds[-1])
         stops = np.flatnonzero(data <= 0x7F)
         values, longer = data[stops].astype(np.int64), np.flatnonzero(data[stops - 1] > 0x7F)
@@ -146,23 +178,47 @@ class WireBytes:
         values[longer] = -1
         return values, np.diff(np.searchsorted(stops, bounds))
 
-    def slice(self, starts: np.ndarray, ends: np.ndarray) -> pa.LargeBinaryArray:
-        """Return the bytes of the ranges."""
-        offsets: np.ndarray = np.zeros(2 * len(starts) + 1, np.int64)
-        offsets[1::2], offsets[2::2] = starts, ends
-        buffers = [None, pa.py_buffer(offsets), pa.py_buffer(self.body)]
-        with_gaps = pa.Array.from_buffers(pa.large_binary(), 2 * len(starts), buffers)
-        return pc.take(with_gaps, np.arange(1, 2 * len(starts), 2), boundscheck=False)
+    def read_pairs(self, starts: np.ndarray, ends: np.ndarray) -> tuple[pa.BinaryArray, pa.BinaryArray, np.ndarray]:
+        """Read the fields at these positions as messages that have the strings 1 and 2, each once.
 
-    def _measure_fields(self, starts: np.ndarray) -> np.ndarray:
-        """Return the sizes of the fields at these positions."""
-        tags, lengths = self._bytes[starts], self._bytes[starts + 1]
-        sizes = lengths.astype(np.int64) + 2
-        if len(rare := np.flatnonzero(tags & 0x87 ^ _LENGTH_DELIMITED | lengths & 0x80)):
-            (values, varint_sizes), kinds = self.read_varints(starts[rare] + 1), tags[rare] & 0x87
+        Return both strings, and a mask of the regular messages. The others have empty strings.
+        """
+        first_at = self._read_lengths(starts)[0]
+        first_starts, first_ends = self._read_lengths(first_at)
+        second_starts, second_ends = self._read_lengths(first_ends)
+        tags = self._bytes.take(first_at), self._bytes.take(first_ends, mode="clip")
+        ranges = np.array([first_starts, first_ends, second_starts, second_ends])
+        is_regular = (tags[0] == _FIRST_STRING) & (tags[1] == _SECOND_STRING) & (second_ends == ends)
+        if not is_regular.all():
+            is_swapped = (tags[0] == _SECOND_STRING) & (tags[1] == _FIRST_STRING) & (second_ends == ends)
+            ranges[:, is_swapped] = ranges[:, is_swapped][[2, 3, 0, 1]]
+            is_regular |= is_swapped
+            ranges[:, ~is_regular] = starts[~is_regular]
+        return self.slice(ranges[0], ranges[1]), self.slice(ranges[2], ranges[3]), is_regular
+
+    def slice(self, starts: np.ndarray, ends: np.ndarray) -> pa.BinaryArray:
+        """Return the bytes of the ranges."""
+        return cut_ranges(pa.py_buffer(self.body), starts, ends)
+
+    def _read_lengths(self, starts: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+        """Return the range of the contents of length-delimited fields. It ends beyond the body from 16 KiB on."""
+        lengths, contents = self._following.take(starts, mode="clip"), starts + 2
+        ends = contents + lengths
+        if len(longer := (lengths > 0x7F).nonzero()[0]):
+            high = self._bytes.take(contents[longer], mode="clip").astype(np.int64)
+            contents[longer] += 1
+            ends[longer] += np.where(high > 0x7F, _BEYOND, (high << 7) - 127)
+        return contents, ends
+
+    def _skip_fields(self, starts: np.ndarray) -> np.ndarray:
+        """Return the ends of the fields at these positions."""
+        kinds, ends = self._bytes.take(starts) & 0x87, self._read_lengths(starts)[1]
+        if len(rare := ((kinds != _LENGTH_DELIMITED) | (ends >= _BEYOND)).nonzero()[0]):
+            (values, varint_sizes), kinds = self.read_varints(starts[rare] + 1), kinds[rare]
             has_length = (kinds == _LENGTH_DELIMITED) & (varint_sizes <= 4)
-            sizes[rare] = 1 + varint_sizes + np.where(has_length, values, np.where(kinds == _VARINT, 0, _BEYOND))
-        return sizes
+            sizes = 1 + varint_sizes + np.where(has_length, values, np.where(kinds == _VARINT, 0, _BEYOND))
+            ends[rare] = starts[rare] + sizes
+        return ends
 
     def _follow(self, at: int, end: int, starts: list[int]) -> int:
         """Append the positions of the fields that start from ``at`` up to ``end``. Return where the last one ends."""
@@ -180,7 +236,7 @@ class WireBytes:
         return at
 
     def _measure_field(self, start: int) -> int:
-        """Return the size of the field at a position, as :meth:`_measure_fields` does."""
+        """Return the size of the field at a position, as :meth:`_skip_fields` finds it."""
         kind, value = self.body[start] & 0x87, 0
         for index in range({_VARINT: 8, _LENGTH_DELIMITED: 4}.get(kind, 0)):
             byte = self.body[start + 1 + index]

@@ -30,6 +30,7 @@ from cratepy.protocols.http.requests import BodyRefused, Request
 from cratepy.protocols.ingest.allowances import Allowance
 from cratepy.protocols.ingest.batches import Batch, Outcome, TableBatch, TupleBatch, table_name
 from cratepy.protocols.ingest.compression import decompress
+from cratepy.protocols.ingest.series_cache import SeriesCache
 from cratepy.protocols.ingest.slices import is_quick_to_plan, plan_write
 from cratepy.server.client_memory import ClientMemory
 from cratepy.server.ingest.forecast import Forecast
@@ -62,11 +63,9 @@ class IngestLoad:
             max(share_of_memory(limits.UNSIZED_REPLY_MEMORY_BYTES, limits.CONNECTIONS_MAX), limits.UNSIZED_REPLIES_MIN)
         )
         self.decoded, self.work = memory.decoded, memory.work
-        #: The identities of the series that agents send. See ``protocols.ingest.series``.
-        self.series = BulkCache(
-            CacheName.SERIES,
-            share_of_memory(limits.INGEST_SERIES_MEMORY_FRACTION, limits.INGEST_SERIES_CACHE_BYTES_MAX),
-        )
+        cache_bytes = share_of_memory(limits.INGEST_SERIES_MEMORY_FRACTION, limits.INGEST_SERIES_CACHE_BYTES_MAX)
+        #: The identities of the series of line protocol and OTLP (``protocols.ingest.series``), and of remote write.
+        self.series, self.written_series = BulkCache(CacheName.SERIES, cache_bytes), SeriesCache(cache_bytes)
         self.tuples = TupleWriter()
         self.forecast = Forecast()
         #: Requests get their memory for work in the order in which they ask, so that a large one is not starved.

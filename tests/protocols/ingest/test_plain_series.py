@@ -12,24 +12,26 @@ import struct
 import tracemalloc
 from typing import Any
 
+import numpy as np
 import pyarrow as pa
 import pytest
 import xxhash
 
 from cratepy import limits
-from cratepy.caches import BulkCache, CacheName
+from cratepy.caches import COUNTERS, CacheName
 from cratepy.errors import BodyTooLarge, CrateError
 from cratepy.protocols.http.requests import BodyRefused
-from cratepy.protocols.ingest import prometheus_write
+from cratepy.protocols.ingest import prometheus_write, series_cache
 from cratepy.protocols.ingest.allowances import Allowance, MemoryPool
 from cratepy.protocols.ingest.prometheus_write import decode_write_request
+from cratepy.protocols.ingest.series_cache import SeriesCache
 from harness.prometheus import STALE, encode_fields, encode_references, encode_series, encode_varint, encode_version_2
 from tests import effort
 
 REQUESTS = effort.choose(short=12, long=2_000)
 VALUES = [0.0, -0.0, 1.5, 1e300, STALE, float("nan"), float("inf")]
 TIMES = [0, 1, 127, 128, 1_772_323_200_000, 1_772_323_215_000, 253_402_300_799_999]
-TEXTS = ["a", "b", 'é"\\\n\0', "x" * 130, "y" * 300, *(f"host-{number}" for number in range(150))]
+TEXTS = ["a", "b", 'é"\\\n\0', "\x7f\u2028€", "x" * 130, "y" * 300, *(f"host-{number}" for number in range(150))]
 KEYS = [None, {"samples": ("metric", "time")}, {"samples": ()}, {"samples": ("labels", "value", "start_time")}]
 
 
@@ -73,9 +75,12 @@ class Sender:
 
     def build_series(self) -> bytes:
         chance = self.chance
-        names = chance.sample(["__name__", "__name__", "job", "instance", "é"], chance.randint(1, 4))
+        names = chance.sample(["__name__", "__name__", "job", "instance", "é", "A", '"\n'], chance.randint(1, 4))
         pairs = [
-            (self.choose([name], ["", "job"]), self.choose(TEXTS, ["", b"\xff", "z" * 9000]))
+            (
+                self.choose([name], ["", "job", "n" * 130, "n" * 17_000]),
+                self.choose(TEXTS, ["", b"\xff", "z" * 9000, "z" * 17_000]),
+            )
             for name in dict.fromkeys(names)
         ]
         pairs.sort(key=lambda pair: pair[0], reverse=chance.random() < 0.1)
@@ -129,7 +134,8 @@ def decode(body: bytes, **options: Any) -> tuple[Any, int]:
     for one in batches:
         if one.flat is not None:
             rows = tables[one.table.name][1]
-            assert one.flat.keys["labels"] >= {name for row in rows for name in json.loads(row["labels"])}
+            names = {name for row in rows for name in json.loads(row["labels"])}
+            assert one.flat.keys["labels"] >= names if outcome.refused else one.flat.keys["labels"] == names
             assert one.flat.text_bytes >= sum(len((row["labels"] + (row.get("metric") or "")).encode()) for row in rows)
     errors = [(position, error.message) for position, error in outcome.errors]
     return (tables, outcome.refused, errors, outcome.warnings), allowance.used_bytes
@@ -138,7 +144,7 @@ def decode(body: bytes, **options: Any) -> tuple[Any, int]:
 @pytest.mark.parametrize("version", [1, 2])
 def test_arrays_and_the_cache_change_no_result(version: int, monkeypatch: pytest.MonkeyPatch) -> None:
     chance = random.Random(effort.seed(version))
-    large, small = BulkCache(CacheName.SERIES, limits.MIB), BulkCache(CacheName.SERIES, 40 * limits.KIB)
+    large, small = SeriesCache(limits.MIB), SeriesCache(40 * limits.KIB)
     for _ in range(REQUESTS):
         body = Sender(chance, version=version, faults=chance.choice([0, 0.005, 0.05])).build()
         options = {"version": version, "keys": chance.choice(KEYS)}
@@ -167,6 +173,32 @@ def test_valid_samples_are_kept_exactly_without_the_library(version: int, monkey
             expected.append((metric, text, series_id, time_ms * 1000, start_ms * 1000 or None, bits, value is STALE))
         names = "metric", "labels", "series_id", "time", "start_time", "value", "is_stale"
         assert [tuple(map(row.get, names)) for row in rows] == expected
+
+
+def _write_series(numbers: range) -> bytes:
+    return b"".join(encode_series({"__name__": "m", f"k{n % 3}": f"{n:0100}"}, [(1, 1.0)]) for n in numbers)
+
+
+def test_keys_with_equal_hashes_keep_their_own_series(monkeypatch: pytest.MonkeyPatch) -> None:
+    body, cache = _write_series(range(100)), SeriesCache(limits.MIB)
+    expected = decode(body)
+    monkeypatch.setattr(series_cache, "hash_series", lambda keys: np.arange(len(keys)) % 3)
+    assert [decode(body, cache=cache) for _ in range(3)] == [expected] * 3
+
+
+def test_a_small_cache_hits_the_share_that_fits_and_makes_room_for_new_series(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "SERIES_CACHE_MISSES_PER_ENTRY_MAX", 4)
+    cache, counters = SeriesCache(100 * limits.KIB), COUNTERS[CacheName.SERIES]
+
+    def count_hits(firsts: range) -> int:
+        before = counters.hits
+        for first in firsts:
+            decode_write_request(_write_series(range(first, first + 100)), schema="s", cache=cache)
+        assert cache.size <= cache.size_limit
+        return counters.hits - before
+
+    assert [count_hits(range(0, 600, 100)) for _ in range(3)] == [0, 300, 300]
+    assert [count_hits(range(1000, 1200, 100)) for _ in range(5)][-1] == 200
 
 
 def test_only_a_repeated_sample_with_another_value_is_refused() -> None:
