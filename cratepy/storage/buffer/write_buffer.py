@@ -283,7 +283,7 @@ class WriteBuffer:
         chunks = self._chunks
         chunks.blocks.append(Block(rows))
         # A new array does not keep the Python strings that the caller's may have made.
-        kept = IdArray(ids.array, hashes=ids.hashes) if isinstance(ids, IdArray) else list(ids)
+        kept = IdArray(ids.array, hashes=ids.hashes, recipe=ids.recipe) if isinstance(ids, IdArray) else list(ids)
         chunks.ids.append(kept)
         chunks.id_readers.append(_id_reader(kept))
         chunks.row_versions.append(RowVersions.of_batch(first_seq_no, primary_term, versions, count))
@@ -521,6 +521,10 @@ class WriteBuffer:
         if not is_all:
             system = [column.take(pa.array(live)) for column in system]
         return pa.table([*rows.columns, *system], schema=schema)
+
+    def has_only_ids_of(self, recipe: object) -> bool:
+        """Return True if all ids are known to be what this key recipe makes of their rows."""
+        return all(isinstance(ids, IdArray) and ids.recipe == recipe for ids in self._chunks.ids)
 
     def hashes(self) -> np.ndarray:
         """Return the id hash of every row, dead ones included, in row order (uint64)."""

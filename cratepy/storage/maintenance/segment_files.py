@@ -28,7 +28,8 @@ from cratepy.storage.maintenance.merged_rows import (
 )
 from cratepy.storage.manifest import FileEntry, Manifest, SegmentEntry, write_manifest
 from cratepy.storage.recovery import deletes_generation
-from cratepy.storage.segment.blocks import Layout
+from cratepy.storage.segment.blocks import ID, Layout
+from cratepy.storage.segment.derived_ids import can_derive_ids
 from cratepy.storage.segment.segment import LiveSegment, Segment, open_segment, segment_name
 from cratepy.storage.segment.segment_writing import sync_segment, write_deletes, write_segment
 from cratepy.storage.segment.shredding import shred_batches, with_subcolumn_fields
@@ -48,7 +49,10 @@ def write_buffer(
 ) -> Segment:
     """Write the live rows of a frozen buffer as a segment and open it. The segment is not durable yet."""
     schema = layout.stored_schema(buffer.schemas())
-    batches: Iterator[pa.RecordBatch] = split_into_blocks(buffer.table(live, schema))
+    rows = buffer.table(live, schema)
+    if buffer.has_only_ids_of(layout.key_recipe) and can_derive_ids(schema, layout):
+        rows = rows.drop_columns(ID)  # The writer would otherwise make all ids again, to compare them.
+    batches: Iterator[pa.RecordBatch] = split_into_blocks(rows)
     schema = with_subcolumn_fields(schema, layout.segment_subcolumns)
     batches = shred_batches(batches, schema, layout.segment_subcolumns)
 

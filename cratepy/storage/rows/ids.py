@@ -16,14 +16,17 @@ from cratepy.storage.io.hashing import hash_array
 
 
 class IdArray(Sequence[str]):
-    """An immutable sequence of ids backed by an Arrow string array without NULLs."""
+    """An immutable sequence of ids backed by an Arrow string array without NULLs.
 
-    __slots__ = ("_hashes", "_texts", "array")
+    ``recipe`` is set if this process has made the ids from the key columns of their rows, with that key recipe.
+    """
 
-    def __init__(self, array: pa.StringArray, *, hashes: np.ndarray | None = None) -> None:
+    __slots__ = ("_hashes", "_texts", "array", "recipe")
+
+    def __init__(self, array: pa.StringArray, *, hashes: np.ndarray | None = None, recipe: object = None) -> None:
         assert array.type == pa.string()
         assert array.null_count == 0
-        self.array = array
+        self.array, self.recipe = array, recipe
         self._hashes = hashes
         self._texts: list[str] | None = None
 
@@ -41,7 +44,8 @@ class IdArray(Sequence[str]):
     def __getitem__(self, index: slice) -> IdArray: ...
     def __getitem__(self, index: int | slice) -> str | IdArray:
         if isinstance(index, slice):
-            return IdArray(self.array[index], hashes=None if self._hashes is None else self._hashes[index])
+            hashes = None if self._hashes is None else self._hashes[index]
+            return IdArray(self.array[index], hashes=hashes, recipe=self.recipe)
         text: str = self.array[index].as_py()
         return text
 
@@ -76,7 +80,7 @@ class IdArray(Sequence[str]):
     def take(self, positions: np.ndarray) -> IdArray:
         """Return the ids at these positions, with their hashes if already computed."""
         hashes = None if self._hashes is None else self._hashes[positions]
-        return IdArray(self.array.take(pa.array(positions)), hashes=hashes)
+        return IdArray(self.array.take(pa.array(positions)), hashes=hashes, recipe=self.recipe)
 
 
 def ids_at(ids: Sequence[str], positions: Sequence[int] | np.ndarray) -> Sequence[str]:

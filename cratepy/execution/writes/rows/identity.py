@@ -119,7 +119,8 @@ def set_ids(block: RowBlock, take_ids: TakeIds) -> None:
             _key_string_array(key_column(block, oid, leaf), data_type, block.count)
             for oid, leaf, data_type in zip(layout.key, layout.key_leaves, layout.key_types, strict=True)
         ]
-        block.ids = IdArray(arrays[0] if len(arrays) == 1 else composite_ids(arrays, layout.clustered_position))
+        ids = arrays[0] if len(arrays) == 1 else composite_ids(arrays, layout.clustered_position)
+        block.ids = IdArray(ids, recipe=layout.key_recipe)
     else:
         texts = [
             _key_strings(key_column(block, oid, leaf), data_type, block.count)

@@ -16,8 +16,9 @@ from cratepy.model.cluster.routing import clustered_position, routing_column, sh
 from cratepy.model.settings.access_paths import AccessPath, PathScope, may_try
 from cratepy.records import dataclass
 from cratepy.storage.rows.missing_values import stored_field
+from cratepy.storage.segment.key_recipes import KeyRecipe, find_key_recipe
 from cratepy.storage.text.fields import costly_fields
-from cratepy.types.data_types import DataType
+from cratepy.types.data_types import TEXT, DataType
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -39,6 +40,8 @@ class TableLayout:
     key_leaves: tuple[Subcolumn | None, ...]
     #: The index of the CLUSTERED BY column in the primary key, for composite ids.
     clustered_position: int | None
+    #: The recipe of storage that is certain to give the same ids as the key columns do here, or None.
+    key_recipe: KeyRecipe | None
     #: Oid of the CLUSTERED BY column if rows are not routed by ``_id``.
     routing: int | None
     #: The sub-column that routes rows, if that column is an object.
@@ -83,6 +86,9 @@ def make_layout(definition: TableDefinition) -> TableLayout:
     schema = pa.schema(map(stored_field, columns))
     key = tuple(get_key_column(definition, name) for name in definition.primary_key)
     clustered = routing_column(definition)
+    has_plain_key = all(
+        one.subcolumn is None and (one.type == TEXT or one.type.is_integer or one.type.is_timestamp) for one in key
+    )
     return TableLayout(
         definition=definition,
         columns=columns,
@@ -94,6 +100,7 @@ def make_layout(definition: TableDefinition) -> TableLayout:
         key_positions=tuple([column.oid for column in columns].index(column.oid) for column in key),
         key_leaves=tuple(column.subcolumn for column in key),
         clustered_position=clustered_position(definition),
+        key_recipe=find_key_recipe(definition) if has_plain_key else None,
         routing=None if clustered is None else clustered.oid,
         routing_leaf=None if clustered is None else clustered.subcolumn,
         partitioned_by=partition_columns(definition),
