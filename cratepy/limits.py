@@ -903,6 +903,8 @@ SHARD_INACTIVE_S: Final = 300.0
 #: more active copies than this, the shorter time applies, and a copy that has just been opened is idle from the start.
 ACTIVE_SHARDS_SOFT_MAX: Final = 500
 SHARD_INACTIVE_CROWDED_S: Final = 60.0
+#: A partition whose rows have become old is merged as soon as it has not been written for this long.
+SHARD_INACTIVE_OLD_S: Final = 10.0
 #: Rows in one block of a segment. A block is the unit of scans and of statistics.
 SEGMENT_BLOCK_ROWS: Final = 65_536
 #: The approximate size limit of a block. Large rows make shorter blocks, which bounds the memory of merges and scans.
@@ -935,11 +937,15 @@ TEXT_QUERIES_CACHED_MAX: Final = 256
 SCHEMAS_CACHED_MAX: Final = 64
 #: A sorted run is made long enough to give each series this many rows, within the limits below.
 RUN_ROWS_PER_SERIES: Final = 128
-#: The rows of a sorted run, and the memory in which a merge holds them. Sorting takes 20 more bytes for each row.
+#: The rows that a merge sorts at once, and the memory in which it holds them. Sorting takes 20 more bytes for each.
 RUN_ROWS_MAX: Final = 8_388_608
 RUN_BYTES_MAX: Final = 256 * MIB
 #: Beyond this span of time, a run grows only while it has very few rows of each series.
 RUN_SPAN_MS: Final = 86_400_000
+#: Runs whose time is this far behind the newest rows of their table are joined into long runs.
+RUN_OLD_MS: Final = 6 * 3_600_000
+#: The sorted runs that are merged at once. One block of each is in memory, within ``RUN_BYTES_MAX``.
+MERGED_RUNS_MAX: Final = 64
 #: The merge policy counts a row as at least this many bytes, however well it is compressed.
 MERGE_ROW_BYTES_MIN: Final = 64
 #: Neighbouring segments of like size that are merged into one.

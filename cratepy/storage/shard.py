@@ -820,6 +820,20 @@ class Shard:
         """Return True if :meth:`merge` may find work. Cheap while the segments and the definition are unchanged."""
         return self._merger.is_wanted
 
+    @property
+    def newest_ms(self) -> int | None:
+        """Return the time of the last rows as of the last call of :meth:`merge`, if the table has series."""
+        return self._merger.newest_ms
+
+    @property
+    def has_runs_to_join(self) -> bool:
+        """Return True if the settled copy has runs that a merge would join if all its rows were old."""
+        return self._merger.has_runs_to_join
+
+    def set_table_time(self, newest_ms: int) -> None:
+        """Tell the copy the time of the newest rows in all partitions of its table."""
+        self._merger.table_newest_ms = newest_ms
+
     def enforce_limits(self) -> None:
         """Build a segment or flush if the write buffer or the translog exceeds its quota. Call on a worker thread."""
         self._maintainer.enforce_limits()

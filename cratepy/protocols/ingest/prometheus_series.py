@@ -21,7 +21,7 @@ import pyarrow as pa
 from cratepy.protocols.ingest.batches import hash_series
 from cratepy.protocols.ingest.fixed_tables import encode_json
 from cratepy.protocols.ingest.prometheus_messages import NAME_LABEL
-from cratepy.protocols.ingest.protobuf_arrays import WireBytes, cut_ranges, take_items
+from cratepy.protocols.ingest.protobuf_arrays import Fields, WireBytes, cut_ranges, take_items
 from cratepy.protocols.ingest.series_batches import SeriesBatch, view_offsets
 from cratepy.types import lazy_compute as pc
 from cratepy.types.fixed_width import view_numbers
@@ -37,8 +37,7 @@ _CLOSINGS: Final = (b'"}', b'"{}')
 
 def identify_labels(keys: pa.BinaryArray) -> tuple[SeriesBatch | None, np.ndarray]:
     """Return the series for the encoded labels of version 1.0 that are usual and valid, and a mask of those."""
-    wire, offsets = WireBytes(bytes(keys.buffers()[2] or b"")), view_offsets(keys).astype(np.int64)
-    fields, is_valid = wire.split_messages(offsets[:-1], offsets[1:])
+    wire, fields, is_valid = _split_keys(keys)
     names, values, is_regular = wire.read_pairs(fields.starts, fields.ends)
     is_valid[fields.owners[~is_regular | (fields.tags != LABELS_TAG)]] = False
     return _build_series(names, values, owners=fields.owners, is_valid=is_valid), is_valid
@@ -46,11 +45,17 @@ def identify_labels(keys: pa.BinaryArray) -> tuple[SeriesBatch | None, np.ndarra
 
 def identify_symbols(keys: pa.BinaryArray) -> tuple[SeriesBatch | None, np.ndarray]:
     """Do the same for version 2.0, where a key is an even number of well-formed fields of symbols."""
-    wire, offsets = WireBytes(bytes(keys.buffers()[2])), view_offsets(keys).astype(np.int64)
-    fields, is_valid = wire.split_messages(offsets[:-1], offsets[1:])
+    wire, fields, is_valid = _split_keys(keys)
     starts = wire.find_contents(fields.starts)
     names, values = (wire.slice(starts[first::2], fields.ends[first::2]) for first in (0, 1))
     return _build_series(names, values, owners=fields.owners[::2], is_valid=is_valid), is_valid
+
+
+def _split_keys(keys: pa.BinaryArray) -> tuple[WireBytes, Fields, np.ndarray]:
+    """Return the bytes of at least one key, their fields, and a mask of the keys that consist of regular fields."""
+    wire = WireBytes(bytes(keys.buffers()[2]))
+    offsets: np.ndarray = view_offsets(keys).astype(np.int64)
+    return wire, *wire.split_messages(offsets[:-1], offsets[1:])
 
 
 def _build_series(
@@ -159,7 +164,7 @@ def _join_pieces(
     first_separator, ends = sum(map(len, spellings)), counts.cumsum()
     firsts = ends - counts
     has_metric = ranks[firsts] == 0
-    before = ranks + first_separator
+    before: np.ndarray = ranks + first_separator
     before[firsts[has_metric & (counts > 1)] + 1] += len(names)
     before[firsts[~has_metric]] += 2 * len(names)
     # Each label has two pieces, and each series one more at its end.

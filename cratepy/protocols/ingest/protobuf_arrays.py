@@ -202,7 +202,8 @@ class WireBytes:
 
     def _read_lengths(self, starts: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
         """Return the range of the contents of length-delimited fields. It ends beyond the body from 16 KiB on."""
-        lengths, contents = self._following.take(starts, mode="clip"), starts + 2
+        lengths = self._following.take(starts, mode="clip")
+        contents: np.ndarray = starts + 2
         ends = contents + lengths
         if len(longer := (lengths > 0x7F).nonzero()[0]):
             high = self._bytes.take(contents[longer], mode="clip").astype(np.int64)

@@ -17,6 +17,7 @@ general/refresh, sql/statements/create-table "WITH"):
 - Small and large merges have one thread each. Small merges run as they come. Large ones run one at a time and are
   throttled to ``limits.MERGE_BYTES_PER_S``, unless a shard has so many segments that reads suffer. The small segments
   of a shard without writes for ``limits.SHARD_INACTIVE_S`` are merged however few they are.
+- A partition learns from the others that all its rows are old. It is then merged once more, even if it is idle.
 - A shard that has no such work left and is not used for that time again becomes idle, and is not looked at until it is
   used. Both times are shorter while the node has more than ``limits.ACTIVE_SHARDS_SOFT_MAX`` active shards.
 """
@@ -40,6 +41,7 @@ from cratepy.errors import CopiesBehind, TooManyRequests
 from cratepy.model.catalog.schema import SettingValue
 from cratepy.model.settings.table_values import read_table_setting
 from cratepy.records import dataclass
+from cratepy.shards.lifecycle.aging import PartitionAges
 from cratepy.shards.lifecycle.workers import Workers
 
 if TYPE_CHECKING:
@@ -112,6 +114,7 @@ class Schedule:
         """Create the schedule of a node whose writers wait when all write buffers exceed ``buffered_bytes_max``."""
         self._buffered_bytes_max = buffered_bytes_max
         self._seen: dict[int, _ShardTimes] = {}
+        self._ages = PartitionAges()
 
     def find_due_work(self, shards: Sequence[Shard], now: float) -> tuple[DueWork, float]:
         """Return the due refreshes, flushes, merges and translog syncs, and the seconds until the next check.
@@ -153,6 +156,12 @@ class Schedule:
                 and not seen.has_leftovers
             )
         self._relieve_memory(shards, due)
+
+        def unwritten_s(shard: Shard) -> float | None:
+            seen = self._seen.get(id(shard))
+            return now - seen.written_at if seen is not None and seen.has_leftovers else None
+
+        due.merge_leftovers += self._ages.find_aged(shards, unwritten_s)
         return due, max(wait_s, _TICK_S_MIN)
 
     def _relieve_memory(self, shards: Sequence[Shard], due: DueWork) -> None:
@@ -283,7 +292,7 @@ class Refresher:
             logger.warning("the disk is too slow to sync shard [%s][%d]", shard.definition.name, shard.shard)
 
     async def _run_job(
-        self, task: Task, job: Callable[[Shard], Awaitable[None]], key: tuple[str, int], shard: Shard
+        self, task: Task, job: Callable[[Shard], Awaitable[object]], key: tuple[str, int], shard: Shard
     ) -> None:
         """Run one background job on a shard.
 
@@ -338,9 +347,12 @@ class Refresher:
         await self._flush(shard)  # This makes a segment of the last rows.
         await self._merge_small(shard, is_quiet=True)
         await self._flush(shard)
+        while shard.wants_merge and await self._merge_big(shard):
+            await self._merge_small(shard)
+            await self._flush(shard)
 
-    async def _merge_big(self, shard: Shard) -> None:
-        """Run one large merge under a rate limit, and flush the shard if it merged anything."""
+    async def _merge_big(self, shard: Shard) -> bool:
+        """Run one large merge under a rate limit. If there was one, flush the shard and return True."""
         ready_at = self._clock.monotonic()
 
         def pause(written_bytes: int) -> None:
@@ -353,9 +365,10 @@ class Refresher:
         def merge() -> bool:
             return shard.merge(bytes_min=limits.MERGE_SMALL_BYTES_MAX, pause=pause)
 
-        if await trio.to_thread.run_sync(merge, limiter=self._big_merges):
+        if is_merged := await trio.to_thread.run_sync(merge, limiter=self._big_merges):
             # The replaced files stay on disk until a new manifest omits them.
             await self._workers.run_file_io(shard.flush)
+        return is_merged
 
 
 def describe_shard(shard: Shard) -> str:

@@ -59,6 +59,7 @@ def choose_merge(
     many deletes. After that, lower levels come first: a merge needs at least ``MERGE_SEGMENTS`` adjacent segments of at
     most that level, of which the largest is at most half of the result. A row's segment thus at least doubles with each
     rewrite. At the lowest level, where rewriting is cheaper than keeping the segments, it grows by at least a half.
+    Fewer segments are enough if they are short, and one more would be too many rows.
     """
     idle = [index for index, segment in enumerate(segments) if not segment.is_busy]
     for index in idle:
@@ -76,10 +77,23 @@ def choose_merge(
             end = _mergeable_end(segments, levels, first, level, bytes_max)
             sizes = [segment.live_bytes for segment in segments[first:end]]
             is_worth = level == 0 or sum(sizes) >= 2 * max(sizes, default=0)
-            if end - first >= limits.MERGE_SEGMENTS and is_worth and sum(sizes) >= bytes_min:
+            is_enough = end - first >= limits.MERGE_SEGMENTS or _fills_a_run(segments[first : end + 1], end - first)
+            if is_enough and is_worth and sum(sizes) >= bytes_min:
                 return first + (_count_outweighing(segments[first:end]) if level == 0 else 0), end
             first = max(end, first + 1)
     return None
+
+
+def _fills_a_run(segments: Sequence[SegmentSize], count: int) -> bool:
+    """Return True if the first ``count`` segments need longer runs, and the next one would exceed a merge's rows.
+
+    With very many series, fewer than ``MERGE_SEGMENTS`` segments have all the rows that one segment may have.
+    """
+    rows = [segment.live_rows for segment in segments]
+    is_cut = len(rows) > count > 1 and sum(rows) > limits.MERGE_ROWS_MAX
+    return (
+        is_cut and all(segment.is_short for segment in segments[:count]) and sum(rows[:count]) >= 2 * max(rows[:count])
+    )
 
 
 def _count_outweighing(run: Sequence[SegmentSize]) -> int:

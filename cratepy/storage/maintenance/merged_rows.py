@@ -1,15 +1,15 @@
 """Produces the rows of a merged segment: the live rows of its sources, in runs that are sorted by the table's sort key.
 
-:mod:`cratepy.storage.maintenance.run_planning` decides which rows form a run. Where rows keep their order, full blocks
-are copied as they are stored. Dictionaries are not expanded on the way
-(:mod:`cratepy.storage.chunks.dictionary_arrays`).
+:mod:`cratepy.storage.maintenance.run_planning` decides which rows form a run. Rows are sorted in memory, unless they
+are in sorted runs already (:mod:`cratepy.storage.maintenance.run_merging`). Where rows keep their order, full blocks
+are copied as they are stored. Dictionaries are not expanded (:mod:`cratepy.storage.chunks.dictionary_arrays`).
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
-from dataclasses import field
-from itertools import groupby
+from collections.abc import Callable, Collection, Iterator, Sequence
+from dataclasses import field, replace
+from itertools import groupby, takewhile
 from typing import Any, Final
 
 import numpy as np
@@ -20,11 +20,13 @@ from cratepy.records import dataclass
 from cratepy.storage.chunks.column_cache import live_rows
 from cratepy.storage.chunks.dictionary_arrays import concatenate, expand, expanded_bytes
 from cratepy.storage.maintenance.merged_columns import carried_schema, read_columns
+from cratepy.storage.maintenance.run_merging import merge_runs
 from cratepy.storage.maintenance.run_planning import (
     RunChoice,
     RunPart,
     RunPlanner,
     SourceBlock,
+    count_mergeable,
     fills_half_a_block,
     find_sort_key,
     has_current_order,
@@ -43,6 +45,9 @@ _SAMPLE_ROWS: Final = 256
 #: It does if sorting moves the rows by less than this share of the run on average. A random key moves them by a third.
 _MOVED_SHARE_MAX: Final = 1 / 8
 
+#: The sequence numbers of one row in this many are sampled to divide a run that does not fit in memory.
+_ROWS_PER_SEQ_NO: Final = 64
+
 _Blocks = Iterator[pa.RecordBatch | EncodedBlock]
 
 
@@ -55,6 +60,8 @@ class MergePlan:
 
     sources: tuple[LiveSegment, ...]
     live: tuple[np.ndarray | None, ...]
+    #: The runs that are to become one, each as its segment's number and its first block. All others stay as they are.
+    joined: Collection[tuple[int, int]] = ()
     runs: list[RunMeta] = field(default_factory=list)
     #: For each live row of the sources, its position in the merged segment (uint32). None if all keep their order.
     places: np.ndarray | None = None
@@ -65,10 +72,10 @@ class MergePlan:
         return sum(source.live_count for source in self.sources)
 
 
-def plan_merge(sources: Sequence[LiveSegment]) -> MergePlan:
+def plan_merge(sources: Sequence[LiveSegment], joined: Collection[tuple[int, int]] = ()) -> MergePlan:
     """Return the merge plan with each source's live row positions, or None for a source without deletes."""
     live = tuple(None if source.deletes is None else source.live_positions() for source in sources)
-    return MergePlan(tuple(sources), live)
+    return MergePlan(tuple(sources), live, joined)
 
 
 def map_rows_to_merged(plan: MergePlan, index: int, rows: Sequence[int]) -> list[int]:
@@ -112,8 +119,12 @@ class _Merge:
         self._rows_done = 0
 
     def produce_blocks(self) -> _Blocks:
-        parts = [part for source in self._plan.sources for part in _list_parts(source)]
-        return self._sort_runs(parts) if self._key else self._restore_written_order(parts)
+        parts = [part for source in self._plan.sources for part in _list_parts(source, self._plan.joined)]
+        if not self._key:
+            return self._restore_written_order(parts)
+        # The definition may have changed since the runs were chosen.
+        joined = [part for part in parts if part.is_joined]
+        return self._join_runs(parts) if joined and all(map(self._is_mergeable, joined)) else self._sort_runs(parts)
 
     def _restore_written_order(self, parts: Sequence[RunPart]) -> _Blocks:
         """Yield the blocks of a table without a sort key. Only runs from a time when it had one are reordered."""
@@ -122,23 +133,72 @@ class _Merge:
                 yield from self._keep_order([block for part in alike for block in part.blocks])
                 continue
             for part in alike:
-                rows, _ = self._gather([part])
-                yield from _take_blocks(rows, self._reorder(rows, [rows.column(SEQ_NO)]))
+                for rows, sources in self._gather_in_written_order(part):
+                    order = _order_by([rows.column(SEQ_NO)])
+                    self._note_places(sources[order])
+                    yield from _take_blocks(rows, order)
 
-    def _sort_runs(self, parts: Sequence[RunPart]) -> _Blocks:
+    def _join_runs(self, parts: Sequence[RunPart]) -> _Blocks:
+        """Yield the chosen runs as one, and the runs before and after them as they are."""
+        for is_joined, alike in groupby(parts, lambda part: part.is_joined):
+            if is_joined:
+                yield from self._note_run(self._merge_sorted(list(alike)), is_sorted=True, is_full=True)
+            else:
+                yield from self._sort_runs(list(alike), keeps_runs=True)
+
+    def _sort_runs(self, parts: Sequence[RunPart], *, keeps_runs: bool = False) -> _Blocks:
         planner, first = RunPlanner(parts, self._schema, self._layout, self._read), 0
         while first < len(parts):
-            choice, run = planner.choose(first), parts[first].run
-            if choice.parts == choice.runs == 1 and has_current_order(run, self._key, self._layout):
-                blocks = self._keep_order(parts[first].blocks)
-                yield from self._note_run(blocks, is_sorted=run.is_sorted, is_full=choice.is_full)
-                first += 1
-                continue
-            rows, count = self._gather(parts[first : first + choice.parts])
-            is_full = choice.is_full or count < choice.parts
-            yield from self._sort(rows, choice, is_full=is_full)
-            del rows  # Its memory is needed for the next run.
+            part, count = parts[first], 1
+            is_in_order, is_large = has_current_order(part.run, self._key, self._layout), _count_windows(part) > 1
+            if is_in_order and (keeps_runs or (is_large and part.run.is_full)):
+                choice = RunChoice(parts=1, is_full=part.run.is_full)
+            else:
+                choice = planner.choose(first)
+            chosen = parts[first : first + choice.parts]
+            if (mergeable := self._count_mergeable(chosen, choice)) > 1:
+                count = mergeable
+                blocks = self._merge_sorted(chosen[:count])
+                yield from self._note_run(blocks, is_sorted=True, is_full=choice.is_full and count == choice.parts)
+            elif is_in_order and (is_large or choice.parts == choice.runs == 1):
+                blocks = self._keep_order(part.blocks)
+                yield from self._note_run(blocks, is_sorted=part.run.is_sorted, is_full=choice.is_full)
+            elif is_large:
+                each = replace(choice, runs=max(choice.runs // _count_windows(part), 1))
+                for rows, sources in self._gather_in_written_order(part):
+                    yield from self._sort(rows, each, sources, is_full=True)
+            else:
+                rows, count = self._gather(chosen)
+                # Rows that were cut off by memory can be merged later, if they form series.
+                is_full = choice.is_full if count == choice.parts else not choice.has_series
+                yield from self._sort(rows, choice, None, is_full=is_full)
+                del rows  # Its memory is needed for the next run.
             first += count
+
+    def _is_mergeable(self, part: RunPart) -> bool:
+        """Return True if a part is sorted by the key, in the types that the merged segment has."""
+        stored, names = part.blocks[0].segment.schema, self._schema.names
+        key = [source for source in self._key if source in names]
+        has_types = all(
+            one not in stored.names or stored.field(one).type == self._schema.field(one).type for one in key
+        )
+        return part.run.is_sorted and part.run.key == self._key and bool(key) and has_types
+
+    def _count_mergeable(self, parts: Sequence[RunPart], choice: RunChoice) -> int:
+        """Return how many leading parts to merge: all, or else as many as fit if they are too large to be sorted."""
+        if choice.runs > 1 or not (choice.has_series or self._layout.definition.sort_key is not None):
+            return 0
+        leading = takewhile(self._is_mergeable, parts)
+        count = count_mergeable(max(block.stored.raw_bytes for block in part.blocks) for part in leading)
+        blocks = [block for part in parts[:count] for block in part.blocks]
+        return count if count == len(parts) or _count_windows(RunPart(blocks, parts[0].run)) > 1 else 0
+
+    def _merge_sorted(self, parts: Sequence[RunPart]) -> _Blocks:
+        """Yield the rows of sorted runs in the order of the key."""
+        first, key = self._rows_done, [source for source in self._key if source in self._schema.names]
+        for window in merge_runs(parts, self._schema, key, self._read):
+            self._note_places(window.sources + (first - self._rows_done))
+            yield from _take_blocks(window.rows, window.order)
 
     def _note_run(self, blocks: _Blocks, *, is_sorted: bool, is_full: bool) -> _Blocks:
         """Yield the blocks, and add them to the plan as a run."""
@@ -152,13 +212,42 @@ class _Merge:
         """Read parts until they are all read or would exceed the memory of a run. Return the rows and the count."""
         rows = GatheredRows()
         for count, part in enumerate(parts):
-            if count and rows.held_bytes * (1 + part.row_count / rows.row_count) > limits.RUN_BYTES_MAX:
+            is_too_long = rows.row_count + part.row_count > limits.RUN_ROWS_MAX or _count_windows(part) > 1
+            if count and (
+                is_too_long or rows.held_bytes * (1 + part.row_count / rows.row_count) > limits.RUN_BYTES_MAX
+            ):
                 return rows, count
             for block in part.blocks:
                 rows.add(self._read(block, self._schema))
         return rows, len(parts)
 
-    def _sort(self, rows: GatheredRows, choice: RunChoice, *, is_full: bool) -> _Blocks:
+    def _gather_in_written_order(self, part: RunPart) -> Iterator[tuple[GatheredRows, np.ndarray]]:
+        """Yield the rows of a run in ranges of sequence numbers that fit in memory. Each takes a pass over the run.
+
+        With them come their sources for :meth:`_note_places`, which the caller must note before it asks for more.
+        """
+        only_seq_nos, count, done = pa.schema([self._schema.field(SEQ_NO)]), _count_windows(part), 0
+
+        def read_seq_nos(block: SourceBlock) -> np.ndarray:
+            return view_numbers(self._read(block, only_seq_nos).column(0))
+
+        # A fixed step could fall in with the length of the series.
+        choose = np.random.default_rng(0).choice
+        sizes = (block.row_count // _ROWS_PER_SEQ_NO + _SAMPLE_ROWS // 8 for block in part.blocks)
+        sample = list(map(choose, map(read_seq_nos, part.blocks), sizes))
+        bounds = np.quantile(np.concatenate(sample), np.arange(1, count) / count, method="lower")
+        for window in range(count):
+            rows, sources, first = GatheredRows(), list[np.ndarray](), -done
+            for block in part.blocks:
+                if len(inside := np.flatnonzero(bounds.searchsorted(read_seq_nos(block)) == window)):
+                    rows.add(self._read(block, self._schema).take(from_numpy(inside, pa.int64())))
+                    sources.append((inside + first).astype(np.int32))
+                first += block.row_count
+            if sources:
+                done += rows.row_count
+                yield rows, np.concatenate(sources)
+
+    def _sort(self, rows: GatheredRows, choice: RunChoice, sources: np.ndarray | None, *, is_full: bool) -> _Blocks:
         """Yield the rows as the chosen number of runs. They stay in the order of writing if sorting gains nothing."""
         # A column that no source has is the same in all rows.
         columns = [rows.column(source) for source in self._key if source in rows.names] or [rows.column(SEQ_NO)]
@@ -171,19 +260,20 @@ class _Merge:
             seq_nos = view_numbers(expand(rows.column(SEQ_NO)))
             firsts = np.partition(seq_nos, ends[:-1])[ends[:-1]]
             columns.insert(0, from_numpy(firsts.searchsorted(seq_nos, side="right").astype(np.int32), pa.int32()))
-        for order in np.split(self._reorder(rows, columns), ends[:-1]):
-            yield from self._note_run(_take_blocks(rows, order), is_sorted=is_sorted, is_full=is_full)
+        order = _order_by(columns)
+        self._note_places(order if sources is None else sources[order])
+        for own in np.split(order, ends[:-1]):
+            yield from self._note_run(_take_blocks(rows, own), is_sorted=is_sorted, is_full=is_full)
 
-    def _reorder(self, rows: GatheredRows, columns: Sequence[pa.Array]) -> np.ndarray:
-        """Return the positions of the next rows in the order of the columns, and note in the plan where each goes."""
+    def _note_places(self, sources: np.ndarray) -> None:
+        """Note in the plan where the next rows come from, counted from where they would be if no row had moved."""
         first, plan = self._rows_done, self._plan
-        self._rows_done += rows.row_count
-        if (order := find_order(columns)) is None:
-            return np.arange(rows.row_count, dtype=np.uint32)
+        self._rows_done += len(sources)
+        if sources[0] == 0 and (np.diff(sources) == 1).all():
+            return
         if plan.places is None:
             plan.places = np.arange(plan.rows, dtype=np.uint32)
-        plan.places[first : self._rows_done][order] = np.arange(first, self._rows_done, dtype=np.uint32)
-        return order
+        plan.places[sources + first] = np.arange(first, self._rows_done, dtype=np.uint32)
 
     def _keep_order(self, blocks: Sequence[SourceBlock]) -> _Blocks:
         """Yield the rows of the blocks in their order, holding two blocks in memory at a time.
@@ -222,7 +312,7 @@ class _Merge:
         return batch if block.live is None else batch.take(pa.array(block.live))
 
 
-def _list_parts(source: LiveSegment) -> Iterator[RunPart]:
+def _list_parts(source: LiveSegment, joined: Collection[tuple[int, int]]) -> Iterator[RunPart]:
     """Yield the sorted runs and the other blocks of a segment, as far as they have live rows."""
     segment = source.segment
     for run in segment.runs:
@@ -234,7 +324,19 @@ def _list_parts(source: LiveSegment) -> Iterator[RunPart]:
         if not run.sorted_by:
             yield from (RunPart((block,), run.meta) for block in blocks)
         elif blocks:
-            yield RunPart(blocks, run.meta)
+            yield RunPart(blocks, run.meta, (segment.number, run.blocks.start) in joined)
+
+
+def _count_windows(part: RunPart) -> int:
+    """Return into how many pieces a part has to be divided in order to be sorted in memory."""
+    pieces = max(-(-part.row_count // limits.RUN_ROWS_MAX), -(-part.raw_bytes // limits.RUN_BYTES_MAX))
+    return min(pieces, len(part.blocks))
+
+
+def _order_by(columns: Sequence[pa.Array]) -> np.ndarray:
+    """Return the positions of the rows in the order of the columns."""
+    order = find_order(columns)
+    return np.arange(len(columns[0]), dtype=np.uint32) if order is None else order
 
 
 def _is_nearly_sorted(columns: Sequence[pa.Array]) -> bool:

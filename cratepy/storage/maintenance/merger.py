@@ -11,6 +11,7 @@ maintenance, an I/O error fails the copy, and after any other error only merges 
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import nullcontext, suppress
 from dataclasses import replace
@@ -36,6 +37,7 @@ from cratepy.storage.maintenance.merge_policy import (
     choose_optimize,
 )
 from cratepy.storage.maintenance.merged_rows import MergePlan, map_rows_to_merged, plan_merge
+from cratepy.storage.maintenance.old_runs import describe_runs, find_newest_ms, list_joins
 from cratepy.storage.maintenance.segment_sizes import describe_segment, estimate_written_bytes
 from cratepy.storage.read.vectors import add_vector_indexes, indexed_sources, missing_indexes
 from cratepy.storage.segment.blocks import Layout
@@ -49,6 +51,9 @@ _SPARE_TIMES: Final = 4
 Pause = Callable[[int], None]
 
 
+_Joined = frozenset[tuple[int, int]]
+
+
 def no_pause(written_bytes: int) -> None:
     """Do nothing. This is the ``Pause`` callback for unthrottled work."""
 
@@ -59,6 +64,8 @@ class _MergeTask:
 
     number: int
     sources: frozenset[int]
+    #: The old runs among them that are to become one, as in `MergePlan`.
+    joined: _Joined = frozenset()
 
 
 def _identify(segments: Sequence[LiveSegment]) -> tuple[tuple[int, int], ...]:
@@ -74,10 +81,16 @@ class ShardMerger:
         #: The segments that were last found to need no merge, as given by ``_identify``.
         self._checked_segments: tuple[tuple[int, int], ...] | None = None
         self._checked_layout: Layout | None = None
-        #: The last operation at the time when writing was reported to have stopped.
+        #: The last operation at the time when writing was reported to have stopped, and at the last OPTIMIZE.
         self._quiet_seq_no: int | None = None
+        self._optimized_seq_no: int | None = None
         #: The source segments of the last merge that failed.
         self._failed_sources: frozenset[int] = frozenset()
+        #: The time of the rows that were written last to this copy, and to any partition of its table on this node.
+        self.newest_ms: int | None = None
+        self.table_newest_ms: int | None = None
+        #: True if the copy had runs, when it was last settled, that can be joined once all of them are old.
+        self.has_runs_to_join = False
 
     @property
     def _is_deferred(self) -> bool:
@@ -102,8 +115,10 @@ class ShardMerger:
             core.merges
             or self._find_unindexed(segments, sizes)
             or self._choose(sizes, bytes_min=0, bytes_max=limits.MERGE_BYTES_MAX)
+            or self._choose_join(sizes, bytes_min=0, bytes_max=limits.MERGE_BYTES_MAX)
         ):
             return False
+        self.has_runs_to_join = self.newest_ms is not None and any(self._list_joins(sizes, newest_ms=sys.maxsize))
         self._checked_segments, self._checked_layout = _identify(segments), layout
         core.merge_builds.record_success()
         return True
@@ -125,8 +140,8 @@ class ShardMerger:
 
         Return False if there is none, if too many merges are running, or if the disk lacks space for it. ``is_quiet``
         says that writing has stopped. Until the next write, all calls then also merge a few small segments, and convert
-        the others. With nothing to merge, a call that allows large merges rewrites a segment that lacks a vector index.
-        Raises ShardFailed, DiskFull and SegmentBuildFailed.
+        the others. With nothing to merge, old runs are joined. After that, a call that allows large merges rewrites a
+        segment that lacks a vector index. Raises ShardFailed, DiskFull and SegmentBuildFailed.
         """
         core = self._core
         with core.maintenance_lock:
@@ -137,7 +152,10 @@ class ShardMerger:
                 return False
             segments = core.state.segments
             sizes = self._sizes(segments)
-            choice = self._choose(sizes, bytes_min=bytes_min, bytes_max=bytes_max)
+            self.newest_ms = find_newest_ms(segments, core.layout)
+            choice, joined = self._choose(sizes, bytes_min=bytes_min, bytes_max=bytes_max), _Joined()
+            if choice is None and (join := self._choose_join(sizes, bytes_min=bytes_min, bytes_max=bytes_max)):
+                choice, joined = join
             # Small merges must not delay each other, so they leave building vector indexes to the large ones.
             may_take_long = bytes_max > limits.MERGE_SMALL_BYTES_MAX
             if choice is None and may_take_long:
@@ -147,7 +165,7 @@ class ShardMerger:
                 return False
             if self._missing_bytes([choice], segments):
                 return False
-            task = self._reserve(segments[slice(*choice)])
+            task = replace(self._reserve(segments[slice(*choice)]), joined=joined)
         self._run(task, pause, indexes_vectors=may_take_long)
         return True
 
@@ -178,6 +196,37 @@ class ShardMerger:
                 return first, end
         return None
 
+    def _choose_join(
+        self, sizes: Sequence[SegmentSize], *, bytes_min: int, bytes_max: int
+    ) -> tuple[tuple[int, int], _Joined] | None:
+        """Return a range of segments within the size limits, and the old runs in it to join, or None.
+
+        Other partitions count for the age only once this one is no longer written. A backfill would otherwise have its
+        runs rewritten for every few more, and a row with a wrong time would make the newest runs old.
+        """
+        core = self._core
+        if (newest_ms := find_newest_ms(core.state.segments, core.layout)) is None:
+            return None
+        if core.history.max_seq_no in (self._quiet_seq_no, self._optimized_seq_no) and self.table_newest_ms is not None:
+            newest_ms = max(newest_ms, self.table_newest_ms)
+        for (first, end), joined in self._list_joins(sizes, newest_ms=newest_ms):
+            if bytes_min <= min(sum(size.live_bytes for size in sizes[first:end]), limits.MERGE_BYTES_MAX) <= bytes_max:
+                return (first, end), joined
+        return None
+
+    def _list_joins(self, sizes: Sequence[SegmentSize], *, newest_ms: int) -> Iterator[tuple[tuple[int, int], _Joined]]:
+        """Yield ranges of segments with the runs in them that are worth joining.
+
+        There are none in a table with text or vector indexes, which would have to be built again.
+        """
+        segments, layout = self._core.state.segments, self._core.layout
+        if text_fields(layout.definition) or indexed_sources(layout):
+            return
+        busy = (index for index, size in enumerate(sizes) if size.is_busy)
+        for runs in list_joins(describe_runs(segments, layout, busy=busy), newest_ms=newest_ms):
+            joined = frozenset((segments[one.segment].segment.number, one.run.blocks.start) for one in runs)
+            yield (runs[0].segment, runs[-1].segment + 1), joined
+
     def enforce_segment_limit(self) -> None:
         """Run small merges while the shard has too many segments.
 
@@ -201,6 +250,7 @@ class ShardMerger:
         else:
             # Converting comes first, because it sorts the rows once for good, and the policy then only copies them.
             self._merge_ranges(self._choose_conversions)
+            self._optimized_seq_no = self._core.history.max_seq_no
             while self.merge(bytes_min=0, bytes_max=limits.MERGE_BYTES_MAX, pause=no_pause):
                 pass
 
@@ -277,7 +327,8 @@ class ShardMerger:
         started = core.clock.monotonic()
         try:
             with core.merge_builds.record_errors():
-                plan = plan_merge([live for live in core.state.segments if live.segment.number in task.sources])
+                sources = [live for live in core.state.segments if live.segment.number in task.sources]
+                plan = plan_merge(sources, task.joined)
                 segment = self._write(task, plan, pause, indexes_vectors) if plan.rows else None
             self._publish(plan, segment)
         except SegmentBuildFailed:

@@ -11,8 +11,9 @@ Series are counted from their smallest hashes (Bar-Yossef and others, "Counting 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import cached_property
+from itertools import accumulate, islice
 from typing import Final
 
 import numpy as np
@@ -62,10 +63,16 @@ class RunPart:
     blocks: Sequence[SourceBlock]
     #: The run that the rows are in.
     run: RunMeta
+    #: True if the merge was chosen in order to join this run with its neighbours.
+    is_joined: bool = False
 
     @property
     def row_count(self) -> int:
         return sum(block.row_count for block in self.blocks)
+
+    @property
+    def raw_bytes(self) -> int:
+        return sum(block.stored.raw_bytes for block in self.blocks)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -82,6 +89,33 @@ class RunChoice:
 def find_sort_key(layout: Layout) -> tuple[str, ...]:
     """Return the sources of the table's sort key whose types can be sorted."""
     return tuple(source for source in layout.sort_sources if is_sortable(stored_type(layout.types[source])))
+
+
+def find_time(layout: Layout) -> str | None:
+    """Return the time of the table's series, or None unless its sort key has one that follows another column."""
+    partitioning = _list_partitioning(layout)
+    key = [source for source in find_sort_key(layout) if source not in partitioning]
+    times = _choose_time(key, [source for source in key if _is_time(stored_type(layout.types[source]))])
+    return times[0] if times and times[0] != key[0] else None
+
+
+def _list_partitioning(layout: Layout) -> set[str]:
+    return {source for name, source in layout.columns if name in layout.definition.partitioned_by}
+
+
+def _choose_time(key: Sequence[str], times: Sequence[str]) -> Sequence[str]:
+    """Return the time of a series, if the key has one. A first column that other times follow is rather a day."""
+    return times[1:2] if len(times) > 1 and times[0] == key[0] else times[:1]
+
+
+def ticks_per_ms(kind: pa.DataType) -> int:
+    """Return the units in a millisecond of the bounds of a column of times."""
+    return 1_000 if pa.types.is_timestamp(kind) and kind.unit == "us" else 1
+
+
+def count_mergeable(block_bytes: Iterable[int]) -> int:
+    """Return how many leading runs can be merged at once, given the unpacked size of each one's largest block."""
+    return sum(total <= limits.RUN_BYTES_MAX for total in accumulate(islice(block_bytes, limits.MERGED_RUNS_MAX)))
 
 
 def has_current_order(run: RunMeta, key: tuple[str, ...], layout: Layout) -> bool:
@@ -112,13 +146,11 @@ class RunPlanner:
         self._parts, self._schema, self._layout, self._read = parts, schema, layout, read
         definition = layout.definition
         self._is_declared = definition.sort_key is not None
-        partitioning = {source for name, source in layout.columns if name in definition.partitioned_by}
+        partitioning = _list_partitioning(layout)
         self._sort_key = find_sort_key(layout)
         #: The columns of the key that can differ between rows.
         self._key = [one for one in self._sort_key if one in schema.names and one not in partitioning]
-        times = [one for one in self._key if _is_time(schema.field(one).type)]
-        #: The time of a series, if the key has one. A first column that other times follow is rather a day or a month.
-        self._times = times[1:2] if len(times) > 1 and times[0] == self._key[0] else times[:1]
+        self._times = _choose_time(self._key, [one for one in self._key if _is_time(schema.field(one).type)])
         self._other_times = [one.name for one in schema if _is_time(one.type) and one.name not in partitioning]
         self._hashes: dict[int, np.ndarray] = {}
         #: Longer runs were found to gain nothing before this part, and whether more rows could change that.
@@ -154,7 +186,7 @@ class RunPlanner:
 
     def _is_finished(self, part: RunPart) -> bool:
         """Return True if the part is a full run in the current order, and still has most of its rows."""
-        rows, size = part.row_count, sum(block.stored.raw_bytes for block in part.blocks)
+        rows, size = part.row_count, part.raw_bytes
         has_most = 2 * rows > sum(block.stored.row_count for block in part.blocks)
         is_large = has_most and fills_half_a_block(rows, size)
         return part.run.is_full and is_large and has_current_order(part.run, self._sort_key, self._layout)
@@ -171,12 +203,18 @@ class RunPlanner:
         return end, rows
 
     def _extend(self, first: int, end: int, rows: int, hashes: np.ndarray) -> tuple[RunChoice, int, np.ndarray]:
-        """Add parts until the series have their rows or a limit is reached. Also return the rows and their hashes."""
+        """Add parts until the series have their rows or a limit is reached. Also return the rows and their hashes.
+
+        Sorted runs are merged without being held in memory, so they may have more rows together than others.
+        """
+        are_sorted = all(part.run.is_sorted and part.run.key == self._sort_key for part in self._parts[first:end])
         while end < len(self._parts):
             series, part = _count(hashes), self._parts[end]
             if rows >= series * limits.RUN_ROWS_PER_SERIES and not self._has_short_rest(end, hashes):
                 break
-            if self._is_finished(part) or rows + part.row_count > limits.RUN_ROWS_MAX:
+            are_sorted = are_sorted and part.run.is_sorted and part.run.key == self._sort_key
+            rows_max = limits.MERGE_ROWS_MAX if are_sorted else limits.RUN_ROWS_MAX
+            if self._is_finished(part) or rows + part.row_count > rows_max:
                 break
             united = _unite([hashes, self._hash_series(end)])
             if self._is_far_apart(self._parts[first], part):
@@ -233,9 +271,8 @@ class RunPlanner:
         about the same bounds in all parts, and so never ends a run.
         """
         for source in self._times or [field.name for field in self._schema if _is_time(field.type)]:
-            kind = self._schema.field(source).type
-            ticks_per_ms = 1_000 if pa.types.is_timestamp(kind) and kind.unit == "us" else 1
-            if _has_moved(first, last, source, limits.RUN_SPAN_MS * ticks_per_ms):
+            ticks = limits.RUN_SPAN_MS * ticks_per_ms(self._schema.field(source).type)
+            if _has_moved(first, last, source, ticks):
                 return True
         return False
 

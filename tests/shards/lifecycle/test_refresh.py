@@ -50,6 +50,7 @@ class Shard:
     position: int = 10
     synced_position: int = 10
     is_buffer_stuck: bool = False
+    newest_ms: int | None = None
 
     @property
     def is_build_deferred(self) -> bool:

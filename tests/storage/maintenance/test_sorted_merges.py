@@ -20,6 +20,7 @@ from cratepy.model.catalog.mirrors import ChangeCursor, HashRange
 from cratepy.model.catalog.schema import OLDEST_SEGMENT_FORMAT, TableDefinition
 from cratepy.model.cluster.routing import composite_ids
 from cratepy.storage.chunks.encoding import Encoding
+from cratepy.storage.maintenance import run_merging
 from cratepy.storage.operations import WriteBatch
 from cratepy.storage.replica import written_order
 from cratepy.storage.segment import gathered_rows
@@ -182,6 +183,11 @@ def test_histories_keep_their_rows_and_feed_a_mirror(
     monkeypatch.setattr(limits, "RUN_BYTES_MAX", chance.choice((8_000, 10**6, 10**6)))
     monkeypatch.setattr(gathered_rows, "_FOLDED_BYTES", chance.choice((300, 10**6)))
     monkeypatch.setattr(written_order, "_WINDOW_SHARE", chance.choice((1e-5, 0.1)))
+    monkeypatch.setattr(limits, "RUN_OLD_MS", chance.choice((5_000, 5_000, DAY_MS)))
+    monkeypatch.setattr(limits, "RUN_SPAN_MS", chance.choice((60_000, DAY_MS)))
+    monkeypatch.setattr(limits, "MERGED_RUNS_MAX", chance.choice((3, 64)))
+    monkeypatch.setattr(run_merging, "_PIECES_PER_BLOCK", chance.choice((2, 8, 256)))
+    monkeypatch.setattr(run_merging, "_WINDOW_BLOCKS_MAX", chance.choice((1, 8)))
     history = History(tmp_path, chance)
     for _ in range(45):
         history.step()
