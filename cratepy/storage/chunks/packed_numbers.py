@@ -241,30 +241,41 @@ def decompress(stored: memoryview, size: int) -> memoryview:
     return stored if len(stored) == size else memoryview(_ZSTD.decompress(stored, size)).cast("B")
 
 
-def unpack_numbers(packed: PackedNumbers, width: int) -> np.ndarray:
-    """Return the bits of the numbers as signed integers of ``width`` bytes."""
+def unpack_numbers(packed: PackedNumbers, width: int, wanted: range | None = None) -> np.ndarray:
+    """Return the bits of the numbers as signed integers of ``width`` bytes: all, or a range that is not empty.
+
+    A range still needs its planes decompressed, but all further steps are taken only for it and the start of its run.
+    """
     if isinstance(packed, Planes):
-        return _unpack_planes(packed, width)
+        return _unpack_planes(packed, width, wanted)
+    integers, lengths, runs, start = _unpack_runs(packed if isinstance(packed, Runs) else packed.integers, wanted)
+    skipped = 0 if wanted is None else wanted.start - start
     if isinstance(packed, Runs):
-        return _unpack_runs(packed)[0].astype(f"i{width}", copy=False)
-    integers, lengths = _unpack_runs(packed.integers)
-    bits = _float_bits(integers, _unpack_planes(packed.exponents), lengths, width)
+        return integers[skipped:].astype(f"i{width}", copy=False)
+    bits = _float_bits(integers, _unpack_planes(packed.exponents, 8, runs), lengths, width)
     if packed.positions.count:
-        bits[_unpack_planes(packed.positions)] += _unpack_planes(packed.corrections, width)
-    return bits
+        positions = _unpack_planes(packed.positions) - start
+        if own := range(*positions.searchsorted([0, len(bits)]).tolist()):
+            bits[positions[own.start : own.stop]] += _unpack_planes(packed.corrections, width, own)
+    return bits[skipped:]
 
 
-def _unpack_planes(packed: Planes, width: int = 8) -> np.ndarray:
-    values: np.ndarray = np.empty(packed.count, f"u{width}")
-    numbers, modulus = values if packed.first is None else values[1:], 256**width
-    planes = [np.frombuffer(decompress(plane, len(numbers)), np.uint8) for plane in packed.planes[:width]]
+def _unpack_planes(packed: Planes, width: int = 8, wanted: range | None = None) -> np.ndarray:
+    start, end = (0, packed.count) if wanted is None else (wanted.start, wanted.stop)
+    values: np.ndarray = np.empty(end - start, f"u{width}")
+    # The first number has no difference, so the planes then have one byte less.
+    lacking, modulus = int(packed.first is not None), 256**width
+    whole = [np.frombuffer(decompress(plane, packed.count - lacking), np.uint8) for plane in packed.planes[:width]]
+    numbers, planes = values[lacking:], [plane[start : end - lacking] for plane in whole]
     numbers[:] = _join_planes(planes) if planes else 0
     if packed.factor != 1:
         numbers *= packed.factor % modulus
     if packed.base:
         numbers += packed.base % modulus
     if packed.first is not None:
-        values[0] = packed.first % modulus
+        # A range is read only from a block, whose bytes are too few for their sum to overflow.
+        sums = (int(plane[:start].sum(dtype=np.uint32)) << 8 * at for at, plane in enumerate(whole if start else ()))
+        values[0] = (packed.first + packed.base * start + packed.factor * sum(sums)) % modulus
         np.cumsum(values, dtype=values.dtype, out=values)
     return values.view(f"i{width}")
 
@@ -282,18 +293,28 @@ def _join_planes(planes: list[np.ndarray]) -> np.ndarray:
     return planes[0]
 
 
-def _unpack_runs(packed: Runs) -> tuple[np.ndarray, np.ndarray]:
-    """Return the values and the length of each run (both int64)."""
-    lengths, values = _unpack_planes(packed.lengths), _unpack_planes(packed.residuals)
-    if ((factors := _unpack_planes(packed.factors)) != 1).any():
+def _unpack_runs(packed: Runs, wanted: range | None) -> tuple[np.ndarray, np.ndarray, range | None, int]:
+    """Return all values, or those from the start of the first wanted one's run to the last wanted one (int64).
+
+    Also return the lengths and the indexes of their runs, and the position of the first value.
+    """
+    lengths, runs, start = _unpack_planes(packed.lengths), None, 0
+    if wanted is not None:
+        ends = lengths.cumsum()
+        first, last = ends.searchsorted([wanted.start, wanted.stop - 1], side="right").tolist()
+        runs, start, lengths = range(first, last + 1), int(ends[first] - lengths[first]), lengths[first : last + 1]
+        lengths[-1] -= ends[last] - wanted.stop
+        wanted = range(start, wanted.stop)
+    values = _unpack_planes(packed.residuals, 8, wanted)
+    if ((factors := _unpack_planes(packed.factors, 8, runs)) != 1).any():
         values *= np.repeat(factors, lengths)
-    if (slopes := _unpack_planes(packed.slopes)).any():
+    if (slopes := _unpack_planes(packed.slopes, 8, runs)).any():
         values += np.repeat(slopes, lengths)
-    starts, firsts = np.cumsum(lengths) - lengths, _unpack_planes(packed.firsts)
+    starts, firsts = np.cumsum(lengths) - lengths, _unpack_planes(packed.firsts, 8, runs)
     values[starts] = firsts
     # Each run starts with the step from the last value of the run before it, so that one sum restores them all.
     values[starts[1:]] -= np.add.reduceat(values, starts)[:-1]
-    return np.cumsum(values, out=values), lengths
+    return np.cumsum(values, out=values), lengths, runs, start
 
 
 def _float_bits(integers: np.ndarray, exponents: np.ndarray, lengths: np.ndarray, width: int) -> np.ndarray:

@@ -31,7 +31,7 @@ from cratepy.storage.chunks.packed_numbers import (
     unpack_numbers,
 )
 from cratepy.types import lazy_compute as pc
-from cratepy.types.fixed_width import is_fixed_width, view_numbers
+from cratepy.types.fixed_width import from_numpy, is_fixed_width, view_numbers
 
 #: Format 2 stores a compressed chunk as one zstd frame, which begins with these bytes. No msgpack array does.
 _ZSTD_MAGIC: Final = b"\x28\xb5\x2f\xfd"
@@ -350,6 +350,33 @@ def unpack_sections(sections: Sequence[Section]) -> pa.Buffer:
                 numbers[_valid_rows(data, section.count)] = values
         at = end
     return data
+
+
+def unpack_range(
+    chunk: ColumnChunk, sections: Sequence[Section], rows: range, *, storage_type: pa.DataType
+) -> pa.Array | None:
+    """Return some rows of a packed chunk of fixed-width values, or None if its form cannot be read in parts."""
+    numbers, *rest = sections[1:] if chunk.null_count and len(sections) > 1 else sections
+    is_known = chunk.encoding in (Encoding.PLAIN, Encoding.DICTIONARY, Encoding.FRAME) and not chunk.step
+    if not is_known or not chunk.width or not isinstance(numbers, Numbers):
+        return None
+    wanted, is_valid = rows, None
+    if chunk.null_count:
+        bits = np.unpackbits(np.frombuffer(unpack_sections(sections[:1]), np.uint8), count=rows.stop, bitorder="little")
+        is_valid = bits[rows.start :].view(bool)
+        wanted = range(np.count_nonzero(bits[: rows.start]), np.count_nonzero(bits))
+        if not wanted:
+            return pa.nulls(len(rows), storage_type)
+    values, kind = unpack_numbers(numbers.values, numbers.width, wanted), f"i{storage_type.byte_width}"
+    if chunk.encoding is Encoding.DICTIONARY:
+        values = np.frombuffer(unpack_sections(rest), kind)[values.view(f"u{numbers.width}")]
+    elif chunk.encoding is Encoding.FRAME:
+        values = values.view(f"u{numbers.width}").astype(kind)
+        values += chunk.base
+    if is_valid is not None:
+        present, values = values, np.zeros(len(rows), kind)
+        values[is_valid] = present
+    return from_numpy(values, storage_type, is_valid)
 
 
 def _valid_rows(validity: pa.Buffer, rows: int) -> np.ndarray:

@@ -20,7 +20,7 @@ from cratepy import limits
 from cratepy.storage.chunks.column_cache import ColumnCache
 from cratepy.storage.chunks.decoding import chunk_reader, is_read_in_place
 from cratepy.storage.chunks.encoding import ColumnChunk, Encoding, SectionReader
-from cratepy.storage.chunks.packing import Pages, read_sections, unpack_chunk, unpack_sections
+from cratepy.storage.chunks.packing import Pages, read_sections, unpack_chunk, unpack_range, unpack_sections
 from cratepy.storage.chunks.string_ranges import ReadStrings, open_string_ranges
 from cratepy.storage.rows.cells import CellReader, bit_reader
 from cratepy.types.arrow import JSON_KINDS
@@ -31,6 +31,9 @@ from cratepy.work_budget import spend_bytes
 _ENTRY_BYTES: Final = 2_048
 #: Strings are unpacked as a whole once single reads have cost one part in this many of that work.
 _WHOLE_PARTS: Final = 4
+#: Numbers are unpacked in part for a range of at most this share of the rows, and only so often before the whole is.
+_RANGE_SHARE_MAX: Final = 1 / 4
+_RANGE_READS_MAX: Final = 2
 #: Unpacking any chunk takes at least as long as unpacking this many bytes.
 _FIXED_COST_BYTES: Final = 32 * limits.KIB
 
@@ -80,6 +83,20 @@ class UnpackedChunks:
         """Return a reader of a chunk's strings that bypasses the cache, or None if the chunk is cached or has none."""
         is_cached = self._cache.peek((self._key, chunk.offset)) is not None
         return None if is_cached else open_string_ranges(chunk, self._stored(chunk), rows)
+
+    def read_range(self, chunk: ColumnChunk, wanted: range, *, rows: int, storage_type: pa.DataType) -> pa.Array | None:
+        """Return a few adjacent numbers of a chunk without caching them, or None if the whole chunk is better used.
+
+        That is so if it is cached, or if reading ranges of it has cost about as much as unpacking it.
+        """
+        if len(wanted) > rows * _RANGE_SHARE_MAX or self._cache.peek((self._key, chunk.offset)) is not None:
+            return None
+        reads: list[int] = self._cache.get((self._key, chunk.offset, "ranges"), lambda: ([0], _ENTRY_BYTES))
+        if reads[0] >= _RANGE_READS_MAX or (sections := read_sections(self._stored(chunk))) is None:
+            return None
+        spend_bytes(chunk.size + len(wanted) * storage_type.byte_width + _FIXED_COST_BYTES)
+        reads[0] += 1
+        return unpack_range(chunk, sections, wanted, storage_type=storage_type)
 
     def share(self, chunk: ColumnChunk, cache_key: object) -> int:
         """Return the bytes that the column cache's entry ``cache_key`` must count for pointing into a chunk.
@@ -137,6 +154,8 @@ class UnpackedChunks:
         released = self._columns.released
 
         def make() -> tuple[_Unpacked, int]:
+            if (reads := self._cache.peek((self._key, chunk.offset, "ranges"))) is not None:
+                reads[0] = 0
             return _Unpacked(self._unpack(chunk), released), chunk.raw_size + _ENTRY_BYTES
 
         key = (self._key, chunk.offset)

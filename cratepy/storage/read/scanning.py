@@ -267,9 +267,23 @@ class LiveBlock:
         """
         if positions is None:
             return to_numpy(self.column(source))
-        table = self.value_table(source)
+        table: ValueTable | None = self.cache.find(
+            _column_key(self.live, self.index, self.selection, source, self.layout, "table")
+        )
+        if table is None and (few := self._unpack_few(source, positions)) is not None:
+            return to_numpy(few)
+        table = table or self.value_table(source)
         assert table is not None, "the column has a fixed width"
         return table.pick(positions)
+
+    def _unpack_few(self, source: str, positions: np.ndarray) -> pa.Array | None:
+        """Return some rows of a packed column that is not cached, or None if it is better unpacked as a whole."""
+        if not isinstance(stored := self.stored, StoredBlock):
+            return None
+        try:
+            return stored.unpack_few(source, self.stored_positions(positions), arrow_type(self.layout.type_of(source)))
+        except SegmentDamaged as error:
+            raise self.fail_as_corrupt(error) from error
 
     def value_table(self, source: str) -> ValueTable | None:
         """Return the live rows of a column that has a fixed width or a dictionary of strings, and otherwise None."""

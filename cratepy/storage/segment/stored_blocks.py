@@ -29,6 +29,7 @@ from cratepy.storage.rows.cells import CellReader, cast_stored_column, cell_read
 from cratepy.storage.segment.derived_chunks import DERIVATIONS
 from cratepy.types.arrow import arrow_type, stored_type
 from cratepy.types.data_types import DataType
+from cratepy.types.fixed_width import from_numpy, is_fixed_width, to_numpy
 from cratepy.types.utf8 import escape_invalid_utf8, holds_text, is_utf8
 
 #: If fewer than one row in this many is selected, strings are copied, because building views would read all of them.
@@ -182,6 +183,24 @@ class StoredBlock:
         if not self._is_valid_utf8(column_index):
             return None
         return self._columns.unpacked.open_ranges(self._verified_chunk(column_index), self.row_count)
+
+    def unpack_few(self, source: str, positions: np.ndarray, kind: pa.DataType) -> pa.Array | None:
+        """Return some rows of a packed column of numbers of this type, without unpacking the others.
+
+        Return None for any other column, and if the rows are far apart or the whole chunk is worth caching.
+        """
+        column_index = self._columns.column_indexes.get(source)
+        if column_index is None or not self.chunks[column_index].raw_size or not len(positions):
+            return None
+        if not is_fixed_width(kind) or self.schema.field(column_index).type != kind:
+            return None
+        chunk, wanted = self._verified_chunk(column_index), range(int(positions.min()), int(positions.max()) + 1)
+        found = self._columns.unpacked.read_range(chunk, wanted, rows=self.row_count, storage_type=kind)
+        if found is None:
+            return None
+        values, is_valid = to_numpy(found)
+        own = positions - wanted.start
+        return from_numpy(values[own], kind, None if is_valid is None else is_valid[own])
 
     def column(self, source: str) -> pa.Array | None:
         """Decode a column in storage representation, or return None if it was added later."""

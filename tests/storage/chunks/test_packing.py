@@ -15,7 +15,16 @@ import pytest
 from cratepy.storage.chunks.decoding import decode
 from cratepy.storage.chunks.dictionary_codes import has_codes, read_codes
 from cratepy.storage.chunks.encoding import ColumnChunk, Encoding, encode
-from cratepy.storage.chunks.packing import BALANCED, SMALLEST, Effort, find_series, pack_chunk, unpack_chunk
+from cratepy.storage.chunks.packing import (
+    BALANCED,
+    SMALLEST,
+    Effort,
+    find_series,
+    pack_chunk,
+    read_sections,
+    unpack_chunk,
+    unpack_range,
+)
 from cratepy.storage.chunks.statistics import value_bounds
 from cratepy.types.fixed_width import from_numpy, is_fixed_width, view_numbers
 from tests import effort
@@ -27,13 +36,19 @@ SERIES, POINTS = 90, 720
 
 
 def pack(array: pa.Array, series: np.ndarray | None, how: Effort = BALANCED) -> tuple[ColumnChunk, bytes]:
-    """Pack an array, and check that it decodes to the same bits, directly and through its codes."""
+    """Pack an array, and check that it decodes to the same bits, directly, in ranges and through its codes."""
     chunk, data = encode(array, *value_bounds(array))
     chunk, data = pack_chunk(chunk, data, rows=len(array), storage_type=array.type, series=series, effort=how)
     unpacked = unpack_chunk(chunk, pa.py_buffer(data)) if chunk.raw_size else pa.py_buffer(data)
     back = decode(chunk, unpacked, len(array), array.type)
     back.validate(full=True)
     assert as_bits(back).equals(as_bits(array))
+    if chunk.raw_size and is_fixed_width(array.type):
+        ends = np.random.default_rng(len(array)).integers(len(array), size=(3, 2)).tolist()
+        for first, last in map(sorted, [*ends, (0, 0), (len(array) - 1,) * 2]):
+            sections = read_sections(pa.py_buffer(data))
+            part = unpack_range(chunk, sections, range(first, last + 1), storage_type=array.type)
+            assert as_bits(part).equals(as_bits(array)[first : last + 1]) if part else not chunk.width
     if has_codes(chunk, array.type):
         coded = read_codes(chunk, unpacked, len(array), array.type).decode()
         assert as_bits(coded.cast(array.type)).equals(as_bits(array))

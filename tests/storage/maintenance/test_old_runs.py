@@ -6,9 +6,11 @@ import random
 from pathlib import Path
 
 import msgspec
+import numpy as np
 import pytest
 
 from cratepy import limits
+from cratepy.storage.chunks import packing
 from cratepy.storage.maintenance import run_merging
 from cratepy.storage.maintenance.merge_policy import SegmentSize, choose_merge
 from cratepy.storage.operations import ColumnRange
@@ -165,3 +167,21 @@ def test_a_long_run_gets_another_order_in_bounded_memory(
     assert [number for _, blocks in list_runs(shard) for number in read(blocks, "c4")] == list(range(1_024))
     found = {number for batch in shard.scan(["c4"]) for number in batch.column(0).to_pylist()}
     assert set(range(1_024)) - found == set(range(0, next(dead), 37))
+
+
+def test_reading_one_series_unpacks_only_its_rows_until_its_block_is_used_often(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(limits, "SEGMENT_BLOCK_ROWS", 4_096)
+    shard = open_shard(tmp_path, definition=series_table())
+    load(shard, scrapes(32, 128))
+    shard.optimize()
+    shard.write(delete("k0"))
+    shard.refresh()
+    unpack, counts = packing.unpack_numbers, []
+    monkeypatch.setattr(packing, "unpack_numbers", lambda *given: counts.append(len(one := unpack(*given))) or one)
+    (block,) = shard.blocks()
+    for _ in range(5):
+        numbers, is_valid = block.numbers("c4", np.arange(127, 255))
+        assert (numbers.tolist(), is_valid) == (list(range(1, 4_096, 32)), None)
+    assert counts == [128, 128, 4_096]
