@@ -254,8 +254,8 @@ def unpack_numbers(packed: PackedNumbers, width: int, wanted: range | None = Non
         return integers[skipped:].astype(f"i{width}", copy=False)
     bits = _float_bits(integers, _unpack_planes(packed.exponents, 8, runs), lengths, width)
     if packed.positions.count:
-        positions = _unpack_planes(packed.positions) - start
-        if own := range(*positions.searchsorted([0, len(bits)]).tolist()):
+        positions: np.ndarray = _unpack_planes(packed.positions) - start
+        if own := range(int(positions.searchsorted(0)), int(positions.searchsorted(len(bits)))):
             bits[positions[own.start : own.stop]] += _unpack_planes(packed.corrections, width, own)
     return bits[skipped:]
 

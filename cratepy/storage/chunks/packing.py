@@ -360,7 +360,8 @@ def unpack_range(
     is_known = chunk.encoding in (Encoding.PLAIN, Encoding.DICTIONARY, Encoding.FRAME) and not chunk.step
     if not is_known or not chunk.width or not isinstance(numbers, Numbers):
         return None
-    wanted, is_valid = rows, None
+    wanted = rows
+    is_valid: np.ndarray | None = None
     if chunk.null_count:
         bits = np.unpackbits(np.frombuffer(unpack_sections(sections[:1]), np.uint8), count=rows.stop, bitorder="little")
         is_valid = bits[rows.start :].view(bool)

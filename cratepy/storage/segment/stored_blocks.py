@@ -199,7 +199,7 @@ class StoredBlock:
         if found is None:
             return None
         values, is_valid = to_numpy(found)
-        own = positions - wanted.start
+        own: np.ndarray = positions - wanted.start
         return from_numpy(values[own], kind, None if is_valid is None else is_valid[own])
 
     def column(self, source: str) -> pa.Array | None:
