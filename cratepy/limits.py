@@ -150,6 +150,8 @@ SHAPE_CHECKS_MAX: Final = 300_000
 #: Setting ``http.max_content_length``; CrateDB's default. Bytes after decompression count, too.
 HTTP_BODY_BYTES_MAX: Final = 100 * MIB
 HTTP_HEADER_BYTES_MAX: Final = 16 * KIB
+#: The parameters in the URL of a GET of Prometheus' API, in which a dashboard lists all values of a variable.
+HTTP_LONG_QUERY_BYTES_MAX: Final = 256 * KIB
 #: The gzip members in one compressed body, and the bytes that are decompressed in one step.
 HTTP_GZIP_MEMBERS_MAX: Final = 10_000
 HTTP_INFLATE_STEP_BYTES: Final = 4 * KIB
@@ -801,6 +803,16 @@ PROMQL_API_GZIP_BYTES_MIN: Final = KIB
 PROMQL_API_TIMEOUT_MS_MAX: Final = 2**31 - 1
 #: The exemplars of one reply.
 PROMQL_API_EXEMPLARS_MAX: Final = 100_000
+#: The items in each list of ``status/tsdb``, as in Prometheus.
+PROMQL_API_STATISTICS_MAX: Final = 10_000
+#: ``cratepy import-prometheus`` reads windows of about so many samples, and writes them in requests of this size.
+PROMETHEUS_IMPORT_READ_SAMPLES: Final = 2_000_000
+PROMETHEUS_IMPORT_READ_BYTES_MAX: Final = 1024 * MIB
+PROMETHEUS_IMPORT_WINDOW_MS_MAX: Final = 2 * 3_600_000
+PROMETHEUS_IMPORT_WRITE_BYTES: Final = 512 * KIB
+#: It sends a request so often, with pauses that double from one second.
+PROMETHEUS_IMPORT_ATTEMPTS_MAX: Final = 8
+PROMETHEUS_IMPORT_TIMEOUT_S: Final = 300.0
 
 # --- storage ---------------------------------------------------------------------------------------------------------
 #: Bytes of rows not yet in a segment, over all shards of a node; writers wait above it.

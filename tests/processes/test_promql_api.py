@@ -260,3 +260,29 @@ def test_a_query_ends_by_timeout_by_kill_and_when_its_client_leaves(api):
         wait_running(api.node, "leaving")
     assert any(not jobs_like(api.node, "leaving") for _ in polls(15))
     api.node.sql("DROP VIEW api_slow.samples")
+
+
+def test_a_get_may_list_thousands_of_values(api):
+    selector = 'up{job=~"' + "|".join([*(f"checkout-7d9f8b6c5d-{number:05}" for number in range(3_000)), ".+"]) + '"}'
+    assert api.ask("label/__name__/values", "GET", match=selector) == ["up"]
+
+
+def test_the_statistics_name_the_labels_with_the_most_values(cluster):
+    node, api = cluster.nodes[0], Api(cluster.nodes[-1], "many")
+    requests = [{"__name__": "requests", "path": f'/"{number}"', "job": "web"} for number in range(10, 40)]
+    ups = [{"__name__": "up", "job": job} for job in ("db", "web")]
+    series = [encode_series(labels, [(at(0), 1), (at(60), 1)]) for labels in (*requests, *ups)]
+    write_samples(node, "many", *series, encode_series({"__name__": "gone"}, [(at(-3 * 3600), 1)]))
+    found = api.ask("status/tsdb", "GET", end=START + 60, limit=2)
+    head = found.pop("headStats")
+    assert (head["numSeries"], head["numLabelPairs"], head["maxTime"]) == (32, 34, at(60))
+    assert {name: [(one["name"], one["value"]) for one in items] for name, items in found.items()} == {
+        "seriesCountByMetricName": [("requests", 30), ("up", 2)],
+        "labelValueCountByLabelName": [("path", 30), ("__name__", 2)],
+        "memoryInBytesByLabelName": [("__name__", 30 * 16 + 2 * 10), ("path", 30 * 9)],
+        "seriesCountByLabelValuePair": [("job=web", 31), ("__name__=requests", 30)],
+    }
+    assert api.ask("status/tsdb", start=0)["headStats"]["numSeries"] == 33
+    assert api.ask("status/tsdb")["seriesCountByMetricName"] == []
+    assert api.refuse("status/tsdb", limit=10_001)[:2] == (400, "bad_data")
+    node.sql("DROP TABLE many.samples")

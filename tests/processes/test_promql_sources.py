@@ -235,3 +235,31 @@ def test_the_url_of_a_schema_also_takes_remote_writes(node):
     refresh(node, "src")
     assert Api(node, "src").query("recorded") == {"recorded{}": 1}
     assert request(node, "POST", "/schemas/src,src2/api/v1/write", body, **HEADERS)[0] == 405
+
+
+def test_promoted_attributes_of_a_resource_tell_its_series_apart(node):
+    exemplar = {"time_unix_nano": START * 10**9, "as_double": 1}
+    for host, first in (("a", 0), ("b", 1_000_000)):
+        points = [point(seconds + (host == "b"), {"zone": "own"}, as_int=first + 2 * seconds) for seconds in (0, 30)]
+        points[0]["exemplars"] = [exemplar]
+        resource = {"service.name": "shop", "host.name": host, "zone": "other", "os.type": "linux"}
+        write_metrics(node, "src", resource, metric("orders", "sum", *points, is_monotonic=True))
+    api, query = Api(node, "src"), "irate(orders_total[5m])"
+    assert list(api.query(query, START + 40)) == ["{job=shop,zone=own}"]
+    try:
+        node.sql("SET GLOBAL TRANSIENT promql.promote_resource_attributes = 'host.name, zone,missing'")
+        assert api.query(query, START + 40) == {f"{{host_name={host},job=shop,zone=own}}": 2 for host in "ab"}
+        assert api.ask("label/host_name/values", match='orders_total{host_name="b"}') == ["b"]
+        assert len(api.ask("query_exemplars", query='orders_total{host_name="b"}')) == 1
+        node.sql("SET GLOBAL TRANSIENT promql.promote_resource_attributes = '*'")
+        assert api.ask("labels", match="orders_total") == [
+            "__name__",
+            "host_name",
+            "job",
+            "os_type",
+            "service_name",
+            "zone",
+        ]
+    finally:
+        node.sql("RESET GLOBAL promql.promote_resource_attributes")
+    assert list(api.query(query, START + 40)) == ["{job=shop,zone=own}"]

@@ -19,6 +19,7 @@ from cratepy.model.cluster.rollup_sources import has_new_history
 from cratepy.model.cluster.schema_shards import has_shard_limits
 from cratepy.model.cluster.state import ClusterState, TableState
 from cratepy.model.cluster.view_dependencies import has_materialized_views, list_materialized_views
+from cratepy.model.settings.cluster_settings import PROMOTED_ATTRIBUTES
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.records import dataclass
 
@@ -109,6 +110,12 @@ FEATURES: Final = (
     StateFeature(Capability.SNAPSHOT_POLICIES, "snapshot policies", lambda state: bool(state.snapshot_policies)),
     StateFeature(Capability.SEGMENT_FORMAT_3, "segments of format 3", has_newest_format),
     StateFeature(Capability.SCHEMA_ISOLATION, "limits on the shards of schemas", has_shard_limits, marks_log=False),
+    StateFeature(
+        Capability.PROMOTED_ATTRIBUTES,
+        "promoted attributes of resources",
+        lambda state: bool(state.setting(PROMOTED_ATTRIBUTES)),
+        marks_log=False,
+    ),
 )
 
 

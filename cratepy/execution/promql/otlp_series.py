@@ -89,6 +89,7 @@ class OtlpSeries:
         self._columns = {field.name: as_column(field.expression) for field in one.given.fields}
         self._keys = list(map(as_column, one.given.keys))
         self._signature = tuple(one.sources.get(self._columns[name].id) for name in _IDENTITY if name in self._columns)
+        self._signature += one.given.promoted
         of_names = [matcher for matcher in selector.matchers if matcher.name == NAME_LABEL]
         self._accepts = functools.cache(lambda name: bool(select_values(of_names, [name])))
         self._may_match = functools.cache(otlp_names.make_metric_test(selector.matchers))
@@ -144,7 +145,7 @@ class OtlpSeries:
         if missing:
             firsts = runs.first_positions[list(missing.values())]
             for key, *identity in zip(missing, *(self._read(runs, name, firsts) for name in _IDENTITY), strict=True):
-                known[key] = series = _describe_series(*identity)
+                known[key] = series = _describe_series(self._input.given.promoted, *identity)
                 if origin is not None:
                     texts = [name + text for name, text in (*series.labels.items(), *series.target)]
                     size = _SERIES_BYTES + _LABEL_BYTES * len(texts) + sum(map(len, texts))
@@ -310,10 +311,16 @@ class OtlpSeries:
 
 
 def _describe_series(
-    metric: str | None, kind: str | None, unit: str | None, is_monotonic: bool | None, attributes: Any, resource: Any
+    promoted: Sequence[str],
+    metric: str | None,
+    kind: str | None,
+    unit: str | None,
+    is_monotonic: bool | None,
+    attributes: Any,
+    resource: Any,
 ) -> _Series:
     name, target = otlp_names.name_metric(metric, kind, unit, is_monotonic), otlp_names.label_target(resource or {})
-    return _Series(name, kind or "", otlp_names.label_point(attributes, resource), tuple(target.items()))
+    return _Series(name, kind or "", otlp_names.label_point(attributes, resource, promoted), tuple(target.items()))
 
 
 def _keep(runs: Runs, series: Sequence[_Series], is_kept: Sequence[bool]) -> tuple[Runs, Sequence[_Series]]:

@@ -21,6 +21,8 @@ TARGET_INFO: Final = "target_info"
 
 #: The attributes of a resource that become the labels ``job`` and ``instance``.
 _SERVICE, _NAMESPACE, _INSTANCE = _IDENTIFYING = ("service.name", "service.namespace", "service.instance.id")
+#: Stands for all attributes in the list of the promoted ones.
+_ALL: Final = "*"
 #: The words that a name gets, or that move, at its end.
 _TOTAL, _RATIO = "total", "ratio"
 
@@ -100,13 +102,21 @@ def name_label(key: str) -> str:
     return f"key{name}" if name.startswith("_") and not name.startswith("__") else name
 
 
-def label_point(attributes: Mapping[str, Any] | None, resource: Mapping[str, Any] | None) -> dict[str, str]:
-    """Return the labels of a data point, other than its name. The values of keys with one name are joined."""
+def label_point(
+    attributes: Mapping[str, Any] | None, resource: Mapping[str, Any] | None, promoted: Sequence[str] = ()
+) -> dict[str, str]:
+    """Return the labels of a data point, other than its name. The values of keys with one name are joined.
+
+    The ``promoted`` attributes of the resource are labels too, unless the point has one of the same name.
+    """
     labels: dict[str, str] = {}
     for key, value in sorted((attributes or {}).items()):
         name, text = name_label(key), print_attribute(value)
         labels[name] = f"{labels[name]};{text}" if name in labels else text
     resource = resource or {}
+    for key in sorted(resource if _ALL in promoted else resource.keys() & promoted):
+        if not labels.get(name := name_label(key)):
+            labels[name] = print_attribute(resource[key])
     if _SERVICE in resource:
         labels["job"] = "/".join(print_attribute(resource[key]) for key in (_NAMESPACE, _SERVICE) if key in resource)
     if _INSTANCE in resource:

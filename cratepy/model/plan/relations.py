@@ -389,6 +389,8 @@ class SeriesInput(msgspec.Struct, frozen=True, kw_only=True):
     has_unique_keys: bool = True
     #: How rows with equal keys hold several series: METRIC_FIELDS, OTLP_POINTS, or empty if they hold one.
     layout: str = ""
+    #: For OTLP_POINTS, the attributes of a resource that are labels of its series. ``*`` stands for all.
+    promoted: tuple[str, ...] = ()
 
 
 class SeriesContest(msgspec.Struct, frozen=True, kw_only=True):

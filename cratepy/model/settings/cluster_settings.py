@@ -18,6 +18,7 @@ SHARDS_PER_SCHEMA: Final = "cluster.max_shards_per_schema"
 SHARDS_OF_SCHEMA: Final = "cluster.max_shards_of_schema."
 TIME_AHEAD: Final = "ingest.max_time_ahead"
 SCHEMA_ORDER: Final = "promql.schema_order"
+PROMOTED_ATTRIBUTES: Final = "promql.promote_resource_attributes"
 
 _declare: Final = partial(Setting, SettingScope.CLUSTER)
 _declare_without_effect: Final = partial(_declare, has_effect=False)
@@ -210,6 +211,11 @@ _DECLARATIONS: Final = (
     _declare(
         "memory.operation_limit", "size", "0",
         "The memory that one part of a query may use on a node, unless the session sets it. 0 leaves it to the node.",
+    ),
+    _declare(
+        PROMOTED_ATTRIBUTES, "text", None,
+        "The attributes of an OTLP resource that are labels of all its series in PromQL, separated by commas, or * for "
+        "all.",
     ),
     _declare(
         SCHEMA_ORDER, "text", "prometheus,otel,telegraf",

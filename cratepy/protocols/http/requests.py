@@ -33,6 +33,8 @@ _INFLATE_RAW: Final = -15
 _SINGLE: Final = ("host", "authorization")
 #: The requests of InfluxDB 1, whose clients may put the user and the password into the query string.
 _INFLUX_1_TARGETS: Final = (b"/write?", b"/query?")
+#: The targets of Prometheus' API, whose query may be longer than the rest of a head.
+_LONG_QUERY_PATH: Final = re.compile(rb"(?:/schemas/[^/?]{1,4096})?/api/v1/[^?]{1,4096}\?")
 _CONTENT_LENGTH: Final = re.compile(rb"\r\ncontent-length: (\d+)\r\n", re.IGNORECASE)
 _DIGITS: Final = re.compile(rb"\d{1,9}")
 
@@ -131,10 +133,23 @@ class RequestParser:
         except httptools.HttpParserError:
             if self.refusal is None:
                 self.refusal = Refusal(400, "Bad Request")
-        if self._pending_bytes > self._header_bytes_max and self.refusal is None:
+        if self.refusal is None and self._is_too_long(self._pending_bytes):
             self.refusal = Refusal(431, "Request Header Fields Too Large")
         events, self._events = self._events, []
         return events
+
+    def _is_too_long(self, size_bytes: int) -> bool:
+        """Return True if a head or other framing of this size is over the limit, without a query that may be long."""
+        if size_bytes <= self._header_bytes_max:
+            return False
+        path = _LONG_QUERY_PATH.match(self._url) if self._is_in_head and self._parser.get_method() == b"GET" else None
+        query_bytes = min(len(self._url) - path.end(), limits.HTTP_LONG_QUERY_BYTES_MAX) if path else 0
+        return size_bytes - query_bytes > self._header_bytes_max
+
+    @property
+    def long_head_bytes(self) -> int:
+        """The bytes that have arrived of an incomplete head, if an ordinary head may not have so many, else 0."""
+        return self._pending_bytes if self._pending_bytes > self._header_bytes_max else 0
 
     def _match_known_head(self, data: bytes) -> list[Event] | None:
         """Return the request if the data is one small request with the known head, or no event if it begins one.
@@ -225,11 +240,11 @@ class RequestParser:
 
     def on_headers_complete(self) -> None:
         """Validate the request head, and queue `ContinueExpected` if the client asks for it (httptools callback)."""
-        self._is_in_head = False
         self._pending_bytes = 0
         size = len(self._url) + sum(map(len, self._headers)) + sum(map(len, self._headers.values()))
-        if size > self._header_bytes_max:
+        if self._is_too_long(size):
             self._refuse(431, "Request Header Fields Too Large")
+        self._is_in_head = False
         if self._parser.get_method() == b"CONNECT":
             self._refuse(501, "This server is not a proxy")
         is_http_1_0 = self._parser.get_http_version() == "1.0"

@@ -60,6 +60,7 @@ class Capability(IntEnum):
     USER_SQL_SETTINGS = 12  # Applies a user's ``sql_dialect`` and the like only to that user's own SQL.
     ROLE_IDS = 12  # Keeps the ids of roles in the cluster state.
     PROMQL_GENERIC_QUERIES = 13  # Takes the names of metrics and patterns from the label values of a PromQL query.
+    PROMOTED_ATTRIBUTES = 13  # Gives the series of OTLP the chosen attributes of their resource as labels.
     LEVEL_13_FUNCTIONS = 13  # Has the built-in functions that are in none of the lists in ``functions/``.
 
 

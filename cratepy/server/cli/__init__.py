@@ -1,7 +1,7 @@
 """The ``cratepy`` command: parses the command line and runs its subcommand. Start reading at :func:`main`.
 
-``cratepy start`` runs a server in the foreground and ``cratepy node`` repairs a stopped one. ``shell``, ``wait`` and
-``config`` are in ``commands``. ``-C key=value`` (or ``-Ckey=value``) may be repeated and overrides ``crate.yml``. The
+``cratepy start`` runs a server in the foreground and ``cratepy node`` repairs a stopped one. The other commands
+are in ``commands``. ``-C key=value`` (or ``-Ckey=value``) may be repeated and overrides ``crate.yml``. The
 exit status is 0 after SIGTERM or SIGINT, 1 if the node could not start or had to stop, and 2 for an invalid command
 line.
 
@@ -12,6 +12,7 @@ threads, which a supervisor must not have when it forks.
 from __future__ import annotations
 
 import argparse
+import contextlib
 import faulthandler
 import gc
 import logging
@@ -63,7 +64,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         from cratepy.server.cli.node_tools import run_tool
 
         return run_tool(parsed, SystemClock())
-    if parsed.command in ("config", "shell", "wait"):
+    if parsed.command in ("config", "shell", "wait", "import-prometheus"):
         try:
             status = _list_settings(parsed.word) if parsed.command == "config" else _run_client_command(parsed)
             sys.stdout.flush()
@@ -111,7 +112,15 @@ def _build_parser() -> argparse.ArgumentParser:
         "level", nargs="?", default="green", choices=("joined", "master", "primaries", "green"), help="default: green"
     )
     wait.add_argument("--timeout", type=float, default=3600, metavar="SECONDS", help="default: 3600")
-    for client in (shell, wait):
+    history = commands.add_parser("import-prometheus", help="copy the history of a Prometheus server into a node")
+    history.add_argument("source", metavar="URL", help="the address of Prometheus, such as http://127.0.0.1:9090")
+    history.add_argument(
+        "--start", required=True, metavar="TIME", help="such as 2026-01-31; UTC unless it has an offset"
+    )
+    history.add_argument("--end", metavar="TIME", help="default: now")
+    history.add_argument("--match", default="{}", metavar="SELECTOR", help="copy only these series")
+    history.add_argument("--schema", help="default: prometheus")
+    for client in (shell, wait, history):
         client.add_argument("--url", default="http://127.0.0.1:4200", help="default: %(default)s")
         client.add_argument("--user", "-U", help="the password is taken from CRATEPY_PASSWORD; the shell asks for it")
     config = commands.add_parser("config", help="list the settings with type, default, unit and description")
@@ -152,7 +161,7 @@ def _list_settings(word: str) -> int:
 
 
 def _run_client_command(parsed: argparse.Namespace) -> int:
-    """Run the ``shell`` or ``wait`` command against a running node, and return the exit status."""
+    """Run a command that talks to a running node, and return the exit status."""
     from cratepy.server.cli.commands.client import NodeClient, RequestFailed
     from cratepy.server.cli.commands.shell import Shell
     from cratepy.server.cli.commands.waiting import wait_until_ready
@@ -161,6 +170,8 @@ def _run_client_command(parsed: argparse.Namespace) -> int:
     try:
         if parsed.command == "shell":
             Shell(NodeClient(*login), is_json=parsed.json, is_expanded=parsed.expanded).run(parsed.script)
+        elif parsed.command == "import-prometheus":
+            _import_prometheus(parsed, password=login[2])
         else:
             wait_until_ready(NodeClient(*login, limits.JOB_MESSAGE_TIMEOUT_S), parsed.level, parsed.timeout)
     except (RequestFailed, CrateError) as error:
@@ -169,6 +180,15 @@ def _run_client_command(parsed: argparse.Namespace) -> int:
     except KeyboardInterrupt:
         return 130
     return 0
+
+
+def _import_prometheus(parsed: argparse.Namespace, *, password: str) -> None:
+    from cratepy.server.cli.commands.prometheus_import import Endpoint, format_write_path, import_history
+
+    source = Endpoint(parsed.source, "/api/v1/read")
+    target = Endpoint(parsed.url, format_write_path(parsed.schema), user=parsed.user, password=password)
+    with contextlib.closing(source), contextlib.closing(target):
+        import_history(source, target, start=parsed.start, end=parsed.end, selector=parsed.match, clock=SystemClock())
 
 
 def _start(parsed: argparse.Namespace) -> int:

@@ -137,7 +137,7 @@ class HttpConnection:
         client = self._client
         with contextlib.suppress(_ResponseAborted):
             while await self._serve_next():
-                if not self._parser.body_bytes:
+                if not (self._parser.body_bytes or self._parser.long_head_bytes):
                     client.end_request()
                 self._is_serving = False
                 await client.flush()
@@ -158,16 +158,24 @@ class HttpConnection:
         """
         client, parser = self._client, self._parser
         try:
-            data = await (client.receive() if parser.large_request is None else self._receive_body())
+            if head_bytes := parser.long_head_bytes:
+                wanted_bytes = limits.HTTP_HEADER_BYTES_MAX + limits.HTTP_LONG_QUERY_BYTES_MAX
+                data = await client.receive_rest(present_bytes=head_bytes, wanted_bytes=wanted_bytes)
+            else:
+                data = await (client.receive() if parser.large_request is None else self._receive_body())
         except TooManyRequests as error:
-            assert parser.large_request is not None
-            self._turn_away(parser.large_request, error, _CONNECTION_CLOSE)
+            if parser.large_request is None:
+                self._refuse(Refusal(503, error.message))
+            else:
+                self._turn_away(parser.large_request, error, _CONNECTION_CLOSE)
             return False
         self._is_serving = True
         await self._fast_path.wait_for_answer()
         events = self._fast_path.take_events() + parser.feed(data)
         if events:
-            size_bytes = parser.body_bytes + sum([len(one.body) for one in events if type(one) is Request])
+            size_bytes = parser.body_bytes + sum(
+                [len(one.body) + len(one.query) for one in events if type(one) is Request]
+            )
             client.request_memory.hold(size_bytes if size_bytes > limits.UNCOUNTED_REQUEST_BYTES else 0)
         for event in events:
             match event:

@@ -130,7 +130,6 @@ class Call:
     def __init__(self, request: Request, session: Session, load: IngestLoad, *, body_bytes_max: int) -> None:
         self.request = request
         self.session = session
-        self.query = dict(parse_qsl(request.query, keep_blank_values=True))
         self.body_bytes_max = body_bytes_max
         self.arrival_us = load.next_arrival_us(session.services.clock.wall_ms())
         self.load = load
@@ -142,6 +141,11 @@ class Call:
         self.schema = ""
         #: The written and refused rows, once the endpoint has begun to write.
         self.outcome: Outcome | None = None
+
+    @property
+    def query(self) -> dict[str, str]:
+        """The parameters in the URL of a write. Those of a GET can be too long to parse on the event loop."""
+        return dict(parse_qsl(self.request.query, keep_blank_values=True))
 
     def check_may_write(self, schema: str) -> None:
         """Raise CrateError if the user can insert into no table of the schema. Call this before decoding the body."""

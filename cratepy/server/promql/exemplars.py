@@ -23,7 +23,7 @@ from cratepy.protocols.promql.replies import TRUNCATED
 from cratepy.server.ingest.endpoint import Reply
 from cratepy.server.promql.api_calls import ApiCall, Arguments
 from cratepy.server.promql.omitted_metrics import find_supplied
-from cratepy.sql.promql.otlp_sources import NEEDED_COLUMNS, select_column
+from cratepy.sql.promql.otlp_sources import NEEDED_COLUMNS, list_promoted_attributes, select_column
 from cratepy.sql.promql.parser import parse_query
 from cratepy.sql.promql.sources import Columns, describe_series_table
 from cratepy.types.data_types import TIMESTAMPTZ_MICROS
@@ -44,6 +44,7 @@ async def query_exemplars(api: ApiCall) -> Reply:
     tree = await api.parse(parse_query, api.parameters.text("query"), parameter="query")
     selectors = list(dict.fromkeys(selector.matchers for selector, _ in list_selectors(tree)))
     found, most = ExemplarList(api.reserve), limits.PROMQL_API_EXEMPLARS_MAX
+    promoted = list_promoted_attributes(api.catalog.state)
     for table, write in (("exemplars", _select_written), ("metrics", _select_otlp)):
         for name, columns in await api.find_tables(table):
             for matchers in selectors:
@@ -54,7 +55,7 @@ async def query_exemplars(api: ApiCall) -> Reply:
                 if write is _select_written:
                     await api.scan(text, _read_period(api), partial(found.add_written, wanted=wanted))
                 else:
-                    await api.scan_values(text, _read_period(api), partial(_add_otlp, found, wanted))
+                    await api.scan_values(text, _read_period(api), partial(_add_otlp, found, wanted, promoted))
                 await trio.to_thread.run_sync(found.remove_repeated)
                 if max(found.offered - offered, found.count) > most:
                     api.annotations.append(TRUNCATED)
@@ -109,14 +110,15 @@ async def _select_otlp(api: ApiCall, name: RelationName, columns: Columns, match
     )
 
 
-def _add_otlp(found: ExemplarList, wanted: Wanted, rows: Iterable[Row]) -> None:
-    found.add_values([_convert_otlp(*row) for row in rows], wanted=wanted)
+def _add_otlp(found: ExemplarList, wanted: Wanted, promoted: Sequence[str], rows: Iterable[Row]) -> None:
+    found.add_values([_convert_otlp(promoted, *row) for row in rows], wanted=wanted)
 
 
-def _convert_otlp(*row: Any) -> Exemplar:
+def _convert_otlp(promoted: Sequence[str], *row: Any) -> Exemplar:
     """Return an exemplar of OTLP. That of a histogram belongs to the first bucket that holds its value."""
     metric, kind, unit, is_monotonic, attributes, resource, bounds, time_ms, value, exemplar = row
-    labels = label_point(attributes, resource) | {NAME_LABEL: name_metric(metric, kind, unit, is_monotonic)}
+    labels = label_point(attributes, resource, promoted)
+    labels[NAME_LABEL] = name_metric(metric, kind, unit, is_monotonic)
     if kind == "histogram":
         labels[NAME_LABEL] += "_bucket"
         labels["le"] = print_bound(next((bound for bound in bounds or () if value <= bound), math.inf))

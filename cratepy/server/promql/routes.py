@@ -18,7 +18,7 @@ from cratepy.server.ingest.endpoint import Endpoint, Reply
 
 _PATH: Final = re.compile(
     r"(?:/schemas/(?P<schemas>[^/]+))?/api/v1/(?:label/(?P<label>.+)/values"
-    r"|(?P<resource>query|query_range|query_exemplars|series|labels|metadata|rules|alerts|status/buildinfo))",
+    r"|(?P<resource>query|query_range|query_exemplars|series|labels|metadata|rules|alerts|status/(?:buildinfo|tsdb)))",
     re.DOTALL,
 )
 #: Arrow imports the last one when it first converts an array of NumPy.
@@ -33,8 +33,8 @@ _ERROR_TYPES: Final[tuple[tuple[int, str, tuple[type[CrateError], ...]], ...]] =
     (500, "internal", (errors.InternalError,)),
     (503, "timeout", (errors.StatementTimeout,)),
     (503, "canceled", (errors.JobKilled,)),
-    (503, "unavailable", (errors.NotJoined, errors.ClusterBlock, errors.ShardUnavailable, errors.ShardFailed)),
-    (503, "unavailable", (errors.TooManyRequests, errors.TooManyConnections)),
+    (503, "unavailable", (errors.ClusterBlock, errors.ShardUnavailable, errors.ShardFailed)),
+    (503, "unavailable", (errors.TooManyRequests,)),
 )
 
 
@@ -64,7 +64,7 @@ def _describe_error(_request: Request, status: int, error: CrateError) -> Reply:
     """Return an error in Prometheus' envelope. A request that is refused before it is read keeps its status."""
     found = ((code, name) for code, name, kinds in _ERROR_TYPES if isinstance(error, kinds))
     code, name = next(found, (422, "execution"))
-    if error.obstacle is errors.Obstacle.UPGRADE:
+    if error.obstacle is errors.Obstacle.UPGRADE or error.http_status == 503:
         code, name = 503, "unavailable"
     elif type(error) is errors.BadRequest:
         code = status

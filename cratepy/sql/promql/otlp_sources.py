@@ -9,7 +9,9 @@ from collections.abc import Mapping
 from typing import Final
 
 from cratepy.model.catalog.names import RelationName, quoted_name
+from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.relations import OTLP_POINTS
+from cratepy.model.settings.cluster_settings import PROMOTED_ATTRIBUTES
 from cratepy.sql.promql.sample_source import SampleSource
 from cratepy.types.data_types import BIGINT, BOOLEAN, DOUBLE, INTEGER, TEXT, DataType, TypeKind, array_of, object_of
 
@@ -30,7 +32,9 @@ _TYPES: Final[Mapping[str, tuple[DataType, str]]] = {
 _IDENTITY: Final = ("metric", "kind", "unit", "is_monotonic", "attributes", "resource")
 
 
-def describe_otlp_metrics(table: RelationName, columns: Mapping[str, DataType], *, has_ids: bool) -> SampleSource:
+def describe_otlp_metrics(
+    table: RelationName, columns: Mapping[str, DataType], state: ClusterState, *, has_ids: bool
+) -> SampleSource:
     """Return the source for a relation with the NEEDED_COLUMNS. ``has_ids`` says that ``series_id`` is reliable."""
     fields = {name: select_column(name, columns) for name in _TYPES if name in columns}
     return SampleSource(
@@ -39,12 +43,18 @@ def describe_otlp_metrics(table: RelationName, columns: Mapping[str, DataType], 
         value=None,
         layout=OTLP_POINTS,
         fields=fields,
+        promoted=list_promoted_attributes(state),
         keys=("series_id",) if has_ids else tuple(fields[name] for name in _IDENTITY if name in fields),
         name="''",
         labels="''",
         # Several stored series can have the same labels, such as those of a service before and after an upgrade.
         has_unique_keys=False,
     )
+
+
+def list_promoted_attributes(state: ClusterState) -> tuple[str, ...]:
+    """Return the attributes of resources that the cluster's setting makes labels."""
+    return tuple(filter(None, map(str.strip, str(state.setting(PROMOTED_ATTRIBUTES) or "").split(","))))
 
 
 def select_column(name: str, columns: Mapping[str, DataType]) -> str:

@@ -33,6 +33,8 @@ class SampleSource:
     #: See :attr:`SeriesInput.layout`. With one, ``fields`` has the expressions for its fields by their names.
     layout: str = ""
     fields: Mapping[str, str] = field(default_factory=dict)
+    #: See :attr:`SeriesInput.promoted`.
+    promoted: tuple[str, ...] = ()
     is_stale: str | None = None
     #: Expressions that are cheap to read, and that together determine ``name`` and ``labels``.
     keys: tuple[str, ...]

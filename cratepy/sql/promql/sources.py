@@ -138,7 +138,10 @@ def _find_stored(
                 columns = describe(quoted_name(name.schema, name.name))
             if table == "metrics":
                 if columns.keys() >= NEEDED_COLUMNS:
-                    yield describe_otlp_metrics(name, columns, has_ids=_has_series_ids(catalog, name)), columns
+                    yield (
+                        describe_otlp_metrics(name, columns, catalog.state, has_ids=_has_series_ids(catalog, name)),
+                        columns,
+                    )
             elif columns.keys() >= {*_SERIES_COLUMNS, *needed} and columns["labels"].kind != TypeKind.ARRAY:
                 yield describe_series_table(catalog, name, columns, matchers), columns
 

@@ -145,3 +145,29 @@ def test_inflating_stops_at_the_limit() -> None:
     for broken, encoding, limit in ((body, "gzip", 99), (body[:-9], "gzip", 100), (b"junk", "deflate", 100)):
         with pytest.raises(BodyRefused):
             inflate(broken, encoding, bytes_max=limit)
+
+
+@pytest.mark.parametrize("piece_bytes", [999, 10**6])
+@pytest.mark.parametrize(
+    ("line", "query_bytes", "header_bytes", "is_accepted"),
+    [
+        (b"GET /api/v1/label/pod/values?", 256 * 1024, 15_000, True),
+        (b"GET /schemas/a,b/api/v1/series?", 100_000, 0, True),
+        (b"GET /api/v1/series?", 300 * 1024, 0, False),
+        (b"GET /api/v1/series?", 100_000, 17_000, False),
+        (b"GET /api/v1/", 20_000, 0, False),
+        (b"POST /api/v1/write?", 20_000, 0, False),
+        (b"GET /_sql?", 20_000, 0, False),
+    ],
+)
+def test_only_the_query_of_prometheus_api_may_be_long(line, query_bytes, header_bytes, is_accepted, piece_bytes):
+    data = line + b"a" * query_bytes + b" HTTP/1.1\r\nHost: x\r\nX-A: " + b"b" * header_bytes + b"\r\n\r\n"
+    parser, events, held = RequestParser(), [], 0
+    for start in range(0, len(data), piece_bytes):
+        events += parser.feed(data[start : start + piece_bytes])
+        held = max(held, parser.long_head_bytes)
+    if is_accepted:
+        assert ([len(one.query) for one in events], parser.long_head_bytes) == ([query_bytes], 0)
+        assert held > query_bytes - piece_bytes
+    else:
+        assert (events, parser.refusal.status) == ([], 431)

@@ -1,4 +1,4 @@
-"""The subcommands that do not run a node: ``shell``, ``wait`` and ``config``.
+"""The subcommands that do not run a node: ``shell``, ``wait``, ``import-prometheus`` and ``config``.
 
 ``client`` is the HTTP client that the first two use, and ``terminal`` prints tables and progress.
 """

@@ -27,7 +27,13 @@ from cratepy.model.plan.plans import (
     SetPlan,
     TransactionPlan,
 )
-from cratepy.model.settings.cluster_settings import SCHEMA_ORDER, SHARDS_OF_SCHEMA, SHARDS_PER_SCHEMA, TIME_AHEAD
+from cratepy.model.settings.cluster_settings import (
+    PROMOTED_ATTRIBUTES,
+    SCHEMA_ORDER,
+    SHARDS_OF_SCHEMA,
+    SHARDS_PER_SCHEMA,
+    TIME_AHEAD,
+)
 from cratepy.model.settings.cluster_values import parse_cluster_value
 from cratepy.model.settings.session_settings import COMPATIBILITY
 from cratepy.model.settings.values import text_value
@@ -160,6 +166,8 @@ def _set_global(context: Context, node: statement_tree.SetStatement) -> SetClust
             settings[key] = parse_cluster_value(key, part)
     if COMPATIBILITY in settings:
         context.require(Capability.POSTGRES_COMPATIBILITY, f"The cluster setting {COMPATIBILITY}")
+    if settings.get(PROMOTED_ATTRIBUTES) is not None:
+        context.require(Capability.PROMOTED_ATTRIBUTES, f"The cluster setting {PROMOTED_ATTRIBUTES}")
     for name, value in settings.items():
         if value is not None and name.startswith((SHARDS_PER_SCHEMA, SHARDS_OF_SCHEMA, TIME_AHEAD, SCHEMA_ORDER)):
             context.require(Capability.SCHEMA_ISOLATION, f"The cluster setting {name}")

@@ -361,6 +361,7 @@ def _analyze_source(
         labels=labels,
         has_unique_keys=source.has_unique_keys,
         layout=source.layout,
+        promoted=source.promoted,
     )
     conditions = [_is_among(a, call, next(analyzed), texts) for _, texts in listed]
     conditions += [compare(a, ">=", time, bounds[0], call), compare(a, "<", time, bounds[1], call)]
