@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import random
 from collections.abc import Iterable, Iterator
 
 import pytest
@@ -12,7 +13,8 @@ from cratepy.model.settings.access_paths import AccessPath
 from tests import effort
 from tests.fuzz import scalars, small_blocks
 from tests.fuzz.dashboards.checking import DashboardChecker
-from tests.fuzz.fuzzer import DASHBOARDS, SCALARS, Fuzzer
+from tests.fuzz.fuzzer import DASHBOARDS, OPERANDS, SAMPLES, SCALARS, Fuzzer
+from tests.fuzz.sampling import find_problem
 from tests.fuzz.servers import postgres_dsn
 
 pytestmark = pytest.mark.processes
@@ -44,6 +46,7 @@ def assert_no_failures(fuzzer: Fuzzer, grammar: str, seeds: Iterable[int]) -> No
         ("nested", effort.choose(short=40, long=200)),
         ("time", effort.choose(short=20, long=200)),
         ("analytical", effort.choose(short=20, long=100)),
+        ("subqueries", effort.choose(short=20, long=200)),
     ],
 )
 def test_random_queries_give_the_same_answer_everywhere(fuzzer: Fuzzer, grammar: str, count: int) -> None:
@@ -60,6 +63,29 @@ def test_dashboards_give_the_same_answers_and_take_their_paths(fuzzer: Fuzzer) -
     assert {AccessPath.BLOCK_STATISTICS, AccessPath.ROW_SELECTION, AccessPath.OBJECT_PARTS} <= taken.keys()
     assert AccessPath.SINGLE_WRITES not in taken
     assert max(taken.values()) <= 2 * count
+
+
+def test_values_mean_the_same_however_they_are_sent(fuzzer: Fuzzer, postgres: str | None) -> None:
+    if postgres is None:
+        pytest.skip("PostgreSQL is not installed")
+    before, count = fuzzer.count_paths().copy(), effort.choose(short=160, long=2_400)
+    assert_no_failures(fuzzer, OPERANDS, range(count))
+    assert fuzzer.counts["answers compared"] > count // 2
+    assert {AccessPath.PLAN_TEMPLATES, AccessPath.KEY_READS} <= (fuzzer.count_paths() - before).keys()
+
+
+def test_volatile_filters_draw_once_for_each_row(fuzzer: Fuzzer) -> None:
+    count = effort.choose(short=12, long=300)
+    assert_no_failures(fuzzer, SAMPLES, range(count))
+    assert fuzzer.counts["samples checked"] == count
+
+
+def test_a_sample_that_no_fair_coin_gives_is_noticed() -> None:
+    chance, rows = random.Random(0), [(a, b, 0) for a in range(120) for b in range(6)]
+    assert find_problem(rows, [row for row in rows if chance.random() < 0.5]) is None
+    assert find_problem(rows, [row for row in rows if chance.random() < 0.25])
+    assert find_problem(rows, [row for row in rows if row[0] % 2])
+    assert find_problem(rows, [(a, b, 1) for a, b, _ in rows if chance.random() < 0.5])
 
 
 def test_the_limits_that_are_lowered_exist() -> None:
