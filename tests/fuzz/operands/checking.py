@@ -23,6 +23,7 @@ from tests.fuzz.tables import SEEDS_PER_TABLES
 
 SEEDS_PER_SHAPE: Final = 8
 _SCHEMA: Final = "operands"
+_UNTYPED: Final = (Form.QUOTED, Form.UNTYPED)
 _ALL_IDS: Final = list(range(ROWS))
 
 
@@ -46,9 +47,11 @@ class OperandChecker:
         self.counts[STATEMENTS] += 1
         chance, values_chance = random.Random(f"shape {seed // SEEDS_PER_SHAPE}"), random.Random(f"values {seed}")
         shape = choose_shape(chance, self._table.key)
-        forms = [chance.choice((Form.LITERAL, *Form))] * shape.value_count
+        # A key of an ignored object has no type either, so a string beside it stays a string.
+        choices = [form for form in Form if shape.column.parent != "ignored" or form not in _UNTYPED]
+        forms = [chance.choice((Form.LITERAL, *choices))] * shape.value_count
         if chance.random() < 0.25:
-            forms = [chance.choice(list(Form)) for _ in forms]
+            forms = [chance.choice(choices) for _ in forms]
         protocols = (routes.TEXT, routes.BINARY, routes.PREPARED, routes.HTTP, routes.HTTP)
         protocol = chance.choice(protocols + (routes.BULK,) * (shape.verb != SELECT))
         values = [shape.column.choose(values_chance) for _ in forms]
@@ -62,7 +65,7 @@ class OperandChecker:
         self.counts["answers compared" if exact else "empty answers compared"] += 1
         if found == exact:
             return None
-        quoted = [Form.QUOTED if form in (Form.QUOTED, Form.UNTYPED) else Form.LITERAL for form in forms]
+        quoted = [Form.QUOTED if form in _UNTYPED else Form.LITERAL for form in forms]
         other = self._ask_postgres(shape, values, quoted)
         is_refusal = isinstance(found, Refused) and "internal error" not in str(found)
         if found == other or (is_refusal and isinstance(other, Refused)):
