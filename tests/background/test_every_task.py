@@ -76,6 +76,7 @@ def run_script(node, publisher):
     publisher.sql("CREATE PUBLICATION p FOR TABLE published")
     node.sql(f"CREATE SUBSCRIPTION s CONNECTION 'crate://127.0.0.1:{publisher.psql_port}?user=crate' PUBLICATION p")
 
+    node.sql("CREATE TABLE samples (series_id bigint PRIMARY KEY) CLUSTERED INTO 1 SHARDS")
     node.sql("CREATE TABLE saved (id int) CLUSTERED INTO 1 SHARDS WITH (number_of_replicas = 0)")
     node.sql("INSERT INTO saved VALUES (5)")
     node.sql("CREATE REPOSITORY r TYPE fs WITH (location = 'r')")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import lru_cache
 from itertools import pairwise
 from typing import Any, Final
 
@@ -63,9 +64,15 @@ def build_label_batches(labels: Labels, columns: Sequence[OutputColumn], context
 
 def cast_batch(arrays: Sequence[pa.Array], columns: Sequence[OutputColumn]) -> pa.RecordBatch:
     """Return arrays as a batch with the names and types that the columns have during execution."""
-    schema = arrow_schema(tuple(columns))
-    typed = [one if one.type == kind else one.cast(kind) for one, kind in zip(arrays, schema.types, strict=True)]
+    schema, kinds = _describe_columns(tuple(columns))
+    typed = [one if one.type == kind else one.cast(kind) for one, kind in zip(arrays, kinds, strict=True)]
     return pa.RecordBatch.from_arrays(typed, schema=schema)
+
+
+@lru_cache(maxsize=limits.PLAN_CACHE_ENTRIES_MAX)
+def _describe_columns(columns: tuple[OutputColumn, ...]) -> tuple[pa.Schema, list[pa.DataType]]:
+    schema = arrow_schema(columns)
+    return schema, schema.types
 
 
 def _measure_labels(labels: Labels) -> int:

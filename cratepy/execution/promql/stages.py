@@ -46,10 +46,13 @@ from cratepy.model.plan.promql import (
 from cratepy.model.plan.relations import LABEL_SETS, PartitionColumn, SeriesEvaluation, SeriesSpread
 from cratepy.model.plan.walk import subexpressions
 from cratepy.types.fixed_width import to_numpy
+from cratepy.work_budget import spend_work
 
 _ANNOTATIONS: Final = -1
 #: The times of a query are at most this far from 1970, so that no sum of times and durations overflows.
 _DISTANCE_MS_MAX: Final = 2**60
+#: The time in nanoseconds that reading a received label takes.
+_LABEL_NS: Final = 150
 
 
 def run_on_samples(
@@ -218,8 +221,10 @@ class _ReceivedSamples:
                 number, has_times = divmod(int(kinds[start]), 2)
                 rows = batch.slice(start, end - start).select(range(2 - has_times, batch.num_columns))
                 (self._samples if has_times else self.results).setdefault(number, []).append(rows)
-        for note in label_sets.to_dicts(exchange.from_batches(self.results.get(_ANNOTATIONS, ()), 1).labels):
-            context.warnings.add(note["text"])
+        if notes := self.results.get(_ANNOTATIONS):
+            context.warnings.update(
+                note["text"] for note in label_sets.to_dicts(exchange.from_batches(notes, 1).labels)
+            )
 
     def read_chunks(self, part: Part, steps: Steps) -> Iterator[tuple[Samples, Mask | None]]:
         for numbers, is_shared in _group_inputs(part, steps, self._spreads, self._times, self._context):
@@ -229,7 +234,11 @@ class _ReceivedSamples:
                 yield samples, None if is_shared.all() else is_shared
 
     def read_results(self, part: Part, width: int) -> list[Vector]:
-        return [exchange.from_batches([batch], width) for batch in self.results.pop(part.selector.number, ())]
+        batches = self.results.pop(part.selector.number, ())
+        for batch in batches:
+            self._context.check()
+            spend_work(_LABEL_NS * len(batch.column(0).values))
+        return [exchange.from_batches([batch], width) for batch in batches]
 
 
 def _list_windows(part: Part, steps: Steps, times: QueryTimes) -> tuple[np.ndarray, int]:

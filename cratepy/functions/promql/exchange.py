@@ -21,6 +21,7 @@ from cratepy.functions.promql.series import Samples, Vector
 from cratepy.types import lazy_compute as pc
 
 _STRINGS: Final = pa.list_(pa.string())
+_NO_STRINGS: Final = pa.array([], pa.string())
 _DOUBLES: Final = pa.list_(pa.float64())
 SCHEMA: Final = pa.schema(
     [("label_names", _STRINGS), ("label_values", _STRINGS), ("values", _DOUBLES), ("histograms", _DOUBLES)]
@@ -76,8 +77,10 @@ def _mark_samples(offsets: Indexes) -> Mask:
 
 def label_lists(labels: Labels) -> tuple[pa.Array, pa.Array]:
     """Return a list of the sorted names of its labels for each series, and a list of their values."""
-    names = sorted(labels.columns)
-    values = pa.concat_arrays([labels.columns[name] for name in names]) if names else pa.array([], pa.string())
+    if not (names := sorted(labels.columns)):
+        empty = _to_lists(np.zeros(labels.count + 1, np.int64), _NO_STRINGS)
+        return empty, empty
+    values = pa.concat_arrays([labels.columns[name] for name in names])
     is_set = pc.binary_length(values).to_numpy().reshape(len(names), labels.count).T > 0
     rows, columns = is_set.nonzero()
     offsets = to_offsets(is_set.sum(axis=1))
@@ -101,6 +104,8 @@ def _from_batch(batch: pa.RecordBatch, width: int) -> Vector:
 
 
 def _read_labels(names: pa.Array, texts: pa.Array) -> Labels:
+    if not len(names.values):
+        return Labels(len(names), {})
     encoded, values = names.flatten().dictionary_encode(), texts.flatten().cast(pa.string())
     # The empty string after the last value stands for every missing label.
     positions: np.ndarray = np.full((len(encoded.dictionary), len(names)), len(values), np.int64)
