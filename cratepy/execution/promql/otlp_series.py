@@ -49,6 +49,7 @@ from cratepy.model.plan.expressions import Column
 from cratepy.model.plan.promql import NAME_LABEL, Selector
 from cratepy.model.plan.relations import Item, SeriesInput
 from cratepy.types.data_types import BOOLEAN, DOUBLE
+from cratepy.work_budget import spend_bytes, spend_work
 
 #: Some runs, the input that reads their samples, and the indexes of their label sets.
 _Piece = tuple[Runs, SeriesInput, list[int]]
@@ -64,6 +65,8 @@ _LISTS: Final = {
 _IS_STALE: Final = Column(-1, "is_stale", BOOLEAN)
 #: The memory of a cached series, and of each of its labels apart from the characters.
 _SERIES_BYTES, _LABEL_BYTES = 700, 130
+#: Rough times in nanoseconds: for the rows of a block, for a run or a metric in them, and for describing a series.
+_PART_NS, _RUN_NS, _DESCRIPTION_NS = 200_000, 10_000, 60_000
 
 
 class _Series(msgspec.Struct, frozen=True, eq=False):
@@ -112,6 +115,7 @@ class OtlpSeries:
             if not count:
                 continue
             runs = find_runs(rows, positions, count, self._keys)
+            spend_work(_PART_NS + _RUN_NS * len(runs.starts))
             series = self._describe(runs)
             if has_targets:
                 yield from self._split_targets(runs, series)
@@ -122,6 +126,7 @@ class OtlpSeries:
     def _narrow(self, rows: SampleRows, positions: Positions, count: int) -> tuple[Positions, int]:
         """Return the rows whose metric can have a name that the selector wants, and their number."""
         codes, by_metric = rows.texts(self._columns["metric"], positions)
+        spend_work(_RUN_NS * len(by_metric))
         wanted = [code for metric, code in by_metric.items() if self._may_match(metric or "")]
         if len(wanted) in (0, len(by_metric)):
             return positions, count if wanted else 0
@@ -143,6 +148,7 @@ class OtlpSeries:
             else:
                 missing[key] = index
         if missing:
+            spend_bytes(_DESCRIPTION_NS * len(missing))
             firsts = runs.first_positions[list(missing.values())]
             for key, *identity in zip(missing, *(self._read(runs, name, firsts) for name in _IDENTITY), strict=True):
                 known[key] = series = _describe_series(self._input.given.promoted, *identity)
@@ -219,6 +225,7 @@ class OtlpSeries:
             ]
             if kind == "histogram" and "count" in self._columns:
                 values.append((math.inf, self._columns["count"]))
+            spend_work(len(values) * (_PART_NS + _RUN_NS * len(indexes)) // 4)
             for bound, value in values:
                 further = ((label, otlp_names.print_bound(bound)),)
                 yield *self._derive(own, {"value": value}), self._number_all(own_series, ending, further)
