@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from cratepy.errors import CrateError
 from cratepy.types.casts import cast_json_value
-from cratepy.types.data_types import DATETIME_KINDS, DataType, TypeKind
+from cratepy.types.data_types import BIGINT, DATETIME_KINDS, DataType, TypeKind
 from cratepy.types.parsing import parse_standard_timestamp
 
 #: The only Python type that decoded JSON has for a value of these kinds.
@@ -70,11 +70,12 @@ def _is_of_type(value: Any, data_type: DataType) -> bool:
     """Return True if a decoded JSON value has the form that a write stores for this SQL type.
 
     For a SQL type without a fixed JSON type the answer is True, and the later cast checks the value. For a double, only
-    an exactly representable integer or a non-finite marker is accepted: the caller handles floats first.
+    a non-finite marker or an exactly representable bigint is accepted: the caller handles floats first. A larger
+    integer was kept as a conflict, and must stay NULL when its key is widened.
     """
     kind = type(value)
     if data_type.kind == TypeKind.DOUBLE:
-        return (kind is int and abs(value) < _BIGINT_LIMIT**2 and float(value) == value) or value in _NON_FINITE
+        return value in _NON_FINITE or (_is_of_type(value, BIGINT) and float(value) == value)
     if data_type.is_integer:
         return kind is int and -_BIGINT_LIMIT <= value < _BIGINT_LIMIT
     if kind is str and data_type.kind in DATETIME_KINDS:  # A cast takes more notations than an inferred type does.

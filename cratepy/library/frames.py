@@ -18,7 +18,7 @@ import pyarrow as pa
 from cratepy import limits
 from cratepy.library.arrow_columns import simplify_batch
 from cratepy.library.exceptions import DataError
-from cratepy.library.python_values import CONVERSION_ERRORS, convert_objects
+from cratepy.library.python_values import CONVERSION_ERRORS, convert_objects, name_offset
 
 
 def encode_streams(data: Any, warnings: list[str]) -> Iterator[tuple[bytes, int]]:
@@ -157,8 +157,11 @@ def _prepare_series(values: Any) -> Any:
         return series.sparse.to_dense()
     if isinstance(series.dtype, pandas.CategoricalDtype) and series.dtype.categories.dtype == object:
         return series.astype(object)
-    # Arrow has no name for some zones, and the node stores only the instant.
-    return series.dt.tz_convert("UTC") if isinstance(series.dtype, pandas.DatetimeTZDtype) else series
+    if not isinstance(series.dtype, pandas.DatetimeTZDtype):
+        return series
+    offsets = series.dt.tz_localize(None) - series.dt.tz_convert(None)
+    largest = offsets.iloc[offsets.abs().argmax()].to_pytimedelta() if offsets.notna().any() else None
+    return series.dt.tz_convert(name_offset(largest))
 
 
 def _export_series(series: Any) -> pa.ChunkedArray | None:

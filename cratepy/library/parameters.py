@@ -45,7 +45,7 @@ def convert_to_json(value: Any, *, is_nan_null: bool = False) -> Any:
         case float():
             return float(value) if math.isfinite(value) else str(Decimal(value))
         case Decimal():
-            return orjson.Fragment(format(value, "f")) if value.is_finite() else str(value)
+            return orjson.Fragment(_write_decimal(value)) if value.is_finite() else str(value)
         case _ if type(value).__name__ in MISSING_VALUE_CLASSES:
             return None
         case datetime.date() | datetime.time():
@@ -69,3 +69,9 @@ def convert_to_json(value: Any, *, is_nan_null: bool = False) -> Any:
             return convert_to_json((value.astype(unit) if unit else value).tolist(), is_nan_null=is_nan_null)
         case _:
             raise TypeError(f"A value of type {type(value).__name__} has no counterpart in SQL")
+
+
+def _write_decimal(value: Decimal) -> str:
+    """Write a finite decimal. One that a double would change gets so many zeros that the node reads it exactly."""
+    text = format(value, "f")
+    return text + "000" if "." in text and Decimal(repr(float(value))) != value else text

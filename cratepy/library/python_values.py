@@ -169,7 +169,19 @@ class _Converter:
         if len(are_naive) > 1:
             raise ValueError("the column has times with a zone and times without one")
         self.has_cut_nanoseconds |= classes != days and any(getattr(value, "nanosecond", 0) for value in values)
-        return pa.array(values, pa.timestamp("us", None if True in are_naive else "UTC"))
+        if True in are_naive:
+            return pa.array(values, pa.timestamp("us"))
+        offset = next(filter(None, (value.utcoffset() for value in values if value is not None)), None)
+        return pa.array(values, pa.timestamp("us", name_offset(offset)))
+
+
+def name_offset(offset: datetime.timedelta | None) -> str:
+    """Return the zone in which times are sent, given an offset from UTC that one of them has.
+
+    Arrow has no name for some zones. The node needs only the instants, and whether a column would lose an offset.
+    """
+    minutes = (offset or datetime.timedelta()) // datetime.timedelta(minutes=1)
+    return f"{'-' if minutes < 0 else '+'}{abs(minutes) // 60:02}:{abs(minutes) % 60:02}" if minutes else "UTC"
 
 
 def _find_kind(cls: type) -> str:

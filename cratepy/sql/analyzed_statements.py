@@ -211,6 +211,7 @@ class Analysis(msgspec.Struct, frozen=True, kw_only=True):
     tag: str
     raw_parameters: frozenset[int] = frozenset()
     key_parameters: dict[int, str] = {}
+    numeric_keys: dict[int, DataType] = {}
     is_cacheable: bool = True
     reads_catalog: bool = False
     calls_user_functions: bool = False

@@ -113,6 +113,7 @@ def compile_text(
                 parameter_types=analysis.parameter_types,
                 raw_parameters=analysis.raw_parameters,
                 key_parameters=analysis.key_parameters,
+                numeric_keys=analysis.numeric_keys,
                 cuts_intervals=lacks_micros and INTERVAL in analysis.parameter_types,
                 tag=analysis.tag,
                 is_cacheable=analysis.is_cacheable,

@@ -44,6 +44,7 @@ from cratepy.types.data_types import (
 )
 from cratepy.types.float_format import float_text
 from cratepy.types.memory_checks import check_result, nested_too_deeply
+from cratepy.types.numeric_keys import restore_from_text
 from cratepy.types.parsing import Unparsable
 from cratepy.types.pg_names import format_type, type_oid_of_name
 from cratepy.types.pg_types import is_procedure, procedure_oid
@@ -244,7 +245,10 @@ def _to_array(value: Any, source: DataType, target: DataType, is_implicit: bool)
         raise Unparsable(str(value))
     is_json = parsing.strip_array_bounds(value).startswith("[")
     cast = cast_json_value if is_json else _cast_array_item
-    return [cast(item, element, is_implicit=is_implicit) for item in parsing.split_array(value)]
+    items = parsing.split_array(value)
+    if is_json and innermost(element).fields:
+        items = restore_from_text(items, parsing.strip_array_bounds(value), target)
+    return [cast(item, element, is_implicit=is_implicit) for item in items]
 
 
 def _cast_array_item(item: Any, element: DataType, *, is_implicit: bool) -> Any:
@@ -292,6 +296,8 @@ def _to_document(value: Any, source: DataType, target: DataType, *, is_implicit:
         raise Unparsable(str(value))
     if target.kind == TypeKind.GEO_SHAPE:
         return shapes.validate_shape(document)
+    if isinstance(value, str) and target.fields:
+        document = restore_from_text(document, value, target)
     known = {field.name: field.type for field in target.fields}
     old = {field.name: field.type for field in source.fields}
     converted = dict(document)

@@ -229,3 +229,21 @@ def test_a_result_with_arrays_of_objects_is_copied(db):
     result = db.sql("SELECT [{a = 1}, {b = 'x'}] AS v")
     db.insert("t", result)
     assert db.sql("SELECT v FROM t").rows() == result.rows()
+
+
+@pytest.mark.parametrize("wrap", [lambda time: time, lambda time: [time], lambda time: {"at": time}])
+def test_an_inferred_column_without_a_zone_refuses_an_offset(db, wrap):
+    db.sql("DROP TABLE IF EXISTS t")
+    db.insert("t", {"v": [wrap(NAIVE)]})
+    db.insert("t", {"v": [wrap(INSTANT)]})
+    with pytest.raises(cratepy.SqlError, match=r"row 2: .*offset from UTC"):
+        db.insert("t", {"v": [None, wrap(ZONED)]})
+
+
+def test_decimals_keep_their_digits_in_parameters_and_objects(db):
+    short, long = Decimal("99999999999999.99"), Decimal("0.12345678901234567890123")
+    db.sql("CREATE TABLE t (v NUMERIC(18, 2), o OBJECT AS (n NUMERIC(30, 23))) CLUSTERED INTO 1 SHARDS")
+    db.insert("t", {"v": [short, short], "o": [{"n": long}, {"n": long, "other": 1}]})
+    db.sql("INSERT INTO t VALUES (?, ?)", [short, {"n": long}])
+    db.sql("REFRESH TABLE t")
+    assert db.sql("SELECT v, o['n'] FROM t WHERE v = ?", [short]).rows() == [(short, long)] * 3

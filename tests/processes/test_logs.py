@@ -33,3 +33,29 @@ def test_a_bulk_request_writes_the_rows_that_it_can(cluster: Cluster, keeps: boo
         assert counts == ([["v['http.status']", 2, 2], ["v['n']", 2, 2]] if keeps else [])
     finally:
         first.sql("DROP TABLE records")
+
+
+@pytest.mark.parametrize(
+    ("first", "kept", "read"),
+    [(1, 2**64, None), (1, "NaN", "NaN"), ([1], [2**64], None), ([1], [2, "Infinity"], [2, "Infinity"])],
+)
+def test_a_kept_value_reads_the_same_everywhere_after_its_key_is_widened(
+    cluster: Cluster, first: Any, kept: Any, read: Any
+) -> None:
+    node, fraction = cluster.nodes[0], [0.5] if isinstance(first, list) else 0.5
+    node.sql(
+        "CREATE TABLE widened (id INT PRIMARY KEY, o OBJECT) CLUSTERED INTO 1 SHARDS "
+        'WITH ("mapping.keep_conflicts" = true, number_of_replicas = 0)'
+    )
+    try:
+        node.sql("INSERT INTO widened VALUES (?, ?)", bulk_args=[[i, {"x": first}] for i in range(1, 301)])
+        node.sql("INSERT INTO widened VALUES (0, ?)", [{"x": kept}])
+        node.sql("OPTIMIZE TABLE widened")
+        node.sql("INSERT INTO widened VALUES (301, ?)", [{"x": fraction}])
+        for step in ("REFRESH TABLE widened", "OPTIMIZE TABLE widened WITH (max_num_segments = 1)"):
+            node.sql(step)
+            for condition in ("id IN (0, 301)", "id % 301 = 0"):
+                rows = node.sql(f"SELECT o['x'] FROM widened WHERE {condition} ORDER BY id")["rows"]
+                assert rows == [[read], [fraction]], (step, condition)
+    finally:
+        node.sql("DROP TABLE widened")

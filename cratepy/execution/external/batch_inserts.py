@@ -54,6 +54,7 @@ from cratepy.records import dataclass
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import stored_type
 from cratepy.types.data_types import INTERVAL, OBJECT, TEXT, TIME, DataType, TypeKind, array_of, is_undetermined
+from cratepy.types.numeric_keys import has_numeric_keys, restore_from_text
 
 _OPTIONS: Final = parse_copy_options({}, None)
 
@@ -349,9 +350,10 @@ class _ColumnReader:
         used, indices = np.unique(array.indices.cast(pa.int64()).fill_null(-1).to_numpy(), return_inverse=True)
         distinct = array.dictionary.cast(pa.large_binary()).take(pa.array(used, mask=used < 0))
         texts: list[bytes] = distinct.fill_null(b"null").to_pylist()
-        if name in self.known and self.layout.column(name).type.kind == TypeKind.OBJECT:
+        kind = self.layout.column(name).type
+        if name in self.known and kind.kind == TypeKind.OBJECT:
             try:
-                encoded = self.cache.encode(ObjectTexts(texts, partial(_decode_all, name)), self.known[name])
+                encoded = self.cache.encode(ObjectTexts(texts, partial(_decode_all, name, kind)), self.known[name])
             except ConversionError:
                 encoded = None
             if encoded is not None:
@@ -360,7 +362,7 @@ class _ColumnReader:
         values: list[Any] = []
         for row, index in enumerate(indices.tolist()):
             try:
-                values += _decode_all(name, texts[index : index + 1])
+                values += _decode_all(name, kind, texts[index : index + 1])
             except ConversionError as error:
                 errors.setdefault(row, error.without_frames())
                 values.append(None)
@@ -389,9 +391,11 @@ def _is_json(arrow_type: pa.DataType) -> bool:
     return isinstance(arrow_type.value_type if pa.types.is_dictionary(arrow_type) else arrow_type, pa.JsonType)
 
 
-def _decode_all(name: str, texts: Sequence[bytes]) -> list[Any]:
+def _decode_all(name: str, data_type: DataType, texts: Sequence[bytes]) -> list[Any]:
     """Decode the JSON texts of a column, keeping the digits of long numbers. Raises ConversionError."""
     try:
+        if has_numeric_keys(data_type):
+            return [restore_from_text(json_numbers.loads(text), text, data_type) for text in texts]
         return list(map(json_numbers.loads, texts))
     except (orjson.JSONDecodeError, RecursionError) as error:
         raise ConversionError(f"A value of column {name} is not JSON: {error}") from None

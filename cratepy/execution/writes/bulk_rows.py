@@ -54,6 +54,7 @@ from cratepy.types.data_types import (
     TypeKind,
 )
 from cratepy.types.input_casts import convert_parameter
+from cratepy.types.numeric_keys import has_numeric_keys
 
 _NUMBER_KINDS: Final = INTEGER_KINDS | FLOAT_KINDS | TIMESTAMP_KINDS
 
@@ -126,7 +127,7 @@ def _find_object_texts(
     if (parameter := known.parameter_of(expression)) is not None:
         objects = given[parameter.index]
         return objects if isinstance(objects, ObjectTexts) else None
-    if (found := known.text_parameter_of(expression)) is None:
+    if (found := known.text_parameter_of(expression)) is None or has_numeric_keys(known.column.type):
         return None
     parameter, becomes_jsonb = found
     try:

@@ -85,7 +85,8 @@ class ColumnDefinition(
     is_inferred: bool = False
     #: The keys of its objects whose types were inferred.
     inferred_keys: tuple[Keys, ...] = ()
-    #: The inferred integers that have been given a value beyond 2**53, and can therefore never be widened.
+    #: The inferred integers that can never be widened: they have been given a value beyond 2**53, or have kept a
+    #: conflict that a double would read.
     large_integers: tuple[Keys, ...] = ()
     identity: Identity | None = None
     comment: str = ""

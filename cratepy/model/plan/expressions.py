@@ -26,7 +26,7 @@ class Literal(msgspec.Struct, frozen=True, tag_field="$", tag="lit"):
     value: Any
     type: DataType
     #: The original digits of a number that double precision cannot hold exactly. Used when it is combined with a
-    #: numeric.
+    #: numeric. An object that holds such numbers has the JSON text of those.
     written: str | None = None
 
 

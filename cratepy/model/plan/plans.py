@@ -798,6 +798,8 @@ class CompiledStatement(msgspec.Struct, frozen=True, kw_only=True):
     raw_parameters: frozenset[int] = frozenset()
     #: By parameter, the warning to give if its value has digits that its column in milliseconds loses.
     key_parameters: dict[int, str] = {}
+    #: By parameter, the object type with numeric keys that it is cast to. Their fractions must not become doubles.
+    numeric_keys: dict[int, DataType] = {}
     #: True if intervals among the parameters must lose their microseconds, because the cluster has older nodes.
     cuts_intervals: bool = False
     is_cacheable: bool = True

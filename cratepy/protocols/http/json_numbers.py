@@ -2,7 +2,7 @@
 
 The fast parser (orjson) rounds integers beyond 64 bits and long fractions to the nearest double. A body with such a
 number is parsed again by a parser that returns integers of any size, and ``decimal.Decimal`` where a float would change
-the value. Fractions inside objects stay doubles.
+the value. Fractions inside objects stay doubles, until :mod:`cratepy.types.numeric_keys` finds a numeric key for one.
 """
 
 from __future__ import annotations

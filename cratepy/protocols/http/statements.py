@@ -6,7 +6,8 @@ parser accepts neither comments nor trailing data.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from dataclasses import field
 from decimal import Decimal
 from typing import Any, Final
 from urllib.parse import parse_qsl
@@ -35,6 +36,7 @@ from cratepy.types.data_types import (
     bounded_numeric,
 )
 from cratepy.types.memory_checks import nested_too_deeply, reserve_for_parsing
+from cratepy.types.numeric_keys import LONG_NUMBER, decode_exactly, quote_long_numbers, restore_digits
 
 _KEYS: Final = frozenset({"stmt", "args", "bulk_args"})
 #: Words in the JSON parser's messages that name a cause which is hard to see in the body itself.
@@ -64,6 +66,7 @@ class SqlRequest:
     text: str
     arguments: tuple[Any, ...]
     bulk_rows: Sequence[Sequence[Any]] | None
+    body: bytes = field(default=b"", compare=False, repr=False)
 
 
 def parse_body(body: bytes) -> SqlRequest:
@@ -72,7 +75,7 @@ def parse_body(body: bytes) -> SqlRequest:
         raise SQLParseError("Missing request body")
     reserve_for_parsing("the body of the request", body, b",[{")
     if len(body) >= limits.HTTP_OBJECT_TEXTS_BYTES_MIN and (found := parse_with_object_texts(body)) is not None:
-        return SqlRequest(text=found[0], arguments=(), bulk_rows=found[1])
+        return SqlRequest(text=found[0], arguments=(), bulk_rows=found[1], body=body)
     parsed = _parse_json(body)
     if not isinstance(parsed, dict) or "stmt" not in parsed:
         raise RequestError("Field [stmt] is missing")
@@ -99,7 +102,27 @@ def parse_body(body: bytes) -> SqlRequest:
                 f"`bulk_args` must contain a list of `args` (values list). Got unexpected: {_token_name(row)}"
             )
     is_bulk = bool(bulk) or ("bulk_args" in parsed and "args" not in parsed)
-    return SqlRequest(text=text, arguments=tuple(arguments), bulk_rows=bulk if is_bulk else None)
+    return SqlRequest(text=text, arguments=tuple(arguments), bulk_rows=bulk if is_bulk else None, body=body)
+
+
+def restore_key_digits(request: SqlRequest, types: Mapping[int, DataType]) -> SqlRequest:
+    """Return the request with all digits under the numeric keys of the arguments that have these object types.
+
+    That is the same request unless it has a long number.
+    """
+    if LONG_NUMBER.search(request.body) is None or (exact := decode_exactly(request.body)) is None:
+        return request
+
+    def restore(row: Sequence[Any], digits: Sequence[Any]) -> tuple[Any, ...]:
+        values = list(row)
+        for at, kind in ((at, kind) for at, kind in types.items() if at < len(row)):
+            is_text = type(row[at]) is str
+            values[at] = quote_long_numbers(row[at], kind) if is_text else restore_digits(row[at], digits[at], kind)
+        return tuple(values)
+
+    arguments = restore(request.arguments, exact.get("args", ()))
+    rows = request.bulk_rows and list(map(restore, _parse_json(request.body)["bulk_args"], exact["bulk_args"]))
+    return SqlRequest(text=request.text, arguments=arguments, bulk_rows=rows, body=request.body)
 
 
 def decode_texts(texts: Sequence[bytes], *, body: bytes) -> list[Any]:

@@ -17,7 +17,7 @@ from cratepy.errors import CrateError
 from cratepy.execution.pending_jobs import Answer, Unanswered
 from cratepy.model.plan.plans import CompiledStatement
 from cratepy.protocols.http.requests import BodyRefused, Event, Request, RequestParser, inflate
-from cratepy.protocols.http.statements import SqlRequest, parse_body
+from cratepy.protocols.http.statements import SqlRequest, parse_body, restore_key_digits
 from cratepy.server.http.arguments import argument_types, bind_arguments, find_cut_keys
 from cratepy.server.http.sql_reply import SqlReply
 from cratepy.server.net.sockets import ClientGone, ClientSocket
@@ -114,6 +114,8 @@ class HttpFastPath:
             if compiled.columns is not None and self._client.is_congested:
                 self._declined = request, statement, compiled
                 return False
+            if compiled.numeric_keys:
+                statement = restore_key_digits(statement, compiled.numeric_keys)
             parameters = bind_arguments(compiled, statement.arguments, types, session.settings.zone)
             reply.columns, self._warnings = compiled.columns, ()
             if compiled.key_parameters:

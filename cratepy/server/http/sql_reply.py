@@ -22,7 +22,7 @@ from cratepy.execution.results import BulkItem, Result, run_length_encode
 from cratepy.model.plan.plans import CompiledStatement
 from cratepy.model.plan.relations import OutputColumn
 from cratepy.protocols.http import replies
-from cratepy.protocols.http.statements import SqlRequest
+from cratepy.protocols.http.statements import SqlRequest, restore_key_digits
 from cratepy.records import dataclass
 from cratepy.server.http import result_formats
 from cratepy.server.http.arguments import (
@@ -89,10 +89,12 @@ class SqlReply:
             word = pieces[1][1].split(None, 1)[0]
             raise ParsingError(f"line {line}:{column}: mismatched input '{word}' expecting <EOF>")
         if request.bulk_rows is not None:
-            await self._execute_bulk(pieces[0][1], bulk)
+            await self._execute_bulk(pieces[0][1], request, bulk)
             return True
         types = argument_types(request.arguments)
         compiled = compiled or await session.compile(pieces[0][1], types)
+        if compiled.numeric_keys:
+            request = await trio.to_thread.run_sync(restore_key_digits, request, compiled.numeric_keys)
         parameters = bind_arguments(compiled, request.arguments, types, session.settings.zone)
         result = await session.execute(compiled, parameters, is_refreshed=self.is_refreshed)
         on_result()
@@ -107,7 +109,7 @@ class SqlReply:
         session.finish()
         return is_kept
 
-    async def _execute_bulk(self, text: str, arguments: BulkArguments | None) -> None:
+    async def _execute_bulk(self, text: str, request: SqlRequest, arguments: BulkArguments | None) -> None:
         """Execute the statement for each row of bulk arguments, and write the row counts as the response.
 
         If ``arguments`` is None, there are no rows, and the statement is not even compiled. Raises UnsupportedFeature
@@ -123,6 +125,10 @@ class SqlReply:
         refuse_bulk_key_update(compiled.plan)
         if not isinstance(compiled.plan, BULK_PLANS):
             raise UnsupportedFeature(f"Bulk operation not supported for {type(compiled.plan).__name__}")
+        if compiled.numeric_keys:
+            exact = await trio.to_thread.run_sync(restore_key_digits, request, compiled.numeric_keys)
+            if exact is not request:
+                arguments = await trio.to_thread.run_sync(BulkArguments, exact.bulk_rows or (), exact.body)
         if session.settings.zone is not None:
             await trio.to_thread.run_sync(arguments.attach_offsets, compiled.parameter_types, session.settings.zone)
         inferred = get_target_types(compiled, arguments.types)

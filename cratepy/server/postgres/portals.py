@@ -59,6 +59,7 @@ from cratepy.types.data_types import (
     is_undetermined,
     with_micros,
 )
+from cratepy.types.numeric_keys import quote_long_numbers, restore_from_text
 from cratepy.types.registry import type_oid
 
 _READ_AS_USED: Final = (OBJECT, BYTEA, array_of(BYTEA))
@@ -91,6 +92,13 @@ def _decode_raw(decode_text: Decoder, data_type: DataType, data: bytes) -> Any:
     except ValueChanged:
         # Messages between nodes cannot carry integers beyond 64 bits.
         return Decimal(value) if type(value) is int else value
+
+
+def _decode_numeric_keys(decode: Decoder, data_type: DataType, data: bytes) -> Any:
+    """Decode an object or its text with all digits for the type's numeric keys. A binary jsonb has a version first."""
+    if type(value := decode(data)) is str:
+        return quote_long_numbers(value, data_type)
+    return restore_from_text(value, data.removeprefix(b"\x01"), data_type)
 
 
 def _decode_each(decode: Decoder, column: Sequence[bytes | None] | RepeatedColumn) -> list[Any]:
@@ -203,8 +211,12 @@ class PreparedStatement:
             if _get_client_visible_shape(fresh.columns) != _get_client_visible_shape(self._columns):
                 self.compiled, self._has_signature = None, False
                 raise UnsupportedFeature("cached plan must not change result type")
-            parameters = fresh.parameter_types, fresh.raw_parameters
-            if compiled is not None and parameters != (compiled.parameter_types, compiled.raw_parameters):
+            parameters = fresh.parameter_types, fresh.raw_parameters, fresh.numeric_keys
+            if compiled is not None and parameters != (
+                compiled.parameter_types,
+                compiled.raw_parameters,
+                compiled.numeric_keys,
+            ):
                 self._decoders.clear()
         else:
             self._columns, self._described_types = fresh.columns, fresh.parameter_types
@@ -396,9 +408,13 @@ class PreparedStatement:
     def _raw_decoder(self, position: int, data_type: DataType, *, is_binary: bool) -> Decoder | None:
         """Return a lossless decoder for a text-format parameter that is written to a column with an inferred type.
 
-        Return None for any other parameter, if the client declared its type, or if the type needs no such decoder.
+        An object for numeric keys gets one too. Return None for any other parameter, if the client declared its type,
+        or if the type needs no such decoder.
         """
         assert self.compiled is not None
+        if (keys := self.compiled.numeric_keys.get(position)) is not None and data_type.element is None:
+            decode = parameter_decoder(data_type, self._declared_oid(position), is_binary=is_binary)
+            return partial(_decode_numeric_keys, decode, keys)
         is_raw = position in self.compiled.raw_parameters and self._declared_oid(position) in UNSPECIFIED_OIDS
         if is_binary or not is_raw or innermost(data_type).kind not in _READ_RAW:
             return None

@@ -102,6 +102,7 @@ def analyze(
             i for i in context.parameters_for_inferred_types if context.parameter_uses.get(i) == 1
         ),
         key_parameters=context.key_parameters,
+        numeric_keys=context.numeric_keys,
         tag=tag,
         is_cacheable=context.is_cacheable,
         reads_catalog=context.reads_catalog,

@@ -95,6 +95,8 @@ class Context:
         self.parameter_uses: dict[int, int] = {}
         #: See ``CompiledStatement.key_parameters``.
         self.key_parameters: dict[int, str] = {}
+        #: See ``CompiledStatement.numeric_keys``.
+        self.numeric_keys: dict[int, DataType] = {}
         #: The ids of the floating point columns that were computed from the milliseconds of a time.
         self.millisecond_ids: set[int] = set()
         #: The display scales of columns by their ids, and of converted constants by the identity of the expression,

@@ -107,7 +107,7 @@ class InferredTypeTracker:
             try:
                 kept = keep_value(value, data_type)
             except NeedsDouble:
-                if (obstacle := self._find_obstacle(keys)) is not None:
+                if (obstacle := self.find_obstacle(keys)) is not None:
                     raise ValueChanged(f"it cannot become double precision because {obstacle}") from None
                 return keep_value(value, widen(data_type)), widen(data_type)
             except NeedsDigits as needed:
@@ -115,7 +115,7 @@ class InferredTypeTracker:
                 if wider is None:
                     raise
                 is_mixed = self._block is not None and not self._block.may_widen_numerics
-                if (obstacle := _OLDER_NODES if is_mixed else self._find_obstacle(keys)) is not None:
+                if (obstacle := _OLDER_NODES if is_mixed else self.find_obstacle(keys)) is not None:
                     raise ValueChanged(f"it cannot get more digits because {obstacle}") from None
                 # Another element of an array may need even more. Each step adds a digit, of which there are 38.
                 return self.convert_or_widen(value, with_element(data_type, wider))
@@ -145,7 +145,7 @@ class InferredTypeTracker:
             if self._block is not None:
                 self._block.large_integers.discard((self._name, inner))
 
-    def _find_obstacle(self, keys: Keys) -> str | None:
+    def find_obstacle(self, keys: Keys) -> str | None:
         """Return the reason why the type at this path cannot be widened, or None if it can."""
         if keys in self._large:
             return "it has held an integer that is too large for double precision"

@@ -28,6 +28,7 @@ from cratepy.execution.writes.rows.row_block import RowBlock
 from cratepy.functions.exact_values import ValueChanged, changed_value_error, keep_value
 from cratepy.functions.scalar.operators import array_depth
 from cratepy.functions.stored_keys import read_stored_value
+from cratepy.model.catalog.inferred_types import widen
 from cratepy.model.catalog.kept_conflicts import keeps_conflicts
 from cratepy.model.catalog.names import check_key_name
 from cratepy.model.catalog.schema import Keys, too_many_columns
@@ -50,6 +51,7 @@ from cratepy.types.data_types import (
     numeric,
 )
 from cratepy.types.input_casts import convert_raw, refusal
+from cratepy.types.numeric_keys import LONG_NUMBER, restore_from_text
 from cratepy.types.parsing import split_array
 
 _NEW_TYPES: Final = JSON_SCALAR_TYPES | {Decimal: DOUBLE}
@@ -246,6 +248,8 @@ class _Fitter:
 
     def fit_column(self, value: Any, shape: _Shape) -> Any:
         """Fit one whole, non-null value of the column to its shape and return it. Raises CrateError or _Mismatch."""
+        if type(value) is str and type(shape) is _Object and LONG_NUMBER.search(value.encode(errors="replace")):
+            value = restore_from_text(_parse_as(dict, value), value, _shape_to_type(shape, None))
         match shape:
             case _Object():
                 return self._fit_object(_parse_as(dict, value), shape, self._name, depth=1)
@@ -280,8 +284,26 @@ class _Fitter:
             known, kept = shape.parts.get(key), self._store_untyped(part, depth)
             if known is not None and not _reads_as_null(kept, _shape_to_type(known, None)):
                 raise
+            if type(known) is _InferredKey and innermost(known.type).is_integer:
+                if not _reads_as_null(kept, widen(known.type)):
+                    return self._widen_or_pin(kept, known)
             self.conflicts.append((shape.keys, "no type") if known is None else ((*shape.keys, key), "other type"))
             return kept
+
+    def _widen_or_pin(self, value: Any, inferred: _InferredKey) -> Any:
+        """Store a value that an integer key reads as NULL but a double would read, such as ``"NaN"``.
+
+        A later widening must not change what stored rows read as. So the key is either widened now, or never.
+        """
+        if self._tracker.find_obstacle(inferred.keys) is None:
+            with contextlib.suppress(ValueChanged):
+                kept = keep_value(value, widen(inferred.type))
+                inferred.type, self.has_new_parts = widen(inferred.type), True
+                return spell_non_finite(kept)
+        if not self._tracker.may_be_large(inferred.keys):
+            self._tracker.record_large_integer(inferred.keys)
+        self.conflicts.append((inferred.keys, "other type"))
+        return value
 
     def _fit_keys(self, value: dict[str, Any], shape: _Object, path: str, *, depth: int) -> dict[str, Any]:
         """Return a copy of an object with each key's value fitted to its shape."""

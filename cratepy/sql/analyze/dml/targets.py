@@ -28,7 +28,7 @@ from cratepy.model.plan.expressions import Expression, Literal, Parameter
 from cratepy.model.plan.relations import Item, OutputColumn
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression import stored_expressions
-from cratepy.sql.analyze.expression.coercion import cast_to, default_to_any_json, to_exact_numeric
+from cratepy.sql.analyze.expression.coercion import cast_to, default_to_any_json, keep_key_digits, to_exact_numeric
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.expression.literals import expand_quoted_path
 from cratepy.sql.analyze.expression.naming import format_syntax_node, item_name
@@ -59,6 +59,7 @@ from cratepy.types.data_types import (
     with_element,
     with_micros,
 )
+from cratepy.types.numeric_keys import has_numeric_keys, quote_long_numbers
 from cratepy.types.zoned_casts import depends_on_zone
 
 #: A decimal with at most this many digits survives a round trip through double precision.
@@ -187,8 +188,11 @@ def cast_declared(
     """
     if expression.type == kind and not isinstance(expression, Parameter | Literal):
         return expression
-    declared = declared_type(column, kind, keys)
+    declared, expression = declared_type(column, kind, keys), keep_key_digits(context, expression, kind)
     if isinstance(expression, Literal):
+        if declared != kind or keeps_conflicts(table):  # The cast may then not know the numeric keys.
+            if expression.type == TEXT and expression.value is not None and has_numeric_keys(kind):
+                expression = Literal(quote_long_numbers(expression.value, kind), TEXT)
         constant = _convert_undeclared_numerics(expression, declared)
         try:
             return cast_to(context, constant, declared)

@@ -33,6 +33,7 @@ from cratepy.sql.analyze.expression.coercion import (
     NUMERIC_DIGITS_MAX,
     cast_to,
     deepen_array,
+    keep_key_digits,
     resolve_type_name,
     to_exact_numeric,
 )
@@ -131,6 +132,7 @@ def _build_cast(a: ExpressionAnalyzer, node: tree.CastNode, operand: Expression,
             return Literal(None, target)
         source, wanted = type_text(operand.type), type_text(target)
         raise SQLParseError(f"Cannot cast expressions from type `{source}` to type `{wanted}`")
+    operand = keep_key_digits(a.context, operand, target)
     if target.kind == TypeKind.NUMERIC and isinstance(operand, Literal) and operand.written is not None:
         operand = keep_scales(a.context, to_exact_numeric(operand), operand)
     if target == NUMERIC and isinstance(operand, Literal) and isinstance(node.operand, tree.NumberLiteral):

@@ -49,8 +49,10 @@ from cratepy.types.data_types import (
     innermost,
     numeric_of,
     object_of,
+    with_element,
 )
 from cratepy.types.literal_format import literal_text
+from cratepy.types.numeric_keys import has_numeric_keys, restore_from_text
 from cratepy.types.registry import TYPE_NAMES
 from cratepy.types.written_times import explain_ambiguity
 from cratepy.types.zoned_casts import convert_in_zone
@@ -162,6 +164,8 @@ def cast_to(context: Context, expression: Expression, target: DataType) -> Expre
     A literal is converted at once. An untyped parameter takes the type, which is recorded in ``context``. An undefined
     ``target`` adds no cast.
     """
+    if target.fields or target.element is not None:
+        expression = keep_key_digits(context, expression, target)
     source = expression.type
     if source.kind == TypeKind.UNDEFINED and isinstance(expression, Call) and expression.function == "subscript":
         # The value of an undeclared key is read as the type that its context requires.
@@ -192,6 +196,29 @@ def cast_to(context: Context, expression: Expression, target: DataType) -> Expre
     if _is_wider(source, target):
         return _relabel_column(expression, target)
     return build_cast(context, expression, target, is_implicit=True)
+
+
+def keep_key_digits(context: Context, expression: Expression, target: DataType) -> Expression:
+    """Prepare a constant object, or an array of them, so that the numeric keys of ``target`` get all their digits."""
+    if isinstance(expression, Parameter) and has_numeric_keys(target):
+        if innermost(expression.type).kind in (TypeKind.OBJECT, TypeKind.UNDEFINED) or expression.type == TEXT:
+            context.numeric_keys.setdefault(expression.index, target)
+    if not isinstance(expression, Literal) or expression.written is None:
+        return expression
+    if not innermost(expression.type).fields or not has_numeric_keys(target):
+        return expression
+    exact = _with_numeric_keys(expression.type, target)
+    value = convert(expression.value, expression.type, exact)
+    return Literal(restore_from_text(value, expression.written, exact), exact)
+
+
+def _with_numeric_keys(source: DataType, target: DataType) -> DataType:
+    """Return ``source`` with the type numeric for each double at which ``target`` has a numeric."""
+    own, wanted = innermost(source), innermost(target)
+    if own == DOUBLE and wanted.kind == TypeKind.NUMERIC:
+        return with_element(source, NUMERIC)
+    fields = (Field(key.name, _with_numeric_keys(key.type, wanted.field(key.name) or UNDEFINED)) for key in own.fields)
+    return with_element(source, object_of(tuple(fields), own.policy)) if own.fields else source
 
 
 def deepen_array(target: DataType, depth: int) -> DataType:

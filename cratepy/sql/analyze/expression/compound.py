@@ -8,6 +8,7 @@ object keep their own types.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from decimal import Decimal
 from typing import TYPE_CHECKING, Any
 
 from cratepy import limits
@@ -22,11 +23,13 @@ from cratepy.sql.analyze.expression.shared_operands import share_operands
 from cratepy.sql.analyze.expression.storable import check_composite
 from cratepy.sql.analyze.expression.time_comparisons import align_list_with_time
 from cratepy.sql.parse import tree
+from cratepy.types.canonical_strings import document_text
 from cratepy.types.cast_rules import can_cast
-from cratepy.types.casts import to_json_value
+from cratepy.types.casts import convert, to_json_value
 from cratepy.types.data_types import (
     ANY_JSON,
     BOOLEAN,
+    NUMERIC,
     TEXT,
     UNDEFINED,
     DataType,
@@ -38,6 +41,7 @@ from cratepy.types.data_types import (
     row_of,
     unbounded,
 )
+from cratepy.types.numeric_keys import LONG_NUMBER
 from cratepy.work_budget import spend_steps
 
 if TYPE_CHECKING:
@@ -80,7 +84,8 @@ def analyze_array(a: ExpressionAnalyzer, node: tree.ArrayNode, *, is_compared: b
     element = find_common_type([item.type for item in items])
     if all(isinstance(item, Literal) for item in items):
         values = [item.value for item in items if isinstance(item, Literal)]
-        return keep_scales(a.context, Literal(values, array_of(element)), *items)
+        written = _write_long_fractions(node) if innermost(element).fields else None
+        return keep_scales(a.context, Literal(values, array_of(element), written), *items)
     return Call("_array", items, array_of(element))
 
 
@@ -187,11 +192,34 @@ def analyze_object(a: ExpressionAnalyzer, node: tree.ObjectNode) -> Expression:
     _check_key_count([value.type for value in entries.values() if not isinstance(value, Literal)])
     merged = object_of(tuple(Field(name, value.type) for name, value in entries.items()))
     if all(isinstance(value, Literal) for value in entries.values()):
-        return Literal(_to_json_object(entries), merged)
+        return Literal(_to_json_object(entries), merged, _write_long_fractions(node))
     arguments: list[Expression] = []
     for name, value in entries.items():
         arguments += (Literal(name, TEXT), value)
     return Call("_map", tuple(arguments), merged)
+
+
+def _write_long_fractions(node: tree.Node) -> str | None:
+    """Return the JSON text of the numbers in a constant that a double would change, or None if it has none."""
+    found = _find_long_fractions(node)
+    return None if found is None else document_text(found)
+
+
+def _find_long_fractions(node: tree.Node) -> Any:
+    """Return a constant's objects and arrays with None in place of all but long fractions, or None if that is all."""
+    spend_steps(1)
+    match node:
+        case tree.ObjectNode(entries):
+            return {key: found for key, part in entries if (found := _find_long_fractions(part)) is not None} or None
+        case tree.ArrayNode():
+            items = [_find_long_fractions(item) for item in node.items]
+            return items if any(item is not None for item in items) else None
+        case tree.Unary("-", tree.NumberLiteral() as number):
+            return None if (found := _find_long_fractions(number)) is None else found.copy_negate()
+        case tree.NumberLiteral(text) if LONG_NUMBER.search(text.encode()) and not text.isdigit():
+            return Decimal(convert(text, TEXT, NUMERIC))
+        case _:
+            return None
 
 
 def _check_key_count(types: list[DataType]) -> None:

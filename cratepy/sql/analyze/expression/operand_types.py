@@ -226,7 +226,7 @@ def cast_to_common_type(
 
 def _cast_operand(context: Context, operand: Expression, target: DataType) -> Expression:
     """Cast an operand. A decimal literal is converted from its written digits, which a double may not hold."""
-    if isinstance(operand, Literal) and operand.written is not None and target.is_integer:
+    if isinstance(operand, Literal) and operand.written is not None and target.is_integer and operand.type.is_numeric:
         return Literal(convert(operand.written, NUMERIC, target), target)
     return cast_to(context, operand, target)
 
