@@ -75,7 +75,7 @@ def choose_converter(
         return lambda text: value if abs(value := int(text[start:])) <= largest else None
     if target.kind in FLOAT_KINDS:
         limit = EXACT_INTEGER_LIMITS[target.kind]
-        return lambda text: float(value) if abs(value := int(text[start:])) <= limit else None
+        return lambda text: float(value) if abs(value := int(text[start:])) < limit else None
     if target.kind in TIMESTAMP_KINDS:
         return lambda text: convert(int(text[start:]), BIGINT, target, is_implicit=True)
     return None

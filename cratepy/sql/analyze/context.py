@@ -78,6 +78,8 @@ class Context:
         self.integer_buckets: set[str] = set()
         #: True if the statement is DDL.
         self.is_ddl = False
+        #: True for the query of a rollup, whose values need types that a column can store.
+        self.is_rollup = False
         #: False while a stored query is only described, so that its tables may be closed or blocked.
         self.reads_rows = True
         #: The views whose queries are being analyzed, the outermost first.

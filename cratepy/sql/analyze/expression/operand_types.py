@@ -90,7 +90,12 @@ def _fit_numbers(
     if common == DOUBLE and _needs_exact_digits(numbers, is_comparison=is_comparison):
         return NUMERIC
     for one in operands if len(numbers) < len(operands) else ():
-        if _is_untyped(one):
+        if not _is_untyped(one):
+            continue
+        is_key = innermost(one.type).kind not in CHARACTER_KINDS and not isinstance(one, Parameter)
+        if is_key and is_comparison and common.is_integer and not any(_may_round(n, DOUBLE) for n in numbers):
+            common = DOUBLE  # JSON's fractions are doubles, and an integer that is rounded stays beyond the others.
+        elif is_comparison or isinstance(one, Literal) or not context.is_rollup:
             common = _fit_untyped_number(context, common, one, is_comparison=is_comparison)
     return common
 
@@ -100,7 +105,9 @@ def _find_type_without_literals(numbers: Sequence[Expression]) -> DataType | Non
     kind = find_common_type([innermost(one.type) for one in numbers if not isinstance(one, Literal)])
     if not kind.is_integer and kind.precision is None:
         return None
-    literals = (one for one in numbers if isinstance(one, Literal) and innermost(one.type) != kind)
+    literals = [one for one in numbers if isinstance(one, Literal) and innermost(one.type) != kind]
+    if kind.is_integer and any(innermost(one.type).kind == TypeKind.NUMERIC for one in literals):
+        return None  # The stored columns of rollups are named after these literals as they are.
     return kind if all(_holds(kind, value) for one in literals for value in _list_values(one)) else None
 
 
@@ -119,7 +126,7 @@ def _may_round(number: Expression, floating: DataType) -> bool:
     kind, limit = innermost(number.type), EXACT_INTEGER_LIMITS[floating.kind]
     if not kind.is_integer or INTEGER_RANGES[kind.kind][1] <= limit:
         return False
-    return not isinstance(number, Literal) or any(abs(int(value)) > limit for value in _list_values(number))
+    return not isinstance(number, Literal) or any(abs(int(value)) >= limit for value in _list_values(number))
 
 
 def _needs_exact_digits(numbers: Sequence[Expression], *, is_comparison: bool) -> bool:
@@ -225,8 +232,8 @@ def cast_to_common_type(
 
 
 def _cast_operand(context: Context, operand: Expression, target: DataType) -> Expression:
-    """Cast an operand. A decimal literal is converted from its written digits, which a double may not hold."""
-    if isinstance(operand, Literal) and operand.written is not None and target.is_integer and operand.type.is_numeric:
+    """Cast an operand. A float literal is converted from its written digits, which a double may not hold."""
+    if isinstance(operand, Literal) and operand.written is not None and operand.type == DOUBLE and target.is_integer:
         return Literal(convert(operand.written, NUMERIC, target), target)
     return cast_to(context, operand, target)
 

@@ -86,6 +86,7 @@ def analyze_rollup(table: TableDefinition, state: ClusterState, fold: Fold, *, i
     session = SessionView(search_path=view.search_path, settings=view.settings, has_exact_times=view.has_exact_times)
     context = Context(CatalogView(state, view.search_path), session, fold, str, ())
     context.catalog.binding, context.has_postgres_output = ViewBinding(view), view.has_postgres_output
+    context.is_rollup = True
     context.is_ddl, context.reads_rows, context.is_postgres = True, is_new, is_postgres_sql(view.sql)
     (parsed,) = parse(view.sql)
     assert isinstance(parsed.tree, tree.Query)
