@@ -188,6 +188,8 @@ def _analyze_scalar(a: ExpressionAnalyzer, name: str, node: tree.Function) -> Ex
     match plain, arguments:
         case "within", [Literal(str() as text) as inner, _] if _SHAPE_TEXT.match(text):
             arguments[0] = cast_to(a.context, inner, GEO_SHAPE)  # A string would otherwise be taken for a point.
+        case "substr" | "substring", [_, start] if start.type.kind == TypeKind.NUMERIC:
+            arguments[1] = cast_to(a.context, start, INTEGER)  # It would otherwise be taken for a pattern.
         case _, [first, second, *_] if plain in COMPARING_FUNCTIONS:
             arguments[:2] = align_object_keys(a.context, first, second)
         case "scale", [number] if name.removeprefix("pg_catalog.") == plain:
