@@ -678,7 +678,8 @@ _DECLARATIONS: Final = (
     ),
     _declare(
         "statement_max_length", "statement_max_length", _parse_positive_count, "262144",
-        "The largest number of characters in the text of a statement.",
+        "The largest number of characters in the text of a statement. With the default, an INSERT … VALUES may have "
+        "20,971,520.",
     ),
     _declare(
         "http.max_content_length", "http_max_content_length", _parse_body_limit, "104857600",

@@ -15,6 +15,13 @@ GIB: Final = 1024 * MIB
 # --- statements ------------------------------------------------------------------------------------------------------
 #: Setting ``statement_max_length``; CrateDB's default.
 STATEMENT_CHARS_MAX: Final = 262_144
+#: An INSERT … VALUES may be this long while that setting has its default. Its rows are read without a syntax tree.
+INSERT_CHARS_MAX: Final = 20 * 2**20
+#: The values of such an INSERT that are scanned or converted by one call, during which no other thread runs.
+INSERT_CHUNK_VALUES: Final = 4_000
+#: The memory that it takes to write one of its values and one of its rows, apart from the characters.
+INSERT_VALUE_BYTES: Final = 32
+INSERT_ROW_BYTES: Final = 200
 #: Nesting of expressions, subqueries and parentheses. Python's own stack is 1,000 frames deep; each level of nesting
 #: costs up to six of them in the parser.
 STATEMENT_NESTING_MAX: Final = 128

@@ -131,6 +131,13 @@ def count_text(chars: int) -> None:
     spend_steps(chars)
 
 
+def allow_for_values(chars: int) -> None:
+    """Announce the next piece of a long VALUES list or script, whose steps are bounded apart from those before it."""
+    if (budget := _BUDGET.get()) is not None:
+        budget.steps = -chars * limits.COMPILE_STEPS_PER_CHAR
+    spend_steps(chars)
+
+
 def budget_for_compiling() -> WorkBudget:
     """Return the budget of a compilation on a worker thread."""
     return WorkBudget(math.inf, steps_max=limits.COMPILE_BASE_STEPS)

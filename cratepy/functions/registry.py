@@ -52,6 +52,7 @@ from cratepy.functions.scalar.text import (
     postgres_patterns,
     postgres_regexps,
     postgres_strings,
+    standard_strings,
     strings,
     urls,
 )
@@ -97,6 +98,7 @@ SCALARS: Final[tuple[Declaration, ...]] = (
     *mathematics.DECLARATIONS,
     *analytics.DECLARATIONS,
     *strings.DECLARATIONS,
+    *standard_strings.DECLARATIONS,
     *ip_addresses.DECLARATIONS,
     *urls.DECLARATIONS,
     *patterns.DECLARATIONS,

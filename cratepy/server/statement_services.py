@@ -145,11 +145,11 @@ class StatementServices:
         )
         self._described: tuple[int, dict[RelationName, tuple[tuple[str, DataType], ...]]] = (-1, {})
         compiler = Compiler(
-            partial(compile_text, statistics=self.statistics.look_up),
+            partial(compile_text, statistics=self.statistics.look_up, chars_max=statement_chars_max),
             cluster=cluster,
             fold=fold,
             clock=clock,
-            check_syntax=parse,
+            check_syntax=partial(parse, chars_max=max(statement_chars_max, limits.STATEMENT_CHARS_MAX)),
             row_counts=self.row_counts,
             fetch_statistics=self.statistics.fetch_missing,
             protocol_level=partial(lowest_protocol_level, cluster),

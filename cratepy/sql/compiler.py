@@ -53,12 +53,13 @@ def compile_text(
     estimates: Mapping[str, int] = {},
     statistics: Statistics = no_statistics,
     busy_nodes: Set[str] = frozenset(),
+    chars_max: int | None = None,
 ) -> list[CompiledStatement]:
     """Parse, analyze, plan and authorize every statement in the text.
 
     ``fold`` evaluates constant calls, and ``new_id`` generates the uuids of new tables. ``estimates`` are the known row
     counts by table uuid, and ``busy_nodes`` are read only if no other node has the shard; both affect the plan, never
-    the result.
+    the result. Only an INSERT … VALUES may be longer than ``chars_max``.
 
     A simple statement takes a few milliseconds. If ``is_cacheable``, callers cache the result by (text, parameter
     types, session view).
@@ -99,7 +100,7 @@ def compile_text(
         ),
     )
     compiled: list[CompiledStatement] = []
-    for parsed in parse(text, paths):
+    for parsed in parse(text, paths, chars_max=chars_max):
         analysis = analyze(parsed, catalog, parameter_types=parameter_types, session=session, fold=fold, new_id=new_id)
         own_paths = PlanningScope(session.settings, paths.path_notes | analysis.path_notes)
         context = dataclasses.replace(planner_context, paths=own_paths).with_materialized(analysis.materialized)

@@ -85,7 +85,7 @@ from cratepy.types.float_format import double_text, float_texts, real_text
 from cratepy.types.ip_addresses import address_sort_key
 from cratepy.types.pg_types import procedure_text
 from cratepy.types.temporal import MICROS, MILLIS, TICKS_PER_DAY, TimeUnit
-from cratepy.types.values import float_sort_key, json_sort_key
+from cratepy.types.values import float_sort_key, json_sort_key, jsonb_sort_key
 
 _NEVER, _EXPLICIT, _IMPLICIT = CastRule.NEVER, CastRule.EXPLICIT, CastRule.IMPLICIT
 _FROM_NUMBER: Final = NUMERIC_KINDS | DATETIME_KINDS | {TypeKind.BOOLEAN, TypeKind.IP}
@@ -559,7 +559,7 @@ _JSONB: Final = replace(
     precedence=32,
     postgres=PostgresType("jsonb", 3802, 3807, -1),
     codec=_json_codec(strings.parse_jsonb, lambda value: wire.JSONB_VERSION + value.encode()),
-    sort_key=lambda value: json_sort_key(strings.json_document(value)),
+    sort_key=lambda value: jsonb_sort_key(strings.json_document(value)),
     implicit_targets={TypeKind.OBJECT, TypeKind.JSON},
     explicit_targets=NUMERIC_KINDS | {TypeKind.BOOLEAN},
 )

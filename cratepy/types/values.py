@@ -103,6 +103,19 @@ def float_sort_key(value: float) -> tuple[int, float]:
     return (1, 0.0) if math.isnan(value) else (0, value + 0.0)
 
 
+def jsonb_sort_key(document: Any, *, is_nested: bool = False) -> tuple[Any, ...]:
+    """Return a key for PostgreSQL's order of decoded ``jsonb`` values: by type, then by length, then by contents."""
+    if isinstance(document, dict):
+        return 5, len(document), [(key, jsonb_sort_key(value, is_nested=True)) for key, value in document.items()]
+    if isinstance(document, list):
+        # On its own, an empty array precedes even null.
+        rank = 4 if document or is_nested else -1
+        return rank, len(document), [jsonb_sort_key(item, is_nested=True) for item in document]
+    if document is None:
+        return (0,)
+    return 1 if isinstance(document, str) else 3 if isinstance(document, bool) else 2, document
+
+
 def json_sort_key(value: Any) -> Any:
     """Return a comparable key for a decoded JSON value, which ignores the order of object keys."""
     if isinstance(value, dict):

@@ -107,9 +107,6 @@ def test_prepared_and_multi_table_statements_check_privileges_on_every_execution
             visitor.execute(statement)
 
 
-@pytest.mark.parametrize(
-    "query", ["j FROM t ORDER BY j", "rank() OVER (ORDER BY j) FROM t", "json_agg(j ORDER BY j) FROM t"]
-)
-def test_jsonb_is_not_sorted_as_its_text(connect, query):
-    with pytest.raises(errors.FeatureNotSupported, match="Cannot ORDER BY 'j'"):
-        connect().execute(f"WITH t(j) AS (VALUES ('9'::jsonb), ('10'::jsonb)) SELECT {query}")
+def test_jsonb_is_not_sorted_as_its_text(connect):
+    query = "WITH t(j) AS (VALUES ('10'::jsonb), ('9'::jsonb)) SELECT json_agg(j ORDER BY j), min(j), max(j) FROM t"
+    assert connect().execute(query).fetchall() == [([9, 10], 9, 10)]

@@ -87,6 +87,8 @@ _TEMPLATES: dict[str, tuple[str, ...]] = {
         "COPY [vault.wages|(SELECT * FROM vault.wages)] TO STDOUT",
         "SHOW CREATE TABLE vault.wages",
         "CREATE [TEMPORARY TABLE made|TABLE own.made|TABLE IF NOT EXISTS own.made] AS SELECT * FROM vault.wages",
+        "SELECT * INTO own.made FROM vault.wages",
+        "CREATE VIEW own.made (a) AS SELECT count(wages.*) FROM own.decoy NATURAL LEFT JOIN vault.wages",
         "CREATE TABLE own.made (LIKE vault.wages [INCLUDING ALL])",
         "CREATE [VIEW own.made|OR REPLACE VIEW own.plain] AS SELECT * FROM vault.wages",
         "CREATE MATERIALIZED VIEW own.made AS SELECT * FROM vault.wages [WITH NO DATA]",
@@ -184,6 +186,7 @@ _TEMPLATES: dict[str, tuple[str, ...]] = {
     "DDL blob.scans": ("DROP [BLOB TABLE scans|BLOB TABLE IF EXISTS scans|TABLE IF EXISTS blob.scans]",),
     "DDL blob": ("CREATE BLOB TABLE made",),
     "DDL vault": (
+        "SELECT 1 AS id INTO vault.made",
         "CREATE TABLE [IF NOT EXISTS] vault.made [(id int)|AS SELECT 1 AS id|(LIKE own.decoy)]",
         "CREATE [OR REPLACE|MATERIALIZED|] VIEW vault.made AS SELECT 1",
         "CREATE SEQUENCE [IF NOT EXISTS] vault.made",

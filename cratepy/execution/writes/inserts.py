@@ -150,13 +150,14 @@ class InsertExecutor:
 
         A failed write, such as a duplicate key, does not undo the other rows; the error says how many were written.
         """
-        columns, count = await compute_inline_or_in_thread(
-            context, _evaluate_values_list, plan, self._layout(plan), context
+        evaluate = partial(_evaluate_values_list, plan, self._layout(plan), context)
+        columns, count = await (
+            trio.to_thread.run_sync(evaluate) if plan.computed else compute_inline_or_in_thread(context, evaluate)
         )
         program = insert_program(plan)
         # Parameters come as the client sent them.
         block, started = await self._blocks.build_and_start_write(
-            program, lambda _: columns, count, context, is_raw=plan.rows is not None
+            program, lambda _: columns, count, context, is_raw=plan.rows is not None or bool(plan.computed)
         )
         if block.errors:
             restart_if_widened(first_error(block.errors), plan.table_columns, block.layout)
@@ -290,7 +291,7 @@ class InsertExecutor:
         after the first error are meaningless or omitted. Without it, an unconvertible value or a NULL primary key in a
         one-pass write raises an error before anything is written.
         """
-        if plan.query is not None:
+        if plan.query is not None or plan.computed:
             return await execute_one_by_one(self.insert, plan, context, parameter_rows, stops_at_error=stops_at_error)
         layout = self._layout(plan)
         if len(parameter_rows) == 1:
@@ -409,7 +410,7 @@ def _evaluate_values_list(
 ) -> tuple[list[TargetValues], int]:
     """Evaluate a VALUES list, and return its target columns and its number of rows."""
     if plan.columns_data is not None:
-        return list(plan.columns_data), len(plan.columns_data[0])
+        return _add_computed(plan, plan.columns_data, layout, context), len(plan.columns_data[0])
     assert plan.rows is not None
     width = len(plan.targets)
     expressions = [expression for row in plan.rows for expression in row]
@@ -420,6 +421,19 @@ def _evaluate_values_list(
             expressions[index::width] = [_skip_object_cast(one, known, context) for one in expressions[index::width]]
     values = target_values(expressions, [name in raw for name in plan.targets] * len(plan.rows), context)
     return [values[i::width] for i in range(width)], len(plan.rows)
+
+
+def _add_computed(
+    plan: InsertPlan, known: Sequence[list[Any]], layout: TableLayout, context: StatementContext
+) -> list[TargetValues]:
+    """Return the known columns of an INSERT with the values of its expressions. The plan is not changed."""
+    changed = {target: list(known[target]) for target in {one.target for one in plan.computed}}
+    raw = raw_targets(plan, layout) if changed else ()
+    for one in plan.computed:
+        values = target_values(one.expressions, [plan.targets[one.target] in raw] * len(one.rows), context)
+        for row, value in zip(one.rows, values, strict=True):
+            changed[one.target][row] = value
+    return [changed.get(target, values) for target, values in enumerate(known)]
 
 
 def _skip_object_cast(expression: Expression, known: KnownObjects, context: StatementContext) -> Expression:

@@ -192,6 +192,11 @@ _PERCENTILE: Final = tuple(
 )
 #: Signatures of min_by and max_by. A ``char`` sort key is ordered as text, and so is NULL, whose order never matters.
 _BY_ORDER: Final = tuple(f"A,{kind} -> A" for kind in _PRIMITIVES if kind != "char")
+#: Signatures of min and max. An object has no order, so it is not cast to jsonb.
+_EXTREMES: Final = (
+    *signatures(*(f"{n} -> {n}" for n in (*_PRIMITIVES, "E[]"))),
+    *signatures("jsonb -> jsonb", is_strict=True),
+)
 _SUMS: Final = (
     "interval -> interval",
     "real -> real",
@@ -221,8 +226,8 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         sql=_average_sql,
         aliases=("mean",),
     ),
-    _declare_aggregate("min", *(f"{n} -> {n}" for n in _PRIMITIVES), sql=_min_max_sql("min")),
-    _declare_aggregate("max", *(f"{n} -> {n}" for n in _PRIMITIVES), sql=_min_max_sql("max")),
+    Declaration(name="min", signatures=_EXTREMES, sql=_min_max_sql("min"), takes_null=True),
+    Declaration(name="max", signatures=_EXTREMES, sql=_min_max_sql("max"), takes_null=True),
     _declare_aggregate("any_value", "T -> T", sql=_any_value_sql, aliases=("arbitrary",)),
     _declare_aggregate("array_agg", "E -> E[]"),
     _declare_aggregate("collect_set", *(f"{n} -> {n}[]" for n in _PRIMITIVES)),

@@ -11,13 +11,17 @@ the formula of Chan, Golub and LeVeque ("Updating Formulae and a Pairwise Algori
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import reduce
 from typing import Final
 
 import numpy as np
 import pyarrow as pa
 
 from cratepy.functions.kernel_utils import null_mask, to_numbers
+from cratepy.types.data_types import FLOAT_KINDS, DataType
 
+#: For each row, the position of the first row of a range and the position after its last.
+Ranges = tuple[np.ndarray, np.ndarray]
 #: Partial aggregates: a column for each range of rows, and a row for each number that the aggregate keeps.
 States = np.ndarray
 #: Combines the states of earlier rows with those of the rows that follow them.
@@ -42,6 +46,11 @@ _SEQUENTIAL_ROWS_MAX: Final = 16
 _CHUNK_FRAMES: Final = 32_768
 
 
+def is_numpy_aggregate(function: str, result: DataType) -> bool:
+    """Return True if this module computes the aggregate that has this result type."""
+    return function in BITWISE_AGGREGATES or (function in FLOAT_AGGREGATES and result.kind in FLOAT_KINDS)
+
+
 def aggregate_frames(
     function: str, arguments: Sequence[pa.Array], starts: np.ndarray, ends: np.ndarray, check: Callable[[], None]
 ) -> pa.Array:
@@ -57,31 +66,33 @@ def aggregate_frames(
         offset, end = (int(low.min()), int(high.max())) if len(low) else (0, 0)
         columns = [argument[offset:end] for argument in arguments]
         with np.errstate(all="ignore"):
-            chunks.append(_aggregate_chunk(function, columns, low - offset, high - offset, check))
+            chunks.append(aggregate_ranges(function, columns, [(low - offset, high - offset)], check))
     return pa.concat_arrays(chunks)
 
 
-def _aggregate_chunk(
-    function: str, arguments: Sequence[pa.Array], starts: np.ndarray, ends: np.ndarray, check: Callable[[], None]
+def aggregate_ranges(
+    function: str, arguments: Sequence[pa.Array], ranges: Sequence[Ranges], check: Callable[[], None]
 ) -> pa.Array:
-    """Compute the aggregate over each row range from ``starts[i]`` up to, but excluding, ``ends[i]``."""
+    """Compute the aggregate for each row over the union of its ranges, which follow each other without overlap."""
+
+    def fold(table: States, merge: Merge, neutral: float) -> States:
+        return reduce(merge, (fold_frames(table, merge, neutral, *one, check) for one in ranges))
+
     nulls = null_mask(*arguments)
     is_present = np.ones(len(arguments[0]), bool) if nulls is None else ~nulls
     present_before: np.ndarray = np.append(0, is_present.cumsum())
-    counts = present_before[ends] - present_before[starts]
+    counts = reduce(np.add, (present_before[ends] - present_before[starts] for starts, ends in ranges))
     if function in BITWISE_AGGREGATES:
         merge, neutral = BITWISE_AGGREGATES[function]
         bits = np.where(is_present, to_numbers(arguments[0].cast(pa.int64())), neutral)
-        return pa.array(fold_frames(bits[None], merge, neutral, starts, ends, check)[0], mask=counts == 0)
+        return pa.array(fold(bits[None], merge, neutral)[0], mask=counts == 0)
     values = np.stack([to_numbers(argument) for argument in arguments])
     if function in ("sum", "avg", "geometric_mean"):
         terms = np.log(values[0] + 0.0) if function == "geometric_mean" else values[0]
-        sums = _sum(np.where(is_present, terms, -0.0), starts, ends, check)
+        sums = reduce(np.add, (_sum(np.where(is_present, terms, -0.0), *one, check) for one in ranges))
         found = sums if function == "sum" else sums / counts if function == "avg" else np.exp(sums / counts)
         return pa.array(found, mask=counts == 0)
-    moments = fold_frames(
-        _initial_moments(np.where(is_present, values, 0.0), is_present), _merge_moments, 0, starts, ends, check
-    )
+    moments = fold(_initial_moments(np.where(is_present, values, 0.0), is_present), _merge_moments, 0)
     if function == "corr":
         squares_x, squares_y, products = moments[-3:]
         found = products / (np.sqrt(squares_x) * np.sqrt(squares_y))

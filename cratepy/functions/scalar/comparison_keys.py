@@ -182,5 +182,5 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
 SORTED_BY: Final = {
     TypeKind.INTERVAL: ("_interval_order", LONG_INTEGER),
     TypeKind.IP: ("_address_order", TEXT),
-    **dict.fromkeys(CONSTRUCTED_KINDS, ("_sort_text", TEXT)),
+    **dict.fromkeys((*CONSTRUCTED_KINDS, TypeKind.ARRAY, TypeKind.JSONB), ("_sort_text", TEXT)),
 }

@@ -1,4 +1,4 @@
-"""Declares the functions on enums and composite types, and the key by which the engine sorts them and ranges."""
+"""Declares the functions on enums and composite types, and the key by which the engine sorts nested values."""
 
 from __future__ import annotations
 
@@ -12,7 +12,8 @@ import pyarrow as pa
 from cratepy.errors import FunctionUnknown
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.types.data_types import DataType, TypeKind
-from cratepy.types.user_type_values import format_composite, parse_composite, user_type_order_key
+from cratepy.types.ordering import order_key
+from cratepy.types.user_type_values import format_composite, parse_composite
 
 _COMPLEMENT: Final = str.maketrans("0123456789", "9876543210")
 #: Added to exponents, so that they are positive and have seven digits.
@@ -36,13 +37,15 @@ def encode_sort_key(key: Any) -> str:
     return f"2{size} " if number > 0 else f"0{size.translate(_COMPLEMENT)}~"
 
 
-def _sort_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[[str], str]:
-    """Return the row function that maps an enum, composite or range value to its sortable string."""
-    return lambda value: encode_sort_key(user_type_order_key(value, arguments[0]))
+def _sort_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[[Any], str]:
+    """Return the row function that maps an enum, composite, range, array or jsonb value to its sortable string."""
+    return lambda value: encode_sort_key(order_key(value, arguments[0]))
 
 
-def _sort_kernel(arguments: tuple[DataType, ...], result: DataType) -> Callable[[Any], Any]:
-    """Return the kernel that maps enum, composite or range values to sortable strings, once per distinct value."""
+def _sort_kernel(arguments: tuple[DataType, ...], result: DataType) -> Callable[[Any], Any] | None:
+    """Return the kernel that maps values that are held as strings to sortable strings, once per distinct value."""
+    if arguments[0].kind == TypeKind.ARRAY:
+        return None
 
     def kernel(values: Any) -> Any:
         encoded = values.cast(pa.string()).dictionary_encode()
@@ -74,7 +77,12 @@ def _enum_range(labels: list[str], *ends: str | None) -> list[str]:
 
 
 DECLARATIONS: Final[tuple[Declaration, ...]] = (
-    Declaration(name="_sort_text", signatures=signatures("C -> text"), row_of=_sort_row, arrow=_sort_kernel),
+    Declaration(
+        name="_sort_text",
+        signatures=signatures("C -> text", "jsonb -> text", "E[] -> text"),
+        row_of=_sort_row,
+        arrow=_sort_kernel,
+    ),
     Declaration(
         name="_row",
         signatures=signatures("V... -> C"),

@@ -134,16 +134,6 @@ def _contains(whole: Any, part: Any) -> bool:
     )
 
 
-def jsonb_sort_key(document: Any) -> tuple[Any, ...]:
-    """Return a sort key for ``jsonb`` order: by type, then by length, then by contents."""
-    rank = ("null", "string", "number", "boolean", "array", "object").index(type_of(document))
-    if isinstance(document, dict):
-        return rank, len(document), [(key, jsonb_sort_key(value)) for key, value in document.items()]
-    return (
-        (rank, len(document), list(map(jsonb_sort_key, document))) if isinstance(document, list) else (rank, document)
-    )
-
-
 def has_key(document: Any, key: str) -> bool:
     """Implement ``?``: return True if the key is an object key, an array element or the document itself."""
     return key in document if isinstance(document, dict | list) else bool(document == key)

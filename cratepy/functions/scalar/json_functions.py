@@ -15,6 +15,7 @@ from cratepy.types.canonical_strings import document_text, jsonb_text
 from cratepy.types.data_types import JSON, JSONB, TEXT, DataType
 from cratepy.types.memory_checks import check_result
 from cratepy.types.value_sizes import parsed_bytes
+from cratepy.types.values import jsonb_sort_key
 
 _EMPTY_CONTAINER: Final = re.compile(r"^( *+)(.*[\[{])([\]}],?)$", re.MULTILINE)
 _NULL_TREATMENTS: Final = ("use_json_null", "delete_key", "return_target", "raise_exception")
@@ -63,7 +64,7 @@ def _declare_scalars(kind: str) -> Iterator[Declaration]:
 def _declare_comparison(symbol: str, compare: Callable[[Any, Any], bool]) -> Declaration:
     """Declare the comparison operator ``symbol`` for jsonb."""
     return _declare_scalar(
-        f"_jsonb_op_{symbol}", "jsonb,jsonb -> boolean", lambda *sides: compare(*map(documents.jsonb_sort_key, sides))
+        f"_jsonb_op_{symbol}", "jsonb,jsonb -> boolean", lambda *sides: compare(*map(jsonb_sort_key, sides))
     )
 
 

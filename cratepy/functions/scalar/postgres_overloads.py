@@ -1,4 +1,4 @@
-"""Implements PostgreSQL's functions on ``bytea`` and ``time``, and array containment.
+"""Implements PostgreSQL's functions on ``bytea`` and ``time``, and the containment and order of arrays.
 
 A declaration named ``_<type>_<function>`` replaces that function when an argument has the type (see
 :func:`cratepy.functions.registry.overload`).
@@ -13,7 +13,8 @@ from typing import Any, Final
 from cratepy.errors import BadRequest, NotUtf8
 from cratepy.functions.scalar.arrays import flatten_array
 from cratepy.functions.scalar.bit_strings import check_bit, check_index
-from cratepy.functions.scalar.operators import array_depth
+from cratepy.functions.scalar.operators import array_depth, make_comparator
+from cratepy.functions.scalar.text.standard_strings import overlay
 from cratepy.functions.scalar.text.strings import ENCODERS
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.model.settings.client_encodings import find_client_encoding
@@ -141,6 +142,16 @@ def _contained_row(arguments: tuple[DataType, ...], result: DataType) -> Callabl
     return lambda part, whole: contains(whole, part)
 
 
+def _declare_array_order(symbol: str) -> Declaration:
+    """Declare a comparison of arrays. The first elements that differ decide it, and then the lengths."""
+    return Declaration(
+        name=f"_array_op_{symbol}",
+        signatures=signatures("E[],E[] -> boolean"),
+        row_of=lambda arguments, _result: make_comparator(symbol, arguments[0]),
+        can_raise=False,
+    )
+
+
 DECLARATIONS: Final[tuple[Declaration, ...]] = (
     *(_declare(f"_bytea_{name}", "bytea -> integer", len) for name in ("length", "octet_length")),
     *(
@@ -175,6 +186,8 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
     _declare("_time_extract_minute", "time -> integer", lambda micros: micros // 60_000_000 % 60),
     _declare("_time_extract_second", "time -> integer", lambda micros: micros // 1_000_000 % 60),
     _declare("_time_extract_epoch", "time -> double", lambda micros: micros / 1_000_000),
+    *map(_declare_array_order, ("<", "<=", ">", ">=")),
+    _declare("_bytea_overlay", "bytea,bytea,integer -> bytea; bytea,bytea,integer,integer -> bytea", overlay),
     Declaration(name="_array_op_@>", signatures=signatures("E[],E[] -> boolean"), row_of=_contains_row),
     Declaration(name="_array_op_<@", signatures=signatures("E[],E[] -> boolean"), row_of=_contained_row),
 )

@@ -33,7 +33,7 @@ _TOKEN: Final = re.compile(
     |(?P<quoted>"(?>[^"]++|"")*+")
     |(?P<sign>::|:=|=>|<@|@>|[][(){}&^:,.=><%!|+;/\\*~?\#'`"-])
     |(?P<number>[0-9][0-9_]*+(?:\.[0-9]*+)?(?:[eE][+-]?[0-9]++)?)
-    |(?P<word>[^][\s(){}&^:,.=><%!|+;/\\*~?\#'`"-]++)""",
+    |(?P<word>.(?>(?!@\?|@>(?![=>])|@@')[^][\s(){}&^:,.=><%!|+;/\\*~?\#'`"-])*+)""",
     re.VERBOSE | re.DOTALL,
 )
 #: Matches a comment of plain words, which cannot nest, be a hint or assign a secret.

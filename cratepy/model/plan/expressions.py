@@ -138,12 +138,14 @@ class FrameBound(msgspec.Struct, frozen=True):
     offset: Expression | None = None
 
 
-class WindowFrame(msgspec.Struct, frozen=True):
+class WindowFrame(msgspec.Struct, frozen=True, omit_defaults=True):
     """The frame of a window function. ``unit`` is rows, range or groups."""
 
     unit: str
     start: FrameBound
     end: FrameBound
+    #: The rows that EXCLUDE takes out of the frame: ``current row``, ``group`` or ``ties``.
+    exclusion: str | None = None
 
 
 class Window(msgspec.Struct, frozen=True, tag_field="$", tag="win"):
@@ -157,6 +159,10 @@ class Window(msgspec.Struct, frozen=True, tag_field="$", tag="win"):
     frame: WindowFrame | None = None
     filter: Expression | None = None
     ignores_nulls: bool = False
+
+    @property
+    def exclusion(self) -> str | None:
+        return None if self.frame is None else self.frame.exclusion
 
 
 Expression = (

@@ -209,6 +209,14 @@ class ConflictAction(msgspec.Struct, frozen=True, kw_only=True):
     condition: Item | None = None
 
 
+class ComputedValues(msgspec.Struct, frozen=True):
+    """Expressions without column references for some rows of one target, which is given by its index."""
+
+    target: int
+    rows: list[int]
+    expressions: list[Expression]
+
+
 class InsertPlan(msgspec.Struct, frozen=True, tag_field="$", tag="insert", kw_only=True):
     """The plan of an INSERT. Exactly one of ``rows``, ``columns_data`` and ``query`` is set.
 
@@ -226,6 +234,8 @@ class InsertPlan(msgspec.Struct, frozen=True, tag_field="$", tag="insert", kw_on
     targets: tuple[str, ...]
     rows: tuple[tuple[Expression, ...], ...] | None = None
     columns_data: tuple[list[Any], ...] | None = None
+    #: The values that are known only at run time. ``columns_data`` has NULL in their places.
+    computed: tuple[ComputedValues, ...] = ()
     query: QueryPlan | None = None
     conflict: ConflictAction | None = None
     returning: tuple[Item, ...] = ()

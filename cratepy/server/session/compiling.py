@@ -21,7 +21,7 @@ import trio
 from cratepy import limits
 from cratepy.caches import Cache, CacheName
 from cratepy.clock import Clock
-from cratepy.errors import CrateError, NotJoined, ParsingError, StatementTooComplex, StatementTooLong
+from cratepy.errors import CrateError, NotJoined, ParsingError, StatementTooComplex
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.cluster.state_reads import StateReads, StateRecorder, identify_state
 from cratepy.model.plan.expressions import Expression
@@ -31,10 +31,11 @@ from cratepy.protocols.node.capabilities import PROTOCOL_LEVEL
 from cratepy.records import dataclass
 from cratepy.server.session.plan_templates import SHARED_PLANS, PlanTemplates, Refusal, make_template
 from cratepy.sql.parse.literal_slots import SplitText, split_text
+from cratepy.sql.parse.parser import statement_too_long
 from cratepy.sql.plan.rollups.reading import follow_refreshes
 from cratepy.sql.session_view import SessionView
 from cratepy.types.data_types import DataType
-from cratepy.work_budget import NeedsWorkerThread, WorkBudget, budget_for_compiling
+from cratepy.work_budget import NeedsWorkerThread, WorkBudget, allow_for_values, budget_for_compiling
 
 _ERROR_POSITION: Final = re.compile(r"line (\d+):(\d+)")
 _T = TypeVar("_T")
@@ -181,11 +182,10 @@ class Compiler:
         """
         if not self._cluster.is_joined:
             raise NotJoined("node has not joined the cluster yet")
-        if len(text) > self.chars_max:
-            raise StatementTooLong(
-                f"Statement exceeds `statement_max_length` ({self.chars_max} allowed, {len(text)} provided). "
-                "Try replacing inline values with parameter placeholders (`?`)"
-            )
+        # The parser refuses a text between the two limits that is no INSERT.
+        is_chosen = self.chars_max != limits.STATEMENT_CHARS_MAX
+        if len(text) > self.chars_max and (is_chosen or len(text) > limits.INSERT_CHARS_MAX):
+            raise statement_too_long(len(text), self.chars_max)
         is_missing = text is self._missed_text
         if not is_missing and (found := self.find_cached(text, parameter_types, view_key)) is not None:
             return found
@@ -296,12 +296,23 @@ class Compiler:
         """Return the lowest protocol level of the cluster's nodes, and the busy nodes."""
         return self.protocol_level(), frozenset() if self._row_counts is None else self._row_counts.busy_nodes
 
-    async def check_syntax(self, text: str, off_loop: OffLoop) -> None:
+    async def check_syntax(self, text: str, statements: Sequence[tuple[int, str]], off_loop: OffLoop) -> None:
         """Raise ParsingError if any statement of the text does not parse, so that a script fails before its first
-        statement runs.
+        statement runs. ``statements`` are its statements with their offsets.
         """
-        if (check := self._check_syntax) is not None:
-            await self.run(text, lambda: check(text), off_loop)
+        if (check := self._check_syntax) is None:
+            return
+
+        def check_each() -> None:
+            for offset, statement in statements:
+                allow_for_values(0)
+                try:
+                    check(statement)
+                except CrateError as error:
+                    _shift_error_position(error, text, offset)
+                    raise
+
+        await self.run(text, check_each if len(text) > limits.STATEMENT_CHARS_MAX else partial(check, text), off_loop)
 
     async def run(self, text: str, work: Callable[[], _T], off_loop: OffLoop | None = None) -> _T:
         """Call ``work``, which compiles ``text``, on the event loop if that is quick and otherwise on a worker thread.

@@ -552,13 +552,13 @@ class Session:
             translated = await self._compile_as_job(text, lambda: _translate(text, str(dialect)))
             if translated is not None:
                 return translated
-        pieces = split_statements(text)
-        unnested = split_statements(text, do_comments_nest=False) if text.count("/*") > 1 else pieces
+        is_long = len(text) > limits.STATEMENT_CHARS_MAX
+        pieces, unnested = await trio.to_thread.run_sync(_split_both_ways, text) if is_long else _split_both_ways(text)
         if unnested != pieces and await self._compile_as_job(text, lambda: is_valid_without_nested_comments(text)):
             return unnested
         if len(pieces) > 1:
             try:
-                await self.services.compiler.check_syntax(text, self._compile_as_job)
+                await self.services.compiler.check_syntax(text, pieces, self._compile_as_job)
             except CrateError as error:
                 self._log_compile_error(text, error)
                 raise
@@ -840,7 +840,7 @@ class Session:
             user=self.user,
             user_id=self.user_id,
             is_token_login=self.token is not None,
-            text=text,
+            text=text[: limits.STATEMENT_CHARS_MAX],
             secrets=secrets,
             now_ms=services.clock.wall_ms(),
             parameters=tuple(parameters),
@@ -935,6 +935,12 @@ def command_tag(compiled: CompiledStatement, result_rowcount: int, transaction_s
     ):
         return tag
     return f"{tag} {result_rowcount}"
+
+
+def _split_both_ways(text: str) -> tuple[list[tuple[int, str]], list[tuple[int, str]]]:
+    """Return the statements of the text if comments nest, and if they do not."""
+    pieces = split_statements(text)
+    return pieces, split_statements(text, do_comments_nest=False) if text.count("/*") > 1 else pieces
 
 
 def _translate(text: str, dialect: str) -> list[tuple[int, str]] | None:

@@ -15,7 +15,9 @@ from cratepy.errors import StatementTooComplex
 from cratepy.nested_comments import blank_nested_comments, find_comment_end
 
 _TOKEN: Final = re.compile(
-    r"""(?<![\w$])[eE]'(?:[^'\\]|\\.|'')*'|'(?:[^']|'')*'|"(?:[^"]|"")*"|--[^\r\n]*|/\*|\$(?:[^\W\d]\w*)?\$|;""",
+    r"""(?<![\w$])[eE]'(?>[^'\\]++|\\.|'')*+'|'[^']*+'|"[^"]*+"|--[^\r\n]*|/\*|\$(?:[^\W\d]\w*)?\$|;"""
+    # Without this, a search would keep the GIL throughout a long list of numbers.
+    r"|\)[^'\"$;/-]{1000}(?<![eE])",
     re.DOTALL,
 )
 _BLANK: Final = re.compile(r"(?>\s|;|--[^\r\n]*|/\*.*?\*/)*+", re.DOTALL)

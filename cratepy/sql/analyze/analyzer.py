@@ -80,6 +80,8 @@ def analyze(
             context.stores_rows = isinstance(parsed.tree, statement_tree.CreateTableNode | statement_tree.InsertNode)
             for reason in parsed.unenforced:
                 context.report_unenforced(reason)
+            for construct in parsed.new_syntax:
+                context.require(Capability.EVERYDAY_SYNTAX, construct)
             statement, tag = _analyze_statement(context, parsed.tree, parsed)
             widen_shared_parameters(context, given)
             if context.are_parameters_resolved:

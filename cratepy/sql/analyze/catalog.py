@@ -20,6 +20,7 @@ from cratepy.errors import (
     RelationUnknown,
     SchemaUnknown,
     SQLParseError,
+    UnsupportedFeature,
 )
 from cratepy.functions.analysis.analyzers import BUILTIN_ANALYZERS
 from cratepy.model.catalog.catalog_objects import ForeignTable, UserFunction, user_type, user_types_in
@@ -313,6 +314,8 @@ class CatalogView:
             if permission is not None and not is_blob_read:
                 self.access.require(permission, found.name.schema, found.name.name)
             return found
+        if parts == ("only",):
+            raise UnsupportedFeature("ONLY is not supported before a name without a schema. Tables have no children")
         schema, name = split_name(parts)
         if not self.access.is_superuser and not self.access.sees(schema or self.current_schema):
             raise SchemaUnknown(f"Schema '{schema or self.current_schema}' unknown")

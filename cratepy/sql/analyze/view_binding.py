@@ -61,7 +61,7 @@ class ViewBinding:
     def _has_fixed_stars(self) -> bool:
         """False if ``*`` stands for later columns too, as in CrateDB, and nothing else in the query changes by that."""
         fixes_stars = _has_star if is_postgres_sql(self._sql) else _depends_on_positions
-        return self.is_materialized or any(map(fixes_stars, self._nodes))
+        return self.is_materialized or any(fixes_stars(node) or is_natural_join(node) for node in self._nodes)
 
     @cached_property
     def _nodes(self) -> list[Any]:
@@ -95,6 +95,11 @@ def _list_column_names(node: Any) -> Collection[str]:
         case tree.JoinTable(using=names) | tree.TableName(columns=names) | tree.FunctionTable(columns=names):
             return names
     return ()
+
+
+def is_natural_join(node: Any) -> bool:
+    """Return True for a NATURAL JOIN, whose condition a later column of any name could change."""
+    return isinstance(node, tree.JoinTable) and node.is_natural
 
 
 def _has_star(node: Any) -> bool:

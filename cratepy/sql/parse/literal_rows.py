@@ -12,6 +12,7 @@ import functools
 import math
 import re
 import sys
+from collections.abc import Sequence
 from typing import Final
 
 from cratepy import limits
@@ -28,12 +29,12 @@ _HEAD: Final = re.compile(
 )
 _NAME: Final = re.compile(r'[a-z_]\w*|"(?:[^"]|"")+"', re.IGNORECASE | re.ASCII)
 #: Matches a literal. The quantifiers are possessive, so that checking a long text never backtracks.
-_LITERAL: Final = (
+LITERAL: Final = (
     r"(?:'[^']*+(?>''[^']*+)*+'|-?\d++(?:\.\d*+)?(?:[eE][+-]?\d++)?|-?\.\d++(?:[eE][+-]?\d++)?"
     r"|[nN][uU][lL]{2}|[tT][rR][uU][eE]|[fF][aA][lL][sS][eE])"
 )
 #: A simpler pattern for a literal, for text that has already been validated.
-_CHECKED: Final = r"('[^']*+(?>''[^']*+)*+'|[-+.\deE]++|[a-zA-Z]++)"
+CHECKED_LITERAL: Final = r"('[^']*+(?>''[^']*+)*+'|[-+.\deE]++|[a-zA-Z]++)"
 _WORDS: Final[dict[str, bool | None]] = {"null": None, "true": True, "false": False}
 #: The maximum number of literals in a row. Wider rows are left to the grammar.
 _WIDTH_MAX: Final = 90
@@ -77,15 +78,15 @@ def _compile_row_patterns(width: int) -> tuple[re.Pattern[str], re.Pattern[str]]
     """Return two patterns for rows of ``width`` literals: one validates all rows, and one captures the literals of a
     row.
     """
-    row = rf"\(\s*+{_LITERAL}(?:\s*+,\s*+{_LITERAL}){{{width - 1}}}\s*+\)"
-    groups = r"\s*+,\s*+".join([_CHECKED] * width)
+    row = rf"\(\s*+{LITERAL}(?:\s*+,\s*+{LITERAL}){{{width - 1}}}\s*+\)"
+    groups = r"\s*+,\s*+".join([CHECKED_LITERAL] * width)
     return (
         re.compile(rf"{row}(?>\s*+,\s*+{row})*+\s*+;?\s*+\Z", re.ASCII),
         re.compile(rf"[\s,]*+\(\s*+{groups}\s*+\)", re.ASCII),
     )
 
 
-_FIRST: Final = re.compile(rf"\s*+({_LITERAL})\s*+(,|\))", re.ASCII)
+_FIRST: Final = re.compile(rf"\s*+({LITERAL})\s*+(,|\))", re.ASCII)
 
 
 def _count_first_row(text: str, start: int) -> int | None:
@@ -115,7 +116,11 @@ def _parse_rows(text: str, start: int) -> statement_tree.LiteralRows | None:
     if whole.match(text, start) is None:
         return None
     found = row.findall(text, start)
-    columns: list[tuple[str, ...]] = [tuple(found)] if width == 1 else list(zip(*found, strict=True))
+    return convert_literals([tuple(found)] if width == 1 else list(zip(*found, strict=True)))
+
+
+def convert_literals(columns: Sequence[Sequence[str]]) -> statement_tree.LiteralRows | None:
+    """Convert columns of the texts of simple literals. Return None if a column needs the grammar and the analyzer."""
     converted = [_convert_column(column) for column in columns]
     values: list[list[object]] = []
     kinds: list[frozenset[str]] = []
@@ -127,7 +132,7 @@ def _parse_rows(text: str, start: int) -> statement_tree.LiteralRows | None:
     return statement_tree.LiteralRows(tuple(values), tuple(kinds))
 
 
-def _convert_column(texts: tuple[str, ...]) -> tuple[list[object], frozenset[str]] | None:
+def _convert_column(texts: Sequence[str]) -> tuple[list[object], frozenset[str]] | None:
     """Convert one column of literals to Python values, and return them with the kinds of literal that occur.
 
     The kinds are ``s`` (string), ``i`` (integer), ``n`` (other number) and ``b`` (boolean); NULL has none. Returns None

@@ -198,13 +198,25 @@ class LiteralRows(msgspec.Struct, frozen=True):
     kinds: tuple[frozenset[str], ...]
 
 
+class LongValues(msgspec.Struct, frozen=True, kw_only=True):
+    """A VALUES list that stays in the statement's text, because a tree of it would be too large."""
+
+    source: str
+    width: int
+    #: The start and end offset of each run of rows, and whether all of its values are simple literals.
+    chunks: tuple[tuple[int, int, bool], ...]
+    #: The values that have parameters, by their number in the whole list.
+    with_parameters: dict[int, Node]
+
+
 class InsertNode(msgspec.Struct, frozen=True, kw_only=True):
-    """An INSERT statement. With neither ``query`` nor ``rows``, it inserts DEFAULT VALUES."""
+    """An INSERT statement. Without ``query``, ``rows`` and ``long_values``, it inserts DEFAULT VALUES."""
 
     name: tuple[str, ...]
     columns: tuple[Node, ...] = ()
     query: Query | None = None
     rows: LiteralRows | None = None
+    long_values: LongValues | None = None
     conflict: OnConflict | None = None
     #: OVERRIDING SYSTEM VALUE.
     overrides_identity: bool = False
@@ -775,3 +787,5 @@ class ParsedStatement(msgspec.Struct, frozen=True):
     parameters: int = 0
     #: See :attr:`Cursor.unenforced`.
     unenforced: tuple[str, ...] = ()
+    #: See :attr:`Cursor.new_syntax`.
+    new_syntax: tuple[str, ...] = ()

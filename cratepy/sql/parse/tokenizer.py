@@ -21,7 +21,7 @@ from collections.abc import Iterator
 from typing import Final
 
 #: Import sqlglot's names from here: importing them from sqlglot would load the whole package.
-__all__ = ["TokenError", "TokenType", "tokenize"]
+__all__ = ["Token", "TokenError", "TokenType", "tokenize"]
 
 
 @contextlib.contextmanager

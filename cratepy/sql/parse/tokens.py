@@ -16,8 +16,8 @@ from typing import Final, TypeVar
 from cratepy import limits
 from cratepy.errors import ParsingError, StatementTooComplex
 from cratepy.model.catalog.keywords import RESERVED
-from cratepy.sql.parse.tokenizer import TokenError, TokenType, tokenize
-from cratepy.sql.parse.tree import Node
+from cratepy.sql.parse.tokenizer import Token, TokenError, TokenType, tokenize
+from cratepy.sql.parse.tree import Node, Select
 
 #: Keys of tokens that are not words or operators. A word's key is the word in lower case, an operator's its text.
 QUOTED: Final = '"'
@@ -39,6 +39,7 @@ _SPECIAL: Final = {
     TokenType.BIT_STRING: BITS,
 }
 _NUMBER: Final = re.compile(r"\d+(?:_\d+)*(?:\.\d*)?(?:[eE][+-]?\d+)?")
+_ATTACHED_OPERATOR: Final = re.compile(r"@(?<=\w@)(?:[>?]|@')")
 _DOLLAR_QUOTE: Final = re.compile(r"\$(?:[^\W\d]\w*)?\$")
 #: Matches dollar-quoted strings, and the things that can hide a dollar quote: strings, quoted identifiers and comments.
 _PIECES: Final = re.compile(
@@ -49,7 +50,7 @@ _PIECES: Final = re.compile(
     re.DOTALL,
 )
 #: Prefix operators and keywords, whose operands can nest without parentheses.
-_PREFIXES: Final = frozenset({"not", "case", "-", "+"})
+_PREFIXES: Final = frozenset({"not", "case", "-", "+", "~", "@"})
 
 
 #: Reserved words that are also names of functions when a parenthesis follows.
@@ -99,8 +100,10 @@ class Cursor:
         "function_names",
         "index",
         "key",
+        "new_syntax",
         "parameters",
         "positional",
+        "selects_into",
         "source",
         "type_names",
         "unenforced",
@@ -121,6 +124,10 @@ class Cursor:
         self.positional = 0
         #: A message for each constraint or lock that was skipped, saying why it cannot be enforced.
         self.unenforced: list[str] = []
+        #: The names of the constructs in the statement that nodes below protocol level 13 cannot parse.
+        self.new_syntax: list[str] = []
+        #: Each SELECT that has an INTO clause, with the name of the new table.
+        self.selects_into: list[tuple[Select, tuple[str, ...]]] = []
         #: The index of the first token of each name that the grammar has read as that of a function, or of a type.
         self.function_names: set[int] = set()
         self.type_names: set[int] = set()
@@ -298,6 +305,8 @@ def tokenize_statements(text: str) -> list[Cursor]:
     plain = _replace_dollar_quotes(text, bodies) if "$" in text and _DOLLAR_QUOTE.search(text) else text
     try:
         tokens = tokenize(plain)
+        if "@" in plain and _ATTACHED_OPERATOR.search(plain):
+            tokens = _detach_at_signs(tokens)
     except TokenError:
         raise _lexical_error(plain) from None
     found: list[Cursor] = []
@@ -330,12 +339,29 @@ def tokenize_statements(text: str) -> list[Cursor]:
         elif key == STRING and start in bodies:
             content = bodies[start]
         elif key == STRING and token.token_type == TokenType.BYTE_STRING:
-            content = _decode_escapes(plain, start + 2, token.end)
+            content = decode_escapes(plain, start + 2, token.end)
         keys.append(key)
         texts.append(content)
         starts.append(start)
     if keys:
         found.append(_check_nesting(Cursor(text, keys, texts, starts, len(text))))
+    return found
+
+
+def _detach_at_signs(tokens: list[Token]) -> list[Token]:
+    """Return the tokens with ``@>``, ``@?`` and ``@@`` apart from the word before them, which may contain an ``@``."""
+    found = tokens[:1]
+    for token in tokens[1:]:
+        word = found[-1]
+        signs = "@@" if token.token_type == TokenType.STRING else "@" if token.text in (">", "?") else None
+        is_attached = word.token_type not in _SPECIAL and word.end + 1 == token.start
+        if signs and is_attached and word.text.endswith(signs) and word.text.strip("<@"):
+            word.text, start = word.text.removesuffix(signs), token.start - len(signs)
+            if token.text == ">" and signs == "@":
+                token.text, token.start = "@>", start
+            else:
+                found.append(Token(TokenType.UNKNOWN, signs, start=start, end=word.end))
+        found.append(token)
     return found
 
 
@@ -403,7 +429,7 @@ _ESCAPE: Final = re.compile(r"\\(u[0-9A-Fa-f]{4}|U[0-9A-Fa-f]{8}|x[0-9A-Fa-f]{1,
 _CONTROLS: Final = {"b": "\b", "f": "\f", "n": "\n", "r": "\r", "t": "\t"}
 
 
-def _decode_escapes(text: str, start: int, end: int) -> str:
+def decode_escapes(text: str, start: int, end: int) -> str:
     """Decode the escapes of an ``E'…'`` string whose content is ``text[start:end]``. Raises ParsingError."""
 
     def value(match: re.Match[str]) -> str:

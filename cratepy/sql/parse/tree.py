@@ -85,7 +85,7 @@ class Star(msgspec.Struct, frozen=True):
 
 
 class Unary(msgspec.Struct, frozen=True):
-    """A unary operation. ``operator`` is ``-`` or ``not``."""
+    """A unary operation. ``operator`` is ``-``, ``~`` or ``not``."""
 
     operator: str
     operand: Node
@@ -150,13 +150,14 @@ class InSubquery(msgspec.Struct, frozen=True):
 
 
 class Like(msgspec.Struct, frozen=True):
-    """``[NOT] LIKE``, or ILIKE if ``is_insensitive`` is set."""
+    """``[NOT] LIKE``, ILIKE if ``is_insensitive`` is set, or SIMILAR TO if ``is_similar`` is."""
 
     operand: Node
     pattern: Node
     escape: Node | None
     is_negated: bool
     is_insensitive: bool
+    is_similar: bool = False
 
 
 class Quantified(msgspec.Struct, frozen=True):
@@ -190,6 +191,8 @@ class WindowDef(msgspec.Struct, frozen=True):
     partition_by: tuple[Node, ...] = ()
     order_by: tuple[SortItem, ...] = ()
     frame: tuple[str, FrameBoundNode, FrameBoundNode] | None = None
+    #: What EXCLUDE takes out of the frame: ``current row``, ``group`` or ``ties``.
+    exclusion: str | None = None
 
 
 class Function(msgspec.Struct, frozen=True):
@@ -445,6 +448,8 @@ class Query(msgspec.Struct, frozen=True):
     order_by: tuple[SortItem, ...] = ()
     limit: Node | None = None
     offset: Node | None = None
+    #: FETCH … WITH TIES.
+    keeps_ties: bool = False
 
 
 QueryBody = Select | SetNode | ValuesNode | Query

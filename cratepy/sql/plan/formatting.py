@@ -173,7 +173,8 @@ def _window_text(window: Window) -> str:
 
 
 def _frame_text(frame: WindowFrame) -> str:
-    return f"{frame.unit.upper()} BETWEEN {_bound_text(frame.start)} AND {_bound_text(frame.end)}"
+    exclusion = f" EXCLUDE {frame.exclusion.upper()}" if frame.exclusion else ""
+    return f"{frame.unit.upper()} BETWEEN {_bound_text(frame.start)} AND {_bound_text(frame.end)}{exclusion}"
 
 
 def _bound_text(bound: FrameBound) -> str:

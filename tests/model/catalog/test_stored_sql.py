@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from cratepy.errors import ParsingError
+from cratepy.errors import ParsingError, UnsupportedFeature
 from cratepy.model.catalog.stored_sql import print_stored_sql
 from cratepy.model.masking import mask_secrets
 from cratepy.sql.parse.parser import parse
@@ -89,7 +89,7 @@ def test_printing_keeps_the_syntax_tree_of_any_accepted_text() -> None:
         text = "SELECT " + "".join(map(generator.choice, kinds[:-1]))
         try:
             (stored,) = parse(text)
-        except ParsingError:
+        except (ParsingError, UnsupportedFeature):
             continue
         accepted += 1
         printed = print_stored_sql(stored.text)

@@ -70,8 +70,8 @@ from tests.sql.analyze.helpers import EMPTY, TABLES, analysis, error_of, types_o
         ("select id from t where sum(id) > 1", "SQLParseException[Aggregate functions are not allowed in WHERE]"),
         ("select id from t where rank() over () > 1", "SQLParseException[Window functions are not allowed in WHERE]"),
         (
-            "select unnest(tags), count(*) from t group by 1",
-            "SQLParseException[Table functions are not allowed in GROUP BY]",
+            "select unnest(array_agg(id)) from t group by 1",
+            "SQLParseException[Aggregate and window functions are not allowed in GROUP BY]",
         ),
         ("select sum(id) over w from t", "SQLParseException[Window w does not exist]"),
         (
@@ -94,7 +94,15 @@ from tests.sql.analyze.helpers import EMPTY, TABLES, analysis, error_of, types_o
         ),
         ("select id from t where 1", "SQLParseException[Expected query value to be of type `Boolean`, but got: 1]"),
         ("values (default)", "UnsupportedFeatureException[DEFAULT is only allowed in INSERT VALUES]"),
-        ("select * from t natural join u", "UnsupportedFeatureException[join criteria NaturalJoin not supported]"),
+        (
+            "select id from t order by [o]",
+            "UnsupportedFeatureException[Cannot ORDER BY '[o]': invalid data type 'object_array'.]",
+        ),
+        (
+            "select id from t fetch first row with ties",
+            "SQLParseException[WITH TIES cannot be specified without ORDER BY clause]",
+        ),
+        ("select (select 1 into x)", "SQLParseException[SELECT ... INTO is not allowed here]"),
         (
             "select * from t join u using (a)",
             "SQLParseException[column a specified in USING clause does not exist in right table]",

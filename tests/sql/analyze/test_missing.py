@@ -23,7 +23,8 @@ from tests.sql.analyze.helpers import error_of
         ("drop server nosuch cascade", "ResourceNotFoundException[Server `nosuch` not found]"),
         ("drop foreign table nosuch", "RelationUnknown[Relation 'doc.nosuch' unknown]"),
         ("drop blob table nosuch", "RelationUnknown[Relation 'blob.nosuch' unknown]"),
-        ("drop function nosuch", "ParsingException[line 1:21: mismatched input '<EOF>' expecting '(']"),
+        ("drop function nosuch", ("UnsupportedFeatureException[DROP FUNCTION without the types of its parameters is "
+        "not supported]")),
         ("drop repository if exists nosuch", ("ParsingException[line 1:17: mismatched input 'if' expecting an "
         "identifier]")),
         ("drop user mapping for crate server s", ("ResourceNotFoundException[No user mapping found for user "

@@ -77,7 +77,7 @@ def test_statements_are_split_at_semicolons_outside_of_strings() -> None:
         ('select "abc', "line 1:8: "),
         ("select 1 /* x", "line 1:10: "),
         ("select `a`", "line 1:8: "),
-        ("select N'abc' + 1", "line 1:9: "),
+        ("select Q'abc' + 1", "line 1:9: "),
     ],
 )
 def test_a_lexical_error_reports_its_position(text: str, place: str) -> None:

@@ -503,6 +503,7 @@ def _render_evaluator_call(expression: Window, ctx: RenderContext) -> str:
             ctx.status,
             offsets=(_row_offset(frame.start, ctx), _row_offset(frame.end, ctx)) if frame.unit == "rows" else None,
             ignores_nulls=expression.ignores_nulls,
+            excluding=expression if expression.exclusion else None,
         )
     )
     arguments = ", ".join(render(argument, ctx) for argument in expression.arguments)

@@ -104,7 +104,8 @@ def _size_window(window: Window, *, has_wide_rows: bool) -> Window | None:
     if not gathers and isinstance(size, Literal):
         return None
     function, argument = ("sum", size) if gathers else ("max", Cast(size, BIGINT, is_implicit=True))
-    return msgspec.structs.replace(window, function=function, arguments=(argument,), type=BIGINT, ignores_nulls=False)
+    frame = window.frame and msgspec.structs.replace(window.frame, exclusion=None)
+    return Window(function, (argument,), BIGINT, window.partition_by, window.order_by, frame, window.filter)
 
 
 def _collects_values(window: Window) -> bool:

@@ -18,8 +18,10 @@ import pyarrow as pa
 
 from cratepy.errors import SQLParseError
 from cratepy.execution.engine.kernels import FragmentStatus
+from cratepy.execution.engine.window.frame_exclusion import evaluate_excluding
 from cratepy.functions.aggregate.frame_aggregates import aggregate_frames
 from cratepy.functions.kernel_utils import to_mask, to_numbers
+from cratepy.model.plan.expressions import Window
 
 if TYPE_CHECKING:
     from datafusion import WindowUDF
@@ -37,8 +39,12 @@ def make_window_udf(
     *,
     offsets: RowOffsets,
     ignores_nulls: bool,
+    excluding: Window | None,
 ) -> WindowUDF:
-    """Return a DataFusion user-defined window function called ``name`` that computes ``function`` with NumPy."""
+    """Return a DataFusion user-defined window function called ``name`` that computes ``function`` with NumPy.
+
+    ``excluding`` is the call if its frame has an EXCLUDE clause.
+    """
     # The package comes first: a thread that begins with the submodule can deadlock with one that loads the engine.
     from datafusion import udwf
     from datafusion.user_defined import WindowEvaluator
@@ -46,6 +52,9 @@ def make_window_udf(
     def evaluate(columns: list[Any]) -> Any:
         given = columns[: -3 if offsets is None else -1]
         starts, ends = _frame_bounds([to_numbers(column) for column in columns[len(given) :]], offsets)
+        if excluding is not None:
+            numbers = to_numbers(columns[len(given)])
+            return evaluate_excluding(function, excluding, given, numbers, (starts, ends), partial(status.wait, 0))
         match function:
             case "lag" | "lead":
                 return _shift(given, starts, ends, 1 if function == "lead" else -1, ignores_nulls=ignores_nulls)

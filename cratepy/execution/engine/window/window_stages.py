@@ -1,8 +1,9 @@
 """Splits off the window functions that the engine cannot compute, or computes wrongly, into a second stage.
 
-These are moving aggregates over floats, most uses of IGNORE NULLS, and calls whose offset or default differs from row
-to row. In the first stage the engine numbers the rows of each partition and measures their frames. The second stage is
-one call of :mod:`cratepy.execution.engine.window.window_evaluators` for all rows, however many partitions there are. ::
+These are moving aggregates over floats, frames with EXCLUDE, most uses of IGNORE NULLS, and calls whose offset or
+default differs from row to row. In the first stage the engine numbers the rows of each partition and measures their
+frames. The second stage is one call of :mod:`cratepy.execution.engine.window.window_evaluators` for all rows, however
+many partitions there are. ::
 
     sum(x) OVER (PARTITION BY p ORDER BY t ROWS 2 PRECEDING)
 
@@ -21,7 +22,7 @@ from typing import Final
 import msgspec
 
 from cratepy.execution.engine.rewrite.sort_keys import with_key_columns
-from cratepy.functions.aggregate.frame_aggregates import BITWISE_AGGREGATES, FLOAT_AGGREGATES
+from cratepy.functions.aggregate.frame_aggregates import BITWISE_AGGREGATES, FLOAT_AGGREGATES, is_numpy_aggregate
 from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
 from cratepy.functions.scalar.comparison_keys import SORTED_BY
 from cratepy.functions.volatility import is_constant
@@ -49,7 +50,7 @@ from cratepy.model.plan.relations import (
     with_children,
 )
 from cratepy.model.plan.walk import identity_items, unused_ids
-from cratepy.types.data_types import BIGINT, DOUBLE, FLOAT_KINDS, TypeKind
+from cratepy.types.data_types import BIGINT, BOOLEAN, DOUBLE, FLOAT_KINDS, TypeKind
 
 #: The prefix of the name of a second-stage function.
 EVALUATOR_PREFIX: Final = "_evaluate_"
@@ -77,7 +78,7 @@ def split_windows(relation: Relation, context: StatementContext, *, prefers_stre
     def is_split(item: Item) -> bool:
         window = item.expression
         assert isinstance(window, Window)
-        if _is_moving_aggregate(window) or not _engine_takes_arguments(window, context):
+        if window.exclusion or _is_moving_aggregate(window) or not _engine_takes_arguments(window, context):
             return True
         is_slow = window.ignores_nulls and window.function in _FRAME_END_FUNCTIONS
         return is_slow and not (prefers_streaming and can_stream(window))
@@ -96,7 +97,7 @@ def split_windows(relation: Relation, context: StatementContext, *, prefers_stre
 def can_stream(window: Window) -> bool:
     """Return True if a two-stage window function has an alternative form that does not hold all rows in memory."""
     function = window.function.removeprefix(EVALUATOR_PREFIX)
-    if window.frame is not None and window.frame.end.kind == "unbounded_following":
+    if window.exclusion or (window.frame is not None and window.frame.end.kind == "unbounded_following"):
         return False
     return function in _FRAME_END_FUNCTIONS or function in FLOAT_AGGREGATES or function in BITWISE_AGGREGATES
 
@@ -167,23 +168,33 @@ def _split_into_stages(
         assert isinstance(window, Window)
         if item.id not in split:
             continue
-        is_aggregate = _is_moving_aggregate(window)
+        is_aggregate = (
+            is_numpy_aggregate(window.function, window.type) if window.exclusion else _is_moving_aggregate(window)
+        )
         if is_aggregate and gathers_frames and can_stream(window):
             keys = window.partition_by, window.order_by, window.frame
             arguments = (*_moving_arguments(window), measure(Window("count", (), BIGINT, *keys)))
             second.append(Item(item.id, "", Window(GATHERING_PREFIX + window.function, arguments, window.type, *keys)))
             continue
         partition = tuple(map(_to_sort_key, window.partition_by))
-        has_frame = is_aggregate or window.function in _VALUE_FUNCTIONS
+        has_frame = is_aggregate or window.exclusion or window.function in _VALUE_FUNCTIONS
         frame = (window.frame or _DEFAULT_FRAME) if has_frame else _WHOLE_PARTITION
         positions = [measure(Window("row_number", (), BIGINT, partition, window.order_by))]
         if frame.unit != "rows":
-            for counted in (WindowFrame(frame.unit, _PARTITION_START, frame.end), frame):
+            for counted in (
+                WindowFrame(frame.unit, _PARTITION_START, frame.end),
+                WindowFrame(frame.unit, frame.start, frame.end),
+            ):
                 written = None if window.frame is None else counted
                 positions.append(measure(Window("count", (), BIGINT, partition, window.order_by, written)))
+        given = _moving_arguments(window) if is_aggregate else list(window.arguments)
+        if window.exclusion:
+            # The rank and the count up to the last peer delimit the row's group.
+            given.append(window.filter or Literal(True, BOOLEAN))
+            given += (measure(Window(name, (), BIGINT, partition, window.order_by)) for name in ("rank", "count"))
         evaluated = Window(
             EVALUATOR_PREFIX + window.function,
-            (*(_moving_arguments(window) if is_aggregate else window.arguments), *positions),
+            (*given, *positions),
             window.type,
             order_by=tuple(map(SortKey, (*partition, positions[0]))),
             frame=frame,

@@ -97,6 +97,8 @@ def compile_windows(items: Sequence[Item]) -> list[Callable[[VectorBatch], Vecto
 
 
 def _compile_step(windows: dict[int, Window]) -> Callable[[VectorBatch], VectorBatch]:
+    if any(window.exclusion for window in windows.values()):
+        raise NeedsEngine
     first = next(iter(windows.values()))
     keys = [*map(SortKey, first.partition_by), *first.order_by]
     for key in keys:

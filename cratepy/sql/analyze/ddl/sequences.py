@@ -188,6 +188,39 @@ def omitted_sequence_columns(context: Context, table: TableDefinition, targets: 
     }
 
 
+class SequenceTargets:
+    """Finds the columns of an INSERT that take values from sequences."""
+
+    def __init__(self, context: Context, table: TableDefinition, targets: tuple[str, ...]) -> None:
+        self._context, self._table = context, table
+        self._numbered = omitted_sequence_columns(context, table, targets)
+        self._columns = {column.name: column for column in table.columns if has_sequence_default(column)}
+        #: The targets that have a value other than DEFAULT.
+        self.given: set[str] = set()
+
+    def extract(self, name: str, written: tree.Node) -> tree.Node:
+        """Return a value for the column ``name``, or NULL in its place if a sequence provides it."""
+        if isinstance(written, tree.DefaultKeyword) and name in self._columns:
+            sequence: SequenceDefinition | None = _default_sequence(self._context, self._table, self._columns[name])
+        else:
+            self.given.add(name)
+            sequence = nextval_sequence(self._context, written)
+        if sequence is None or self._table.column(name) is None:
+            return written
+        if self._numbered.setdefault(name, sequence) != sequence:
+            raise UnsupportedFeature(f"Column {name} cannot take values from two sequences in one statement")
+        return tree.NullLiteral()
+
+    def finish(self, *, overrides_identity: bool) -> SequencesByColumn:
+        """Return the sequences by column. Raise GeneratedAlways for a value that needs OVERRIDING SYSTEM VALUE."""
+        for name, column in self._columns.items():
+            if name in self.given and column.identity and column.identity.kind == "always" and not overrides_identity:
+                raise GeneratedAlways(
+                    f'Column "{name}" is GENERATED ALWAYS; a value for it needs OVERRIDING SYSTEM VALUE'
+                )
+        return self._numbered
+
+
 def extract_sequence_columns(
     context: Context, table: TableDefinition, targets: tuple[str, ...], node: statement_tree.InsertNode
 ) -> tuple[statement_tree.InsertNode, SequencesByColumn]:
@@ -197,22 +230,11 @@ def extract_sequence_columns(
     columns whose default is a sequence. Raise GeneratedAlways if a GENERATED ALWAYS column is given a value without
     OVERRIDING SYSTEM VALUE.
     """
-    numbered = omitted_sequence_columns(context, table, targets)
-    columns = {column.name: column for column in table.columns if has_sequence_default(column)}
-    given: set[str] = set()
+    sequences = SequenceTargets(context, table, targets)
+    given = sequences.given
 
     def value(index: int, written: tree.Node) -> tree.Node:
-        name = targets[index] if index < len(targets) else ""
-        if isinstance(written, tree.DefaultKeyword) and name in columns:
-            sequence: SequenceDefinition | None = _default_sequence(context, table, columns[name])
-        else:
-            given.add(name)
-            sequence = nextval_sequence(context, written)
-        if sequence is None or table.column(name) is None:
-            return written
-        if numbered.setdefault(name, sequence) != sequence:
-            raise UnsupportedFeature(f"Column {name} cannot take values from two sequences in one statement")
-        return tree.NullLiteral()
+        return sequences.extract(targets[index] if index < len(targets) else "", written)
 
     match node.query:
         case tree.Query(tree.ValuesNode(rows)) as query:
@@ -226,7 +248,4 @@ def extract_sequence_columns(
             node = replace(node, query=replace(query, body=replace(select, items=(*known, *items[end:]))))
         case _:
             given.update(targets)
-    for name, column in columns.items():
-        if name in given and column.identity and column.identity.kind == "always" and not node.overrides_identity:
-            raise GeneratedAlways(f'Column "{name}" is GENERATED ALWAYS; a value for it needs OVERRIDING SYSTEM VALUE')
-    return node, numbered
+    return node, sequences.finish(overrides_identity=node.overrides_identity)

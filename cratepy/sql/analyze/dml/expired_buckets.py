@@ -45,6 +45,7 @@ from cratepy.sql.analyze.dml.update_delete import analyze_delete
 from cratepy.sql.analyze.query.rollups import complete_columns, describe_rollup, with_current_types
 from cratepy.sql.analyzed_statements import AnalyzedHistoryChange, AnalyzedInsert, AnalyzedQuery
 from cratepy.sql.parse import statement_tree
+from cratepy.sql.parse.long_values import parse_all_values
 from cratepy.sql.plan.rollups.definition import (
     Rollup,
     StoredValue,
@@ -116,6 +117,8 @@ def _analyze_import(
     """Analyze an INSERT into a rollup. ``shown`` is a table with the view's own columns."""
     if node.rows is not None:
         node = replace(node, rows=None, query=to_values_query(node.rows))
+    if node.long_values is not None:
+        node = replace(node, long_values=None, query=parse_all_values(node.long_values))
     written = analyze_insert(context, node, shown)
     types = {column.name: column.type for column in shown.columns}
     if written.query is not None:

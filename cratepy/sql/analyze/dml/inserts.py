@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+import itertools
 
 import msgspec
 
@@ -17,12 +18,13 @@ from cratepy.model.catalog.inferred_types import declared_type, takes_raw_values
 from cratepy.model.catalog.schema import NEW_COLUMN_IDS, ColumnDefinition, TableDefinition, primary_key_name
 from cratepy.model.catalog.subcolumns import split_path
 from cratepy.model.plan.expressions import Cast, Column, Expression, Literal, Parameter
-from cratepy.model.plan.plans import ConflictAction, InsertPlan
+from cratepy.model.plan.plans import ComputedValues, ConflictAction, InsertPlan
 from cratepy.model.plan.relations import Item, OutputColumn, Project, Relation
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.context import Context
-from cratepy.sql.analyze.ddl.sequences import SequencesByColumn, extract_sequence_columns
+from cratepy.sql.analyze.ddl.sequences import SequencesByColumn, SequenceTargets, extract_sequence_columns
 from cratepy.sql.analyze.dml.literal_columns import convert_literal_columns, needs_analysis, to_values_query
+from cratepy.sql.analyze.dml.long_inserts import LongColumn, read_long_values
 from cratepy.sql.analyze.dml.targets import (
     analyze_assignment,
     cast_declared,
@@ -48,6 +50,7 @@ from cratepy.sql.analyzed_statements import (
     AnalyzedQuery,
 )
 from cratepy.sql.parse import statement_tree, tree
+from cratepy.sql.parse.statement_tree import LongValues
 from cratepy.types.cast_rules import stored_common_type
 from cratepy.types.data_types import (
     UNDEFINED,
@@ -68,7 +71,7 @@ def analyze_insert(
     """Analyze an INSERT into the table that it names, or into ``table`` if the caller has resolved the name."""
     table = table or context.catalog.table(node.name, "INSERT")
     context.start_ids_above(highest_oid(table))
-    if node.query is None and node.rows is None:
+    if node.query is None and node.rows is None and node.long_values is None:
         given = tuple(tree.Name((column.name,)) for column in table.columns if column.generated_sql is None)
         row = (tree.DefaultKeyword(),) * len(given)
         node = msgspec.structs.replace(node, columns=given, query=tree.Query(tree.ValuesNode((row,))))
@@ -77,13 +80,27 @@ def analyze_insert(
         targets = targets[: _count_values(node)]
     if node.rows is not None and needs_analysis(context, [_target_type(table, name) for name in targets], node.rows):
         node = msgspec.structs.replace(node, rows=None, query=to_values_query(node.rows))
-    node, targets = _omit_generated_defaults(table, targets, node)
-    node, numbered = extract_sequence_columns(context, table, targets, node)
+    long = None
+    if node.long_values is None:
+        node, targets = _omit_generated_defaults(table, targets, node)
+        node, numbered = extract_sequence_columns(context, table, targets, node)
+    else:
+        _check_width(table, targets, node.long_values.width, None)
+        targets = targets[: node.long_values.width]
+        sequences = SequenceTargets(context, table, targets)
+        long = _analyze_long_values(context, table, targets, node.long_values, sequences)
+        targets, numbered = tuple(long), sequences.finish(overrides_identity=node.overrides_identity)
     types = [_target_type(table, name) for name in targets]
     _check_key_given(table, (*targets, *numbered))
     rows = columns_data = None
     query: AnalyzedQuery | None = None
-    if node.rows is not None:
+    computed: list[ComputedValues] = []
+    if long is not None:
+        columns_data = tuple(column.values for column in long.values())
+        for index, (name, column) in enumerate(long.items()):
+            types[index] = _finish_long_column(context, table, name, column, numbered)
+            computed += (ComputedValues(index, *run) for run in column.computed)
+    elif node.rows is not None:
         _check_width(table, targets, len(node.rows.columns), None)
         targets, types = targets[: len(node.rows.columns)], types[: len(node.rows.columns)]
         columns_data = convert_literal_columns(context, table, targets, types, node.rows)
@@ -122,6 +139,7 @@ def analyze_insert(
         targets=targets,
         rows=rows,
         columns_data=columns_data,
+        computed=tuple(computed),
         conflict=None
         if node.conflict is None
         else _analyze_on_conflict(context, table, added, node.conflict, node.alias),
@@ -135,6 +153,37 @@ def analyze_insert(
         numbered=tuple(numbered.items()),
     )
     return AnalyzedInsert(plan=plan, query=query, columns=returned_columns(plan.returning))
+
+
+def _analyze_long_values(
+    context: Context, table: TableDefinition, targets: tuple[str, ...], values: LongValues, sequences: SequenceTargets
+) -> dict[str, LongColumn]:
+    """Analyze a long VALUES list by target. A generated column for which every row says DEFAULT is left out."""
+    a = ExpressionAnalyzer(context, Scope(), clause="VALUES")
+
+    def analyze_value(name: str, kind: DataType, node: tree.Node, number: int) -> Expression:
+        return _analyze_value(context, a, table, name, kind, sequences.extract(name, node), number)
+
+    columns = {name: LongColumn(context, table, name, _target_type(table, name), analyze_value) for name in targets}
+    read_long_values(values, list(columns.values()))
+    sequences.given.update(name for name, column in columns.items() if not column.has_only_defaults)
+    generated = {column.name for column in table.columns if column.generated_sql is not None}
+    return {name: one for name, one in columns.items() if not (name in generated and one.has_only_defaults)} or columns
+
+
+def _finish_long_column(
+    context: Context, table: TableDefinition, name: str, column: LongColumn, numbered: SequencesByColumn
+) -> DataType:
+    """Check one target of a long VALUES list, and return the type of its values."""
+    kind, expressions = _target_type(table, name), [one for _, run in column.computed for one in run]
+    if name in table.primary_key and name not in numbered and column.values.count(None) > len(expressions):
+        raise NotNullViolation("A primary key value must not be NULL")
+    if kind.kind == TypeKind.UNDEFINED and expressions:
+        rows, (kind,) = _infer_new_column_types(context, tuple(zip(expressions, strict=True)), [kind])
+        kept = (value for (value,) in rows)
+        column.computed = [(places, list(itertools.islice(kept, len(places)))) for places, _ in column.computed]
+    has_fractions = _may_widen(table, name) and (column.has_decimals or any(map(has_fraction, expressions)))
+    return widen(kind) if has_fractions else kind
 
 
 def _infer_new_column_types(
@@ -179,6 +228,8 @@ def _plain_values(query: tree.Query) -> tree.ValuesNode | None:
 
 def _count_values(node: statement_tree.InsertNode) -> int | None:
     """Return the number of values in the first row of an INSERT, or None if its rows come from a query."""
+    if node.long_values is not None:
+        return node.long_values.width
     if node.rows is not None:
         return len(node.rows.columns)
     values = None if node.query is None else _plain_values(node.query)

@@ -35,7 +35,7 @@ from cratepy.model.settings.session_settings import DUMP
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.expression.bucket_calls import BUCKET_CALLS, analyze_bucket_call
 from cratepy.sql.analyze.expression.casts import boolean_to_integer
-from cratepy.sql.analyze.expression.coercion import UNORDERED_KINDS, cast_to, default_to_any_json, resolve_overload
+from cratepy.sql.analyze.expression.coercion import cast_to, default_to_any_json, resolve_overload
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.expression.hypothetical_sets import HYPOTHETICAL_SETS, rewrite_hypothetical_set
 from cratepy.sql.analyze.expression.json_calls import JSON_CALLS, order_json_options, rewrite_json_call
@@ -43,6 +43,7 @@ from cratepy.sql.analyze.expression.matching import analyze_highlight
 from cratepy.sql.analyze.expression.naming import format_syntax_node, output_name
 from cratepy.sql.analyze.expression.object_comparisons import COMPARING_FUNCTIONS, align_object_keys
 from cratepy.sql.analyze.expression.operand_types import cast_shared_arguments
+from cratepy.sql.analyze.expression.ordered_types import can_order
 from cratepy.sql.analyze.expression.outputs import numeric_as_text
 from cratepy.sql.analyze.expression.postgres_calls import adapt_aggregate, adapt_table_arguments, numerics_to_doubles
 from cratepy.sql.analyze.expression.postgres_casts import decimal_literal
@@ -58,6 +59,7 @@ from cratepy.sql.analyze.expression.summary_calls import (
 from cratepy.sql.analyze.expression.time_calls import adapt_table_call, order_interval_fields, times_as_intervals
 from cratepy.sql.analyze.expression.time_fields import analyze_date_part, analyze_extract
 from cratepy.sql.analyze.expression.user_calls import analyze_user_call
+from cratepy.sql.analyze.expression.whole_rows import rewrite_row_count
 from cratepy.sql.analyze.query import view_texts
 from cratepy.sql.analyze.query.table_sizes import SIZE_FUNCTIONS, rewrite_size_call
 from cratepy.sql.analyzed_statements import SESSION_CALLS
@@ -108,6 +110,8 @@ def analyze_call(a: ExpressionAnalyzer, node: tree.Function) -> Expression:
         raise UnsupportedFeature(f"WITHIN GROUP is supported only for {supported}")
     if node.name[-1] in JSON_CALLS:
         node = rewrite_json_call(node, a.scope)
+    elif node.name[-1] == "count":
+        node = rewrite_row_count(a.context, node, a.scope)
     name = ".".join(node.name)
     is_built_in = bool(node.within_group) or registry.hides_user_function(name)
     if not is_built_in and (overloads := a.context.catalog.functions(node.name)):
@@ -249,6 +253,7 @@ def _analyze_aggregate(a: ExpressionAnalyzer, name: str, node: tree.Function) ->
         arguments = []
     chosen, arguments = _resolve_aggregate(a, name, arguments, node)
     require_merging(a.context, chosen)
+    _check_extreme(a, chosen)
     condition = None if node.filter is None else inner.analyze_as_boolean(node.filter)
     # An ORDER BY key that repeats an argument reuses its expression, so that a subquery in it is analyzed once.
     known = list(zip(node.arguments, arguments, strict=False))
@@ -268,6 +273,12 @@ def _analyze_aggregate(a: ExpressionAnalyzer, name: str, node: tree.Function) ->
     )
 
 
+def _check_extreme(a: ExpressionAnalyzer, chosen: registry.Resolution) -> None:
+    """Raise FunctionUnknown for ``min`` or ``max`` of an array whose elements have no order."""
+    if chosen.function in ("min", "max") and not can_order(a.context, chosen.result_type):
+        raise FunctionUnknown(f"Invalid arguments in: {chosen.function}: {chosen.result_type.name} has no order")
+
+
 def _analyze_ordered_set(a: ExpressionAnalyzer, name: str, node: tree.Function) -> Aggregate:
     """Analyze ``f(fraction) WITHIN GROUP (ORDER BY value [DESC])`` as the aggregate ``f(value, fraction, is DESC)``.
 
@@ -283,7 +294,7 @@ def _analyze_ordered_set(a: ExpressionAnalyzer, name: str, node: tree.Function) 
         raise UnsupportedFeature(f"OVER is not supported for ordered-set aggregate {plain}")
     arguments = (order[0].expression, *direct, tree.BooleanLiteral(order[0].is_descending))
     aggregate = _analyze_aggregate(a, name, msgspec.structs.replace(node, arguments=arguments))
-    if (sorted_type := aggregate.arguments[0].type).kind in UNORDERED_KINDS:
+    if not can_order(a.context, sorted_type := aggregate.arguments[0].type):
         shown = format_syntax_node(order[0].expression)
         raise UnsupportedFeature(f"Cannot ORDER BY '{shown}': invalid data type '{sorted_type.name}'.")
     return aggregate
@@ -326,7 +337,7 @@ def _analyze_sort_key(
     found = next((expression for node, expression in known if is_same_syntax(node, item.expression)), None)
     key = a.analyze(item.expression) if found is None else found
     if key.type.kind == TypeKind.JSONB:
-        raise UnsupportedFeature(f"Cannot ORDER BY '{format_syntax_node(item.expression)}': invalid data type 'jsonb'.")
+        a.context.require(Capability.EVERYDAY_SYNTAX, "The order of jsonb")
     return SortKey(key, item.is_descending, nulls_first)
 
 
@@ -355,15 +366,18 @@ def _analyze_window(a: ExpressionAnalyzer, name: str, node: tree.Function, over:
     arguments = [inner.analyze(argument) for argument in node.arguments]
     chosen, arguments = _resolve_window(a, name, arguments, node)
     require_merging(a.context, chosen)
+    _check_extreme(a, chosen)
     full = _merge_base_window(a.windows, over)
     order_by = tuple(_analyze_sort_key(inner, item) for item in full.order_by)
     for key, item in zip(order_by, full.order_by, strict=True):
-        _check_window_key(key.expression, item.expression, "ORDER BY")
+        _check_window_key(a, key.expression, item.expression, "ORDER BY")
     partition_by = tuple(default_to_any_json(inner.analyze(expression)) for expression in full.partition_by)
     for expression, written in zip(partition_by, full.partition_by, strict=True):
-        _check_window_key(expression, written, "PARTITION BY")
+        _check_window_key(a, expression, written, "PARTITION BY")
     condition = None if node.filter is None else inner.analyze_as_boolean(node.filter)
     frame = None if full.frame is None else _analyze_frame(inner, full.frame, order_by)
+    if frame is not None and full.exclusion and (is_aggregate or chosen.function.endswith("_value")):
+        frame = msgspec.structs.replace(frame, exclusion=full.exclusion)
     a.applies.extend(inner.applies)
     a.has_aggregate = a.has_aggregate or inner.has_aggregate
     a.has_window = True
@@ -401,11 +415,12 @@ def _resolve_window(
     return chosen, arguments
 
 
-def _check_window_key(expression: Expression, written: tree.Node, clause: str) -> None:
+def _check_window_key(a: ExpressionAnalyzer, expression: Expression, written: tree.Node, clause: str) -> None:
     """Raise UnsupportedFeature if a window cannot be ordered or partitioned by the expression's type."""
     if (
         expression.type.kind in (TypeKind.ARRAY, TypeKind.OBJECT, TypeKind.GEO_SHAPE, TypeKind.GEO_POINT)
         and expression.type != ANY_JSON
+        and not can_order(a.context, expression.type)
     ):
         raise UnsupportedFeature(
             f"Cannot {clause} '{format_syntax_node(written)}': invalid return type '{expression.type.name}'."
@@ -428,6 +443,7 @@ def _merge_base_window(windows: dict[str, tree.WindowDef], over: tree.WindowDef)
         partition_by=full.partition_by,
         order_by=over.order_by or full.order_by,
         frame=over.frame if over.frame is not None else full.frame,
+        exclusion=over.exclusion if over.frame is not None else full.exclusion,
     )
 
 
@@ -445,7 +461,9 @@ def _analyze_frame(
         raise SQLParseError("Frame start cannot be after frame end")
     key = order_by[0].expression.type if unit == "range" and order_by else UNDEFINED
     is_time = key.is_timestamp or key.kind == TypeKind.DATE
-    return WindowFrame(unit, *(_analyze_frame_bound(a, edge, is_time=is_time) for edge in (start, end)))
+    return WindowFrame(
+        unit, _analyze_frame_bound(a, start, is_time=is_time), _analyze_frame_bound(a, end, is_time=is_time)
+    )
 
 
 def _analyze_frame_bound(a: ExpressionAnalyzer, edge: tree.FrameBoundNode, *, is_time: bool) -> FrameBound:

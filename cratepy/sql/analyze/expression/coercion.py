@@ -143,21 +143,6 @@ def _subcolumn_type(context: Context, column: ColumnDef) -> DataType:
 # --- implicit casts --------------------------------------------------------------------------------------------------
 
 
-#: Types that have no order.
-UNORDERED_KINDS = frozenset(
-    {
-        TypeKind.ARRAY,
-        TypeKind.OBJECT,
-        TypeKind.GEO_POINT,
-        TypeKind.GEO_SHAPE,
-        TypeKind.FLOAT_VECTOR,
-        TypeKind.JSON,
-        TypeKind.JSONB,
-        TypeKind.RECORD,
-    }
-)
-
-
 def cast_to(context: Context, expression: Expression, target: DataType) -> Expression:
     """Implicitly cast the expression to ``target``. Raise ConversionError or SQLParseError if that is impossible.
 

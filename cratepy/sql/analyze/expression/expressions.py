@@ -71,6 +71,8 @@ from cratepy.sql.analyze.expression.operand_types import (
     fit_operands,
     pad_constant,
 )
+from cratepy.sql.analyze.expression.ordered_types import can_order
+from cratepy.sql.analyze.expression.periods import analyze_overlaps
 from cratepy.sql.analyze.expression.postgres_calls import build_postgres_call, numerics_to_doubles
 from cratepy.sql.analyze.expression.shared_operands import share_operands
 from cratepy.sql.analyze.expression.subscripts import (
@@ -282,12 +284,15 @@ def _types_with_untyped_strings(name: str, arguments: list[Expression]) -> list[
 _JSON_OPERATORS: Final = frozenset({"->", "->>", "#>", "#>>", "#-", "?", "?|", "?&"})
 _ORDERINGS: Final = frozenset({"<", "<=", ">", ">="})
 _COMPARISONS: Final = _ORDERINGS | {"=", "<>"}
+_SHIFTS: Final = {"<<": "_shift_left", ">>": "_shift_right"}
 
 
 def _analyze_unary(a: ExpressionAnalyzer, node: tree.Unary) -> Expression:
     """Analyze NOT or unary minus, folding the sign into number and interval literals."""
     if node.operator == "not":
         return Call("op_not", (a.cast_to_boolean(a.analyze(node.operand), node),), BOOLEAN)
+    if node.operator == "~":
+        return _call_on_bits(a, "_invert_bits", [a.analyze(node.operand)], node)
     if isinstance(node.operand, tree.NumberLiteral):
         return analyze_number(a, node.operand, is_negative=True)
     operand = a.analyze(node.operand)
@@ -303,7 +308,10 @@ def _analyze_unary(a: ExpressionAnalyzer, node: tree.Unary) -> Expression:
 
 
 def _analyze_binary(a: ExpressionAnalyzer, node: tree.Binary) -> Expression:
+    node = _read_at_sign(a, node) if node.operator == "@>" else node
     operator = node.operator
+    if operator == "overlaps":
+        return analyze_overlaps(a, node)
     if isinstance(node.left, tree.RowNode) and isinstance(node.right, tree.RowNode) and operator in _COMPARISONS:
         test = expand_row_comparison(operator, node.left, node.right)
         return analyze_row_test(a, test, (node.left, node.right), uses=2) if operator in _ORDERINGS else a.analyze(test)
@@ -311,6 +319,10 @@ def _analyze_binary(a: ExpressionAnalyzer, node: tree.Binary) -> Expression:
     if operator == "#" and left.type == JSONB and isinstance(node.right, tree.Unary) and node.right.operator == "-":
         return a.call("op_#-", [left, a.analyze(node.right.operand)], node)  # The grammar has read ``# -path``.
     right = a.analyze(node.right)
+    if operator in _SHIFTS and _is_shift(left, right):
+        a.context.require(Capability.EVERYDAY_SYNTAX, "A shift of bits")
+        left = cast_to(a.context, left, INTEGER) if left.type == UNDEFINED else left
+        return _call_on_bits(a, _SHIFTS[operator], [left, cast_to(a.context, right, INTEGER)], node)
     if operator == "+" and right.type == TIME:
         left, right = right, left
     if operator in _JSON_OPERATORS or (operator == "-" and left.type == JSONB):
@@ -324,6 +336,31 @@ def _analyze_binary(a: ExpressionAnalyzer, node: tree.Binary) -> Expression:
         if operator == "||":
             left, right = coerce_concat_operand(left, right), coerce_concat_operand(right, left)
     return a.call(f"op_{operator}", [left, right], node)
+
+
+def _read_at_sign(a: ExpressionAnalyzer, node: tree.Binary) -> tree.Binary:
+    """Return ``x@>1`` as a comparison if there is a column called ``x@``, which is how CrateDB reads that text."""
+    if not isinstance(node.left, tree.Name):
+        return node
+    *qualifier, name = node.left.parts
+    if not any(f"{name}@" in names and name not in names for names in (set(one.names()) for one in a.scope.sources)):
+        return node
+    return tree.Binary(">", tree.Name((*qualifier, f"{name}@"), node.left.start), node.right)
+
+
+def _call_on_bits(a: ExpressionAnalyzer, name: str, arguments: list[Expression], node: Node) -> Expression:
+    """Return a shift or an inversion. That of a bit string has the string's length."""
+    kind = arguments[0].type
+    return Call(name, tuple(arguments), kind) if kind.kind == TypeKind.BIT else a.call(name, arguments, node)
+
+
+def _is_shift(left: Expression, right: Expression) -> bool:
+    """Return True if ``<<`` or ``>>`` shifts bits, and does not compare ranges or an address with a network."""
+    if left.type == UNDEFINED:
+        return right.type.is_integer
+    is_digits = isinstance(right, Literal) and str(right.value).isdigit()
+    is_count = right.type.is_integer or right.type == UNDEFINED or is_digits
+    return is_count and (left.type.is_integer or left.type.kind == TypeKind.BIT)
 
 
 def _infer_operand_types(
@@ -366,6 +403,8 @@ def compare(a: ExpressionAnalyzer, operator: str, left: Expression, right: Expre
         left, right = coerce_for_comparison(a.context, *align_with_time(a.context, left, right))
         if operator in _ORDERINGS and a.context.is_postgres:
             left, right = round_time_bound(operator, left, right)
+    if operator in _ORDERINGS and left.type.kind == TypeKind.ARRAY and not can_order(a.context, left.type):
+        raise FunctionUnknown(f"Invalid arguments in: {a.format_node(node)}: {left.type.name} has no order")
     if operator in ("=", "<>") and left.type == right.type == GEO_SHAPE:
         return negate_if(share_operands([left, right], _build_shape_equality, uses=2), operator == "<>")
     return a.call(f"op_{operator}", [left, right], node)
@@ -383,7 +422,7 @@ def _refuse_unordered(a: ExpressionAnalyzer, operator: str, left: Expression, ri
     This check precedes the cast, so the error is the same whether or not the string is a valid value of that type.
     """
     types = [left.type, right.type]
-    if ANY_JSON in types or JSONB in types:
+    if ANY_JSON in types or JSONB in types or any(kind.kind == TypeKind.ARRAY for kind in types):
         return
     try:
         common = [find_common_type(types)] * 2
@@ -466,6 +505,9 @@ def _analyze_like(a: ExpressionAnalyzer, node: tree.Like) -> Expression:
         arguments.append(a.analyze(node.escape))
     name = "op_ilike" if node.is_insensitive else "op_like"
     arguments = [cast_to(a.context, e, TEXT) if e.type.kind == TypeKind.UNDEFINED else e for e in arguments]
+    if node.is_similar:
+        pattern = a.call("_postgres_pattern", [a.call("similar_to_escape", arguments[1:], node)], node)
+        name, arguments = "_postgres_match", [arguments[0], pattern]
     return negate_if(a.call(name, arguments, node), node.is_negated)
 
 

@@ -6,10 +6,11 @@ from typing import Final
 
 import msgspec
 
-from cratepy.errors import ColumnUnknown, FunctionUnknown
+from cratepy.errors import FunctionUnknown
 from cratepy.sql.analyze.expression.bucket_calls import name_arguments
 from cratepy.sql.analyze.expression.naming import format_syntax_node
-from cratepy.sql.analyze.query.scope import Scope, matches_qualifier
+from cratepy.sql.analyze.expression.whole_rows import find_whole_row
+from cratepy.sql.analyze.query.scope import Scope
 from cratepy.sql.parse import tree
 
 replace = msgspec.structs.replace
@@ -64,19 +65,7 @@ def rewrite_json_call(node: tree.Function, scope: Scope) -> tree.Function:
 
 def _expand_whole_row(node: tree.Node, scope: Scope) -> tree.Node:
     """Return an object of all the relation's columns if the node names a relation and no column, else the node."""
-    relation = node.qualifier if isinstance(node, tree.Star) else node.parts if isinstance(node, tree.Name) else ()
-    if not relation or not any(matches_qualifier(source, relation) for source in scope.sources):
-        return node
-    if isinstance(node, tree.Name) and _is_column(node, scope):
+    if not (relation := find_whole_row(node, scope)):
         return node
     pairs = [(tree.StringLiteral(name), tree.Name((*relation, name))) for name, _ in scope.expand_star(relation)]
     return tree.Function(("_whole_row",), tuple(part for pair in pairs for part in pair))
-
-
-def _is_column(node: tree.Name, scope: Scope) -> bool:
-    """Return True if the name resolves to a column in the scope."""
-    try:
-        scope.resolve(node.parts)
-    except ColumnUnknown:
-        return False
-    return True

@@ -125,7 +125,7 @@ def format_syntax_node(node: Node, qualify: Qualify | None = None) -> str:
             return (
                 f"(NOT {format_syntax_node(node.operand, qualify)})"
                 if node.operator == "not"
-                else f"- {format_syntax_node(node.operand, qualify)}"
+                else f"{node.operator} {format_syntax_node(node.operand, qualify)}"
             )
         case tree.Binary():
             return (
@@ -225,7 +225,7 @@ def _format_predicate(
                 f"({format_syntax_node(node.operand, qualify)} IN ({query_text(node.query)}))", node.is_negated
             )
         case tree.Like():
-            word = "ILIKE" if node.is_insensitive else "LIKE"
+            word = "SIMILAR TO" if node.is_similar else "ILIKE" if node.is_insensitive else "LIKE"
             escape = "" if node.escape is None else f" ESCAPE {format_syntax_node(node.escape, qualify)}"
             return _format_negation(
                 (

@@ -29,7 +29,7 @@ from cratepy.model.plan.expressions import (
 from cratepy.model.plan.relations import ASOF, Filter, Item, Join, Project, Relation, WindowCalculation, output_columns
 from cratepy.model.plan.walk import column_ids, conjunction, identity_items, output_ids
 from cratepy.sql.analyze.context import Context
-from cratepy.sql.analyze.expression.coercion import UNORDERED_KINDS
+from cratepy.sql.analyze.expression.ordered_types import UNORDERED_KINDS
 from cratepy.types.data_types import BIGINT, BOOLEAN, DataType, TypeKind
 
 #: The comparisons of two times, each with the one that says the same if its operands are swapped.

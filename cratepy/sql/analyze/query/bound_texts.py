@@ -17,7 +17,7 @@ from cratepy.sql.analyze.catalog import CatalogView
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.json_calls import JSON_CALLS
 from cratepy.sql.analyze.query.scope import NameTrace, Scope, matches_qualifier
-from cratepy.sql.analyze.view_binding import ViewBinding, walk_syntax
+from cratepy.sql.analyze.view_binding import ViewBinding, is_natural_join, walk_syntax
 from cratepy.sql.parse import tree
 from cratepy.sql.parse.grammar.queries import parse_qualified_name, parse_query
 from cratepy.sql.parse.tokens import Cursor, tokenize_statements
@@ -81,7 +81,10 @@ def spell_out_binding(context: Context, view: ViewDefinition, binding: ViewBindi
     cursor, query = _parse(drop_schemas_of_columns(view.sql, catalog, is_stored=binding.is_materialized))
     analyze(query, binding, trace := NameTrace())
     edits = set(_narrow_whole_rows(cursor, query, trace))
-    edits |= {*_rename_unbound(cursor, trace, binding.mentioned_names), *_expand_stars(cursor, query, trace)}
+    mentioned = binding.mentioned_names
+    if any(map(is_natural_join, walk_syntax(query))):
+        mentioned = mentioned.union(*(names for _, names, _ in trace.relations))
+    edits |= {*_rename_unbound(cursor, trace, mentioned), *_expand_stars(cursor, query, trace)}
     text = _apply_edits(cursor, edits)
     # The text must not tell the user the names of columns that the catalogs hide from them.
     return text if all(context.catalog.access.sees(name.schema, name.name) for name in binding.sources) else view.sql
@@ -92,7 +95,8 @@ def _narrow_whole_rows(cursor: Cursor, query: tree.Query, trace: NameTrace) -> l
 
     These relations are removed from the trace, because they need no other edit.
     """
-    calls = (node for node in walk_syntax(query) if isinstance(node, tree.Function) and node.name[-1] in JSON_CALLS)
+    functions = (node for node in walk_syntax(query) if isinstance(node, tree.Function))
+    calls = (node for node in functions if node.name[-1] in JSON_CALLS or node.is_distinct)
     arguments = [one for call in calls for one in call.arguments if isinstance(one, tree.Name | tree.Star)]
     used = {(one.parts if isinstance(one, tree.Name) else one.qualifier)[-1:] for one in arguments}
     indexes, edits = _index_tokens(cursor), []
@@ -120,6 +124,7 @@ def _rename_unbound(cursor: Cursor, trace: NameTrace, mentioned: Collection[str]
         for position in clashes:
             while aliases[position] in taken:
                 aliases[position] += "_1"
+            taken.add(aliases[position])
         cursor.rewind(indexes[table.start])
         parse_qualified_name(cursor)
         first = cursor.index
@@ -150,8 +155,9 @@ def _list_star_columns(scope: Scope, qualifier: tuple[str, ...]) -> Sequence[str
     if not any(source.unbound for source in sources):
         return ()
     merged = {} if qualifier else scope.merged_sources
-    items = [format_identifier(name) for name in merged]
+    items: list[str] = []
     for source in sources:
+        items += map(format_identifier, () if qualifier else scope.list_merged_before(source))
         is_shared = sum(other.alias == source.alias for other in scope.sources) > 1
         prefix = "".join(f"{format_identifier(one)}." for one in (is_shared and source.schema, source.alias) if one)
         if prefix and not source.unbound and not merged:

@@ -25,7 +25,7 @@ from cratepy.model.catalog.schema import TableDefinition, ViewDefinition
 from cratepy.model.catalog.stored_compatibility import is_postgres_sql
 from cratepy.model.catalog.stored_sql import FILE_FUNCTIONS
 from cratepy.model.catalog.table_blocks import check_blocks
-from cratepy.model.plan.expressions import Column, Expression
+from cratepy.model.plan.expressions import Column, Expression, Literal
 from cratepy.model.plan.external import ForeignQuery
 from cratepy.model.plan.relations import (
     ExternalScan,
@@ -70,7 +70,7 @@ from cratepy.sql.analyze.query.table_sizes import SIZES, built_in_views
 from cratepy.sql.analyze.view_binding import ViewBinding
 from cratepy.sql.parse import tree
 from cratepy.sql.parse.parser import parse
-from cratepy.types.data_types import BIGINT, innermost
+from cratepy.types.data_types import BIGINT, BOOLEAN, innermost
 from cratepy.work_budget import leave_event_loop
 
 RelationBuilder = Callable[[], Relation]
@@ -135,7 +135,7 @@ def _analyze_next_table(context: Context, table: tree.TableNode, scope: Scope) -
         def mark_outer(node: Expression) -> Expression:
             return as_outer(node) if isinstance(node, Column) and node.id not in own else node
 
-        return ProjectSet(left, map_items(items, lambda call: transform(call, mark_outer)))
+        return source.marker.add_to(ProjectSet(left, map_items(items, lambda call: transform(call, mark_outer))))
 
     return build
 
@@ -185,8 +185,8 @@ def _analyze_table(context: Context, table: tree.TableNode, scope: Scope) -> Rel
     if isinstance(table, tree.TableName) and table.sample is not None:
         context.require(Capability.ANALYTICAL_SQL, "TABLESAMPLE")
         is_chosen = analyze_sample(context, table.sample, source)
-        return lambda: Filter(source.relation(), is_chosen)
-    return source.relation
+        return lambda: source.marker.add_to(Filter(source.relation(), is_chosen))
+    return lambda: source.marker.add_to(source.relation())
 
 
 # --- single tables ---------------------------------------------------------------------------------------------------
@@ -474,8 +474,6 @@ def _scalar_table(context: Context, table: tree.FunctionTable, a: ExpressionAnal
 
 def _analyze_join(context: Context, table: tree.JoinTable, scope: Scope) -> RelationBuilder:
     """Add both sides of a join to the scope, and return a function that builds the join."""
-    if table.is_natural:
-        raise UnsupportedFeature("join criteria NaturalJoin not supported")
     before = len(scope.sources)
     left = _analyze_table(context, table.left, scope)
     middle = len(scope.sources)
@@ -483,6 +481,9 @@ def _analyze_join(context: Context, table: tree.JoinTable, scope: Scope) -> Rela
     if table.kind == "cross" or (is_unconditional and isinstance(table.right, tree.FunctionTable)):
         return cross_join_tables(context, left, (table.right,), scope)
     right = _analyze_table(context, table.right, scope)
+    optional = scope.sources[before:middle] if table.kind in ("right", "full") else []
+    for source in (*optional, *(scope.sources[middle:] if table.kind in ("left", "full") else ())):
+        source.marker.new_id = context.next_id
     applies: list[PendingApply] = []
     if table.on is None:
         condition = _analyze_using(context, table, scope, scope.sources[before:middle], scope.sources[middle:])
@@ -563,7 +564,7 @@ def _operand_ids(apply: PendingApply) -> frozenset[int]:
 def _analyze_using(
     context: Context, table: tree.JoinTable, scope: Scope, left: list[Source], right: list[Source]
 ) -> Expression:
-    """Return the condition for JOIN … USING, and add its merged columns to the scope.
+    """Return the condition for JOIN … USING or NATURAL JOIN, and add its merged columns to the scope.
 
     The last column of an ASOF JOIN is its time.
     """
@@ -572,8 +573,18 @@ def _analyze_using(
     right_scope = Scope(
         sources=right, merged={n: e for n, e in scope.merged.items() if _is_merged_from(scope, n, right)}
     )
+    names = table.using
+    if table.is_natural:
+        others = {name for source in right for name in source.names()}
+        on_left = (name for source in left for name in source.names())
+        merged_on_left = (name for name in (*scope.natural_starts, *scope.merged) if name in left_scope.merged)
+        names = tuple(name for name in dict.fromkeys((*merged_on_left, *on_left)) if name in others)
+        inner = {name: start for name, start in scope.natural_starts.items() if name not in names}
+        scope.natural_starts = dict.fromkeys(names, left[0]) | inner
     conditions: list[Expression] = []
-    for name in table.using:
+    for name in names:
+        if table.is_natural and name in scope.merged and name not in (*left_scope.merged, *right_scope.merged):
+            raise UnsupportedFeature(f"Two separate joins of one FROM clause cannot both merge a column called {name}")
         first, second = (
             _resolve_using_column(left_scope, name, "left"),
             _resolve_using_column(right_scope, name, "right"),
@@ -588,7 +599,7 @@ def _analyze_using(
             shared = first
         scope.merged[name] = shared
         scope.merged_sources[name] = [*scope.merged_sources.get(name, ()), *left, *right]
-    return build_balanced_tree("op_and", conditions)
+    return build_balanced_tree("op_and", conditions) if conditions else Literal(True, BOOLEAN)
 
 
 def _resolve_using_column(scope: Scope, name: str, side: str) -> Expression:

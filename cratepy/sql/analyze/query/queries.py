@@ -25,10 +25,11 @@ from cratepy.model.plan.relations import (
 )
 from cratepy.records import dataclass
 from cratepy.sql.analyze.context import Context
-from cratepy.sql.analyze.expression.coercion import UNORDERED_KINDS, cast_to
+from cratepy.sql.analyze.expression.coercion import cast_to
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.expression.naming import format_syntax_node
 from cratepy.sql.analyze.expression.operand_types import choose_operand_type
+from cratepy.sql.analyze.expression.ordered_types import can_order
 from cratepy.sql.analyze.expression.scales import has_derived_scale, note_scales
 from cratepy.sql.analyze.expression.timestamp_precision import operand_type
 from cratepy.sql.analyze.query.applies import with_applies
@@ -36,6 +37,7 @@ from cratepy.sql.analyze.query.from_clause import empty_row
 from cratepy.sql.analyze.query.materialization import WithReaders
 from cratepy.sql.analyze.query.multisets import keep_duplicates
 from cratepy.sql.analyze.query.scope import Scope, WithBinding
+from cratepy.sql.analyze.query.ties import limit_with_ties
 from cratepy.sql.parse import tree
 from cratepy.types.data_types import (
     BIGINT,
@@ -278,9 +280,9 @@ def ordinal(node: tree.Node) -> int | None:
     return int(node.text) if isinstance(node, tree.NumberLiteral) and node.text.isdigit() else None
 
 
-def sort_key(expression: Expression, item: tree.SortItem) -> SortKey:
+def sort_key(context: Context, expression: Expression, item: tree.SortItem) -> SortKey:
     """Build a sort key, with NULLs largest by default. Raise UnsupportedFeature for a type without an order."""
-    if expression.type.kind in UNORDERED_KINDS:
+    if not can_order(context, expression.type):
         raise UnsupportedFeature(
             f"Cannot ORDER BY '{format_syntax_node(item.expression)}': invalid data type '{expression.type.name}'."
         )
@@ -300,13 +302,13 @@ def _apply_order_by(context: Context, result: QueryRelation, order_by: tuple[tre
         if position is not None:
             if not 1 <= position <= len(result.columns):
                 raise SQLParseError(f"ORDER BY position {position} is not in select list")
-            keys.append(sort_key(pairs[position - 1][1], item))
+            keys.append(sort_key(context, pairs[position - 1][1], item))
             continue
         a = ExpressionAnalyzer(context, scope, clause="ORDER BY")
         key = a.analyze(item.expression)
         if a.applies:
             raise ColumnUnknown("ORDER BY of a UNION can only name its columns")
-        keys.append(sort_key(key, item))
+        keys.append(sort_key(context, key, item))
     return QueryRelation(Sort(result.relation, tuple(keys)), result.columns)
 
 
@@ -314,6 +316,8 @@ def _apply_limit(context: Context, result: QueryRelation, query: tree.Query) -> 
     """Add the query's LIMIT and OFFSET to the analyzed relation, if it has either."""
     limit = _analyze_limit_value(context, query.limit)
     offset = _analyze_limit_value(context, query.offset)
+    if query.keeps_ties:
+        return QueryRelation(limit_with_ties(context, result.relation, query, limit, offset), result.columns)
     if limit is None and offset is None:
         return result
     relation = result.relation

@@ -7,8 +7,9 @@ reads only the columns that the statement uses.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import field
+from typing import Final
 
 import msgspec
 
@@ -20,15 +21,18 @@ from cratepy.model.catalog.schema import SYSTEM_COLUMN_IDS, SYSTEM_COLUMNS, Tabl
 from cratepy.model.plan.expressions import Column, Expression, Literal, OuterColumn, Parameter
 from cratepy.model.plan.relations import (
     MATCH_SOURCE_PREFIX,
+    Item,
     OutputColumn,
     PartitionColumn,
+    Project,
     Relation,
     Scan,
     ScanColumn,
     SystemScan,
     TextMatch,
+    output_columns,
 )
-from cratepy.model.plan.walk import map_child_expressions
+from cratepy.model.plan.walk import identity_items, map_child_expressions
 from cratepy.records import dataclass
 from cratepy.sql.analyze.catalog import SystemTable
 from cratepy.sql.analyze.context import Context
@@ -37,6 +41,31 @@ from cratepy.sql.analyze.query.materialization import WithReaders
 from cratepy.sql.analyze.similar_names import unknown_column
 from cratepy.sql.parse import tree
 from cratepy.types.data_types import BOOLEAN, INTEGER, DataType, Field, object_of
+
+#: The name of a hidden column of every FROM item, which is true, or NULL in a row that an outer join fills in.
+ROW_MARKER: Final = "\0row"
+
+
+@dataclass(slots=True)
+class RowMarker:
+    """The state of the column ``ROW_MARKER`` of one FROM item."""
+
+    #: Set, to a function that gives the column an id, if the item is on a side of an outer join that can be missing.
+    new_id: Callable[[], int] | None = None
+    item: Item | None = None
+
+    def reference(self) -> Expression:
+        """Return the marker's value. The item's relation has a column for it from now on, if it needs one."""
+        if self.new_id is None:
+            return Literal(True, BOOLEAN)
+        self.item = self.item or Item(self.new_id(), "row", Literal(True, BOOLEAN))
+        return Column(self.item.id, self.item.name, BOOLEAN)
+
+    def add_to(self, relation: Relation) -> Relation:
+        """Return the FROM item's relation with the marker's column, if an expression refers to it."""
+        return (
+            relation if self.item is None else Project(relation, (*identity_items(output_columns(relation)), self.item))
+        )
 
 
 @dataclass(slots=True)
@@ -57,6 +86,7 @@ class TableSource:
     partition_columns: tuple[PartitionColumn, ...] = ()
     #: The real names of the columns that the view whose query is analyzed is not bound to.
     unbound: frozenset[str] = frozenset()
+    marker: RowMarker = field(default_factory=RowMarker)
     _types: dict[str, tuple[DataType, int]] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
@@ -174,6 +204,7 @@ class DerivedSource:
     hidden: dict[str, Expression] = field(default_factory=dict)
     #: The columns that were left out, because the view whose query is analyzed is not bound to them.
     unbound: frozenset[str] = frozenset()
+    marker: RowMarker = field(default_factory=RowMarker)
 
     def names(self) -> Iterator[str]:
         """Yield the column names in order."""
@@ -236,6 +267,8 @@ class Scope:
     with_names: dict[str, WithBinding] = field(default_factory=dict)
     merged: dict[str, Expression] = field(default_factory=dict)
     merged_sources: dict[str, list[Source]] = field(default_factory=dict)
+    #: For each merged column of a NATURAL JOIN, in the order of ``*``, the first FROM item of that join.
+    natural_starts: dict[str, Source] = field(default_factory=dict)
     #: In ON CONFLICT DO UPDATE: the columns of the proposed row.
     excluded: dict[str, Expression] | None = None
 
@@ -280,7 +313,9 @@ class Scope:
         else:
             candidates = [source for source in self.sources if matches_qualifier(source, parts[:-1])]
         found = [column for source in candidates for column in source.find(name)]
-        if not found:
+        if not found and name == ROW_MARKER:
+            found = [source.marker.reference() for source in candidates]
+        elif not found:
             found = [column for source in candidates for column in source.find_system(name)]
         if len(found) > 1:
             raise AmbiguousColumn(f'Column "{name}" is ambiguous')
@@ -315,11 +350,18 @@ class Scope:
             scope = scope.parent
         return parts[-1]
 
+    def list_merged_before(self, source: Source) -> list[str]:
+        """Return the merged columns that ``*`` has just before those of the source. Those of USING precede all."""
+        natural = [name for name, start in self.natural_starts.items() if start is source]
+        using = self.merged if source is self.sources[0] else ()
+        return [*natural, *(name for name in using if name not in self.natural_starts)]
+
     def expand_star(self, qualifier: tuple[str, ...]) -> list[tuple[str, Expression]]:
         """Expand ``*`` or ``t.*`` to (name, column) pairs."""
         if not qualifier:
-            expanded = list(self.merged.items())
+            expanded: list[tuple[str, Expression]] = []
             for source in self.sources:
+                expanded += ((name, self.merged[name]) for name in self.list_merged_before(source))
                 for name, column in _all_columns(source):
                     if not any(source is merged for merged in self.merged_sources.get(name, ())):
                         expanded.append((name, column))

@@ -8,7 +8,7 @@
           └ Apply …        subqueries of the select list and ORDER BY
             └ Filter       HAVING
               └ Aggregation
-                └ Apply …  subqueries in aggregates and group keys
+                └ Apply …  subqueries in aggregates and group keys, above the set-returning functions of group keys
                   └ Filter       WHERE
                     └ Apply …    subqueries of WHERE
                       └ FROM
@@ -54,11 +54,13 @@ from cratepy.model.plan.walk import (
     subexpressions,
     with_items,
 )
+from cratepy.protocols.node.capabilities import Capability
 from cratepy.records import dataclass
 from cratepy.sql.analyze.context import Context
-from cratepy.sql.analyze.expression.coercion import UNORDERED_KINDS, default_to_any_json
+from cratepy.sql.analyze.expression.coercion import default_to_any_json
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer, PendingApply
 from cratepy.sql.analyze.expression.naming import format_syntax_node, item_name, output_name
+from cratepy.sql.analyze.expression.ordered_types import UNORDERED_KINDS
 from cratepy.sql.analyze.expression.time_comparisons import note_milliseconds
 from cratepy.sql.analyze.query.applies import filter_with_applies, read_ids, with_applies
 from cratepy.sql.analyze.query.from_clause import FromClause, analyze_from
@@ -150,6 +152,8 @@ def analyze_select(
     relation = source.relation()
     if where is not None:
         relation = filter_with_applies(relation, where[1], where[0])
+    if clauses.sets and clauses.group_keys:
+        relation = _add_grouped_sets(clauses, relation)
     if context.fills_gaps and (filler := _find_gap_filler(clauses, relation, None if where is None else where[0])):
         relation = _add_filled_aggregation(clauses, relation, filler)
     elif clauses.is_grouped:
@@ -239,14 +243,11 @@ def _analyze_group_by(clauses: Clauses, select: tree.Select) -> None:
 
 
 def _add_group_key(clauses: Clauses, expression: Expression, name: str) -> None:
-    """Add a group key, refusing aggregate, window and table functions in it."""
+    """Add a group key, refusing aggregate and window functions in it."""
     if any(isinstance(node, Aggregate) for node in subexpressions(expression)):
         raise GroupingError("Aggregate functions are not allowed in GROUP BY")
     if any(isinstance(node, Window) for node in subexpressions(expression)):
         raise SQLParseError("Window functions are not allowed in GROUP BY")
-    set_ids = {item.id for item in clauses.sets}
-    if column_ids(expression) & set_ids:
-        raise SQLParseError("Table functions are not allowed in GROUP BY")
     clauses.group_keys.append((expression, name))
 
 
@@ -261,7 +262,7 @@ def _resolve_group_key(clauses: Clauses, node: tree.Node) -> tuple[Expression, s
             raise SQLParseError(f"GROUP BY position {position} is not in select list")
         output = clauses.outputs[position - 1]
         return output.expression, output.name
-    a = ExpressionAnalyzer(clauses.context, clauses.source.scope, clause="GROUP BY")
+    a = ExpressionAnalyzer(clauses.context, clauses.source.scope, clause="GROUP BY", allows=frozenset({"set"}))
     try:
         expression = default_to_any_json(a.analyze(node))
     except ColumnUnknown:
@@ -269,7 +270,7 @@ def _resolve_group_key(clauses: Clauses, node: tree.Node) -> tuple[Expression, s
         if alias is None:
             raise
         return alias.expression, alias.name
-    clauses.applies.extend(a.applies)
+    _collect(clauses, a)
     return expression, output_name(node)
 
 
@@ -349,7 +350,7 @@ def _analyze_distinct_on(clauses: Clauses, written: tuple[tree.Node, ...], windo
     wanted = set(map(expression_key, groups))
     if not wanted.issuperset(expression_key(expression) for expression, _ in order[: len(wanted)]):
         raise SQLParseError("SELECT DISTINCT ON expressions must match initial ORDER BY expressions")
-    keys = tuple(sort_key(expression, item) for expression, item in order)
+    keys = tuple(sort_key(clauses.context, expression, item) for expression, item in order)
     used = (*groups, *(key.expression for key in keys))
     if (
         clauses.qualify is not None
@@ -385,6 +386,37 @@ def _named_output(clauses: Clauses, node: tree.Node) -> Output | None:
 
 
 # --- aggregation -----------------------------------------------------------------------------------------------------
+
+
+def _add_grouped_sets(clauses: Clauses, relation: Relation) -> Relation:
+    """Add the set-returning calls that group keys use, which run before the grouping."""
+    if column_ids(*(key for key, _ in clauses.group_keys)).isdisjoint(item.id for item in clauses.sets):
+        return relation
+    clauses.context.require(Capability.EVERYDAY_SYNTAX, "A table function in GROUP BY")
+    # A call that is written both in the select list and in GROUP BY is one call.
+    distinct: dict[bytes, Item] = {}
+    firsts: dict[int, int] = {}
+
+    def unify(node: Expression) -> Expression:
+        if isinstance(node, Column):
+            return msgspec.structs.replace(node, id=firsts.get(node.id, node.id))
+        return map_child_expressions(node, unify)
+
+    for item in clauses.sets:
+        call = unify(item.expression)
+        firsts[item.id] = distinct.setdefault(expression_key(call), Item(item.id, item.name, call)).id
+    clauses.rewrite(unify)
+    clauses.group_keys = [(unify(key), name) for key, name in clauses.group_keys]
+    needed = set(column_ids(*(key for key, _ in clauses.group_keys)))
+    for item in reversed(distinct.values()):
+        if item.id in needed:
+            needed |= column_ids(item.expression)
+    early = [item for item in distinct.values() if item.id in needed]
+    if any(isinstance(node, Aggregate | Window) for item in early for node in subexpressions(item.expression)):
+        raise GroupingError("Aggregate and window functions are not allowed in GROUP BY")
+    clauses.sets = [item for item in distinct.values() if item.id not in needed]
+    inside, clauses.applies = _partition_applies(clauses.applies, column_ids(*(item.expression for item in early)))
+    return _add_project_sets(early, with_applies(relation, inside, [item.expression for item in early]))
 
 
 def _add_aggregation(clauses: Clauses, relation: Relation) -> Relation:
@@ -550,7 +582,7 @@ def _add_projection(clauses: Clauses, relation: Relation, *, is_distinct: bool) 
         relation = _add_windows(clauses, relation)
     elif clauses.applies:
         relation = with_applies(relation, clauses.applies, clauses.expressions())
-    relation = _add_project_sets(clauses, relation)
+    relation = _add_project_sets(clauses.sets, relation)
     if clauses.qualify is not None:
         relation = Filter(relation, clauses.qualify)
     context = clauses.context
@@ -580,7 +612,7 @@ def _add_projection(clauses: Clauses, relation: Relation, *, is_distinct: bool) 
             column = Column(hidden_id, output_name(written.expression), expression.type)
             hidden.append(Item(hidden_id, column.name, expression))
             by_key[expression_key(expression)] = column
-        keys.append(sort_key(column, written))
+        keys.append(sort_key(clauses.context, column, written))
     result: Relation = Project(relation, (*items, *hidden))
     if keys:
         result = Sort(result, tuple(keys))
@@ -605,7 +637,7 @@ def _add_distinct(
     result: Relation = Project(relation, tuple(items))
     passed = tuple(Item(c.id, c.name, Column(c.id, c.name, c.type)) for c in columns)
     for column in columns:
-        if column.type.kind in UNORDERED_KINDS - {TypeKind.ARRAY, TypeKind.OBJECT, TypeKind.JSONB}:
+        if column.type.kind in UNORDERED_KINDS - {TypeKind.OBJECT}:
             raise UnsupportedFeature(f"Cannot use DISTINCT on column '{column.name}' of type {column.type.name}")
     result = Aggregation(result, passed, ())
     keys: list[SortKey] = []
@@ -615,7 +647,7 @@ def _add_distinct(
             raise SQLParseError(
                 f"ORDER BY '{format_syntax_node(written.expression)}' must appear in the select list of SELECT DISTINCT"
             )
-        keys.append(sort_key(found, written))
+        keys.append(sort_key(clauses.context, found, written))
     return QueryRelation(Sort(result, tuple(keys)) if keys else result, columns)
 
 
@@ -667,9 +699,9 @@ def _compute_volatile_outputs(clauses: Clauses, relation: Relation) -> Relation:
     return with_items(relation, items)
 
 
-def _add_project_sets(clauses: Clauses, relation: Relation) -> Relation:
+def _add_project_sets(sets: list[Item], relation: Relation) -> Relation:
     """Add ProjectSet operators for the set-returning calls. A call that uses another's result goes above it."""
-    waiting = list(clauses.sets)
+    waiting = list(sets)
     while waiting:
         open_ids = {item.id for item in waiting}
         ready = [item for item in waiting if not column_ids(item.expression) & open_ids]

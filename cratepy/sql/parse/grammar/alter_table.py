@@ -188,7 +188,9 @@ def _parse_drop(cursor: Cursor, name: tuple[str, ...]) -> AlterTableNode:
     """Parse the columns or the constraint after ALTER TABLE … DROP."""
     if cursor.take("constraint"):
         if_exists = cursor.take_words("if", "exists")
-        return AlterTableNode(name=name, action="drop_constraint", names=(cursor.name(),), if_exists=if_exists)
+        constraint = cursor.name()
+        _ = cursor.take("cascade") or cursor.take("restrict")
+        return AlterTableNode(name=name, action="drop_constraint", names=(constraint,), if_exists=if_exists)
     paths: list[tuple[str, ...]] = []
     optional: list[tuple[str, ...]] = []
     while True:

@@ -22,6 +22,7 @@ from cratepy.sql.parse.grammar.queries import (
     parse_query,
     parse_select_items,
     parse_with_head,
+    take_only,
 )
 from cratepy.sql.parse.grammar.table_elements import parse_tables
 from cratepy.sql.parse.statement_tree import Statement
@@ -103,9 +104,12 @@ def _parse_assignments(cursor: Cursor) -> tuple[tuple[Node, Node], ...]:
 
 def _parse_assignment(cursor: Cursor) -> list[tuple[Node, Node]]:
     """Parse ``a = 1`` or ``(a, b) = (1, 2)`` into (target, value) pairs."""
+    is_list = cursor.key == "("
     target = parse_value(cursor)
     cursor.expect("=")
     value = parse_expression(cursor)
+    if is_list and not isinstance(target, tree.RowNode) and isinstance(value, tree.RowNode) and len(value.items) == 1:
+        return [(target, value.items[0])]
     if not isinstance(target, tree.RowNode):
         return [(target, value)]
     if not isinstance(value, tree.RowNode) or len(value.items) != len(target.items):
@@ -115,6 +119,7 @@ def _parse_assignment(cursor: Cursor) -> list[tuple[Node, Node]]:
 
 def parse_update(cursor: Cursor) -> statement_tree.UpdateNode:
     cursor.advance()
+    take_only(cursor)
     name = parse_qualified_name(cursor)
     alias = _parse_dml_alias(cursor, "set")
     cursor.expect("set")
@@ -129,6 +134,7 @@ def parse_update(cursor: Cursor) -> statement_tree.UpdateNode:
 def parse_delete(cursor: Cursor) -> statement_tree.DeleteNode:
     cursor.advance()
     cursor.expect("from")
+    take_only(cursor)
     name = parse_qualified_name(cursor)
     alias = _parse_dml_alias(cursor, "where")
     tables = parse_from(cursor) if cursor.take("using") else ()

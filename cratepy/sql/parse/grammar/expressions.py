@@ -1,7 +1,8 @@
 """Parses expressions.
 
 Precedence, from high to low (CrateDB's SqlBaseParser): ``::`` ``[]`` ``.field``; unary ``+ -``; ``^``; ``* / %``; ``+
--``; ``& | #``; ``||`` and the JSON operators; ``&&``; predicates (comparison, BETWEEN, IN, LIKE, IS); NOT; AND; OR.
+-``; ``& | #``; ``||``, ``<<``, ``>>`` and the JSON operators; ``&&``; predicates (comparison, BETWEEN, IN, LIKE, IS);
+NOT; AND; OR.
 
 Chains of one operator are parsed in loops, so only nesting recurses, and its depth is limited when the text is
 tokenized. Calls with special syntax are in ``parse.calls``.
@@ -23,15 +24,15 @@ from cratepy.sql.parse.tree import Node, Query
 
 _COMPARISONS: Final = {
     "=": "=", "<>": "<>", "!=": "<>", "<": "<", "<=": "<=", ">": ">", ">=": ">=", "~": "~", "~*": "~*", "!~": "!~",
-    "!~*": "!~*", "<<": "<<", "~~": "like", "~~*": "ilike", "!~~": "not like", "!~~*": "not ilike", "@>": "@>",
-    "<@": "<@", ">>": ">>", "&<": "&<", "&>": "&>", "-|-": "-|-", "=>": "=>", ":=": "=>",
+    "!~*": "!~*", "~~": "like", "~~*": "ilike", "!~~": "not like", "!~~*": "not ilike", "@>": "@>",
+    "<@": "<@", "&<": "&<", "&>": "&>", "-|-": "-|-", "=>": "=>", ":=": "=>",
 }  # fmt: skip
 _PREDICATE_WORDS: Final = frozenset(
-    {"is", "in", "between", "like", "ilike", "not", "operator", "isnull", "notnull", "collate"}
+    {"is", "in", "between", "like", "ilike", "not", "operator", "isnull", "notnull", "collate", "similar", "overlaps"}
 )
 _LEVELS: Final[tuple[frozenset[str], ...]] = (
     frozenset({"&&"}),
-    frozenset({"||", "->", "->>", "#>", "#>>", "?"}),
+    frozenset({"||", "->", "->>", "#>", "#>>", "?", "<<", ">>"}),
     frozenset({"&", "|", "#"}),
     frozenset({"+", "-"}),
     frozenset({"*", "/", "%"}),
@@ -40,6 +41,9 @@ _LEVELS: Final[tuple[frozenset[str], ...]] = (
 _NORMAL_FORMS: Final = frozenset({"nfc", "nfd", "nfkc", "nfkd"})
 _TRUTHS: Final[dict[str, bool | None]] = {"true": True, "false": False, "unknown": None}
 _LEVEL_OF: Final = {operator: level for level, operators in enumerate(_LEVELS) for operator in operators}
+_SHIFTS: Final = frozenset({"<<", ">>"})
+#: The prefix operators of PostgreSQL that are other names of functions.
+_PREFIX_FUNCTIONS: Final = {("|", "/"): "sqrt", ("||", "/"): "cbrt", ("@",): "abs"}
 #: The maximum number of operators in a chain such as ``1 + 1 + …``. Each one makes the tree a level deeper.
 _CHAIN_MAX: Final = STATEMENT_NESTING_MAX
 _POSTFIX: Final = frozenset({"::", "[", ".", "at"})
@@ -47,6 +51,9 @@ _ITEM_ENDS: Final = frozenset({",", ")", "]"})
 #: The tokens that can follow a parenthesized query inside a larger query.
 _QUERY_CONTINUATIONS: Final = frozenset({")", "", "union", "intersect", "except", "order", "limit", "offset", "fetch"})
 _ALIAS_ENDS: Final = _QUERY_CONTINUATIONS | {",", "from", "where"}
+_CONTINUATION: Final = re.compile(r"\n[ \t]*'\Z")
+_INDENT_MAX: Final = 200
+_HEX_DIGITS: Final = re.compile("[0-9a-fA-F]*")
 _NUMBER_WORD: Final = re.compile(r"[\w.]+")
 
 
@@ -125,7 +132,9 @@ def _parse_comparison(cursor: Cursor, operator: str, left: Node) -> Node:
         right = _parse_query_or_expression(cursor)
         cursor.expect(")")
         return tree.Quantified(operator, left, quantifier, right)
-    right_value = parse_value(cursor)
+    if cursor.key == "not":
+        cursor.new_syntax.append("NOT after a comparison operator")
+    right_value = _parse_negation(cursor) if cursor.key == "not" else parse_value(cursor)
     match operator:
         case "like" | "ilike" | "not like" | "not ilike":
             return tree.Like(left, right_value, None, operator.startswith("not"), operator.endswith("ilike"))
@@ -154,12 +163,27 @@ def _parse_keyword_predicate(cursor: Cursor, node: Node) -> Node | None:
     if key == "collate":
         cursor.advance()
         _skip_qualified_name(cursor)
-        return node
+        if cursor.key not in _LEVEL_OF:
+            return node
+        cursor.new_syntax.append("An operator after COLLATE")
+        return _parse_binary(cursor, 0, node)
     if key == "operator":
         if cursor.peek() != "(":
             return None
         return _parse_qualified_operator(cursor, node)
+    if key == "overlaps":
+        if not isinstance(node, tree.RowNode) or cursor.peek() not in ("(", "row"):
+            return None
+        cursor.new_syntax.append(cursor.advance().upper())
+        return tree.Binary("overlaps", node, _parse_primary(cursor))
     is_negated = key == "not"
+    if cursor.take_words(*("not",) * is_negated, "similar", "to"):
+        cursor.new_syntax.append("SIMILAR TO")
+        pattern = parse_value(cursor)
+        escape = parse_value(cursor) if cursor.take("escape") else None
+        return tree.Like(node, pattern, escape, is_negated, is_insensitive=False, is_similar=True)
+    if key == "similar":
+        return None
     if is_negated:
         if cursor.peek() not in ("in", "between", "like", "ilike"):
             return None
@@ -237,9 +261,12 @@ def parse_value(cursor: Cursor) -> Node:
     return _parse_binary(cursor, 0)
 
 
-def _parse_binary(cursor: Cursor, lowest: int) -> Node:
-    """Parse left-associative binary operators of precedence level ``lowest`` or higher, by precedence climbing."""
-    node = _parse_unary(cursor)
+def _parse_binary(cursor: Cursor, lowest: int, first: Node | None = None) -> Node:
+    """Parse left-associative binary operators of precedence level ``lowest`` or higher, by precedence climbing.
+
+    ``first`` is the first operand, if it has been parsed.
+    """
+    node = _parse_unary(cursor) if first is None else first
     chain = 0
     while True:
         level = _LEVEL_OF.get(cursor.key)
@@ -257,7 +284,21 @@ def _parse_binary(cursor: Cursor, lowest: int) -> Node:
             (operator, cursor.key) == ("#", "-") and cursor.peek() in (STRING, "array")
         ):
             operator += cursor.advance()
-        node = tree.Binary(operator, node, _parse_binary(cursor, level + 1))
+        right = _parse_shift_operand(cursor) if operator in _SHIFTS else _parse_binary(cursor, level + 1)
+        node = tree.Binary(operator, node, right)
+
+
+def _parse_shift_operand(cursor: Cursor) -> Node:
+    """Parse the right side of ``<<`` or ``>>``.
+
+    As in PostgreSQL, ``x >> 4 & 15`` shifts by 4. As in CrateDB, ``address << prefix || '/24'`` takes the whole text.
+    """
+    node = _parse_binary(cursor, _LEVEL_OF["+"])
+    for _ in range(_CHAIN_MAX):
+        if cursor.key not in ("||", "->", "->>", "#>>") or isinstance(node, tree.NumberLiteral):
+            return node
+        node = tree.Binary(cursor.advance(), node, _parse_binary(cursor, _LEVEL_OF["+"]))
+    raise StatementTooComplex(f"More than {_CHAIN_MAX} operators in a chain")
 
 
 def _parse_unary(cursor: Cursor) -> Node:
@@ -320,7 +361,7 @@ def _parse_primary(cursor: Cursor) -> Node:
     if key == NUMBER:
         return tree.NumberLiteral(_parse_number(cursor))
     if key == STRING:
-        return tree.StringLiteral(cursor.advance())
+        return tree.StringLiteral(_parse_string(cursor))
     if key == PARAMETER or key == "?":
         return _parse_parameter(cursor)
     if key == "(":
@@ -342,7 +383,30 @@ def _parse_primary(cursor: Cursor) -> Node:
         # The word is reserved, but it is also the name of an option of read_csv.
         cursor.advance()
         return tree.Name((key,))
+    if key in ("~", "@", "|", "||"):
+        return _parse_prefix_operator(cursor)
     return _parse_keyword_primary(cursor)
+
+
+def _parse_prefix_operator(cursor: Cursor) -> Node:
+    """Parse ``~``, ``@``, ``|/`` or ``||/`` and its operand, which as in PostgreSQL includes all arithmetic."""
+    function = next((name for words, name in _PREFIX_FUNCTIONS.items() if cursor.take_words(*words)), None)
+    if function is None and not cursor.take("~"):
+        raise cursor.error()
+    cursor.new_syntax.append("A prefix operator")
+    operand = _parse_binary(cursor, _LEVEL_OF["+"])
+    return tree.Unary("~", operand) if function is None else tree.Function((function,), (operand,), label="?column?")
+
+
+def _parse_string(cursor: Cursor) -> str:
+    """Consume a string, and those that continue it on the following lines."""
+    pieces = [cursor.advance()]
+    while cursor.key == STRING and _CONTINUATION.search(
+        cursor.source, max(cursor.start - _INDENT_MAX, 0), cursor.start + 1
+    ):
+        cursor.new_syntax.append("A string that continues on the next line")
+        pieces.append(cursor.advance())
+    return "".join(pieces)
 
 
 def _parse_number(cursor: Cursor) -> str:
@@ -439,6 +503,13 @@ def _parse_keyword_primary(cursor: Cursor) -> Node:
             query = parse_subquery(cursor)
             cursor.expect(")")
             return tree.ExistsNode(query)
+        case "n" | "x" if cursor.source.startswith("'", cursor.start + 1):
+            cursor.new_syntax.append(f"{cursor.advance().upper()}'…'")
+            if key == "n":
+                return tree.StringLiteral(_parse_string(cursor))
+            if not _HEX_DIGITS.fullmatch(cursor.text):
+                raise cursor.error("expecting hexadecimal digits")
+            return tree.BitStringLiteral("".join(f"{int(digit, 16):04b}" for digit in cursor.advance()))
         case "row" if cursor.peek() == "(":
             cursor.advance()
             cursor.advance()

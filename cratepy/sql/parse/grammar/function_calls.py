@@ -25,6 +25,8 @@ def parse_function(cursor: Cursor, name: tuple[str, ...]) -> Node:
         arguments = (
             (_parse_query_argument(cursor),) if starts_query(cursor) and cursor.key != "(" else parse_list(cursor)
         )
+        if name == ("overlay",) and len(arguments) == 1 and cursor.take("placing"):
+            return _parse_overlay(cursor, arguments[0])
         if cursor.take_words("order", "by"):
             order_by = parse_sort_items(cursor)
     cursor.expect(")")
@@ -61,6 +63,17 @@ def parse_function(cursor: Cursor, name: tuple[str, ...]) -> Node:
     )
 
 
+def _parse_overlay(cursor: Cursor, text: Node) -> Node:
+    """Parse the rest of ``overlay(text PLACING replacement FROM start [FOR count])``."""
+    arguments = [text, parse_expression(cursor)]
+    cursor.expect("from")
+    arguments.append(parse_expression(cursor))
+    if cursor.take("for"):
+        arguments.append(parse_expression(cursor))
+    cursor.expect(")")
+    return tree.Function(("pg_catalog", "overlay"), tuple(arguments))
+
+
 def _parse_query_argument(cursor: Cursor) -> Node:
     """Parse a query that is a function's argument into a scalar subquery."""
     from cratepy.sql.parse.grammar.queries import parse_query  # queries and calls import each other
@@ -79,8 +92,9 @@ def parse_sort_items(cursor: Cursor) -> tuple[tree.SortItem, ...]:
 def _parse_sort_item(cursor: Cursor) -> tree.SortItem:
     expression = parse_expression(cursor)
     is_descending = cursor.take("desc")
-    if not is_descending:
-        cursor.take("asc")
+    if not is_descending and not cursor.take("asc") and cursor.key == "using" and cursor.peek() in ("<", ">"):
+        cursor.new_syntax.append(f"ORDER BY with {cursor.advance().upper()}")
+        is_descending = cursor.advance() == ">"
     nulls_first: bool | None = None
     if cursor.take("nulls"):
         if cursor.take("first"):
@@ -111,8 +125,18 @@ def parse_window(cursor: Cursor) -> tree.WindowDef:
     if cursor.take_words("order", "by"):
         order_by = parse_sort_items(cursor)
     frame = _parse_frame(cursor) if cursor.key in ("rows", "range", "groups") else None
+    exclusion = _parse_exclusion(cursor) if frame is not None and cursor.take("exclude") else None
     cursor.expect(")")
-    return tree.WindowDef(base, partition_by, order_by, frame)
+    return tree.WindowDef(base, partition_by, order_by, frame, exclusion)
+
+
+def _parse_exclusion(cursor: Cursor) -> str | None:
+    """Parse what follows EXCLUDE in a frame. Return None for NO OTHERS."""
+    cursor.new_syntax.append("EXCLUDE in a window frame")
+    for words in ("current row", "group", "ties", "no others"):
+        if cursor.take_words(*words.split()):
+            return None if words == "no others" else words
+    raise cursor.error("expecting {'CURRENT', 'GROUP', 'TIES', 'NO'}")
 
 
 def _parse_frame(cursor: Cursor) -> tuple[str, tree.FrameBoundNode, tree.FrameBoundNode]:

@@ -24,7 +24,7 @@ def parse_create_materialized_view(cursor: Cursor) -> CreateMaterializedViewNode
     parse_query(cursor)
     text = cursor.snippet(start, cursor.index)
     return CreateMaterializedViewNode(
-        table=table, columns=tuple(columns), text=text, has_data=_parse_data(cursor), zone=hints.get("zone")
+        table=table, columns=tuple(columns), text=text, has_data=parse_data(cursor), zone=hints.get("zone")
     )
 
 
@@ -42,10 +42,10 @@ def parse_refresh_materialized_view(cursor: Cursor) -> RefreshMaterializedViewNo
     """Parse what follows REFRESH MATERIALIZED VIEW. CONCURRENTLY changes nothing, since no refresh blocks readers."""
     if cursor.peek() not in ("", "."):
         cursor.take("concurrently")
-    return RefreshMaterializedViewNode(name=parse_qualified_name(cursor), has_data=_parse_data(cursor))
+    return RefreshMaterializedViewNode(name=parse_qualified_name(cursor), has_data=parse_data(cursor))
 
 
-def _parse_data(cursor: Cursor) -> bool:
+def parse_data(cursor: Cursor) -> bool:
     """Parse an optional WITH [NO] DATA, and return False for WITH NO DATA."""
     if not cursor.take("with"):
         return True

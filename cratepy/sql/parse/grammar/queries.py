@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from cratepy.errors import UnsupportedFeature
+from cratepy.errors import SQLParseError, UnsupportedFeature
+from cratepy.model.catalog.temporary_schemas import PG_TEMP
 from cratepy.sql.parse import tree
 from cratepy.sql.parse.grammar.expressions import (
     holds_query,
@@ -39,8 +40,8 @@ def parse_query(cursor: Cursor) -> Query:
     if cursor.key == "order":
         cursor.advance()
         cursor.expect("by")
-    limit, offset = _parse_limit(cursor)
-    return Query(body, tuple(with_items), is_recursive, order_by, limit, offset)
+    limit, offset, keeps_ties = _parse_limit(cursor)
+    return Query(body, tuple(with_items), is_recursive, order_by, limit, offset, keeps_ties)
 
 
 def parse_with_head(cursor: Cursor) -> tuple[str, tuple[str, ...], bool]:
@@ -48,7 +49,7 @@ def parse_with_head(cursor: Cursor) -> tuple[str, tuple[str, ...], bool]:
     MATERIALIZED.
     """
     name = cursor.name()
-    columns = _parse_names(cursor) if cursor.key == "(" else ()
+    columns = parse_names(cursor) if cursor.key == "(" else ()
     cursor.expect("as")
     is_materialized = not cursor.take_words("not", "materialized") and cursor.take("materialized")
     cursor.expect("(")
@@ -63,7 +64,7 @@ def _parse_with_item(cursor: Cursor) -> tree.WithItem:
     return tree.WithItem(name, columns, query, is_materialized)
 
 
-def _parse_names(cursor: Cursor) -> tuple[str, ...]:
+def parse_names(cursor: Cursor) -> tuple[str, ...]:
     """Parse a parenthesized list of names."""
     cursor.expect("(")
     names = cursor.parse_list(Cursor.name)
@@ -71,12 +72,13 @@ def _parse_names(cursor: Cursor) -> tuple[str, ...]:
     return names
 
 
-def _parse_limit(cursor: Cursor) -> tuple[Node | None, Node | None]:
-    """Parse LIMIT, OFFSET, FETCH and row-locking clauses in any order, and return the limit and the offset.
+def _parse_limit(cursor: Cursor) -> tuple[Node | None, Node | None, bool]:
+    """Parse LIMIT, OFFSET, FETCH and row-locking clauses in any order. Return the limit, the offset and WITH TIES.
 
-    Each is None if its clause is absent; LIMIT ALL gives a NULL literal. Row locks are only recorded as unenforced.
+    A count is None if its clause is absent; LIMIT ALL gives a NULL literal. Row locks are only recorded as unenforced.
     """
     limit = offset = None
+    keeps_ties = False
     while True:
         if cursor.key == "limit" and limit is None:
             cursor.advance()
@@ -93,21 +95,30 @@ def _parse_limit(cursor: Cursor) -> tuple[Node | None, Node | None]:
             limit = tree.NumberLiteral("1") if cursor.key in ("row", "rows") else _parse_row_count(cursor)
             if not cursor.take("rows"):
                 cursor.expect("row")
-            cursor.expect("only")
+            if keeps_ties := cursor.take_words("with", "ties"):
+                cursor.new_syntax.append("WITH TIES")
+            else:
+                cursor.expect("only")
+        elif cursor.take_words("for", "read", "only"):
+            cursor.new_syntax.append("FOR READ ONLY")
         elif cursor.key != "for" or not take_row_lock(cursor):
-            return limit, offset
+            return limit, offset, keeps_ties
 
 
 def _parse_row_count(cursor: Cursor) -> Node:
     """Parse the count of LIMIT, OFFSET or FETCH: an integer, a parameter, NULL or a subquery, possibly cast.
 
-    A string is accepted too if it consists of digits or is cast. Anything else is a syntax error.
+    Operators and calls are accepted too, and a string if it consists of digits or is cast. Anything
+    else is a syntax error.
     """
     start = cursor.index
     node = parse_value(cursor)
     inner = node
     while isinstance(inner, tree.CastNode):
         inner = inner.operand
+    if isinstance(inner, tree.Binary | tree.Function):
+        cursor.new_syntax.append("A computed LIMIT or OFFSET")
+        return node
     is_count = isinstance(inner, tree.NumberLiteral) and inner.text.isdigit()
     if not is_count and not isinstance(inner, tree.ParameterNode | tree.NullLiteral | tree.ScalarSubquery):
         # Drivers that interpolate values write '2', which PostgreSQL reads as a number.
@@ -174,6 +185,7 @@ def _parse_select(cursor: Cursor) -> tree.Select:
     if not is_distinct:
         cursor.take("all")
     items = parse_select_items(cursor)
+    into = _parse_into(cursor) if cursor.take("into") else None
     tables = parse_from(cursor) if cursor.take("from") else ()
     where = parse_expression(cursor) if cursor.take("where") else None
     group_by: tuple[tree.GroupingElement, ...] = ()
@@ -190,7 +202,7 @@ def _parse_select(cursor: Cursor) -> tree.Select:
         while cursor.take(","):
             windows.append(_parse_named_window(cursor))
     qualify = parse_expression(cursor) if cursor.take("qualify") else None
-    return tree.Select(
+    select = tree.Select(
         items,
         is_distinct,
         tables,
@@ -203,6 +215,27 @@ def _parse_select(cursor: Cursor) -> tree.Select:
         qualify,
         has_distinct_sets,
     )
+    if into is not None:
+        cursor.selects_into.append((select, into))
+    return select
+
+
+def _parse_into(cursor: Cursor) -> tuple[str, ...]:
+    """Parse what follows INTO in a SELECT, and return the name of the new table."""
+    if cursor.peek() in ("temp", "temporary"):
+        _ = cursor.take("local") or cursor.take("global")
+    is_modifier = cursor.key in ("temp", "temporary", "unlogged") and cursor.peek() not in _ITEM_ENDS | {"."}
+    is_temporary = is_modifier and cursor.advance() != "unlogged"
+    cursor.take("table")
+    return parse_new_name(cursor, is_temporary=is_temporary)
+
+
+def parse_new_name(cursor: Cursor, *, is_temporary: bool) -> tuple[str, ...]:
+    """Parse the name of a table or view that is being created. A temporary one is put in the schema ``pg_temp``."""
+    name = parse_qualified_name(cursor)
+    if is_temporary and name[:-1] not in ((), (PG_TEMP,)):
+        raise SQLParseError("cannot create temporary relation in non-temporary schema")
+    return (PG_TEMP, name[-1]) if is_temporary else name
 
 
 def _parse_grouping_elements(cursor: Cursor, *, may_nest: bool) -> tuple[tree.GroupingElement, ...]:
@@ -284,12 +317,13 @@ def _starts_join(cursor: Cursor) -> bool:
 def _parse_join(cursor: Cursor, left: TableNode) -> TableNode:
     """Parse one JOIN and its condition, with ``left`` as its left side."""
     is_asof = cursor.take("asof")
-    is_natural = cursor.take("natural")
+    if is_natural := cursor.take("natural"):
+        cursor.new_syntax.append("NATURAL JOIN")
     kind = "inner"
     if cursor.key in ("left", "right", "full"):
         kind = cursor.advance()
         cursor.take("outer")
-    elif cursor.key in ("inner", "cross"):
+    elif cursor.key == "inner" or (cursor.key == "cross" and not is_natural):
         kind = cursor.advance()
     cursor.expect("join")
     if is_asof and kind not in ("inner", "left"):
@@ -301,7 +335,7 @@ def _parse_join(cursor: Cursor, left: TableNode) -> TableNode:
     while _starts_join(cursor):
         right = _parse_join(cursor, right)
     if cursor.take("using"):
-        return tree.JoinTable(kind, left, right, using=_parse_names(cursor), is_asof=is_asof)
+        return tree.JoinTable(kind, left, right, using=parse_names(cursor), is_asof=is_asof)
     cursor.expect("on")
     return tree.JoinTable(kind, left, right, on=parse_expression(cursor), is_asof=is_asof)
 

@@ -107,6 +107,9 @@ def _parse_trim(cursor: Cursor) -> Node:
         side = cursor.advance()
     if cursor.take("from"):
         arguments: tuple[Node, ...] = (_parse_expression(cursor),)
+        if cursor.take(","):
+            cursor.new_syntax.append("trim with a list after FROM")
+            arguments += (_parse_expression(cursor),)
     else:
         first = _parse_expression(cursor)
         if cursor.take("from"):
@@ -132,7 +135,10 @@ def _parse_substring(cursor: Cursor) -> Node:
         if cursor.take("for"):
             arguments.append(_parse_expression(cursor))
     elif cursor.take("for"):
-        arguments += [tree.NumberLiteral("1"), _parse_expression(cursor)]
+        count = _parse_expression(cursor)
+        if cursor.key == "from":
+            cursor.new_syntax.append("substring with FROM after FOR")
+        arguments += [_parse_expression(cursor) if cursor.take("from") else tree.NumberLiteral("1"), count]
     else:
         while cursor.take(","):
             arguments.append(_parse_expression(cursor))

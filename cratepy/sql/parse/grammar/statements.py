@@ -8,9 +8,10 @@ from typing import Final
 from msgspec.structs import replace
 
 from cratepy.errors import SQLParseError, UnsupportedFeature
+from cratepy.model.catalog.keywords import format_identifier
 from cratepy.model.catalog.names import BLOB_SCHEMA, quoted_name
-from cratepy.model.catalog.temporary_schemas import PG_TEMP
-from cratepy.sql.parse import statement_tree
+from cratepy.model.catalog.stored_compatibility import find_mark_end, is_postgres_sql, mark_query, unmark_query
+from cratepy.sql.parse import statement_tree, tree
 from cratepy.sql.parse.grammar.alter_table import parse_alter_table
 from cratepy.sql.parse.grammar.analyzers import parse_create_analyzer, parse_drop_analyzer
 from cratepy.sql.parse.grammar.copy_statements import parse_copy
@@ -24,7 +25,11 @@ from cratepy.sql.parse.grammar.dml import (
 )
 from cratepy.sql.parse.grammar.expressions import parse_value
 from cratepy.sql.parse.grammar.foreign import parse_foreign, parse_import
-from cratepy.sql.parse.grammar.materialized_views import parse_create_materialized_view, parse_refresh_materialized_view
+from cratepy.sql.parse.grammar.materialized_views import (
+    parse_create_materialized_view,
+    parse_data,
+    parse_refresh_materialized_view,
+)
 from cratepy.sql.parse.grammar.postgres_statements import (
     parse_comment,
     parse_execute,
@@ -37,7 +42,7 @@ from cratepy.sql.parse.grammar.publications import (
     parse_drop_replication,
     parse_read_publication,
 )
-from cratepy.sql.parse.grammar.queries import parse_qualified_name, parse_query
+from cratepy.sql.parse.grammar.queries import parse_names, parse_new_name, parse_qualified_name, parse_query
 from cratepy.sql.parse.grammar.roles import (
     parse_alter_role,
     parse_create_role,
@@ -90,13 +95,27 @@ from cratepy.sql.parse.grammar.user_types import parse_alter_type, parse_create_
 from cratepy.sql.parse.statement_tree import Statement
 from cratepy.sql.parse.tokens import Cursor
 
+#: The options of PostgreSQL's EXPLAIN that only add details of its own to a plan, or leave them out.
+_IGNORED_EXPLAIN_OPTIONS: Final = ("buffers", "settings", "summary", "timing", "wal")
+
 
 def parse_statement(cursor: Cursor) -> Statement:
     """Parse one statement, which must use all tokens of the cursor. Raises ParsingError."""
     statement = _dispatch_statement(cursor)
     if cursor.key != "":
         raise cursor.error("expecting {<EOF>, ';'}")
-    return statement
+    return _to_create_table(statement, cursor.selects_into) if cursor.selects_into else statement
+
+
+def _to_create_table(statement: Statement, targets: list[tuple[tree.Select, tuple[str, ...]]]) -> Statement:
+    """Return SELECT INTO as CREATE TABLE AS. Raise SQLParseError unless INTO is in the statement's first SELECT."""
+    first: object = statement
+    while isinstance(first, tree.Query | tree.SetNode):
+        first = first.body if isinstance(first, tree.Query) else first.left
+    (select, name), *others = targets
+    if others or select is not first or not isinstance(statement, tree.Query):
+        raise SQLParseError("SELECT ... INTO is not allowed here")
+    return statement_tree.CreateTableNode(name=name, query=statement)
 
 
 def _dispatch_statement(cursor: Cursor) -> Statement:
@@ -122,17 +141,13 @@ def _parse_create(cursor: Cursor) -> Statement:
     or_replace = cursor.take_words("or", "replace")
     if cursor.peek() in ("temp", "temporary"):
         _ = cursor.take("local") or cursor.take("global")
-    is_temporary = cursor.peek() in ("table", "view") and (cursor.take("temp") or cursor.take("temporary"))
+    is_temporary = cursor.peek() in ("table", "view", "recursive") and (cursor.take("temp") or cursor.take("temporary"))
     if not or_replace and (cursor.take("table") or cursor.take_words("unlogged", "table")):
         return _parse_create_table(cursor, is_temporary=is_temporary)
-    if cursor.take("view"):
-        name = _parse_new_name(cursor, is_temporary=is_temporary)
-        cursor.expect("as")
-        text_start = cursor.start
-        query = parse_query(cursor)
-        return statement_tree.CreateViewNode(
-            name=name, query=query, text=cursor.snippet(text_start, cursor.index), or_replace=or_replace
-        )
+    if (is_recursive := cursor.take_words("recursive", "view")) or cursor.take("view"):
+        name = parse_new_name(cursor, is_temporary=is_temporary)
+        query, text = _parse_view_query(cursor, name[-1], is_recursive=is_recursive)
+        return statement_tree.CreateViewNode(name=name, query=query, text=text, or_replace=or_replace)
     if not or_replace and cursor.take_words("materialized", "view"):
         return parse_create_materialized_view(cursor)
     if not or_replace and cursor.take("schema"):
@@ -165,6 +180,35 @@ def _parse_create(cursor: Cursor) -> Statement:
     return _parse_no_op_or_fail(cursor, start)
 
 
+def _parse_view_query(cursor: Cursor, name: str, *, is_recursive: bool) -> tuple[tree.Query, str]:
+    """Parse ``[(columns)] AS query`` of CREATE VIEW, and return the query and its text.
+
+    A view stores only its query, so a list of columns becomes a part of the query.
+    """
+    columns = parse_names(cursor) if cursor.key == "(" or is_recursive else ()
+    cursor.expect("as")
+    start = cursor.start
+    query = parse_query(cursor)
+    written = cursor.snippet(start, cursor.index)
+    if not columns:
+        return query, written
+    inner = unmark_query(written)
+    inner += "\n" * ("--" in inner.rpartition("\n")[2])  # The line break ends a comment.
+    alias = format_identifier(name)
+    head = f"{alias} ({', '.join(map(format_identifier, columns))})"
+    if is_recursive:
+        text, item = f"WITH RECURSIVE {head} AS ({inner}) SELECT * FROM {alias}", tree.WithItem(name, columns, query)
+        query = tree.Query(_select_all(tree.TableName((name,))), (item,), is_recursive=True)
+    else:
+        text = f"SELECT * FROM ({inner}) AS {head}"
+        query = tree.Query(_select_all(tree.DerivedTable(query, name, columns)))
+    return query, mark_query(text, is_postgres=is_postgres_sql(written)) if find_mark_end(written) else text
+
+
+def _select_all(table: tree.TableNode) -> tree.Select:
+    return tree.Select((tree.SelectItem(tree.Star()),), tables=(table,))
+
+
 def _parse_no_op_or_fail(cursor: Cursor, start: int) -> Statement:
     """Reparse an unrecognized CREATE, DROP or ALTER from token ``start`` as a no-op statement, or raise
     a syntax error.
@@ -176,14 +220,6 @@ def _parse_no_op_or_fail(cursor: Cursor, start: int) -> Statement:
     raise cursor.error()
 
 
-def _parse_new_name(cursor: Cursor, *, is_temporary: bool) -> tuple[str, ...]:
-    """Parse the name of a table or view that is being created. A temporary one is put in the schema ``pg_temp``."""
-    name = parse_qualified_name(cursor)
-    if is_temporary and name[:-1] not in ((), (PG_TEMP,)):
-        raise SQLParseError("cannot create temporary relation in non-temporary schema")
-    return (PG_TEMP, name[-1]) if is_temporary else name
-
-
 def _skip_on_commit(cursor: Cursor) -> None:
     """Skip an optional ON COMMIT PRESERVE ROWS. Raises UnsupportedFeature for any other ON COMMIT action."""
     if cursor.take_words("on", "commit") and not cursor.take_words("preserve", "rows"):
@@ -192,10 +228,15 @@ def _skip_on_commit(cursor: Cursor) -> None:
 
 def _parse_create_table(cursor: Cursor, *, is_temporary: bool) -> Statement:
     if_not_exists = cursor.take_words("if", "not", "exists")
-    name = _parse_new_name(cursor, is_temporary=is_temporary)
+    name = parse_new_name(cursor, is_temporary=is_temporary)
+    columns = parse_names(cursor) if _has_only_names(cursor) else ()
     _skip_on_commit(cursor)
     if cursor.take("as"):
-        return statement_tree.CreateTableNode(name=name, if_not_exists=if_not_exists, query=parse_query(cursor))
+        query = parse_query(cursor)
+        if not (has_data := parse_data(cursor)) or columns:
+            rows = _select_all(tree.DerivedTable(query, name[-1], columns))
+            query = tree.Query(rows, limit=None if has_data else tree.NumberLiteral("0"))
+        return statement_tree.CreateTableNode(name=name, if_not_exists=if_not_exists, query=query)
     if cursor.key == "(" and cursor.peek() == "like":
         like, like_parts = parse_like(cursor)
         return statement_tree.CreateTableNode(name=name, if_not_exists=if_not_exists, like=like, like_parts=like_parts)
@@ -209,6 +250,14 @@ def _parse_create_table(cursor: Cursor, *, is_temporary: bool) -> Statement:
             with open_hint(column.table_hint) as hint:
                 node = _parse_table_hint(hint, node)
     return node
+
+
+def _has_only_names(cursor: Cursor) -> bool:
+    """Return True if the cursor is at the list of names in ``CREATE TABLE t (a, b) AS``."""
+    ahead = 2
+    while cursor.peek(ahead) == ",":
+        ahead += 2
+    return (cursor.key, cursor.peek(ahead), cursor.peek(ahead + 1)) == ("(", ")", "as")
 
 
 def _parse_table_hint(cursor: Cursor, node: statement_tree.CreateTableNode) -> statement_tree.CreateTableNode:
@@ -332,7 +381,7 @@ def _parse_explain(cursor: Cursor) -> Statement:
     cursor.advance()
     flags = {"analyze": False, "verbose": False, "costs": False}
     is_json = False
-    if cursor.key == "(" and cursor.peek() in (*flags, "format"):
+    if cursor.key == "(" and cursor.peek() in (*flags, *_IGNORED_EXPLAIN_OPTIONS, "format"):
         cursor.advance()
         while not cursor.take(")"):
             name = cursor.any_word()
@@ -340,7 +389,7 @@ def _parse_explain(cursor: Cursor) -> Statement:
                 if cursor.text.lower() not in ("text", "json"):
                     raise cursor.error("expecting {'TEXT', 'JSON'}")
                 is_json = cursor.advance().lower() == "json"
-            elif name in flags:
+            elif name in flags or name in _IGNORED_EXPLAIN_OPTIONS:
                 flags[name] = cursor.key not in ("true", "false", "on", "off") or cursor.advance() in ("true", "on")
             else:
                 raise cursor.error()
@@ -362,8 +411,15 @@ def _parse_explain(cursor: Cursor) -> Statement:
 def _parse_analyze(cursor: Cursor) -> Statement:
     """Parse ANALYZE into a statement without effect."""
     cursor.advance()
-    if cursor.is_name():
+    if cursor.key == "(":
+        cursor.parse_parenthesized(cursor.any_word)
+    cursor.take("verbose")
+    while cursor.is_name():
         parse_qualified_name(cursor)
+        if cursor.key == "(":
+            parse_names(cursor)
+        if not (cursor.peek() and cursor.take(",")):
+            break
     return statement_tree.NoOperation("ANALYZE", 1)
 
 

@@ -20,7 +20,7 @@ from cratepy.sql.parse import statement_tree, tree
 from cratepy.sql.parse.grammar.expressions import parse_expression, parse_list, parse_value
 from cratepy.sql.parse.grammar.queries import parse_qualified_name
 from cratepy.sql.parse.grammar.sequences import SERIAL_TYPES, parse_identity_options
-from cratepy.sql.parse.grammar.type_names import parse_type
+from cratepy.sql.parse.grammar.type_names import parse_type, skip_array_sizes
 from cratepy.sql.parse.grammar.unenforced import (
     parse_column_list,
     record_unenforced_unique,
@@ -65,7 +65,7 @@ def parse_column(cursor: Cursor, uniques: list[list[str]] | None = None) -> Colu
     name, *path = parse_column_path(cursor)
     written, start = None, cursor.start
     if cursor.key not in _COLUMN_WORDS and cursor.key not in (",", ")", ""):
-        written = parse_type(cursor)
+        written = skip_array_sizes(cursor, parse_type(cursor))
     fields: dict[str, Any] = {}
     if written is not None and written.name in SERIAL_TYPES and not written.depth:
         written, fields["identity"] = tree.TypeName(SERIAL_TYPES[written.name]), "serial"

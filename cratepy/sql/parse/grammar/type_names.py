@@ -35,7 +35,15 @@ def is_typed_literal(cursor: Cursor) -> bool:
             ahead = 2
     if cursor.peek(ahead) == "(" and cursor.peek(ahead + 1) == NUMBER:
         ahead += 5 if cursor.peek(ahead + 2) == "," else 3
+        ahead += 3 * (cursor.peek(ahead) in ("with", "without") and cursor.peek(ahead + 1) == "time")
     return cursor.peek(ahead) == STRING
+
+
+def skip_array_sizes(cursor: Cursor, written: TypeName) -> TypeName:
+    """Return a column's type with the dimensions of ``[3][3]``, whose sizes PostgreSQL ignores too."""
+    while cursor.take_words("[", NUMBER, "]") or cursor.take_words("[", "]"):
+        written = replace(written, depth=written.depth + 1)
+    return written
 
 
 def parse_type(cursor: Cursor) -> TypeName:
@@ -97,7 +105,7 @@ def _complete_type_name(cursor: Cursor, name: str) -> str:
             return f"{name} without time zone"
     if name == "interval" and cursor.peek() == "to" and cursor.peek(2) == "second":
         cursor.rewind(cursor.index + 3)  # Fields that go down to seconds cut nothing off.
-    if name == "character" and cursor.take("varying"):
+    if name in ("character", "char") and cursor.take("varying"):
         return "character varying"
     return name
 

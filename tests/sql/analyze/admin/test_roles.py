@@ -100,7 +100,10 @@ def test_options_are_changed_and_removed() -> None:
         ("deny r to u", "SQLParseException[Roles can be granted and revoked, not denied]"),
         (
             "grant select on table t to u",
-            ("ParsingException[line 1:7: mismatched input 'select' expecting an identifier]"),
+            (
+                "UnsupportedFeatureException[The privilege SELECT (the privileges are DQL, DML, DDL, INSERT and AL) is "
+                "not supported]"
+            ),
         ),
         ("grant dql from u", "ParsingException[line 1:11: mismatched input 'from' expecting 'TO']"),
         ("set session authorization eve", "RoleUnknownException[Role 'eve' does not exist]"),

@@ -1,0 +1,64 @@
+"""Implements ``overlay`` and the patterns of SIMILAR TO. Source: PostgreSQL's manual, sections 9.4 and 9.7.2."""
+
+from __future__ import annotations
+
+import re
+from typing import Final, TypeVar
+
+from cratepy.errors import BadRequest, SQLParseError
+from cratepy.functions.signatures import Declaration, signatures
+
+_String = TypeVar("_String", str, bytes)
+#: Matches the start of a bracket expression, in which a ``]`` that comes first is an ordinary character.
+_BRACKET_START: Final = re.compile(r"\[\^?\]?")
+_TRANSLATED: Final = {"%": ".*", "_": ".", "(": "(?:", "\\": r"\\", ".": r"\.", "^": r"\^", "$": r"\$"}
+#: What the first and the second escaped double quote become. They mark the part that ``substring`` returns.
+_SEPARATORS: Final = ("){1,1}?(", "){1,1}(?:")
+
+
+def overlay(text: _String, replacement: _String, start: int, count: int | None = None) -> _String:
+    """Replace ``count`` characters from the 1-based position ``start``, or as many as the replacement has."""
+    if start < 1:
+        raise BadRequest("negative substring length not allowed")
+    end = start - 1 + (len(replacement) if count is None else count)
+    return text[: start - 1] + replacement + text[max(end, 0) :]
+
+
+def similar_to_regex(pattern: str, escape: str = "\\") -> str:
+    """Translate a pattern of SIMILAR TO into a regular expression of PostgreSQL that matches whole strings."""
+    if len(escape) > 1:
+        raise SQLParseError("ESCAPE must be a single character")
+    pieces, separators = ["^(?:"], iter(_SEPARATORS)
+    position = brackets = 0
+    while position < len(pattern):
+        piece, size = pattern[position], 1
+        if piece == escape:
+            following, size = pattern[position + 1 : position + 2], 2
+            piece = following and f"\\{following}"
+            if following == '"' and not brackets and not (piece := next(separators, "")):
+                raise SQLParseError(
+                    "SQL regular expression may not contain more than two escape-double-quote separators"
+                )
+        elif brackets:
+            is_class = piece == "[" and pattern[position + 1 : position + 2] in (":", ".", "=")
+            brackets += is_class - (piece == "]")
+            piece = piece.replace("\\", r"\\")
+        elif start := _BRACKET_START.match(pattern, position):
+            piece, size, brackets = start[0], len(start[0]), 1
+        else:
+            piece = _TRANSLATED.get(piece, piece)
+        pieces.append(piece)
+        position += size
+    return "".join(pieces) + ")$"
+
+
+DECLARATIONS: Final[tuple[Declaration, ...]] = (
+    Declaration(
+        name="overlay",
+        signatures=signatures("text,text,integer -> text", "text,text,integer,integer -> text"),
+        row=overlay,
+    ),
+    Declaration(
+        name="similar_to_escape", signatures=signatures("text -> text", "text,text -> text"), row=similar_to_regex
+    ),
+)
