@@ -58,8 +58,8 @@ class AccessPath(StrEnum):
     # fmt: off
     EVENT_LOOP = (
         "event_loop", _BOTH, "execution.fast_path, execution.short_fragments",
-        "Key lookups, constants, short full-text searches, scans whose last execution was short, and small writes. "
-        "They finish, or start on the row's node, in the socket's read callback.",
+        "Key lookups, constants, short full-text searches, scans and PromQL queries whose last execution was short, "
+        "and small writes. They finish, or start on the row's node, in the socket's read callback.",
         "The statement runs in a task, and its scans on a thread.",
     )
     KEY_READS = (
