@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import operator
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from itertools import compress, pairwise
 from typing import Any, Protocol
 
@@ -18,6 +18,7 @@ import pyarrow as pa
 from cratepy import limits
 from cratepy.errors import CrateError
 from cratepy.execution.batches import batch_bytes, estimate_rows_bytes
+from cratepy.model.plan.plans import QueryPlan, StatementContext
 from cratepy.model.plan.relations import OutputColumn
 from cratepy.records import dataclass
 
@@ -150,3 +151,6 @@ class Result:
     def _count(self, batch: pa.RecordBatch) -> None:
         """Add the batch's rows to ``rowcount``."""
         self.rowcount = max(self.rowcount, 0) + batch.num_rows
+
+
+RunQuery = Callable[[QueryPlan, StatementContext], Awaitable[Result]]

@@ -320,7 +320,7 @@ class DependentJoinPushdown:
         )
         numbered = WindowCalculation(child.relation, (number,))
         column = Column(number.id, "number", BIGINT)
-        return Decorrelated(Filter(numbered, _within_limit(column, relation)), child.outer_values)
+        return Decorrelated(Filter(numbered, within_limit(column, relation)), child.outer_values)
 
     def _limit_below_project(self, project: Project, known: dict[int, Column], limit: Limit) -> Decorrelated:
         """Decorrelate a Limit over a projected Sort by filtering on ``row_number`` per outer value."""
@@ -332,7 +332,7 @@ class DependentJoinPushdown:
         number = Item(next(self._ids), "number", window)
         numbered = WindowCalculation(sort.child, (number,))
         column = Column(number.id, "number", BIGINT)
-        return Decorrelated(Project(Filter(numbered, _within_limit(column, limit)), project.items), known)
+        return Decorrelated(Project(Filter(numbered, within_limit(column, limit)), project.items), known)
 
     def _push_set_operation(self, relation: SetOperation) -> Decorrelated:
         """Decorrelate a set operation by appending the outer values to the columns of each child."""
@@ -465,7 +465,7 @@ def default_for_empty_group(value: Column, aggregate: Expression) -> Expression:
     return value
 
 
-def _within_limit(number: Column, limit: Limit) -> Expression:
+def within_limit(number: Column, limit: Limit) -> Expression:
     """Return the condition that a 1-based row number lies within the limit's offset and count."""
     if limit.offset is None and isinstance(limit.count, Literal) and limit.count.value is not None:
         return Call("op_<=", (number, limit.count), BOOLEAN)

@@ -73,6 +73,8 @@ class AnalyzedInsert(msgspec.Struct, frozen=True, kw_only=True):
     plan: InsertPlan
     query: AnalyzedQuery | None
     columns: tuple[OutputColumn, ...] | None
+    #: What becomes ``plan.conflict.query``.
+    conflict_query: AnalyzedQuery | None = None
 
 
 class AnalyzedCreateTableAs(msgspec.Struct, frozen=True, kw_only=True):

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
 from typing import Any
 
 import msgspec
@@ -10,12 +9,10 @@ import msgspec
 from cratepy.errors import CardinalityViolation, CrateError, JobKilled
 from cratepy.execution.batches import reserve_for_rows
 from cratepy.execution.distributed.spill import BatchBuffer
-from cratepy.execution.results import Result
+from cratepy.execution.results import Result, RunQuery
 from cratepy.execution.scan.materialized_rows import MaterializedRows
 from cratepy.model.plan.plans import DEMAND, QueryPlan, StatementContext, SubPlan
 from cratepy.types.arrow import from_arrow
-
-RunQuery = Callable[[QueryPlan, StatementContext], Awaitable[Result]]
 
 
 async def materialize(result: Result, buffer: BatchBuffer) -> MaterializedRows:

@@ -22,7 +22,7 @@ from cratepy import limits
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import CrateError, DuplicateKey, OutcomeUnknown, StaleRouting
 from cratepy.execution.engine.engine import Engine
-from cratepy.execution.results import BulkItem, Result
+from cratepy.execution.results import BulkItem, Result, RunQuery
 from cratepy.execution.rows.unnested_arrays import BATCH_ROWS, NEEDS_CONVERSION, UnnestedArrays, as_unnested_arrays
 from cratepy.execution.scan.row_reader import RowReader
 from cratepy.execution.writes.block_writer import (
@@ -57,7 +57,6 @@ from cratepy.model.settings.access_paths import AccessPath, Declined, run_path, 
 from cratepy.shards.primary.writer import PrimaryWriter
 
 #: Runs a query on behalf of a statement, and returns a Result from which to receive batches.
-RunQuery = Callable[[QueryPlan, StatementContext], Awaitable[Result]]
 
 
 class InsertExecutor:
@@ -291,7 +290,7 @@ class InsertExecutor:
         after the first error are meaningless or omitted. Without it, an unconvertible value or a NULL primary key in a
         one-pass write raises an error before anything is written.
         """
-        if plan.query is not None or plan.computed:
+        if plan.query is not None or plan.computed or (plan.conflict is not None and plan.conflict.query is not None):
             return await execute_one_by_one(self.insert, plan, context, parameter_rows, stops_at_error=stops_at_error)
         layout = self._layout(plan)
         if len(parameter_rows) == 1:

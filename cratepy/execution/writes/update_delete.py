@@ -19,7 +19,7 @@ from cratepy.cluster.service import ClusterService
 from cratepy.errors import CrateError, DocumentMissing, StaleRouting, UnsupportedFeature, VersionConflict
 from cratepy.execution.column_values import evaluate_constants, to_storage_array
 from cratepy.execution.engine.engine import Engine
-from cratepy.execution.results import UNKNOWN_ROWS, BulkItem, Result
+from cratepy.execution.results import UNKNOWN_ROWS, BulkItem, Result, RunQuery
 from cratepy.execution.scan.key_reads import KeyReads
 from cratepy.execution.scan.row_reader import RowReader
 from cratepy.execution.writes.block_writer import first_error
@@ -30,7 +30,7 @@ from cratepy.execution.writes.found_rows import (
     returning_rows_from_reread,
     returning_rows_from_search,
 )
-from cratepy.execution.writes.inserts import RunQuery, execute_one_by_one
+from cratepy.execution.writes.inserts import execute_one_by_one
 from cratepy.execution.writes.recheck import extract_recheck
 from cratepy.execution.writes.returning import WrittenRows, returning_result
 from cratepy.execution.writes.routing.pending import try_single_row_write

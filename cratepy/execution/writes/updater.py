@@ -31,7 +31,9 @@ from cratepy.cluster.service import ClusterService
 from cratepy.errors import CrateError, OutcomeUnknown, ShardUnavailable, StaleRouting, VersionConflict
 from cratepy.execution.column_values import column_of_values
 from cratepy.execution.engine.engine import Engine
+from cratepy.execution.results import RunQuery
 from cratepy.execution.scan.row_reader import Row, RowReader
+from cratepy.execution.writes.conflict_subqueries import run_conflict_query
 from cratepy.execution.writes.object_conflicts import ConflictCounts
 from cratepy.execution.writes.returning import WrittenRows
 from cratepy.execution.writes.routing.router import WriteRouter
@@ -140,7 +142,9 @@ class Updater:
         layouts: LayoutCache,
         growth: SchemaEvolution,
         conflicts: ConflictCounts,
+        run_query: RunQuery,
     ) -> None:
+        self._run_query = run_query
         self._cluster = cluster
         self._engine = engine
         self._router = router
@@ -191,6 +195,9 @@ class Updater:
                     found = await compute_inline_or_in_thread(
                         context, self._filter_by_condition, changes.condition, found, others, context, outcome
                     )
+                given = _take_columns(others, found.positions)
+                if changes.query is not None and found.positions:
+                    found, given = await self._add_subquery_values(changes, found, given, context, outcome)
                 if not found.positions:
                     continue
                 block, grown = await compute_inline_or_in_thread(
@@ -206,7 +213,7 @@ class Updater:
                     changes,
                     self._engine,
                     context,
-                    _take_columns(others, found.positions),
+                    given,
                     None if assigned is None else [_take_rows(values, found.positions) for values in assigned],
                 )
                 if grown:
@@ -367,6 +374,26 @@ class Updater:
             raise errors[min(errors)]
         dropped = {i for i, is_true in zip(changed, holds.to_pylist(), strict=True) if is_true is not True}
         return found.take([i for i in range(len(found.positions)) if i not in dropped])
+
+    async def _add_subquery_values(
+        self,
+        changes: Changes,
+        found: ReadRows,
+        given: dict[int, pa.Array],
+        context: StatementContext,
+        outcome: UpdateOutcome,
+    ) -> tuple[ReadRows, dict[int, pa.Array]]:
+        """Return the rows that the query of ON CONFLICT selects, and their ``given`` columns plus those of the query.
+
+        If the query fails, its error is recorded for all rows.
+        """
+        count = len(found.positions)
+        try:
+            rows, values = await run_conflict_query(self._run_query, changes, found.columns | given, count, context)
+        except CrateError as error:
+            outcome.errors.update(dict.fromkeys(found.positions, error))
+            return found.take([]), {}
+        return found.take(rows), _take_columns(given, rows) | values
 
     def _filter_by_condition(
         self,

@@ -29,13 +29,13 @@ from cratepy.errors import (
     UnsupportedFeature,
 )
 from cratepy.execution.engine.engine import Engine
-from cratepy.execution.results import BulkItem, Result
+from cratepy.execution.results import BulkItem, Result, RunQuery
 from cratepy.execution.scan.key_reads import KeyReads
 from cratepy.execution.scan.row_reader import RowReader
 from cratepy.execution.sequences import Sequences
 from cratepy.execution.writes.block_writer import BlockWriter
 from cratepy.execution.writes.few_rows import FewRowsWriter
-from cratepy.execution.writes.inserts import InsertExecutor, RunQuery
+from cratepy.execution.writes.inserts import InsertExecutor
 from cratepy.execution.writes.object_conflicts import ConflictCounts
 from cratepy.execution.writes.routing.pending import PendingWrite
 from cratepy.execution.writes.routing.router import WriteRouter
@@ -112,6 +112,7 @@ class WriteService:
         self._growth = SchemaEvolution(cluster=cluster, store=store, transport=self._transport)
         self.conflicts = ConflictCounts(cluster, clock)
         updater = Updater(
+            run_query=run_query,
             cluster=cluster,
             engine=engine,
             router=router,

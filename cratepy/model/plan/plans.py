@@ -40,7 +40,7 @@ from cratepy.model.cluster.commands import (
 )
 from cratepy.model.cluster.repositories import Repository
 from cratepy.model.plan.copy_format import CopyFormat
-from cratepy.model.plan.expressions import Expression, Literal
+from cratepy.model.plan.expressions import Column, Expression, Literal
 from cratepy.model.plan.relations import Item, KeyRead, Limit, OutputColumn, Project, Relation, RowCount, Sort
 from cratepy.model.plan.rollup_reads import RollupRead
 from cratepy.model.plan.row_conversions import RowConversion
@@ -197,6 +197,10 @@ def key_read(plan: Plan) -> KeyRead | None:
     return leaf if type(leaf) is KeyRead else None
 
 
+#: The index of the parameter that holds the rows for the query of a ConflictAction. It is appended to the others.
+CONFLICT_ROWS: Final = -1
+
+
 class ConflictAction(msgspec.Struct, frozen=True, kw_only=True):
     """The ON CONFLICT clause of an INSERT. No assignments means DO NOTHING.
 
@@ -207,6 +211,11 @@ class ConflictAction(msgspec.Struct, frozen=True, kw_only=True):
     assignments: tuple[Item, ...] = ()
     #: The WHERE of DO UPDATE, over the same columns.
     condition: Item | None = None
+    #: If DO UPDATE has subqueries: the query that tests the WHERE instead of ``condition``, and computes the subqueries
+    #: of the assignments. It gets a record of an index and the ``query_inputs`` for each conflicting row, and returns
+    #: the indexes of the rows to update with the subqueries' columns.
+    query: QueryPlan | None = None
+    query_inputs: tuple[Column, ...] = ()
 
 
 class ComputedValues(msgspec.Struct, frozen=True):

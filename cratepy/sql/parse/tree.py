@@ -273,6 +273,19 @@ class ScalarSubquery(msgspec.Struct, frozen=True):
     query: Query
 
 
+class SubqueryColumn(msgspec.Struct, frozen=True):
+    """One of the ``count`` columns of a subquery that returns a row. The nodes of one row share ``subquery``."""
+
+    subquery: ScalarSubquery
+    index: int
+    count: int
+
+
+def split_subquery(subquery: ScalarSubquery, count: int) -> RowNode:
+    """Return the row of the values of a subquery that has to have ``count`` columns."""
+    return RowNode(tuple(SubqueryColumn(subquery, index, count) for index in range(count)))
+
+
 class ArraySubquery(msgspec.Struct, frozen=True):
     """``ARRAY(query)``, which collects a subquery's values into an array."""
 
@@ -324,6 +337,7 @@ Node = (
     | ObjectNode
     | RowNode
     | ScalarSubquery
+    | SubqueryColumn
     | ArraySubquery
     | ExistsNode
     | MatchNode

@@ -276,11 +276,15 @@ def _rewrite_as_direct_read(
 
 
 def _plan_insert(statement: AnalyzedInsert, context: PlannerContext) -> InsertPlan:
-    """Return the INSERT's plan, with its source query planned if it has one."""
+    """Return the INSERT's plan, with its source query and the subqueries of ON CONFLICT planned."""
+    plan = statement.plan
+    if plan.conflict is not None and statement.conflict_query is not None:
+        query = plan_analyzed_query(statement.conflict_query, context, may_be_direct=False).plan
+        plan = msgspec.structs.replace(plan, conflict=msgspec.structs.replace(plan.conflict, query=query))
     if statement.query is None:
-        return statement.plan
+        return plan
     query = plan_analyzed_query(statement.query, context, may_be_direct=False).plan
-    return msgspec.structs.replace(statement.plan, query=query)
+    return msgspec.structs.replace(plan, query=query)
 
 
 def _plan_row_lookup(query: AnalyzedQuery, context: PlannerContext, *, expects_version: bool) -> QueryPlan:

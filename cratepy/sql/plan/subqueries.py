@@ -56,7 +56,7 @@ from cratepy.model.plan.walk import (
     column_ids,
     has_outer_recursion,
     item_reference,
-    map_relations,
+    map_all_expressions,
     operators,
     outer_column_ids,
     outer_references,
@@ -350,7 +350,7 @@ def _rewrite_value(apply: Apply, first_slot: int, subqueries: Subqueries) -> Rel
     if asking is not None and is_self_contained(asking) and not is_volatile_relation(asking):
         row = Project(Limit(asking, Literal(1, BIGINT)), (Item(subqueries.new_id(), "exists", TRUE),))
         subqueries.found.append(Subquery(len(subqueries.found), DEMAND, row, first_slot))
-    return _with_value(apply, _substitute_match_term(apply.left, apply.id, value), value)
+    return _with_value(apply, _substitute_below(apply.left, apply.id, value), value)
 
 
 def _may_group_all_keys(apply: Apply) -> bool:
@@ -361,16 +361,9 @@ def _may_group_all_keys(apply: Apply) -> bool:
     return is_safe and not varies_by_outer_row(apply.right)
 
 
-def _substitute_match_term(left: Relation, apply_id: int, value: Expression) -> Relation:
-    """Substitute a subquery's precomputed value into each MATCH below the Apply that uses it as the search term."""
-
-    def change(operator: Relation) -> Relation:
-        if not isinstance(operator, Scan) or not any(apply_id in column_ids(match.text) for match in operator.matches):
-            return operator
-        matches = [msgspec.structs.replace(m, text=substitute(m.text, {apply_id: value})) for m in operator.matches]
-        return msgspec.structs.replace(operator, matches=tuple(matches))
-
-    return map_relations(left, change)
+def _substitute_below(left: Relation, apply_id: int, value: Expression) -> Relation:
+    """Substitute a subquery's precomputed value where it is used below its Apply: in a MATCH, a LIMIT or an OFFSET."""
+    return map_all_expressions(left, lambda expression: substitute(expression, {apply_id: value}))
 
 
 def _with_value(apply: Apply, left: Relation, value: Expression) -> Relation:

@@ -29,8 +29,7 @@ from cratepy.cluster.state.node_directory import sync_directory
 from cratepy.errors import BadRequest, DiskFull, OutputFailed, UnsupportedFeature
 from cratepy.execution.column_values import evaluate_constants
 from cratepy.execution.external.files.formats.parquet_export import ParquetColumns
-from cratepy.execution.results import Result
-from cratepy.execution.writes.inserts import RunQuery
+from cratepy.execution.results import Result, RunQuery
 from cratepy.execution.writes.schema_evolution import definition_of
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.partitions import PartitionValues, partition_ident

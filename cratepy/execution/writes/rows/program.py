@@ -54,8 +54,8 @@ from cratepy.model.catalog.schema import ColumnDefinition
 from cratepy.model.catalog.sequences import SequenceDefinition
 from cratepy.model.catalog.subcolumns import split_path
 from cratepy.model.cluster.state import ClusterState
-from cratepy.model.plan.expressions import Cast, Expression, Literal, Parameter
-from cratepy.model.plan.plans import InsertPlan, StatementContext, UpdatePlan
+from cratepy.model.plan.expressions import Cast, Column, Expression, Literal, Parameter
+from cratepy.model.plan.plans import InsertPlan, QueryPlan, StatementContext, UpdatePlan
 from cratepy.model.plan.relations import Item
 from cratepy.model.plan.walk import column_ids
 from cratepy.model.settings.access_paths import AccessPath, may_try, note_path
@@ -102,11 +102,14 @@ class Changes:
     #: The columns that the table had when the statement was compiled.
     table_columns: tuple[ColumnDefinition, ...] = ()
     returning: tuple[Item, ...] = ()
+    #: The subqueries of ON CONFLICT, as in ConflictAction.
+    query: QueryPlan | None = None
+    query_inputs: tuple[Column, ...] = ()
 
     def find_conflict(self, layout: TableLayout) -> VersionConflict | None:
         """Return an error if a column that the changes use has been dropped or renamed, and None otherwise."""
         condition = () if self.condition is None else (self.condition,)
-        computed = (*self.assignments, *self.generated, *condition)
+        computed = (*self.assignments, *self.generated, *condition, *(Item(0, "", one) for one in self.query_inputs))
         return find_column_conflict(self.table_columns, layout, computed=computed)
 
     def select_generated(self, layout: TableLayout) -> tuple[list[Item], set[str]]:
@@ -212,7 +215,14 @@ def insert_program(
         conflict=None
         if conflict is None
         else Changes(
-            conflict.assignments, plan.generated, plan.checks, conflict.condition, plan.table_columns, plan.returning
+            conflict.assignments,
+            plan.generated,
+            plan.checks,
+            conflict.condition,
+            plan.table_columns,
+            plan.returning,
+            conflict.query,
+            conflict.query_inputs,
         ),
         overwrites=overwrites,
         new_columns=plan.new_columns,
@@ -393,7 +403,7 @@ def compile_row_insert(plan: InsertPlan, layout: TableLayout) -> RowInsert | Non
     change = None
     if program.conflict is not None and program.conflict.assignments:
         change = compile_row_change(program.conflict, layout)
-        if change is None or program.conflict.condition is not None:
+        if change is None or program.conflict.condition is not None or program.conflict.query is not None:
             return None
     return RowInsert(
         layout=layout,

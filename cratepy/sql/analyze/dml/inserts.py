@@ -23,6 +23,7 @@ from cratepy.model.plan.relations import Item, OutputColumn, Project, Relation
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.ddl.sequences import SequencesByColumn, SequenceTargets, extract_sequence_columns
+from cratepy.sql.analyze.dml.conflict_subqueries import build_conflict_query
 from cratepy.sql.analyze.dml.literal_columns import convert_literal_columns, needs_analysis, to_values_query
 from cratepy.sql.analyze.dml.long_inserts import LongColumn, read_long_values
 from cratepy.sql.analyze.dml.targets import (
@@ -43,7 +44,7 @@ from cratepy.sql.analyze.expression.coercion import NUMERIC_DIGITS_MAX
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.expression.naming import format_syntax_node
 from cratepy.sql.analyze.expression.timestamp_precision import keep_micros
-from cratepy.sql.analyze.query.queries import analyze_query, cast_output
+from cratepy.sql.analyze.query.queries import QueryRelation, analyze_query, build_values, cast_output
 from cratepy.sql.analyze.query.scope import Scope
 from cratepy.sql.analyzed_statements import (
     AnalyzedInsert,
@@ -111,14 +112,19 @@ def analyze_insert(
         ]
     else:
         assert node.query is not None
-        values = _plain_values(node.query)
+        values, source = _plain_values(node.query), None
         if values is not None:
             width = len(values.rows[0])
             _check_width(table, targets, width, None)
             targets, types = targets[:width], types[:width]
-            rows = _analyze_rows(context, table, targets, types, values)
+            a = ExpressionAnalyzer(context, Scope(with_names=context.with_names), clause="VALUES")
+            rows = _analyze_rows(a, table, targets, types, values)
+            if a.applies:  # Subqueries need the query path. A query has no DEFAULT, so it takes the analyzed rows.
+                has_default = any(isinstance(value, tree.DefaultKeyword) for row in values.rows for value in row)
+                source, rows = build_values(context, rows, a.applies) if has_default else None, None
         if rows is None:
-            query = _analyze_source_query(context, table, targets, types, node.query)
+            source = source or _analyze_source_query(context, types, node.query)
+            query = _cast_source_query(context, table, targets, types, source)
             targets = targets[: len(query.columns)]
     if rows is not None:
         _check_key_values(table, targets, rows, numbered)
@@ -132,6 +138,9 @@ def analyze_insert(
     added = tuple(
         Field(name, kind) for name, kind in zip(targets, types, strict=True) if _values_decide_type(table, name, kind)
     )
+    conflict = conflict_query = None
+    if node.conflict is not None:
+        conflict, conflict_query = _analyze_on_conflict(context, table, added, node.conflict, node.alias)
     plan = InsertPlan(
         table_uuid=table.uuid,
         table=table.name,
@@ -140,9 +149,7 @@ def analyze_insert(
         rows=rows,
         columns_data=columns_data,
         computed=tuple(computed),
-        conflict=None
-        if node.conflict is None
-        else _analyze_on_conflict(context, table, added, node.conflict, node.alias),
+        conflict=conflict,
         returning=returning_items(
             context, node.returning, stored_expressions.table_scope(context, table, node.alias)[1]
         ),
@@ -152,7 +159,9 @@ def analyze_insert(
         new_columns=added,
         numbered=tuple(numbered.items()),
     )
-    return AnalyzedInsert(plan=plan, query=query, columns=returned_columns(plan.returning))
+    return AnalyzedInsert(
+        plan=plan, query=query, conflict_query=conflict_query, columns=returned_columns(plan.returning)
+    )
 
 
 def _analyze_long_values(
@@ -342,26 +351,25 @@ def _check_key_values(
 
 
 def _analyze_rows(
-    context: Context,
+    a: ExpressionAnalyzer,
     table: TableDefinition,
     targets: tuple[str, ...],
     types: list[DataType],
     values: tree.ValuesNode,
-) -> tuple[tuple[Expression, ...], ...] | None:
-    """Analyze the rows of a VALUES list. Return None if they contain subqueries, which require the query path."""
+) -> tuple[tuple[Expression, ...], ...]:
+    """Analyze the rows of a VALUES list, and cast each value for its target."""
     width = len(values.rows[0])
     if any(len(row) != width for row in values.rows):
         raise SQLParseError("VALUES lists must all be the same length")
-    a = ExpressionAnalyzer(context, Scope(with_names=context.with_names), clause="VALUES")
     rows: list[tuple[Expression, ...]] = []
     for number, row in enumerate(values.rows, 1):
         rows.append(
             tuple(
-                _analyze_value(context, a, table, name, kind, node, number)
+                _analyze_value(a.context, a, table, name, kind, node, number)
                 for name, kind, node in zip(targets, types, row, strict=True)
             )
         )
-    return None if a.applies else tuple(rows)
+    return tuple(rows)
 
 
 def _analyze_value(
@@ -439,20 +447,25 @@ def _watch_digits(context: Context, warning: str, value: Expression) -> None:
         context.notices.append(warning)
 
 
-def _analyze_source_query(
+def _analyze_source_query(context: Context, types: list[DataType], written: tree.Query) -> QueryRelation:
+    """Analyze the query of INSERT … SELECT for target columns of these types."""
+    context.stores_micros = any(innermost(kind).has_micros for kind in types)
+    result = analyze_query(context, written, parent=None, with_names=context.with_names)
+    context.stores_micros = False
+    return result
+
+
+def _cast_source_query(
     context: Context,
     table: TableDefinition,
     targets: tuple[str, ...],
     types: list[DataType],
-    written: tree.Query,
+    result: QueryRelation,
 ) -> AnalyzedQuery:
-    """Analyze the query of INSERT … SELECT, and cast its columns to the types of the target columns.
+    """Cast the columns of an INSERT's query to the types of the target columns.
 
     For a target that is new or whose type was inferred from data, only casts that preserve the values are added.
     """
-    context.stores_micros = any(innermost(kind).has_micros for kind in types)
-    result = analyze_query(context, written, parent=None, with_names=context.with_names)
-    context.stores_micros = False
     names = tuple(column.name for column in result.columns)
     if len(names) != len(targets):
         _check_width(table, targets, len(names), names)
@@ -511,7 +524,8 @@ def _analyze_on_conflict(
     added: tuple[Field, ...],
     written: statement_tree.OnConflict,
     alias: str | None,
-) -> ConflictAction:
+) -> tuple[ConflictAction, AnalyzedQuery | None]:
+    """Analyze ON CONFLICT. If DO UPDATE has subqueries, also return the query that computes them."""
     names = [node.parts[-1] if isinstance(node, tree.Name) else format_syntax_node(node) for node in written.columns]
     for name in names:
         if table.column(split_path(name)[0]) is None:
@@ -524,7 +538,7 @@ def _analyze_on_conflict(
     if written.constraint is not None and not (table.primary_key and written.constraint == primary_key_name(table)):
         raise SQLParseError(f"Conflict target {written.constraint} is not the primary key of {table.name}")
     if written.assignments is None:
-        return ConflictAction()
+        return ConflictAction(), None
     if not written.columns and written.constraint is None:
         raise SQLParseError("ON CONFLICT <conflict_target> is not allowed to be empty for DO UPDATE")
     roomy = tuple(msgspec.structs.replace(column, type=_type_in_conflict(column)) for column in table.columns)
@@ -542,12 +556,12 @@ def _analyze_on_conflict(
             scope.excluded[new.name] = msgspec.structs.replace(proposed, type=widen(_target_type(table, new.name)))
     a = ExpressionAnalyzer(context, scope, clause="SET")
     items = tuple(analyze_assignment(context, table, a, target, node) for target, node in written.assignments)
-    condition = (
-        None if written.where is None else Item(context.next_id(), "condition", a.analyze_condition(written.where))
-    )
-    if a.applies:
-        raise UnsupportedFeature("Subqueries are not supported in ON CONFLICT DO UPDATE SET")
-    return ConflictAction(assignments=items, condition=condition)
+    test = ExpressionAnalyzer(context, scope, clause="SET")
+    where = None if written.where is None else test.analyze_condition(written.where)
+    if a.applies or test.applies:
+        return build_conflict_query(context, items, a.applies, where, test.applies)
+    condition = None if where is None else Item(context.next_id(), "condition", where)
+    return ConflictAction(assignments=items, condition=condition), None
 
 
 def _type_in_conflict(column: ColumnDefinition) -> DataType:

@@ -44,6 +44,7 @@ from cratepy.sql.analyze.expression.naming import format_syntax_node, output_nam
 from cratepy.sql.analyze.expression.object_comparisons import COMPARING_FUNCTIONS, align_object_keys
 from cratepy.sql.analyze.expression.operand_types import cast_shared_arguments
 from cratepy.sql.analyze.expression.ordered_types import can_order
+from cratepy.sql.analyze.expression.outer_values import move_to_outer_query
 from cratepy.sql.analyze.expression.outputs import numeric_as_text
 from cratepy.sql.analyze.expression.postgres_calls import adapt_aggregate, adapt_table_arguments, numerics_to_doubles
 from cratepy.sql.analyze.expression.postgres_casts import decimal_literal
@@ -132,18 +133,13 @@ def analyze_call(a: ExpressionAnalyzer, node: tree.Function) -> Expression:
                 return share_operands([value], lambda shared: boolean_to_integer(shared[0]), uses=2)
             has_fraction = value.type.kind in NUMERIC_KINDS and not value.type.is_integer
             return a.call("round", [value, Literal(0, INTEGER)], node) if has_fraction else value
-    if node.name[-1] in ORDERED_SETS and registry.is_aggregate(name):
-        return _analyze_ordered_set(a, name, node)
+    if registry.is_aggregate(name) and (node.over is None or node.name[-1] in ORDERED_SETS):
+        return _analyze_aggregate_call(a, name, node)
     if node.over is not None:
         window = _analyze_window(a, name, node, node.over)
         if window.function in REGRESSIONS:
             return expand_statistic(window)
         return adapt_aggregate(a.context, node.name[-1], window) if a.context.is_postgres else window
-    if registry.is_aggregate(name):
-        aggregate = _analyze_aggregate(a, name, node)
-        if aggregate.function in STATISTICS_OF_PAIRS and a.context.all_nodes_have(Capability.ANALYTICAL_SQL):
-            return expand_statistic(aggregate)
-        return adapt_aggregate(a.context, node.name[-1], aggregate) if a.context.is_postgres else aggregate
     if node.filter is not None:
         raise UnsupportedFeature("Only aggregate functions allow a FILTER clause")
     if node.is_star:
@@ -241,10 +237,29 @@ def _refuse_unknown_elements(name: str, arguments: list[Expression]) -> None:
 # --- aggregates ------------------------------------------------------------------------------------------------------
 
 
-def _analyze_aggregate(a: ExpressionAnalyzer, name: str, node: tree.Function) -> Aggregate:
-    """Analyze an aggregate call with its DISTINCT, FILTER and ORDER BY, and set ``a.has_aggregate``."""
+def _analyze_aggregate_call(a: ExpressionAnalyzer, name: str, node: tree.Function) -> Expression:
+    """Analyze an aggregate, and set ``has_aggregate`` in the analyzer of the query that it belongs to."""
+    if "aggregate" not in a.allows and a.scope.parent is None:
+        raise _misplaced_aggregate_error(a, name, node)
+    value: Expression
+    if node.name[-1] in ORDERED_SETS:
+        value = _analyze_ordered_set(a, name, node)
+    else:
+        value = aggregate = _analyze_aggregate(a, name, node)
+        if aggregate.function in STATISTICS_OF_PAIRS and a.context.all_nodes_have(Capability.ANALYTICAL_SQL):
+            value = expand_statistic(aggregate)
+        elif a.context.is_postgres:
+            value = adapt_aggregate(a.context, node.name[-1], aggregate)
+    if (outer := move_to_outer_query(a.scope, node.name[-1], value)) is not None:
+        return outer
     if "aggregate" not in a.allows:
         raise _misplaced_aggregate_error(a, name, node)
+    a.has_aggregate = True
+    return value
+
+
+def _analyze_aggregate(a: ExpressionAnalyzer, name: str, node: tree.Function) -> Aggregate:
+    """Analyze an aggregate call with its DISTINCT, FILTER and ORDER BY."""
     inner = ExpressionAnalyzer(a.context, a.scope, clause="an aggregate function", allows=frozenset())
     arguments = [inner.analyze(argument) for argument in node.arguments]
     if node.is_distinct and len(arguments) > 1 and not node.name[-1].startswith("string_agg"):
@@ -259,7 +274,6 @@ def _analyze_aggregate(a: ExpressionAnalyzer, name: str, node: tree.Function) ->
     known = list(zip(node.arguments, arguments, strict=False))
     order_by = tuple(_analyze_sort_key(inner, item, known) for item in node.order_by)
     a.applies.extend(inner.applies)
-    a.has_aggregate = True
     given = tuple(cast_to(a.context, e, t) for e, t in zip(arguments, chosen.argument_types, strict=True))
     if node.is_distinct and any(key.expression not in (*arguments, *given) for key in order_by):
         raise SQLParseError(f"ORDER BY in {name}(DISTINCT x) can only use the DISTINCT arguments")

@@ -90,8 +90,12 @@ def analyze_array(a: ExpressionAnalyzer, node: tree.ArrayNode, *, is_compared: b
 
 
 def analyze_row(a: ExpressionAnalyzer, node: tree.RowNode) -> Expression:
-    """Analyze a row constructor, treating untyped fields as text."""
-    analyzed = map(a.analyze, node.items)
+    """Analyze a row constructor."""
+    return build_row(a, [a.analyze(item) for item in node.items])
+
+
+def build_row(a: ExpressionAnalyzer, analyzed: Sequence[Expression]) -> Expression:
+    """Return the composite value with these fields, treating untyped ones as text."""
     parts = tuple(cast_to(a.context, part, TEXT) if part.type in (UNDEFINED, ANY_JSON) else part for part in analyzed)
     kind = row_of(unbounded(part.type) for part in parts)
     check_composite(kind)
@@ -128,6 +132,24 @@ def _computed_values(node: tree.Node) -> Iterator[tree.Node]:
             yield from _computed_values(item)
     elif not isinstance(node, tree.Name | tree.ParameterNode | tree.NumberLiteral | tree.StringLiteral):
         yield node
+
+
+def as_rows(left: tree.Node, right: tree.Node) -> tuple[tree.RowNode, tree.RowNode] | None:
+    """Return both operands as rows if they are, or if one is a row and the other a subquery with several columns."""
+    if isinstance(left, tree.RowNode) and isinstance(right, tree.ScalarSubquery) and _has_several_columns(right.query):
+        right = tree.split_subquery(right, len(left.items))
+    elif isinstance(right, tree.RowNode) and isinstance(left, tree.ScalarSubquery) and _has_several_columns(left.query):
+        left = tree.split_subquery(left, len(right.items))
+    return (left, right) if isinstance(left, tree.RowNode) and isinstance(right, tree.RowNode) else None
+
+
+def _has_several_columns(query: tree.QueryBody) -> bool:
+    """Return True if the query lists more than one column, or ``*``."""
+    while isinstance(query, tree.Query | tree.SetNode):
+        query = query.body if isinstance(query, tree.Query) else query.left
+    if isinstance(query, tree.ValuesNode):
+        return len(query.rows[0]) > 1
+    return len(query.items) != 1 or isinstance(query.items[0].expression, tree.Star)
 
 
 def expand_row_in_list(row: tree.RowNode, items: Sequence[tree.Node]) -> tree.Logic:

@@ -47,6 +47,7 @@ from cratepy.sql.analyze.expression.compound import (
     analyze_object,
     analyze_row,
     analyze_row_test,
+    as_rows,
     build_balanced_tree,
     expand_row_comparison,
     expand_row_in_list,
@@ -157,6 +158,8 @@ class ExpressionAnalyzer:
         self.has_window = False
         #: The values of the rows that are being compared, by the id of their syntax node.
         self.analyzed: dict[int, Expression] = {}
+        #: The value of each subquery that returns a row, by the id of its syntax node.
+        self.subquery_rows: dict[int, Expression] = {}
 
     def analyze(self, node: Node) -> Expression:
         """Return the typed expression for a syntax node. Errors have CrateDB's messages."""
@@ -312,9 +315,9 @@ def _analyze_binary(a: ExpressionAnalyzer, node: tree.Binary) -> Expression:
     operator = node.operator
     if operator == "overlaps":
         return analyze_overlaps(a, node)
-    if isinstance(node.left, tree.RowNode) and isinstance(node.right, tree.RowNode) and operator in _COMPARISONS:
-        test = expand_row_comparison(operator, node.left, node.right)
-        return analyze_row_test(a, test, (node.left, node.right), uses=2) if operator in _ORDERINGS else a.analyze(test)
+    if operator in _COMPARISONS and (rows := as_rows(node.left, node.right)) is not None:
+        test = expand_row_comparison(operator, *rows)
+        return analyze_row_test(a, test, rows, uses=2) if operator in _ORDERINGS else a.analyze(test)
     left = a.analyze(node.left)
     if operator == "#" and left.type == JSONB and isinstance(node.right, tree.Unary) and node.right.operator == "-":
         return a.call("op_#-", [left, a.analyze(node.right.operand)], node)  # The grammar has read ``# -path``.
@@ -462,6 +465,10 @@ def _analyze_boolean_test(a: ExpressionAnalyzer, node: tree.IsTruth) -> Expressi
 
 
 def _analyze_is_distinct(a: ExpressionAnalyzer, node: tree.IsDistinct) -> Expression:
+    if tree.ScalarSubquery in (type(node.left), type(node.right)) and (rows := as_rows(node.left, node.right)):
+        pairs = zip(rows[0].items, rows[1].items, strict=True)
+        differs = tree.Logic("or", tuple(tree.IsDistinct(*pair, False) for pair in pairs))
+        return negate_if(a.analyze(differs), node.is_negated)
     """Analyze IS [NOT] DISTINCT FROM. Two written rows are compared value by value."""
     if isinstance(node.left, tree.RowNode) and isinstance(node.right, tree.RowNode):
         if len(node.left.items) == len(node.right.items) > 0:
@@ -602,6 +609,7 @@ _HANDLERS: Final[dict[type, Callable[[ExpressionAnalyzer, Any], Expression]]] = 
     tree.ObjectNode: analyze_object,
     tree.RowNode: analyze_row,
     tree.ScalarSubquery: _analyze_subquery,
+    tree.SubqueryColumn: _analyze_subquery,
     tree.ArraySubquery: _analyze_subquery,
     tree.ExistsNode: _analyze_subquery,
     tree.MatchNode: _analyze_match,

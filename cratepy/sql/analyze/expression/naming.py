@@ -165,6 +165,8 @@ def format_syntax_node(node: Node, qualify: Qualify | None = None) -> str:
             return f"({', '.join(format_syntax_node(item, qualify) for item in node.items)})"
         case tree.ScalarSubquery():
             return f"({query_text(node.query)})"
+        case tree.SubqueryColumn():
+            return f"({query_text(node.subquery.query)}).f{node.index + 1}"
         case tree.ArraySubquery():
             return f"ARRAY({query_text(node.query)})"
         case tree.ExistsNode():

@@ -28,7 +28,7 @@ from cratepy.model.plan.expressions import (
     conjuncts,
     operands,
 )
-from cratepy.model.plan.relations import Apply, Filter, Item, Relation
+from cratepy.model.plan.relations import Apply, Filter, Item, Relation, Values
 from cratepy.model.plan.walk import (
     child_expressions,
     column_ids,
@@ -45,6 +45,11 @@ from cratepy.types.data_types import BOOLEAN
 
 #: The conditions that all hold where a part of an expression is evaluated, in the order in which they are tested.
 _Path = tuple[Expression, ...]
+
+
+def empty_row() -> Relation:
+    """Return a relation with one row and no columns, which is the input of a SELECT without FROM."""
+    return Values(rows=((),), columns=())
 
 
 def with_applies(relation: Relation, applies: Sequence[PendingApply], users: Iterable[Expression]) -> Relation:

@@ -25,7 +25,7 @@ from cratepy.model.catalog.schema import TableDefinition, ViewDefinition
 from cratepy.model.catalog.stored_compatibility import is_postgres_sql
 from cratepy.model.catalog.stored_sql import FILE_FUNCTIONS
 from cratepy.model.catalog.table_blocks import check_blocks
-from cratepy.model.plan.expressions import Column, Expression, Literal
+from cratepy.model.plan.expressions import TRUE, Column, Expression, Literal
 from cratepy.model.plan.external import ForeignQuery
 from cratepy.model.plan.relations import (
     ExternalScan,
@@ -39,10 +39,9 @@ from cratepy.model.plan.relations import (
     Relation,
     ScanColumn,
     TableFunction,
-    Values,
     output_columns,
 )
-from cratepy.model.plan.walk import column_ids, map_items, outer_columns, output_ids, transform
+from cratepy.model.plan.walk import map_items, output_ids, transform
 from cratepy.model.settings.session_settings import DUMP, RESTORE
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.records import dataclass
@@ -55,12 +54,13 @@ from cratepy.sql.analyze.expression.compound import build_balanced_tree
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer, PendingApply, compare
 from cratepy.sql.analyze.expression.naming import format_syntax_node, output_name
 from cratepy.sql.analyze.expression.scales import note_scales
-from cratepy.sql.analyze.query.applies import filter_with_applies, with_applies
+from cratepy.sql.analyze.query.applies import empty_row, filter_with_applies, read_ids, with_applies
 from cratepy.sql.analyze.query.asof_joins import build_asof_join
 from cratepy.sql.analyze.query.file_functions import file_scan, split_hidden_columns
 from cratepy.sql.analyze.query.lateral import analyze_lateral_function, calls_table_function, column_names
-from cratepy.sql.analyze.query.lateral_joins import build_lateral_join, find_lateral_columns
+from cratepy.sql.analyze.query.lateral_joins import build_lateral_join, filter_lateral_rows, find_lateral_columns
 from cratepy.sql.analyze.query.materialization import needs_materializing, read_materialized
+from cratepy.sql.analyze.query.outer_join_subqueries import join_through_pairs
 from cratepy.sql.analyze.query.promql_functions import PROMQL_FUNCTIONS, analyze_promql
 from cratepy.sql.analyze.query.record_functions import expand_records, makes_records
 from cratepy.sql.analyze.query.sampling import analyze_sample
@@ -82,11 +82,6 @@ class FromClause:
 
     scope: Scope
     relation: RelationBuilder
-
-
-def empty_row() -> Relation:
-    """Return a relation with one row and no columns, which is the input of a SELECT without FROM."""
-    return Values(rows=((),), columns=())
 
 
 def analyze_from(
@@ -147,13 +142,16 @@ def _build_join(context: Context, right: tree.TableNode, join: Join, applies: Se
     if outer := find_lateral_columns(right, join.left, join.right):
         if not applies:
             return build_lateral_join(context, join, outer)
-        if join.kind != "inner" or join.condition is None:
-            raise UnsupportedFeature("The condition of an outer join with LATERAL cannot have a subquery")
+        assert join.condition is not None
+        if join.kind != "inner":
+            rows = filter_lateral_rows(join, applies)
+            outer = find_lateral_columns(right, join.left, rows)
+            return build_lateral_join(context, Join(join.kind, join.left, rows, TRUE), outer)
         pairs = build_lateral_join(context, Join("cross", join.left, join.right, None), outer)
         return filter_with_applies(pairs, applies, join.condition)
     if not applies or join.condition is None:
         return join
-    return _join_with_subqueries(join.kind, join.left, join.right, join.condition, list(applies))
+    return _join_with_subqueries(context, join.kind, join.left, join.right, join.condition, list(applies))
 
 
 def _check_alias(scope: Scope, added: Source) -> None:
@@ -517,27 +515,24 @@ def _analyze_on(context: Context, on: tree.Node, scope: Scope, before: int) -> t
 
 
 def _join_with_subqueries(
-    kind: str, left: Relation, right: Relation, on: Expression, applies: list[PendingApply]
+    context: Context, kind: str, left: Relation, right: Relation, on: Expression, applies: list[PendingApply]
 ) -> Relation:
     """Build a join whose condition has subqueries. Each is applied to the side whose columns it refers to.
 
-    Only in an inner join may a subquery refer to both sides; the join then becomes a filtered cross join.
+    If one refers to both sides, an inner join becomes a filtered cross join, and an outer join finds its pairs first.
     """
-
     right_ids = {column.id for column in output_columns(right)}
     left_ids = {column.id for column in output_columns(left)}
     all_named = _outer_dependencies(applies)
     if any(named & left_ids and named & right_ids for named in all_named):
         if kind != "inner":
-            raise UnsupportedFeature(
-                "A subquery in the condition of an outer join can refer to only one side of the join"
-            )
+            return join_through_pairs(context, Join(kind, left, right, on), applies)
         return filter_with_applies(Join("cross", left, right, None), applies, on)
     for apply, named in zip(applies, all_named, strict=True):
         if named & right_ids:
-            right = with_applies(right, [apply], ())
+            right = with_applies(right, [apply], [on])
         else:
-            left = with_applies(left, [apply], ())
+            left = with_applies(left, [apply], [on])
     return Join(kind, left, right, on)
 
 
@@ -546,19 +541,15 @@ def _outer_dependencies(applies: list[PendingApply]) -> list[set[int]]:
 
     Subqueries that are compared with each other share their ids, because they must be on the same side of the join.
     """
-    named = [{*outer_columns(apply.right), *_operand_ids(apply)} for apply in applies]
+    named = [set(read_ids(apply)) for apply in applies]
     for user, apply in enumerate(applies):
+        read = read_ids(apply)
         for used, other in enumerate(applies):
-            if other.id in _operand_ids(apply):
+            if other.id in read:
                 named[user] |= named[used]
                 # Share one set, so that ids added later count for both.
                 named[used] = named[user]
     return named
-
-
-def _operand_ids(apply: PendingApply) -> frozenset[int]:
-    """Return the ids of the columns in the operand that is compared with a subquery, if there is one."""
-    return frozenset() if apply.operand is None else column_ids(apply.operand)
 
 
 def _analyze_using(

@@ -4,6 +4,7 @@ The subquery is never run once per row. The first of these rewrites that applies
 
 - A SELECT without FROM becomes a projection.
 - If only its filters refer to the left side, they become the join condition (``sql.plan.decorrelation``).
+- The same holds if its select list can raise an error, which is then computed above the join.
 - Otherwise it is computed for all distinct values of the left side at once, and joined on those values
   (``functions.dependent_join``). ``WHERE key = left.key ORDER BY … LIMIT n`` thus becomes a window function by key.
 """
@@ -11,28 +12,48 @@ The subquery is never run once per row. The first of these rewrites that applies
 from __future__ import annotations
 
 import itertools
-from collections.abc import Set
+from collections.abc import Sequence, Set
+from dataclasses import replace
 
 from cratepy import limits
 from cratepy.errors import SQLParseError, StatementTooComplex
 from cratepy.functions.dependent_join import DependentJoinPushdown, sign_items
-from cratepy.model.plan.expressions import TRUE, Call, Expression, conjuncts
-from cratepy.model.plan.relations import ASOF, Filter, Join, Project, Relation, Values, output_columns
+from cratepy.functions.subquery_effects import fails_by_outer_row, varies_by_outer_row
+from cratepy.model.plan.expressions import TRUE, Call, Column, Expression, OuterColumn, Window, case_when, conjuncts
+from cratepy.model.plan.relations import (
+    ASOF,
+    Filter,
+    Item,
+    Join,
+    Project,
+    Relation,
+    Values,
+    WindowCalculation,
+    output_columns,
+)
 from cratepy.model.plan.renumbering import renumber_columns
 from cratepy.model.plan.walk import (
     conjunction,
+    has_outer_recursion,
     identity_items,
+    item_reference,
     map_items,
     operators,
     outer_references,
     output_ids,
     reference,
+    transform,
+    with_items,
 )
 from cratepy.sql.analyze.context import Context
+from cratepy.sql.analyze.expression.expressions import PendingApply
+from cratepy.sql.analyze.query.applies import filter_with_applies
 from cratepy.sql.analyze.query.materialization import evaluate_once
 from cratepy.sql.parse import tree
-from cratepy.sql.plan.decorrelation import localize_outer_columns, pull_up_predicates
-from cratepy.types.data_types import BOOLEAN
+from cratepy.sql.plan.decorrelation import is_joinable, localize_outer_columns, pull_up_predicates
+from cratepy.sql.plan.repeatability import is_volatile_relation
+from cratepy.sql.plan.subqueries import is_self_contained
+from cratepy.types.data_types import BIGINT, BOOLEAN
 
 
 def find_lateral_columns(table: tree.TableNode, left: Relation, right: Relation) -> frozenset[int]:
@@ -60,14 +81,57 @@ def build_lateral_join(context: Context, join: Join, outer: frozenset[int]) -> R
         case Project(child=Values(rows=((),))) if kind == "inner" or not written:
             items = map_items(right.items, lambda value: localize_outer_columns(value, outer))
             return Filter(Project(left, (*identity_items(output_columns(left)), *items)), join.condition or TRUE)
-    if (pulled := pull_up_predicates(right, outer)) is not None:
+    is_exact = (fails_by_outer_row(right) or varies_by_outer_row(right)) and _may_read_twice(left)
+    if (not is_exact or is_joinable(right, outer)) and (pulled := pull_up_predicates(right, outer)) is not None:
         return Join(kind, left, pulled.relation, conjunction([*pulled.predicates, *written]))
-    left, right, equalities = _push_outer_values(context, left, right, outer)
+    if is_exact and isinstance(right, Project) and (kind == "inner" or not written):
+        if (projected := _project_after_join(context, kind, left, right, outer)) is not None:
+            return Filter(projected, join.condition or TRUE)
+    if is_exact and varies_by_outer_row(right):
+        equal_rows = tuple(reference(column) for column in output_columns(left) if column.id in outer)
+        number = Item(context.next_id(), "number", Window("row_number", (), BIGINT, equal_rows))
+        left, outer = WindowCalculation(left, (number,)), outer | {number.id}
+    left, right, equalities = _push_outer_values(context, left, right, outer, is_exact=is_exact)
     return Join(kind, left, right, conjunction([*equalities, *written]))
 
 
+def filter_lateral_rows(join: Join, applies: Sequence[PendingApply]) -> Relation:
+    """Return the right side of a LATERAL join, filtered by the join's condition, which has these subqueries."""
+    assert join.condition is not None
+    left_ids = output_ids(join.left)
+
+    def as_outer(node: Expression) -> Expression:
+        return OuterColumn(node.id, node.name, node.type) if isinstance(node, Column) and node.id in left_ids else node
+
+    moved = [replace(apply, operand=apply.operand and transform(apply.operand, as_outer)) for apply in applies]
+    return filter_with_applies(join.right, moved, transform(join.condition, as_outer))
+
+
+def _may_read_twice(left: Relation) -> bool:
+    """Return True if the left side gives the same rows again, or can be materialized."""
+    return is_self_contained(left) or not (has_outer_recursion(left) or is_volatile_relation(left))
+
+
+def _project_after_join(
+    context: Context, kind: str, left: Relation, right: Project, outer: frozenset[int]
+) -> Relation | None:
+    """Join the input of the subquery's select list and then compute that list, or return None if that is no join."""
+    pulled = pull_up_predicates(right.child, outer) if is_joinable(right.child, outer) else None
+    if pulled is None:
+        return None
+    is_match = Item(context.next_id(), "is_match", TRUE)
+    joined = Join(kind, left, with_items(pulled.relation, [is_match]), conjunction(pulled.predicates))
+
+    def of_match(value: Expression) -> Expression:
+        is_needless = kind == "inner" or isinstance(value, Column)
+        value = localize_outer_columns(value, outer)
+        return value if is_needless else case_when(item_reference(is_match), value)
+
+    return Project(joined, (*identity_items(output_columns(left)), *map_items(right.items, of_match)))
+
+
 def _push_outer_values(
-    context: Context, left: Relation, right: Relation, outer: Set[int]
+    context: Context, left: Relation, right: Relation, outer: Set[int], *, is_exact: bool
 ) -> tuple[Relation, Relation, list[Expression]]:
     """Compute the right side for all values of the columns ``outer``. Return both sides and the equalities between."""
     wanted = tuple(column for column in output_columns(left) if column.id in outer)
@@ -86,7 +150,7 @@ def _push_outer_values(
             raise StatementTooComplex("Statement is too complex: too many LATERAL subqueries depend on each other")
         return renumber_columns(Project(source, values.items), context.next_id)
 
-    pushed = DependentJoinPushdown(copy_values, keys, ids, is_exact=False).push(right)
+    pushed = DependentJoinPushdown(copy_values, keys, ids, is_exact=is_exact).push(right)
     # Without the list of values, the right side has taken them from its own equalities, and so has no NULL in them.
     equal = "op_is_not_distinct_from" if is_read_twice else "op_="
     equalities: list[Expression] = [Call(equal, (reference(key), pushed.outer_values[key.id]), BOOLEAN) for key in keys]

@@ -6,13 +6,16 @@ and their common types, recursion, ORDER BY over a set operation, LIMIT and OFFS
 
 from __future__ import annotations
 
-import itertools
+from collections.abc import Sequence
+from dataclasses import replace
 
 import msgspec
 
 from cratepy.errors import ColumnUnknown, SQLParseError, UnsupportedFeature
-from cratepy.model.plan.expressions import Column, Expression, Literal, Parameter, SortKey, is_null_literal
+from cratepy.functions.dependent_join import within_limit
+from cratepy.model.plan.expressions import Column, Expression, Literal, Parameter, SortKey, Window, is_null_literal
 from cratepy.model.plan.relations import (
+    Filter,
     Item,
     Limit,
     OutputColumn,
@@ -22,23 +25,27 @@ from cratepy.model.plan.relations import (
     SetOperation,
     Sort,
     Values,
+    WindowCalculation,
+    output_columns,
 )
+from cratepy.model.plan.walk import column_ids, expressions_of, item_reference, outer_column_ids, with_output
 from cratepy.records import dataclass
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.coercion import cast_to
-from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
+from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer, PendingApply
 from cratepy.sql.analyze.expression.naming import format_syntax_node
 from cratepy.sql.analyze.expression.operand_types import choose_operand_type
 from cratepy.sql.analyze.expression.ordered_types import can_order
 from cratepy.sql.analyze.expression.scales import has_derived_scale, note_scales
 from cratepy.sql.analyze.expression.timestamp_precision import operand_type
-from cratepy.sql.analyze.query.applies import with_applies
-from cratepy.sql.analyze.query.from_clause import empty_row
+from cratepy.sql.analyze.query.applies import empty_row, with_applies
 from cratepy.sql.analyze.query.materialization import WithReaders
 from cratepy.sql.analyze.query.multisets import keep_duplicates
-from cratepy.sql.analyze.query.scope import Scope, WithBinding
+from cratepy.sql.analyze.query.scope import Scope, WithBinding, as_outer
 from cratepy.sql.analyze.query.ties import limit_with_ties
 from cratepy.sql.parse import tree
+from cratepy.sql.plan.decorrelation import localize_outer_columns
+from cratepy.sql.plan.subqueries import is_self_contained
 from cratepy.types.data_types import (
     BIGINT,
     CHARACTER_KINDS,
@@ -72,7 +79,9 @@ def analyze_query(
         result = _analyze_body(context, body, parent=parent, with_names=names)
         if query.order_by:
             result = _apply_order_by(context, result, query.order_by)
-    return _apply_limit(context, result, query)
+    if query.limit is None and query.offset is None:
+        return result
+    return _apply_limit(context, result, query, Scope(parent=parent, with_names=names))
 
 
 def bind_with(
@@ -118,22 +127,27 @@ def _analyze_values(
     width = len(node.rows[0])
     if any(len(row) != width for row in node.rows):
         raise SQLParseError("VALUES lists must all be the same length")
-    rows: list[list[Expression]] = []
-    apply_offsets = [0]
-    for written in node.rows:
-        rows.append([a.analyze(value) for value in written])
-        apply_offsets.append(len(a.applies))
+    rows = [[a.analyze(value) for value in written] for written in node.rows]
+    return build_values(context, rows, a.applies)
+
+
+def build_values(context: Context, rows: Sequence[Sequence[Expression]], applies: list[PendingApply]) -> QueryRelation:
+    """Return the relation with these rows, whose values have the subqueries ``applies``."""
+    width = len(rows[0])
     types = [choose_operand_type(context, [row[index] for row in rows]) for index in range(width)]
     cast = tuple(tuple(cast_to(context, value, kind) for value, kind in zip(row, types, strict=True)) for row in rows)
     prefix = "column" if context.is_postgres else "col"
     columns = tuple(OutputColumn(context.next_id(), f"{prefix}{index + 1}", kind) for index, kind in enumerate(types))
-    if not a.applies:
+    if not applies:
         return QueryRelation(Values(rows=cast, columns=columns), columns)
     # With subqueries, each row becomes a projection over an empty row.
     children = []
-    for row, (start, end) in zip(cast, itertools.pairwise(apply_offsets), strict=True):
+    ends = {apply.id: index + 1 for index, apply in enumerate(applies)}
+    end = 0
+    for row in cast:
+        start, end = end, max((ends.get(column_id, end) for column_id in column_ids(*row)), default=end)
         items = tuple(Item(context.next_id(), c.name, value) for c, value in zip(columns, row, strict=True))
-        children.append(Project(with_applies(empty_row(), a.applies[start:end], row), items))
+        children.append(Project(with_applies(empty_row(), applies[start:end], row), items))
     if len(children) == 1:
         return _result_of(children[0])
     return QueryRelation(SetOperation(kind="union_all", children=tuple(children), columns=columns), columns)
@@ -268,7 +282,7 @@ def analyze_recursive_query(context: Context, binding: WithBinding) -> tuple[Rel
     result = QueryRelation(relation, columns)
     if item.query.order_by:
         result = _apply_order_by(context, result, item.query.order_by)
-    result = _apply_limit(context, result, item.query)
+    result = _apply_limit(context, result, item.query, Scope())
     return result.relation, result.columns
 
 
@@ -312,31 +326,50 @@ def _apply_order_by(context: Context, result: QueryRelation, order_by: tuple[tre
     return QueryRelation(Sort(result.relation, tuple(keys)), result.columns)
 
 
-def _apply_limit(context: Context, result: QueryRelation, query: tree.Query) -> QueryRelation:
+def _apply_limit(context: Context, result: QueryRelation, query: tree.Query, scope: Scope) -> QueryRelation:
     """Add the query's LIMIT and OFFSET to the analyzed relation, if it has either."""
-    limit = _analyze_limit_value(context, query.limit)
-    offset = _analyze_limit_value(context, query.offset)
-    if query.keeps_ties:
-        return QueryRelation(limit_with_ties(context, result.relation, query, limit, offset), result.columns)
-    if limit is None and offset is None:
+    a = ExpressionAnalyzer(context, scope, clause="LIMIT")
+    limit = _analyze_limit_value(a, query.limit)
+    offset = _analyze_limit_value(a, query.offset)
+    if limit is None and offset is None and not query.keeps_ties:
         return result
     relation = result.relation
-    if isinstance(relation, Project) and isinstance(relation.child, Sort):
+    if query.keeps_ties:
+        relation = limit_with_ties(context, relation, query, limit, offset)
+    elif isinstance(relation, Project) and isinstance(relation.child, Sort):
         # Put the Limit directly on the Sort, below the projection that removes hidden sort columns.
-        return QueryRelation(
-            msgspec.structs.replace(relation, child=Limit(relation.child, limit, offset)), result.columns
-        )
-    return QueryRelation(Limit(relation, limit, offset), result.columns)
+        relation = msgspec.structs.replace(relation, child=_add_limit(a, relation.child, limit, offset))
+    else:
+        relation = _add_limit(a, relation, limit, offset)
+    # The planner computes these subqueries first, and puts their values in place of their columns.
+    return QueryRelation(with_output(with_applies(relation, a.applies, ()), output_columns(relation)), result.columns)
 
 
-def _analyze_limit_value(context: Context, node: tree.Node | None) -> Expression | None:
+def _add_limit(a: ExpressionAnalyzer, rows: Relation, count: Expression | None, offset: Expression | None) -> Relation:
+    """Return a Limit, or a filter on row numbers if the count or the offset depends on the row of an outer query."""
+    limit = Limit(rows, count, offset)
+    if not any(map(outer_column_ids, expressions_of(limit))):
+        return limit
+    keys = rows.keys if isinstance(rows, Sort) else ()
+    number = Item(a.context.next_id(), "number", Window("row_number", (), BIGINT, (), keys))
+    kept = Filter(WindowCalculation(rows, (number,)), within_limit(item_reference(number), limit))
+    return with_output(Sort(kept, keys) if keys else kept, output_columns(rows))
+
+
+def _analyze_limit_value(a: ExpressionAnalyzer, node: tree.Node | None) -> Expression | None:
     """Analyze a LIMIT or OFFSET value as a bigint. Return None if it is absent or NULL."""
     if node is None or isinstance(node, tree.NullLiteral):
         return None
-    a = ExpressionAnalyzer(context, Scope(), clause="LIMIT")
-    expression = cast_to(context, a.analyze(node), BIGINT)
-    if a.applies:
-        raise UnsupportedFeature("Subqueries are not supported in LIMIT and OFFSET")
-    if is_null_literal(expression):
-        return None
-    return expression
+    known = len(a.applies)
+    expression = cast_to(a.context, a.analyze(node), BIGINT)
+    added = a.applies[known:]
+    if all(is_self_contained(one.right) and not outer_column_ids(one.operand or expression) for one in added):
+        return None if is_null_literal(expression) else expression
+    # A correlated subquery has one value for each row of the enclosing query, so that query computes it.
+    host = a.scope.parent and a.scope.parent.host
+    if not isinstance(host, ExpressionAnalyzer):
+        raise UnsupportedFeature("A correlated subquery in the LIMIT or OFFSET of a LATERAL query is not supported")
+    own = frozenset(host.scope.column_ids())
+    host.applies += [replace(one, operand=one.operand and localize_outer_columns(one.operand, own)) for one in added]
+    del a.applies[known:]
+    return as_outer(expression)

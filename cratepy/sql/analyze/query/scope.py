@@ -32,7 +32,7 @@ from cratepy.model.plan.relations import (
     TextMatch,
     output_columns,
 )
-from cratepy.model.plan.walk import identity_items, map_child_expressions
+from cratepy.model.plan.walk import column_ids, identity_items, map_child_expressions
 from cratepy.records import dataclass
 from cratepy.sql.analyze.catalog import SystemTable
 from cratepy.sql.analyze.context import Context
@@ -271,6 +271,18 @@ class Scope:
     natural_starts: dict[str, Source] = field(default_factory=dict)
     #: In ON CONFLICT DO UPDATE: the columns of the proposed row.
     excluded: dict[str, Expression] | None = None
+    #: In the empty scope between a subquery and its parent: the ExpressionAnalyzer of the clause that has the subquery.
+    host: object = None
+
+    def column_ids(self) -> set[int]:
+        """Return the ids of this scope's own columns that have been referred to, and possibly of its others."""
+        ids: set[int] = set()
+        for source in self.sources:
+            if isinstance(source, TableSource):
+                ids.update(column.id for column in source.used.values())
+            else:
+                ids.update(column_ids(*(value for _, value in source.columns), *source.hidden.values()))
+        return ids
 
     def resolve(self, parts: tuple[str, ...], shown: str | None = None) -> Expression:
         """Return the column that a name refers to, searching enclosing scopes too.
@@ -278,13 +290,12 @@ class Scope:
         A column of an enclosing scope is returned as an OuterColumn. Raise ColumnUnknown, RelationUnknown or
         AmbiguousColumn if there is not exactly one. ``shown`` replaces the name in a ColumnUnknown error.
         """
-        if self.excluded is not None and parts[:-1] == ("excluded",):
-            return self._resolve_excluded(parts[-1])
         scope: Scope | None = self
         depth = 0
         searched: list[Source] = []
         while scope is not None:
-            found = scope._find(parts)
+            is_excluded = scope.excluded is not None and parts[:-1] == ("excluded",)
+            found = scope._resolve_excluded(parts[-1]) if is_excluded else scope._find(parts)
             if found is not None:
                 return found if depth == 0 else as_outer(found)
             searched += [source for source in scope.sources if len(parts) == 1 or matches_qualifier(source, parts[:-1])]

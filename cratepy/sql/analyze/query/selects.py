@@ -481,6 +481,8 @@ def _add_aggregation(clauses: Clauses, relation: Relation) -> Relation:
         if all(one.id != apply.id for one in _split_applies(clauses, keys, aggregates)[0]):
             operands[apply.id] = None if apply.operand is None else replaced(apply.operand)
     early, late = _split_applies(clauses, keys, aggregates)
+    if any(isinstance(node, Aggregate) for one in early if one.operand for node in subexpressions(one.operand)):
+        raise GroupingError("Aggregate functions are not allowed in GROUP BY")
     for column_id in sorted(
         {i for apply in late for i in outer_columns(apply.right)} & dependent.keys() - plain_keys.keys()
     ):

@@ -3,24 +3,30 @@
 from __future__ import annotations
 
 from cratepy.errors import SQLParseError, UnsupportedFeature
-from cratepy.model.plan.expressions import Call, Column, Expression
-from cratepy.model.plan.relations import Item, OutputColumn, Project, Relation, output_columns
+from cratepy.functions.volatility import is_constant
+from cratepy.model.plan.expressions import FALSE, TRUE, Aggregate, Branch, Call, Case, Column, Expression, Literal
+from cratepy.model.plan.relations import Aggregation, Item, OutputColumn, Project, Relation, output_columns
 from cratepy.model.plan.walk import reference
 from cratepy.sql.analyze.expression.coercion import cast_to
+from cratepy.sql.analyze.expression.compound import build_row
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer, PendingApply, negate_if
 from cratepy.sql.analyze.expression.naming import format_syntax_node, output_name
 from cratepy.sql.analyze.expression.object_comparisons import align_object_keys
 from cratepy.sql.analyze.expression.operand_types import choose_operand_type
+from cratepy.sql.analyze.expression.outer_values import add_outer_value
 from cratepy.sql.analyze.expression.scales import find_scales, has_derived_scale, note_scales
+from cratepy.sql.analyze.expression.subscripts import build_attribute_access
 from cratepy.sql.analyze.expression.time_comparisons import align_with_time, note_milliseconds
 from cratepy.sql.analyze.query.materialization import evaluate_once
+from cratepy.sql.analyze.query.scope import Scope
 from cratepy.sql.parse import tree
 from cratepy.sql.plan.row_subqueries import ROW_OPERAND
-from cratepy.types.data_types import BOOLEAN, DataType, array_of
+from cratepy.types.data_types import BOOLEAN, INTEGER, DataType, array_of
 
 
 def analyze_subquery(
-    a: ExpressionAnalyzer, node: tree.ScalarSubquery | tree.ArraySubquery | tree.ExistsNode | tree.InSubquery
+    a: ExpressionAnalyzer,
+    node: tree.ScalarSubquery | tree.SubqueryColumn | tree.ArraySubquery | tree.ExistsNode | tree.InSubquery,
 ) -> Expression:
     """Analyze a subquery, add it to the analyzer's pending Apply operators, and return the expression for its value."""
     match node:
@@ -29,6 +35,10 @@ def analyze_subquery(
             value = _add_pending_apply(a, "scalar", relation, output_name(node), column.type)
             note_milliseconds(a.context, value.id, Column(column.id, column.name, column.type))
             return value
+        case tree.SubqueryColumn():
+            if id(node.subquery) not in a.subquery_rows:
+                a.subquery_rows[id(node.subquery)] = _analyze_row_subquery(a, node.subquery, node.count)
+            return build_attribute_access(a.subquery_rows[id(node.subquery)], node.index)
         case tree.ArraySubquery():
             relation, column = _single_column(a, node.query)
             return _add_pending_apply(a, "array", relation, output_name(node), array_of(column.type))
@@ -38,6 +48,19 @@ def analyze_subquery(
         case tree.InSubquery():
             found = _compare_with_subquery(a, "any", "=", node.operand, node.query, format_syntax_node(node))
             return negate_if(found, node.is_negated)
+
+
+def _analyze_row_subquery(a: ExpressionAnalyzer, node: tree.ScalarSubquery, count: int) -> Expression:
+    """Analyze a subquery with ``count`` columns as one composite value, so that all of them come from the same row."""
+    relation, columns = _analyze_inner_query(a, node.query)
+    _check_column_count(columns, count)
+    row = Item(a.context.next_id(), "row", build_row(a, [reference(column) for column in columns]))
+    return _add_pending_apply(a, "scalar", Project(relation, (row,)), row.name, row.expression.type)
+
+
+def _check_column_count(columns: tuple[OutputColumn, ...], count: int) -> None:
+    if len(columns) != count:
+        raise SQLParseError(f"subquery has too {'many' if len(columns) > count else 'few'} columns")
 
 
 def analyze_quantified_subquery(a: ExpressionAnalyzer, node: tree.Quantified, query: tree.Query) -> Expression:
@@ -67,12 +90,11 @@ def _compare_with_subquery(
 def _compare_row_with_subquery(
     a: ExpressionAnalyzer, kind: str, operator: str, row: tree.RowNode, relation: Relation, name: str
 ) -> Expression:
-    """Analyze ``(a, b) IN (subquery)``, which is also written ``= ANY``, or its negation ``<> ALL``."""
-    if (kind, operator) not in (("any", "="), ("all", "<>")):
-        raise UnsupportedFeature("A row can be compared with a subquery only by IN, NOT IN, = ANY and <> ALL")
+    """Analyze ANY or ALL for a row. IN, which is also written ``= ANY``, and its negation ``<> ALL`` can use a join."""
     columns = output_columns(relation)
-    if len(columns) != len(row.items):
-        raise SQLParseError(f"subquery has too {'many' if len(columns) > len(row.items) else 'few'} columns")
+    _check_column_count(columns, len(row.items))
+    if (kind, operator) not in (("any", "="), ("all", "<>")):
+        return _compare_row_with_each(a, kind, operator, row, relation, name)
     values: list[Expression] = []
     items: list[Item] = []
     for written, column in zip(row.items, columns, strict=True):
@@ -87,6 +109,28 @@ def _compare_row_with_subquery(
     return negate_if(found, kind == "all")
 
 
+def _compare_row_with_each(
+    a: ExpressionAnalyzer, kind: str, operator: str, row: tree.RowNode, relation: Relation, name: str
+) -> Expression:
+    """Analyze ANY or ALL for a row as a scalar subquery, which finds the most decisive result of the comparisons."""
+    if operator.endswith("like"):
+        raise UnsupportedFeature(f"{operator.upper()} {kind.upper()} (subquery) is not supported")
+    own = [a.analyze(item) for item in row.items]
+    own = [value if is_constant(value) else add_outer_value(a, "operand", value) for value in own]
+    columns = output_columns(relation)
+    others = tree.RowNode(tuple(tree.Name((column.name,)) for column in columns))
+    inner = ExpressionAnalyzer(a.context, Scope(), clause=a.clause)
+    inner.analyzed.update(zip(map(id, (*row.items, *others.items)), (*own, *map(reference, columns)), strict=True))
+    decides = negate_if(inner.analyze(tree.Binary(operator, row, others)), kind == "all")
+    no, unknown, yes = (Literal(rank, INTEGER) for rank in range(3))
+    rank = Case((Branch(decides, yes), Branch(Call("op_isnull", (decides,), BOOLEAN), unknown)), no, INTEGER)
+    best = Item(a.context.next_id(), "rank", Aggregate("max", (rank,), INTEGER))
+    found = _add_pending_apply(a, "scalar", Aggregation(relation, (), (best,)), name, INTEGER)
+    results = ((yes, TRUE), (unknown, Literal(None, BOOLEAN)))
+    branches = tuple(Branch(Call("op_=", (found, rank), BOOLEAN), result) for rank, result in results)
+    return negate_if(Case(branches, FALSE, BOOLEAN), kind == "all")
+
+
 def _align_operands(a: ExpressionAnalyzer, written: tree.Node, column: OutputColumn) -> tuple[Expression, Expression]:
     """Analyze the operand of a comparison with a subquery, and return it with the value that it is compared to."""
     operand, value = align_object_keys(a.context, a.analyze(written), reference(column))
@@ -95,11 +139,11 @@ def _align_operands(a: ExpressionAnalyzer, written: tree.Node, column: OutputCol
 
 def _analyze_inner_query(a: ExpressionAnalyzer, query: tree.Query) -> tuple[Relation, tuple[OutputColumn, ...]]:
     """Analyze a subquery that may use the enclosing scope, and return its relation and columns."""
-    if a.clause in ("DEFAULT", "CHECK", "a generated column", "RETURNING", "LIMIT", "EXECUTE", "USING"):
+    if a.clause in ("DEFAULT", "CHECK", "a generated column", "RETURNING", "EXECUTE", "USING"):
         raise UnsupportedFeature("Subquery not supported in this statement")
     from cratepy.sql.analyze.query.queries import analyze_query  # avoids an import cycle
 
-    result = analyze_query(a.context, query, parent=a.scope, with_names=a.scope.with_names)
+    result = analyze_query(a.context, query, parent=Scope(parent=a.scope, host=a), with_names=a.scope.with_names)
     return result.relation, result.columns
 
 

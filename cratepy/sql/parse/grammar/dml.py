@@ -103,7 +103,7 @@ def _parse_assignments(cursor: Cursor) -> tuple[tuple[Node, Node], ...]:
 
 
 def _parse_assignment(cursor: Cursor) -> list[tuple[Node, Node]]:
-    """Parse ``a = 1`` or ``(a, b) = (1, 2)`` into (target, value) pairs."""
+    """Parse ``a = 1``, ``(a, b) = (1, 2)`` or ``(a, b) = (SELECT …)`` into (target, value) pairs."""
     is_list = cursor.key == "("
     target = parse_value(cursor)
     cursor.expect("=")
@@ -112,6 +112,8 @@ def _parse_assignment(cursor: Cursor) -> list[tuple[Node, Node]]:
         return [(target, value.items[0])]
     if not isinstance(target, tree.RowNode):
         return [(target, value)]
+    if isinstance(value, tree.ScalarSubquery):
+        value = tree.split_subquery(value, len(target.items))
     if not isinstance(value, tree.RowNode) or len(value.items) != len(target.items):
         raise SQLParseError(f"An assignment to {len(target.items)} columns needs a list of as many values")
     return list(zip(target.items, value.items, strict=True))

@@ -106,7 +106,8 @@ def _parse_limit(cursor: Cursor) -> tuple[Node | None, Node | None, bool]:
 
 
 def _parse_row_count(cursor: Cursor) -> Node:
-    """Parse the count of LIMIT, OFFSET or FETCH: an integer, a parameter, NULL or a subquery, possibly cast.
+    """Parse the count of LIMIT, OFFSET or FETCH: an integer, a parameter, NULL, a subquery, a column of an enclosing
+    query with its table, or a computation. It may be cast.
 
     Operators and calls are accepted too, and a string if it consists of digits or is cast. Anything
     else is a syntax error.
@@ -120,6 +121,8 @@ def _parse_row_count(cursor: Cursor) -> Node:
         cursor.new_syntax.append("A computed LIMIT or OFFSET")
         return node
     is_count = isinstance(inner, tree.NumberLiteral) and inner.text.isdigit()
+    is_count |= isinstance(inner, tree.Binary | tree.Function | tree.CaseNode)
+    is_count |= isinstance(inner, tree.Name) and len(inner.parts) > 1
     if not is_count and not isinstance(inner, tree.ParameterNode | tree.NullLiteral | tree.ScalarSubquery):
         # Drivers that interpolate values write '2', which PostgreSQL reads as a number.
         if not isinstance(inner, tree.StringLiteral) or (inner is node and not inner.value.isdecimal()):
