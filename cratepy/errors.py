@@ -16,9 +16,10 @@ Only this module defines codes, and only ``protocols`` encodes them for the wire
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
 from enum import StrEnum
-from typing import ClassVar, Final
+from typing import ClassVar, Final, Self
 
 
 class Obstacle(StrEnum):
@@ -30,11 +31,26 @@ class Obstacle(StrEnum):
     UPGRADE = "unfinished upgrade"
 
 
+class Fault(StrEnum):
+    """What is wrong, where callers have to tell apart errors of one class. Code tests this, and never the message."""
+
+    #: A string or a bit string does not fit the length of its type.
+    WRONG_LENGTH = "wrong length"
+    #: A value does not denote any value of the type that it is cast to.
+    INVALID_VALUE = "invalid value"
+    #: No value of the one type can be cast to the other.
+    NO_CAST = "no cast"
+    NULL_KEY = "null key"
+    UNCLOSED_QUOTE = "unclosed quote"
+
+
 class CrateError(Exception):
     """An error that is reported to the client, with a message, CrateDB's code and PostgreSQL's SQLSTATE.
 
     ``position`` is the 1-based character position of the error in the statement, if it has one. ``obstacle`` is set
     if the same statement can succeed later although the error's class does not say so. It is not sent to other nodes.
+    ``fault`` refines the class, and ``subject`` is the name of the column or constraint that the message is about. See
+    :func:`error_from_wire` for how these two reach other nodes.
     """
 
     code: ClassVar[int] = 5000
@@ -43,12 +59,41 @@ class CrateError(Exception):
     label: ClassVar[str] = "InternalError"
     #: The column whose value has failed a row, if that is known. It is not sent to other nodes.
     column: str | None = None
+    #: The line and column with which the message starts, if :meth:`at_line` has made the error.
+    line_and_column: tuple[int, int] | None = None
 
-    def __init__(self, message: str, *, position: int | None = None, obstacle: Obstacle | None = None) -> None:
+    def __init__(
+        self,
+        message: str,
+        *,
+        position: int | None = None,
+        obstacle: Obstacle | None = None,
+        fault: Fault | None = None,
+        subject: str | None = None,
+    ) -> None:
         super().__init__(message)
         self.message = message
         self.position = position
         self.obstacle = obstacle
+        self.fault = fault
+        self.subject = subject
+
+    @classmethod
+    def at_line(cls, line: int, column: int, problem: str, *, position: int | None = None) -> Self:
+        """Return an error whose message starts with ``line L:C: ``. Both count from 1."""
+        error = cls(f"line {line}:{column}: {problem}", position=position)
+        error.line_and_column = line, column
+        return error
+
+    def move_to_line(self, line: int, column: int) -> None:
+        """Change the line and column of an error that :meth:`at_line` has made."""
+        assert self.line_and_column is not None
+        self.message = f"line {line}:{column}: {self.message.partition(': ')[2]}"
+        self.args, self.line_and_column = (self.message,), (line, column)
+
+    def with_message(self, message: str) -> Self:
+        """Return an error of the same class, fault and subject, for adding context to the message."""
+        return type(self)(message, fault=self.fault, subject=self.subject)
 
     def without_frames(self) -> CrateError:
         """Drop the traceback and the causes, and return the error. Use this to keep an error for each of many rows.
@@ -196,6 +241,8 @@ class FunctionUnknown(UnsupportedFeature):
     """No function matches a call: ``Unknown function: f(…)`` or ``Invalid arguments in: f(…) with (…)``."""
 
     sqlstate, label = "42883", "UnsupportedFunctionException"
+    #: The signatures of the function, as the message lists them. None if no function has that name.
+    valid_types: str | None = None
 
 
 class FunctionLeftOut(FunctionUnknown):
@@ -783,6 +830,16 @@ def _all_client_errors(root: type[CrateError] = CrateError) -> tuple[type[CrateE
 CLIENT_ERRORS: Final[dict[str, type[CrateError]]] = {cls.__name__: cls for cls in _all_client_errors()}
 
 
+#: The wording from which a receiving node restores the fault and the subject of a row's error.
+_WIRE_WORDING: Final[tuple[tuple[type[CrateError], re.Pattern[str], Fault | None], ...]] = (
+    (NotNullViolation, re.compile("A primary key value must not be NULL"), Fault.NULL_KEY),
+    (NotNullViolation, re.compile('"(?P<subject>.{1,1000}?)" must not be null'), None),
+    (CheckViolation, re.compile(r"Failed CONSTRAINT (?P<subject>.{1,1000}?) CHECK \("), None),
+    (ValueConversionError, re.compile("^Cannot cast value `"), Fault.INVALID_VALUE),
+    (ValueConversionError, re.compile(r"' is too long for the \w+ type of length: \d+$"), Fault.WRONG_LENGTH),
+)
+
+
 def error_to_wire(error: CrateError) -> tuple[str, str]:
     """Return the error as (class name, message), for sending to another node."""
     return type(error).__name__, error.message
@@ -791,6 +848,11 @@ def error_to_wire(error: CrateError) -> tuple[str, str]:
 def error_from_wire(name: str, message: str) -> CrateError:
     """Rebuild an error that another node raised.
 
-    An unknown class name, from a newer node, gives an InternalError with the same message.
+    An unknown class name, from a newer node, gives an InternalError with the same message. All versions send only
+    the class and the message, so this is the one place that reads a message, to restore ``fault`` and ``subject``.
     """
-    return CLIENT_ERRORS.get(name, InternalError)(message)
+    kind = CLIENT_ERRORS.get(name, InternalError)
+    for sent, wording, fault in _WIRE_WORDING:
+        if kind is sent and (found := wording.search(message)):
+            return kind(message, fault=fault, subject=found.groupdict().get("subject"))
+    return kind(message)

@@ -442,6 +442,8 @@ def _invalid_arguments_error(
         dict.fromkeys(str(candidate) for candidate in candidates if CONSTRUCTED not in candidate.parameters)
     )
     given = ", ".join(t.name for t in argument_types)
-    return FunctionUnknown(
+    error = FunctionUnknown(
         f"Invalid arguments in: {_call_text(name, argument_types, shown)} with ({given}). Valid types: {valid}"
     )
+    error.valid_types = valid
+    return error

@@ -16,7 +16,7 @@ from typing import Any, Final
 import msgspec
 
 from cratepy import limits
-from cratepy.errors import CircuitBreaking, CrateError, RelationUnknown, ValueConversionError
+from cratepy.errors import CircuitBreaking, CrateError, Fault, RelationUnknown, ValueConversionError
 from cratepy.types import parsing, shapes
 from cratepy.types.canonical_strings import (
     json_text,
@@ -122,7 +122,7 @@ def conversion_error(value: Any, source: DataType, target: DataType) -> ValueCon
         epoch_millis_text(value * source.unit.micros) if source.kind in DATETIME_KINDS else cast_to_text(value, source)
     )
     hint = explain_ambiguity(value) if target.kind in DATETIME_KINDS else ""
-    return ValueConversionError(f"Cannot cast value `{shown}` to type `{target.name}`{hint}")
+    return ValueConversionError(f"Cannot cast value `{shown}` to type `{target.name}`{hint}", fault=Fault.INVALID_VALUE)
 
 
 def _convert(value: Any, source: DataType, target: DataType, is_implicit: bool) -> Any:
@@ -159,7 +159,9 @@ def fit_text(text: str, target: DataType, *, is_implicit: bool) -> str:
         return text
     if len(text) > length:
         if is_implicit and text[length:].strip(" "):
-            raise ValueConversionError(f"'{text}' is too long for the {target.kind} type of length: {length}")
+            raise ValueConversionError(
+                f"'{text}' is too long for the {target.kind} type of length: {length}", fault=Fault.WRONG_LENGTH
+            )
         return text[:length]
     return text.ljust(length) if target.kind == TypeKind.CHARACTER else text
 

@@ -16,6 +16,7 @@ from cratepy.errors import (
     ConversionError,
     CrateError,
     DivisionByZero,
+    Fault,
     NumericOverflow,
     RowDivisionByZero,
     RowOverflow,
@@ -143,7 +144,7 @@ def _cast_literal(expression: Cast, argument: Literal) -> Any:
     try:
         return convert(argument.value, argument.type, expression.type, is_implicit=expression.is_implicit)
     except ValueConversionError as error:
-        if not error.message.startswith("Cannot cast value") or expression.type.kind == TypeKind.OBJECT:
+        if error.fault is not Fault.INVALID_VALUE or expression.type.kind == TypeKind.OBJECT:
             raise
         shown = literal_text(argument.value, argument.type)
         source = type_text(argument.type)

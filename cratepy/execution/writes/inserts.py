@@ -20,7 +20,7 @@ import trio
 
 from cratepy import limits
 from cratepy.cluster.service import ClusterService
-from cratepy.errors import CrateError, DuplicateKey, OutcomeUnknown, StaleRouting
+from cratepy.errors import CrateError, DuplicateKey, Fault, OutcomeUnknown, StaleRouting
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.results import BulkItem, Result, RunQuery
 from cratepy.execution.rows.unnested_arrays import BATCH_ROWS, NEEDS_CONVERSION, UnnestedArrays, as_unnested_arrays
@@ -344,7 +344,7 @@ class InsertExecutor:
                 block, self._reader, rows_per_statement=width, refuses_duplicates=refuses_duplicates
             )
         for row in () if stops_at_error else sorted(block.errors):
-            if block.errors[row].message == "A primary key value must not be NULL":
+            if block.errors[row].fault is Fault.NULL_KEY:
                 raise block.errors[row]
 
         async def finish() -> list[BulkItem]:
@@ -454,7 +454,7 @@ def _error_with_row_count(error: CrateError, *, written: int, count: int | None)
     if count == 1 or (count is None and written == 0):
         return error
     done = f"{written} rows" if count is None else f"{written} of {count} rows"
-    return type(error)(f"{error.message} ({done} were written)")
+    return error.with_message(f"{error.message} ({done} were written)")
 
 
 def _has_few_values(rows: ParameterColumns) -> bool:

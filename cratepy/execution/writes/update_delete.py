@@ -483,4 +483,4 @@ def _error_with_row_count(errors: dict[int, CrateError], *, changed: int) -> Cra
     error = first_error(errors)
     if changed == 0 or isinstance(error, UnsupportedFeature):
         return error
-    return type(error)(f"{error.message} ({changed} rows were changed)")
+    return error.with_message(f"{error.message} ({changed} rows were changed)")

@@ -98,7 +98,7 @@ def _send_request(function: UserFunction, request: bytes | None, check: Check) -
     try:
         return _PROCESSES.call(_encode_definition(function), request, check)
     except ScriptFailed as error:
-        raise type(error)(f"Function {function.name}: {error.message}") from error
+        raise error.with_message(f"Function {function.name}: {error.message}") from error
 
 
 @functools.lru_cache(maxsize=limits.FUNCTION_PROCESSES_MAX)

@@ -87,7 +87,7 @@ class SqlReply:
         if len(pieces) > 1:
             line, column = _find_line_and_column(request.text, pieces[1][0])
             word = pieces[1][1].split(None, 1)[0]
-            raise ParsingError(f"line {line}:{column}: mismatched input '{word}' expecting <EOF>")
+            raise ParsingError.at_line(line, column, f"mismatched input '{word}' expecting <EOF>")
         if request.bulk_rows is not None:
             await self._execute_bulk(pieces[0][1], request, bulk)
             return True

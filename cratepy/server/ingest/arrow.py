@@ -76,7 +76,7 @@ async def _insert(call: Call) -> Reply:
 
 def _name_column(error: CrateError) -> CrateError:
     """Return the error of a row with the name of the column that has caused it, if that is known."""
-    return error if error.column is None else type(error)(f'column "{error.column}": {error.message}')
+    return error if error.column is None else error.with_message(f'column "{error.column}": {error.message}')
 
 
 def _decode(body: bytes, *, call: Call) -> tuple[pa.RecordBatch, list[str]]:

@@ -239,7 +239,7 @@ class _CopyWriter:
             try:
                 values.append(decode_parameters(one_by_one, row))
             except CrateError as error:
-                refused[index] = type(error)(f"{error.message}{self._describe_invalid_column(row)}")
+                refused[index] = error.with_message(f"{error.message}{self._describe_invalid_column(row)}")
         return values, refused
 
     def _describe_invalid_column(self, row: Row) -> str:

@@ -38,20 +38,15 @@ def format_command_tag(session: Session, compiled: CompiledStatement, count: int
 
 
 def encode_error(session: Session, error: CrateError) -> bytes:
-    """Encode the error of the session's statement. A violated constraint comes with its table, and its name or column.
-
-    Only the class and the message of an error travel between nodes, so the name is looked up by the message.
-    """
+    """Encode the error of the session's statement. A violated constraint comes with its table and name or column."""
     encoding = session.settings.encoding
     table = session.services.cluster.state.tables.get(session.target_uuid)
     if table is None or not isinstance(error, CheckViolation | DuplicateKey | NotNullViolation):
         return encoder.error_response(error, encoding=encoding)
-    definition, message = table.definition, error.message
+    definition = table.definition
     names = {"s": definition.name.schema, "t": definition.name.name}
     if isinstance(error, DuplicateKey):
         names["n"] = primary_key_name(definition)
-    elif check := next((one for one in definition.checks if f"Failed CONSTRAINT {one.name} CHECK" in message), None):
-        names["n"] = check.name
-    elif column := next((one for one in definition.columns if f'"{one.name}" must not be null' in message), None):
-        names["c"] = column.name
+    elif error.subject is not None:
+        names["n" if isinstance(error, CheckViolation) else "c"] = error.subject
     return encoder.error_response(error, names=names, encoding=encoding)

@@ -9,11 +9,10 @@ the event loop.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Awaitable, Callable, Mapping, Sequence, Set
 from functools import partial
 from itertools import repeat
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Protocol, TypeVar
 
 import msgspec
 import trio
@@ -37,7 +36,6 @@ from cratepy.sql.session_view import SessionView
 from cratepy.types.data_types import DataType
 from cratepy.work_budget import NeedsWorkerThread, WorkBudget, allow_for_values, budget_for_compiling
 
-_ERROR_POSITION: Final = re.compile(r"line (\d+):(\d+)")
 _T = TypeVar("_T")
 #: The version and the master of the cluster state, and the version of the row estimates. Without a master a plan reads
 #: from fewer nodes, although the state's version is the same.
@@ -385,7 +383,7 @@ def run_compiler(work: Callable[[], _T]) -> _T:
 def _only_statement(compiled: list[CompiledStatement]) -> CompiledStatement:
     """Return the one statement of a text. Raises ParsingError if it has none or several."""
     if len(compiled) != 1:
-        raise ParsingError(f"line 1:1: expected one statement, found {len(compiled)}")
+        raise ParsingError.at_line(1, 1, f"expected one statement, found {len(compiled)}")
     return compiled[0]
 
 
@@ -393,13 +391,11 @@ def _shift_error_position(error: CrateError, whole: str, offset: int) -> None:
     """Adjust an error's position from a single statement to the script ``whole``, in which the statement starts at
     ``offset``.
     """
-    match = _ERROR_POSITION.match(error.message)
-    if match is not None:
-        line, column = int(match.group(1)), int(match.group(2))
+    if error.line_and_column is not None:
+        line, column = error.line_and_column
         before = whole[:offset]
         if line == 1:
             column += offset - (before.rfind("\n") + 1)
-        error.message = f"line {line + before.count(chr(10))}:{column}{error.message[match.end() :]}"
-        error.args = (error.message,)
+        error.move_to_line(line + before.count("\n"), column)
     if error.position is not None:
         error.position += offset

@@ -127,7 +127,7 @@ async def run_script(session: Session, compiled: CompiledStatement, _parameters:
         except CrateError as error:
             if not done:
                 raise
-            raise type(error)(f"{error.message} ({done} of {len(plan.texts)} steps were done)") from error
+            raise error.with_message(f"{error.message} ({done} of {len(plan.texts)} steps were done)") from error
     return Result(rowcount=0, notices=tuple(notices), warnings=tuple(warnings))
 
 

@@ -62,4 +62,4 @@ def unknown_column(
     folded = name.casefold()
     similar = dict.fromkeys(spell(known) for known in visible if known != name and known.casefold() == folded)
     suggestion = f". Did you mean {' or '.join(similar)}?" if similar else ""
-    return ColumnUnknown(f"Column {shown or name} unknown{suggestion}")
+    return ColumnUnknown(f"Column {shown or name} unknown{suggestion}", subject=shown or name)

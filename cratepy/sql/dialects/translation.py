@@ -89,13 +89,13 @@ def _translate_statement(text: str, tokens: list[Token], end: int, name: str) ->
     except ParseError as error:
         found = error.errors[0] if error.errors else {}
         word = found.get("highlight") or ""
-        place = f"line {found.get('line') or 1}:{max((found.get('col') or 1) - len(word) + 1, 1)}"
-        raise ParsingError(f"{place}: not readable as {name} at '{word}'") from error
+        line, column = found.get("line") or 1, max((found.get("col") or 1) - len(word) + 1, 1)
+        raise ParsingError.at_line(line, column, f"not readable as {name} at '{word}'") from error
     except RecursionError as error:
         raise StatementTooComplex(f"The statement is nested too deeply to be read as {name}") from error
     except (SqlglotError, AttributeError, LookupError, TypeError, ValueError) as error:
         # A call with the wrong number or kind of arguments can make sqlglot raise any of these.
-        raise UnsupportedFeature(f"line {tokens[0].line}:1: cannot be translated from {name}: {error}") from error
+        raise UnsupportedFeature.at_line(tokens[0].line, 1, f"cannot be translated from {name}: {error}") from error
 
 
 def _parse(text: str, tokens: list[Token], name: str) -> exp.Expr | None:
@@ -152,8 +152,8 @@ def _translate_again(text: str, tokens: list[Token], name: str) -> str:
 def _refuse_token(token: Token | None, name: str) -> None:
     """Raise UnsupportedFeature for a quoted token that would be read as SQL. Do nothing for None."""
     if token is not None:
-        place = f"line {token.line}:{max(token.col - token.end + token.start, 1)}"
-        raise UnsupportedFeature(f"{place}: this quoted text cannot be translated from {name}: it would be read as SQL")
+        problem = f"this quoted text cannot be translated from {name}: it would be read as SQL"
+        raise UnsupportedFeature.at_line(token.line, max(token.col - token.end + token.start, 1), problem)
 
 
 def _generate_checked_sql(tree: exp.Expr, first: Token, name: str) -> str:
@@ -167,7 +167,7 @@ def _generate_checked_sql(tree: exp.Expr, first: Token, name: str) -> str:
         place = next((part.meta for part in culprit.dfs() if "line" in part.meta), None)
         line, column = (place["line"], place["col"] - place["end"] + place["start"]) if place else (first.line, 1)
         shown = culprit.sql(name)[:_SHOWN_CHARS]
-        raise UnsupportedFeature(f"line {line}:{column}: {shown} cannot be translated from {name}") from error
+        raise UnsupportedFeature.at_line(line, column, f"{shown} cannot be translated from {name}") from error
     return text
 
 

@@ -293,7 +293,7 @@ def syntax_error(source: str, start: int, message: str) -> ParsingError:
     """
     line = source.count("\n", 0, start) + 1
     column = start - (source.rfind("\n", 0, start) + 1) + 1
-    return ParsingError(f"line {line}:{column}: {message}", position=start + 1)
+    return ParsingError.at_line(line, column, message, position=start + 1)
 
 
 def tokenize_statements(text: str) -> list[Cursor]:

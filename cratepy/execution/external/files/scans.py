@@ -345,7 +345,7 @@ def raise_first_error(parsed: ParsedBlock, hint: str = "") -> None:
         row = min(parsed.errors)
         error = parsed.errors[row]
         is_of_types = row in parsed.failed_columns or isinstance(error, ColumnUnknown)
-        raise type(error)(f"{parsed.error_location(row)}: {error.message}{hint if is_of_types else ''}")
+        raise error.with_message(f"{parsed.error_location(row)}: {error.message}{hint if is_of_types else ''}")
 
 
 @contextlib.contextmanager
@@ -354,4 +354,4 @@ def prefix_errors_with_uri(file: SourceFile) -> Iterator[None]:
     try:
         yield
     except CrateError as error:
-        raise type(error)(f"{file.uri}: {error.message}") from error
+        raise error.with_message(f"{file.uri}: {error.message}") from error

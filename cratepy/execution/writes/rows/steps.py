@@ -15,7 +15,7 @@ from typing import Any, Final, TypeAlias
 
 import pyarrow as pa
 
-from cratepy.errors import CheckViolation, CrateError, NotNullViolation, NotUtf8, SQLParseError
+from cratepy.errors import CheckViolation, CrateError, Fault, NotNullViolation, NotUtf8, SQLParseError
 from cratepy.execution.column_values import (
     ValueConverter,
     column_of_raw_values,
@@ -327,7 +327,7 @@ def check_key(block: RowBlock) -> None:
     layout = block.layout
     for oid, leaf in zip(layout.key, layout.key_leaves, strict=True):
         for row in _null_indexes(key_column(block, oid, leaf), block.count):
-            block.errors.setdefault(row, NotNullViolation("A primary key value must not be NULL"))
+            block.errors.setdefault(row, NotNullViolation("A primary key value must not be NULL", fault=Fault.NULL_KEY))
 
 
 def check_columns(block: RowBlock) -> None:
@@ -337,7 +337,7 @@ def check_columns(block: RowBlock) -> None:
     """
     for column in block.layout.required:
         for row in _null_rows(block, column.oid):
-            block.errors.setdefault(row, NotNullViolation(f'"{column.name}" must not be null'))
+            block.errors.setdefault(row, NotNullViolation(f'"{column.name}" must not be null', subject=column.name))
     for oid, array in block.columns.items():
         column = block.layout.by_oid[oid]
         if has_length_limit(column):
@@ -417,12 +417,13 @@ def run_checks(
             continue
         for row in pc.indices_nonzero(pc.fill_null(pc.invert(array), False)).to_pylist():
             if row not in block.errors and item.name in required:
-                block.errors[row] = NotNullViolation(f'"{item.name}" must not be null')
+                block.errors[row] = NotNullViolation(f'"{item.name}" must not be null', subject=item.name)
             elif row not in block.errors:
                 values = [_value(block, column, row) for column in shown]
                 block.errors[row] = CheckViolation(
                     f"Failed CONSTRAINT {item.name} CHECK ({texts.get(item.name, item.name)}) "
-                    f"for values: {format_for_message(values)}"
+                    f"for values: {format_for_message(values)}",
+                    subject=item.name,
                 )
 
 

@@ -79,10 +79,11 @@ def analyze_default_sql(context: Context, name: str, default: tuple[tree.Node, s
         with as_written(context, text):
             expression = a.analyze(node)
     except ColumnUnknown as error:
-        column = error.message.removeprefix("Column ").removesuffix(" unknown")
+        if error.subject is None:
+            raise
         raise UnsupportedFeature(
             f"Cannot reference columns in DEFAULT expression of `{name}`. "
-            f"Maybe you wanted to use a string literal with single quotes instead: '{column}'"
+            f"Maybe you wanted to use a string literal with single quotes instead: '{error.subject}'"
         ) from error
     cast_to(context, expression, kind)
     return to_stored_sql(context, text)

@@ -9,6 +9,7 @@ import msgspec
 
 from cratepy.errors import (
     ColumnUnknown,
+    Fault,
     NotNullViolation,
     SQLParseError,
     UnsupportedFeature,
@@ -186,7 +187,7 @@ def _finish_long_column(
     """Check one target of a long VALUES list, and return the type of its values."""
     kind, expressions = _target_type(table, name), [one for _, run in column.computed for one in run]
     if name in table.primary_key and name not in numbered and column.values.count(None) > len(expressions):
-        raise NotNullViolation("A primary key value must not be NULL")
+        raise NotNullViolation("A primary key value must not be NULL", fault=Fault.NULL_KEY)
     if kind.kind == TypeKind.UNDEFINED and expressions:
         rows, (kind,) = _infer_new_column_types(context, tuple(zip(expressions, strict=True)), [kind])
         kept = (value for (value,) in rows)
@@ -347,7 +348,7 @@ def _check_key_values(
             index = targets.index(name)
             for row in rows:
                 if isinstance(row[index], Literal) and row[index].value is None:  # type: ignore[union-attr]
-                    raise NotNullViolation("A primary key value must not be NULL")
+                    raise NotNullViolation("A primary key value must not be NULL", fault=Fault.NULL_KEY)
 
 
 def _analyze_rows(
@@ -425,11 +426,9 @@ def _analyze_value(
         ):
             if kind.length is not None and len(expression.value) != kind.length:
                 raise SQLParseError("The number of vector dimensions does not match the field type") from error
-        if "too long" in error.message:
+        if error.fault is Fault.WRONG_LENGTH:
             raise
-        if (
-            isinstance(expression, Literal) and expression.type.kind == TypeKind.ARRAY
-        ) or "expressions" in error.message:
+        if (isinstance(expression, Literal) and expression.type.kind == TypeKind.ARRAY) or error.fault is Fault.NO_CAST:
             raise SQLParseError(
                 f"Cannot convert VALUES element in row {number} of type `{expression.type.name}` to `{kind.name}` for "
                 f"`{name}`"

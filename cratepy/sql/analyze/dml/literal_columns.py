@@ -12,7 +12,7 @@ from typing import Any, Final
 import pyarrow as pa
 
 from cratepy import limits
-from cratepy.errors import ConversionError, CrateError, NotNullViolation, SQLParseError
+from cratepy.errors import ConversionError, CrateError, Fault, NotNullViolation, SQLParseError
 from cratepy.model.catalog.cut_keys import cut_key_warning, cuts_digits, has_finer_digits
 from cratepy.model.catalog.inferred_types import declared_type, takes_raw_values
 from cratepy.model.catalog.kept_conflicts import keeps_conflicts, without_keys
@@ -97,7 +97,7 @@ def convert_literal_columns(
     columns: list[list[Any]] = []
     for name, kind, values, kinds in zip(targets, types, rows.columns, rows.kinds, strict=True):
         if name in table.primary_key and None in values:
-            raise NotNullViolation("A primary key value must not be NULL")
+            raise NotNullViolation("A primary key value must not be NULL", fault=Fault.NULL_KEY)
         if cuts_digits(table, name) and has_finer_digits(_raw_column(values, kinds, kind)):
             context.notices.append(cut_key_warning(name))
         if context.zone is not None and "s" in kinds and holds_moments(kind):
@@ -157,7 +157,7 @@ def _convert_value(value: Any, kinds: frozenset[str], target: DataType) -> Any:
     try:
         return convert(value, source, target, is_implicit=True)
     except CrateError as error:
-        if "too long" in error.message or "length" in error.message:
-            raise SQLParseError(error.message) from error
+        if error.fault is Fault.WRONG_LENGTH:
+            raise SQLParseError(error.message, fault=error.fault) from error
         shown = f"'{value}'" if isinstance(value, str) and source == TEXT else str(value)
         raise ConversionError(f"Cannot cast `{shown}` of type `{source.name}` to type `{target.name}`") from error

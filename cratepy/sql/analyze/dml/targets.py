@@ -14,6 +14,7 @@ from cratepy.errors import (
     ColumnUnknown,
     ColumnValidation,
     ConversionError,
+    Fault,
     GeneratedAlways,
     InvalidColumnName,
     SQLParseError,
@@ -311,7 +312,7 @@ def analyze_assignment(
             else cast_declared(context, expression, column, kind, keys, table=table)
         )
     except SQLParseError as error:
-        if "too long" in error.message or "length" in error.message:
+        if error.fault is Fault.WRONG_LENGTH:
             raise
         raise ColumnValidation(
             f"Validation failed for {name}: Cannot cast expression `{format_syntax_node(node)}` of type "

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from cratepy.errors import (
+    Fault,
     RelationUnknown,
     SQLParseError,
 )
@@ -131,7 +132,7 @@ def _build_cast(a: ExpressionAnalyzer, node: tree.CastNode, operand: Expression,
         if node.is_try:
             return Literal(None, target)
         source, wanted = type_text(operand.type), type_text(target)
-        raise SQLParseError(f"Cannot cast expressions from type `{source}` to type `{wanted}`")
+        raise SQLParseError(f"Cannot cast expressions from type `{source}` to type `{wanted}`", fault=Fault.NO_CAST)
     operand = keep_key_digits(a.context, operand, target)
     if target.kind == TypeKind.NUMERIC and isinstance(operand, Literal) and operand.written is not None:
         operand = keep_scales(a.context, to_exact_numeric(operand), operand)

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 import msgspec
 
-from cratepy.errors import ConversionError, CrateError, SQLParseError, UnsupportedFeature
+from cratepy.errors import ConversionError, CrateError, Fault, SQLParseError, UnsupportedFeature
 from cratepy.functions import registry
 from cratepy.functions.scalar.operators import array_depth
 from cratepy.model.plan.expressions import Call, Column, Expression, Literal, Parameter
@@ -177,7 +177,9 @@ def cast_to(context: Context, expression: Expression, target: DataType) -> Expre
         if isinstance(expression, Parameter) and source.element and registry.can_cast(deeper, target, explicit=False):
             # The type that a client declares for an array says nothing about its dimensions.
             return cast_to(context, context.override_parameter_type(expression, deeper), target)
-        raise SQLParseError(f"Cannot cast expressions from type `{source.name}` to type `{target.name}`")
+        raise SQLParseError(
+            f"Cannot cast expressions from type `{source.name}` to type `{target.name}`", fault=Fault.NO_CAST
+        )
     if _is_wider(source, target):
         return _relabel_column(expression, target)
     return build_cast(context, expression, target, is_implicit=True)
@@ -302,7 +304,9 @@ def _cast_literal(context: Context, literal: Literal, target: DataType) -> Expre
     if not registry.can_cast(literal.type, target, explicit=literal.type.kind == TypeKind.TEXT):
         raise _conversion_error(literal, target)
     if target.kind == literal.type.kind == TypeKind.BIT and target.length not in (None, len(literal.value)):
-        raise SQLParseError(f"bit string length {len(literal.value)} does not match type {target.name}")
+        raise SQLParseError(
+            f"bit string length {len(literal.value)} does not match type {target.name}", fault=Fault.WRONG_LENGTH
+        )
     given = to_exact_numeric(literal) if literal.written is not None and target.kind == TypeKind.NUMERIC else literal
     exact = prepare_cast_operand(context, given, target)
     if not isinstance(exact, Literal):
@@ -313,8 +317,8 @@ def _cast_literal(context: Context, literal: Literal, target: DataType) -> Expre
     except UnsupportedFeature:
         raise
     except CrateError as error:
-        if "too long" in error.message or "length" in error.message:
-            raise SQLParseError(error.message) from error
+        if error.fault is Fault.WRONG_LENGTH:
+            raise SQLParseError(error.message, fault=error.fault) from error
         raise _conversion_error(literal, target) from error
     return keep_scales(context, Literal(value, target), literal)
 

@@ -257,11 +257,10 @@ class ExpressionAnalyzer:
         Printing is expensive, so it is done only here.
         """
         shown = self.format_node(node)
-        if error.message.startswith("Unknown"):
+        if error.valid_types is None:
             return FunctionUnknown(f"Unknown function: {shown}")
-        valid = error.message.rpartition(" Valid types: ")[2]
         given = f" with ({', '.join(kind.name for kind in types)})" if types else ""
-        return FunctionUnknown(f"Invalid arguments in: {shown}{given}. Valid types: {valid}")
+        return FunctionUnknown(f"Invalid arguments in: {shown}{given}. Valid types: {error.valid_types}")
 
     def format_node(self, node: Node) -> str:
         """Format the expression for an error message, with qualified column names."""

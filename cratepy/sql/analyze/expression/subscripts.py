@@ -150,7 +150,7 @@ def _build_subscript(a: ExpressionAnalyzer, base: Expression, index: Expression,
         return a.call("substr", [base, a.call("op_+", [index, one], node), one], node)
     if kind not in (TypeKind.ARRAY, TypeKind.OBJECT, TypeKind.UNDEFINED):
         if index.type.kind == TypeKind.TEXT and _is_column_or_subcolumn(base):
-            raise ColumnUnknown(f"Column {format_syntax_node(node)} unknown")
+            raise ColumnUnknown(f"Column {format_syntax_node(node)} unknown", subject=format_syntax_node(node))
         valid = "(array(object), text), (array(E), integer), (object, text), (undefined, text)"
         given = f"({base.type.name}, {index.type.name})"
         raise FunctionUnknown(f"Invalid arguments in: {a.format_node(node)} with {given}. Valid types: {valid}")
@@ -198,7 +198,7 @@ def _key_arguments(a: ExpressionAnalyzer, base: Expression, key: Expression, par
 def _unknown_key_error(a: ExpressionAnalyzer, kind: str, name: str, base: Expression, node: Node) -> ColumnUnknown:
     """Return the ColumnUnknown error for a key that an object type does not have."""
     if _is_column_or_subcolumn(base):
-        return ColumnUnknown(f"Column {format_syntax_node(node)} unknown")
+        return ColumnUnknown(f"Column {format_syntax_node(node)} unknown", subject=format_syntax_node(node))
     of_node = node.base if isinstance(node, tree.Subscript | tree.FieldOf) else node
     return ColumnUnknown(
         f"The return type `{kind}` of the expression `{a.format_node(of_node)}` does not contain the key `{name}`"

@@ -12,6 +12,7 @@ from collections.abc import Sequence
 from itertools import islice
 from typing import Final
 
+from cratepy.errors import Fault
 from cratepy.execution.external.files.encodings import count_line_ends
 from cratepy.execution.external.files.formats.csv_records import Record, parse_records
 from cratepy.execution.external.files.formats.csv_rewriting import CsvRewriter
@@ -221,7 +222,8 @@ def _is_well_formed(text: str, delimiter: str, *, is_whole_file: bool) -> bool:
     for row in parse_records(text, delimiter, 1, is_regular=False):
         if row.error is not None:
             # The end of the sample may lie inside a quoted cell.
-            is_cut = not is_whole_file and "never closes" in row.error.message and row.line > count_line_ends(text) // 2
+            is_open = row.error.fault is Fault.UNCLOSED_QUOTE
+            is_cut = not is_whole_file and is_open and row.line > count_line_ends(text) // 2
             if is_cut:
                 break
             return False

@@ -19,7 +19,7 @@ from typing import Final
 import numpy as np
 
 from cratepy import limits
-from cratepy.errors import BadCopyFileFormat, CrateError
+from cratepy.errors import BadCopyFileFormat, CrateError, Fault
 from cratepy.execution.external.files.encodings import count_line_ends
 from cratepy.records import dataclass
 
@@ -153,7 +153,8 @@ def _parse_irregular_records(text: str, delimiter: str, first_line: int) -> Iter
             opens = line + count_line_ends(text[offset : span.misquoted])
             how = "never closes" if span.is_open else "does not close at the end of its cell"
             hint = "; say escape = '\\' if a backslash protects quotes" if '\\"' in record else ""
-            yield Record(line, [], BadCopyFileFormat(f"A quote opens in line {opens} and {how}{hint}"))
+            fault = Fault.UNCLOSED_QUOTE if span.is_open else None
+            yield Record(line, [], BadCopyFileFormat(f"A quote opens in line {opens} and {how}{hint}", fault=fault))
         elif '"' in record:
             yield Record(line, [_unquote(value) for value in cell.findall(record)])
         elif record:
