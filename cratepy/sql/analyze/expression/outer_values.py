@@ -9,6 +9,7 @@ from __future__ import annotations
 from cratepy.model.plan.expressions import Column, Expression, OuterColumn
 from cratepy.model.plan.walk import column_ids, outer_column_ids
 from cratepy.sql.analyze.expression.expressions import OUTER_VALUE, ExpressionAnalyzer, PendingApply
+from cratepy.sql.analyze.expression.scales import find_scales, has_derived_scale
 from cratepy.sql.analyze.expression.time_comparisons import note_milliseconds
 from cratepy.sql.analyze.query.applies import empty_row
 from cratepy.sql.analyze.query.scope import Scope
@@ -20,6 +21,8 @@ def add_outer_value(host: ExpressionAnalyzer, name: str, value: Expression) -> O
     column = Column(host.context.next_id(), name, value.type)
     host.applies.append(PendingApply(OUTER_VALUE, empty_row(), column.id, name, value.type, value))
     note_milliseconds(host.context, column.id, value)
+    if has_derived_scale(value.type):
+        host.context.column_scales[column.id] = find_scales(host.context, value)
     return OuterColumn(column.id, name, value.type)
 
 
