@@ -54,6 +54,7 @@ from cratepy.records import dataclass
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import stored_type
 from cratepy.types.data_types import INTERVAL, OBJECT, TEXT, TIME, DataType, TypeKind, array_of, is_undetermined
+from cratepy.types.fixed_width import view_numbers
 from cratepy.types.numeric_keys import has_numeric_keys, restore_from_text
 
 _OPTIONS: Final = parse_copy_options({}, None)
@@ -206,6 +207,13 @@ def _make_reader(
     return read
 
 
+def _expand(texts: pa.Array, indices: pa.Array) -> pa.Array:
+    """Return the text of each row. A scrape has each series once and in order, so its texts need no copy."""
+    if len(texts) == len(indices) and not indices.null_count and (view_numbers(indices) == np.arange(len(texts))).all():
+        return texts
+    return texts.take(indices)
+
+
 def _drop_rows(plan: InsertPlan, batch: pa.RecordBatch, rows: list[int]) -> pa.RecordBatch:
     """Return the batch without some rows. A new column in which only those rows had values loses its type."""
     rest = batch.take(np.delete(np.arange(batch.num_rows), rows))
@@ -308,7 +316,7 @@ class _ColumnReader:
         if STORED_AS_GIVEN.get(array.type) != column.type:
             return None
         if array.type == SHARED_TEXTS:
-            return array.dictionary_decode()
+            return _expand(array.dictionary, array.indices)
         return array.view(stored_type(column.type)) if column.type.is_timestamp else array
 
     def _find_stored_objects(self, name: str, array: pa.DictionaryArray, keys: frozenset[str]) -> TargetValues | None:
@@ -326,7 +334,7 @@ class _ColumnReader:
         if undeclared:
             self.conflicts[name, (), "field limit"] = list_rows_of_labels(array, undeclared)
         encoded = _StoredObjects()
-        encoded.column, encoded.texts = known.column, array.dictionary.storage.take(array.indices)
+        encoded.column, encoded.texts = known.column, _expand(array.dictionary.storage, array.indices)
         return encoded
 
     def _convert(self, batch: pa.RecordBatch, errors: dict[int, CrateError]) -> dict[str, TargetValues]:

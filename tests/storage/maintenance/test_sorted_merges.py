@@ -23,7 +23,9 @@ from cratepy.storage.chunks.encoding import Encoding
 from cratepy.storage.maintenance import run_merging
 from cratepy.storage.operations import WriteBatch
 from cratepy.storage.replica import written_order
-from cratepy.storage.segment import gathered_rows
+from cratepy.storage.rows.ids import IdArray
+from cratepy.storage.segment import derived_ids, gathered_rows
+from cratepy.storage.segment.key_recipes import find_key_recipe, make_ids
 from cratepy.storage.segment.runs import Run
 from cratepy.storage.segment.stored_blocks import StoredBlock
 from cratepy.storage.shard import Shard
@@ -335,3 +337,20 @@ def test_a_feed_derives_the_ids_of_a_long_run(tmp_path: Path) -> None:
     [(_, blocks)] = list_runs(shard)
     assert [block.chunk_metadata("_id").encoding for block in blocks] == [Encoding.PRIMARY_KEY] * 4
     assert shard.changes.read(None, ALL).rows.column("_id").to_pylist() == ids
+
+
+@pytest.mark.parametrize("is_other_recipe", [False, True])
+def test_ids_are_made_again_unless_they_came_from_the_recipe_of_the_table(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_other_recipe: bool
+) -> None:
+    definition = table(COLUMNS, primary_key=("host", "ts"))
+    shard, recipe = open_shard(tmp_path, definition=definition), find_key_recipe(definition)
+    recipe = recipe[::-1] if is_other_recipe else recipe
+    batch = rows([(*row, 0.5, 0, []) for row in scrapes(32, 20)], COLUMNS)
+    ids = IdArray(make_ids(recipe, [batch.column(part.source) for part in recipe]), recipe=recipe)
+    shard.write(WriteBatch(kind="insert", ids=ids, rows=batch, primary_term=1))
+    with monkeypatch.context() as patch:
+        if not is_other_recipe:
+            patch.delattr(derived_ids, "_gives_ids")
+        shard.build_segment()
+    assert [row_id for found in shard.scan(["_id"]) for row_id in found.column(0).to_pylist()] == ids.texts
