@@ -37,7 +37,7 @@ from cratepy.storage.maintenance.merge_policy import (
     choose_optimize,
 )
 from cratepy.storage.maintenance.merged_rows import MergePlan, map_rows_to_merged, plan_merge
-from cratepy.storage.maintenance.old_runs import describe_runs, find_newest_ms, list_joins
+from cratepy.storage.maintenance.old_runs import RunSize, describe_runs, find_newest_ms, list_joins
 from cratepy.storage.maintenance.segment_sizes import describe_segment, estimate_written_bytes
 from cratepy.storage.read.vectors import add_vector_indexes, indexed_sources, missing_indexes
 from cratepy.storage.segment.blocks import Layout
@@ -91,6 +91,9 @@ class ShardMerger:
         self.table_newest_ms: int | None = None
         #: True if the copy had runs, when it was last settled, that can be joined once all of them are old.
         self.has_runs_to_join = False
+        #: The runs of each segment by its number, because describing them looks at every block.
+        self._described: dict[int, list[RunSize]] = {}
+        self._described_layout: Layout | None = None
 
     @property
     def _is_deferred(self) -> bool:
@@ -219,13 +222,18 @@ class ShardMerger:
 
         There are none in a table with text or vector indexes, which would have to be built again.
         """
-        segments, layout = self._core.state.segments, self._core.layout
+        segments, layout = [live.segment for live in self._core.state.segments], self._core.layout
         if text_fields(layout.definition) or indexed_sources(layout):
             return
-        busy = (index for index, size in enumerate(sizes) if size.is_busy)
-        for runs in list_joins(describe_runs(segments, layout, busy=busy), newest_ms=newest_ms):
-            joined = frozenset((segments[one.segment].segment.number, one.run.blocks.start) for one in runs)
-            yield (runs[0].segment, runs[-1].segment + 1), joined
+        known = self._described if self._described_layout is layout else {}
+        described = {one.number: known.get(one.number) or describe_runs(one, layout) for one in segments}
+        self._described, self._described_layout = described, layout
+        indexes = {number: index for index, number in enumerate(described)}
+        pairs = zip(sizes, described.values(), strict=True)
+        all_runs = [replace(one, times_ms=None) if size.is_busy else one for size, own in pairs for one in own]
+        for runs in list_joins(all_runs, newest_ms=newest_ms):
+            joined = frozenset((one.segment, one.run.blocks.start) for one in runs)
+            yield (indexes[runs[0].segment], indexes[runs[-1].segment] + 1), joined
 
     def enforce_segment_limit(self) -> None:
         """Run small merges while the shard has too many segments.

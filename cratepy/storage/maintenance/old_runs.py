@@ -15,7 +15,7 @@ from cratepy.records import dataclass
 from cratepy.storage.maintenance.run_planning import count_mergeable, find_sort_key, find_time, ticks_per_ms
 from cratepy.storage.segment.blocks import Layout
 from cratepy.storage.segment.runs import Run
-from cratepy.storage.segment.segment import LiveSegment
+from cratepy.storage.segment.segment import LiveSegment, Segment
 from cratepy.storage.segment.stored_blocks import StoredBlock
 
 #: The newest time of a shard is the median of this many last blocks, so that a sender's wrong clock does not move it.
@@ -30,7 +30,7 @@ _LAST_GROWTH_MIN: Final = 8 / 7
 class RunSize:
     """The facts about a run from which merges are chosen."""
 
-    #: The index of its segment in the shard, and the run itself.
+    #: The number of its segment, and the run itself.
     segment: int
     run: Run
     rows: int
@@ -40,26 +40,23 @@ class RunSize:
     times_ms: tuple[int, int] | None
 
 
-def describe_runs(segments: Sequence[LiveSegment], layout: Layout, *, busy: Iterable[int]) -> list[RunSize]:
-    """Return the runs of a shard in their order, or nothing if it has no series. ``busy`` lists segment indexes."""
-    key, time, excluded = find_sort_key(layout), find_time(layout), set(busy)
+def describe_runs(segment: Segment, layout: Layout) -> list[RunSize]:
+    """Return the runs of a segment in their order, or nothing if the table has no series."""
+    key, time = find_sort_key(layout), find_time(layout)
     if time is None:
         return []
     sizes = []
-    for index, live in enumerate(segments):
-        segment = live.segment
-        for run in segment.runs:
-            blocks = segment.blocks[run.blocks.start : run.blocks.stop]
-            is_mergeable = run.sorted_by == key and index not in excluded
-            sizes.append(
-                RunSize(
-                    segment=index,
-                    run=run,
-                    rows=sum(block.row_count for block in blocks),
-                    block_bytes=max(block.raw_bytes for block in blocks),
-                    times_ms=_find_times_ms(blocks, time, ignored=_OUTLIER_SHARE) if is_mergeable else None,
-                )
+    for run in segment.runs:
+        blocks = segment.blocks[run.blocks.start : run.blocks.stop]
+        sizes.append(
+            RunSize(
+                segment=segment.number,
+                run=run,
+                rows=sum(block.row_count for block in blocks),
+                block_bytes=max(block.raw_bytes for block in blocks),
+                times_ms=_find_times_ms(blocks, time, ignored=_OUTLIER_SHARE) if run.sorted_by == key else None,
             )
+        )
     return sizes
 
 
