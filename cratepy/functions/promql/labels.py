@@ -150,10 +150,15 @@ def order(labels: Labels) -> Indexes:
     """Return the rows in Prometheus' order, which compares the sorted names and values of the labels in turn."""
     if labels.count <= 1 or not labels.columns:
         return np.arange(labels.count)
-    pairs = []
-    for name in sorted(labels.columns):
-        column = labels.columns[name]
-        pair = pc.binary_join_element_wise(pa.scalar(name, pa.string()), column, EMPTY, _END)
-        pairs.append(pc.if_else(pc.equal(column, EMPTY), EMPTY, pair))
-    rows: Indexes = pc.array_sort_indices(pc.binary_join_element_wise(*pairs, EMPTY)).to_numpy().astype(np.int64)
+    names = sorted(labels.columns)
+    # The names do not matter if all series have the same. A missing label shows as a separator without a value.
+    keys = pc.binary_join_element_wise(*(labels.columns[name] for name in names), EMPTY, _END)
+    if b"\0\0" in b"\0" + keys.buffers()[2]:
+        pairs = []
+        for name in names:
+            column = labels.columns[name]
+            pair = pc.binary_join_element_wise(pa.scalar(name, pa.string()), column, EMPTY, _END)
+            pairs.append(pc.if_else(pc.equal(column, EMPTY), EMPTY, pair))
+        keys = pc.binary_join_element_wise(*pairs, EMPTY)
+    rows: Indexes = pc.array_sort_indices(keys).to_numpy().astype(np.int64)
     return rows
