@@ -37,6 +37,8 @@ _Value = TypeVar("_Value", bound=Value)
 _CHOOSING: Final = frozenset({"topk", "bottomk", "limitk", "limit_ratio"})
 #: Rough times in nanoseconds that an operator takes: in any case, and for each float, native histogram and label.
 _OPERATOR_NS, _CELL_NS, _HISTOGRAM_NS, _LABEL_NS = 60_000, 30, 3_000, 150
+#: The time that finding and reading the series of a selector takes, even for one.
+_SELECTOR_NS: Final = 400_000
 
 
 class SampleSupply(Protocol):
@@ -80,6 +82,7 @@ class Evaluator:
 
     def compute_part(self, part: Part, steps: Steps, chunks: Iterable[tuple[Samples, Mask | None]]) -> list[Vector]:
         """Return the series that a part makes of some chunks or, if it aggregates, partial states."""
+        spend_work(_SELECTOR_NS)
         known: dict[int, Value] = {}
 
         def evaluate_once(node: Node) -> Value:

@@ -67,6 +67,8 @@ def test_sorting_puts_nan_last_and_breaks_ties_by_labels() -> None:
 def test_label_sets_are_ordered_and_grouped_by_their_pairs() -> None:
     sets = [{"b": "1"}, {"a": "1", "c": "1"}, {}, {"a": "1"}, {"a": "10"}, {"a": "1", "b": "2"}, {"c": "1"}, {"a": "1"}]
     assert [sets[row] for row in labels.order(labels.from_dicts(sets))] == sorted(sets, key=lambda one: [*one.items()])
+    full = [{"a": first, "b": second} for first in ("xy", "x", "x!", "é") for second in ("z", "y", "yy")]
+    assert [full[row] for row in labels.order(labels.from_dicts(full))] == sorted(full, key=lambda one: [*one.items()])
     assert [part.tolist() for part in labels.group(labels.from_dicts(sets))] == [[*range(7), 3], [*range(7)]]
 
 
