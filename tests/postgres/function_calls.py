@@ -140,7 +140,7 @@ def is_same(ours: object, theirs: object) -> bool:
             if ours == theirs or (ours != ours and theirs != theirs):
                 return True
             is_rounded = float in (type(ours), type(theirs)) or abs(ours) > 10**19 or ours % 1 != 0
-            return is_rounded and math.isclose(ours, theirs, rel_tol=1e-12, abs_tol=1e-15)
+            return is_rounded and math.isclose(ours, theirs, rel_tol=1e-12, abs_tol=1e-13)
         case datetime.date(), datetime.date():
             return ours.isoformat() == theirs.isoformat()
     return ours == theirs

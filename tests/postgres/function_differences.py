@@ -9,12 +9,13 @@ import re
 LEFT_OUT_OVERLOADS = {
     "A bit string has a fixed length, and is neither ordered nor aggregated.": (
         "<(bit,bit) <=(bit,bit) >(bit,bit) >=(bit,bit) bit_and(bit) bit_or(bit) bit_xor(bit) "
-        "substring(bit,int4) substring(bit,int4,int4)"
+        "substring(bit,int4) substring(bit,int4,int4) overlay(bit,bit,int4) overlay(bit,bit,int4,int4)"
     ),
     "Use `encode` to match or aggregate bytes as text.": "~~(bytea,bytea) !~~(bytea,bytea) string_agg(bytea,bytea)",
     "Strings are always compared by their code points, so use `<` and the like.": (
         "~<~(text,text) ~<=~(text,text) ~>=~(text,text) ~>~(text,text)"
     ),
+    "`substring` takes a regular expression, but no pattern of SIMILAR TO.": "substring(text,text,text)",
     "Full-text search uses MATCH.": "@@(text,text)",
 }
 _STATISTICS = r"(avg|corr|covar_\w+|regr_\w+|stddev\w*|var\w+)\("
@@ -23,7 +24,7 @@ _DIFFERENCES = (
     # A float that overflows or underflows is no error, and neither is an argument that gives NaN.
     r"=> \[.* => Failure.*value out of range: (over|under)flow",
     r"\.(sin|cos|tan|cot)\(.*Infinity.* => \[\(nan,\)\] =>",
-    r"=> \[\(nan,\)\] => .*a negative number raised",
+    r"(=> \[\(nan,\)\]|Infinity.*) => .*a negative number raised",
     r"=> \[\(-?inf,\)\] => .*zero raised to a negative power",
     r"sign\('NaN'",
     rf"{_STATISTICS}.*(NaN|Infinity|1e300|1e-300)",
@@ -39,6 +40,7 @@ _DIFFERENCES = (
     # Some arguments that PostgreSQL refuses are accepted.
     r"regexp_(count|instr)\(.* => \[.* => .*(\"global\" option|\"endoption\")",
     r"(jsonb_set|jsonb_insert|#-).* => \[.* => .*path element at position",
+    r"overlay\(.* => \[.* => .*integer out of range",
     r"nth_value\(.* => \[.* => .*must be greater than zero",
     r"date_bin\(.* => \[.* => .*stride must be greater",
     r"extract\(.* => \[.* => .*not supported for type date",
@@ -47,7 +49,7 @@ _DIFFERENCES = (
     r"array_position\(.*, ('-?\d+'|NULL)::int4, ('(0|-\d+)'|NULL)::int4\) =>",
     r"array_position\(.*::text, ('(0|-\d+)'|NULL)::int4\) =>",
     # A JSON path is a string, which is not parsed for a NULL. A sign needs numbers even where only existence counts.
-    r"(jsonb_path|@[?@]).*NULL::.* => \[.* => .*42601",
+    r"(jsonb_path.*NULL::|NULL::jsonb\) @[?@]).* => \[.* => .*42601",
     r"(jsonb_path_exists|@\?).*'-\$\[\*\]'",
     r"@[?@] .*could not find jsonpath variable",
     # A combining mark belongs to its word in a regular expression.
@@ -56,10 +58,19 @@ _DIFFERENCES = (
     # Some arguments that PostgreSQL accepts are refused.
     r"regexp_replace\(.*No group",
     r"A JSON path must not have a NULL",
+    r"'\[\]'::jsonb.*is not an index of a JSON array",
+    r"(extract|date_part|log)\(.*NULL::.* => Failure.* => \[\(None,\)\]",
     r"format\('%\*s'",
     r"to_char\(.*interval.*invalid format specification",
     # A number without a template for numbers is a timestamp, as in CrateDB.
     r"to_char\(.*, ''::text\)",
+    # PostgreSQL overflows silently on these, and psycopg reads such long intervals inexactly.
+    r"(make_interval|right)\(.*'-?214748364[78]'",
+    r"make_interval\(.*'-?1e\d+'",
+    # The average of intervals has days in place of months.
+    r"avg\(.*1 year 2 months",
+    # These need their columns, and so stand only in FROM.
+    r"_to_record.*only in FROM",
     # pg_size_pretty rounds to whole bytes.
     r"pg_size_pretty\('-?\d+\.\d+'",
 )

@@ -319,6 +319,7 @@ def _analyze_binary(a: ExpressionAnalyzer, node: tree.Binary) -> Expression:
         return analyze_row_test(a, test, rows, uses=2) if operator in _ORDERINGS else a.analyze(test)
     left = a.analyze(node.left)
     if operator == "#" and left.type == JSONB and isinstance(node.right, tree.Unary) and node.right.operator == "-":
+        a.context.require(Capability.LEVEL_13_FUNCTIONS, "The operator #- with a computed path")
         return a.call("op_#-", [left, a.analyze(node.right.operand)], node)  # The grammar has read ``# -path``.
     right = a.analyze(node.right)
     if operator in _SHIFTS and _is_shift(left, right):

@@ -113,6 +113,7 @@ def _parse_function_operator(cursor: Cursor, left: Node) -> Node | None:
     ``@`` and ``@@`` are also names, and may be the alias of ``left``.
     """
     if cursor.take_words("^", "@"):
+        cursor.new_syntax.append("The operator ^@")
         return tree.Function(("pg_catalog", "starts_with"), (left, parse_value(cursor)), label="?column?")
     if cursor.take_words("@", "?"):
         name = "jsonb_path_exists"
