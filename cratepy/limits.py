@@ -965,6 +965,12 @@ RUN_SPAN_MS: Final = 86_400_000
 RUN_OLD_MS: Final = 6 * 3_600_000
 #: The sorted runs that are merged at once. One block of each is in memory, within ``RUN_BYTES_MAX``.
 MERGED_RUNS_MAX: Final = 64
+#: The numbers, or the strings, in a page of a segment's directory of series. A page is the least that is read.
+DIRECTORY_PAGE_NUMBERS: Final = 4_096
+DIRECTORY_PAGE_STRINGS: Final = 512
+#: A directory leaves out a column whose distinct values are larger, and an object column with more labels.
+DIRECTORY_VALUE_BYTES_MAX: Final = 256 * MIB
+DIRECTORY_LABELS_MAX: Final = 4_096
 #: The merge policy counts a row as at least this many bytes, however well it is compressed.
 MERGE_ROW_BYTES_MIN: Final = 64
 #: Neighbouring segments of like size that are merged into one.

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from cratepy.cluster.metadata.segment_formats import has_newest_format
+from cratepy.cluster.metadata.segment_formats import has_format
 from cratepy.cluster.state.diff import StateDiff
 from cratepy.model.catalog.roles import has_agent_credentials
 from cratepy.model.catalog.rollup_history import stores_documents
@@ -108,7 +108,8 @@ FEATURES: Final = (
         lambda state: any(one.definition.is_staging and one.definition.subscription for one in state.tables.values()),
     ),
     StateFeature(Capability.SNAPSHOT_POLICIES, "snapshot policies", lambda state: bool(state.snapshot_policies)),
-    StateFeature(Capability.SEGMENT_FORMAT_3, "segments of format 3", has_newest_format),
+    StateFeature(Capability.SEGMENT_FORMAT_3, "segments of format 3", lambda state: has_format(state, 3)),
+    StateFeature(Capability.SEGMENT_FORMAT_4, "segments of format 4", lambda state: has_format(state, 4)),
     StateFeature(Capability.SCHEMA_ISOLATION, "limits on the shards of schemas", has_shard_limits, marks_log=False),
     StateFeature(
         Capability.PROMOTED_ATTRIBUTES,

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 
 from cratepy import limits
 from cratepy.clock import Clock
+from cratepy.cluster.metadata.segment_formats import FORMAT_CAPABILITIES
 from cratepy.cluster.metadata.snapshots import get_repository, running_snapshot
 from cratepy.cluster.service import lowest_protocol_level
 from cratepy.errors import (
@@ -229,7 +230,7 @@ class SnapshotStatements:
         needs_upgrade = lowest_protocol_level(self._cluster) < Capability.MISSING_VALUES
         if needs_upgrade and has_missing_values(table.definition for table in command.tables):
             raise upgrade_needed("The defaults that ADD COLUMN has given to the snapshot's rows")
-        if contents.has_new_segments and lowest_protocol_level(self._cluster) < Capability.SEGMENT_FORMAT_3:
+        if lowest_protocol_level(self._cluster) < FORMAT_CAPABILITIES.get(contents.segment_format, 0):
             raise upgrade_needed("The format of the snapshot's segments")
         after = await self._cluster.submit(command)
         if plan.waits:

@@ -234,6 +234,8 @@ class BufferedSegment:
     __slots__ = ("block", "blocks", "key", "rows", "starts")
 
     runs: Final = locate_runs((), 1)
+    has_directory: Final = False
+    directory: Final = None
     vector_files: Final[Mapping[str, object]] = {}
 
     def __init__(self, block: BufferedBlock) -> None:

@@ -28,10 +28,10 @@ FORMAT_WITH_CREDENTIALS: Final = 3
 FORMAT_WITH_MISSING_VALUES: Final = 4
 #: They would also miscount the expired rows of some rollups.
 FORMAT_WITH_HISTORY: Final = 5
-#: They cannot read the segments.
-FORMAT_WITH_NEW_SEGMENTS: Final = 6
+#: They cannot read the segments. The keys are the formats of those.
+FORMATS_WITH_SEGMENTS: Final = {3: 6, 4: 7}
 #: The newest format.
-FORMAT: Final = FORMAT_WITH_NEW_SEGMENTS
+FORMAT: Final = max(FORMATS_WITH_SEGMENTS.values())
 _HEADER: Final = struct.Struct("<8sIIQ")
 _CHECKSUM: Final = struct.Struct("<I")
 

@@ -42,8 +42,8 @@ from cratepy.storage.repository.envelope import (
     FORMAT_WITH_CREDENTIALS,
     FORMAT_WITH_HISTORY,
     FORMAT_WITH_MISSING_VALUES,
-    FORMAT_WITH_NEW_SEGMENTS,
     FORMAT_WITH_VIEWS,
+    FORMATS_WITH_SEGMENTS,
     decode_envelope,
     encode_envelope,
 )
@@ -118,10 +118,10 @@ class SnapshotContents(msgspec.Struct, frozen=True, kw_only=True):
     owner_ids: dict[str, int] | None = None
 
     @property
-    def has_new_segments(self) -> bool:
-        """True if a table has or writes segments that earlier versions cannot read."""
+    def segment_format(self) -> int:
+        """The newest format of the segments that a table has or writes."""
         formats = {segment.format for shard in self.shards for segment in shard.segments}
-        return bool(formats.union(table.segment_format for table in self.tables) - {OLDEST_SEGMENT_FORMAT})
+        return max(formats.union(table.segment_format for table in self.tables), default=OLDEST_SEGMENT_FORMAT)
 
 
 class Verification(msgspec.Struct, frozen=True, kw_only=True):
@@ -277,8 +277,7 @@ class SnapshotLibrary:
             number = FORMAT_WITH_MISSING_VALUES
         if any(map(has_new_history, contents.tables)):
             number = FORMAT_WITH_HISTORY
-        if contents.has_new_segments:
-            number = FORMAT_WITH_NEW_SEGMENTS
+        number = FORMATS_WITH_SEGMENTS.get(contents.segment_format, number)
         data = encode_envelope(_CONTENTS, contents, is_compressed=self._is_compressed, format_number=number)
         name = f"{CONTENTS}/{snapshot_id}-{attempt}"
         self.store.put(name, [data], len(data))

@@ -103,7 +103,7 @@ def _join_if_repeated(columns: dict[str, pa.Array], base: str, shared: set[str],
     is_first: np.ndarray = np.zeros(len(shapes), bool)
     is_first[0] = True
     for array in (*parts.values(), shapes):
-        is_first[1:] |= _find_changes(array)
+        is_first[1:] |= find_changes(array)
         if np.count_nonzero(is_first) * rows_per_text > len(shapes) - shapes.null_count:
             return
     firsts = from_numpy(np.flatnonzero(is_first), pa.int64())
@@ -114,7 +114,7 @@ def _join_if_repeated(columns: dict[str, pa.Array], base: str, shared: set[str],
         del columns[name]
 
 
-def _find_changes(array: pa.Array) -> np.ndarray:
+def find_changes(array: pa.Array) -> np.ndarray:
     """Return, for each row but the first, whether its value may differ from that of the row before it."""
     array = array.indices if is_dictionary(array) else array
     is_valid = array.is_valid().to_numpy(zero_copy_only=False)

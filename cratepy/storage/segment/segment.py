@@ -6,14 +6,15 @@
                  rows per block, and each chunk's offset, checksum, encoding, min/max and NULL count
   ids            magic (8) | rows (u64) | sorted 32-bit hashes of ``_id`` | the row of each hash (u32); in format 3,
                  only if the bounds of the key columns cannot find rows
+  directory      from format 4 on, the series of a sorted segment and where their rows are, if its rows form series
   vectors-<col>  the usearch index of a vector column, if there is one
   deletes-<gen>  roaring bitmap of deleted rows; written by a flush, and only the newest is valid
 
 Other components, such as the text index, are further files in the manifest entry. A segment does not know which rows
 are deleted; that changes, and each reader holds its own version.
 
-Opening checks the sizes of all files and the checksums of ``meta``, ``ids`` and the deletes. A column chunk's checksum
-is checked when it is first read.
+Opening checks the sizes of all files and the checksums of ``meta``, ``ids`` and the deletes. The checksum of a column
+chunk, or of a page of the directory, is checked when it is first read.
 """
 
 from __future__ import annotations
@@ -45,10 +46,12 @@ from cratepy.storage.io.hashing import checksum_of
 from cratepy.storage.manifest import FileEntry, Manifest, SegmentEntry
 from cratepy.storage.operations import Bounds, ColumnRange
 from cratepy.storage.segment.blocks import ID, Layout
+from cratepy.storage.segment.directory_pages import PageFile
 from cratepy.storage.segment.id_file import IdFile, is_id_file
 from cratepy.storage.segment.key_search import KeySearch, find_common_recipe
 from cratepy.storage.segment.object_keys import KeyStatistics
 from cratepy.storage.segment.runs import RunMeta, locate_runs
+from cratepy.storage.segment.series_directory import SeriesDirectory
 from cratepy.storage.segment.stored_blocks import SegmentDamaged, StoredBlock, StoredColumns
 from cratepy.storage.segment.wanted_keys import WantedIds
 from cratepy.types.data_types import TEXT
@@ -57,6 +60,7 @@ PREFIX: Final = "seg-"
 COLUMNS: Final = "columns"
 META: Final = "meta"
 IDS: Final = "ids"
+DIRECTORY: Final = "directory"
 DELETES_PREFIX: Final = "deletes-"
 VECTORS_PREFIX: Final = "vectors-"
 
@@ -118,6 +122,7 @@ class Segment:
     __slots__ = (
         "_bounds",
         "_columns",
+        "_directory",
         "_measured",
         "_numbers",
         "_sizes",
@@ -144,6 +149,7 @@ class Segment:
         *,
         columns: pa.Buffer,
         ids: pa.Buffer | None,
+        directory: pa.Buffer | None,
         path: Path,
         cache: ColumnCache,
     ) -> None:
@@ -154,7 +160,7 @@ class Segment:
         #: The codec that the segment was written with.
         self.codec = meta.codec
         #: The path and size of each mapped file, precomputed because building paths is expensive.
-        self._sizes = [(path / file.name, file.size) for file in entry.files if file.name in (COLUMNS, IDS)]
+        self._sizes = [(path / one.name, one.size) for one in entry.files if one.name in (COLUMNS, IDS, DIRECTORY)]
         #: The mapped vector index files and the opened vector indexes, by source.
         self.vector_files: dict[str, tuple[FileEntry, pa.Buffer]] = {}
         self.vector_indexes: dict[str, object] = {}
@@ -192,6 +198,10 @@ class Segment:
             raise ShardFailed(f"{path} is damaged: its files disagree about the number of rows")
         #: The stored index of the ids. Without one, rows are found through ``key_search``.
         self.id_file = None if ids is None else IdFile(ids, self.rows)
+        self._directory = None
+        if directory is not None:
+            pages = PageFile(directory, path=str(path / DIRECTORY), cache=cache.indexes, key=self.key)
+            self._directory = SeriesDirectory(pages)
         recipe = find_common_recipe(self.blocks)
         #: None if some ids are stored, or blocks derive them in different ways.
         self.key_search = None if recipe is None else KeySearch(self.blocks, self.runs, recipe, cache, self.key)
@@ -206,6 +216,16 @@ class Segment:
     def schema(self) -> pa.Schema:
         """Return the names and storage types of the columns."""
         return self._columns.schema
+
+    @property
+    def has_directory(self) -> bool:
+        """Return True if the segment has a ``directory`` file, without reading it."""
+        return self._directory is not None
+
+    @property
+    def directory(self) -> SeriesDirectory | None:
+        """Return the directory of series, if the segment has one. Raises SegmentDamaged."""
+        return None if self._directory is None or self._directory.entry is None else self._directory
 
     def map_vector_files(self, files: FileSystem, path: Path) -> None:
         """Memory-map the vector index files.
@@ -435,6 +455,7 @@ def open_segment(files: FileSystem, directory: Path, entry: SegmentEntry, cache:
     by_name = {file.name: file for file in entry.files}
     columns = files.map(target / COLUMNS)
     ids = _map_checked(files, target, by_name[IDS]) if IDS in by_name else None
+    series = files.map(target / DIRECTORY) if DIRECTORY in by_name else None
     encoded = _map_checked(files, target, by_name[META])
     meta_size = HEADER.unpack_from(encoded)[2] if encoded.size >= HEADER.size else 0
     for name, data, magic, size in ((COLUMNS, columns, COLUMNS_MAGIC, 0), (META, encoded, META_MAGIC, meta_size)):
@@ -443,7 +464,7 @@ def open_segment(files: FileSystem, directory: Path, entry: SegmentEntry, cache:
     try:
         stored = memoryview(encoded).cast("B")[HEADER.size :]
         meta = decode_meta(decompress(stored, meta_size or len(stored)))
-        segment = Segment(entry, meta, columns=columns, ids=ids, path=target, cache=cache)
+        segment = Segment(entry, meta, columns=columns, ids=ids, directory=series, path=target, cache=cache)
         if segment.id_file is None and segment.key_search is None:
             raise ShardFailed(f"{target / IDS} is missing")
         segment.map_vector_files(files, target)

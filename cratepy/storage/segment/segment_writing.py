@@ -16,7 +16,7 @@ import pyarrow as pa
 from pyroaring import BitMap
 
 from cratepy import limits
-from cratepy.model.catalog.schema import OLDEST_SEGMENT_FORMAT
+from cratepy.model.catalog.schema import DIRECTORY_SEGMENT_FORMAT, OLDEST_SEGMENT_FORMAT
 from cratepy.storage.chunks.column_cache import ColumnCache
 from cratepy.storage.chunks.dictionary_arrays import drop_unused_values, expand, is_dictionary, listed_values
 from cratepy.storage.chunks.encoding import ColumnChunk, encode
@@ -29,6 +29,7 @@ from cratepy.storage.io.hashing import checksum_of
 from cratepy.storage.manifest import FileEntry, SegmentEntry
 from cratepy.storage.segment.blocks import BEST_COMPRESSION, DEFAULT_CODEC, ID, SYSTEM_TYPES, Layout
 from cratepy.storage.segment.derived_chunks import find_derived_chunks
+from cratepy.storage.segment.directory_writing import build_directory
 from cratepy.storage.segment.id_file import encode_id_file
 from cratepy.storage.segment.key_scatter import hash_stored_ids, needs_id_file
 from cratepy.storage.segment.object_storage import arrange_objects
@@ -37,6 +38,7 @@ from cratepy.storage.segment.segment import (
     COLUMNS,
     COLUMNS_MAGIC,
     DELETES_PREFIX,
+    DIRECTORY,
     HEADER,
     IDS,
     META,
@@ -141,13 +143,16 @@ def write_segment(
     assert rows > 0
     meta = SegmentMeta(schema.serialize().to_pybytes(), blocks, codec, True, tuple(runs()))
     meta_file = write_file(files, target, META, _meta_file(msgspec.msgpack.encode(meta), layout, codec))
-    entries = (column_file.entry(COLUMNS), meta_file)
-    entry = SegmentEntry(number=number, rows=rows, files=entries, format=layout.segment_format)
-    written = Segment(entry, meta, columns=files.map(target / COLUMNS), ids=None, path=target, cache=ColumnCache(0))
-    if not needs_id_file(written):
-        return entry
-    id_file = write_file(files, target, IDS, encode_id_file(hash_stored_ids(written) if hashes is None else hashes()))
-    return msgspec.structs.replace(entry, files=(*entries, id_file))
+    entries = [column_file.entry(COLUMNS), meta_file]
+    entry = SegmentEntry(number=number, rows=rows, files=tuple(entries), format=layout.segment_format)
+    columns = files.map(target / COLUMNS)
+    written = Segment(entry, meta, columns=columns, ids=None, directory=None, path=target, cache=ColumnCache(0))
+    if entry.format >= DIRECTORY_SEGMENT_FORMAT and (parts := build_directory(written.blocks, written.runs, layout)):
+        entries.append(write_file(files, target, DIRECTORY, parts))
+    if needs_id_file(written):
+        ids = encode_id_file(hash_stored_ids(written) if hashes is None else hashes())
+        entries.append(write_file(files, target, IDS, ids))
+    return msgspec.structs.replace(entry, files=tuple(entries))
 
 
 def _write_block(

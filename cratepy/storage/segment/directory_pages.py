@@ -1,0 +1,254 @@
+"""Writes and reads the ``directory`` file of a segment as pages, each of which has a checksum of its own.
+
+  magic (8) | format (u32) | size of the contents (u32) | their crc32c (u32) | contents | pages
+
+The contents are a msgpack map that leads to the pages. A reader checks and unpacks only the pages that it needs, and
+keeps them in the node's cache of indexes. docs/architecture/storage.md specifies the format.
+"""
+
+from __future__ import annotations
+
+import struct
+from bisect import bisect_left, bisect_right
+from collections.abc import Callable, Hashable, Sequence
+from itertools import pairwise
+from typing import Any, Final, TypeVar
+
+import msgspec
+import numpy as np
+import pyarrow as pa
+
+from cratepy import limits
+from cratepy.decoders import make_msgpack_decoder
+from cratepy.storage.chunks.column_cache import ColumnCache
+from cratepy.storage.chunks.packed_numbers import Planes, compress, decompress, pack_integers, unpack_numbers
+from cratepy.storage.chunks.packing import BALANCED
+from cratepy.storage.io.hashing import checksum_of
+from cratepy.storage.segment.json_members import string_buffers
+from cratepy.storage.segment.stored_blocks import SegmentDamaged
+from cratepy.types.string_arrays import take_strings, view_strings
+from cratepy.work_budget import spend_bytes
+
+_MAGIC: Final = b"CRPYSDIR"
+_FORMAT: Final = 4
+_HEADER: Final = struct.Struct("<8sIII")
+#: The memory of a cache entry, and of a string in Python, beyond their data.
+_ENTRY_BYTES: Final = 512
+_STRING_BYTES: Final = 64
+#: Reading a page takes about as long as unpacking this many bytes, and this many more for each of its own.
+_PAGE_COST_BYTES: Final = 48 * limits.KIB
+_BYTE_COST: Final = 8
+
+_T = TypeVar("_T")
+
+
+class Page(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The place of a page, counted from the end of the contents, and its crc32c."""
+
+    offset: int
+    size: int
+    checksum: int
+
+
+class PagedList(msgspec.Struct, frozen=True, array_like=True):
+    """A list of ``count`` items, of which each page but the last has ``page_items``."""
+
+    count: int
+    page_items: int
+    pages: list[Page]
+    #: The first string or number of each page.
+    firsts: list[int | str]
+
+
+class _Strings(msgspec.Struct, frozen=True, array_like=True):
+    """A page of strings: the offset of each followed by the size of all, and their compressed characters."""
+
+    offsets: Planes
+    characters: memoryview
+
+
+#: Created at import, because msgspec crashes if two threads first inspect a type concurrently.
+_decode_numbers: Final = make_msgpack_decoder(list[Planes]).decode
+_decode_strings: Final = make_msgpack_decoder(_Strings).decode
+
+
+class PageWriter:
+    """Collects the pages of one file in memory."""
+
+    def __init__(self) -> None:
+        self._pages: list[bytes] = []
+        self._size = 0
+
+    def add(self, content: object) -> Page:
+        """Append a page that holds a value as msgpack."""
+        self._pages.append(data := msgspec.msgpack.encode(content))
+        self._size += len(data)
+        return Page(self._size - len(data), len(data), checksum_of(pa.py_buffer(data)))
+
+    def add_numbers(self, *columns: np.ndarray) -> PagedList:
+        """Append a list whose items have an integer in each column."""
+        size, wide = limits.DIRECTORY_PAGE_NUMBERS, [column.astype(np.int64, copy=False) for column in columns]
+        pages = [
+            self.add([pack_integers(column[first : first + size], BALANCED.zstd) for column in wide])
+            for first in range(0, len(wide[0]), size)
+        ]
+        return PagedList(len(wide[0]), size, pages, wide[0][::size].tolist())
+
+    def add_strings(self, strings: pa.Array) -> PagedList:
+        """Append a list of strings without NULLs."""
+        size, pages, firsts = limits.DIRECTORY_PAGE_STRINGS, [], []
+        for first in range(0, len(strings), size):
+            data, offsets = string_buffers(strings.slice(first, size))
+            pages.append(self.add(_Strings(pack_integers(offsets, BALANCED.zstd), compress(data, BALANCED.zstd))))
+            firsts.append(strings[first].as_py())
+        return PagedList(len(strings), size, pages, firsts)
+
+    def finish(self, contents: object) -> list[bytes]:
+        """Return the parts of the file."""
+        data = msgspec.msgpack.encode(contents)
+        return [_HEADER.pack(_MAGIC, _FORMAT, len(data), checksum_of(pa.py_buffer(data))), data, *self._pages]
+
+
+class PageFile:
+    """A mapped ``directory`` file. Its methods raise SegmentDamaged. Thread-safe."""
+
+    __slots__ = ("_cache", "_data", "_key", "_path", "_start")
+
+    def __init__(self, data: pa.Buffer, *, path: str, cache: ColumnCache, key: object) -> None:
+        """Read nothing yet. ``key`` is that of the segment, whose cache entries are dropped with it."""
+        self._data, self._path, self._cache, self._key = data, path, cache, key
+        self._start = 0
+
+    def read_contents(self) -> memoryview:
+        """Return the verified contents. Call this before reading any page."""
+        header = self._data.slice(0, min(_HEADER.size, self._data.size)).to_pybytes().ljust(_HEADER.size)
+        magic, number, size, checksum = _HEADER.unpack(header)
+        if (magic, number) != (_MAGIC, _FORMAT) or _HEADER.size + size > self._data.size:
+            raise SegmentDamaged(f"{self._path} is damaged: it does not begin with {_MAGIC!r} and format {_FORMAT}")
+        contents = self._verify(_HEADER.size, size, checksum)
+        self._start = _HEADER.size + size
+        return contents
+
+    def read(self, page: Page, unpack: Callable[[memoryview], tuple[_T, int]]) -> _T:
+        """Return what ``unpack`` makes of a page, through the cache. It also returns the size of that."""
+        return self.cached(
+            page.offset, lambda: unpack(self._verify(self._start + page.offset, page.size, page.checksum))
+        )
+
+    def cached(self, name: Hashable, make: Callable[[], tuple[_T, int]]) -> _T:
+        """Return what ``make`` computes from this file, through the cache. It also returns the size of that."""
+
+        def make_entry() -> tuple[_T, int]:
+            value, size = make()
+            return value, size + _ENTRY_BYTES
+
+        found: _T = self._cache.get((self._key, "directory", name), make_entry)
+        return found
+
+    def _verify(self, offset: int, size: int, checksum: int) -> memoryview:
+        spend_bytes(_PAGE_COST_BYTES + _BYTE_COST * size)
+        data = self._data.slice(offset, size)
+        if checksum_of(data) != checksum:
+            raise SegmentDamaged(f"{self._path} is damaged: the checksum of its page at {offset} does not match")
+        return memoryview(data).cast("B")
+
+
+class NumberList:
+    """Reads a list of integers. An array of its items has a row for each of the list's columns."""
+
+    __slots__ = ("_file", "_list", "count")
+
+    def __init__(self, file: PageFile, stored: PagedList) -> None:
+        self._file, self._list, self.count = file, stored, stored.count
+
+    def read(self, start: int, end: int) -> np.ndarray:
+        """Return the items from ``start`` to ``end``, of which there is at least one."""
+        size = self._list.page_items
+        first, last = start // size, (end - 1) // size
+        pages = self._page(first) if first == last else np.hstack(list(map(self._page, range(first, last + 1))))
+        return pages[:, start - first * size : end - first * size]
+
+    def take(self, indexes: np.ndarray) -> np.ndarray:
+        """Return the items at ascending indexes, of which there is at least one."""
+        parts = [self._page(number)[:, own] for number, own in _split_by_page(indexes, self._list.page_items)]
+        return parts[0] if len(parts) == 1 else np.hstack(parts)
+
+    def bisect(self, value: int) -> tuple[int, bool]:
+        """Return the index of the first item of an ascending list that is not below a value, and if it equals that."""
+        if (number := bisect_right(self._list.firsts, value) - 1) < 0:
+            return 0, False
+        items = self._page(number)[0].data
+        at = bisect_left(items, value)
+        return number * self._list.page_items + at, at < len(items) and items[at] == value
+
+    def narrow(self, start: int, end: int, wanted: np.ndarray) -> np.ndarray:
+        """Return the items of the ascending range ``start`` to ``end`` that are in pages with a wanted number."""
+        size = self._list.page_items
+        first, last = start // size, (end - 1) // size
+        if first == last:
+            return self.read(start, end).ravel()
+        numbers = np.unique(np.searchsorted(self._list.firsts[first + 1 : last + 1], wanted, side="right")) + first
+        spans = ((max(start, number * size), min(end, (number + 1) * size)) for number in numbers.tolist())
+        return np.concatenate([self.read(*span)[0] for span in spans])
+
+    def _page(self, number: int) -> np.ndarray:
+        return self._file.read(self._list.pages[number], _unpack_numbers)
+
+
+class StringList:
+    """Reads a list of ascending strings."""
+
+    __slots__ = ("_file", "_list", "count")
+
+    def __init__(self, file: PageFile, stored: PagedList) -> None:
+        self._file, self._list, self.count = file, stored, stored.count
+
+    def read(self, start: int, end: int) -> pa.Array:
+        """Return the items from ``start`` to ``end``, of which there is at least one."""
+        size = self._list.page_items
+        first, last = start // size, (end - 1) // size
+        pages = self._page(first) if first == last else pa.concat_arrays(list(map(self._page, range(first, last + 1))))
+        return pages.slice(start - first * size, end - start)
+
+    def take(self, indexes: np.ndarray) -> pa.Array:
+        """Return the items at ascending indexes, of which there is at least one."""
+        pages = _split_by_page(indexes, self._list.page_items)
+        return pa.concat_arrays([take_strings(self._page(number), own) for number, own in pages])
+
+    def bisect(self, value: str) -> tuple[int, bool]:
+        """Return the index of the first item that is not below a value, and whether it equals that."""
+        if (number := bisect_right(self._list.firsts, value) - 1) < 0:
+            return 0, False
+
+        def make() -> tuple[list[Any], int]:
+            page = self._page(number)
+            return page.to_pylist(), page.nbytes + _STRING_BYTES * len(page)
+
+        items = self._file.cached((self._list.pages[number].offset, "strings"), make)
+        at = bisect_left(items, value)
+        return number * self._list.page_items + at, at < len(items) and items[at] == value
+
+    def _page(self, number: int) -> pa.Array:
+        return self._file.read(self._list.pages[number], _unpack_strings)
+
+
+def _split_by_page(indexes: np.ndarray, size: int) -> Sequence[tuple[int, np.ndarray]]:
+    """Return the pages that have some of the ascending indexes, each with those counted from its start."""
+    first, last = indexes.item(0) // size, indexes.item(-1) // size
+    if first == last:
+        return ((first, indexes - first * size),)
+    bounds = pairwise(indexes.searchsorted(np.arange(first, last + 2) * size).tolist())
+    return [(at, indexes[start:end] - at * size) for at, (start, end) in enumerate(bounds, first) if start < end]
+
+
+def _unpack_numbers(data: memoryview) -> tuple[np.ndarray, int]:
+    columns = np.stack([unpack_numbers(planes, 8) for planes in _decode_numbers(data)])
+    return columns, columns.nbytes
+
+
+def _unpack_strings(data: memoryview) -> tuple[pa.Array, int]:
+    page = _decode_strings(data)
+    offsets = unpack_numbers(page.offsets, 4)
+    # The characters are copied, because they might otherwise point into the mapped file.
+    strings = view_strings(bytes(decompress(page.characters, offsets.item(-1))), offsets)
+    return strings, strings.nbytes
