@@ -1599,6 +1599,8 @@ EAGER_SCAN_ROWS_MAX: Final = 65_536
 #: A scan tests simple conditions itself, on one thread, if that means comparing at most this many numbers, or sixteen
 #: times as many dictionary codes.
 ROW_SELECTION_ROWS_MAX: Final = 4_194_304
+#: If a larger share of many rows passes a test on dictionaries or directories, the engine's threads filter them faster.
+ROW_SELECTION_SHARE_MAX: Final = 0.3
 #: A scan is aggregated block by block, on one thread, if its blocks have at most this many keys and aggregated values.
 BLOCK_GROUPS_VALUES_MAX: Final = 16_777_216
 #: The groups of all those blocks together. With more, the engine aggregates the scan.

@@ -52,7 +52,7 @@ from cratepy.storage.operations import (
     WriteResult,
 )
 from cratepy.storage.read.lookup import are_all_new_ids, get_rows, last_buffered_seq_no
-from cratepy.storage.read.scanning import LiveBlock, live_blocks, stores_large_integer
+from cratepy.storage.read.scanning import ChooseBlocks, LiveBlock, live_blocks, stores_large_integer
 from cratepy.storage.replica.change_feed import ChangeFeed
 from cratepy.storage.replica.follower import PrimaryHistory
 from cratepy.storage.replica.replication import ShardReplication
@@ -381,14 +381,20 @@ class Shard:
         """
         return [block.batch(sources) for block in self.blocks(ranges)]
 
-    def blocks(self, ranges: Sequence[ColumnRange] = ()) -> list[LiveBlock]:
+    def blocks(self, ranges: Sequence[ColumnRange] = (), choose: ChooseBlocks | None = None) -> list[LiveBlock]:
         """Return the blocks that :meth:`scan` would read, so that the caller can choose columns and rows block by
         block.
         """
         self._core.raise_if_unusable()
         self.prepare_for_search()
-        blocks = self._live_blocks(self._scanned_segments(), ranges)
-        self._core.check_sizes_of({block.live.segment for block in blocks if isinstance(block.live, LiveSegment)})
+        core, segments = self._core, self._scanned_segments()
+        # A directory is read before it is known which blocks are.
+        checked = {
+            live.segment for live in segments if choose and isinstance(live, LiveSegment) and live.segment.has_directory
+        }
+        core.check_sizes_of(checked)
+        blocks = live_blocks(segments, ranges, core.layout, core.cache, core.health.fail_with, choose)
+        core.check_sizes_of({block.live.segment for block in blocks if isinstance(block.live, LiveSegment)} - checked)
         return blocks
 
     def search(self, request: SearchRequest) -> list[pa.RecordBatch]:

@@ -59,6 +59,8 @@ class BlockRows(msgspec.Struct, frozen=True):
     number: int
     #: The positions of the selected rows in ascending order, or None for all live rows.
     positions: np.ndarray | None = None
+    #: The conditions that these rows were found to satisfy when they were listed, as a mask.
+    decided: int = 0
 
     @property
     def row_count(self) -> int:
@@ -142,7 +144,7 @@ class BlockRows(msgspec.Struct, frozen=True):
 
     def with_positions(self, positions: np.ndarray) -> BlockRows:
         """Return a selection of the block's rows at ``positions``, which replace the current positions."""
-        return BlockRows(self.block, self.columns, self.schema, self.number, positions)
+        return BlockRows(self.block, self.columns, self.schema, self.number, positions, self.decided)
 
     def values(self, column: ScanColumn) -> list[Any]:
         """Return a column of the selected rows as Python values."""
@@ -210,6 +212,14 @@ class UnsearchedRows:
 
 def row_count(blocks: Sequence[BlockRows]) -> int:
     return sum([block.row_count for block in blocks])
+
+
+def find_decided(blocks: Sequence[BlockRows]) -> int:
+    """Return the conditions that the rows of all the blocks are known to satisfy, as a mask."""
+    decided = -1
+    for block in blocks:
+        decided &= block.decided
+    return decided
 
 
 def read_all(blocks: Sequence[BlockRows]) -> list[pa.RecordBatch]:
@@ -284,7 +294,7 @@ def list_block_rows(
     found: list[BlockRows] = []
     schema = arrow_schema(output_columns(scan)) if schema is None else schema
     for blocks in [shard.blocks(ranges) for shard in shards]:
-        _check_columns(scan, blocks)
+        check_columns(scan, blocks)
         found += [BlockRows(block, scan.columns, schema, number) for number, block in enumerate(blocks, len(found))]
     return found
 
@@ -297,11 +307,11 @@ def select_unsearched_rows(
     Raise StaleRouting as :func:`list_block_rows` does.
     """
     blocks, schema = shard.blocks_of(matches, ranges) if matches.count else [], arrow_schema(output_columns(scan))
-    _check_columns(scan, blocks)
+    check_columns(scan, blocks)
     return [UnsearchedRows(BlockRows(block, scan.columns, schema, 0), matches) for block in blocks]
 
 
-def _check_columns(scan: Scan, blocks: Sequence[LiveBlock]) -> None:
+def check_columns(scan: Scan, blocks: Sequence[LiveBlock]) -> None:
     """Raise StaleRouting if a scanned column was widened, so that its stored and planned types differ."""
     for column in scan.columns if blocks else ():
         if column.source[0] != "_" and (stored := blocks[0].layout.type_of(column.source)) is not column.type:

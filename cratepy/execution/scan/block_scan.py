@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from cratepy.execution.scan.block_rows import BlockRows, list_block_rows, select_unsearched_rows
 from cratepy.execution.scan.programs import ScanProgram
 from cratepy.execution.scan.pruning import FilterBounds
+from cratepy.execution.scan.series_filters import SeriesFilter
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import (
     Scan,
@@ -53,6 +54,10 @@ class BlockScan:
         self.listed: dict[int, list[BlockRows]] = {}
         #: The column whose first time buckets are searched for, if there is one.
         self.searched_source: str | None = None
+        #: Lists the rows through directories of series. It is None if that access path is closed.
+        self.series: SeriesFilter | None = None
+        if may_try(AccessPath.ROW_SELECTION, context):
+            self.series = SeriesFilter(program, self.bounds, context)
         self._schema = program.whole.schema
 
     @property
@@ -72,7 +77,10 @@ class BlockScan:
             unsearched = select_unsearched_rows(self.plan, self.shards[index], self.matches[index], self.ranges)
             self.listed[index] = [replace(one.all_rows, number=number) for number, one in enumerate(unsearched)]
         elif index not in self.listed:
-            listed = list_block_rows(self.plan, [self.shards[index]], self.ranges, self._schema)
+            if self.series is not None and self.series.has_work:
+                listed = self.series.list_rows(self.shards[index], self._schema)
+            else:
+                listed = list_block_rows(self.plan, [self.shards[index]], self.ranges, self._schema)
             self.listed[index] = self._slice_by_time(listed) if len(listed) > 1 else listed
         return self.listed[index]
 
@@ -83,7 +91,9 @@ class BlockScan:
         """
         if not (self.ranges or self.searched_source) or not self.program.is_aggregated:
             return listed
-        if any(wanted.values for wanted in self.ranges):
+        if any(wanted.values for wanted in self.ranges) or any(
+            one.decided or one.positions is not None for one in listed
+        ):
             return listed  # The scan is likely to select a few series.
         columns, context = self.plan.columns, self.context
         if not may_try(AccessPath.BLOCK_STATISTICS, context):

@@ -14,6 +14,7 @@ from typing import Final
 
 import numpy as np
 
+from cratepy import limits
 from cratepy.execution.engine.inputs import FragmentInput
 from cratepy.execution.scan.block_rows import BlockRows, row_count
 from cratepy.execution.scan.block_scan import narrow_blocks
@@ -29,8 +30,7 @@ from cratepy.model.settings.access_paths import Declined, pays
 from cratepy.types.arrow import arrow_schema
 from cratepy.types.data_types import DataType, TypeKind
 
-#: Selecting rows early is worthwhile if at most this fraction of them remains in a sample of about this many blocks.
-_SELECTIVITY_MAX: Final = 0.3
+#: The share of the rows that pass is judged from about this many blocks.
 _SAMPLE_BLOCKS: Final = 3
 #: The most intervals of passing codes that are tested by comparison, which is twenty times as fast as a table lookup.
 _INTERVALS_MAX: Final = 8
@@ -99,7 +99,7 @@ async def apply_row_tests(number: int, tests: Sequence[RowTest], steps: PreExecu
 
     sample = range(0, len(blocks), len(blocks) // _SAMPLE_BLOCKS + 1)
     passed = row_count(await steps.workers.compute_each(passing, sample))
-    if not pays(steps.context, passed <= _SELECTIVITY_MAX * row_count(blocks[:: sample.step])):
+    if not pays(steps.context, passed <= limits.ROW_SELECTION_SHARE_MAX * row_count(blocks[:: sample.step])):
         return False
     steps.replace_blocks(number, await steps.workers.compute_each(passing, range(len(blocks))))
     return True

@@ -10,7 +10,10 @@
 
 Shards and blocks are visited in the order of their best value. The rows found so far set a cutoff (:mod:`cutoffs`), and
 a shard, block or row that ranks behind it is left out. For groups there is a cutoff for each, and a block's dictionary
-says which groups it holds. The operators above the scan give the same result as for all rows. If only the engine can
+says which groups it holds. Directories of series narrow that search first, and also serve DISTINCT
+(:mod:`series_groups`).
+
+The operators above the scan give the same result as for all rows. If only the engine can
 apply the filter or the order, :mod:`late_materialization` does the search instead.
 """
 
@@ -33,12 +36,14 @@ from cratepy.execution.scan.block_scan import BlockScan
 from cratepy.execution.scan.cutoffs import SAMPLE_BLOCKS_MAX, Cutoff, GroupCutoffs, can_rank_blocks, has_bounds
 from cratepy.execution.scan.programs import ScanProgram
 from cratepy.execution.scan.row_selection import NO_CONDITIONS, RowSelection, plan_row_selection
+from cratepy.execution.scan.series_groups import GroupDemand, keep_group_rows
 from cratepy.functions.can_raise import may_fail
 from cratepy.functions.evaluate import limit_end
 from cratepy.functions.time_buckets import as_time_bucket
 from cratepy.functions.volatility import is_volatile
 from cratepy.model.plan.expressions import Aggregate, Call, Column, Expression, Literal, SortKey, Window, conjuncts
 from cratepy.model.plan.relations import Aggregation, Filter, Item, Limit, Sort, WindowCalculation
+from cratepy.model.plan.walk import column_ids
 from cratepy.model.settings.access_paths import AccessPath, Declined, may_try, note_path, pays
 from cratepy.types.arrow import arrow_type
 from cratepy.types.data_types import TypeKind
@@ -69,6 +74,11 @@ class _Demand(msgspec.Struct, frozen=True):
 def select_leading_rows(scan: BlockScan) -> list[BlockRows] | Declined | None:
     """Return, in scan order, a subset of the scan's rows that has all those that the operators above it need."""
     demands = scan.program.analyze(_find_demands)
+    if scan.series is not None and not scan.matches and not scan.context.calls_user_functions:
+        if (of_groups := scan.program.analyze(_find_group_demand)) is not None:
+            scan.series.reducer = partial(keep_group_rows, of_groups)
+            if not demands:
+                return list(scan.list_blocks()) if scan.list_blocks() and scan.series.has_reduced else None
     if not demands or scan.has_peers:
         return None
     if not (count := 1 if (limit := demands[0].limit) is None else limit_end(limit, scan.context)):
@@ -125,6 +135,19 @@ def _find_demands(program: ScanProgram) -> list[_Demand]:
         case [WindowCalculation(_, (item,)), Filter(_, predicate), *_]:
             return _find_demands_of_window(item, predicate)
     return []
+
+
+def _find_group_demand(program: ScanProgram) -> GroupDemand | None:
+    """Return the rows that are enough of each group, if the operators above a scan need only any one or the first."""
+    sources = {column.id: column.source for column in program.plan.columns if not column.source.startswith("_")}
+    match program.parents, program.analyze(_find_demands):
+        case [Aggregation(keys=keys, aggregates=()), *_], _ if not any(is_volatile(one.expression) for one in keys):
+            ids, key = sorted(column_ids(*(item.expression for item in keys))), None
+        case _, [_Demand(SortKey(Column(id=first)) as order, groups=groups)] if first in sources:
+            ids, key = sorted(column_ids(*groups)), (sources[first], order.is_descending)
+        case _:
+            return None
+    return GroupDemand(tuple(map(sources.__getitem__, ids)), *key or ()) if ids and sources.keys() >= {*ids} else None
 
 
 def _find_demands_of_extremes(step: Aggregation) -> list[_Demand]:

@@ -27,14 +27,20 @@ _SELECTABLE: Final = ORDERED_KINDS.keys() - {TypeKind.DATE, TypeKind.BOOLEAN}
 class FilterBounds:
     """The ranges of column values that a scan's filter allows, computed once for the parameters of an execution."""
 
-    __slots__ = ("_columns", "_parts", "ranges")
+    __slots__ = ("_columns", "_exact", "_parts", "ranges")
 
     def __init__(self, program: ScanProgram, context: StatementContext) -> None:
         self._columns = columns = program.analyze(_find_columns)
         self._parts = [compute_bounds(part, columns, context) for part in restrictions_of(program.plan).parts]
+        self._exact: list[tuple[ColumnRange, int]] | None = None
         is_pruned = self._parts and may_try(AccessPath.BLOCK_STATISTICS, context)
         #: The same as :func:`column_ranges`.
         self.ranges = _to_ranges(intersect_bounds(self._parts), columns) if is_pruned else ()
+
+    def find_range(self, index: int, column: ScanColumn) -> ColumnRange:
+        """Return a range that has the column's value in every row for which the condition with this index is true."""
+        domain = self._parts[index].domains.get(column.id)
+        return ColumnRange(column.source) if domain is None else _to_range(column, domain)
 
     def list_exact(self) -> list[tuple[ColumnRange, int]]:
         """Return ranges that hold exactly the rows for which some conditions are true, with the mask of those.
@@ -42,6 +48,11 @@ class FilterBounds:
         A column has at most one. It is a list of values or has an end; for strings it is a list. A range that only
         excludes NULL selects little, so it is returned only beside others.
         """
+        if self._exact is None:
+            self._exact = self._find_exact()
+        return self._exact
+
+    def _find_exact(self) -> list[tuple[ColumnRange, int]]:
         columns = self._columns
         found: dict[int, tuple[Bounds, int]] = {}
         for index, bounds in enumerate(self._parts):

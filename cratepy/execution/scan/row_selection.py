@@ -5,7 +5,8 @@ block's posting lists or, until those are built, compared; numbers are compared 
 left; and a block whose bounds lie inside a range is not tested at all. The conditions are exact
 (:class:`pruning.FilterBounds`), so they leave the filter, and columns that only they refer to are not read.
 
-Selective conditions are looked up in column indexes first (:mod:`cratepy.storage.read.column_index`).
+Directories of series may have decided conditions while the blocks were listed (:mod:`series_filters`). Otherwise,
+selective conditions are looked up in column indexes first (:mod:`cratepy.storage.read.column_index`).
 
 If many rows pass, the engine filters faster because it uses all threads. The selection is then abandoned. The
 conditions that are left may still be tested on dictionaries (:mod:`dictionary_filters`).
@@ -13,8 +14,7 @@ conditions that are left may still be tested on dictionaries (:mod:`dictionary_f
 
 from __future__ import annotations
 
-from bisect import bisect_left, bisect_right
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from enum import IntEnum, auto
 from itertools import compress
 from operator import attrgetter, itemgetter
@@ -22,34 +22,29 @@ from typing import Any, Final
 
 import msgspec
 import numpy as np
-import pyarrow as pa
 from msgspec.structs import replace
 
 from cratepy import limits
-from cratepy.execution.scan.block_rows import BlockRows, row_count
+from cratepy.execution.scan.block_rows import BlockRows, find_decided, row_count
 from cratepy.execution.scan.block_scan import BlockScan
+from cratepy.execution.scan.range_tests import (
+    has_small_dictionary,
+    is_constant_among,
+    lists_texts,
+    mask_in_range,
+    narrow_positions,
+)
 from cratepy.functions.evaluate import limit_end
 from cratepy.model.plan.relations import Limit
 from cratepy.model.settings.access_paths import Declined, is_forced, pays
-from cratepy.storage.chunks.encoding import Encoding
 from cratepy.storage.operations import ColumnRange
 from cratepy.storage.read.column_index import (
-    POSTINGS_ROWS_MIN,
     IndexSearch,
-    find_in_postings,
     has_postings,
-    request_postings,
 )
-from cratepy.storage.read.scanning import LiveBlock
-from cratepy.storage.segment.runs import find_run
-from cratepy.storage.segment.stored_blocks import StoredBlock
-from cratepy.types import lazy_compute as pc
-from cratepy.work_budget import spend_work
 
 #: Comparing a dictionary code is this many times as fast as comparing a number.
 _CODES_PER_NUMBER: Final = 16
-#: Up to this many values of an IN list are compared one by one, which is faster than a table lookup.
-_COMPARED_VALUES_MAX: Final = 16
 #: Up to this many rows are tested however many pass. That covers the blocks at both ends of a time range.
 _ALWAYS_TESTED_ROWS: Final = 12 * limits.SEGMENT_BLOCK_ROWS
 #: Up to this many blocks of a sorted run count as one, because that many times fewer of their rows pass.
@@ -58,12 +53,6 @@ _RUN_BLOCKS_MAX: Final = 16
 _SAMPLE_ROWS: Final = 2 * limits.SEGMENT_BLOCK_ROWS
 #: Posting lists count as present if at most this many rows lack them. Those of the write buffer often do.
 _UNLISTED_ROWS: Final = 2 * limits.SEGMENT_BLOCK_ROWS
-#: Rough times in nanoseconds: for a test of any rows, for each row that is picked or string that is compared, and for
-#: each value of a list.
-_TEST_NS: Final = 12_000
-_PICKED_ROW_NS: Final = 10
-_STRING_NS: Final = 30
-_VALUE_NS: Final = 200
 
 
 class _Rank(IntEnum):
@@ -86,6 +75,8 @@ class RowSelection(msgspec.Struct, frozen=True):
     uses_codes: bool
     #: True if missing posting lists are built at once, and used however many rows match.
     builds_postings: bool
+    #: The conditions that the range of each source stands for.
+    by_source: Mapping[str, int]
 
     def apply(self, blocks: Sequence[BlockRows], limit: int | None) -> list[BlockRows] | None:
         """Return the rows of the blocks that are in all ranges, or None if testing them here does not pay.
@@ -133,35 +124,21 @@ class RowSelection(msgspec.Struct, frozen=True):
 
     def _undecided_ranges(self, block: BlockRows) -> list[ColumnRange]:
         """Return the ranges that the block's statistics do not prove for all its rows, without the proven bounds."""
-        return [one for wanted in self.ranges if (one := _undecided(block, wanted))]
+        ranges = self.ranges
+        if block.decided:
+            ranges = [wanted for wanted in ranges if self.by_source.get(wanted.source, -1) & ~block.decided]
+        return [one for wanted in ranges if (one := _undecided(block, wanted))]
 
     def _select(self, block: BlockRows, ranges: Sequence[ColumnRange]) -> BlockRows:
         positions, live = block.positions, block.block
         for wanted in ranges:
-            if positions is not None:
-                spend_work(_TEST_NS + _PICKED_ROW_NS * len(positions))
-                positions = positions[(_test_strings if _is_text(wanted) else _test_numbers)(live, positions, wanted)]
-            else:
-                positions = self._find_rows(live, wanted)
+            positions = narrow_positions(live, positions, wanted, builds_postings=self.builds_postings)
             if not len(positions):
                 break
-        return block if positions is None else BlockRows(live, block.columns, block.schema, block.number, positions)
-
-    def _find_rows(self, block: LiveBlock, wanted: ColumnRange) -> np.ndarray:
-        """Return the positions of a whole block's rows that are in one range."""
-        source, values = wanted.source, wanted.values
-        if values and (found := find_in_postings(block, source, values, at_once=self.builds_postings)) is not None:
-            return found
-        if (found := _search_sorted(block, wanted)) is not None:
-            return found
-        spend_work(_TEST_NS + block.row_count * min(len(values) or 2, _COMPARED_VALUES_MAX) + _VALUE_NS * len(values))
-        found = (_test_strings if _is_text(wanted) else _test_numbers)(block, None, wanted).nonzero()[0]
-        if values:
-            request_postings(block, source, matches=len(found))
-        return found
+        return block if positions is None else block.with_positions(positions)
 
 
-NO_CONDITIONS: Final = RowSelection((), 0, uses_codes=False, builds_postings=False)
+NO_CONDITIONS: Final = RowSelection((), 0, uses_codes=False, builds_postings=False, by_source={})
 
 
 def select_rows(scan: BlockScan) -> Sequence[BlockRows] | Declined | None:
@@ -169,16 +146,19 @@ def select_rows(scan: BlockScan) -> Sequence[BlockRows] | Declined | None:
     if scan.is_filtered or not (listed := scan.list_blocks()):
         return None
     context, blocks, program = scan.context, listed, scan.program
+    decided = find_decided(listed) & program.all_conditions
+    scan.applied |= decided
     selection = plan_row_selection(scan, blocks)
-    if pays(context, selection is None or not selection.uses_codes):
+    if not decided and pays(context, selection is None or not selection.uses_codes):
         blocks = _search_column_indexes(blocks, IndexSearch(scan.ranges, at_once=is_forced(context)))
     if selection is not None:
-        parent = program.parents[0] if program.parents and selection.conditions == program.all_conditions else None
+        conditions = selection.conditions | decided
+        parent = program.parents[0] if program.parents and conditions == program.all_conditions else None
         limit = limit_end(parent, context) if isinstance(parent, Limit) else None
         if (selected := selection.apply(blocks, limit)) is not None:
-            scan.applied, scan.limit = selection.conditions, limit
+            scan.applied, scan.limit = conditions, limit
             return selected
-    if row_count(blocks) < row_count(listed):
+    if any(block.decided for block in listed) or row_count(blocks) < row_count(listed):
         return blocks
     return Declined("too many rows pass the comparisons" if selection else "no condition is a plain comparison")
 
@@ -193,32 +173,33 @@ def mask_numbers(blocks: Sequence[BlockRows], wanted: ColumnRange, block_index: 
     """Return a mask of one block's rows whose number or time is within the range's bounds, or None if all are."""
     block = blocks[block_index]
     undecided = _undecided(block, ColumnRange(wanted.source, wanted.minimum, wanted.maximum))
-    return None if undecided is None else _test_numbers(block.block, block.positions, undecided)
+    return None if undecided is None else mask_in_range(block.block, block.positions, undecided)
 
 
 def plan_row_selection(scan: BlockScan, blocks: Sequence[BlockRows]) -> RowSelection | None:
     """Choose the conditions that are applied to the blocks directly. Return None if there are none."""
-    largest = max([block.block for block in blocks], key=attrgetter("row_count"))
     ranked: list[tuple[int, ColumnRange]] = []
-    conditions, is_small = 0, row_count(blocks) <= limits.EAGER_SCAN_ROWS_MAX
+    by_source, conditions, is_small = {}, 0, row_count(blocks) <= limits.EAGER_SCAN_ROWS_MAX
     for wanted, own in scan.bounds.list_exact():
-        if not wanted.values:
+        undecided = [block for block in blocks if own & ~block.decided] if wanted.values else ()
+        largest = max([block.block for block in undecided], key=attrgetter("row_count"), default=None)
+        if largest is None:
             rank = _Rank.RANGE
-        elif (_is_text(wanted) and _has_dictionary(largest, wanted.source)) or _is_listed(blocks, wanted):
+        elif (lists_texts(wanted) and has_small_dictionary(largest, wanted.source)) or _is_listed(undecided, wanted):
             rank = _Rank.CODES
-        elif not _is_text(wanted):
+        elif not lists_texts(wanted):
             rank = _Rank.NUMBERS
         elif is_small:
             rank = _Rank.STRINGS
         else:
             continue
         ranked.append((rank, wanted))
-        conditions |= own
+        by_source[wanted.source], conditions = own, conditions | own
     if not ranked:
         return None
     ranked.sort(key=itemgetter(0))
     ranges = [wanted for _, wanted in ranked]
-    return RowSelection(ranges, conditions, ranked[0][0] == _Rank.CODES, is_forced(scan.context))
+    return RowSelection(ranges, conditions, ranked[0][0] == _Rank.CODES, is_forced(scan.context), by_source)
 
 
 def _is_listed(blocks: Sequence[BlockRows], wanted: ColumnRange) -> bool:
@@ -232,48 +213,10 @@ def _is_listed(blocks: Sequence[BlockRows], wanted: ColumnRange) -> bool:
     return 2 * unlisted < row_count(blocks)
 
 
-def _search_sorted(block: LiveBlock, wanted: ColumnRange) -> np.ndarray | None:
-    """Return the positions of the rows in a range of the integers or times that a block is sorted by, or else None."""
-    runs, source = block.live.segment.runs, wanted.source
-    if block.time_slice is not None or len(wanted.values) > 1 or find_run(runs, block.index).sorted_by[:1] != (source,):
-        return None
-    kind, chunk = block.layout.type_of(source), block.chunk_metadata(source)
-    # After a widening, the stored values may be of another kind, or in another order.
-    if (
-        not (kind.is_integer or kind.is_timestamp)
-        or chunk is None
-        or chunk.null_count
-        or type(chunk.minimum) is not int
-    ):
-        return None
-    numbers = block.numbers(source, None)[0]
-    low: Any = wanted.minimum
-    high: Any = wanted.maximum
-    first = 0 if low is None else bisect_left(numbers, low)
-    end = len(numbers) if high is None else bisect_right(numbers, high, first)
-    spend_work(_TEST_NS + end - first)
-    return np.arange(first, end)
-
-
-def _is_text(wanted: ColumnRange) -> bool:
-    """Return True if the range's minimum is a string."""
-    return isinstance(wanted.minimum, str)
-
-
-def _has_dictionary(block: LiveBlock, source: str) -> bool:
-    """Return True if the block stores the column with a dictionary that is small enough to look strings up in."""
-    chunk = block.chunk_metadata(source)
-    return (
-        chunk is not None
-        and chunk.encoding is Encoding.DICTIONARY
-        and chunk.count <= limits.ROW_SELECTION_DICTIONARY_VALUES_MAX
-    )
-
-
 def _undecided(block: BlockRows, wanted: ColumnRange) -> ColumnRange | None:
     """Return the range without the bounds that the block's statistics satisfy, or None if all its rows are in it."""
     if wanted.values:
-        return None if _is_text(wanted) and _is_constant_among(block.block, wanted) else wanted
+        return None if lists_texts(wanted) and is_constant_among(block.block, wanted) else wanted
     chunk: Any = block.statistics(wanted.source)
     # A chunk with NaN has no maximum.
     if chunk is None or chunk.null_count or chunk.minimum is None or not isinstance(chunk.maximum, int | float):
@@ -283,56 +226,6 @@ def _undecided(block: BlockRows, wanted: ColumnRange) -> ColumnRange | None:
     return None if low is None and high is None else ColumnRange(wanted.source, low, high, is_null=False)
 
 
-def _is_constant_among(block: LiveBlock, wanted: ColumnRange) -> bool:
-    """Return True if all rows of a block have one of the range's strings, as is usual in the column that sorts it."""
-    chunk = block.stored.chunk_metadata(wanted.source) if isinstance(block.stored, StoredBlock) else None
-    return chunk is not None and not chunk.null_count and chunk.minimum == chunk.maximum in wanted.values
-
-
 def _weigh_rows(block: BlockRows, wanted: ColumnRange) -> int:
     """Return the rows that testing a block counts as. A range of time cuts through all blocks of a sorted run."""
     return block.row_count // min(block.count_overlapping(wanted.source), _RUN_BLOCKS_MAX)
-
-
-def _test_numbers(block: LiveBlock, positions: np.ndarray | None, wanted: ColumnRange) -> np.ndarray:
-    """Return a mask of the rows at ``positions`` (or of all rows) whose number is in the range."""
-    low: Any = wanted.minimum
-    high: Any = wanted.maximum
-    numbers, is_valid = block.numbers(wanted.source, positions)
-    # Without a type of its own, a bound would be rounded to the column's single precision.
-    typed: Any = np.float64 if numbers.dtype.kind == "f" else int
-    flags: np.ndarray
-    if wanted.values:
-        flags = _is_among(numbers, [typed(value) for value in wanted.values])
-    elif high is None and low is None:
-        flags = np.ones(len(numbers), bool)
-    elif high is None:
-        flags = ~(numbers < typed(low))  # NaN sorts above all numbers.
-    else:
-        flags = numbers <= typed(high)
-        if low is not None:
-            flags &= numbers >= typed(low)
-    return flags if is_valid is None else flags & is_valid
-
-
-def _test_strings(block: LiveBlock, positions: np.ndarray | None, wanted: ColumnRange) -> np.ndarray:
-    """Return a mask of the rows whose string is among the range's values."""
-    if _has_dictionary(block, wanted.source) or (positions is None and block.row_count < POSTINGS_ROWS_MIN):
-        numbers, codes = block.codes_by_value(wanted.source)
-        found = [codes[value] for value in wanted.values if value in codes]
-        return _is_among(numbers if positions is None else numbers[positions], found)
-    rows = block.row_count if positions is None else len(positions)
-    spend_work(4 * _TEST_NS + _STRING_NS * rows + _VALUE_NS * len(wanted.values))
-    strings = block.column(wanted.source, positions).cast(pa.large_string())
-    flags: np.ndarray = pc.is_in(strings, pa.array(wanted.values, strings.type)).to_numpy(zero_copy_only=False)
-    return flags
-
-
-def _is_among(numbers: np.ndarray, values: Sequence[Any]) -> np.ndarray:
-    """Return a boolean mask of the numbers that equal one of ``values``."""
-    if not 0 < len(values) <= _COMPARED_VALUES_MAX:
-        return np.isin(numbers, values) if values else np.zeros(len(numbers), bool)
-    flags: np.ndarray = numbers == values[0]
-    for value in values[1:]:
-        flags |= numbers == value
-    return flags

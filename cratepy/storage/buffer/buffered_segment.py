@@ -266,9 +266,11 @@ class BufferedSegment:
         blocks = self.statistics(source, layout)
         return None if blocks is None else combine_bounds(blocks)
 
-    def matching_blocks(self, ranges: Iterable[ColumnRange], layout: Layout) -> Sequence[int]:
+    def matching_blocks(
+        self, ranges: Iterable[ColumnRange], layout: Layout, among: Sequence[int] = (0,)
+    ) -> Sequence[int]:
         """Return the index of the block unless its statistics rule out the ranges."""
-        return (0,) if self.may_match(0, ranges, layout) else ()
+        return among if self.may_match(0, ranges, layout) else ()
 
     def may_match(self, index: int, ranges: Iterable[ColumnRange], layout: Layout) -> bool:
         """Return False if the statistics prove that no row is in all the ranges, otherwise True."""

@@ -61,7 +61,11 @@ _SEGMENT_NS: Final = 8_000
 _BOUNDS_NS: Final = 1_000
 _DECODE_NS: Final = 10
 _CELL_NS: Final = 1_000
+#: Extracting a key from any objects of a block takes at least this long.
+_EXTRACTION_NS: Final = 500_000
 T = TypeVar("T")
+#: Returns the ascending indexes of the blocks to read, by the key of their segment. Statistics decide for the others.
+ChooseBlocks = Callable[[Sequence[SearchableSegment], Layout], Mapping[object, Sequence[int]]]
 _encode_lines: Final = msgspec.json.Encoder().encode_lines
 
 
@@ -197,9 +201,26 @@ class LiveBlock:
             return self._should_rebuild_few(source, len(positions))
         return is_text(self.layout.type_of(source))
 
-    def _should_rebuild_few(self, source: str, count: int) -> bool:
-        """Return True unless all the block's objects are cached, or rebuilding a few at a time has cost as much."""
-        if self.cache.find(_column_key(self.live, self.index, self.selection, source, self.layout)) is not None:
+    def should_extract(self, source: str, positions: np.ndarray) -> bool:
+        """Return True if a source is a key that is better taken from a few objects than from all of the block."""
+        stored, leaf = self.stored, self.layout.subcolumns.get(source)
+        if leaf is None or stored.has(source) or (chunk := stored.chunk_metadata(leaf.base)) is None:
+            return False
+        is_few = chunk.encoding is Encoding.PLAIN and stored.is_sparse_selection(chunk, positions)
+        return is_few and self._should_rebuild_few(source, len(positions), "codes")
+
+    def extract(self, source: str, positions: np.ndarray) -> pa.Array:
+        """Return a key of the objects at some positions in storage representation, without caching it."""
+        leaf = self.layout.subcolumns[source]
+        spend_work(_EXTRACTION_NS + _DECODE_NS * self.value_bytes(leaf.base) * len(positions))
+        try:
+            return shred(self.stored.values(leaf.base, self.stored_positions(positions)), [leaf], are_distinct=True)[0]
+        except SegmentDamaged as error:
+            raise self.fail_as_corrupt(error) from error
+
+    def _should_rebuild_few(self, source: str, count: int, name: str = "") -> bool:
+        """Return True unless all rows are cached under ``name``, or making a few at a time has cost as much."""
+        if self.cache.find(_column_key(self.live, self.index, self.selection, source, self.layout, name)) is not None:
             return False
         key = _column_key(self.live, self.index, self.selection, source, self.layout, "rebuilt rows")
         spent: list[int] = self.cache.get(key, lambda: ([0], _ENTRY_BYTES))
@@ -380,16 +401,22 @@ def live_blocks(
     layout: Layout,
     cache: ColumnCache,
     on_corrupt: Callable[[SegmentDamaged], ShardFailed],
+    choose: ChooseBlocks | None = None,
 ) -> list[LiveBlock]:
     """Return the non-empty blocks of the segments, oldest first, skipping those whose statistics rule
     out ``ranges``.
     """
+    try:
+        chosen = {} if choose is None else choose(segments, layout)
+    except SegmentDamaged as error:
+        raise on_corrupt(error) from error
     blocks = []
     first = 0
     for live in segments:
         starts, deletes = live.segment.starts, live.deletes
-        spend_work(_SEGMENT_NS + _BOUNDS_NS * len(starts))
-        for index in live.segment.matching_blocks(ranges, layout):
+        indexes = chosen.get(live.segment.key)
+        spend_work(_SEGMENT_NS + _BOUNDS_NS * len(starts if indexes is None else indexes))
+        for index in live.segment.matching_blocks(ranges, layout) if indexes is None else indexes:
             selection, start = _selection(live, index, cache), starts[index]
             count = starts[index + 1] - start if selection is None else len(selection)
             if count:

@@ -87,7 +87,8 @@ class PageWriter:
 
     def add_numbers(self, *columns: np.ndarray) -> PagedList:
         """Append a list whose items have an integer in each column."""
-        size, wide = limits.DIRECTORY_PAGE_NUMBERS, [column.astype(np.int64, copy=False) for column in columns]
+        size = limits.DIRECTORY_PAGE_NUMBERS
+        wide: list[np.ndarray] = [column.astype(np.int64, copy=False) for column in columns]
         pages = [
             self.add([pack_integers(column[first : first + size], BALANCED.zstd) for column in wide])
             for first in range(0, len(wide[0]), size)
@@ -237,7 +238,7 @@ def _split_by_page(indexes: np.ndarray, size: int) -> Sequence[tuple[int, np.nda
     first, last = indexes.item(0) // size, indexes.item(-1) // size
     if first == last:
         return ((first, indexes - first * size),)
-    bounds = pairwise(indexes.searchsorted(np.arange(first, last + 2) * size).tolist())
+    bounds = pairwise(np.asarray(indexes.searchsorted(np.arange(first, last + 2) * size)).tolist())
     return [(at, indexes[start:end] - at * size) for at, (start, end) in enumerate(bounds, first) if start < end]
 
 

@@ -118,7 +118,7 @@ class _Values:
     def finish(self, change_rows: np.ndarray) -> _Column:
         """Return the column, given the row of each change."""
         self._fold()
-        order = view_numbers(pc.array_sort_indices(self._dictionary[0])).astype(np.int64)
+        order: np.ndarray = view_numbers(pc.array_sort_indices(self._dictionary[0])).astype(np.int64)
         ranks: np.ndarray = np.empty(len(order), np.min_scalar_type(len(order)))
         ranks[order] = np.arange(len(order))
         values = self._dictionary.pop().take(from_numpy(order, pa.int64()))
@@ -241,7 +241,7 @@ class _Builder:
         others += [one for labels in self.labels.values() for one in labels.values()]
         series, firsts = _number_series(rows, leading, others)
         order, (timed, times) = series.argsort(kind="stable"), self._read_times(time)
-        starts = np.append(0, np.bincount(series).cumsum())
+        starts: np.ndarray = np.append(0, np.bincount(series).cumsum())
         lengths = np.diff(rows, append=self.row_count)
         page = writer.add(
             [writer.add_numbers(starts), writer.add_numbers(*(one[order] for one in (rows, lengths, *times)))]
@@ -263,7 +263,9 @@ class _Builder:
             return None, np.zeros((3, self.stretch_count), np.int64)
         parts, is_unique = [], True
         for block, bounds in zip(self._blocks, self._bounds, strict=True):
-            times = view_numbers(block.batch_with_dictionaries([source]).column(0)).astype(np.int64, copy=False)
+            times: np.ndarray = view_numbers(block.batch_with_dictionaries([source]).column(0)).astype(
+                np.int64, copy=False
+            )
             steps = np.diff(times, prepend=times[:1]).view(np.uint64)
             steps[bounds] = 1
             is_unique = is_unique and bool(steps.all())
@@ -288,7 +290,9 @@ def _number_series(
     Any numbering is right. This one follows the key, and then the columns with the fewest values, so that the posting
     lists of related labels are made of consecutive numbers.
     """
-    series, firsts, located = np.zeros(len(rows), np.int64), np.zeros(1, np.int64), dict[int, np.ndarray]()
+    series: np.ndarray = np.zeros(len(rows), np.int64)
+    firsts: np.ndarray = np.zeros(1, np.int64)
+    located: dict[int, np.ndarray] = {}
     for column in (*leading, *others):
         codes = column.find_codes(rows, located)
         if (codes[firsts][series] != codes).any():

@@ -72,7 +72,7 @@ def to_label_text(value: Any) -> str:
 def _find_flat_labels(data: bytes, offsets: np.ndarray) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
     """Return the row and the four quotes of each label of the plain texts, and the rows that need a parser."""
     characters = np.frombuffer(data, np.uint8)
-    quotes = np.flatnonzero(characters == _QUOTE).astype(np.int32)
+    quotes: np.ndarray = np.flatnonzero(characters == _QUOTE).astype(np.int32)
     counts, lengths = np.diff(quotes.searchsorted(offsets)), np.diff(offsets)
     is_plain = (counts > 0) & (counts % _QUOTES == 0)
     if b"\\" in data:
@@ -82,8 +82,10 @@ def _find_flat_labels(data: bytes, offsets: np.ndarray) -> tuple[np.ndarray, np.
     labels = quotes.reshape(-1, _QUOTES)
     rows: np.ndarray = np.repeat(np.arange(len(counts)), counts // _QUOTES)
     if len(rows):
-        before, after = labels[:, 0] - 1, labels[:, 3] + 1
-        is_first, is_last = np.append(True, rows[1:] != rows[:-1]), np.append(rows[1:] != rows[:-1], True)
+        before: np.ndarray = labels[:, 0] - 1
+        after: np.ndarray = labels[:, 3] + 1
+        is_first: np.ndarray = np.append(True, rows[1:] != rows[:-1])
+        is_last: np.ndarray = np.append(is_first[1:], True)
         is_right = (labels[:, 2] == labels[:, 1] + 2) & (characters[labels[:, 1] + 1] == _COLON)
         is_right &= before == np.where(is_first, offsets[rows], np.roll(after, 1))
         is_right &= characters[before] == np.where(is_first, _OPEN, _COMMA)
@@ -101,7 +103,8 @@ def _group_by_name(data: bytes, rows: np.ndarray, quotes: np.ndarray) -> dict[st
     codes = view_numbers(names.indices).astype(np.min_scalar_type(len(names.dictionary)))
     order = codes.argsort(kind="stable")
     codes, rows = codes[order], rows[order]
-    if not (is_last := np.append((rows[1:] != rows[:-1]) | (codes[1:] != codes[:-1]), True)).all():
+    is_last: np.ndarray = np.append((rows[1:] != rows[:-1]) | (codes[1:] != codes[:-1]), True)
+    if not is_last.all():
         order, codes, rows = order[is_last], codes[is_last], rows[is_last]
     bounds = pairwise(codes.searchsorted(np.arange(len(names.dictionary) + 1)).tolist())
     return {

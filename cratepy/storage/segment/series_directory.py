@@ -118,6 +118,14 @@ class Stretches(msgspec.Struct, frozen=True, gc=False):
         """Return the stretches at some indexes, or those of a mask."""
         return Stretches(self.table[:, chosen])
 
+    def cut(self, mask: np.ndarray, *, is_last: bool) -> Stretches:
+        """Return all stretches, with those of a mask cut down to their first or their last row."""
+        table = self.table.copy()
+        table[1] += (self.lengths - 1) * (mask & is_last)
+        table[2, mask] = 1
+        table[3:5, mask] = (self.last_times if is_last else self.first_times)[mask]
+        return Stretches(table)
+
     def _row(self, index: int) -> np.ndarray:
         row: np.ndarray = self.table[index]
         return row
@@ -206,6 +214,15 @@ class SeriesDirectory:
     def _series(self) -> SeriesEntry:
         assert self.entry is not None
         return self.entry
+
+    @property
+    def series_count(self) -> int:
+        return self._series.count
+
+    def is_constant(self, source: str, layout: Layout) -> bool:
+        """Return True if all rows of a stretch have the same value in a column or sub-column."""
+        leaf = layout.subcolumns.get(source)
+        return source in self._series.columns or (source if leaf is None else leaf.base) in self._series.labels
 
     def find_time(self, layout: Layout) -> TimeEntry | None:
         """Return the time of the stretches, unless they have none or its column now has another type."""

@@ -1,0 +1,244 @@
+"""Evaluates conditions on a segment's directory of series, and finds the rows of the series that pass.
+
+A condition is tested once for each distinct value, or its values are looked up. The posting lists of the values that
+pass are then intersected, the shortest first, so that of a long list only the pages near the remaining series are read.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Collection, Hashable, Sequence
+from itertools import pairwise
+from typing import Any, Final
+
+import msgspec
+import numpy as np
+import pyarrow as pa
+from pyroaring import BitMap
+
+from cratepy import limits
+from cratepy.storage.buffer.buffered_segment import SearchableSegment
+from cratepy.storage.operations import ColumnRange
+from cratepy.storage.segment.blocks import Layout
+from cratepy.storage.segment.series_directory import (
+    NO_NUMBERS,
+    DirectoryColumn,
+    SeriesDirectory,
+    Stretches,
+    expand_ranges,
+)
+from cratepy.work_budget import spend_work
+
+#: The remaining series are tested by their codes, if several posting lists hold more than one series in this many.
+_CODED_SHARE: Final = 8
+#: Rough times in nanoseconds: for a condition in a directory, for looking up a value, and for listing a row.
+_CONDITION_NS: Final = 30_000
+_LOOKUP_NS: Final = 3_000
+_ROW_NS: Final = 4
+
+#: Returns a mask of the values that pass, or None if it cannot tell. They are as stored or as executed, and may be NULL.
+Evaluate = Callable[[pa.Array], np.ndarray | None]
+
+
+class ValueTest(msgspec.Struct, frozen=True, kw_only=True):
+    """A condition on one column or sub-column."""
+
+    source: str
+    evaluate: Evaluate
+    #: If set, ``source`` is an object column, and the text of this label is tested.
+    label: str | None = None
+    #: If set, exactly these values pass, and NULL does not.
+    values: Collection[Any] | None = None
+    #: No value outside these inclusive bounds passes.
+    minimum: Any = None
+    maximum: Any = None
+    #: If set, tests with this name always give the same results, so those are cached.
+    name: Hashable = None
+
+
+class SeriesCondition(msgspec.Struct, frozen=True):
+    """Holds if all tests of one of the ``options`` do. ``bits`` are the caller's name for it in a mask."""
+
+    bits: int
+    options: Sequence[Sequence[ValueTest]]
+
+
+class _Matches(msgspec.Struct, frozen=True):
+    """The ascending indexes of the values that pass a test, or that fail it if NULL passes, and their posting lists."""
+
+    column: DirectoryColumn
+    is_negated: bool
+    indexes: np.ndarray
+    starts: np.ndarray
+    ends: np.ndarray
+    series_count: int
+
+
+class SegmentSeries:
+    """The series that a scan selects from a segment with a directory. Its methods raise SegmentDamaged."""
+
+    def __init__(
+        self, live: SearchableSegment, directory: SeriesDirectory, layout: Layout, ranges: Sequence[ColumnRange]
+    ) -> None:
+        """Select all series. Of the ``ranges``, only that of the directory's time counts."""
+        self.live, self.directory, self.layout = live, directory, layout
+        self.time = time = directory.find_time(layout)
+        #: The ascending numbers of the selected series, or None for all.
+        self.series: np.ndarray | None = None
+        #: The conditions that all of those satisfy, as a mask.
+        self.decided = 0
+        #: The first and the last time of the selected rows.
+        self.low, self.high = (-(2**63), 2**63 - 1) if time is None else (time.minimum, time.maximum)
+        self.has_all_times, self.is_reduced = True, False
+        self._stretches: Stretches | None = None
+        for wanted in ranges:
+            if time is not None and wanted.source == time.source:
+                self._restrict_time(wanted.minimum, wanted.maximum)
+
+    def _restrict_time(self, low: Any, high: Any) -> None:
+        if low is not None and low > self.low:
+            self.low, self.has_all_times = math.ceil(min(low, self.high + 1)), False
+        if high is not None and high < self.high:
+            self.high, self.has_all_times = math.floor(max(high, self.low - 1)), False
+
+    def select(self, conditions: Sequence[SeriesCondition]) -> None:
+        """Keep only the series that satisfy those of the conditions that the directory can decide."""
+        required: list[_Matches] = []
+        alternatives: list[list[list[_Matches]]] = []
+        for condition in conditions:
+            options = [[found for test in tests if (found := self._match(test))] for tests in condition.options]
+            if list(map(len, options)) == list(map(len, condition.options)):
+                self.decided |= condition.bits
+                required += options[0] if len(options) == 1 else ()
+                alternatives += [options] if len(options) > 1 else ()
+        self.series = self._intersect(required, self.series)
+        for options in alternatives:
+            parts = [self._intersect(matches, self.series) for matches in options]
+            self.series = np.unique(np.concatenate([one for one in parts if one is not None]))
+
+    def _match(self, test: ValueTest) -> _Matches | None:
+        directory = self.directory
+        if test.label is None:
+            column = directory.find_column(test.source, self.layout)
+        else:
+            labels = directory.list_labels(test.source)
+            column = None if labels is None else directory.open_column(labels.get(test.label))
+        if column is None:
+            return None
+        spend_work(_CONDITION_NS)
+        if test.values is not None:
+            spend_work(_LOOKUP_NS * len(test.values))
+            found = sorted([index for index, is_equal in map(column.bisect, test.values) if is_equal])
+            return _locate(column, np.array(found, np.int64), is_negated=False)
+        if test.name is None:
+            return _evaluate(column, test)[0]
+        return directory.file.cached((test.source, test.label, test.name), lambda: _evaluate(column, test))
+
+    def _intersect(self, required: Sequence[_Matches], series: np.ndarray | None) -> np.ndarray | None:
+        """Return those of some series, or of all if None, that pass all tests. It is None only without tests."""
+        count = self.directory.series_count
+        for one in sorted(required, key=lambda one: (one.is_negated, one.series_count)):
+            series = np.arange(count) if series is None and one.is_negated else series
+            if not one.series_count:
+                series = series if one.is_negated else NO_NUMBERS
+            elif series is not None and not len(series):
+                break
+            elif series is not None and len(one.indexes) > 1 and one.series_count * _CODED_SHARE > count:
+                is_listed: np.ndarray = np.zeros(one.column.count + 1, bool)
+                is_listed[one.indexes] = True
+                series = series[is_listed[one.column.read_codes()[series]] != one.is_negated]
+            else:
+                listed = one.column.read_postings(one.starts, one.ends, series)
+                listed = listed if len(one.indexes) == 1 else np.sort(listed)
+                series = listed if series is None else series[_is_among(series, listed) != one.is_negated]
+        return series
+
+    @property
+    def stretches(self) -> Stretches:
+        """Return the stretches of the selected series that may have selected times."""
+        if self._stretches is None:
+            self._stretches = self.list_stretches(self.series)
+        return self._stretches
+
+    def reduce_to(self, stretches: Stretches) -> None:
+        """Replace the stretches by those of their rows that the statement needs."""
+        self._stretches, self.is_reduced = stretches, True
+
+    def list_stretches(self, series: np.ndarray | None) -> Stretches:
+        """Return the stretches of some ascending series, or of all if None, that may have selected times."""
+        found = self.directory.list_stretches(series)
+        if self.has_all_times:
+            return found
+        return found.take((found.last_times >= self.low) & (found.first_times <= self.high))
+
+    def find_witnesses(self, stretches: Stretches, *, is_last: bool) -> np.ndarray:
+        """Return a mask of the stretches whose first row, or last row, is live and has a selected time."""
+        times = stretches.last_times if is_last else stretches.first_times
+        is_selected: np.ndarray = (times >= self.low) & (times <= self.high)
+        if self.live.deletes is not None:
+            rows = stretches.first_rows + (stretches.lengths - 1) * is_last
+            if dead := self.live.deletes & BitMap(rows.tolist()):
+                is_selected &= ~_is_among(rows, np.asarray(dead.to_array()))
+        return is_selected
+
+    def have_selected_rows(self, stretches: Stretches) -> np.ndarray:
+        """Return a mask of those of :meth:`list_stretches` that are certain to have a live row with a selected time."""
+        is_certain = self.find_witnesses(stretches, is_last=False) | self.find_witnesses(stretches, is_last=True)
+        if self.live.deletes is None:
+            # The selected times do not fit between two rows.
+            is_certain |= stretches.gap_bits < (self.high - self.low + 1).bit_length()
+        return is_certain
+
+    def has_only_selected_times(self) -> bool:
+        """Return True if no row of :attr:`stretches` is outside the selected times."""
+        found = self.stretches
+        return self.has_all_times or bool(found.first_times.min() >= self.low and found.last_times.max() <= self.high)
+
+    def locate_rows(self) -> dict[int, np.ndarray | None]:
+        """Return the stored positions of the rows of :attr:`stretches` by block, or None for all rows of a block."""
+        if not len(stretches := self.stretches):
+            return {}
+        order, starts = stretches.first_rows.argsort(), self.live.segment.starts
+        rows, lengths = stretches.first_rows[order], stretches.lengths[order]
+        blocks = np.searchsorted(starts, rows, side="right") - 1
+        cuts = [0, *((blocks[1:] != blocks[:-1]).nonzero()[0] + 1).tolist(), len(rows)]
+        found: dict[int, np.ndarray | None] = {}
+        for first, end in pairwise(cuts):
+            index = blocks.item(first)
+            if (count := int(lengths[first:end].sum())) == starts[index + 1] - starts[index]:
+                found[index] = None
+            else:
+                spend_work(_CONDITION_NS + _ROW_NS * count)
+                found[index] = expand_ranges(rows[first:end] - starts[index], lengths[first:end]).astype(np.uint16)
+        return found
+
+
+def _evaluate(column: DirectoryColumn, test: ValueTest) -> tuple[_Matches | None, int]:
+    """Test the values of a column that are within the test's bounds, and return the result with its size."""
+    start = 0 if test.minimum is None else column.bisect(test.minimum)[0]
+    end = column.count if test.maximum is None else sum(column.bisect(test.maximum))
+    is_negated = False
+    if column.has_nulls:
+        if (of_null := test.evaluate(column.take_values(np.array([-1])))) is None:
+            return None, 0
+        is_negated = bool(of_null[0])
+    passes: np.ndarray = np.zeros(column.count, bool)
+    for first in range(start, end, limits.SEGMENT_BLOCK_ROWS):
+        last = min(first + limits.SEGMENT_BLOCK_ROWS, end)
+        if (mask := test.evaluate(column.read_values(first, last))) is None:
+            return None, 0
+        passes[first:last] = mask
+    found = _locate(column, (passes != is_negated).nonzero()[0], is_negated=is_negated)
+    return found, 3 * found.indexes.nbytes
+
+
+def _locate(column: DirectoryColumn, indexes: np.ndarray, *, is_negated: bool) -> _Matches:
+    starts, ends = column.locate_postings(indexes) if len(indexes) else (NO_NUMBERS, NO_NUMBERS)
+    count = ends.item(0) - starts.item(0) if len(indexes) == 1 else int((ends - starts).sum())
+    return _Matches(column, is_negated, indexes, starts, ends, count)
+
+
+def _is_among(numbers: np.ndarray, ascending: np.ndarray) -> np.ndarray:
+    """Return a mask of the numbers that are in an array, which is not empty."""
+    mask: np.ndarray = ascending.take(ascending.searchsorted(numbers), mode="clip") == numbers
+    return mask
