@@ -85,7 +85,7 @@ class FakeShard:
             for i in range(0, len(values), batch_rows)
         ]
 
-    def blocks(self, ranges=()):
+    def blocks(self, ranges=(), choose=None):
         return [FakeBlock(batch["c1"]) for batch in self.batches]
 
 

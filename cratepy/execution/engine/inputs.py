@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Callable, Iterator, Sequence
-from typing import Any, Final, Protocol
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 import pyarrow as pa
 
@@ -58,6 +58,9 @@ SERIES_ROWS_MAX: Final = 100_000
 SET_ROWS_MAX: Final = 5_000_000
 #: ``FIRST_ROWS(call, n)`` stands for the first n rows of a set-returning call. It exists only inside of the engine.
 FIRST_ROWS: Final = "_first_rows"
+
+if TYPE_CHECKING:
+    from cratepy.functions.promql.labels import Labels
 
 
 class LazyRows(Protocol):
@@ -119,6 +122,8 @@ class FragmentInput:
     #: Set if the rows already satisfy a part of their scan's filter: the scan with the rest of it, and with these
     #: columns. See :func:`with_remaining_scans`.
     remaining_scan: Scan | None = None
+    #: What a scan for a list of PromQL has found in place of rows.
+    label_sets: Sequence[Labels] = ()
 
     @property
     def row_count(self) -> int:

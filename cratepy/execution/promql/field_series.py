@@ -2,34 +2,34 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Sequence
 
 import numpy as np
+import pyarrow as pa
 from msgspec.structs import replace
 
-from cratepy.execution.promql.sample_rows import InputRows, Runs, as_column, find_runs, keep_runs_with_values
-from cratepy.execution.promql.series_labels import LabelSet, SeriesNumbers
-from cratepy.model.plan.plans import StatementContext
-from cratepy.model.plan.promql import NAME_LABEL
+from cratepy.execution.promql.sample_rows import NumberedRuns, Runs, as_column, keep_runs_with_values
+from cratepy.functions.promql import labels as label_sets
+from cratepy.functions.promql.labels import NAME, Labels
+from cratepy.functions.promql.series import Context
 from cratepy.model.plan.relations import SeriesInput
 
 
 def split_fields(
-    one: InputRows, statement: StatementContext, label_sets: list[LabelSet]
-) -> Iterator[tuple[Runs, SeriesInput, list[int]]]:
-    """Yield the runs of each field, the input that reads that field, and the indexes of the runs in ``label_sets``."""
-    tags: list[LabelSet] = []
-    numbering, keys = SeriesNumbers(one.given, one.sources, statement, tags), list(map(as_column, one.given.keys))
-    fields = [(field, replace(one.given, fields=(field,)), dict[int, int]()) for field in one.given.fields]
-    for rows, positions, count in one.parts:
-        runs = find_runs(rows, positions, count, keys)
-        stored = np.array(numbering.number_runs(runs))
-        for field, given, numbers in fields:
-            own, indexes = keep_runs_with_values(runs, as_column(field.expression))
-            series = stored[indexes].tolist()
-            for number in series:
-                if number not in numbers:
-                    numbers[number] = len(label_sets)
-                    label_sets.append({**tags[number], NAME_LABEL: field.name})
-            if series:
-                yield own, given, [numbers[number] for number in series]
+    given: SeriesInput, parts: Sequence[Runs], stored: np.ndarray, tags: Labels, context: Context
+) -> NumberedRuns:
+    """Return the runs of each field with the input that reads it, given the row of ``tags`` for each run."""
+    pieces, numbers, first = [], [np.zeros(0, np.int64)], 0
+    inputs = [replace(given, fields=(field,)) for field in given.fields]
+    for runs in parts:
+        context.check()
+        for index, own_input in enumerate(inputs):
+            own, indexes = keep_runs_with_values(runs, as_column(own_input.fields[0].expression))
+            if len(indexes):
+                pieces.append((own, own_input))
+                numbers.append(stored[first + indexes] * len(inputs) + index)
+        first += len(runs.starts)
+    used, series = np.unique(np.concatenate(numbers), return_inverse=True)
+    context.reserve(sum(column.nbytes for column in tags.columns.values()) * len(used) // tags.count)
+    names = pa.array([field.name for field in given.fields], pa.string()).take(used % len(inputs))
+    return NumberedRuns(pieces, series, label_sets.with_column(label_sets.take(tags, used // len(inputs)), NAME, names))

@@ -25,10 +25,8 @@ from cratepy.execution.local_operators import OperatorResult, run_operators
 from cratepy.execution.promql.sample_rows import ComputedRows, InputRows, StoredRows, as_column
 from cratepy.execution.promql.turns import EvaluationTurn, TurnTaken
 from cratepy.execution.scan.block_rows import BlockRows
-from cratepy.execution.scan.block_scan import BlockScan
-from cratepy.execution.scan.programs import bind_fragment, leaves
-from cratepy.execution.scan.reduction import choose_blocks, reduce_scans
-from cratepy.execution.scan.row_selection import plan_row_selection
+from cratepy.execution.scan.programs import leaves
+from cratepy.execution.scan.reduction import reduce_scans
 from cratepy.execution.scan.sources import LocalSources, local_shards, read_leaf
 from cratepy.model.plan.expressions import Column, Expression
 from cratepy.model.plan.plans import Phase, StatementContext
@@ -47,14 +45,12 @@ from cratepy.model.plan.relations import (
     with_children,
 )
 from cratepy.model.plan.walk import column_ids, identity_items, map_items, operators, unused_ids
-from cratepy.model.settings.access_paths import AccessPath, may_try
 from cratepy.shards.lifecycle.workers import Workers
 from cratepy.types.memory_checks import reserve
 from cratepy.work_budget import is_on_event_loop, spend_work
 
 if TYPE_CHECKING:
     from cratepy.functions.promql.series import Context
-    from cratepy.storage.shard import Shard
 
 #: The time in nanoseconds that the calls of NumPy and Arrow between two checks take, however few their values are.
 _STEP_NS: Final = 30_000
@@ -67,41 +63,21 @@ def read_series_leaf(
 
     The shards of a table with samples are refreshed first, unless they just were.
     """
+    from cratepy.execution.promql.selector_scans import read_selected_rows
+
     for operator in operators(phase.relation) if isinstance(leaf, Scan) else ():
         if isinstance(operator, SeriesEvaluation) and isinstance(leaf, Scan):
-            for child, given in zip(operator.children, operator.inputs, strict=False):
+            for number, (child, given) in enumerate(zip(operator.children, operator.inputs, strict=False)):
                 if child is leaf or (not isinstance(child, Scan) and any(one is leaf for one in leaves(child))):
                     shards = list(local_shards(leaf, phase, sources))
                     for shard in shards:
                         shard.refresh_if_older(limits.PROMQL_STALENESS_S)
-                    is_direct = child is leaf and _reads_columns(given) and not leaf.matches
-                    if is_direct and (blocks := _select_blocks(leaf, shards, context)) is not None:
-                        return FragmentInput(
-                            output_columns(leaf), [], blocks, remaining_scan=replace(leaf, filter=None)
-                        )
+                    if child is leaf and _reads_columns(given) and not leaf.matches:
+                        if (
+                            found := read_selected_rows(operator, number, shards, context, _check_progress)
+                        ) is not None:
+                            return found
     return read_leaf(leaf, phase, context, sources)
-
-
-def _select_blocks(scan: Scan, shards: Sequence[Shard], context: StatementContext) -> Sequence[BlockRows] | None:
-    """Return the unread rows that pass a scan's filter, or None if the engine has to test some of its conditions."""
-    state = BlockScan(bind_fragment(scan).scans[id(scan)], shards, context)
-    blocks = choose_blocks(state)
-    if state.is_filtered or not blocks:
-        return blocks
-    # The step has left many rows to the engine's threads, but series are read here anyway.
-    selection = plan_row_selection(state, blocks) if may_try(AccessPath.ROW_SELECTION, context) else None
-    if selection is None or selection.conditions != state.program.all_conditions:
-        return None
-    selected = []
-    for block in blocks:
-        _check_progress()
-        rows = selection.select(block)
-        if rows.positions is None or rows.row_count == block.row_count:
-            selected.append(block)
-        elif rows.row_count:
-            reserve("a PromQL query", 0, work_bytes=2 * rows.row_count)
-            selected.append(block.with_positions(rows.positions.astype(np.uint16)))
-    return selected
 
 
 def _check_progress() -> None:
@@ -274,7 +250,7 @@ def _find_stored_rows(child: Relation, inputs: Sequence[FragmentInput], given: S
         if len(blocks) == len(inputs[0].unread):
             sources = {column.id: column.source for column in child.columns}
             parts = [(StoredRows(one.block, sources), one.positions, one.row_count) for one in blocks]
-            return InputRows(given, [part for part in parts if part[2]], sources)
+            return InputRows(given, [part for part in parts if part[2]], sources, listed=inputs[0].label_sets)
     return None
 
 

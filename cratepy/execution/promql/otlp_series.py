@@ -41,16 +41,16 @@ from cratepy.execution.promql.sample_rows import (
     read_array,
     read_values,
 )
-from cratepy.execution.promql.series_labels import LabelSet, read_keys
 from cratepy.functions.promql import otlp_names
 from cratepy.functions.promql.arrays import expand_runs, owners_of, to_offsets
 from cratepy.functions.promql.matchers import list_accepted, select_values
 from cratepy.model.plan.expressions import Column
 from cratepy.model.plan.promql import NAME_LABEL, Selector
 from cratepy.model.plan.relations import Item, SeriesInput
-from cratepy.types.data_types import BOOLEAN, DOUBLE
+from cratepy.types.data_types import BOOLEAN, DOUBLE, TypeKind
 from cratepy.work_budget import spend_bytes, spend_work
 
+LabelSet = Mapping[str, str]
 #: Some runs, the input that reads their samples, and the indexes of their label sets.
 _Piece = tuple[Runs, SeriesInput, list[int]]
 #: Computes a column for the rows at some positions.
@@ -140,7 +140,7 @@ class OtlpSeries:
 
     def _describe(self, runs: Runs) -> list[_Series]:
         """Return the stored series of each run."""
-        keys, known, origin = read_keys(runs, self._keys), self._known, runs.rows.origin
+        keys, known, origin = _read_keys(runs, self._keys), self._known, runs.rows.origin
         missing = {}
         for key, index in {key: index for index, key in enumerate(keys) if key not in known}.items():
             if origin is not None and (cached := _SERIES.get((origin, self._signature, key))) is not None:
@@ -315,6 +315,15 @@ class OtlpSeries:
             self._numbers[key] = len(self._label_sets)
             self._label_sets.append(make_labels())
         return self._numbers[key]
+
+
+def _read_keys(runs: Runs, keys: Sequence[Column]) -> list[Hashable]:
+    """Return the key of each run's series."""
+    columns = []
+    for key in keys:
+        values, is_nested = read_values(runs.rows, key, runs.first_positions), key.type.kind is TypeKind.OBJECT
+        columns.append(list(map(msgspec.json.encode, values)) if is_nested else values)
+    return columns[0] if len(columns) == 1 else list(zip(*columns, strict=True))
 
 
 def _describe_series(

@@ -12,6 +12,7 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy.functions.promql.arrays import expand_runs, to_offsets
+from cratepy.functions.promql.labels import Labels
 from cratepy.model.plan.expressions import Column, Expression
 from cratepy.model.plan.relations import SeriesInput
 from cratepy.records import dataclass
@@ -23,12 +24,9 @@ from cratepy.types.fixed_width import is_fixed_width, to_numpy
 
 #: Rows whose series changes more often than once in this many are sorted by series.
 _RUN_ROWS_MIN: Final = 8
-_ENTRY_BYTES: Final = 512
 
 #: Positions of rows, or None for all rows.
 Positions = np.ndarray | None
-#: The positions at which a column's value changes, with 0 and the number of rows, and the value of each run.
-Repeats = tuple[np.ndarray, np.ndarray]
 
 
 class SampleRows(Protocol):
@@ -46,9 +44,6 @@ class SampleRows(Protocol):
 
     def codes(self, column: Column, positions: Positions) -> np.ndarray:
         """Return numbers that are equal for the rows whose values are."""
-
-    def repeats(self, column: Column) -> Repeats | None:
-        """Return a column of integers as runs of equal values, or None unless those are long and cheap to find."""
 
     def may_be_true(self, column: Column) -> bool:
         """Return False if a boolean column is known to be true in no row, or an integer to be 0 or NULL in all."""
@@ -79,23 +74,12 @@ class StoredRows:
         assert table is not None, "the column has a fixed width"
         return table.pick(slice(None) if positions is None else positions)
 
-    def repeats(self, column: Column) -> Repeats | None:
-        block, source = self.block, self.sources[column.id]
-
-        def make() -> tuple[list[Repeats], int]:
-            values, is_valid = to_numpy(block.column_once(source))
-            bounds = _find_bounds([values], len(values))
-            if is_valid is not None or len(bounds) > 2 + len(values) // _RUN_ROWS_MIN:
-                return [], _ENTRY_BYTES
-            return [(bounds, values[bounds[:-1]])], _ENTRY_BYTES + 2 * bounds.nbytes
-
-        found = block.compute_cached(source, "repeats", make) if column.type == BIGINT else []
-        return found[0] if found else None
-
     def codes(self, column: Column, positions: Positions) -> np.ndarray:
-        if (codes := self.block.codes(self.sources[column.id])) is None:
-            return _encode(self.array(column, positions))
-        return codes.numbers if positions is None else codes.numbers[positions]
+        if (codes := self.block.codes(self.sources[column.id])) is not None:
+            return codes.numbers if positions is None else codes.numbers[positions]
+        if column.type == BIGINT and not self.may_be_null(column):
+            return self.numbers(column, positions)[0]
+        return _encode(self.array(column, positions))
 
     def may_be_true(self, column: Column) -> bool:
         chunk = self.block.chunk_metadata(self.sources[column.id])
@@ -130,9 +114,6 @@ class ComputedRows:
 
     def codes(self, column: Column, positions: Positions) -> np.ndarray:
         return _encode(self.array(column, positions))
-
-    def repeats(self, column: Column) -> None:
-        return None
 
     def may_be_true(self, column: Column) -> bool:
         return True
@@ -171,9 +152,6 @@ class DerivedRows:
     def codes(self, column: Column, positions: Positions) -> np.ndarray:
         return _encode(self.array(column, positions))
 
-    def repeats(self, column: Column) -> None:
-        return None
-
     def may_be_true(self, column: Column) -> bool:
         return True
 
@@ -195,6 +173,8 @@ class InputRows:
     sources: Mapping[int, str]
     #: The metrics that other schemas supply instead.
     omitted: frozenset[str] = frozenset()
+    #: What the scan for a list has found in place of rows.
+    listed: Sequence[Labels] = ()
 
 
 def as_column(expression: Expression) -> Column:
@@ -225,8 +205,6 @@ class Runs:
     #: Where each run starts in ``positions``, and how long it is.
     starts: np.ndarray
     lengths: np.ndarray
-    #: The key of each run, if it is an integer that is already known.
-    keys: list[Hashable] | None = None
 
     @property
     def first_positions(self) -> np.ndarray:
@@ -247,6 +225,16 @@ class Runs:
         return Runs(self.rows, positions, to_offsets(lengths)[:-1], lengths)
 
 
+@dataclass(frozen=True, slots=True)
+class NumberedRuns:
+    """The runs of one input with their series. Each part has runs, and says how their samples are read."""
+
+    parts: Sequence[tuple[Runs, SeriesInput]]
+    #: For the runs of all parts, the row of ``labels``.
+    series: np.ndarray
+    labels: Labels
+
+
 def keep_runs_with_values(runs: Runs, column: Column) -> tuple[Runs, np.ndarray]:
     """Return the runs in which a column of numbers is not always NULL, and their indexes."""
     is_valid = runs.rows.numbers(column, runs.positions)[1] if runs.rows.may_be_null(column) else None
@@ -258,11 +246,6 @@ def keep_runs_with_values(runs: Runs, column: Column) -> tuple[Runs, np.ndarray]
 
 def find_runs(rows: SampleRows, positions: Positions, count: int, keys: Sequence[Column]) -> Runs:
     """Arrange ``count`` rows by their keys. Rows that are sorted by series, as after a merge, stay as they are."""
-    if len(keys) == 1 and (repeats := rows.repeats(keys[0])) is not None:
-        bounds = repeats[0] if positions is None else np.asarray(positions.searchsorted(repeats[0]))
-        lengths = bounds[1:] - bounds[:-1]
-        used = lengths.nonzero()[0]
-        return Runs(rows, positions, bounds[used], lengths[used], repeats[1][used].tolist())
     codes = [rows.codes(key, positions) for key in keys]
     bounds = _find_bounds(codes, count)
     if len(bounds) > 2 + count // _RUN_ROWS_MIN:

@@ -11,20 +11,21 @@ from collections.abc import Iterator, Sequence
 
 import numpy as np
 import pyarrow as pa
+import pyarrow.compute as pc
 
 from cratepy import limits
 from cratepy.execution.promql.field_series import split_fields
-from cratepy.execution.promql.otlp_series import OtlpSeries
+from cratepy.execution.promql.otlp_series import LabelSet, OtlpSeries
 from cratepy.execution.promql.sample_rows import (
     InputRows,
+    NumberedRuns,
     Positions,
-    Runs,
     SampleRows,
     as_column,
     find_runs,
     read_array,
 )
-from cratepy.execution.promql.series_labels import LabelSet, SeriesNumbers
+from cratepy.execution.promql.series_labels import number_series
 from cratepy.functions.promql import labels as label_sets
 from cratepy.functions.promql.arrays import expand_runs, to_offsets
 from cratepy.functions.promql.labels import Labels
@@ -33,9 +34,13 @@ from cratepy.functions.promql.series import STALE, Context, Samples, merge_sampl
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.promql import NAME_LABEL, Selector
 from cratepy.model.plan.relations import METRIC_FIELDS, OTLP_POINTS, SeriesInput
+from cratepy.types.fixed_width import unpack_booleans
+from cratepy.work_budget import spend_work
 
 #: The memory of a sample while a chunk is put together, and of a series while its labels are.
 _SAMPLE_BYTES, _SERIES_BYTES = 48, 600
+#: The memory of a run, and the time in nanoseconds for comparing the key of a row.
+_RUN_BYTES, _KEY_NS = 40, 4
 #: Runs of this many samples on average are copied as slices, which is then faster than an index for each sample.
 _SLICED_RUN_ROWS_MIN = 80
 
@@ -47,33 +52,24 @@ class SelectedSeries:
         self, selector: Selector, inputs: Sequence[InputRows], statement: StatementContext, context: Context
     ) -> None:
         self._context = context
-        found: list[LabelSet] = []
-        self._parts: list[tuple[Runs, SeriesInput]] = []
-        numbers: list[int] = []
-        omitted: list[int] = []
-        for one in inputs:
-            first = known = len(found)
-            for runs, given, own in _split_input(one, selector, statement, found):
-                context.check()
-                numbers += own
-                self._parts.append((runs, given))
-                position_bytes = 0 if runs.positions is None else runs.positions.nbytes
-                context.reserve(position_bytes + 40 * len(own) + _SERIES_BYTES * (len(found) - known))
-                known = len(found)
+        numbered = [(one, _number_runs(one, selector, statement, context)) for one in inputs if one.parts]
+        self._parts = [part for _, own in numbered for part in own.parts]
+        labels = label_sets.concat([own.labels for _, own in numbered] or [Labels(0, {})])
+        is_kept, numbers, first = match_labels(labels, selector.matchers), [np.zeros(0, np.int64)], 0
+        for one, own in numbered:
             if one.omitted:
-                omitted += [index for index in range(first, len(found)) if found[index][NAME_LABEL] in one.omitted]
-        labels = label_sets.from_dicts(found, lambda size: (context.check(), context.reserve(size)))
-        is_kept = match_labels(labels, selector.matchers)
-        if omitted:
-            is_kept[omitted] = False
+                is_omitted = pc.is_in(own.labels.column(NAME_LABEL), pa.array(one.omitted, pa.string()))
+                is_kept[first : first + own.labels.count] &= ~unpack_booleans(is_omitted)
+            numbers.append(own.series + first)
+            first += own.labels.count
         kept = is_kept.nonzero()[0]
         labels = labels if len(kept) == labels.count else label_sets.take(labels, kept)
         ids, firsts = label_sets.group(labels)
         self.labels: Labels = labels if len(firsts) == labels.count else label_sets.take(labels, firsts)
-        renumbered = np.full(len(found), -1)
+        renumbered = np.full(len(is_kept), -1)
         renumbered[kept] = ids
         #: For the runs of all parts: the row of ``labels`` or -1, the length, and where each part's runs start.
-        self._series = renumbered[np.array(numbers, np.int64)]
+        self._series = renumbered[np.concatenate(numbers)]
         self._lengths = np.concatenate([runs.lengths for runs, _ in self._parts] or [np.zeros(0, np.int64)])
         self._offsets = to_offsets(np.array([len(runs.starts) for runs, _ in self._parts], np.int64))
 
@@ -124,20 +120,34 @@ class SelectedSeries:
         )
 
 
-def _split_input(
-    one: InputRows, selector: Selector, statement: StatementContext, label_sets: list[LabelSet]
-) -> Iterator[tuple[Runs, SeriesInput, list[int]]]:
-    """Yield runs of an input, how their samples are read, and the index of each run's labels, which are appended."""
+def _number_runs(one: InputRows, selector: Selector, statement: StatementContext, context: Context) -> NumberedRuns:
+    """Return the runs of an input that has rows, with their series."""
+    if one.given.layout == OTLP_POINTS:
+        return _number_points(one, selector, context)
+    keys, parts = list(map(as_column, one.given.keys)), []
+    for rows, positions, count in one.parts:
+        context.check()
+        spend_work(_KEY_NS * count)
+        parts.append(runs := find_runs(rows, positions, count, keys))
+        context.reserve((0 if runs.positions is None else runs.positions.nbytes) + _RUN_BYTES * len(runs.starts))
+    series, labels = number_series(one.given, parts, statement, context)
     if one.given.layout == METRIC_FIELDS:
-        yield from split_fields(one, statement, label_sets)
-    elif one.given.layout == OTLP_POINTS:
-        yield from OtlpSeries(one, selector, label_sets).split()
-    else:
-        numbering = SeriesNumbers(one.given, one.sources, statement, label_sets)
-        keys = list(map(as_column, one.given.keys))
-        for rows, positions, count in one.parts:
-            runs = find_runs(rows, positions, count, keys)
-            yield runs, one.given, numbering.number_runs(runs)
+        return split_fields(one.given, parts, series, labels, context)
+    return NumberedRuns([(runs, one.given) for runs in parts], series, labels)
+
+
+def _number_points(one: InputRows, selector: Selector, context: Context) -> NumberedRuns:
+    found: list[LabelSet] = []
+    parts, numbers, known = [], [], 0
+    for runs, given, own in OtlpSeries(one, selector, found).split():
+        context.check()
+        numbers += own
+        parts.append((runs, given))
+        position_bytes = 0 if runs.positions is None else runs.positions.nbytes
+        context.reserve(position_bytes + _RUN_BYTES * len(own) + _SERIES_BYTES * (len(found) - known))
+        known = len(found)
+    labels = label_sets.from_dicts(found, lambda size: (context.check(), context.reserve(size)))
+    return NumberedRuns(parts, np.array(numbers, np.int64), labels)
 
 
 def _read_times(rows: SampleRows, positions: Positions, given: SeriesInput) -> np.ndarray:

@@ -1,107 +1,149 @@
-"""Computes the label set of each series once, and keeps those of stored rows for later queries."""
+"""Numbers the series in runs of rows, and reads the labels of each from one of its rows, as columns of strings."""
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Mapping, Sequence
+from collections.abc import Sequence
 from typing import Any, Final
 
 import msgspec
 import numpy as np
-import xxhash
+import pyarrow as pa
 
-from cratepy import limits
-from cratepy.caches import Cache, CacheName
 from cratepy.errors import PromqlEvaluationError
-from cratepy.execution.promql.sample_rows import Runs, read_values
-from cratepy.functions.evaluate import evaluate_expression
-from cratepy.model.plan.expressions import Column
+from cratepy.execution.promql.sample_rows import Runs, SampleRows, as_column, read_array, read_values
+from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
+from cratepy.functions.promql import labels as label_sets
+from cratepy.functions.promql.labels import NAME, Labels
+from cratepy.functions.promql.series import Context
+from cratepy.model.plan.expressions import Column, Expression
 from cratepy.model.plan.plans import StatementContext
-from cratepy.model.plan.promql import NAME_LABEL
 from cratepy.model.plan.relations import SeriesInput
-from cratepy.model.plan.walk import subexpressions, substitute
-from cratepy.types.data_types import TypeKind
-from cratepy.work_budget import spend_bytes, spend_work
+from cratepy.model.plan.walk import has_columns, subexpressions
+from cratepy.storage.segment.label_sets import parse_labels, split_labels, to_label_text
+from cratepy.types.arrow import arrow_type
+from cratepy.types.data_types import TEXT, TypeKind
+from cratepy.types.fixed_width import from_numpy, is_fixed_width, view_numbers
+from cratepy.types.string_arrays import take_strings
+from cratepy.work_budget import spend_work
 
-LabelSet = Mapping[str, str]
+#: Python parses this many label sets as fast as the kernels start.
+_FEW_SERIES: Final = 16
+#: The label sets that are split at once, which bounds the intermediate arrays.
+_SLICE_SERIES: Final = 65_536
+#: The memory that a series takes in a column and in its copies, even if it lacks that label.
+_CELL_BYTES: Final = 8
+#: Rough times in nanoseconds for splitting a byte of JSON, and for evaluating an expression for a series.
+_BYTE_NS: Final = 10
+_EXPRESSION_NS: Final = 20_000
 
-#: The memory of a cached label set, and of each label in it, apart from the characters.
-_SET_BYTES, _LABEL_BYTES = 400, 130
-#: The key is a segment, the expressions that were computed, and the key of the series.
-_LABEL_SETS: Final[Cache[tuple[Hashable, int, Hashable], LabelSet]] = Cache(
-    CacheName.PROMQL_LABELS, limits.PROMQL_LABEL_CACHE_BYTES
-)
+#: Rows, and the positions among them of one row of each of some series.
+_FirstRows = tuple[SampleRows, np.ndarray]
 
 
-class SeriesNumbers:
-    """Numbers the series of one input in the order in which they are found, and appends their labels to a list."""
+def number_series(
+    given: SeriesInput, parts: Sequence[Runs], statement: StatementContext, context: Context
+) -> tuple[np.ndarray, Labels]:
+    """Return the number of the series of each run of the parts, and the labels of each number.
 
-    def __init__(
-        self, given: SeriesInput, sources: Mapping[int, str], context: StatementContext, label_sets: list[LabelSet]
-    ) -> None:
-        """The keys of ``given`` are columns. ``sources`` has the names of stored columns by their ids."""
-        self._given, self._context, self._label_sets = given, context, label_sets
-        self._keys = [key for key in given.keys if isinstance(key, Column)]
-        parts = (part for one in (given.name, given.labels) for part in subexpressions(one))
-        self._columns = {part.id: part for part in parts if isinstance(part, Column)}
-        self._numbers: dict[Hashable, int] = {}
-        #: Series share most of their values, and each is kept once.
-        self._texts: dict[str, str] = {}
-        stored = {
-            one.id: Column(0, sources.get(one.id, ""), one.type) for one in (*self._columns.values(), *self._keys)
-        }
-        computed = [substitute(one, stored) for one in (given.name, given.labels, *given.keys)]
-        self._signature = xxhash.xxh3_128_intdigest(msgspec.msgpack.encode(computed))
+    Series are numbered as they are found. The keys of ``given`` are columns, and there is at least one part.
+    """
+    positions = [runs.first_positions for runs in parts]
+    rows = [(runs.rows, own) for runs, own in zip(parts, positions, strict=True)]
+    numbers: np.ndarray = np.zeros(sum(map(len, positions)), np.int64)
+    for index, key in enumerate(given.keys):
+        codes = _encode_key(as_column(key), rows)
+        numbers = codes if not index else _encode(from_numpy(numbers * len(codes) + codes, pa.int64()))
+    is_first: np.ndarray = np.ones(len(numbers), np.bool_)
+    np.greater(numbers[1:], np.maximum.accumulate(numbers)[:-1], out=is_first[1:])
+    firsts, start = [], 0
+    for own_rows, own in rows:
+        if len(new := own[is_first[start : start + len(own)]]):
+            firsts.append((own_rows, new))
+        start += len(own)
+    if isinstance(given.labels, Column) and given.labels.type.kind in (TypeKind.OBJECT, TypeKind.TEXT):
+        labels = _split_texts(_read_strings(given.labels, firsts), context)
+    else:
+        labels = _from_objects(_evaluate(given.labels, firsts, statement, context), context)
+    if isinstance(given.name, Column) and given.name.type == TEXT:
+        names = _read_strings(given.name, firsts).cast(pa.string())
+    else:
+        names = pa.array(_evaluate(given.name, firsts, statement, context), pa.string())
+    return numbers, label_sets.with_column(
+        labels, NAME, names.fill_null(label_sets.EMPTY) if names.null_count else names
+    )
 
-    def number_runs(self, runs: Runs) -> list[int]:
-        """Return the number of each run's series."""
-        spend_work(5_000 * len(runs.starts))
-        firsts, numbers = runs.first_positions, self._numbers
-        keys = read_keys(runs, self._keys)
-        if new := {key: index for index, key in enumerate(keys) if key not in numbers}:
-            numbers.update(zip(new, range(len(self._label_sets), len(self._label_sets) + len(new)), strict=True))
-            self._label_sets += self._find_labels(runs, new, firsts)
-        return [numbers[key] for key in keys]
 
-    def _find_labels(self, runs: Runs, wanted: Mapping[Hashable, int], firsts: np.ndarray) -> list[LabelSet]:
-        """Return the labels of some series, each of which is given by its key and the index of one of its runs."""
-        origin, signature = runs.rows.origin, self._signature
-        found = {key: None if origin is None else _LABEL_SETS.get((origin, signature, key)) for key in wanted}
-        if missing := [key for key, labels in found.items() if labels is None]:
-            spend_bytes(40_000 * len(missing))
-            positions = firsts[[wanted[key] for key in missing]]
-            columns = {one.id: read_values(runs.rows, one, positions) for one in self._columns.values()}
-            for index, key in enumerate(missing):
-                found[key] = labels = self._compute_labels({id_: values[index] for id_, values in columns.items()})
-                if origin is not None:
-                    size = _SET_BYTES + sum([_LABEL_BYTES + len(name) + len(text) for name, text in labels.items()])
-                    _LABEL_SETS.put((origin, signature, key), labels, size=size)
-        return [labels for labels in found.values() if labels is not None]
+def _encode_key(key: Column, rows: Sequence[_FirstRows]) -> np.ndarray:
+    """Return a code for the key of each row, counting from 0 as they first occur."""
+    if is_fixed_width(kind := arrow_type(key.type)):
+        found = [own_rows.numbers(key, positions) for own_rows, positions in rows]
+        if all(is_valid is None for _, is_valid in found):
+            return _encode(from_numpy(np.concatenate([values for values, _ in found]), kind))
+    values = pa.concat_arrays([read_array(own_rows, key, positions) for own_rows, positions in rows])
+    return _encode(values.cast(pa.large_string()) if kind == pa.string_view() else values)
 
-    def _compute_labels(self, row: Mapping[int, Any]) -> LabelSet:
-        given = evaluate_expression(self._given.labels, row, self._context)
+
+def _encode(values: pa.Array) -> np.ndarray:
+    return view_numbers(values.dictionary_encode(null_encoding="encode").indices).astype(np.int64)
+
+
+def _read_strings(column: Column, rows: Sequence[_FirstRows]) -> pa.Array:
+    return pa.concat_arrays([read_array(own, column, positions).cast(pa.large_string()) for own, positions in rows])
+
+
+def _evaluate(
+    expression: Expression, rows: Sequence[_FirstRows], statement: StatementContext, context: Context
+) -> list[Any]:
+    """Return the value of an expression for each row. Only a view, or a table of a user's own, has such a one."""
+    if not has_columns(expression):
+        return [evaluate_expression(expression, NO_COLUMNS, statement)] * sum(len(positions) for _, positions in rows)
+    columns, found = {part.id: part for part in subexpressions(expression) if isinstance(part, Column)}, []
+    for own, positions in rows:
+        context.check()
+        spend_work(_EXPRESSION_NS * len(positions))
+        values = zip(*(read_values(own, column, positions) for column in columns.values()), strict=True)
+        found += [evaluate_expression(expression, dict(zip(columns, row, strict=True)), statement) for row in values]
+    return found
+
+
+def _from_objects(objects: Sequence[Any], context: Context) -> Labels:
+    """Return the label sets of objects, or of their JSON texts."""
+    try:
+        sets = [{name: to_label_text(value) for name, value in parse_labels(one).items()} for one in objects]
+    except (msgspec.DecodeError, RecursionError):
+        raise _invalid_labels() from None
+    return label_sets.from_dicts(sets, lambda size: (context.check(), context.reserve(size)))
+
+
+def _split_texts(texts: pa.Array, context: Context) -> Labels:
+    """Return the label sets of JSON texts."""
+    context.reserve(2 * texts.nbytes)
+    spend_work(_BYTE_NS * texts.nbytes)
+    if len(texts) <= _FEW_SERIES:
+        return _from_objects(texts.to_pylist(), context)
+    parts = []
+    for start in range(0, len(texts), _SLICE_SERIES):
+        own, columns = texts.slice(start, _SLICE_SERIES), dict[str, pa.Array]()
         try:
-            given = msgspec.json.decode(given) if isinstance(given, str) else given
+            found = split_labels(pa.concat_arrays([own]).cast(pa.string()))
         except (msgspec.DecodeError, RecursionError):
-            raise PromqlEvaluationError("The labels of a series must be an object, or a text with its JSON") from None
-        pairs = given.items() if isinstance(given, dict) else ()
-        share = self._texts.setdefault
-        labels = {name: share(text := _to_text(value), text) for name, value in pairs if value is not None}
-        labels[NAME_LABEL] = evaluate_expression(self._given.name, row, self._context) or ""
-        return labels
+            raise _invalid_labels() from None
+        for name in sorted(found):
+            context.check()
+            context.reserve(_CELL_BYTES * len(texts) * (len(columns) + 1))
+            columns[name] = _fill_in(found[name].rows, found[name].values, len(own))
+        parts.append(Labels(len(own), columns))
+    return label_sets.concat(parts)
 
 
-def read_keys(runs: Runs, keys: Sequence[Column]) -> list[Hashable]:
-    """Return the key of each run's series."""
-    if runs.keys is not None:
-        return runs.keys
-    columns = [_as_hashable(read_values(runs.rows, key, runs.first_positions), key) for key in keys]
-    return columns[0] if len(columns) == 1 else list(zip(*columns, strict=True)) or [()]
+def _fill_in(rows: np.ndarray, values: pa.Array, count: int) -> pa.Array:
+    """Return ``count`` strings that have the values at some rows, and are empty elsewhere."""
+    if len(rows) == count:
+        return values
+    places: np.ndarray = np.full(count, len(rows), np.int32)
+    places[rows] = np.arange(len(rows))
+    return take_strings(pa.concat_arrays([values, pa.array([""], pa.string())]), places)
 
 
-def _as_hashable(values: list[Any], column: Column) -> list[Any]:
-    is_nested = column.type.kind in (TypeKind.OBJECT, TypeKind.ARRAY)
-    return list(map(msgspec.json.encode, values)) if is_nested else values
-
-
-def _to_text(value: Any) -> str:
-    return value if isinstance(value, str) else msgspec.json.encode(value).decode()
+def _invalid_labels() -> PromqlEvaluationError:
+    return PromqlEvaluationError("The labels of a series must be an object, or a text with its JSON")

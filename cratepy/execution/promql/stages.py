@@ -22,6 +22,7 @@ from msgspec.structs import replace
 
 from cratepy.errors import BadRequest
 from cratepy.execution.promql.evaluation import Evaluator, to_vector
+from cratepy.execution.promql.listed_labels import reduce_to_listed
 from cratepy.execution.promql.parts import Part, QueryTimes, list_parts, make_steps
 from cratepy.execution.promql.results import build_label_batches, build_result_batches, cast_batch
 from cratepy.execution.promql.sample_rows import InputRows
@@ -64,6 +65,8 @@ def run_on_samples(
     if operator.output == LABEL_SETS:
         assert isinstance(operator.expression, Selector)
         labels = SelectedSeries(operator.expression, inputs, statement, context).labels
+        found = [reduce_to_listed(labels, operator), *(own for one in inputs for own in one.listed)]
+        labels = reduce_to_listed(label_sets.concat([own for own in found if own.count] or found), operator)
         if not operator.is_partial:
             return build_label_batches(labels, operator.columns, context)
         listed = Vector(labels, np.zeros((labels.count, 1)), np.ones((labels.count, 1), np.bool_))
@@ -81,7 +84,7 @@ def run_second_stage(
     supply = _ReceivedSamples(batches, operator.spreads, times, context)
     if operator.output == LABEL_SETS:
         labels = exchange.from_batches(supply.results.get(0, ()), 1).labels
-        return build_label_batches(label_sets.take(labels, label_sets.group(labels)[1]), operator.columns, context)
+        return build_label_batches(reduce_to_listed(labels, operator), operator.columns, context)
     return _evaluate(operator, Evaluator(times, supply, context), times, context)
 
 

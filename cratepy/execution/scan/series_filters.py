@@ -1,8 +1,8 @@
 """Lists a scan's rows through the directories of series, for its conditions on columns that are constant in a series.
 
-``host LIKE 'db%'`` is evaluated once for each host of a segment, and only the rows of those that pass are listed. Blocks
-without a directory, such as the newest, get the same tests on their dictionaries, so that the conditions can leave the
-filter. A key of an object is tested last there, and extracted only from the rows that are left.
+``host LIKE 'db%'`` is evaluated once for each host of a segment, and only the rows of those that pass are listed.
+Blocks without a directory, such as the newest, get the same tests on their dictionaries, so that the conditions can
+leave the filter. A key of an object is tested last there, and extracted only from the rows that are left.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.errors import CrateError
+from cratepy.execution.engine.batch_sizes import BatchTooLarge
 from cratepy.execution.rows.arrays.expressions import check_expression, compile_condition
 from cratepy.execution.rows.arrays.vectors import Run, VectorBatch, from_array
 from cratepy.execution.rows.executor import NeedsEngine
@@ -37,7 +38,7 @@ from cratepy.storage.read.series_selection import SegmentSeries, SeriesCondition
 from cratepy.storage.rows.cells import cast_stored_column
 from cratepy.storage.segment.blocks import Layout
 from cratepy.types import lazy_compute as pc
-from cratepy.types.arrow import BatchTooLarge, arrow_type, is_text, stored_type
+from cratepy.types.arrow import arrow_type, is_text, stored_type
 from cratepy.types.data_types import TEXT
 from cratepy.types.fixed_width import unpack_booleans
 from cratepy.work_budget import leave_event_loop, spend_work
@@ -142,7 +143,7 @@ class _Listing:
         self._filter = series_filter
         #: False if no directory and no known column has anything to say.
         self.is_used = False
-        #: By the key of a segment with a directory: the stored positions by block, and the conditions that they satisfy.
+        #: By the key of a segment with a directory: the stored positions by block, and the decided conditions.
         self._located: dict[object, tuple[Mapping[int, np.ndarray | None], int]] = {}
         #: The conditions for the blocks of the other segments, in the order in which they are tested.
         self._tested: Sequence[SeriesCondition] = ()
@@ -313,7 +314,7 @@ def _compile(condition: Expression) -> Callable[[VectorBatch], np.ndarray] | Non
 
 
 def _evaluate(condition: _ColumnCondition, run: Run, values: pa.Array, *, is_costly: bool) -> np.ndarray | None:
-    """Return which values satisfy a condition. If it fails for one, return None: no selected row may have that value."""
+    """Return which values satisfy a condition. Return None if it fails for one, which no selected row may have."""
     if (test := condition.compile()) is None:
         return None
     if is_costly:

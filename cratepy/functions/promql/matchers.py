@@ -38,7 +38,7 @@ def match_labels(labels: Labels, matchers: Sequence[LabelMatcher]) -> Mask:
     """Return which label sets satisfy all matchers."""
     is_match: np.ndarray = np.ones(labels.count, np.bool_)
     for matcher in matchers if labels.count else ():
-        is_match &= _test_values(labels.column(matcher.name), matcher)
+        is_match &= match_values(labels.column(matcher.name), matcher)
     return is_match
 
 
@@ -49,7 +49,7 @@ def select_values(matchers: Sequence[LabelMatcher], values: Sequence[str]) -> li
         if matcher.operator == "=":
             kept = [value for value in kept if value == matcher.value]
         elif kept:
-            kept = list(compress(kept, _test_values(pa.array(kept, pa.string()), matcher)))
+            kept = list(compress(kept, match_values(pa.array(kept, pa.string()), matcher)))
     return kept
 
 
@@ -77,7 +77,7 @@ def _check_pattern(pattern: str) -> bool:
     try:
         # A pattern such as "a)|(b" would become valid inside the group that anchors it.
         pc.match_substring_regex(empty := pa.array([""], pa.string()), pattern)
-        return bool(_test_values(empty, matcher)[0])
+        return bool(match_values(empty, matcher)[0])
     except pa.ArrowInvalid as error:
         raise ParsingError(f"parse error: {str(error)[: limits.PROMQL_MESSAGE_CHARS_MAX]}") from None
 
@@ -108,7 +108,8 @@ def announce_pattern(pattern: str, values: pa.Array | None = None) -> None:
     spend_work(_PATTERN_NS + _CHARACTER_NS * len(pattern) + searched)
 
 
-def _test_values(values: pa.Array, matcher: LabelMatcher) -> Mask:
+def match_values(values: pa.Array, matcher: LabelMatcher) -> Mask:
+    """Return which strings satisfy a matcher. None of them is NULL."""
     if (listed := list_values(matcher)) is not None:
         found = pc.is_in(values, pa.array(listed, pa.string()))
     else:

@@ -445,6 +445,9 @@ class SeriesEvaluation(msgspec.Struct, frozen=True, tag_field="$", tag="promql",
     #: Arrays of metrics, each of which is an array with the arguments of ``otlp_names.list_series_names``. The analyzer
     #: may give the column of a further child instead, which the planner turns into a subquery that runs first.
     metric_lists: tuple[Expression, ...] = ()
+    #: These reduce LABEL_SETS: to a set for each value of one label, or to one set in which every name has the value 1.
+    listed_label: str | None = None
+    lists_names: bool = False
 
     @property
     def is_partial(self) -> bool:

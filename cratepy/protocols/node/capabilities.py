@@ -62,6 +62,7 @@ class Capability(IntEnum):
     PROMQL_GENERIC_QUERIES = 13  # Takes the names of metrics and patterns from the label values of a PromQL query.
     PROMOTED_ATTRIBUTES = 13  # Gives the series of OTLP the chosen attributes of their resource as labels.
     EVERYDAY_SYNTAX = 13  # Reads NATURAL JOIN, EXCLUDE, SIMILAR TO and the like, and orders arrays and jsonb.
+    PROMQL_LISTS = 13  # Reduces the label sets of ``promql_series`` to one label or to the names.
     SEGMENT_FORMAT_4 = 13  # Reads segments with a directory of series.
     LEVEL_13_FUNCTIONS = 13  # Has the built-in functions that are in none of the lists in ``functions/``.
 

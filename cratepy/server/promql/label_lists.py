@@ -12,6 +12,7 @@ from cratepy import limits
 from cratepy.errors import BadRequest
 from cratepy.functions.promql.label_json import escape_strings, join_strings, split_label_sets
 from cratepy.model.catalog.sql_text import quote_literal
+from cratepy.protocols.node.capabilities import Capability
 from cratepy.protocols.promql.parameters import invalid_parameter
 from cratepy.protocols.promql.sorted_rows import SortedRows, slice_rows
 from cratepy.server.ingest.endpoint import Reply
@@ -30,12 +31,12 @@ async def list_series(api: ApiCall) -> Reply:
     """List the labels of the series that match a selector."""
     if not api.parameters.list_values(_MATCH):
         raise BadRequest("no match[] parameter provided")
-    return await _list_items(api, lambda texts: texts, lambda texts: texts)
+    return await _list_items(api, "", lambda texts: texts, lambda texts: texts)
 
 
 async def list_names(api: ApiCall) -> Reply:
     """List the names of the labels that the matching series have."""
-    return await _list_items(api, lambda texts: split_label_sets(texts)[0].unique(), _quote)
+    return await _list_items(api, ", names_only => true", lambda texts: split_label_sets(texts)[0].unique(), _quote)
 
 
 async def list_values(api: ApiCall, name: str) -> Reply:
@@ -45,15 +46,20 @@ async def list_values(api: ApiCall, name: str) -> Reply:
         names, values = split_label_sets(texts)
         return values.filter(pc.equal(names.view(pa.binary()), name.encode(errors="surrogatepass"))).unique()
 
-    return await _list_items(api, extract, _quote)
+    option = f", values_of => {quote_literal(name)}" if name.isprintable() else ""
+    return await _list_items(api, option, extract, _quote)
 
 
-async def _list_items(api: ApiCall, extract: _Convert, encode: _Convert) -> Reply:
-    """Return the distinct items that ``extract`` finds in the JSON texts of the matching series, in order."""
+async def _list_items(api: ApiCall, option: str, extract: _Convert, encode: _Convert) -> Reply:
+    """Return the distinct items that ``extract`` finds in the JSON texts of the matching series, in order.
+
+    ``option`` lets ``promql_series`` leave out of the texts what ``extract`` ignores.
+    """
+    option = option if api.session.services.compiler.protocol_level() >= Capability.PROMQL_LISTS else ""
     reply, found = api.start_list(), SortedRows([pa.string()], api.reserve)
     start_ms, end_ms = api.read_period_ms()
     for selector in await _read_selectors(api):
-        text = f"SELECT labels FROM promql_series({quote_literal(selector)}, $1, $2{api.schema_option})"
+        text = f"SELECT labels FROM promql_series({quote_literal(selector)}, $1, $2{api.schema_option}{option})"
         if start_ms <= end_ms:  # As in Prometheus, a period that ends before its start is empty.
             period = [(TIMESTAMPTZ, start_ms), (TIMESTAMPTZ, end_ms)]
             await api.scan(text, period, lambda batch: found.add(extract(batch.column(0))))

@@ -36,7 +36,7 @@ _CONDITION_NS: Final = 30_000
 _LOOKUP_NS: Final = 3_000
 _ROW_NS: Final = 4
 
-#: Returns a mask of the values that pass, or None if it cannot tell. They are as stored or as executed, and may be NULL.
+#: Returns a mask of the values that pass, or None if it cannot tell. They are as stored or as executed, or NULL.
 Evaluate = Callable[[pa.Array], np.ndarray | None]
 
 

@@ -94,6 +94,8 @@ class _Arguments:
     lookback: Expression
     schemas: tuple[str, ...]
     label_values: tuple[Expression, ...]
+    listed_label: str | None
+    lists_names: bool
 
 
 def analyze_promql(context: Context, call: tree.Function) -> SeriesEvaluation:
@@ -167,6 +169,8 @@ def analyze_promql(context: Context, call: tree.Function) -> SeriesEvaluation:
         step=arguments.step,
         lookback=arguments.lookback,
         label_values=arguments.label_values,
+        listed_label=arguments.listed_label,
+        lists_names=arguments.lists_names,
         output=output,
         columns=tuple(OutputColumn(context.next_id(), name, kind) for name, kind in columns),
     )
@@ -177,15 +181,15 @@ def analyze_promql(context: Context, call: tree.Function) -> SeriesEvaluation:
 
 def _analyze_arguments(context: Context, call: tree.Function) -> _Arguments:
     name = call.name[-1]
+    known = ("schema", "lookback", "label_values", *(("values_of", "names_only") if name == "promql_series" else ()))
     options: dict[str, tree.Node] = {}
     written: list[tree.Node] = []
     for argument in call.arguments:
         match argument:
             case tree.Binary("=>", tree.Name((option,)), value):
-                if option not in ("schema", "lookback", "label_values") or option in options:
-                    raise SQLParseError(
-                        f"The options of {name} are schema, lookback and label_values, each at most once: {option}"
-                    )
+                if option not in known or option in options:
+                    listed = f"{', '.join(known[:-1])} and {known[-1]}"
+                    raise SQLParseError(f"The options of {name} are {listed}, each at most once: {option}")
                 options[option] = value
             case _:
                 written.append(argument)
@@ -196,7 +200,10 @@ def _analyze_arguments(context: Context, call: tree.Function) -> _Arguments:
     times = [Cast(cast_to(context, _analyze_constant(a, node), TIMESTAMPTZ), BIGINT) for node in written[1:3]]
     times = times or [Cast(cast_to(context, a.call("now", [], call), TIMESTAMPTZ), BIGINT)]
     lookback = options.get("lookback")
+    listed_label, lists_names = _evaluate_listed(context, options)
     return _Arguments(
+        listed_label=listed_label,
+        lists_names=lists_names,
         text=_evaluate_query(context, name, written[0]),
         start=times[0],
         end=times[-1],
@@ -205,6 +212,18 @@ def _analyze_arguments(context: Context, call: tree.Function) -> _Arguments:
         schemas=_evaluate_schemas(context, options["schema"]) if "schema" in options else (),
         label_values=_analyze_label_values(a, options["label_values"]) if "label_values" in options else (),
     )
+
+
+def _evaluate_listed(context: Context, options: dict[str, tree.Node]) -> tuple[str | None, bool]:
+    """Return the label whose values are listed, and whether only the names of labels are."""
+    if "values_of" not in options and "names_only" not in options:
+        return None, False
+    context.require(Capability.PROMQL_LISTS, "The option values_of or names_only")
+    label = evaluate_constant(context, options["values_of"]) if "values_of" in options else None
+    lists_names = evaluate_constant(context, options["names_only"]) if "names_only" in options else False
+    if not isinstance(lists_names, bool) or ("values_of" in options and (lists_names or not isinstance(label, str))):
+        raise SQLParseError("promql_series takes either values_of with the name of a label, or names_only => true")
+    return label, lists_names
 
 
 def _analyze_label_values(a: ExpressionAnalyzer, node: tree.Node) -> tuple[Expression, ...]:

@@ -1,0 +1,188 @@
+"""Chooses the rows that a selector reads from a table, by giving its matchers to the directories of series.
+
+The scan's filter has the times and the values that the selector lists. Its other matchers become conditions of
+:mod:`cratepy.execution.scan.series_filters` here. One that cannot be decided for some rows is left to the test of the
+label sets, which follows in any case.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+import numpy as np
+import pyarrow as pa
+from msgspec.structs import replace
+
+from cratepy.execution.engine.inputs import FragmentInput
+from cratepy.execution.promql.listed_labels import LabelLister
+from cratepy.execution.scan.block_rows import BlockRows, find_decided
+from cratepy.execution.scan.block_scan import BlockScan
+from cratepy.execution.scan.programs import bind_fragment
+from cratepy.execution.scan.reduction import choose_blocks
+from cratepy.execution.scan.row_selection import plan_row_selection
+from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
+from cratepy.functions.promql import otlp_names
+from cratepy.functions.promql.labels import EMPTY
+from cratepy.functions.promql.matchers import list_accepted, match_values, select_values
+from cratepy.model.catalog.full_text import subcolumn_path
+from cratepy.model.plan.expressions import Column, Expression
+from cratepy.model.plan.plans import StatementContext
+from cratepy.model.plan.promql import NAME_LABEL, LabelMatcher, list_selectors
+from cratepy.model.plan.relations import LABEL_SETS, OTLP_POINTS, Scan, SeriesEvaluation, output_columns
+from cratepy.storage.read.series_selection import SeriesCondition, ValueTest
+from cratepy.types.data_types import TEXT, TypeKind
+from cratepy.types.memory_checks import reserve
+from cratepy.work_budget import spend_work
+
+if TYPE_CHECKING:
+    from cratepy.storage.shard import Shard
+
+#: The plain characters at the start of a pattern, without one that may be optional or repeated.
+_PREFIX: Final = re.compile(r"(?:[^\\.+*?()|\[\]{}^$](?![*?{(\\]))*")
+_LAST_CHARACTER: Final = "\U0010ffff"
+#: Rough times in nanoseconds for compiling a character of a pattern, for testing a value, and for naming a metric.
+_PATTERN_NS: Final = 5_000
+_VALUE_NS: Final = 150
+_METRIC_NS: Final = 10_000
+
+
+def read_selected_rows(
+    operator: SeriesEvaluation,
+    number: int,
+    shards: Sequence[Shard],
+    context: StatementContext,
+    check: Callable[[], None],
+) -> FragmentInput | None:
+    """Return the unread rows of the operator's input with this number, whose child is a scan.
+
+    Return None if the engine has to test some of its conditions. ``check`` is called between blocks.
+    """
+    scan, given = operator.children[number], operator.inputs[number]
+    assert isinstance(scan, Scan)
+    state, lister = BlockScan(bind_fragment(scan).scans[id(scan)], shards, context), None
+    if (series := state.series) is not None:
+        name = _find_source(scan, given.name, TypeKind.TEXT)
+        labels = _find_source(scan, given.labels, TypeKind.OBJECT)
+        matchers = _bind_matchers(operator, given.selector, context)
+        if given.layout == OTLP_POINTS:
+            name = next(
+                _find_source(scan, one.expression, TypeKind.TEXT) for one in given.fields if one.name == "metric"
+            )
+            tests = list(_test_otlp_metrics(name, matchers))
+        else:
+            listed = {source: wanted.values for source, (wanted, _) in series.exact.items()}
+            tests = [test for one in matchers if (test := _make_test(one, name, labels))]
+            tests = [test for test in tests if not _is_implied(test, listed)]
+        first = len(state.program.conditions)
+        series.matchers = [SeriesCondition(1 << bit, ((test,),)) for bit, test in enumerate(tests, first)]
+        series.constant_sources = frozenset(filter(None, (name, labels)))
+        # What a contest leaves out is known only later.
+        is_whole = not given.layout and all(contest.input != number for contest in operator.contests)
+        if operator.output == LABEL_SETS and is_whole and name and labels:
+            lister = LabelLister(operator, name=name, labels=labels, check=check)
+            series.reducer = lister.list_directories
+    if (blocks := _apply_filter(state, check)) is None:
+        return None
+    reserve("a PromQL query", 0, work_bytes=sum([2 * one.row_count for one in blocks if one.positions is not None]))
+    if lister is not None and series is not None:
+        bits = series.all_bits & ~state.program.all_conditions
+        blocks = [one for one in blocks if one.decided & bits != bits or not lister.list_block(one)]
+    found = () if lister is None else (lister.finish(),)
+    return FragmentInput(output_columns(scan), [], blocks, remaining_scan=replace(scan, filter=None), label_sets=found)
+
+
+def _apply_filter(state: BlockScan, check: Callable[[], None]) -> Sequence[BlockRows] | None:
+    """Return the rows that pass a scan's filter, or None if the engine has to test some of its conditions."""
+    blocks, wanted = choose_blocks(state), state.program.all_conditions
+    if state.is_filtered or not blocks:
+        return blocks
+    # The step has left many rows to the engine's threads, but series are read here anyway.
+    selection = None if state.series is None else plan_row_selection(state, blocks)
+    if selection is None or (selection.conditions | find_decided(blocks)) & wanted != wanted:
+        return None
+    selected = []
+    for block in blocks:
+        check()
+        rows = selection.select(block)
+        if rows.positions is None or rows.row_count == block.row_count:
+            selected.append(block)
+        elif rows.row_count:
+            reserve("a PromQL query", 0, work_bytes=2 * rows.row_count)
+            selected.append(block.with_positions(rows.positions.astype(np.uint16)))
+    return selected
+
+
+def _find_source(scan: Scan, expression: Expression, kind: TypeKind) -> str | None:
+    """Return the name in storage of an expression that is a table's own column of this kind."""
+    if (
+        isinstance(expression, Column)
+        and expression.type.kind is kind
+        and (kind is not TypeKind.TEXT or expression.type == TEXT)
+    ):
+        source = next(column.source for column in scan.columns if column.id == expression.id)
+        return None if source.startswith("_") else source
+    return None
+
+
+def _bind_matchers(operator: SeriesEvaluation, selector: int, context: StatementContext) -> list[LabelMatcher]:
+    """Return the matchers of a selector with the values of this execution. An empty one is refused later."""
+    found = []
+    for one in next(own.matchers for own, _ in list_selectors(operator.expression) if own.number == selector):
+        if one.parameter is not None:
+            one = LabelMatcher(
+                one.name,
+                one.operator,
+                evaluate_expression(operator.label_values[one.parameter], NO_COLUMNS, context) or "",
+            )
+        found.append(one)
+    return found
+
+
+def _make_test(matcher: LabelMatcher, name: str | None, labels: str | None) -> ValueTest | None:
+    """Return the test of a matcher, or None if what it reads is not stored."""
+    source, label = (name, None) if matcher.name == NAME_LABEL else (labels, matcher.name)
+    if source is None:
+        return None
+    values, prefix = list_accepted(matcher), ""
+    if matcher.operator == "=~" and values is None and "|" not in matcher.value:
+        prefix = found[0] if (found := _PREFIX.match(matcher.value)) else ""
+    return ValueTest(
+        source=source,
+        label=label,
+        evaluate=partial(_match, matcher),
+        values=None if values is None or "" in values else frozenset(values),
+        minimum=prefix or None,
+        # This is above all strings with the prefix.
+        maximum=stem[:-1] + chr(ord(stem[-1]) + 1) if (stem := prefix.rstrip(_LAST_CHARACTER)) else None,
+        name=(matcher.operator, matcher.value),
+    )
+
+
+def _is_implied(test: ValueTest, listed: dict[str, frozenset[object]]) -> bool:
+    """Return True if the scan's filter lists values for a test's label, and all of them pass."""
+    source = test.source if test.label is None else subcolumn_path(test.source, test.label)
+    return test.values is not None and bool(own := listed.get(source)) and own.issubset(test.values)
+
+
+def _match(matcher: LabelMatcher, values: pa.Array) -> np.ndarray | None:
+    spend_work(_PATTERN_NS * len(matcher.value) + _VALUE_NS * len(values))
+    try:
+        return match_values(values.cast(pa.string()).fill_null(EMPTY), matcher)
+    except pa.ArrowInvalid:
+        return None  # The evaluation refuses a pattern that came as a parameter.
+
+
+def _test_otlp_metrics(source: str | None, matchers: Sequence[LabelMatcher]) -> Iterator[ValueTest]:
+    """Yield a test for the metrics that can have a selected name, unless that may be the one that any row has."""
+    of_names = tuple(matcher for matcher in matchers if matcher.name == NAME_LABEL)
+    if source is not None and not select_values(of_names, [otlp_names.TARGET_INFO]):
+        may_match = otlp_names.make_metric_test(of_names)
+
+        def evaluate(metrics: pa.Array) -> np.ndarray:
+            spend_work(_METRIC_NS * len(metrics))
+            return np.array([may_match(metric or "") for metric in metrics.to_pylist()], bool)
+
+        yield ValueTest(source=source, evaluate=evaluate, name=(OTLP_POINTS, of_names))
