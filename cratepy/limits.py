@@ -971,6 +971,9 @@ DIRECTORY_PAGE_STRINGS: Final = 512
 #: A directory leaves out a column whose distinct values are larger, and an object column with more labels.
 DIRECTORY_VALUE_BYTES_MAX: Final = 256 * MIB
 DIRECTORY_LABELS_MAX: Final = 4_096
+#: A segment gets a directory if its stretches have this many rows on average, or the second number if it has labels.
+DIRECTORY_ROWS_MIN: Final = 16
+DIRECTORY_LABELED_ROWS_MIN: Final = 2
 #: The merge policy counts a row as at least this many bytes, however well it is compressed.
 MERGE_ROW_BYTES_MIN: Final = 64
 #: Neighbouring segments of like size that are merged into one.

@@ -1,8 +1,8 @@
 """Corrupts a small shard's files in one byte, block or length at a time, and checks how the shard responds.
 
-The shard contains every feature (two codecs, objects, deletes, text indexes, a translog). Each corruption must be
-either *refused* (ShardFailed naming the file) or harmless (*right*: all answers are unchanged). The files are real, on
-a RAM disk, and are read in separate processes because a library may crash on bad bytes.
+The shard contains every feature (two codecs, objects, deletes, text indexes, a directory of series, a translog).
+Each corruption must be either *refused* (ShardFailed naming the file) or harmless (*right*: all answers are unchanged).
+The files are real, on a RAM disk, and are read in separate processes because a library may crash on bad bytes.
 
 Only the newest translog may come back *shorter*, if its end is truncated or zeroed. That looks like a torn tail, so
 acknowledged records cannot be distinguished from unacknowledged ones. A changed byte in it is always detected after a
@@ -24,7 +24,7 @@ from cratepy.errors import ShardFailed
 from cratepy.storage.io.filesystem import RealFileSystem
 from cratepy.storage.segment import segment_writing
 from tests.crash.ledger import Ledger
-from tests.crash.session import Session, Setup, Step, Write
+from tests.crash.session import Session, Setup, Step, Write, always_write_directories
 from tests.fake_clock import FakeClock
 from tests.storage.shards import ALWAYS_PACK
 
@@ -96,6 +96,7 @@ class Specimen:
 
 @mock.patch.object(limits, "SPLIT_OBJECTS_MIN", 3)
 @mock.patch.object(segment_writing, "BALANCED", ALWAYS_PACK)
+@always_write_directories()
 def make_specimen(root: Path) -> Specimen:
     """Write a small shard that uses nearly every storage feature, and close it cleanly."""
     setup = Setup(has_object=True, has_text_index=True, is_sorted=True, id_form="derived")
@@ -116,6 +117,7 @@ def make_specimen(root: Path) -> Specimen:
     assert any(block.has("c3.shape") for segment in session.shard.segments() for block in segment.blocks)
     assert any(chunk.raw_size for chunk in session.shard.segments()[0].blocks[0].chunks)
     assert {segment.id_file is None for segment in session.shard.segments()} == {False, True}
+    assert session.shard.segments()[0].has_directory
     flushed = ledger.count
     for step in (write(9, 2), write(10, 1), write(11, 1, "delete"), "sync", write(12, 2), "sync"):
         session.perform(step)

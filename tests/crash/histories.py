@@ -19,7 +19,7 @@ from typing import Final
 
 from tests.crash.disk import FIRST_DRAWN, KILLED, Faults, Image, SimulatedDisk
 from tests.crash.ledger import Ledger
-from tests.crash.session import Session, Setup, Step, draw_setup, draw_steps
+from tests.crash.session import Session, Setup, Step, always_write_directories, draw_setup, draw_steps
 from tests.fake_clock import FakeClock
 
 #: Calls that only read. A power cut before one of them is equivalent to one before the next change.
@@ -114,6 +114,7 @@ class Explorer:
     failures: list[Failure] = field(default_factory=list)
     _setup: Setup = field(default_factory=Setup)
 
+    @always_write_directories()
     def run(self) -> None:
         setup = self._setup = draw_setup(self.seed, text_share=self.text_share)
         steps = draw_steps(random.Random(f"steps {self.seed}"), _STEPS, setup)

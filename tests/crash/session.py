@@ -13,6 +13,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final, Literal
+from unittest import mock
 
 import pyarrow as pa
 
@@ -22,10 +23,12 @@ from cratepy.model.catalog.full_text import IndexedSource, MatchQuery
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.schema import NEWEST_SEGMENT_FORMAT, ColumnDefinition, TableDefinition
 from cratepy.model.cluster.routing import composite_id
+from cratepy.storage.buffer.buffered_segment import SearchableSegment
 from cratepy.storage.io.filesystem import FileSystem
 from cratepy.storage.operations import SearchRequest, WriteBatch
 from cratepy.storage.rows.tuple_rows import TupleRow
 from cratepy.storage.segment import segment_writing
+from cratepy.storage.segment.blocks import Layout
 from cratepy.storage.shard import Shard
 from cratepy.storage.store import ShardStore
 from cratepy.types.arrow import stored_type
@@ -49,6 +52,11 @@ _IDS: Final = {
     "derived": tuple(_KEYS),
 }
 _OBJECT: Final = object_of((Field("a", INTEGER), Field("b", TEXT)))
+
+
+def always_write_directories() -> Any:
+    """Return a patch under which every sorted segment gets a directory of series, however few rows those have."""
+    return mock.patch.multiple(limits, DIRECTORY_ROWS_MIN=1, DIRECTORY_LABELED_ROWS_MIN=1)
 
 
 @dataclass(frozen=True, slots=True)
@@ -404,8 +412,29 @@ class Session:
             found.sort(key=lambda row: row[1])
         assert found == expected, difference("scan", found, expected)
         assert self.shard.row_count() == len(expected), (self.shard.row_count(), len(expected))
+        self._check_directories()
         if self.setup.has_text_index:
             self._check_search(state)
+
+    def _check_directories(self) -> None:
+        """Check that each directory of series has the values of its segment's rows, reading all its pages."""
+
+        def check(segments: Sequence[SearchableSegment], layout: Layout) -> dict[object, Sequence[int]]:
+            for live in segments:
+                if (directory := live.segment.directory) is not None and directory.entry is not None:
+                    stretches = directory.list_stretches(None)
+                    order = stretches.first_rows.argsort()
+                    series = stretches.series[order].repeat(stretches.lengths[order])
+                    assert len(series) == live.segment.rows
+                    for source, entry in directory.entry.columns.items():
+                        column = directory.open_column(entry)
+                        listed = column.take_values(column.read_codes()[series]).to_pylist()
+                        stored = (one.column(source) for one in live.segment.blocks if one.has(source))
+                        values = [value for one in stored if one is not None for value in one.to_pylist()]
+                        assert not values or listed == values, difference(f"directory of {source}", listed, values)
+            return {}
+
+        self.shard.blocks((), check)
 
     def _check_search(self, state: dict[str, Row]) -> None:
         """Check a search with one query that every row with words matches and a second, optional query."""

@@ -23,6 +23,7 @@ All fixtures were made by killing the nodes.
   and deleted rows; a declared sort key; and a snapshot of them in format 6.
 - ``nodes_16``: roles with ids, a view of a dropped user, a dropped token, a denial on a dropped table, and a snapshot
   from before the drops with the ids of its owners.
+- ``nodes_17``: segments of format 4 with directories of series and deleted rows, and a snapshot of them in format 7.
 - ``red_tables``: three nodes of release 0.2.0, on which every copy of three tables has used up its allocation retries,
   because a column was widened and dropped before a flush.
 """
@@ -418,6 +419,31 @@ def test_sorted_and_compressed_segments_survive_an_upgrade(tmp_path: Path) -> No
         check()
         for table in first_ids:
             node.sql(f"DROP TABLE {table}")
+        node.sql("RESTORE SNAPSHOT store.everything ALL WITH (wait_for_completion = true)")
+        check()
+
+
+def test_directories_of_series_survive_an_upgrade(tmp_path: Path) -> None:
+    cluster, _ = _cluster_of(FIXTURES / "nodes_17.tar.gz", tmp_path)
+    del cluster.nodes[1:]
+    (node,) = cluster.nodes
+    node.settings = (*node.settings, f"path.repo={tmp_path / 'node-1/repos'}")
+    assert {path.read_bytes()[8] for path in tmp_path.glob("node-1/nodes/0/indices/*/*/*/seg-*/directory")} == {4}
+    rows = [row for row in make_series_rows() if row[0] != "d9"]
+    selected = "SELECT device, ts FROM keyed WHERE labels['name'] LIKE 'gerät _' AND labels['rack'] <> 'r0'"
+    latest = "SELECT device, max(ts) FROM keyed GROUP BY 1"
+
+    def check() -> None:
+        wait_until_green(node)
+        wanted = [row[:2] for row in rows if row[0] in ("d5", "d6", "d7", "d8")]
+        assert sorted(node.sql(selected)["rows"]) == sorted(wanted)
+        assert "row_selection: taken (rows=480," in str(node.sql(f"EXPLAIN ANALYZE {selected}")["rows"])
+        assert sorted(node.sql(latest)["rows"]) == sorted(row[:2] for row in rows[-24:])
+        assert node.sql("SELECT DISTINCT labels['rack'] FROM keyed ORDER BY 1")["rows"] == [[f"r{n}"] for n in range(5)]
+
+    with cluster:
+        check()
+        node.sql("DROP TABLE keyed")
         node.sql("RESTORE SNAPSHOT store.everything ALL WITH (wait_for_completion = true)")
         check()
 

@@ -43,8 +43,7 @@ if TYPE_CHECKING:
 #: The plain characters at the start of a pattern, without one that may be optional or repeated.
 _PREFIX: Final = re.compile(r"(?:[^\\.+*?()|\[\]{}^$](?![*?{(\\]))*")
 _LAST_CHARACTER: Final = "\U0010ffff"
-#: Rough times in nanoseconds for compiling a character of a pattern, for testing a value, and for naming a metric.
-_PATTERN_NS: Final = 5_000
+#: Rough times in nanoseconds for testing a value, and for naming a metric.
 _VALUE_NS: Final = 150
 _METRIC_NS: Final = 10_000
 
@@ -168,7 +167,7 @@ def _is_implied(test: ValueTest, listed: dict[str, frozenset[object]]) -> bool:
 
 
 def _match(matcher: LabelMatcher, values: pa.Array) -> np.ndarray | None:
-    spend_work(_PATTERN_NS * len(matcher.value) + _VALUE_NS * len(values))
+    spend_work(_VALUE_NS * len(values))
     try:
         return match_values(values.cast(pa.string()).fill_null(EMPTY), matcher)
     except pa.ArrowInvalid:

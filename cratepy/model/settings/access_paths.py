@@ -125,16 +125,19 @@ class AccessPath(StrEnum):
     )
     ROW_SELECTION = (
         "row_selection", _READS,
-        "execution.scan.row_selection, storage.read.column_index, execution.scan.dictionary_filters",
-        "Conditions that a scan applies itself if few rows pass: by column indexes and posting lists, by comparing "
-        "numbers and dictionary codes, or once for each value of a dictionary",
+        "execution.scan.series_filters, execution.scan.row_selection, storage.read.column_index, "
+        "execution.scan.dictionary_filters",
+        "Conditions that a scan applies itself if few rows pass: by directories of series, by column indexes and "
+        "posting lists, by comparing numbers and dictionary codes, or once for each value of a dictionary",
         "The engine tests every row of the blocks.",
     )
     LEADING_ROWS = (
         "leading_rows", _READS,
-        "execution.scan.leading_rows, execution.scan.late_materialization, execution.scan.top_k",
+        "execution.scan.leading_rows, execution.scan.series_groups, execution.scan.late_materialization, "
+        "execution.scan.top_k",
         "The first rows in an order, overall or in each group: ORDER BY with LIMIT, also by `_score` or by time "
-        "bucket, `min`, `max`, `min_by`, `max_by` and DISTINCT ON",
+        "bucket, `min`, `max`, `min_by`, `max_by` and DISTINCT ON. Also any one row of each group of series, for "
+        "DISTINCT.",
         "All selected columns of all rows are read and sorted.",
     )
     CODE_GROUPS = (

@@ -36,9 +36,6 @@ from cratepy.types.arrow import stored_type
 from cratepy.types.data_types import TEXT, TypeKind
 from cratepy.types.fixed_width import from_numpy, view_numbers
 
-#: Shorter stretches are not worth their entries. Labels are, unless they hardly repeat, because they need a parser.
-_STRETCH_ROWS_MIN: Final = 16
-_LABELED_STRETCH_ROWS_MIN: Final = 2
 #: The columns outside the key may add one stretch for this many.
 _STRETCHES_PER_CHANGE: Final = 8
 #: The series are numbered in the order of at most this many columns.
@@ -56,13 +53,13 @@ def build_directory(blocks: Sequence[StoredBlock], runs: Sequence[Run], layout: 
     others = [source for _, source in layout.columns if source in schema.names and source not in (*key, time)]
     objects = [source for source in others if layout.types[source].kind is TypeKind.OBJECT]
     builder = _Builder(blocks, layout)
-    if not key or not builder.add_key(key, _LABELED_STRETCH_ROWS_MIN if objects else _STRETCH_ROWS_MIN):
+    if not key or not builder.add_key(key, limits.DIRECTORY_LABELED_ROWS_MIN if objects else limits.DIRECTORY_ROWS_MIN):
         return None
     for source in objects:
         # An object that no parser takes, such as one that is nested too deeply, must not fail the merge.
         with suppress(msgspec.DecodeError, RecursionError):
             builder.add_labels(source)
-    if not builder.labels and builder.stretch_count * _STRETCH_ROWS_MIN > builder.row_count:
+    if not builder.labels and builder.stretch_count * limits.DIRECTORY_ROWS_MIN > builder.row_count:
         return None
     for source in others:
         if source not in objects and _is_listed(kind := schema.field(source).type) and not pa.types.is_timestamp(kind):
