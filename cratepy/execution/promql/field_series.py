@@ -19,7 +19,8 @@ def split_fields(
     given: SeriesInput, parts: Sequence[Runs], stored: np.ndarray, tags: Labels, context: Context
 ) -> NumberedRuns:
     """Return the runs of each field with the input that reads it, given the row of ``tags`` for each run."""
-    pieces, numbers, first = [], [np.zeros(0, np.int64)], 0
+    numbers: list[np.ndarray] = [np.zeros(0, np.int64)]
+    pieces, first = [], 0
     inputs = [replace(given, fields=(field,)) for field in given.fields]
     for runs in parts:
         context.check()

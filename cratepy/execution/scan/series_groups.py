@@ -49,7 +49,7 @@ def keep_group_rows(demand: GroupDemand, selected: Sequence[SegmentSeries]) -> N
     """Drop the rows that the demand does not need, in those segments whose directories have all its columns."""
     found: list[tuple[SegmentSeries, _Candidates]] = []
     for one in selected:
-        columns = [own for source in demand.groups if (own := one.directory.find_column(source, one.layout))]
+        columns = [column for source in demand.groups if (column := one.directory.find_column(source, one.layout))]
         is_ranked = demand.time is None or (one.time and one.time.source == demand.time and one.time.is_unique)
         if is_ranked and len(columns) == len(demand.groups):
             make = partial(_list_candidates, demand, one, columns)

@@ -246,7 +246,7 @@ def measure(directory: Path, *, pods: int, scrapes: int) -> list[tuple[int, int]
         await (run := connect(node))(_CREATE.format(shards=1))
         await run(f"""INSERT INTO prometheus.samples (time, metric, labels, series_id, value)
             SELECT t * 1000, 'm' || m, ('{{"pod":"pod-' || p || '","team":"t' || p % 3 || '"}}')::object,
-                (p * 3 + m) * 6364136223::bigint % 1000000007, sin(t + p * 1000)
+                (p * 3 + m) * 6364136223::bigint % 1000000007, sin(t + p * 1000 + m * 100)
             FROM generate_series(0, {scrapes - 1}) AS times (t), generate_series(0, {pods - 1}) AS pods (p),
                 generate_series(0, 2) AS metrics (m) ORDER BY t""")
         await run("OPTIMIZE TABLE prometheus.samples WITH (max_num_segments = 1)")
