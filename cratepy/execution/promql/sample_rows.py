@@ -70,16 +70,18 @@ class StoredRows:
         return self.block.column(self.sources[column.id], positions)
 
     def numbers(self, column: Column, positions: Positions) -> tuple[np.ndarray, np.ndarray | None]:
+        if positions is not None:
+            return self.block.numbers(self.sources[column.id], positions)
         table = self.block.value_table(self.sources[column.id])
         assert table is not None, "the column has a fixed width"
-        return table.pick(slice(None) if positions is None else positions)
+        return table.pick(slice(None))
 
     def codes(self, column: Column, positions: Positions) -> np.ndarray:
-        if (codes := self.block.codes(self.sources[column.id])) is not None:
-            return codes.numbers if positions is None else codes.numbers[positions]
         if column.type == BIGINT and not self.may_be_null(column):
             return self.numbers(column, positions)[0]
-        return _encode(self.array(column, positions))
+        if (codes := self.block.codes(self.sources[column.id])) is None:
+            return _encode(self.array(column, positions))
+        return codes.numbers if positions is None else codes.numbers[positions]
 
     def may_be_true(self, column: Column) -> bool:
         chunk = self.block.chunk_metadata(self.sources[column.id])

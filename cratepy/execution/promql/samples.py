@@ -55,7 +55,8 @@ class SelectedSeries:
         numbered = [(one, _number_runs(one, selector, statement, context)) for one in inputs if one.parts]
         self._parts = [part for _, own in numbered for part in own.parts]
         labels = label_sets.concat([own.labels for _, own in numbered] or [Labels(0, {})])
-        is_kept, numbers, first = match_labels(labels, selector.matchers), [np.zeros(0, np.int64)], 0
+        is_kept, first = match_labels(labels, selector.matchers), 0
+        numbers: list[np.ndarray] = [np.zeros(0, np.int64)]
         for one, own in numbered:
             if one.omitted:
                 is_omitted = pc.is_in(own.labels.column(NAME_LABEL), pa.array(one.omitted, pa.string()))

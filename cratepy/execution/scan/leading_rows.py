@@ -45,6 +45,7 @@ from cratepy.model.plan.expressions import Aggregate, Call, Column, Expression, 
 from cratepy.model.plan.relations import Aggregation, Filter, Item, Limit, Sort, WindowCalculation
 from cratepy.model.plan.walk import column_ids
 from cratepy.model.settings.access_paths import AccessPath, Declined, may_try, note_path, pays
+from cratepy.storage.chunks.dictionary_codes import Codes
 from cratepy.types.arrow import arrow_type
 from cratepy.types.data_types import TypeKind
 from cratepy.types.fixed_width import from_numpy, view_numbers
@@ -54,6 +55,7 @@ from cratepy.work_budget import spend_work
 #: ruled out the other blocks by then, the column does not follow the order of writing, and the engine's threads are
 #: faster.
 _SPARE_BLOCKS: Final = 4
+_ENTRY_BYTES: Final = 512
 
 #: The rows that a search keeps, by the index of their shard and the number of their block.
 _Found = dict[tuple[int, int], BlockRows]
@@ -78,7 +80,8 @@ def select_leading_rows(scan: BlockScan) -> list[BlockRows] | Declined | None:
         if (of_groups := scan.program.analyze(_find_group_demand)) is not None:
             scan.series.reducer = partial(keep_group_rows, of_groups)
             if not demands:
-                return list(scan.list_blocks()) if scan.list_blocks() and scan.series.has_reduced else None
+                blocks = scan.list_blocks()
+                return _keep_distinct(scan, blocks, of_groups.groups) if blocks and scan.series.has_reduced else None
     if not demands or scan.has_peers:
         return None
     if not (count := 1 if (limit := demands[0].limit) is None else limit_end(limit, scan.context)):
@@ -103,6 +106,30 @@ def select_leading_rows(scan: BlockScan) -> list[BlockRows] | Declined | None:
         scan.applied = scan.program.all_conditions
         note_path(AccessPath.ROW_SELECTION, scan.context)
     return [kept[place] for place in sorted(kept) if kept[place].row_count]
+
+
+def _keep_distinct(scan: BlockScan, blocks: Sequence[BlockRows], groups: Sequence[str]) -> list[BlockRows]:
+    """Return the rows that directories have left, with one row for each value of a block that passes as a whole."""
+    selection = plan_row_selection(scan, blocks) or NO_CONDITIONS
+
+    def reduce(block: BlockRows) -> BlockRows:
+        is_tested = (selection.conditions | block.decided) == scan.program.all_conditions
+        if block.positions is not None or len(groups) > 1 or not is_tested or selection.list_undecided(block):
+            return block
+        if (codes := block.codes(groups[0])) is None:
+            return block
+        return block.with_positions(
+            block.block.compute_cached(groups[0], "row of each", partial(_pick_row_of_each, codes))
+        )
+
+    return list(map(reduce, blocks))
+
+
+def _pick_row_of_each(codes: Codes) -> tuple[np.ndarray, int]:
+    """Return the ascending positions of one row for each code that occurs, and their size in bytes."""
+    rows: np.ndarray = np.full(codes.count, -1)
+    rows[codes.numbers] = np.arange(len(codes.numbers))
+    return np.sort(rows[rows >= 0]), rows.nbytes + _ENTRY_BYTES
 
 
 def _unite(block: BlockRows, other: BlockRows | None) -> BlockRows:

@@ -120,8 +120,13 @@ def mask_in_range(block: LiveBlock, positions: np.ndarray | None, wanted: Column
 
 def _test_strings(block: LiveBlock, positions: np.ndarray | None, wanted: ColumnRange) -> np.ndarray:
     """Return a mask of the rows whose string is among the range's values."""
-    if has_small_dictionary(block, wanted.source) or (positions is None and block.row_count < POSTINGS_ROWS_MIN):
-        numbers, codes = block.codes_by_value(wanted.source)
+    coded = block.find_cached(wanted.source, "by value")
+    if (
+        coded
+        or has_small_dictionary(block, wanted.source)
+        or (positions is None and block.row_count < POSTINGS_ROWS_MIN)
+    ):
+        numbers, codes = coded or block.codes_by_value(wanted.source)
         found = [codes[value] for value in wanted.values if value in codes]
         return _is_among(numbers if positions is None else numbers[positions], found)
     rows = block.row_count if positions is None else len(positions)

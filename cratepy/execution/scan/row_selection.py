@@ -84,7 +84,7 @@ class RowSelection(msgspec.Struct, frozen=True):
         Once ``limit`` such rows are found, the remaining blocks are left out, so the result may have more than
         ``limit`` rows.
         """
-        undecided = list(map(self._undecided_ranges, blocks))
+        undecided = list(map(self.list_undecided, blocks))
         total = row_count(list(compress(blocks, undecided)))
         cost = sum([_weigh_rows(block, ranges[0]) for block, ranges in zip(blocks, undecided, strict=True) if ranges])
         if cost > limits.ROW_SELECTION_ROWS_MAX * (_CODES_PER_NUMBER if self.uses_codes else 1):
@@ -106,7 +106,7 @@ class RowSelection(msgspec.Struct, frozen=True):
 
     def select(self, block: BlockRows) -> BlockRows:
         """Return the rows of one block that are in all ranges."""
-        return self._select(block, self._undecided_ranges(block))
+        return self._select(block, self.list_undecided(block))
 
     def restrict(self, bounds: ColumnRange) -> RowSelection:
         """Return a selection that also keeps a column of integers or times within the bounds."""
@@ -122,7 +122,7 @@ class RowSelection(msgspec.Struct, frozen=True):
         """Return the cost of :meth:`select` as a number of rows whose values are compared."""
         return block.row_count // (_CODES_PER_NUMBER if self.uses_codes else 1)
 
-    def _undecided_ranges(self, block: BlockRows) -> list[ColumnRange]:
+    def list_undecided(self, block: BlockRows) -> list[ColumnRange]:
         """Return the ranges that the block's statistics do not prove for all its rows, without the proven bounds."""
         ranges = self.ranges
         if block.decided:

@@ -232,7 +232,7 @@ class _Listing:
 
 def _find_listed(block: LiveBlock, positions: np.ndarray | None, wanted: ColumnRange) -> np.ndarray | None:
     """Return those of some rows, or of all if None, whose value is among those of a range."""
-    if positions is None and is_constant_among(block, wanted):
+    if positions is None and isinstance(wanted.minimum, str) and is_constant_among(block, wanted):
         return None
     if positions is None or not isinstance(wanted.minimum, str) or not block.should_extract(wanted.source, positions):
         return narrow_positions(block, positions, wanted, builds_postings=False)

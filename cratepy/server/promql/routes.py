@@ -22,7 +22,13 @@ _PATH: Final = re.compile(
     re.DOTALL,
 )
 #: Arrow imports the last one when it first converts an array of NumPy.
-_MODULES: Final = ("cratepy.server.promql.handlers", "cratepy.execution.promql.stages", "promql_parser", "numpy.ma")
+_MODULES: Final = (
+    "cratepy.server.promql.handlers",
+    "cratepy.execution.promql.selector_scans",
+    "cratepy.execution.promql.stages",
+    "promql_parser",
+    "numpy.ma",
+)
 #: The status and Prometheus' type for each class of errors. The first match counts, and all others are "execution".
 _ERROR_TYPES: Final[tuple[tuple[int, str, tuple[type[CrateError], ...]], ...]] = (
     (400, "bad_data", (errors.BadRequest, errors.ParsingError, errors.UnsupportedFeature)),

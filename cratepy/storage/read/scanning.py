@@ -220,7 +220,7 @@ class LiveBlock:
 
     def _should_rebuild_few(self, source: str, count: int, name: str = "") -> bool:
         """Return True unless all rows are cached under ``name``, or making a few at a time has cost as much."""
-        if self.cache.find(_column_key(self.live, self.index, self.selection, source, self.layout, name)) is not None:
+        if self.find_cached(source, name) is not None:
             return False
         key = _column_key(self.live, self.index, self.selection, source, self.layout, "rebuilt rows")
         spent: list[int] = self.cache.get(key, lambda: ([0], _ENTRY_BYTES))
@@ -372,6 +372,10 @@ class LiveBlock:
         """
         key = _column_key(self.live, self.index, self.selection, source, self.layout, name)
         return self.get_cached(key, source, make)
+
+    def find_cached(self, source: str, name: Hashable) -> Any:
+        """Return what :meth:`compute_cached` has kept under a name, or None."""
+        return self.cache.find(_column_key(self.live, self.index, self.selection, source, self.layout, name))
 
     def cells(self, source: str, positions: np.ndarray) -> list[Any] | None:
         """Return the SQL values at ``positions``, read cell by cell, or None if there are too many or the column is not
