@@ -8,7 +8,7 @@ label sets, which follows in any case.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -160,10 +160,11 @@ def _make_test(matcher: LabelMatcher, name: str | None, labels: str | None) -> V
     )
 
 
-def _is_implied(test: ValueTest, listed: dict[str, frozenset[object]]) -> bool:
+def _is_implied(test: ValueTest, listed: Mapping[str, frozenset[object]]) -> bool:
     """Return True if the scan's filter lists values for a test's label, and all of them pass."""
     source = test.source if test.label is None else subcolumn_path(test.source, test.label)
-    return test.values is not None and bool(own := listed.get(source)) and own.issubset(test.values)
+    own = listed.get(source, frozenset())
+    return test.values is not None and bool(own) and own.issubset(test.values)
 
 
 def _match(matcher: LabelMatcher, values: pa.Array) -> np.ndarray | None:
