@@ -136,7 +136,8 @@ class LabelLister:
                 else:
                     unsettled[name] = column, first
         stretches = one.stretches if unsettled else NO_STRETCHES
-        is_certain, is_needed = one.have_selected_rows(stretches), np.zeros(len(stretches), bool)
+        is_certain = one.have_selected_rows(stretches)
+        is_needed: np.ndarray = np.zeros(len(stretches), bool)
         for name, (column, first) in unsettled.items() if len(stretches) else ():
             self._check()
             has_label = column.read_codes()[stretches.series] >= first

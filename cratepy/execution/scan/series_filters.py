@@ -80,7 +80,7 @@ class SeriesFilter:
         listing, plan = _Listing(self), self._program.plan
         blocks = shard.blocks(self._bounds.ranges, listing.choose_blocks)
         check_columns(plan, blocks)
-        found = []
+        found: list[BlockRows] = []
         for block in blocks:
             positions, decided = listing.select_rows(block) if listing.is_used else (None, 0)
             if positions is None or len(positions):
@@ -199,7 +199,7 @@ class _Listing:
         own, subcolumns = self._filter, layout.subcolumns
         if not decided and not own.constant_sources:
             return (), own.ranges
-        plain, keys = [], []
+        plain, keys = list[SeriesCondition](), list[SeriesCondition]()
         for condition in own.conditions:
             tests = _list_tests([condition], condition.bits)
             bases = {subcolumns[test.source].base if test.source in subcolumns else test.source for test in tests}
