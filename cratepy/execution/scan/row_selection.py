@@ -182,9 +182,9 @@ def plan_row_selection(scan: BlockScan, blocks: Sequence[BlockRows]) -> RowSelec
     by_source, conditions, is_small = {}, 0, row_count(blocks) <= limits.EAGER_SCAN_ROWS_MAX
     for wanted, own in scan.bounds.list_exact():
         undecided = [block for block in blocks if own & ~block.decided] if wanted.values else ()
-        largest = max([block.block for block in undecided], key=attrgetter("row_count"), default=None)
+        largest = max([block.block for block in undecided], key=attrgetter("row_count")) if undecided else None
         if largest is None:
-            rank = _Rank.RANGE
+            rank = _Rank.CODES if wanted.values else _Rank.RANGE
         elif (lists_texts(wanted) and has_small_dictionary(largest, wanted.source)) or _is_listed(undecided, wanted):
             rank = _Rank.CODES
         elif not lists_texts(wanted):

@@ -74,6 +74,8 @@ class SeriesFilter:
         self.reducer: Reducer | None = None
         #: True once the reducer has been of use in some segment.
         self.has_reduced = False
+        #: The time of a directory, whose conditions need no tests.
+        self.times: set[str] = set()
 
     def list_rows(self, shard: Shard, schema: pa.Schema) -> list[BlockRows]:
         """Return the rows of a shard that statistics and directories leave. Raise StaleRouting after a widening."""
@@ -125,7 +127,7 @@ class SeriesFilter:
                 found.append(SeriesCondition(bits, ((test,),)))
                 listed |= bits
         for bit, options in () if self._context.calls_user_functions else self._program.analyze(_split_conditions):
-            if not bit & listed:
+            if not bit & listed and options[0][0].column.source not in self.times:
                 found.append(SeriesCondition(bit, [[self._make_test(one, bit, run) for one in own] for own in options]))
         return [*found, *self.matchers]
 
@@ -159,13 +161,14 @@ class _Listing:
         for live in segments:
             if (directory := live.segment.directory) is not None:
                 one = SegmentSeries(live, directory, layout, time_ranges)
+                own.times.update([one.time.source] if one.time else ())
                 if one.low > one.high:
                     chosen[live.segment.key] = ()
                 else:
                     one.select(own.conditions)
                     selected.append(one)
-        reduced = [one for one in selected if one.decided | self._find_time_bits(one) == own.all_bits]
-        if own.reducer is not None and reduced:
+        if own.reducer is not None:
+            reduced = [one for one in selected if one.decided | self._find_time_bits(one) == own.all_bits]
             own.reducer(reduced)
             own.has_reduced |= any(one.is_reduced for one in reduced)
         decided = 0
@@ -174,11 +177,10 @@ class _Listing:
                 chosen[one.live.segment.key], decided = self._locate(one), decided | one.decided
             else:
                 self._located[one.live.segment.key] = {}, 0
-        self._tested, ranges = self._choose_tests(decided, layout)
-        self.is_used = bool(self._tested or chosen)
-        for live in segments if self._tested else ():
-            if not live.segment.has_directory:
-                chosen[live.segment.key] = live.segment.matching_blocks(ranges, layout)
+        if others := [live.segment for live in segments if not live.segment.has_directory]:
+            self._tested, ranges = self._choose_tests(decided, layout)
+            chosen |= {one.key: one.matching_blocks(ranges, layout) for one in others if self._tested}
+        self.is_used = bool(chosen)
         return chosen
 
     def _find_time_bits(self, one: SegmentSeries) -> int:
@@ -188,8 +190,8 @@ class _Listing:
 
     def _locate(self, one: SegmentSeries) -> Sequence[int]:
         """Note the rows of a segment's selected series, and return their blocks that the other ranges leave."""
-        rows, own = one.locate_rows(), self._filter
-        time_bits = self._find_time_bits(one) if rows and one.has_only_selected_times() else 0
+        (rows, is_within), own = one.locate_rows(), self._filter
+        time_bits = self._find_time_bits(one) if is_within else 0
         self._located[one.live.segment.key] = rows, one.decided | time_bits
         known = {test.source for test in _list_tests(own.conditions, one.decided)} | {one.time and one.time.source}
         return one.live.segment.matching_blocks([r for r in own.ranges if r.source not in known], one.layout, [*rows])

@@ -61,7 +61,7 @@ def keep_group_rows(demand: GroupDemand, selected: Sequence[SegmentSeries]) -> N
             one.reduce_to(_cut_to_witnesses(demand, one)[0])  # A whole object has no codes.
     for one, own in found:
         one.reduce_to(own.stretches)
-    if not (found := [(one, own) for one, own in found if len(own.stretches)]):
+    if len(found := [(one, own) for one, own in found if len(own.stretches)]) < 2:
         return
     stretches = Stretches(np.hstack([own.stretches.table for _, own in found]))
     spend_work(_SEGMENT_NS * len(found) + _STRETCH_NS * len(stretches) * len(demand.groups))

@@ -7,8 +7,7 @@ pass are then intersected, the shortest first, so that of a long list only the p
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Collection, Hashable, Sequence
-from itertools import pairwise
+from collections.abc import Callable, Hashable, Sequence
 from typing import Any, Final
 
 import msgspec
@@ -35,6 +34,11 @@ _CODED_SHARE: Final = 8
 _CONDITION_NS: Final = 30_000
 _LOOKUP_NS: Final = 3_000
 _ROW_NS: Final = 4
+#: The time in nanoseconds for listing any rows of a block, and the memory of its cached place.
+_BLOCK_NS: Final = 10_000
+_BLOCK_BYTES: Final = 300
+#: The memory of a listed value in the name of a cache entry.
+_VALUE_BYTES: Final = 150
 
 #: Returns a mask of the values that pass, or None if it cannot tell. They are as stored or as executed, or NULL.
 Evaluate = Callable[[pa.Array], np.ndarray | None]
@@ -48,7 +52,7 @@ class ValueTest(msgspec.Struct, frozen=True, kw_only=True):
     #: If set, ``source`` is an object column, and the text of this label is tested.
     label: str | None = None
     #: If set, exactly these values pass, and NULL does not.
-    values: Collection[Any] | None = None
+    values: frozenset[Any] | None = None
     #: No value outside these inclusive bounds passes.
     minimum: Any = None
     maximum: Any = None
@@ -74,6 +78,15 @@ class _Matches(msgspec.Struct, frozen=True):
     series_count: int
 
 
+class _Places(msgspec.Struct, frozen=True):
+    """Stretches in the order of their rows, each with its position in its block and its length."""
+
+    #: For each block: its index, its range of the stretches, their rows or 0 for all, and their first and last time.
+    blocks: Sequence[Sequence[int]]
+    starts: np.ndarray
+    lengths: np.ndarray
+
+
 class SegmentSeries:
     """The series that a scan selects from a segment with a directory. Its methods raise SegmentDamaged."""
 
@@ -91,6 +104,8 @@ class SegmentSeries:
         self.low, self.high = (-(2**63), 2**63 - 1) if time is None else (time.minimum, time.maximum)
         self.has_all_times, self.is_reduced = True, False
         self._stretches: Stretches | None = None
+        #: The name under which the selection is cached, if it is.
+        self._name: Hashable = None
         for wanted in ranges:
             if time is not None and wanted.source == time.source:
                 self._restrict_time(wanted.minimum, wanted.maximum)
@@ -102,19 +117,47 @@ class SegmentSeries:
             self.high, self.has_all_times = math.floor(max(high, self.low - 1)), False
 
     def select(self, conditions: Sequence[SeriesCondition]) -> None:
-        """Keep only the series that satisfy those of the conditions that the directory can decide."""
+        """Keep only the series that satisfy those of the conditions that the directory can decide. Call it once."""
+        usable, names = [], []
+        for condition in conditions:
+            tests = [test for own in condition.options for test in own]
+            if all([self._has_column(test) for test in tests]):  # noqa: C419 - it is faster
+                usable.append(condition)
+                name = tests[0].name if tests[0].values is None else tests[0].values
+                names.append(
+                    None if name is None or len(tests) > 1 else (condition.bits, tests[0].source, tests[0].label, name)
+                )
+        if not usable:
+            return
+        if None in names:
+            self.series, self.decided = self._select(usable)[0]
+        else:
+            self._name = tuple(names)
+            self.series, self.decided = self.directory.file.cached(self._name, lambda: self._select(usable))
+
+    def _has_column(self, test: ValueTest) -> bool:
+        if test.label is not None:
+            return self.directory.list_labels(test.source) is not None
+        return self.directory.has_column(test.source, self.layout)
+
+    def _select(self, conditions: Sequence[SeriesCondition]) -> tuple[tuple[np.ndarray | None, int], int]:
+        """Return the series that satisfy the conditions that could be evaluated, the mask of those, and their size."""
+        decided, size = 0, 0
         required: list[_Matches] = []
         alternatives: list[list[list[_Matches]]] = []
         for condition in conditions:
             options = [[found for test in tests if (found := self._match(test))] for tests in condition.options]
+            size += _VALUE_BYTES * len(condition.options[0][0].values or ())
             if list(map(len, options)) == list(map(len, condition.options)):
-                self.decided |= condition.bits
+                decided |= condition.bits
                 required += options[0] if len(options) == 1 else ()
                 alternatives += [options] if len(options) > 1 else ()
-        self.series = self._intersect(required, self.series)
+        series = self._intersect(required, None)
         for options in alternatives:
-            parts = [self._intersect(matches, self.series) for matches in options]
-            self.series = np.unique(np.concatenate([one for one in parts if one is not None]))
+            parts = [self._intersect(matches, series) for matches in options]
+            series = np.unique(np.concatenate([one for one in parts if one is not None]))
+        # A copy does not keep a page in memory.
+        return ((None, decided), size) if series is None else ((series.copy(), decided), size + series.nbytes)
 
     def _match(self, test: ValueTest) -> _Matches | None:
         directory = self.directory
@@ -189,28 +232,42 @@ class SegmentSeries:
             is_certain |= stretches.gap_bits < (self.high - self.low + 1).bit_length()
         return is_certain
 
-    def has_only_selected_times(self) -> bool:
-        """Return True if no row of :attr:`stretches` is outside the selected times."""
-        found = self.stretches
-        return self.has_all_times or bool(found.first_times.min() >= self.low and found.last_times.max() <= self.high)
+    def locate_rows(self) -> tuple[dict[int, np.ndarray | None], bool]:
+        """Return the stored positions of the selected series' rows by block, or None for all rows of a block.
 
-    def locate_rows(self) -> dict[int, np.ndarray | None]:
-        """Return the stored positions of the rows of :attr:`stretches` by block, or None for all rows of a block."""
-        if not len(stretches := self.stretches):
-            return {}
-        order, starts = stretches.first_rows.argsort(), self.live.segment.starts
-        rows, lengths = stretches.first_rows[order], stretches.lengths[order]
-        blocks = np.searchsorted(starts, rows, side="right") - 1
-        cuts = [0, *((blocks[1:] != blocks[:-1]).nonzero()[0] + 1).tolist(), len(rows)]
+        Blocks in which they have no selected time are left out. Also return whether all their times are selected.
+        """
+        if self.is_reduced or self._name is None:
+            places = self._find_places(self.stretches)[0]
+        else:
+            name = self._name, "places"
+            places = self.directory.file.cached(
+                name, lambda: self._find_places(self.directory.list_stretches(self.series))
+            )
         found: dict[int, np.ndarray | None] = {}
-        for first, end in pairwise(cuts):
-            index = blocks.item(first)
-            if (count := int(lengths[first:end].sum())) == starts[index + 1] - starts[index]:
+        low, high, is_within = self.low, self.high, True
+        for index, first, end, count, first_time, last_time in places.blocks:
+            if first_time <= high and last_time >= low:
+                is_within = is_within and low <= first_time and last_time <= high
                 found[index] = None
-            else:
-                spend_work(_CONDITION_NS + _ROW_NS * count)
-                found[index] = expand_ranges(rows[first:end] - starts[index], lengths[first:end]).astype(np.uint16)
-        return found
+                if count:
+                    spend_work(_BLOCK_NS + _ROW_NS * count)
+                    found[index] = expand_ranges(places.starts[first:end], places.lengths[first:end]).astype(np.uint16)
+        return found, is_within
+
+    def _find_places(self, stretches: Stretches) -> tuple[_Places, int]:
+        """Return where the stretches are, and the size of that."""
+        if not len(stretches):
+            return _Places([], NO_NUMBERS, NO_NUMBERS), 0
+        _, rows, lengths, first_times, last_times, _ = stretches.table[:, stretches.first_rows.argsort()]
+        block_starts = np.array(self.live.segment.starts)
+        blocks = block_starts.searchsorted(rows, side="right") - 1
+        cuts: np.ndarray = np.append(0, (blocks[1:] != blocks[:-1]).nonzero()[0] + 1)
+        indexes, counts = blocks[cuts], np.add.reduceat(lengths, cuts)
+        counts[counts == block_starts[indexes + 1] - block_starts[indexes]] = 0
+        times = np.minimum.reduceat(first_times, cuts), np.maximum.reduceat(last_times, cuts)
+        listed = np.array([indexes, cuts, np.append(cuts[1:], len(rows)), counts, *times]).T.tolist()
+        return _Places(listed, rows - block_starts[blocks], lengths.copy()), 16 * len(rows) + _BLOCK_BYTES * len(listed)
 
 
 def _evaluate(column: DirectoryColumn, test: ValueTest) -> tuple[_Matches | None, int]:

@@ -227,19 +227,26 @@ class SeriesDirectory:
     def find_time(self, layout: Layout) -> TimeEntry | None:
         """Return the time of the stretches, unless they have none or its column now has another type."""
         time = self._series.time
-        kind = None if time is None else layout.types.get(time.source)
-        return time if time and kind and str(stored_type(kind)) == time.type else None
+        return time if time and _has_type(time.source, time.type, layout) else None
 
-    def find_column(self, source: str, layout: Layout) -> DirectoryColumn | None:
-        """Return a column or sub-column, or None unless it is constant in a series and still has its stored type."""
+    def has_column(self, source: str, layout: Layout) -> bool:
+        """Return True if a column or sub-column is constant in a series, and still has its stored type."""
         if (entry := self._series.columns.get(source)) is not None:
-            kind = layout.types.get(source)
-            return self.open_column(entry) if kind and str(stored_type(kind)) == entry.type else None
+            return _has_type(source, entry.type, layout)
         leaf = layout.subcolumns.get(source)
         if leaf is None or leaf.type != TEXT or len(leaf.path) > 1 or leaf.base not in self._series.labels:
-            return None
+            return False
         entry = self._series.labels[leaf.base].get(leaf.path[0])
-        return self.open_column(entry) if entry is None or entry.type == STRING else None
+        return entry is None or entry.type == STRING
+
+    def find_column(self, source: str, layout: Layout) -> DirectoryColumn | None:
+        """Return a column or sub-column, or None unless :meth:`has_column` is True."""
+        if not self.has_column(source, layout):
+            return None
+        if source in self._series.columns:
+            return self.open_column(self._series.columns[source])
+        leaf = layout.subcolumns[source]
+        return self.open_column(self._series.labels[leaf.base].get(leaf.path[0]))
 
     def list_labels(self, source: str) -> Mapping[str, ColumnEntry] | None:
         """Return all labels of an object column by name, or None unless it is constant in a series."""
@@ -289,6 +296,10 @@ def expand_ranges(starts: np.ndarray, lengths: np.ndarray) -> np.ndarray:
     ends = lengths.cumsum()
     numbers: np.ndarray = np.arange(ends.item(-1)) + (starts - ends + lengths).repeat(lengths)
     return numbers
+
+
+def _has_type(source: str, name: str, layout: Layout) -> bool:
+    return (kind := layout.types.get(source)) is not None and str(stored_type(kind)) == name
 
 
 def _to_array(values: pa.Array | np.ndarray) -> pa.Array:
