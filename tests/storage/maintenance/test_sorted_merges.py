@@ -24,7 +24,7 @@ from cratepy.storage.maintenance import run_merging
 from cratepy.storage.operations import WriteBatch
 from cratepy.storage.replica import written_order
 from cratepy.storage.rows.ids import IdArray
-from cratepy.storage.segment import derived_ids, gathered_rows
+from cratepy.storage.segment import derived_ids, gathered_rows, segment_writing
 from cratepy.storage.segment.key_recipes import find_key_recipe, make_ids
 from cratepy.storage.segment.runs import Run
 from cratepy.storage.segment.stored_blocks import StoredBlock
@@ -274,12 +274,21 @@ def test_a_default_key_without_a_time_keeps_the_bounds_of_another_time_sharp(tmp
     assert run_lengths(optimized(tmp_path / "c", scrapes(128, 8), declared)) == [1024]
 
 
-def test_full_runs_are_copied_without_reading_them(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_full_runs_are_copied_and_read_only_for_the_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     shard = optimized(tmp_path, scrapes(32, 16))
     load(shard, scrapes(32, 8, first=16))
     shard.optimize(max_num_segments=2)
     with monkeypatch.context() as patch:
+        build = segment_writing.build_directory
+
+        def build_with_reading(*given: Any) -> Any:
+            with monkeypatch.context() as inner:
+                inner.setattr(StoredBlock, "batch_with_dictionaries", decode, raising=False)
+                return build(*given)
+
+        decode = StoredBlock.batch_with_dictionaries
         patch.delattr(StoredBlock, "batch_with_dictionaries")
+        patch.setattr(segment_writing, "build_directory", build_with_reading)
         shard.optimize(max_num_segments=1)
     assert run_lengths(shard) == [256] * 3
     assert len(shard.stats().segments) == 1
