@@ -20,6 +20,7 @@ from cratepy.functions import table_functions
 from cratepy.functions.aggregate import aggregates, windows
 from cratepy.functions.analysis import snippets
 from cratepy.functions.catalog import function_descriptions, pg_functions, privileges, system_info
+from cratepy.functions.promql import durations
 from cratepy.functions.scalar import (
     analytics,
     arithmetic,
@@ -106,6 +107,7 @@ SCALARS: Final[tuple[Declaration, ...]] = (
     *date_format.DECLARATIONS,
     *buckets.DECLARATIONS,
     *gaps.DECLARATIONS,
+    *durations.DECLARATIONS,
     *summary_accessors.DECLARATIONS,
     *sketches.DECLARATIONS,
     *zones.DECLARATIONS,

@@ -8,6 +8,7 @@ Each expression knows how far two correct engines can differ on it. Functions wi
   to -0, and misses an ambiguous match if a comparison drops it.
 - Version 2 mixes up the groups of ``count_values`` unless the name of the new label sorts last.
 - Version 2 gives a single infinite value a variance of 0, and interpolates native histograms linearly.
+- Version 2 makes a quantile NaN if its rank is exact and at or beside an infinite value.
 """
 
 from __future__ import annotations
@@ -32,6 +33,7 @@ EXACT, SAME, CLOSE = Precision
 _COMPARISONS: Final = ("==", "!=", ">", "<", ">=", "<=")
 _SMOOTH: Final = ("sin", "cos", "atan", "tanh", "asinh", "rad", "deg", "abs")
 _STEEP: Final = ("sqrt", "ln", "log2", "log10", "asin", "acos", "acosh", "atanh")
+_FINITE: Final = "clamp({}, -1e30, 1e30)"
 _DATES: Final = ("minute", "hour", "day_of_week", "day_of_month", "day_of_year", "days_in_month", "month", "year")
 
 
@@ -174,23 +176,25 @@ class Generator:
             return Expression(f"{self._choose(('rate', 'increase'))}({self._range('total')})", CLOSE)
         metric, precision = self._metric()
         operand = self._range(metric)
+        finite = operand if precision is EXACT else None
         if depth:
             inner = self._vector(depth)
             operand, precision = self._subquery(inner), inner.precision
+            finite = operand.replace(f"({inner.text})", _FINITE.format(inner.text), 1)
         forms = [(f"{name}_over_time({{}})", precision) for name in ("min", "max", "last")]
         forms += [(f"{name}_over_time({{}})", EXACT) for name in ("count", "present", "absent")]
         forms += [("sum_over_time({})", EXACT if precision is EXACT else CLOSE), ("avg_over_time({})", CLOSE)]
         forms += [("delta({})", CLOSE), ("idelta({})", precision)]
         if precision <= SAME:
             forms += [("changes({})", EXACT), ("resets({})", EXACT), ("irate({})", SAME)]
-            forms += [(f"quantile_over_time({self._quantile()}, {{}})", CLOSE)]
+            forms += [] if finite is None else [(f"quantile_over_time({self._quantile()}, {{finite}})", CLOSE)]
         if precision is EXACT:
             names = ("stddev_over_time({})", "stdvar_over_time({})", "deriv({})")
             forms += [(name, CLOSE) for name in names]
             # Prometheus 2 moves the range of predict_linear from step to step in spite of "@", and version 3 does not.
             forms += [] if "@" in str(operand) else [("predict_linear({}, 90)", CLOSE)]
         form, precision = self._choose(forms)
-        return Expression(form.format(operand), precision)
+        return Expression(form.format(operand, finite=finite), precision)
 
     def _quantile(self) -> float:
         return self._choose((0, 0.25, 0.5, 0.913, 0.913, 1, 1.5, -1))
@@ -201,7 +205,7 @@ class Generator:
         forms = [("min", "{}", precision), ("max", "{}", precision), ("count", "{}", EXACT), ("group", "{}", EXACT)]
         forms += [("sum", "{}", EXACT if precision is EXACT else CLOSE)] * 3 + [("avg", "{}", CLOSE)]
         if precision <= SAME:
-            forms += [("quantile", f"{self._quantile()}, {{}}", CLOSE), ("count_values", '"zz", ({}) + 0', EXACT)]
+            forms += [("quantile", f"{self._quantile()}, {_FINITE}", CLOSE), ("count_values", '"zz", ({}) + 0', EXACT)]
         if precision is EXACT:
             forms += [("stddev", "{}", CLOSE), ("stdvar", "{}", CLOSE)]
         name, arguments, precision = self._choose(forms)

@@ -3,20 +3,23 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
+from dataclasses import replace
 from typing import Final, Protocol, TypeAlias, TypeVar, assert_never
 
 import numpy as np
 
 from cratepy import limits
 from cratepy.execution.promql.parts import Part, QueryTimes, as_part
-from cratepy.functions.promql import aggregations, instant, operators, series
+from cratepy.functions.promql import aggregations, boundaries, instant, operators, series
 from cratepy.functions.promql import labels as label_sets
 from cratepy.functions.promql.arrays import Mask
+from cratepy.functions.promql.histograms import forget_resets
 from cratepy.functions.promql.labels import Labels
 from cratepy.functions.promql.ranges import over_range
 from cratepy.functions.promql.selection import select_instant, select_range
 from cratepy.functions.promql.series import Context, Samples, Scalar, Steps, Vector
 from cratepy.model.plan.promql import (
+    SMOOTHED,
     VECTOR,
     FunctionCall,
     Negation,
@@ -77,8 +80,13 @@ class Evaluator:
             return self._evaluate_subquery(node, steps)
         end_ms = self._times.shift(node, steps).start_ms
         chunks = self._supply.read_chunks(Part(node, node, node, is_local=False), steps)
-        selected = [select_range(samples, end_ms=end_ms, range_ms=node.range_ms) for samples, _ in chunks]
-        return series.merge_samples(selected or [series.to_samples(series.empty_vector(1), steps)])
+        reach = self._times.find_reach(node)
+        length_ms = reach.before_ms + node.range_ms + reach.after_ms
+        selected = [select_range(samples, end_ms=end_ms + reach.after_ms, range_ms=length_ms) for samples, _ in chunks]
+        merged = series.merge_samples(selected or [series.to_samples(series.empty_vector(1), steps)])
+        if node.modifier is None:
+            return merged
+        return boundaries.select_range(merged, reach, self._context, end_ms=end_ms, range_ms=node.range_ms)
 
     def compute_part(self, part: Part, steps: Steps, chunks: Iterable[tuple[Samples, Mask | None]]) -> list[Vector]:
         """Return the series that a part makes of some chunks or, if it aggregates, partial states."""
@@ -138,6 +146,9 @@ class Evaluator:
         if part.selector.range_ms is not None:
             assert isinstance(part.reader, FunctionCall)
             return self._apply_to_ranges(part.reader, part.selector, samples, steps, evaluate)
+        if part.selector.modifier == SMOOTHED and part.reader is part.selector:
+            shifted = self._times.shift(part.selector, steps)
+            return boundaries.select_smoothed(samples, shifted, self._context, lookback_ms=self._times.lookback_ms)
         return select_instant(
             samples,
             self._times.shift(part.selector, steps),
@@ -163,13 +174,16 @@ class Evaluator:
             range_ms=ranges.range_ms,
             arguments=[_as_scalar(evaluate(one)) for one in call.arguments if one is not ranges],
             query_steps=steps,
+            reach=self._times.find_reach(ranges) if isinstance(ranges, Selector) and ranges.modifier else None,
         )
 
     def _evaluate_subquery(self, subquery: Subquery, steps: Steps) -> Samples:
         inner = self._times.list_inner_steps(subquery, steps)
         vector = _as_vector(self.evaluate(subquery.operand, inner)) if inner.count else series.empty_vector(0)
         self._context.reserve(vector.values.size * 2 * series.CELL_BYTES)
-        return series.to_samples(vector, inner)
+        samples = series.to_samples(vector, inner)
+        # A subquery may repeat or skip a sample, so what it says about a reset before it no longer holds.
+        return samples if samples.histograms is None else replace(samples, histograms=forget_resets(samples.histograms))
 
     def _compute(self, node: Node, steps: Steps, evaluate: Callable[[Node], Value]) -> Value:
         """Return the value of an expression. ``evaluate`` returns those of its operands."""

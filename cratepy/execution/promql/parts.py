@@ -12,11 +12,13 @@ from collections.abc import Iterator
 from cratepy import limits
 from cratepy.errors import PromqlEvaluationError
 from cratepy.functions.promql.aggregations import MERGEABLE
+from cratepy.functions.promql.boundaries import Reach
 from cratepy.functions.promql.instant import SERIES_WISE
 from cratepy.functions.promql.series import Steps
 from cratepy.model.plan.promql import (
     AT_END,
     AT_START,
+    SMOOTHED,
     VECTOR,
     FunctionCall,
     Negation,
@@ -46,6 +48,13 @@ class QueryTimes:
             return Steps(steps.start_ms - node.offset_ms, steps.step_ms, steps.count)
         at = {AT_START: self.steps.start_ms, AT_END: self.end_ms}[node.at] if isinstance(node.at, str) else node.at
         return Steps(at - node.offset_ms, 0, steps.count)
+
+    def find_reach(self, selector: Selector) -> Reach:
+        """Return how far before and after its range, or its time, a selector sees samples."""
+        return Reach(
+            before_ms=self.lookback_ms if selector.looks_back else 0,
+            after_ms=self.lookback_ms if selector.modifier == SMOOTHED else 0,
+        )
 
     def list_inner_steps(self, subquery: Subquery, steps: Steps) -> Steps:
         """Return the multiples of a subquery's step that are in its ranges. There may be none."""

@@ -31,6 +31,7 @@ from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
 from cratepy.functions.promql import exchange, series
 from cratepy.functions.promql import labels as label_sets
 from cratepy.functions.promql.arrays import Mask
+from cratepy.functions.promql.durations import compute_duration
 from cratepy.functions.promql.matchers import matches_empty_string
 from cratepy.functions.promql.series import Context, Samples, Steps, Vector
 from cratepy.model.plan.expressions import Column, Expression
@@ -40,7 +41,7 @@ from cratepy.model.plan.promql import (
     TIME_MS_MAX,
     TIME_MS_MIN,
     Selector,
-    bind_label_values,
+    bind_execution,
     list_selectors,
     type_of,
 )
@@ -60,7 +61,7 @@ def run_on_samples(
     operator: SeriesEvaluation, inputs: Sequence[InputRows], statement: StatementContext, context: Context
 ) -> list[pa.RecordBatch]:
     """Return the result of an evaluation, or of its first stage, over the rows of its inputs."""
-    operator, times = _bind_labels(operator, statement), _evaluate_times(operator, statement)
+    operator = _bind(operator, times := _evaluate_times(operator, statement), statement)
     supply = _ScannedSamples(inputs, statement, context)
     if operator.output == LABEL_SETS:
         assert isinstance(operator.expression, Selector)
@@ -80,7 +81,7 @@ def run_second_stage(
     operator: SeriesEvaluation, batches: Iterable[pa.RecordBatch], statement: StatementContext, context: Context
 ) -> list[pa.RecordBatch]:
     """Return the result of an evaluation, given the rows of its first stage from all nodes."""
-    operator, times = _bind_labels(operator, statement), _evaluate_times(operator, statement)
+    operator = _bind(operator, times := _evaluate_times(operator, statement), statement)
     supply = _ReceivedSamples(batches, operator.spreads, times, context)
     if operator.output == LABEL_SETS:
         labels = exchange.from_batches(supply.results.get(0, ()), 1).labels
@@ -88,8 +89,8 @@ def run_second_stage(
     return _evaluate(operator, Evaluator(times, supply, context), times, context)
 
 
-def _bind_labels(operator: SeriesEvaluation, statement: StatementContext) -> SeriesEvaluation:
-    """Return the operator with the label values of this execution. Raises BadRequest."""
+def _bind(operator: SeriesEvaluation, times: QueryTimes, statement: StatementContext) -> SeriesEvaluation:
+    """Return the operator with the label values and the durations of this execution. Raises BadRequest."""
     values = [evaluate_expression(one, NO_COLUMNS, statement) for one in operator.label_values]
     if not all(values):
         # The scans have left out the series without the label, which an empty string would select.
@@ -101,7 +102,12 @@ def _bind_labels(operator: SeriesEvaluation, statement: StatementContext) -> Ser
         if one.parameter is not None and "~" in one.operator
     ):
         raise BadRequest("A pattern in the label_values of a PromQL query must not match the empty string")
-    return replace(operator, expression=bind_label_values(operator.expression, values)) if values else operator
+
+    def compute(formula: str, is_length: bool) -> int:
+        step_ms = 0 if operator.step is None else times.steps.step_ms
+        return compute_duration(formula, step_ms, times.end_ms - times.steps.start_ms, is_length)
+
+    return replace(operator, expression=bind_execution(operator.expression, values, compute))
 
 
 def _evaluate_times(operator: SeriesEvaluation, statement: StatementContext) -> QueryTimes:
@@ -246,7 +252,9 @@ class _ReceivedSamples:
 
 def _list_windows(part: Part, steps: Steps, times: QueryTimes) -> tuple[np.ndarray, int]:
     """Return the last millisecond that a part's selector sees at each step, and the length of those windows."""
-    return times.shift(part.selector, steps).times, part.selector.range_ms or times.lookback_ms
+    reach = times.find_reach(part.selector)
+    length_ms = reach.before_ms + (part.selector.range_ms or 0) + reach.after_ms
+    return times.shift(part.selector, steps).times + reach.after_ms, length_ms
 
 
 def _group_inputs(

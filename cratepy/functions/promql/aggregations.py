@@ -36,7 +36,7 @@ from cratepy.functions.promql.arrays import (
     to_offsets,
 )
 from cratepy.functions.promql.histograms import HistogramCells
-from cratepy.functions.promql.labels import NAME, Labels
+from cratepy.functions.promql.labels import METRIC_LABELS, Labels
 from cratepy.functions.promql.series import Context, Scalar, Vector
 from cratepy.functions.promql.sums import SHRINK, exact_sums
 from cratepy.records import dataclass
@@ -59,7 +59,9 @@ class Grouping:
 
     def of(self, labels: Labels) -> Labels:
         """Return the labels that define each series' group."""
-        return label_sets.drop(labels, {NAME, *self.names}) if self.is_without else label_sets.keep(labels, self.names)
+        if self.is_without:
+            return label_sets.drop(labels, {*METRIC_LABELS, *self.names})
+        return label_sets.keep(labels, self.names)
 
 
 def aggregate(name: str, vector: Vector, grouping: Grouping, context: Context, parameter: Parameter = None) -> Vector:

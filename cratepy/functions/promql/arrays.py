@@ -84,6 +84,8 @@ def quantiles(values: Floats, present: Mask, fractions: Floats) -> Floats:
     lower = rank.astype(np.int64)
     weight = rank - lower
     result = pick(ordered, lower) * (1 - weight) + pick(ordered, np.minimum(lower + 1, last)) * weight
+    # At an exact rank, an infinite neighbor with the weight 0 must not make the result NaN.
+    result = np.where(weight == 0, pick(ordered, lower), result)
     result[lower < is_nan.sum(axis=-1)] = np.nan
     return outside_quantiles(result, fractions)
 

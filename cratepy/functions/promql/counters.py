@@ -22,12 +22,12 @@ def extrapolated_change(windows: Windows, *, is_counter: bool, is_rate: bool) ->
     change = windows.values.take(windows.ends - 1, mode="clip")
     change -= first
     if is_counter:
-        _add_resets(windows, change)
+        add_resets(windows, change)
     change *= extrapolation(windows, first=first if is_counter else None, change=change, is_rate=is_rate)
     return change
 
 
-def _add_resets(windows: Windows, change: Floats) -> None:
+def add_resets(windows: Windows, change: Floats) -> None:
     """Add to each window what the counter had reached before each of its resets."""
     falls: np.ndarray = np.zeros(len(windows.values) + 1, np.bool_)
     np.less(windows.values[1:], windows.values[:-1], out=falls[1:-1])

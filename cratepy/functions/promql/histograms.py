@@ -97,6 +97,13 @@ def concat_cells(parts: Sequence[HistogramCells | None], shapes: Sequence[tuple[
     return HistogramCells(np.concatenate(slots), concat(tables))
 
 
+def forget_resets(cells: HistogramCells) -> HistogramCells:
+    """Return the cells without what their sender has said about resets. Gauges stay gauges."""
+    table, fields = cells.table, cells.table.fields.copy()
+    fields[HINT, fields[HINT] != GAUGE] = UNKNOWN
+    return HistogramCells(cells.slots, Histograms(fields, table.offsets, table.keys, table.counts))
+
+
 def bounds(keys: Floats, scales: Floats) -> tuple[Floats, Floats]:
     """Return the lower and the upper bounds of exponential buckets."""
     index, width = np.abs(keys) - KEY_BIAS, np.exp2(-scales)
@@ -126,7 +133,7 @@ def without_empty_buckets(table: Histograms) -> Histograms:
 def add_up(
     table: Histograms, rows: Indexes, *, targets: Indexes, signs: Floats | None = None
 ) -> tuple[Histograms, Mask]:
-    """Add each of ``rows`` to its target, or subtract it if its sign is -1. Every target up to the last needs a row.
+    """Add each of ``rows`` to its target, times its sign or other factor. Every target up to the last needs a row.
 
     A sum has the lowest scale, the widest zero bucket and the common custom bounds of its terms. Also returns which
     sums are valid, which those of both exponential and custom buckets are not.

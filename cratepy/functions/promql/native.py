@@ -1,7 +1,9 @@
-"""Converts native histograms from the rows of their table, and to the form in which Prometheus' HTTP API shows them."""
+"""Converts native histograms from the rows of their table, and to the forms in which Prometheus shows them."""
 
 from __future__ import annotations
 
+import math
+from decimal import Decimal
 from typing import Any, Final
 
 import numpy as np
@@ -23,6 +25,7 @@ COLUMNS: Final = (
 _HINTS: Final = ("unknown", "yes", "no", "gauge")
 #: How the API says which ends belong to a bucket.
 _UPPER_END, _LOWER_END, _BOTH_ENDS = 0, 1, 3
+_BRACKETS: Final = {_UPPER_END: "(]", _LOWER_END: "[)", _BOTH_ENDS: "[]"}
 
 
 def from_rows(labels: Labels, rows_of_labels: Indexes, batch: pa.RecordBatch, times: Indexes) -> Samples:
@@ -94,3 +97,25 @@ def to_api(table: Histograms, slots: Indexes) -> list[dict[str, Any]]:
         for count, total, start, end in zip(*buckets.fields[:2].tolist(), offsets, offsets[1:], strict=False):
             shown.append({"count": count, "sum": total, **({"buckets": flat[start:end]} if start < end else {})})
     return shown
+
+
+def to_texts(table: Histograms, slots: Indexes) -> list[str]:
+    """Return some histograms as the values of a label, such as ``{count:3, sum:5, (1,2]:3}``."""
+    texts = []
+    for shown in to_api(table, slots):
+        buckets = [
+            f", {_BRACKETS[ends][0]}{_print_number(lower)},{_print_number(upper)}{_BRACKETS[ends][1]}:"
+            + _print_number(count)
+            for ends, lower, upper, count in shown.get("buckets", ())
+        ]
+        texts.append(f"{{count:{_print_number(shown['count'])}, sum:{_print_number(shown['sum'])}{''.join(buckets)}}}")
+    return texts
+
+
+def _print_number(value: float) -> str:
+    """Write a float with the fewest digits that identify it, and with an exponent where Go's ``%g`` has one."""
+    if not math.isfinite(value):
+        return "NaN" if math.isnan(value) else "+Inf" if value > 0 else "-Inf"
+    number = Decimal(repr(value)).normalize()
+    exponent = number.adjusted()
+    return f"{number:f}" if -4 <= exponent < 6 else f"{number.scaleb(-exponent):f}e{exponent:+03d}"

@@ -60,17 +60,23 @@ def lay_out(table: Histograms) -> Buckets:
         counts=np.zeros(shape),
         is_linear=np.ones(shape, np.bool_),
     )
-    is_negative = (keys < 0) & ~is_custom
-    cells = owners, positions + ~is_negative
+    cells, zero = locate_buckets(table)
     result.lower[cells], result.upper[cells], result.counts[cells] = lower, upper, table.counts
     result.is_linear[cells] = is_custom
-    zero = np.arange(len(table)), np.bincount(owners[is_negative], minlength=len(table))
     result.lower[zero], result.upper[zero] = -fields[ZERO_THRESHOLD], fields[ZERO_THRESHOLD]
     result.counts[zero] = np.where(fields[SCALE] == CUSTOM, 0, fields[ZERO_COUNT])
     return result
 
 
-def _natural_bounds(buckets: Buckets) -> tuple[Floats, Floats]:
+def locate_buckets(table: Histograms) -> tuple[tuple[Indexes, Indexes], tuple[Indexes, Indexes]]:
+    """Return the rows and columns that :func:`lay_out` gives the listed buckets, and those of the zero buckets."""
+    owners = table.owners
+    is_negative = (table.keys < 0) & (table.fields[SCALE, owners] != CUSTOM)
+    columns = np.arange(len(owners)) - table.offsets[owners] + ~is_negative
+    return (owners, columns), (np.arange(len(table)), np.bincount(owners[is_negative], minlength=len(table)))
+
+
+def find_natural_bounds(buckets: Buckets) -> tuple[Floats, Floats]:
     """Return the bounds with 0 as the natural end of a histogram that has observations on only one side of it."""
     is_exponential = ~buckets.is_linear
     has_negative = (is_exponential & (buckets.upper < 0)).any(axis=1, keepdims=True)
@@ -98,7 +104,7 @@ def quantile(buckets: Buckets, fractions: Floats) -> Floats:
     )
     reached, count = np.minimum(pick(totals, position), total), pick(ordered, position)
     position = np.where(is_forward, position, last - position)
-    lower, upper = (pick(bounds, position) for bounds in _natural_bounds(buckets))
+    lower, upper = (pick(bounds, position) for bounds in find_natural_bounds(buckets))
     share = np.where(is_forward, rank - (reached - count), reached - rank) / count
     log_lower, log_upper = np.log2(np.abs(lower)), np.log2(np.abs(upper))
     result = np.where(
@@ -119,16 +125,20 @@ def fraction(buckets: Buckets, *, lower: Floats, upper: Floats) -> Floats:
     return np.where((total == 0) | np.isnan(lower) | np.isnan(upper), np.nan, share)
 
 
-def _rank(buckets: Buckets, values: Floats) -> Floats:
-    """Return the observations up to a value for each histogram."""
-    (lower, upper), value = _natural_bounds(buckets), values[:, None]
+def share_below(buckets: Buckets, lower: Floats, upper: Floats, value: Floats) -> Floats:
+    """Return the share of each bucket's observations up to a value, if the buckets have these bounds."""
     log_lower, log_upper = np.log2(np.abs(lower)), np.log2(np.abs(upper))
     share = np.where(
         buckets.is_linear,
         np.where(lower == -np.inf, 1, (value - lower) / (upper - lower)),
         (np.log2(np.abs(value)) - log_lower) / (log_upper - log_lower),
     )
-    share = np.where(lower >= value, 0, np.where(upper <= value, 1, share))
+    return np.where(lower >= value, 0, np.where(upper <= value, 1, share))
+
+
+def _rank(buckets: Buckets, values: Floats) -> Floats:
+    """Return the observations up to a value for each histogram."""
+    share = share_below(buckets, *find_natural_bounds(buckets), values[:, None])
     rank: Floats = np.minimum((share * buckets.counts).sum(axis=1), buckets.fields[COUNT])
     return rank
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import numpy as np
 
-from cratepy.functions.promql import histograms
+from cratepy.functions.promql import histograms, trimming
 from cratepy.functions.promql.arrays import chunks
 from cratepy.functions.promql.histograms import HistogramCells, Histograms
 from cratepy.functions.promql.series import Context, Vector
@@ -27,7 +27,7 @@ def complete(
         (("float", "histogram"), left.present.ravel() & (right_slots >= 0)),
     ):
         pairs = is_pair.nonzero()[0]
-        for some in chunks(len(pairs), cells_each=1 + len(table.keys) // max(1, len(table))):
+        for some in chunks(len(pairs), cells_each=1 + int(np.diff(table.offsets).max(initial=0))):
             context.check()
             cells = pairs[some]
             match operator, *types:
@@ -50,6 +50,9 @@ def complete(
                     operation = np.multiply if operator == "*" else np.divide
                     terms = histograms.take(table, left_slots[cells])
                     result = histograms.scaled(terms, right.values.flat[cells], operation)
+                case "</" | ">/", "histogram", "float":
+                    terms = histograms.take(table, left_slots[cells])
+                    result = trimming.trim(terms, right.values.flat[cells], keeps_lower=operator == "</")
                 case "*", "float", "histogram":
                     result = histograms.scaled(histograms.take(table, right_slots[cells]), left.values.flat[cells])
                 case _:

@@ -32,28 +32,33 @@ def over_range(
     match name:
         case "count_over_time" | "present_over_time":
             return *compute(windows), None
-        case "last_over_time":
+        case "first_over_time" | "last_over_time":
             values, present = compute(windows)
-            slots = np.where(present, cells.slots.take(windows.ends - 1, mode="clip"), -1)
+            chosen = windows.starts if name == "first_over_time" else windows.ends - 1
+            slots = np.where(present, cells.slots.take(chosen, mode="clip"), -1)
             return (
                 values,
                 present & (slots < 0),
                 histograms.place(slots >= 0, histograms.take(cells.table, slots[slots >= 0])),
             )
         case "resets" | "changes":
-            return counters.count_pairs(windows, _flag_pairs(name, windows, cells)), counts > 0, None
+            return (
+                counters.count_pairs(windows, flag_pairs(name, windows.values, cells, windows.context)),
+                counts > 0,
+                None,
+            )
         case "irate" | "idelta":
             return _last_change(windows, cells, compute, metric, is_rate=name == "irate")
         case "rate" | "increase" | "delta" | "sum_over_time" | "avg_over_time":
             if is_mixed.any():
-                _warn_of_mix(context, metric)
+                warn_of_mix(context, metric)
             values, present = compute(windows)
             is_wanted = (histogram_counts == counts) & present
             if name.endswith("_over_time"):
                 table, is_valid = _total(windows, cells, is_wanted, is_mean=name == "avg_over_time")
             else:
                 table, is_valid = _extrapolated_change(name, windows, cells, is_wanted, metric)
-            return values, present & (histogram_counts == 0), _place(is_wanted, table, is_valid, context, metric)
+            return values, present & (histogram_counts == 0), place_valid(is_wanted, table, is_valid, context, metric)
         case _:
             if is_mixed.any():
                 context.inform(
@@ -68,11 +73,14 @@ def over_range(
             ), None
 
 
-def _warn_of_mix(context: Context, metric: str) -> None:
+def warn_of_mix(context: Context, metric: str) -> None:
+    """Warn that a range has no result because it has both floats and histograms."""
     context.warn(f"encountered a mix of histograms and floats for metric name {metric}")
 
 
-def _place(is_wanted: Mask, table: Histograms, is_valid: Mask, context: Context, metric: str) -> HistogramCells | None:
+def place_valid(
+    is_wanted: Mask, table: Histograms, is_valid: Mask, context: Context, metric: str
+) -> HistogramCells | None:
     """Put the valid ones of the histograms into the wanted cells."""
     if is_valid.all():
         return histograms.place(is_wanted, table)
@@ -112,13 +120,15 @@ def _add_runs(
     return histograms.concat(tables), np.concatenate(validities)
 
 
-def _flag_pairs(name: str, windows: Windows, cells: HistogramCells) -> Mask:
+def flag_pairs(name: str, values: Floats, cells: HistogramCells | None, context: Context) -> Mask:
     """Return for each sample but the last whether the next is a reset or a change. Another type is both."""
-    flags = counters.are_changes(windows.values) if name == "changes" else counters.are_falls(windows.values)
+    flags = counters.are_changes(values) if name == "changes" else counters.are_falls(values)
+    if cells is None:
+        return flags
     old, new = cells.slots[:-1], cells.slots[1:]
     flags |= (old < 0) != (new < 0)
     pairs = ((old >= 0) & (new >= 0)).nonzero()[0]
-    for some in _rounds(cells, np.full(len(pairs), 2), windows.context):
+    for some in _rounds(cells, np.full(len(pairs), 2), context):
         at = pairs[some]
         if name == "changes":
             flags[at] = ~histograms.are_equal(cells.table, left=old[at], right=new[at])
@@ -133,25 +143,40 @@ def _total(windows: Windows, cells: HistogramCells, is_wanted: Mask, *, is_mean:
     return histograms.scaled(table, lengths.astype(np.float64), np.divide) if is_mean else table, is_valid
 
 
-def _extrapolated_change(
-    name: str, windows: Windows, cells: HistogramCells, is_wanted: Mask, metric: str
+def add_weighted(terms: Histograms, targets: Indexes, weights: Floats, context: Context) -> tuple[Histograms, Mask]:
+    """Multiply each term by its weight and add it to its target. Also return which sums are valid."""
+    order, lengths = np.argsort(targets, kind="stable"), np.bincount(targets)
+    return _add_runs(HistogramCells(order, terms), order, to_offsets(lengths)[:-1], lengths, weights[order], context)
+
+
+def add_changes(
+    cells: HistogramCells, firsts: Indexes, lasts: Indexes, resets: Mask, context: Context
 ) -> tuple[Histograms, Mask]:
-    """Return the last histogram of each window, minus the first, plus each one that a reset follows."""
-    is_counter = name != "delta"
-    firsts, lasts = windows.starts[is_wanted], windows.ends[is_wanted] - 1
-    _check_hints(cells, cells.slots[np.append(firsts, lasts)], windows.context, metric, is_counter=is_counter)
-    flags = _flag_pairs("resets", windows, cells) if is_counter else np.zeros(len(cells.slots) - 1, np.bool_)
+    """Return each last histogram, minus the first, plus each one that a reset follows, and which sums are valid."""
     # If a reset follows the first histogram, it cancels out, and so its layout must not matter.
-    is_subtracted, before = ~flags[firsts], count_before(flags)
-    reset_counts = before[lasts] - before[firsts + 1]
+    before, seconds = count_before(resets), np.minimum(firsts + 1, lasts)
+    is_subtracted, reset_counts = before[seconds] == before[firsts], before[lasts] - before[seconds]
     lengths = 1 + is_subtracted + reset_counts
     offsets = to_offsets(lengths)
     starts, terms, signs = offsets[:-1], np.empty(offsets[-1], np.int64), np.ones(offsets[-1])
     terms[starts] = lasts
-    terms[expand_runs(starts + 1, reset_counts)] = flags.nonzero()[0][expand_runs(before[firsts + 1], reset_counts)]
+    terms[expand_runs(starts + 1, reset_counts)] = resets.nonzero()[0][expand_runs(before[seconds], reset_counts)]
     subtracted = offsets[1:][is_subtracted] - 1
     terms[subtracted], signs[subtracted] = firsts[is_subtracted], -1
-    table, is_valid = _add_runs(cells, cells.slots[terms], starts, lengths, signs, windows.context)
+    return _add_runs(cells, cells.slots[terms], starts, lengths, signs, context)
+
+
+def _extrapolated_change(
+    name: str, windows: Windows, cells: HistogramCells, is_wanted: Mask, metric: str
+) -> tuple[Histograms, Mask]:
+    """Return the change within each wanted window, stretched over its whole range."""
+    is_counter = name != "delta"
+    firsts, lasts = windows.starts[is_wanted], windows.ends[is_wanted] - 1
+    check_hints(cells, cells.slots[np.append(firsts, lasts)], windows.context, metric, is_counter=is_counter)
+    flags: Mask = np.zeros(len(cells.slots) - 1, np.bool_)
+    if is_counter:
+        flags = flag_pairs("resets", windows.values, cells, windows.context)
+    table, is_valid = add_changes(cells, firsts, lasts, flags, windows.context)
     table.fields[HINT] = GAUGE
     first, change = np.zeros(is_wanted.shape), np.zeros(is_wanted.shape)
     first[is_wanted], change[is_wanted] = cells.table.fields[COUNT, cells.slots[firsts]], table.fields[COUNT]
@@ -161,7 +186,8 @@ def _extrapolated_change(
     return histograms.scaled(table, factors[is_wanted]), is_valid
 
 
-def _check_hints(cells: HistogramCells, slots: Indexes, context: Context, metric: str, *, is_counter: bool) -> None:
+def check_hints(cells: HistogramCells, slots: Indexes, context: Context, metric: str, *, is_counter: bool) -> None:
+    """Warn if a gauge is among the histograms of a counter, or the reverse."""
     if ((cells.table.fields[HINT, slots] == GAUGE) == is_counter).any():
         context.warn(f"this native histogram metric is not a {'counter' if is_counter else 'gauge'}: {metric}")
 
@@ -177,16 +203,16 @@ def _last_change(
     values, present = compute(windows)
     new, old = (cells.slots.take(windows.ends - back, mode="clip") for back in (1, 2))
     if (present & ((new < 0) != (old < 0))).any():
-        _warn_of_mix(windows.context, metric)
+        warn_of_mix(windows.context, metric)
     is_wanted = present & (new >= 0) & (old >= 0)
     terms = np.column_stack([new[is_wanted], old[is_wanted]]).ravel()
-    _check_hints(cells, terms, windows.context, metric, is_counter=is_rate)
+    check_hints(cells, terms, windows.context, metric, is_counter=is_rate)
     lengths = np.full(len(terms) // 2, 2)
     if is_rate:
-        lengths -= _flag_pairs("resets", windows, cells)[windows.ends[is_wanted] - 2]
+        lengths -= flag_pairs("resets", windows.values, cells, windows.context)[windows.ends[is_wanted] - 2]
     signs = np.tile([1.0, -1.0], len(lengths))
     table, is_valid = _add_runs(cells, terms, 2 * np.arange(len(lengths)), lengths, signs, windows.context)
     table.fields[HINT] = GAUGE
     if is_rate:
         table = histograms.scaled(table, counters.last_interval(windows)[is_wanted], np.divide)
-    return values, present & (new < 0) & (old < 0), _place(is_wanted, table, is_valid, windows.context, metric)
+    return values, present & (new < 0) & (old < 0), place_valid(is_wanted, table, is_valid, windows.context, metric)

@@ -16,8 +16,9 @@ from cratepy.functions.promql import histograms, native_operators, series
 from cratepy.functions.promql import labels as label_sets
 from cratepy.functions.promql.arrays import Indexes, Mask, expand_runs, owners_of, to_offsets
 from cratepy.functions.promql.histograms import HistogramCells
-from cratepy.functions.promql.labels import METRIC_LABELS, NAME, Labels
+from cratepy.functions.promql.labels import METRIC_LABELS, Labels
 from cratepy.functions.promql.series import CELL_BYTES, Context, Scalar, Vector
+from cratepy.model.plan.promql import TRIM_OPERATORS
 from cratepy.records import dataclass
 
 ARITHMETIC: Final[Mapping[str, np.ufunc]] = {
@@ -51,7 +52,9 @@ class Matching:
 
     def signature(self, labels: Labels) -> Labels:
         """Return the labels in which matching series are equal."""
-        return label_sets.keep(labels, self.names) if self.is_on else label_sets.drop(labels, {NAME, *self.names})
+        if self.is_on:
+            return label_sets.keep(labels, self.names)
+        return label_sets.drop(labels, {*METRIC_LABELS, *self.names})
 
 
 _DEFAULT: Final = Matching()
@@ -73,7 +76,7 @@ def binary(
         assert isinstance(left, Vector)
         assert isinstance(right, Vector)
         return _set_operation(operator, left, right, matching)
-    if operator not in ARITHMETIC and operator not in COMPARISONS:
+    if operator not in ARITHMETIC and operator not in COMPARISONS and operator not in TRIM_OPERATORS:
         raise UnsupportedFeature(f"The PromQL operator {operator} is not supported")
     if isinstance(left, Vector) and isinstance(right, Vector):
         return _match(operator, left, right, matching, context, returns_bool=returns_bool)
@@ -108,6 +111,12 @@ def _apply(
     present = left.present & right.present
     if operator in ARITHMETIC:
         values = ARITHMETIC[operator](left.values, right.values)
+    elif operator in TRIM_OPERATORS:
+        if present.any():
+            context.inform(
+                f'incompatible sample types encountered for binary operator "{operator}": float {operator} float'
+            )
+        values, present = filtered.values, np.zeros_like(present)
     elif returns_bool:
         values = COMPARISONS[operator](left.values, right.values).astype(np.float64)
     else:

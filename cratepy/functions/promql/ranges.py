@@ -9,7 +9,7 @@ from typing import Final
 import numpy as np
 
 from cratepy.errors import UnsupportedFeature
-from cratepy.functions.promql import counters, histograms, native_ranges, series, statistics
+from cratepy.functions.promql import boundaries, counters, histograms, native_ranges, series, statistics
 from cratepy.functions.promql.arrays import Floats, Mask
 from cratepy.functions.promql.histograms import HistogramCells
 from cratepy.functions.promql.series import CELL_BYTES, Context, Samples, Scalar, Steps, Vector
@@ -35,6 +35,7 @@ _KERNELS: Final[Mapping[str, tuple[Callable[[Windows], Floats], int]]] = {
     "quantile_over_time": (statistics.quantile, 1),
     "count_over_time": (lambda windows: (windows.ends - windows.starts).astype(np.float64), 1),
     "present_over_time": (lambda windows: np.ones(windows.starts.shape), 1),
+    "first_over_time": (lambda windows: windows.values.take(windows.starts, mode="clip"), 1),
     "last_over_time": (lambda windows: windows.values.take(windows.ends - 1, mode="clip"), 1),
 }
 RANGE_FUNCTIONS: Final = frozenset(_KERNELS)
@@ -49,11 +50,13 @@ def over_range(
     range_ms: int,
     arguments: Sequence[Scalar] = (),
     query_steps: Steps | None = None,
+    reach: boundaries.Reach | None = None,
 ) -> Vector:
     """Apply a function to the ranges that end at ``steps``, and drop the metric's name if the function does.
 
-    ``query_steps`` are the steps before ``offset`` or ``@`` moved them. Raises UnsupportedFeature for another function,
-    and PromqlEvaluationError if series differ only in their name.
+    ``query_steps`` are the steps before ``offset`` or ``@`` moved them. A range that is anchored or smoothed has a
+    ``reach``. Raises UnsupportedFeature for another function, and PromqlEvaluationError if series differ only in their
+    name.
     """
     if name not in _KERNELS:
         raise UnsupportedFeature(f"The PromQL function {name} is not supported")
@@ -88,12 +91,16 @@ def over_range(
             chunk, found = series.without_markers(marked), None
             if chunk.histograms is not None and (chunk.histograms.slots >= 0).any():
                 metric = series.metric_name(samples.labels, rows.start)
-                values[rows], present[rows], found = native_ranges.over_range(
-                    name, find(chunk), chunk.histograms, compute, metric
+                values[rows], present[rows], found = (
+                    native_ranges.over_range(name, find(chunk), chunk.histograms, compute, metric)
+                    if reach is None
+                    else boundaries.over_range(name, find(chunk), reach, chunk.histograms, metric)
                 )
+            elif len(chunk.times) and steps.count and reach is not None:
+                values[rows], present[rows], _ = boundaries.over_range(name, find(chunk), reach, None, "")
             elif len(chunk.times) and steps.count:
                 values[rows], present[rows] = compute(find(chunk))
             cells.append(found)
             shapes.append((chunk.labels.count, steps.count))
     result = series.compact(Vector(samples.labels, values, present, histograms.concat_cells(cells, shapes)))
-    return result if name == "last_over_time" else series.drop_name(result)
+    return result if name in ("first_over_time", "last_over_time") else series.drop_name(result)

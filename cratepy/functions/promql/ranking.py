@@ -8,13 +8,18 @@ from typing import Final
 import numpy as np
 import pyarrow as pa
 
-from cratepy.errors import PromqlEvaluationError, UnsupportedFeature
+from cratepy.errors import PromqlEvaluationError
 from cratepy.functions.promql import labels as label_sets
-from cratepy.functions.promql import series
-from cratepy.functions.promql.arrays import Floats, Indexes, Mask, padded_groups, quantiles
+from cratepy.functions.promql import native, series
+from cratepy.functions.promql.arrays import Floats, Indexes, Mask, chunks, padded_groups, quantiles
+from cratepy.functions.promql.histograms import Histograms
 from cratepy.functions.promql.labels import Labels
 from cratepy.functions.promql.series import CELL_BYTES, Context, Scalar, Vector
 from cratepy.types import lazy_compute as pc
+from cratepy.work_budget import spend_work
+
+#: What printing a bucket of a native histogram costs: in memory, in time, and as the cells of a chunk.
+_BUCKET_TEXT_BYTES, _BUCKET_TEXT_NS, _BUCKET_TEXT_CELLS = 150, 10_000, 100
 
 _LAST: Final = np.iinfo(np.int64).max
 
@@ -87,26 +92,44 @@ def count_values(vector: Vector, label: str, keys_of: Callable[[Labels], Labels]
     """Count how often each value occurs in each group, with the value in the given label."""
     if not label:
         raise PromqlEvaluationError('invalid label name ""')
-    if vector.histograms is not None and (vector.histograms.slots >= 0).any():
-        raise UnsupportedFeature("The PromQL aggregation count_values is not supported for native histograms")
     others = keys_of(label_sets.drop(vector.labels, {label}))
     ids, firsts = label_sets.group(others)
-    context.reserve(int(np.count_nonzero(vector.present)) * 8 * np.dtype(np.int64).itemsize)
+    context.reserve(int(np.count_nonzero(vector.occupied)) * 8 * np.dtype(np.int64).itemsize)
     rows, steps = vector.present.nonzero()
     values = vector.values[rows, steps]
     distinct, codes = np.unique(np.where(np.isnan(values), np.nan, values).view(np.int64), return_inverse=True)
+    printed = _format(distinct.view(np.float64))
+    if vector.histograms is not None:
+        slots = vector.histograms.slots
+        more_rows, more_steps = (slots >= 0).nonzero()
+        more = _print_histograms(vector.histograms.table, slots[slots >= 0], context)
+        rows, steps = np.append(rows, more_rows), np.append(steps, more_steps)
+        codes = np.append(codes, len(printed) + more.indices.to_numpy())
+        printed = pa.concat_arrays([printed, more.dictionary])
     context.check()
     # A clause "without" that names the label removes it again.
     if label not in keys_of(label_sets.with_column(others, label, others.column(label))).columns:
         codes = np.zeros_like(codes)
-    width = max(1, len(distinct))
+    width = max(1, len(printed))
     pairs, targets = np.unique(ids[rows] * width + codes, return_inverse=True)
     shape = (len(pairs), vector.step_count)
     context.reserve(shape[0] * shape[1] * (CELL_BYTES + 8))
     counts = np.bincount(targets * shape[1] + steps, minlength=shape[0] * shape[1]).reshape(shape)
-    texts = _format(distinct.view(np.float64)).take(pa.array(pairs % width, pa.int64()))
+    texts = printed.take(pa.array(pairs % width, pa.int64()))
     labels = keys_of(label_sets.with_column(label_sets.take(others, firsts[pairs // width]), label, texts))
     return Vector(labels, counts.astype(np.float64), counts > 0)
+
+
+def _print_histograms(table: Histograms, slots: Indexes, context: Context) -> pa.DictionaryArray:
+    """Return the text of each of some histograms, as codes for the distinct texts."""
+    used, positions = np.unique(slots, return_inverse=True)
+    size, texts = 1 + int(np.diff(table.offsets).max(initial=0)), list[str]()
+    context.reserve(len(used) * size * _BUCKET_TEXT_BYTES)
+    for some in chunks(len(used), cells_each=size * _BUCKET_TEXT_CELLS):
+        context.check()
+        spend_work((some.stop - some.start) * size * _BUCKET_TEXT_NS)
+        texts += native.to_texts(table, used[some])
+    return pa.array(texts, pa.string()).dictionary_encode().take(pa.array(positions))
 
 
 def _format(values: Floats) -> pa.Array:

@@ -5,7 +5,7 @@ An expression has been checked, and has no parentheses. All times and durations 
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Final, Literal, assert_never
 
 import msgspec
@@ -15,6 +15,10 @@ NAME_LABEL: Final = "__name__"
 SCALAR, VECTOR, MATRIX, STRING = "scalar", "vector", "matrix", "string"
 #: The values of ``at`` for ``@ start()`` and ``@ end()``.
 AT_START, AT_END = "start", "end"
+#: The modifiers that give a selector values at the boundaries of its range.
+ANCHORED, SMOOTHED = "anchored", "smoothed"
+#: The operators that keep the observations of a native histogram below a value, and above it.
+TRIM_OPERATORS: Final = ("</", ">/")
 #: The first and the last millisecond of the years 1 to 9999, which every type of timestamp can hold.
 TIME_MS_MIN, TIME_MS_MAX = -62_135_596_800_000, 253_402_300_799_999
 
@@ -50,6 +54,17 @@ class Selector(msgspec.Struct, frozen=True, tag_field="$", tag="sel", kw_only=Tr
     offset_ms: int = 0
     #: The time after ``@``, which may also be AT_START or AT_END.
     at: int | str | None = None
+    #: ANCHORED or SMOOTHED.
+    modifier: str | None = None
+    #: The formulas (``functions.promql.durations``) from which each execution computes the durations. Until then,
+    #: the duration's own field has a placeholder.
+    range_formula: str | None = None
+    offset_formula: str | None = None
+
+    @property
+    def looks_back(self) -> bool:
+        """Whether the selector sees the samples within the look-back before its range or its time."""
+        return self.range_ms is None or self.modifier is not None
 
     @property
     def metric(self) -> str | None:
@@ -65,6 +80,10 @@ class Subquery(msgspec.Struct, frozen=True, tag_field="$", tag="sub", kw_only=Tr
     step_ms: int
     offset_ms: int = 0
     at: int | str | None = None
+    #: As in Selector.
+    range_formula: str | None = None
+    step_formula: str | None = None
+    offset_formula: str | None = None
 
 
 class FunctionCall(msgspec.Struct, frozen=True, tag_field="$", tag="call"):
@@ -164,9 +183,34 @@ def list_selectors(node: Node, around: tuple[Subquery, ...] = ()) -> Iterator[tu
         yield from list_selectors(operand, (*around, node) if isinstance(node, Subquery) else around)
 
 
-def bind_label_values(node: Node, values: Sequence[str]) -> Node:
-    """Return the expression with these label values in place of its parameters."""
-    operands = tuple([bind_label_values(operand, values) for operand in operands_of(node)])
+def needs_level_13(node: Node) -> bool:
+    """Return whether an expression has syntax that became stable with Prometheus 3.16 or shortly before."""
+    match node:
+        case Selector() if node.modifier or node.range_formula or node.offset_formula:
+            return True
+        case Subquery() if node.range_formula or node.step_formula or node.offset_formula:
+            return True
+        case Operation() if node.operator in TRIM_OPERATORS:
+            return True
+        case FunctionCall("first_over_time"):
+            return True
+        case _:
+            return any(map(needs_level_13, operands_of(node)))
+
+
+def bind_execution(node: Node, values: Sequence[str], compute: Callable[[str, bool], int]) -> Node:
+    """Return the expression with these label values in place of its parameters, and with its durations computed.
+
+    ``compute`` takes a formula, and whether it is that of a range or a step.
+    """
+    operands = tuple([bind_execution(operand, values, compute) for operand in operands_of(node)])
+    if isinstance(node, Selector | Subquery):
+        if node.range_formula:
+            node = replace(node, range_ms=compute(node.range_formula, True), range_formula=None)
+        if node.offset_formula:
+            node = replace(node, offset_ms=compute(node.offset_formula, False), offset_formula=None)
+    if isinstance(node, Subquery) and node.step_formula:
+        node = replace(node, step_ms=compute(node.step_formula, True), step_formula=None)
     match node:
         case Number():
             return node

@@ -60,6 +60,7 @@ class Capability(IntEnum):
     USER_SQL_SETTINGS = 12  # Applies a user's ``sql_dialect`` and the like only to that user's own SQL.
     ROLE_IDS = 12  # Keeps the ids of roles in the cluster state.
     PROMQL_GENERIC_QUERIES = 13  # Takes the names of metrics and patterns from the label values of a PromQL query.
+    PROMQL_3_16 = 13  # Evaluates computed durations, ``anchored``, ``smoothed``, trimming and ``first_over_time``.
     PROMOTED_ATTRIBUTES = 13  # Gives the series of OTLP the chosen attributes of their resource as labels.
     EVERYDAY_SYNTAX = 13  # Reads NATURAL JOIN, EXCLUDE, SIMILAR TO and the like, and orders arrays and jsonb.
     PROMQL_LISTS = 13  # Reduces the label sets of ``promql_series`` to one label or to the names.

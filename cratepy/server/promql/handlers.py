@@ -25,7 +25,7 @@ _HANDLERS: Final[Mapping[str, Callable[[ApiCall], Awaitable[Reply]]]] = {
 }
 _CONSTANTS: Final[Mapping[str, Any]] = {
     # Clients choose their features by this version. With a key "features", Grafana would take the server for Mimir.
-    "status/buildinfo": {"version": "3.0.0", "revision": f"cratepy-{cratepy.__version__}"}
+    "status/buildinfo": {"version": "3.16.0", "revision": f"cratepy-{cratepy.__version__}"}
     | dict.fromkeys(("branch", "buildUser", "buildDate", "goVersion"), ""),
     # Grafana asks for the rules whenever it opens a data source. They are evaluated elsewhere.
     "rules": {"groups": []},

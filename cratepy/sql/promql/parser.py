@@ -1,7 +1,8 @@
 """Parses and checks a PromQL query with the library ``promql_parser``, and converts its tree into ours.
 
 The library checks the syntax and the types. :mod:`cratepy.sql.promql.tokens` keeps from it what it would get wrong.
-Errors are ParsingError, StatementTooComplex, or UnsupportedFeature with the name of what is not supported.
+Errors are ParsingError, StatementTooComplex, or UnsupportedFeature with the name of what is not supported. As in
+Prometheus, a modifier on the range of a function that does not take it is a PromqlEvaluationError.
 """
 
 from __future__ import annotations
@@ -14,12 +15,16 @@ from typing import Any, Final, Literal
 
 from cratepy import limits
 from cratepy.caches import Cache, CacheName
-from cratepy.errors import ParsingError, UnsupportedFeature
+from cratepy.errors import BadRequest, ParsingError, PromqlEvaluationError, UnsupportedFeature
+from cratepy.functions.promql.durations import DURATION_MS_MAX, VARIABLES, compute_duration
 from cratepy.model.plan.promql import (
+    ANCHORED,
     AT_END,
     AT_START,
     NAME_LABEL,
     SCALAR,
+    SMOOTHED,
+    TRIM_OPERATORS,
     VECTOR,
     FunctionCall,
     LabelMatcher,
@@ -39,14 +44,17 @@ from cratepy.work_budget import leave_event_loop, spend_steps
 
 #: The step of a subquery that gives none, which is Prometheus' default for ``evaluation_interval``.
 _DEFAULT_STEP_MS: Final = 60_000
-#: Go's longest duration.
-_DURATION_MS_MAX: Final = (2**63 - 1) // 1_000_000
 #: A time after ``@`` that is further from 1970 is taken to be this far. No sample is near it, and no sum overflows.
 _TIME_MS_MAX: Final = 2**60
 #: The end of a duration, which no hexadecimal number has.
 _UNIT: Final = re.compile(r"^[^xX]*[smhdwy]$")
 _MATCH_OPERATORS: Final = {"Equal": "=", "NotEqual": "!=", "Re": "=~", "NotRe": "!~"}
 _GROUPS: Final[dict[str, Literal["left", "right"]]] = {"ManyToOne": "left", "OneToMany": "right"}
+#: The functions that take a range with each modifier.
+_TAKERS: Final = {
+    ANCHORED: ("changes", "delta", "increase", "rate", "resets"),
+    SMOOTHED: ("delta", "increase", "rate"),
+}
 #: The steps of a compilation that parsing and converting a token count as.
 _TOKEN_STEPS: Final = 15
 _PARSED: Final[Cache[tuple[str, int], Node]] = Cache(CacheName.PROMQL_QUERIES, limits.PROMQL_PARSED_CHARS_MAX)
@@ -74,6 +82,8 @@ def _parse(text: str, parameter_count: int) -> Node:
 
     try:
         return _Converter(masked).convert(promql_parser.parse(masked.text))
+    except BadRequest as error:
+        raise ParsingError(f"parse error: {error.message}") from None
     except (ValueError, OverflowError) as error:
         raise ParsingError(f"parse error: {masked.unmask(str(error))[: limits.PROMQL_MESSAGE_CHARS_MAX]}") from None
 
@@ -84,6 +94,7 @@ class _Converter:
     def __init__(self, masked: MaskedQuery) -> None:
         self._masked = masked
         self._selectors = 0
+        self._angle_operators = iter(masked.angle_operators)
 
     def convert(self, node: Any) -> Node:
         match type(node).__name__:
@@ -98,7 +109,7 @@ class _Converter:
             case "VectorSelector":
                 return self._convert_selector(node, None)
             case "MatrixSelector":
-                return self._convert_selector(node.vector_selector, self._read_length(node.range))
+                return self._convert_selector(node.vector_selector, node.range)
             case "SubqueryExpr":
                 return Subquery(
                     operand=self.convert(node.expr),
@@ -106,6 +117,9 @@ class _Converter:
                     step_ms=_DEFAULT_STEP_MS if node.step is None else self._read_length(node.step),
                     offset_ms=self._read_duration(node.offset),
                     at=self._convert_at(node.at),
+                    range_formula=self._read_formula(node.range, is_length=True),
+                    step_formula=self._read_formula(node.step, is_length=True),
+                    offset_formula=self._read_formula(node.offset, is_length=False),
                 )
             case "Call":
                 return self._convert_call(node)
@@ -116,7 +130,7 @@ class _Converter:
             case other:
                 raise UnsupportedFeature(f"The PromQL expression {other} is not supported")
 
-    def _convert_selector(self, node: Any, range_ms: int | None) -> Selector:
+    def _convert_selector(self, node: Any, length: timedelta | None) -> Selector:
         from cratepy.functions.promql.matchers import matches_missing_label
 
         if node.matchers.or_matchers:
@@ -136,12 +150,16 @@ class _Converter:
         if all([matches_missing_label(one) for one in matchers]):  # noqa: C419 - this also checks each pattern
             raise ValueError("vector selector must contain at least one non-empty matcher")
         self._selectors += 1
+        added = next((one.value for one in node.matchers.matchers if one.name == ADDED_LABEL), None)
         return Selector(
             number=self._selectors - 1,
             matchers=tuple(matchers),
-            range_ms=range_ms,
+            range_ms=None if length is None else self._read_length(length),
             offset_ms=self._read_duration(node.offset),
             at=self._convert_at(node.at),
+            modifier=added if added in _TAKERS else None,
+            range_formula=self._read_formula(length, is_length=True),
+            offset_formula=self._read_formula(node.offset, is_length=False),
         )
 
     def _convert_at(self, modifier: Any) -> int | str | None:
@@ -154,23 +172,25 @@ class _Converter:
         return int(math.copysign(min(math.floor(abs(seconds) * 1000 + 0.5), _TIME_MS_MAX), seconds))
 
     def _read_number(self, position: float) -> float:
-        """Return the number for a placeholder, which has its sign. A duration is its seconds."""
-        import promql_parser
+        """Return the number for a placeholder, which has its sign. Any formula counts as 1."""
+        if (index := round(abs(position))) in self._masked.formulas:
+            return 1
+        number = _parse_number(self._masked.numbers[index - 1])
+        return -number if position < 0 else number
 
-        text = self._masked.numbers[round(abs(position)) - 1]
-        if _UNIT.search(text):
-            # The library takes a count of 2**32 or more for 0, such as 50 days in milliseconds.
-            if (millis := parse_units_ms(text.lstrip("+-"))) is None:
-                raise ValueError(f"bad number or duration syntax: {text}")
-            return (-millis if (text[0] == "-") != (position < 0) else millis) / 1000
-        literal: Any = promql_parser.parse(text)
-        if type(literal).__name__ != "NumberLiteral":
-            raise ValueError(f"bad number or duration syntax: {text}")
-        return float(-literal.val if position < 0 else literal.val)
+    def _read_formula(self, placeholder: timedelta | None, *, is_length: bool) -> str | None:
+        """Return the formula of a duration that is an expression. One that is constant is checked at once."""
+        if placeholder is None or (index := round(placeholder.total_seconds())) not in self._masked.formulas:
+            return None
+        words = self._masked.numbers[index - 1].split()
+        formula = " ".join([repr(_parse_number(word)) if word[0] in "0123456789." else word for word in words])
+        if not any(word in VARIABLES for word in words):
+            compute_duration(formula, 0, 0, is_length)
+        return formula
 
     def _read_duration(self, placeholder: timedelta | None) -> int:
         millis = 0 if placeholder is None else self._read_number(placeholder.total_seconds()) * 1000
-        if not abs(millis) <= _DURATION_MS_MAX:
+        if not abs(millis) <= DURATION_MS_MAX:
             raise ValueError("duration out of range")
         return round(millis)
 
@@ -189,6 +209,12 @@ class _Converter:
             raise UnsupportedFeature(f"The PromQL function {name} is not supported")
         kind = SCALAR if _name_of(node.func.return_type) == "Scalar" else VECTOR
         arguments = tuple([self.convert(argument) for argument in node.args])
+        for one in arguments:
+            if isinstance(one, Selector) and one.range_ms and one.modifier and name not in _TAKERS[one.modifier]:
+                takers = ", ".join(_TAKERS[one.modifier])
+                raise PromqlEvaluationError(
+                    f"{one.modifier} modifier can only be used with: {takers} - not with {name}"
+                )
         # The library lets functions such as ln take a number for which they have no finite result.
         if arguments and _name_of(node.func.arg_types[0]) == "Vector" and type_of(arguments[0]) != VECTOR:
             raise ValueError(f"expected type vector in call to function '{name}', got {type_of(arguments[0])}")
@@ -212,10 +238,14 @@ class _Converter:
         )
 
     def _convert_operation(self, node: Any) -> Operation:
-        left, right, modifier = self.convert(node.lhs), self.convert(node.rhs), node.modifier
+        left, modifier = self.convert(node.lhs), node.modifier
+        operator = next(self._angle_operators) if str(node.op) in ("<", ">") else str(node.op)
+        right = self.convert(node.rhs)
         kind = SCALAR if type_of(left) == type_of(right) == SCALAR else VECTOR
         if modifier is None:
-            return Operation(operator=str(node.op), left=left, right=right, type=kind)
+            return Operation(operator=operator, left=left, right=right, type=kind)
+        if modifier.return_bool and operator in TRIM_OPERATORS:
+            raise ValueError("bool modifier can only be used on comparison operators")
         if modifier.fill_values.lhs is not None or modifier.fill_values.rhs is not None:
             raise UnsupportedFeature("The PromQL modifier fill is experimental, and is not supported")
         matching = modifier.matching
@@ -225,7 +255,7 @@ class _Converter:
         if is_on and (shared := set(labels) & set(included)):
             raise ValueError(f'label "{min(shared)}" must not occur in ON and GROUP clause at once')
         return Operation(
-            operator=str(node.op),
+            operator=operator,
             left=left,
             right=right,
             type=kind,
@@ -243,10 +273,27 @@ class _Converter:
         return converted
 
 
+def _parse_number(text: str) -> float:
+    """Return the value of a number, or the seconds of a duration."""
+    import promql_parser
+
+    if _UNIT.search(text):
+        # The library takes a count of 2**32 or more for 0, such as 50 days in milliseconds.
+        if (millis := parse_units_ms(text.lstrip("+-"))) is None:
+            raise ValueError(f"bad number or duration syntax: {text}")
+        return (-millis if text[0] == "-" else millis) / 1000
+    literal: Any = promql_parser.parse(text)
+    if type(literal).__name__ != "NumberLiteral":
+        raise ValueError(f"bad number or duration syntax: {text}")
+    return float(literal.val)
+
+
 def _list_absent_labels(node: Node) -> list[String]:
     """Return the names and values, in turn, of the labels that ``absent`` derives from the matchers of a selector."""
+    from cratepy.functions.promql.labels import METRIC_LABELS
+
     labels: dict[str, String] = {}
-    seen = {NAME_LABEL}
+    seen = set(METRIC_LABELS)
     for one in node.matchers if isinstance(node, Selector) else ():
         if one.operator == "=" and one.name not in seen:
             labels[one.name] = String(one.value, one.parameter)

@@ -6,6 +6,7 @@
 - It compiles each regular expression in Rust's dialect, which refuses ``\\Q…\\E`` and can take a quarter of a second.
 - It panics at a negative time after ``@`` and at a huge duration, and refuses ``0s`` and ``1_000``.
 - It takes some names for keywords, as in ``a{or="b"}``.
+- It lacks expressions in durations, the modifiers ``anchored`` and ``smoothed``, and the operators ``</`` and ``>/``.
 """
 
 from __future__ import annotations
@@ -14,11 +15,12 @@ import re
 from typing import Final
 
 from cratepy import limits
-from cratepy.errors import ParsingError, StatementTooComplex, UnsupportedFeature
-from cratepy.model.plan.promql import NAME_LABEL
+from cratepy.errors import ParsingError, StatementTooComplex
+from cratepy.model.plan.promql import ANCHORED, NAME_LABEL, SMOOTHED, TRIM_OPERATORS
 from cratepy.protocols.ingest.allowances import Allowance
 from cratepy.protocols.ingest.invalid_text import repair_utf8
 from cratepy.records import dataclass
+from cratepy.sql.promql.duration_syntax import read_duration
 from cratepy.work_budget import spend_work
 
 _NUMBER: Final = r"(?:0[xX]\w+|(?:\d[\d_]*\.?[\d_]*|\.\d[\d_]*)(?:[eE][-+]?[\d_]+)?\w*)"
@@ -28,22 +30,22 @@ _TOKEN: Final = re.compile(
     |(?P<number>{_NUMBER})
     |(?P<parameter>\$[1-9]\d{{0,3}}\b)
     |(?P<word>[a-zA-Z_:][\w:]*)
-    |(?P<sign>=~|!~|[=!<>]=|[\s\S])""",
+    |(?P<sign>=~|!~|[=!<>]=|[<>]/|[\s\S])""",
     re.VERBOSE | re.ASCII,
 )
-#: A colon after a number is that of a subquery, and begins no name.
-_AFTER_NUMBER: Final = re.compile(rf"(?P<colon>:)|{_TOKEN.pattern}", _TOKEN.flags)
+#: A colon in square brackets is that of a subquery, and begins no name.
+_IN_RANGE: Final = re.compile(rf"(?P<colon>:)|{_TOKEN.pattern}", _TOKEN.flags)
 _ESCAPE: Final = re.compile(
     rb"\\(?:([0-3][0-7]{2})|x([0-9a-fA-F]{2})|u([0-9a-fA-F]{4})|U([0-9a-fA-F]{8})|(.))", re.DOTALL
 )
 _ESCAPED: Final = dict(zip(b"abfnrtv\\", b"\a\b\f\n\r\t\v\\", strict=True))
 _DIGIT_SEPARATOR: Final = re.compile(r"(?<=[0-9a-fA-FxX])_(?=[0-9a-fA-F])")
-_OPERATORS: Final = frozenset({*"+-*/%^<>", "==", "!=", "<=", ">=", "and", "or", "unless", "atan2"})
+_OPERATORS: Final = frozenset({*"+-*/%^<>", "==", "!=", "<=", ">=", *TRIM_OPERATORS, "and", "or", "unless", "atan2"})
 #: The keywords that a list of labels follows.
 GROUPINGS: Final = frozenset({"by", "without", "on", "ignoring", "group_left", "group_right"})
-#: What can stand between ``offset`` and the first parenthesis of a computed duration.
-_IN_DURATIONS: Final = frozenset({"+", "-", "step", "range", "min", "max"})
-_RANGE_MODIFIERS: Final = ("anchored", "smoothed")
+_RANGE_MODIFIERS: Final = (ANCHORED, SMOOTHED)
+#: What may stand between a selector and its modifier, in the masked text.
+_SELECTOR_SUFFIX: Final = re.compile(r"(?:\[ \d+ \]|(?:offset|@) (?:[-+] )?\d+|@ (?:start|end) \( \))", re.IGNORECASE)
 #: This is put before a metric's name that begins with a colon, or that the library takes for a keyword.
 NAME_PREFIX: Final = ":m"
 #: With the index of a label value, this stands for a parameter in the place of a metric's name.
@@ -52,7 +54,7 @@ NAME_PARAMETER: Final = ":p"
 MATCH_OPERATORS: Final = ("=", "!=", "=~", "!~")
 #: A placeholder is this character, which no name in a query has, and the index of the string.
 _MARK: Final = "~"
-#: The label of a matcher that is added to each selector with braces.
+#: The label of a matcher that is added to each selector with braces or a modifier. Its value is the modifier.
 ADDED_LABEL: Final = _MARK
 #: The time in nanoseconds that splitting and masking a query take at most for a character.
 _CHARACTER_NS: Final = 2_000
@@ -67,6 +69,10 @@ class MaskedQuery:
     strings: tuple[str, ...]
     #: The numbers and durations, with their sign only after ``@``. The text has their positions, counted from 1.
     numbers: tuple[str, ...]
+    #: The positions of those that are expressions, whose words are in postfix order.
+    formulas: frozenset[int]
+    #: Each ``<`` and ``>`` of the text as the query has it, which may be an operator that trims.
+    angle_operators: tuple[str, ...]
     #: The index of the label value for each placeholder of a string that stands for ``$1`` and so on.
     parameters: dict[str, int]
     token_count: int
@@ -77,9 +83,12 @@ class MaskedQuery:
 
 
 def mask_literals(query: str, parameter_count: int = 0) -> MaskedQuery:
-    """Replace the literals and labels of a query. Raises ParsingError, StatementTooComplex or UnsupportedFeature."""
+    """Replace the literals and labels of a query. Raises ParsingError or StatementTooComplex."""
     tokens = split_tokens(query)
     _check_structure(tokens)
+    token_count, tokens = len(tokens), _mark_extensions(tokens)
+    formulas: set[int] = set()
+    angle_operators: list[str] = []
     strings: list[str] = []
     numbers: list[str] = []
     written: list[str] = []
@@ -107,11 +116,20 @@ def mask_literals(query: str, parameter_count: int = 0) -> MaskedQuery:
             after_label = () if token in (")", "}") else after_label
         elif token == "{":
             # The library cannot tell from placeholders whether a selector has a matcher that requires a label.
-            written.append(f'{{"{ADDED_LABEL}"="x",')
+            written.append(_open_matchers("x"))
             after_label = MATCH_OPERATORS
         elif token == "(" and written and written[-1].lower() in GROUPINGS:
             written.append(token)
             after_label = (",", ")")
+        elif kind == "modifier":
+            _attach_modifier(written, token)
+        elif kind == "formula":
+            numbers.append(_DIGIT_SEPARATOR.sub("", token))
+            formulas.add(len(numbers))
+            written.append(str(len(numbers)))
+        elif token in ("<", ">", *TRIM_OPERATORS):
+            angle_operators.append(token)
+            written.append(token[0])
         elif kind == "number" or token.lower() in ("inf", "nan"):
             sign = written.pop() if written[-2:] in (["@", "-"], ["@", "+"]) else ""
             numbers.append(sign + _DIGIT_SEPARATOR.sub("", token))
@@ -124,9 +142,55 @@ def mask_literals(query: str, parameter_count: int = 0) -> MaskedQuery:
         text=" ".join(written),
         strings=tuple(strings),
         numbers=tuple(numbers),
+        formulas=frozenset(formulas),
+        angle_operators=tuple(angle_operators),
         parameters=parameters,
-        token_count=len(tokens),
+        token_count=token_count,
     )
+
+
+def _open_matchers(value: str) -> str:
+    return f'{{"{ADDED_LABEL}"="{value}",'
+
+
+def _mark_extensions(tokens: list[tuple[str, str]]) -> list[tuple[str, str]]:
+    """Return the tokens with the kinds ``formula`` and ``modifier``. Their words are plain names anywhere else."""
+    marked: list[tuple[str, str]] = []
+    position, follows_operand = 0, False
+    while position < len(tokens):
+        kind, text = tokens[position]
+        token, position = text.lower() if kind == "word" else text, position + 1
+        marked.append(("modifier", token) if token in _RANGE_MODIFIERS and follows_operand else (kind, text))
+        is_offset = token == "offset" and follows_operand
+        if is_offset or token == "[" or (kind == "colon" and tokens[position : position + 1] != [("sign", "]")]):
+            duration, position = read_duration(tokens, position, is_offset=is_offset)
+            marked += duration
+        # After other parentheses, such as those of on(), an operand may begin.
+        ends_time = token == ")" and marked[-4:-3] == [("sign", "@")]
+        is_keyword = token in _OPERATORS or token in GROUPINGS or token == "bool"
+        is_name = kind in ("word", "number", "parameter") and not is_keyword
+        follows_operand = ends_time or is_name or token in ("]", "}")
+    return marked
+
+
+def _attach_modifier(written: list[str], modifier: str) -> None:
+    """Put a modifier into the added matcher of the selector with which the masked text ends."""
+    end = len(written)
+    for _ in ("range", "offset", "@"):
+        starts = range(max(end - 4, 0), end)
+        end = next((start for start in starts if _SELECTOR_SUFFIX.fullmatch(" ".join(written[start:end]))), end)
+    last = written[end - 1] if end > 0 else ""
+    openings = (at for at in reversed(range(end)) if written[at].startswith("{"))
+    if last == "}" and (opening := next(openings, None)) is not None:
+        if written[opening] not in (_open_matchers("x"), _open_matchers(modifier)):
+            raise ParsingError("parse error: anchored and smoothed modifiers cannot be used together")
+        written[opening] = _open_matchers(modifier)
+    elif last[:1].isalpha() or last[:1] in ("_", ":"):
+        written[end:end] = [_open_matchers(modifier), "}"]
+    else:
+        raise ParsingError(
+            f"parse error: the modifier {modifier} must follow a selector, and not a subquery or a value"
+        )
 
 
 def split_tokens(query: str) -> list[tuple[str, str]]:
@@ -135,8 +199,8 @@ def split_tokens(query: str) -> list[tuple[str, str]]:
         raise StatementTooComplex(f"A PromQL query may have {limits.PROMQL_QUERY_CHARS_MAX:,} characters")
     spend_work(_CHARACTER_NS * len(query))
     tokens: list[tuple[str, str]] = []
-    position = count = 0
-    while found := (_AFTER_NUMBER if tokens and tokens[-1][0] == "number" else _TOKEN).match(query, position):
+    position, count, pattern = 0, 0, _TOKEN
+    while found := pattern.match(query, position):
         if (count := count + 1) > 2 * limits.PROMQL_TOKENS_MAX or len(tokens) >= limits.PROMQL_TOKENS_MAX:
             raise StatementTooComplex(f"A PromQL query may have {limits.PROMQL_TOKENS_MAX:,} tokens")
         kind, token = str(found.lastgroup), found[0]
@@ -146,20 +210,18 @@ def split_tokens(query: str) -> list[tuple[str, str]]:
             raise ParsingError(f"parse error: unexpected character: {token!r}")
         if kind != "space":
             tokens.append((kind, token))
+        if token in ("[", "]"):
+            pattern = _IN_RANGE if token == "[" else _TOKEN
         position += len(token)
     return tokens
 
 
 def _check_structure(tokens: list[tuple[str, str]]) -> None:
-    """Refuse a query that is too deep, or that uses experimental syntax which the library does not name."""
+    """Refuse a query that is too deep."""
     brackets: list[str] = []
-    operators, follows_operand, is_in_offset = 0, False, False
+    operators = 0
     for kind, text in tokens:
         token, inside = text.lower() if kind == "word" else text, brackets[-1] if brackets else ""
-        if (inside == "[" and token in (*"+-*/%^(",)) or (is_in_offset and token == "("):
-            raise UnsupportedFeature("Arithmetic in the durations of PromQL is experimental, and is not supported")
-        if token in _RANGE_MODIFIERS and follows_operand:
-            raise UnsupportedFeature(f"The PromQL modifier {token} is experimental, and is not supported")
         if token in ("(", "[", "{"):
             brackets.append(token)
         elif token in (")", "]", "}") and brackets:
@@ -169,9 +231,6 @@ def _check_structure(tokens: list[tuple[str, str]]) -> None:
             raise StatementTooComplex(f"A PromQL query may nest {limits.PROMQL_NESTING_MAX} brackets")
         if operators > limits.PROMQL_OPERATORS_MAX:
             raise StatementTooComplex(f"A PromQL query may have {limits.PROMQL_OPERATORS_MAX} operators")
-        is_in_offset = (token == "offset" and follows_operand) or (is_in_offset and token in _IN_DURATIONS)
-        is_keyword = token in _OPERATORS or token in GROUPINGS or token == "bool"
-        follows_operand = token in ("]", "}") or (kind in ("word", "number", "parameter") and not is_keyword)
 
 
 def decode_string(token: str) -> str:

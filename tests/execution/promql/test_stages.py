@@ -9,9 +9,10 @@ import pytest
 import trio
 
 from cratepy import limits
+from cratepy.errors import BadRequest
 from cratepy.types.data_types import TIMESTAMPTZ
 from tests import effort
-from tests.execution.promql.reference import MINUTE, Data, Series, draw_query
+from tests.execution.promql.reference import MINUTE, Data, Series, draw_boundaries, draw_query
 from tests.simulation.nodes.node import Process
 from tests.simulation.nodes.scenarios import find_master, run_scenario, wait_all_started
 from tests.simulation.nodes.world import World
@@ -61,8 +62,8 @@ async def _compare_queries(world: World, *, layout: str, seed: int) -> None:
     await wait_all_started(world)
     [(plan,)] = await node.sql("EXPLAIN SELECT * FROM promql('sum(a)')")
     assert ("PromQL[partial | sum(a)" in plan) == (len(world.living) > 1)
-    for _ in range(40 if effort.is_long else 10):
-        text, evaluate = draw_query(chance, data)
+    for number in range(60 if effort.is_long else 15):
+        text, evaluate = (draw_query if number % 3 else draw_boundaries)(chance, data)
         start, step = _HOUR - chance.randrange(12) * MINUTE, chance.choice((2, 5, 13))
         end = start + chance.choice((0, 20, 75)) * MINUTE
         rows = await chance.choice(world.living).sql(
@@ -71,9 +72,9 @@ async def _compare_queries(world: World, *, layout: str, seed: int) -> None:
             (start, end),
             (TIMESTAMPTZ, TIMESTAMPTZ),
         )
-        steps = range(start, end + 1, step * MINUTE)
+        steps, times = range(start, end + 1, step * MINUTE), (start, step * MINUTE, end - start)
         assert sorted(rows) == sorted(
-            (*one, at, value) for at in steps for one, value in evaluate(at, start).items()
+            (*one, at, value) for at in steps for one, value in evaluate(at, times).items()
         ), text
     await _compare_raw_samples(node, data)
 
@@ -88,6 +89,11 @@ async def _compare_raw_samples(node: Process, data: Data) -> None:
         (one[1], at, value) for one in seen if one[0] == "a" for at, value in seen[one].items() if value is not None
     ]
     assert await node.sql(f"SELECT labels['host'], time, value FROM promql('a[20m]', {end})") == sorted(floats)
+    edges = f"SELECT labels['host'], time, value FROM promql('a[1ms] smoothed', {_HOUR + 2})"
+    points = f"SELECT labels['host'], time, value FROM promql('a smoothed', {_HOUR + 1}, {_HOUR + 2}, 0.001)"
+    assert set(await node.sql(edges)) <= set(await node.sql(points))
+    with pytest.raises(BadRequest, match="greater than 0"):
+        await node.sql("SELECT * FROM promql('rate(a[step()])')")
     largest = "quantile_over_time(scalar(group(last_over_time(b[2h]))), a[20m])"
     assert dict(await node.sql(f"SELECT labels['host'], value FROM promql('{largest}', {end})")) == {
         host: max(value for own, _, value in floats if own == host) for host, _, _ in floats

@@ -15,8 +15,10 @@ from cratepy.execution.promql.evaluation import Evaluator, to_vector
 from cratepy.execution.promql.parts import Part, QueryTimes
 from cratepy.functions.promql import exchange, native, series
 from cratepy.functions.promql import labels as label_sets
+from cratepy.functions.promql.durations import compute_duration
 from cratepy.functions.promql.matchers import match_labels
 from cratepy.functions.promql.series import Context, Samples, Steps, Vector
+from cratepy.model.plan.promql import bind_execution
 from cratepy.protocols.ingest.prometheus_write import HISTOGRAMS
 from cratepy.sql.promql.parser import parse_query
 
@@ -53,7 +55,9 @@ def to_samples(data: Sequence[Series]) -> Samples:
 def ask(query: str, data: Sequence[Series], steps: Steps, *, parts: int = 1, context: Context | None = None) -> Answer:
     """Evaluate a query over chunks of the series, so that aggregations merge ``parts`` states."""
     times = QueryTimes(steps=steps, end_ms=int(steps.times[-1]), lookback_ms=LOOKBACK_MS)
-    result = to_vector(Evaluator(times, _Supply(data, parts), context or Context()).evaluate(parse_query(query), steps))
+    lengths = steps.step_ms if steps.count > 1 else 0, times.end_ms - steps.start_ms
+    tree = bind_execution(parse_query(query), (), lambda text, is_length: compute_duration(text, *lengths, is_length))
+    result = to_vector(Evaluator(times, _Supply(data, parts), context or Context()).evaluate(tree, steps))
     result = exchange.from_batches([exchange.to_batch(result)], steps.count)
     samples = series.to_samples(result, steps)
     values: list[Any] = samples.values.tolist()

@@ -31,4 +31,4 @@ def variance(values: list[float]) -> float:
 def quantile(fraction: float, values: list[float]) -> float:
     ordered = sorted(values, key=lambda value: (not math.isnan(value), 0 if math.isnan(value) else value))
     lower, weight = divmod(fraction * (len(values) - 1), 1)
-    return ordered[int(lower)] * (1 - weight) + ordered[min(int(lower) + 1, len(values) - 1)] * weight
+    return ordered[int(lower)] * (1 - weight) + ordered[int(lower) + 1] * weight if weight else ordered[int(lower)]

@@ -175,3 +175,15 @@ def test_states_survive_their_batches(name: str) -> None:
         return [labels.to_dicts(result.labels), np.where(result.present, result.values, -1).round(12).tolist()]
 
     assert show(aggregations.finish(name, received, *how)) == show(aggregations.aggregate(name, vector, *how))
+
+
+def test_a_quantile_at_an_exact_rank_ignores_an_infinite_neighbor() -> None:
+    data = [({"__name__": "m", "n": str(n)}, {0: value}) for n, value in enumerate((-np.inf, 1.0, np.inf))]
+    assert [at(f"quantile({share}, m)", data)[""] for share in (0, 0.5, 1)] == [-np.inf, 1, np.inf]
+
+
+def test_the_type_and_the_unit_are_left_out_like_the_name() -> None:
+    data = [({"__name__": "m", "__type__": "gauge", "__unit__": "s", "n": "1"}, {0: 3.0})]
+    assert at("sum without (n) (m)", data) == {"": 3}
+    assert at("(m + 1) * m", data) == {"n=1": 12}
+    assert at('absent(m{__type__="counter", n="2"})', data) == {"n=2": 1}

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from cratepy import limits
-from cratepy.errors import PromqlEvaluationError, UnsupportedFeature
+from cratepy.errors import PromqlEvaluationError
 from cratepy.functions.promql.series import Context, Steps
 from tests import effort
 from tests.functions.promql.evaluator import STALE, Series, ask, at
@@ -191,9 +191,38 @@ def test_what_cannot_be_added_has_a_warning_and_no_result(
     assert any(warning in text for text in context.warnings)
 
 
-def test_count_values_refuses_histograms_by_name() -> None:
-    with pytest.raises(UnsupportedFeature, match="count_values"):
-        at('count_values("v", h)', over_time(_SPREAD))
+def test_count_values_writes_a_histogram_as_text() -> None:
+    large = histogram({1: 2_500_000}, {0: 1}, zero_count=0.5, zero_threshold=1e-5, sum=-0.25)
+    assert at('count_values("v", h)', side_by_side(large, 7.0, histogram({0: 3}, custom_bounds=[100]), large)) == {
+        "v=7": 1,
+        "v={count:2.5000015e+06, sum:-0.25, [-1,-0.5):1, [-1e-05,1e-05]:0.5, (1,2]:2.5e+06}": 2,
+        "v={count:3, sum:6, [-Inf,100]:3}": 1,
+    }
+
+
+def test_a_subquery_that_repeats_a_reset_counts_it_once() -> None:
+    data = over_time(histogram({0: 9}), histogram({0: 2}, reset_hint="yes"), histogram({0: 3}))
+    assert at("resets(h[30s:1s])", data, 20_000) == {"": 1}
+
+
+def test_first_over_time_keeps_the_name_and_the_type() -> None:
+    data = over_time(STALE, 5.0, histogram({0: 2}), 7.0)
+    assert at("first_over_time(h[1m])", data, 30_000) == {"__name__=h": 5}
+    assert at("first_over_time(h[20s])", data, 30_000)["__name__=h"]["count"] == 2
+
+
+def test_trimming_divides_the_bucket_with_the_value() -> None:
+    data = over_time(histogram({1: 4, 2: 8}, {1: 2}, zero_count=6, zero_threshold=0.5))
+    assert counts_of(at("h </ 2 ^ 1.25", data)["__name__=h"]) == pytest.approx({-1: 2, 0.5: 6, 2: 4, 4: 2})
+    upper = at("h >/ on () vector(0.25)", data)[""]
+    assert counts_of(upper) == {0.5: 1.5, 2: 4, 4: 8}
+    assert (upper["count"], upper["sum"]) == pytest.approx((13.5, 1.5 * 0.375 + 4 * 2**0.5 + 8 * 8**0.5))
+    assert at("h </ 4", data) == at("h >/ -Inf", data) == at("h", data)
+    custom = over_time(histogram({0: 4, 1: 2, 2: 1}, custom_bounds=[10, 20]))
+    assert at("h </ 5", custom)["__name__=h"] == {"count": 2, "sum": 5, "buckets": [(3, -INF, 10, 2)]}
+    assert counts_of(at("h >/ 15", custom)["__name__=h"]) == {20: 1, INF: 1}
+    assert at("h </ 5", over_time(1.0), context=(context := Context())) == at("5 >/ h", data) == {}
+    assert "float </ float" in context.infos.pop()
 
 
 @pytest.mark.parametrize("row", [histogram({1: 1}, positive_counts=[]), histogram({2: 1}, custom_bounds=[1])])

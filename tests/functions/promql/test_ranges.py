@@ -71,6 +71,7 @@ _OF_VALUES: dict[str, Callable[[list[float]], float]] = {
     "quantile_over_time(0.3, {})": lambda values: quantile(0.3, values),
     "count_over_time({})": len,
     "present_over_time({})": lambda _: 1,
+    "first_over_time({})": lambda values: values[0],
     "last_over_time({})": lambda values: values[-1],
     "resets({})": lambda values: sum(new < old for old, new in itertools.pairwise(values)),
     "changes({})": lambda values: sum(repr(new) != repr(old) for old, new in itertools.pairwise(values)),

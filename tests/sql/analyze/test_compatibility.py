@@ -60,6 +60,13 @@ def test_only_functions_that_older_nodes_lack_are_refused():
     analysis("SELECT make_date(year, 1, 1) FROM plain", STATE, session=session)
 
 
+def test_new_syntax_of_promql_waits_for_all_nodes():
+    session = SessionView(protocol_level=Capability.PROMQL_3_16 - 1)
+    for query in ("a smoothed", "a offset (1m * 2)", "a[1m:step()]", "a </ 1", "sum(first_over_time(a[1m]))"):
+        assert "until all nodes" in error_of(f"SELECT * FROM promql('{query}')", STATE, session=session)
+    analysis("SELECT * FROM promql('rate(smoothed[1m] offset -1m) < step')", STATE, session=session)
+
+
 @pytest.mark.parametrize("settings", [{}, AS_POSTGRES])
 def test_a_new_overload_of_an_old_function_waits_for_all_nodes(settings):
     session = SessionView(settings=settings, protocol_level=Capability.LEVEL_13_FUNCTIONS - 1)

@@ -10,7 +10,8 @@ import pytest
 import trio
 
 from cratepy.errors import CrateError
-from cratepy.model.plan.promql import Node, bind_label_values
+from cratepy.functions.promql.durations import compute_duration
+from cratepy.model.plan.promql import Node, bind_execution
 from cratepy.server.ingest.tables import session_catalog
 from cratepy.sql.promql.generic_queries import generalize_query
 from cratepy.sql.promql.parser import parse_query
@@ -32,10 +33,14 @@ def _describe(parse: Callable[[str], Node], text: str) -> bytes | str:
         return error.message
 
 
+def _bind_values(tree: Node, values: tuple[str, ...]) -> Node:
+    return bind_execution(tree, values, lambda formula, is_length: compute_duration(formula, 1000, 5000, is_length))
+
+
 def _bind(text: str) -> Node:
     query = generalize_query(text)
-    bound = bind_label_values(query.tree, query.values + query.metrics)
-    named = bind_label_values(parse_query(query.text_with_names, len(query.values)), query.values)
+    bound = _bind_values(query.tree, query.values + query.metrics)
+    named = _bind_values(parse_query(query.text_with_names, len(query.values)), query.values)
     assert msgspec.json.encode(named) == msgspec.json.encode(bound)
     return bound
 

@@ -10,9 +10,24 @@ import pytest
 import trio
 
 from cratepy import limits
-from cratepy.errors import CrateError, ParsingError, StatementTooComplex, UnsupportedFeature
-from cratepy.model.plan.promql import LabelMatcher, Negation, Number, Operation, Selector, String, Subquery, type_of
+from cratepy.errors import CrateError, ParsingError, PromqlEvaluationError, StatementTooComplex, UnsupportedFeature
+from cratepy.functions.promql.durations import compute_duration
+from cratepy.model.plan.promql import (
+    LabelMatcher,
+    Negation,
+    Node,
+    Number,
+    Operation,
+    Selector,
+    String,
+    Subquery,
+    bind_execution,
+    needs_level_13,
+    operands_of,
+    type_of,
+)
 from cratepy.server.promql.api_calls import ApiCall
+from cratepy.sql.promql.generic_queries import generalize_query
 from cratepy.sql.promql.parser import parse_query, parse_selector
 from cratepy.work_budget import NeedsWorkerThread, WorkBudget
 from tests import effort
@@ -92,6 +107,16 @@ def test_a_valid_query_is_accepted(text: str) -> None:
         ("rate(a)", "expected type matrix"),
         ("a ~0", "unexpected character"),
         ("nothing(a)", "nothing"),
+        ("a[1m - 2m]", "greater than 0"),
+        ("a[1m / (1 - 1)]", "division by zero"),
+        ("a offset (9 ^ 999)", "infinite"),
+        ("a offset (200y * 2)", "out of range"),
+        ("a[1m + b]", "unexpected 'b'"),
+        ("a[min_of(1m)]", "unexpected '\\)'"),
+        ("a[1m:] anchored", "must follow a selector"),
+        ("1 smoothed", "must follow a selector"),
+        ("a[1m] anchored smoothed", "together"),
+        ("a </ bool 1", "comparison operators"),
     ],
 )
 def test_a_bad_query_is_refused_with_its_reason(text: str, reason: str) -> None:
@@ -101,7 +126,7 @@ def test_a_bad_query_is_refused_with_its_reason(text: str, reason: str) -> None:
 
 @pytest.mark.parametrize(
     ("text", "name"),
-    [("info(a)", "info"), ("a + fill(0) b", "fill"), ("a[1m] anchored", "anchored"), ("a[1m*2]", "dur")],
+    [("info(a)", "info"), ("a + fill(0) b", "fill"), ("a * step()", "step"), ("max_of(1, 2)", "max_of")],
 )
 def test_what_is_not_supported_is_refused_by_name(text: str, name: str) -> None:
     with pytest.raises(UnsupportedFeature, match=name):
@@ -150,6 +175,7 @@ def test_a_damaged_query_gets_an_error_for_the_client(seed: int) -> None:
         "\ud800",
         "1e18",
         "0",
+        *("anchored", "smoothed", "step()", "min_of(", "</", "^", "*"),
     ]
     for _ in range(1_000):
         damaged = list(words)
@@ -175,7 +201,7 @@ def test_a_keyword_can_be_the_name_of_a_label(name: str) -> None:
         assert parse_query(form.format(name)) == parse_query(form.format(f'"{name}"'))
 
 
-@pytest.mark.parametrize("name", [":1", "::", ":ma", "smoothed", "anchored", "offset"])
+@pytest.mark.parametrize("name", [":1", "::", ":ma", "smoothed", "anchored", "offset", "step", "range", "min_of"])
 def test_unusual_names_of_metrics_need_no_quotes(name: str) -> None:
     for form in ("{}", "rate({}[5m:1m])", "1 + {} - 0", "a or {}"):
         assert parse_query(form.format(name)) == parse_query(form.format(f'{{"{name}"}}'))
@@ -191,10 +217,71 @@ def test_what_only_the_library_would_accept_is_refused(text: str) -> None:
         parse_query(text)
 
 
-@pytest.mark.parametrize("text", ["a smoothed", "a offset 1m anchored", "a offset step()", "a[1m] offset -(5m)"])
-def test_experimental_modifiers_are_named_wherever_they_stand(text: str) -> None:
-    with pytest.raises(UnsupportedFeature, match="experimental"):
-        parse_query(text)
+@pytest.mark.parametrize(
+    "text",
+    [
+        "a[1m] smoothed offset -1m @ end()",
+        "a[1m] offset -1m SMOOTHED @ end()",
+        '{"a"}[1m] @ end() offset -1m smoothed smoothed',
+        "a{}[1m] offset -1m @ end() smoothed",
+    ],
+)
+def test_a_modifier_belongs_to_its_selector_wherever_it_stands(text: str) -> None:
+    fields = {"range_ms": 60_000, "offset_ms": -60_000, "at": "end", "modifier": "smoothed"}
+    assert parse_query(text) == Selector(number=0, matchers=(_A,), **fields)  # type: ignore[arg-type]
+
+
+def _bind_times(text: str) -> Node:
+    """Parse a query that has a step of 10 seconds and a range of an hour."""
+    return bind_execution(
+        parse_query(text), (), lambda formula, flag: compute_duration(formula, 10_000, 3600_000, flag)
+    )
+
+
+@pytest.mark.parametrize(
+    ("text", "plain"),
+    [
+        ("a[1m + 2 * 30s - 1_0 - 5]", "a[105s]"),
+        ("a[2 ^ 3 ^ 2 % 500 / 2 / 3]", "a[2s]"),
+        ("a[-2 ^ 2 + 0x10]", "a[12s]"),
+        ("a[1s + 1ms]", "a[1001ms]"),
+        ("a[2 / 3]", "a[666ms]"),
+        ("a[range():STEP()]", "a[1h:10s]"),
+        ("a[(1m):min_of(step(), 4)] offset max_of(1, 2)", "a[1m:4s] offset 2s"),
+        ("a[range()/2:]", "a[30m:]"),
+        ("a @ start() offset -step() * 2", "(a @ start() offset -10s) * 2"),
+        ("rate(a[+1] offset 2) + a offset 2 ^ 2", "rate(a[1s] offset 2s) + (a offset 2s) ^ 2"),
+        ("a offset -(1m + 1) + 5", "(a offset -61s) + 5"),
+        ("a offset (1m) / 2", "a offset 30s"),
+        ("step[step()] offset range()", "step[10s] offset 1h"),
+        (
+            "smoothed offset (0) smoothed + on (anchored) anchored",
+            '{"smoothed"} smoothed + on ("anchored") {"anchored"}',
+        ),
+    ],
+)
+def test_a_duration_may_be_an_expression(text: str, plain: str) -> None:
+    assert _bind_times(text) == parse_query(plain)
+    assert _bind_times(generalize_query(text).text) == parse_query(plain)
+    assert needs_level_13(parse_query(text))
+
+
+def test_each_operator_that_trims_keeps_its_place() -> None:
+    tree = parse_query("topk(scalar(a > 1), a </ 2 < 3) >/ (a < 4)")
+
+    def list_operators(node: Node) -> list[str]:
+        own = [node.operator] if isinstance(node, Operation) else []
+        return own + [operator for operand in operands_of(node) for operator in list_operators(operand)]
+
+    assert list_operators(tree) == [">/", ">", "<", "</", "<"]
+    assert needs_level_13(tree)
+    assert not needs_level_13(parse_query("a < rate(smoothed[5m] offset -1m)"))
+
+
+def test_only_some_functions_take_a_modifier() -> None:
+    for text in ("irate(a[1m] anchored)", "resets(a[1m] smoothed)", "absent_over_time(a[1m] anchored)"):
+        with pytest.raises(PromqlEvaluationError, match="can only be used with"):
+            parse_query(text)
 
 
 @pytest.mark.parametrize("text", [r'a{b=~"\\pL{9}"}', 'a{b="%s"}' % (r"\n" * 1000), ":" * 2000], ids=len)

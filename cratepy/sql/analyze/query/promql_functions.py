@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final
 
 from cratepy import limits
 from cratepy.errors import SQLParseError, StatementTooComplex, UnsupportedFeature
+from cratepy.functions.promql.durations import DURATION_FUNCTION
 from cratepy.functions.volatility import is_constant
 from cratepy.model.catalog.cut_keys import WarningText
 from cratepy.model.plan import promql
@@ -109,6 +110,8 @@ def analyze_promql(context: Context, call: tree.Function) -> SeriesEvaluation:
     output, columns, _ = PROMQL_FUNCTIONS[call.name[-1]]
     arguments = _analyze_arguments(context, call)
     expression = (parse_selector if output == LABEL_SETS else parse_query)(arguments.text, len(arguments.label_values))
+    if promql.needs_level_13(expression):
+        context.require(Capability.PROMQL_3_16, "The syntax of PromQL that is stable since Prometheus 3.16")
     kind = promql.type_of(expression)
     if kind == promql.STRING or (kind == promql.MATRIX and arguments.step is not None):
         shown, query = "range vector" if kind == promql.MATRIX else kind, "range query" if arguments.step else "rows"
@@ -318,14 +321,30 @@ def _bound_times(
     """Return the first time that a selector needs, and the first one after that range."""
     first, last, before, after = arguments.start, arguments.end, 0, 0
     nodes: tuple[promql.Selector | promql.Subquery, ...] = (*around, selector)
+
+    def compute(formula: str, *, is_length: bool) -> Expression:
+        step = Literal(0, BIGINT) if arguments.step is None else arguments.step
+        length = a.call("op_-", [arguments.end, arguments.start], call)
+        return Call(DURATION_FUNCTION, (Literal(formula, TEXT), step, length, Literal(is_length, BOOLEAN)), BIGINT)
+
     for node in nodes:
         if node.at is not None:
             named = {promql.AT_START: arguments.start, promql.AT_END: arguments.end}
             first = last = named[node.at] if isinstance(node.at, str) else Literal(node.at, BIGINT)
             before = after = 0
-        before, after = before + node.offset_ms + (node.range_ms or 0), after + node.offset_ms
-    if selector.range_ms is None and not is_listing:
+        if node.offset_formula:
+            offset = compute(node.offset_formula, is_length=False)
+            first, last = a.call("op_-", [first, offset], call), a.call("op_-", [last, offset], call)
+        else:
+            before, after = before + node.offset_ms, after + node.offset_ms
+        if node.range_formula:
+            first = a.call("op_-", [first, compute(node.range_formula, is_length=True)], call)
+        else:
+            before += node.range_ms or 0
+    if selector.looks_back and not is_listing:
         first = a.call("op_-", [first, arguments.lookback], call)
+    if selector.modifier == promql.SMOOTHED:
+        last = a.call("op_+", [last, arguments.lookback], call)
     return _shift_time(a, call, first, before), _shift_time(a, call, last, after - 1)
 
 
