@@ -36,9 +36,7 @@ class AnalyticalQueries(Queries):
             columns = (*columns, *((kind, f"{name}.c{place}") for place, kind in enumerate(inner)))
             item = f"LATERAL ({query}) AS {name} (c0, c1)"
             join = self.chance.choice((",", " CROSS JOIN", " JOIN", " LEFT JOIN", " LEFT JOIN"))
-            # The condition of an outer join with LATERAL cannot have a subquery.
-            scope = Scope(columns, has_subqueries=join == " JOIN")
-            condition = self.chance.choice(("TRUE", self.expressions.one("boolean", scope, 1)))
+            condition = self.chance.choice(("TRUE", self.expressions.one("boolean", Scope(columns), 1)))
             joined = f"{join} {item}" if join in (",", " CROSS JOIN") else f"{join} {item} ON {condition}"
             # After a comma, the condition of a later join could not name the first table.
             text += joined if "LATERAL" in text else joined.replace(", LATERAL", " CROSS JOIN LATERAL", 1)

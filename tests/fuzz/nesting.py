@@ -113,7 +113,10 @@ class NestedQueries:
 
     def _page(self, depth: int) -> Rows:
         source, bound = self._source(depth)
-        limit = self._limit() if self.chance.random() < 0.93 else ""
+        if (draw := self.chance.random()) < 0.07:
+            ties = f"ORDER BY {_keys(self._order())} FETCH FIRST {self.chance.choice((1, 2, 5))} ROWS WITH TIES"
+            return Rows(f"SELECT {_ALL} FROM {source} {ties}", bound)
+        limit = self._limit() if draw < 0.93 else ""
         return Rows(f"SELECT {_ALL} FROM {source} ORDER BY {_keys(self._total_order())}{limit}", bound)
 
     def _windows(self, depth: int) -> Rows:
@@ -338,7 +341,9 @@ class NestedQueries:
         end = self.chance.randrange(max(start, 1), 5)
         near, far = self.chance.choice(((1, 1), (1, 2), (2, 2), (0, 3)))
         first, last = (far, near) if end == 1 else (near, far)
-        return optional(f" {unit} BETWEEN {_BOUNDS[start].format(first)} AND {_BOUNDS[end].format(last)}")
+        bounds = f"{_BOUNDS[start].format(first)} AND {_BOUNDS[end].format(last)}"
+        excluded = self.chance.choice(("CURRENT ROW", "GROUP", "TIES", *[""] * 12))
+        return optional(f" {unit} BETWEEN {bounds}{excluded and optional(f' EXCLUDE {excluded}')}")
 
     def _aggregate(self, kind: str) -> str:
         value = self._column(kind) if self.chance.random() < 0.8 else self._expression(kind)

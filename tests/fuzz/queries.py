@@ -141,10 +141,8 @@ class Queries:
         wanted = ("integer",) if self.chance.random() < 0.7 else KINDS
         pairs = [f"{a} = {b}" for kind, a in left for other, b in right if kind == other and kind in wanted]
         scope = Scope((*left, *right), outer)
-        if join != "JOIN":
-            # A subquery in the condition of an outer join can refer to only one side.
-            one_side = Scope(self.chance.choice((left, right)), outer)
-            scope = one_side if self.chance.random() < 0.3 else replace(scope, has_subqueries=False)
+        if join != "JOIN" and self.chance.random() < 0.3:
+            scope = Scope(self.chance.choice((left, right)), outer)
         rest = self.expressions.one("boolean", scope, depth - 1)
         if not pairs or (join != "FULL JOIN" and self.chance.random() < 0.3):
             return rest
