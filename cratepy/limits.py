@@ -101,6 +101,8 @@ TEMPLATE_CHARS_MAX: Final = 2_048
 WRITTEN_TIME_CHARS_MAX: Final = 128
 #: The digits after the point up to which a computed numeric is filled with zeros when it is written.
 DISPLAY_SCALE_MAX: Final = 1000
+#: The digits after the point by which a RANGE frame with an offset compares numerics that have no precision.
+RANGE_KEY_SCALE: Final = 18
 TEMPLATES_CACHED_MAX: Final = 64
 #: A longer pattern of ``to_char`` or ``date_format`` is applied row by row, where the sizes of results are checked.
 PATTERN_KERNEL_PARTS_MAX: Final = 128

@@ -24,6 +24,7 @@ from cratepy.types.canonical_strings import (
     parse_jsonb,
 )
 from cratepy.types.data_types import (
+    ANY_JSON,
     BIGINT,
     BOOLEAN,
     CATALOG_ID_KINDS,
@@ -312,11 +313,14 @@ def _to_document(value: Any, source: DataType, target: DataType, *, is_implicit:
 
 def _cast_object_field(part: Any, source: DataType | None, target: DataType, *, is_implicit: bool) -> Any:
     """Cast the value of one object key to its target type, in the form in which an object holds it."""
+    if source == target == ANY_JSON:
+        return part
     if source is not None and has_time_form(source):
         part = cast_json_value(part, source)
     if (
         source is not None
         and source.kind != TypeKind.UNDEFINED
+        and source != ANY_JSON
         and (source == target or not _is_conflict(part, source))
     ):
         return to_json_value(convert(part, source, target, is_implicit=is_implicit), target)

@@ -4,6 +4,7 @@ The values lie on the stored ones, just beside them and outside their type's ran
 """
 
 import random
+from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 
 import psycopg
@@ -184,3 +185,24 @@ def test_a_double_finds_by_key_the_bigints_that_a_scan_finds(connect):
     session.execute("REFRESH TABLE t")
     scanned = session.execute("SELECT id %% 100 FROM t WHERE id + 0 = %s ORDER BY id", [2.0**53 + 4]).fetchall()
     assert by_key == scanned == [(95,), (96,), (97,)]
+
+
+@pytest.mark.parametrize("compatibility", ["cratedb", "postgres"])
+def test_a_moment_finds_by_key_the_local_times_that_a_scan_finds(connect, compatibility):
+    session = connect()
+    for setting in (f"compatibility = {compatibility}", "TIME ZONE 'Europe/Berlin'", "read_own_writes = off"):
+        session.execute(f"SET {setting}")
+    # The clocks skipped 02:30 in March, and showed it twice in October.
+    times = ["2024-03-31 00:00", "2024-03-31 02:30", "2024-03-31 03:30", "2024-10-27 02:30", "2024-10-28 00:00"]
+    hours = [datetime(2024, *day, 22, tzinfo=UTC) for day in ((3, 30), (10, 26), (10, 27))]
+    moments = [hour + timedelta(minutes=minutes) for hour in hours for minutes in (60, 150, 210)]
+    for kind in ("DATE", "TIMESTAMP"):
+        session.execute(f"CREATE TEMP TABLE t (k {kind} PRIMARY KEY, n INT) WITH (refresh_interval = 0)")
+        session.execute("SELECT sum(n) FROM t")  # The first scan of a table refreshes it.
+        session.execute("INSERT INTO t SELECT unnest(%s::text[]), 0 ON CONFLICT DO NOTHING", [times])
+        by_key = [session.execute("UPDATE t SET n = 1 WHERE k = %s", [one]).rowcount for one in moments]
+        session.execute("REFRESH TABLE t")
+        scanned = [session.execute("SELECT n FROM t WHERE k = %s OR n < 0", [one]).rowcount for one in moments]
+        assert by_key == scanned
+        assert sum(scanned) == (2 if kind == "DATE" else 5)
+        session.execute("DROP TABLE t")

@@ -79,7 +79,8 @@ def test_generated_expressions_have_the_scale_of_postgresql(servers, seed):
         "SELECT x, y FROM unnest(ARRAY[1.50, 2.00]) AS x, generate_series(1.00, 2.00, 0.50) AS y ORDER BY x, y",
         "VALUES (1.50), (2.00)",
         "SELECT scale(8.4100), min_scale(total), trim_scale(total), scale(free), scale(rate) FROM bills ORDER BY id",
-        "UPDATE bills SET n = n WHERE id = 1 RETURNING total * 2",
+        "UPDATE bills SET n = n WHERE id = 1 RETURNING total * 2, CASE WHEN n > 0 THEN total * 2 END, 1.50",
+        "SELECT trunc(n, 2), round(avg(n) OVER (), 2), round(total / 2, 2) FROM bills ORDER BY id",
     ],
 )
 def test_a_report_has_the_digits_of_postgresql(servers, query):

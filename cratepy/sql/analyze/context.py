@@ -17,6 +17,7 @@ from cratepy.model.settings.access_paths import PlanningScope
 from cratepy.model.settings.session_settings import DUMP_MODE, UNENFORCED
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.catalog import CatalogView
+from cratepy.sql.parse.tree import Select
 from cratepy.sql.session_view import SessionView
 from cratepy.types.data_types import MIXED_NUMBERS, UNDEFINED, DataType
 from cratepy.types.display_scales import Scales
@@ -101,6 +102,12 @@ class Context:
         self.numeric_keys: dict[int, DataType] = {}
         #: The ids of the floating point columns that were computed from the milliseconds of a time.
         self.millisecond_ids: set[int] = set()
+        #: The numerics that come from undeclared keys and integers (``expression.key_numbers``): expressions by their
+        #: identity, and the ids of columns.
+        self.key_numbers: dict[int, Expression] = {}
+        self.key_number_ids: set[int] = set()
+        #: By their identity, the SELECTs that take no aggregates from their subqueries, because they cannot be grouped.
+        self.ungrouped_selects: dict[int, Select] = {}
         #: The display scales of columns by their ids, and of converted constants by the identity of the expression,
         #: which is kept with them (``expression.scales``).
         self.column_scales: dict[int, Scales] = {}
@@ -155,6 +162,11 @@ class Context:
         CrateDB makes neither distinction, which is only right in UTC.
         """
         return self.zone is not None or self.is_postgres
+
+    @property
+    def has_stored_results(self) -> bool:
+        """True in a rollup or an expression of a table, whose types must stay as earlier versions have stored them."""
+        return self.is_rollup or self.catalog.is_in_stored_expression
 
     def next_id(self) -> int:
         """Allocate a column id that is unique within the statement."""

@@ -53,7 +53,8 @@ from cratepy.records import dataclass
 from cratepy.sql.plan.distribute.placement import shard_sources
 from cratepy.sql.plan.predicates import merge_predicates
 from cratepy.sql.plan.rules.columns import prune_columns
-from cratepy.types.data_types import innermost
+from cratepy.types import intervals
+from cratepy.types.data_types import INTERVAL, TEXT, DataType, TypeKind, innermost
 from cratepy.types.equal_values import is_reversible, may_equal_several
 
 #: The system columns available in a read by key. ``_score`` is NULL because nothing is scored; ``_docid`` needs a scan.
@@ -295,11 +296,40 @@ def _allowed_keys(restriction: Restriction, sources: dict[int, str]) -> KeySet |
     if not isinstance(restriction, Term):
         found = [_allowed_keys(part, sources) for part in restriction.parts]
         return (_combine_and if isinstance(restriction, AllOf) else _combine_or)(found) if found else None
-    column = _key_column(restriction, sources)
-    if column is None or restriction.is_array or len(restriction.values) > limits.PRIMARY_KEY_GETS_MAX:
+    if restriction.is_array or len(restriction.values) > limits.PRIMARY_KEY_GETS_MAX:
         return None
     known = [value for value in restriction.values if not is_null_literal(value)]
-    return KeySet(tuple({sources[column.id]: value} for value in known), is_exact=True)
+    if (column := _key_column(restriction, sources)) is not None:
+        return KeySet(tuple({sources[column.id]: value} for value in known), is_exact=True)
+    match restriction.operand:
+        case Call("_cast_in_zone", (key, zone, _)) if restriction.is_equality:
+            local = _find_local_column(key)
+            if local is not None and local.id in sources and restriction.operand.type.kind == TypeKind.TIMESTAMPTZ:
+                times = [time for value in known for time in _list_local_times(value, zone, local.type)]
+                return KeySet(tuple({sources[local.id]: time} for time in times), is_exact=False)
+    return None
+
+
+def _find_local_column(time: Expression) -> Column | None:
+    """Return the date or the timestamp without a zone that an expression reads, possibly with a finer precision."""
+    if isinstance(time, Cast) and time.type.kind == TypeKind.TIMESTAMP and is_reversible(time.argument.type, time.type):
+        time = time.argument
+    return time if isinstance(time, Column) and time.type.kind in (TypeKind.DATE, TypeKind.TIMESTAMP) else None
+
+
+def _list_local_times(moment: Expression, zone: Expression, kind: DataType) -> list[Expression]:
+    """Return the dates or timestamps without a zone that may stand for a moment in a time zone.
+
+    A time that the clocks skipped is read with the offset from before the change, which the previous day still had.
+    """
+
+    def as_local(time: Expression) -> Expression:
+        return Call("_cast_in_zone", (time, zone, Literal("try", TEXT)), kind)
+
+    if kind.kind == TypeKind.DATE:
+        return [as_local(moment)]
+    day = Literal(intervals.pack(0, 1, 0), INTERVAL)
+    return [as_local(moment), Call("op_+", (as_local(Call("op_-", (moment, day), moment.type)), day), kind)]
 
 
 def _combine_and(found: Sequence[KeySet | None]) -> KeySet | None:

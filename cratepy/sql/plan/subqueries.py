@@ -19,7 +19,7 @@ from typing import Final
 
 import msgspec
 
-from cratepy.functions.subquery_effects import find_failing_operators, varies_by_outer_row
+from cratepy.functions.subquery_effects import find_failing_operators, has_one_row_at_most, varies_by_outer_row
 from cratepy.functions.volatility import is_volatile
 from cratepy.model.plan.expressions import (
     FALSE,
@@ -63,6 +63,7 @@ from cratepy.model.plan.walk import (
     output_ids,
     pass_through,
     reference,
+    referenced_column_ids,
     substitute,
     with_items,
     with_output,
@@ -341,9 +342,11 @@ def _rewrite_value(apply: Apply, first_slot: int, subqueries: Subqueries) -> Rel
     if not is_self_contained(apply.right):
         may_join = apply.kind == "scalar" and (_may_group_all_keys(apply) or has_outer_recursion(apply.left))
         return (_decorrelate_aggregate(apply, subqueries.new_id) if may_join else None) or apply
-    asking = None if apply.guard is None else Filter(apply.left, apply.guard)
+    asking: Relation | None = None if apply.guard is None else Filter(apply.left, apply.guard)
     if asking is not None and apply.kind == "scalar" and not is_self_contained(asking):
         return apply
+    if asking is None and apply.kind == "scalar" and not has_one_row_at_most(apply.right):
+        asking = _find_outer_rows(apply)  # Several rows are no error if the outer query has none.
     value = _precompute_value(apply, subqueries)
     if value is None:
         return apply
@@ -351,6 +354,17 @@ def _rewrite_value(apply: Apply, first_slot: int, subqueries: Subqueries) -> Rel
         row = Project(Limit(asking, Literal(1, BIGINT)), (Item(subqueries.new_id(), "exists", TRUE),))
         subqueries.found.append(Subquery(len(subqueries.found), DEMAND, row, first_slot))
     return _with_value(apply, _substitute_below(apply.left, apply.id, value), value)
+
+
+def _find_outer_rows(apply: Apply) -> Relation | None:
+    """Return a relation with as many rows as ask for a subquery, or None if its value is needed in any case.
+
+    That is so without FROM, and if a LIMIT or a MATCH below the Apply uses the value.
+    """
+    rows = apply.left
+    while isinstance(rows, Project):
+        rows = rows.child
+    return None if isinstance(rows, Values) or apply.id in referenced_column_ids(rows) else rows
 
 
 def _may_group_all_keys(apply: Apply) -> bool:

@@ -4,12 +4,15 @@ This runs before subqueries are rewritten, and changes nothing where no error is
 
 - A correlated condition moves below the projections, groupings and subqueries that can raise. Filter pushdown does this
   for other conditions, but never moves a correlated one.
+- The subqueries in the select list of a view or a derived table move above the joins and filters of the query that
+  reads it, unless those need their values.
 - ORDER BY and LIMIT move below the subqueries of the select list, as in PostgreSQL.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence, Set
+from typing import Final
 
 import msgspec
 
@@ -21,6 +24,7 @@ from cratepy.model.plan.relations import (
     Aggregation,
     Apply,
     Filter,
+    Join,
     Limit,
     Project,
     Relation,
@@ -33,6 +37,8 @@ from cratepy.model.plan.relations import (
 from cratepy.model.plan.walk import (
     column_ids,
     conjunction,
+    expressions_of,
+    identity_items,
     item_reference,
     map_relations,
     operators,
@@ -43,6 +49,20 @@ from cratepy.model.plan.walk import (
     substitute,
     with_items,
 )
+from cratepy.records import dataclass
+from cratepy.sql.plan.repeatability import is_volatile_relation
+
+#: For each kind of join, the inputs that it never replaces by NULLs.
+_PRESERVED_SIDES: Final[dict[str, tuple[int, ...]]] = {"inner": (0, 1), "cross": (0, 1), "left": (0,), "right": (1,)}
+
+
+@dataclass(frozen=True, slots=True)
+class _SplitSelect:
+    """A select list without some subqueries, those subqueries from the top down, and the items that use them by id."""
+
+    rows: Relation
+    subqueries: Sequence[Apply]
+    values: Mapping[int, Expression]
 
 
 def place_subqueries(relation: Relation) -> Relation:
@@ -52,7 +72,9 @@ def place_subqueries(relation: Relation) -> Relation:
 
     def change(operator: Relation) -> Relation:
         if isinstance(operator, Filter):
-            return lower_correlated_conditions(operator)
+            operator = lower_correlated_conditions(operator)
+        if isinstance(operator, Filter | Project | Join):
+            return _postpone_subqueries(operator)
         return _limit_before_subqueries(operator) if isinstance(operator, Limit) else operator
 
     return map_relations(relation, change)
@@ -113,6 +135,68 @@ def _has_failing_subquery(relation: Relation) -> bool:
     return False
 
 
+def _postpone_subqueries(operator: Filter | Project | Join) -> Relation:
+    """Move the subqueries that can raise from the select lists of an operator's inputs to above that operator.
+
+    The operator's own subqueries stay directly below it, where they can become joins.
+    """
+    own: list[Apply] = []
+    inputs = list(children(operator))
+    while not isinstance(operator, Join) and isinstance(inputs[0], Apply):
+        own.append(inputs[0])
+        inputs = [inputs[0].left]
+    movable = _PRESERVED_SIDES.get(operator.kind, ()) if isinstance(operator, Join) else (0,)
+    selects = {at: one for at in movable if isinstance(one := inputs[at], Project) and _has_failing_subquery(one.child)}
+    if not selects:
+        return operator
+    needed = set() if isinstance(operator, Project) else set(column_ids(*expressions_of(operator)))
+    for apply in own:
+        needed |= outer_references(apply.right) | column_ids(*expressions_of(apply))
+    later: list[Apply] = []
+    values: dict[int, Expression] = {}
+    for at, select in selects.items():
+        if (split := _split_select_list(select, needed)) is not None:
+            inputs[at] = split.rows
+            later += split.subqueries
+            values |= split.values
+    if not later:
+        return operator
+    inputs[0] = _stack_subqueries(inputs[0], own)
+    if isinstance(operator, Project):
+        rows, items = inputs[0], operator.items
+    else:
+        rows, items = with_children(operator, inputs), identity_items(output_columns(operator))
+    items = tuple(msgspec.structs.replace(item, expression=substitute(item.expression, values)) for item in items)
+    return Project(_stack_subqueries(rows, later), items)
+
+
+def _split_select_list(select: Project, needed: Set[int]) -> _SplitSelect | None:
+    """Separate the subqueries that the ``needed`` items do not use. Return None if none of those can raise."""
+    used = column_ids(*(item.expression for item in select.items if item.id in needed or is_volatile(item.expression)))
+    later: list[Apply] = []
+    rows = select.child
+    while isinstance(rows, Apply) and rows.id not in used and not _is_volatile_subquery(rows):
+        later.append(rows)
+        rows = rows.left
+    if not any(outer_references(apply.right) and subquery_may_fail(apply.kind, apply.right) for apply in later):
+        return None
+    later_ids = {apply.id for apply in later}
+    values = {item.id: item.expression for item in select.items if column_ids(item.expression) & later_ids}
+    known = output_ids(rows) | values.keys()
+    return _SplitSelect(with_items(rows, [item for item in select.items if item.id not in known]), later, values)
+
+
+def _is_volatile_subquery(apply: Apply) -> bool:
+    return is_volatile_relation(apply.right) or any(map(is_volatile, expressions_of(apply)))
+
+
+def _stack_subqueries(rows: Relation, subqueries: Sequence[Apply]) -> Relation:
+    """Put subqueries on top of a relation. The first one ends up topmost."""
+    for apply in reversed(subqueries):
+        rows = msgspec.structs.replace(apply, left=rows)
+    return rows
+
+
 def _limit_before_subqueries(limit: Limit) -> Relation:
     """Move a limit and its sort below the subqueries of the select list that the sort does not need."""
     sort = limit.child if isinstance(limit.child, Sort) else None
@@ -132,8 +216,7 @@ def _limit_before_subqueries(limit: Limit) -> Relation:
     given = output_ids(rows)
     rows = with_items(rows, [item for item in keys if item.id not in given])
     rows = with_children(limit, [rows if sort is None else Sort(rows, sort.keys)])
-    for apply in reversed(later):
-        rows = msgspec.structs.replace(apply, left=rows)
+    rows = _stack_subqueries(rows, later)
     items = [
         msgspec.structs.replace(item, expression=item_reference(item)) if item.id in sorted_ids else item
         for item in select.items

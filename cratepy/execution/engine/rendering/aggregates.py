@@ -72,7 +72,7 @@ from cratepy.types.ordering import order_key
 from cratepy.types.temporal import (
     MICROS,
 )
-from cratepy.types.values import decimal_of, numeric_text
+from cratepy.types.values import EXACT_CONTEXT, decimal_of, numeric_text
 
 #: The memory of one value as a Python object, including its list slot but not the bytes of a string.
 _OBJECT_BYTES: Final = 64
@@ -563,14 +563,36 @@ def _render_frame(frame: WindowFrame, keys: Sequence[SortKey], ctx: RenderContex
     If the offsets put the start after the end, raise SQLParseError for RANGE, and otherwise render an always empty
     frame.
     """
-    if _starts_after_its_end(frame, ctx):
-        if frame.unit == "range":
+    if frame.unit == "range":
+        if _starts_after_its_end(frame, ctx):
             raise SQLParseError("Frame start cannot be after frame end")
+        frame = _round_offsets_inwards(frame, keys, ctx)
+    if _starts_after_its_end(frame, ctx):
         # The engine fails on such a frame, so it gets another one that is always empty.
         return f"ROWS BETWEEN {sys.maxsize} PRECEDING AND {sys.maxsize} PRECEDING"
     has_fractions = frame.unit == "range" and any(key.expression.type.kind in _FRACTIONAL for key in keys)
     start, end = (_render_frame_bound(bound, ctx, has_fractions=has_fractions) for bound in (frame.start, frame.end))
     return f"{frame.unit.upper()} BETWEEN {start} AND {end}"
+
+
+def _round_offsets_inwards(frame: WindowFrame, keys: Sequence[SortKey], ctx: RenderContext) -> WindowFrame:
+    """Give the offsets of a RANGE frame the scale of an integer or decimal key, without changing the frame's rows.
+
+    The engine would round them to the nearest value.
+    """
+    digits = decimal_digits(keys[0].expression.type) if keys else None
+    if digits is None:
+        return frame
+    scale = digits[1]
+
+    def rounded(bound: FrameBound, outwards: str) -> FrameBound:
+        if bound.offset is None:
+            return bound
+        steps = EXACT_CONTEXT.scaleb(_frame_distance(bound.offset, ctx), scale)
+        count = math.floor(steps) if bound.kind == outwards else math.ceil(steps)
+        return FrameBound(bound.kind, Literal(numeric_text(EXACT_CONTEXT.scaleb(count, -scale)), NUMERIC))
+
+    return msgspec.structs.replace(frame, start=rounded(frame.start, "preceding"), end=rounded(frame.end, "following"))
 
 
 def _starts_after_its_end(frame: WindowFrame, ctx: RenderContext) -> bool:

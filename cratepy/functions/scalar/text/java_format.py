@@ -164,6 +164,8 @@ def _raise_type_mismatch(conversion: str, data_type: DataType) -> str:
 
 def _format_integer(value: Any, data_type: DataType, conversion: str, flags: str) -> str:
     """Format an integer in decimal, or in hexadecimal or octal as two's complement of its type's width."""
+    if data_type.kind == TypeKind.NUMERIC and "." not in value:
+        value = int(value)
     if not isinstance(value, int) or isinstance(value, bool):
         return _raise_type_mismatch(conversion, data_type)
     if conversion == "d":

@@ -31,6 +31,7 @@ from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression import stored_expressions
 from cratepy.sql.analyze.expression.coercion import cast_to, default_to_any_json, keep_key_digits, to_exact_numeric
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
+from cratepy.sql.analyze.expression.key_numbers import as_json_number
 from cratepy.sql.analyze.expression.literals import expand_quoted_path
 from cratepy.sql.analyze.expression.naming import format_syntax_node, item_name
 from cratepy.sql.analyze.expression.postgres_casts import decimals_as_doubles
@@ -296,6 +297,8 @@ def analyze_assignment(
         return Item(context.next_id(), name, value)
     expression = a.analyze(node)
     keys = _keys_of(target)
+    if keys and is_undetermined(kind):
+        expression = as_json_number(context, expression)
     is_inferred = column is not None and is_inferred_at(column, keys)
     if (is_inferred and not is_undetermined(kind) and innermost(kind).kind != TypeKind.OBJECT) or (
         is_undetermined(kind) and not keys and innermost(expression.type).kind == TypeKind.NUMERIC

@@ -19,6 +19,7 @@ from cratepy.model.plan.expressions import Branch, Call, Case, Cast, Expression,
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.expression.coercion import cast_to, default_to_any_json
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
+from cratepy.sql.analyze.expression.key_numbers import is_key_number
 from cratepy.sql.analyze.expression.naming import format_syntax_node
 from cratepy.sql.analyze.expression.session_zone import zone_argument
 from cratepy.sql.parse import tree
@@ -128,8 +129,9 @@ def _build_bucket(a: ExpressionAnalyzer, given: dict[str, Expression], node: tre
     """Build the call of ``time_bucket`` that has all of its arguments, in the order of its signatures."""
     context, width, time = a.context, given["bucket_width"], given["ts"]
     if _counts_integers(a, given):
-        if context.catalog.is_in_stored_sql and time.type.is_numeric and not time.type.is_integer:
-            # The integers have been widened since the SQL was stored. A fraction is in the bucket of its whole part.
+        is_widened = context.catalog.is_in_stored_sql or is_key_number(context, time)
+        if is_widened and time.type.is_numeric and not time.type.is_integer:
+            # Stored SQL may have been written for integers. A fraction is in the bucket of its whole part.
             time = Cast(a.call("floor", [time], node), BIGINT)
         is_integer = time.type.is_integer or time.type == UNDEFINED or _is_quoted_integer(time)
         if "origin" in given or "timezone" in given or not is_integer:

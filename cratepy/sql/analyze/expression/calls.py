@@ -19,6 +19,7 @@ from cratepy.functions.scalar.text.postgres_strings import NORMAL_FORMS
 from cratepy.model.plan.expressions import (
     Aggregate,
     Call,
+    Cast,
     Column,
     Expression,
     FrameBound,
@@ -35,10 +36,11 @@ from cratepy.model.settings.session_settings import DUMP
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.expression.bucket_calls import BUCKET_CALLS, analyze_bucket_call
 from cratepy.sql.analyze.expression.casts import boolean_to_integer
-from cratepy.sql.analyze.expression.coercion import cast_to, default_to_any_json, resolve_overload
+from cratepy.sql.analyze.expression.coercion import NUMERIC_DIGITS_MAX, cast_to, default_to_any_json, resolve_overload
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.expression.hypothetical_sets import HYPOTHETICAL_SETS, rewrite_hypothetical_set
 from cratepy.sql.analyze.expression.json_calls import JSON_CALLS, order_json_options, rewrite_json_call
+from cratepy.sql.analyze.expression.key_numbers import keep_key_fractions, note_key_number
 from cratepy.sql.analyze.expression.matching import analyze_highlight
 from cratepy.sql.analyze.expression.naming import format_syntax_node, output_name
 from cratepy.sql.analyze.expression.object_comparisons import COMPARING_FUNCTIONS, align_object_keys
@@ -82,6 +84,7 @@ from cratepy.types.data_types import (
     Field,
     TypeKind,
     array_of,
+    decimal_digits,
 )
 
 _UNKNOWN_ARRAYS: Final = (UNDEFINED, array_of(UNDEFINED))
@@ -266,7 +269,8 @@ def _analyze_aggregate(a: ExpressionAnalyzer, name: str, node: tree.Function) ->
         raise UnsupportedFeature(f"{name}(DISTINCT x) does not accept more than one argument")
     if node.is_star and node.name[-1] != "count":
         arguments = []
-    chosen, arguments = _resolve_aggregate(a, name, arguments, node)
+    untyped = arguments
+    chosen, arguments = _resolve_aggregate(a, name, untyped, node)
     require_merging(a.context, chosen)
     _check_extreme(a, chosen)
     condition = None if node.filter is None else inner.analyze_as_boolean(node.filter)
@@ -277,7 +281,7 @@ def _analyze_aggregate(a: ExpressionAnalyzer, name: str, node: tree.Function) ->
     given = tuple(cast_to(a.context, e, t) for e, t in zip(arguments, chosen.argument_types, strict=True))
     if node.is_distinct and any(key.expression not in (*arguments, *given) for key in order_by):
         raise SQLParseError(f"ORDER BY in {name}(DISTINCT x) can only use the DISTINCT arguments")
-    return Aggregate(
+    aggregate = Aggregate(
         chosen.function,
         given,
         chosen.result_type,
@@ -285,6 +289,7 @@ def _analyze_aggregate(a: ExpressionAnalyzer, name: str, node: tree.Function) ->
         filter=condition,
         order_by=order_by,
     )
+    return note_key_number(a.context, chosen.function, untyped, aggregate)
 
 
 def _check_extreme(a: ExpressionAnalyzer, chosen: registry.Resolution) -> None:
@@ -334,10 +339,13 @@ def _resolve_aggregate(
     arguments = times_as_intervals(name, arguments)
     types = [argument.type for argument in arguments]
     try:
-        return resolve_overload(partial(registry.resolve_aggregate, name), arguments)
+        chosen, arguments = resolve_overload(partial(registry.resolve_aggregate, name), arguments)
     except FunctionUnknown as error:
         shown = msgspec.structs.replace(node, is_distinct=False, is_star=False, order_by=(), filter=None)
         raise a.unknown_function(error, types, shown) from None
+    if with_fractions := keep_key_fractions(a.context, chosen, arguments, is_aggregate=True):
+        return _resolve_aggregate(a, name, with_fractions, node)
+    return chosen, arguments
 
 
 def _analyze_sort_key(
@@ -378,7 +386,8 @@ def _analyze_window(a: ExpressionAnalyzer, name: str, node: tree.Function, over:
     # The arguments may contain aggregates, because window functions are computed after grouping.
     inner = ExpressionAnalyzer(a.context, a.scope, clause="a window function", allows=a.allows - {"window", "set"})
     arguments = [inner.analyze(argument) for argument in node.arguments]
-    chosen, arguments = _resolve_window(a, name, arguments, node)
+    untyped = arguments
+    chosen, arguments = _resolve_window(a, name, untyped, node)
     require_merging(a.context, chosen)
     _check_extreme(a, chosen)
     full = _merge_base_window(a.windows, over)
@@ -390,12 +399,14 @@ def _analyze_window(a: ExpressionAnalyzer, name: str, node: tree.Function, over:
         _check_window_key(a, expression, written, "PARTITION BY")
     condition = None if node.filter is None else inner.analyze_as_boolean(node.filter)
     frame = None if full.frame is None else _analyze_frame(inner, full.frame, order_by)
+    if frame is not None and frame.unit == "range" and (frame.start.offset or frame.end.offset):
+        order_by = tuple(map(_widen_range_key, order_by))
     if frame is not None and full.exclusion and (is_aggregate or chosen.function.endswith("_value")):
         frame = msgspec.structs.replace(frame, exclusion=full.exclusion)
     a.applies.extend(inner.applies)
     a.has_aggregate = a.has_aggregate or inner.has_aggregate
     a.has_window = True
-    return Window(
+    window = Window(
         chosen.function,
         tuple(cast_to(a.context, e, t) for e, t in zip(arguments, chosen.argument_types, strict=True)),
         chosen.result_type,
@@ -405,6 +416,7 @@ def _analyze_window(a: ExpressionAnalyzer, name: str, node: tree.Function, over:
         filter=condition,
         ignores_nulls=node.ignores_nulls,
     )
+    return note_key_number(a.context, chosen.function, untyped, window)
 
 
 def _resolve_window(
@@ -424,6 +436,8 @@ def _resolve_window(
     doubles = numerics_to_doubles(a.context, arguments, chosen.argument_types) if a.context.is_postgres else None
     if retyped := doubles or a.read_all_digits(arguments, chosen.argument_types):
         return _resolve_window(a, name, retyped, node)
+    if with_fractions := keep_key_fractions(a.context, chosen, arguments, is_aggregate=True):
+        return _resolve_window(a, name, with_fractions, node)
     if fitted := cast_shared_arguments(a.context, chosen, arguments):
         return registry.resolve_window(name, [one.type for one in fitted]), fitted
     return chosen, arguments
@@ -478,6 +492,17 @@ def _analyze_frame(
     return WindowFrame(
         unit, _analyze_frame_bound(a, start, is_time=is_time), _analyze_frame_bound(a, end, is_time=is_time)
     )
+
+
+def _widen_range_key(key: SortKey) -> SortKey:
+    """Cast a numeric sort key to the widest decimal, to which the engine can add the offsets of a RANGE frame."""
+    if key.expression.type.kind != TypeKind.NUMERIC:
+        return key
+    digits, scale = decimal_digits(key.expression.type) or (0, limits.RANGE_KEY_SCALE)
+    if digits >= NUMERIC_DIGITS_MAX:
+        return key
+    wide = DataType(TypeKind.NUMERIC, precision=NUMERIC_DIGITS_MAX, scale=scale)
+    return msgspec.structs.replace(key, expression=Cast(key.expression, wide, is_implicit=True))
 
 
 def _analyze_frame_bound(a: ExpressionAnalyzer, edge: tree.FrameBoundNode, *, is_time: bool) -> FrameBound:

@@ -38,6 +38,7 @@ from cratepy.sql.analyze.expression.coercion import (
     resolve_type_name,
     to_exact_numeric,
 )
+from cratepy.sql.analyze.expression.key_numbers import is_key_number
 from cratepy.sql.analyze.expression.outputs import as_output, writes_as_postgres
 from cratepy.sql.analyze.expression.postgres_casts import round_seconds
 from cratepy.sql.analyze.expression.scales import keep_scales
@@ -87,6 +88,8 @@ def analyze_cast(a: ExpressionAnalyzer, node: tree.CastNode) -> Expression:
     target = cast_target(a.context, operand, target, has_precision=bool(node.type.arguments))
     if isinstance(operand, Parameter) and innermost(target).has_micros:
         operand = keep_micros(a.context, operand)
+    if target == NUMERIC and is_key_number(a.context, operand):
+        return Cast(operand, NUMERIC)  # The result is an ordinary numeric, whose quotients keep their fractions.
     cast = _build_cast(a, node, operand, target)
     if node.type.arguments and target in (TIME, INTERVAL) and follows_postgres(a.context):
         return round_seconds(a.context, cast, node.type.arguments[0])

@@ -15,6 +15,7 @@ from cratepy import limits
 from cratepy.errors import FunctionUnknown, SQLParseError, StatementTooComplex
 from cratepy.model.plan.expressions import Branch, Call, Case, Expression, InList, Literal
 from cratepy.sql.analyze.expression.coercion import cast_to, default_to_any_json, find_common_type
+from cratepy.sql.analyze.expression.key_numbers import as_json_number, note_key_number
 from cratepy.sql.analyze.expression.object_comparisons import align_object_keys
 from cratepy.sql.analyze.expression.operand_types import cast_list_operands, cast_to_common_type
 from cratepy.sql.analyze.expression.postgres_casts import decimals_as_doubles
@@ -70,7 +71,8 @@ def _build_case(a: ExpressionAnalyzer, node: tree.CaseNode, operand: Expression 
     check_common_type(a, values, node, valid="(boolean, T)")
     *results, default = cast_to_common_type(a.context, values)
     branches = tuple(Branch(c, v) for c, v in zip(conditions, results, strict=True))
-    return Case(branches, default, find_common_type([*(v.type for v in results), default.type]))
+    case = Case(branches, default, find_common_type([*(v.type for v in results), default.type]))
+    return note_key_number(a.context, "case", values, case)
 
 
 def analyze_array(a: ExpressionAnalyzer, node: tree.ArrayNode, *, is_compared: bool = False) -> Expression:
@@ -210,7 +212,8 @@ def analyze_object(a: ExpressionAnalyzer, node: tree.ObjectNode) -> Expression:
     for name, written in node.entries:
         if name in entries:
             raise SQLParseError(f"Object literal cannot contain duplicate keys (`{name}`)")
-        entries[name] = decimals_as_doubles(a.context, default_to_any_json(a.analyze(written)))
+        entry = as_json_number(a.context, default_to_any_json(a.analyze(written)))
+        entries[name] = decimals_as_doubles(a.context, entry)
     _check_key_count([value.type for value in entries.values() if not isinstance(value, Literal)])
     merged = object_of(tuple(Field(name, value.type) for name, value in entries.items()))
     if all(isinstance(value, Literal) for value in entries.values()):

@@ -52,6 +52,7 @@ from cratepy.sql.analyze.expression.compound import (
     expand_row_comparison,
     expand_row_in_list,
 )
+from cratepy.sql.analyze.expression.key_numbers import build_with_key_numbers, keep_key_fractions
 from cratepy.sql.analyze.expression.literals import (
     analyze_bit_string,
     analyze_boolean,
@@ -195,7 +196,8 @@ class ExpressionAnalyzer:
     def call(self, name: str, arguments: list[Expression], node: Node) -> Expression:
         """Return the call of a scalar function or operator. ``node`` is its syntax, for error messages."""
         build = build_postgres_call if self.context.is_postgres else build_time_call
-        return build(self.context, partial(self._bind, node), name, arguments)
+        bound = partial(build, self.context, partial(self._bind, node))
+        return build_with_key_numbers(self.context, bound, name, arguments)
 
     def _bind(self, node: Node, name: str, arguments: list[Expression]) -> Call:
         """Resolve the overload of a scalar function, and return a call with the arguments cast to its signature."""
@@ -220,6 +222,8 @@ class ExpressionAnalyzer:
             return self._bind(node, name, doubles)
         if finer := self.read_all_digits(arguments, chosen.argument_types):
             return self._bind(node, name, finer)
+        if with_fractions := keep_key_fractions(self.context, chosen, arguments):
+            return self._bind(node, name, with_fractions)
         if fitted := cast_shared_arguments(self.context, chosen, arguments):
             chosen, arguments = registry.resolve(name, [one.type for one in fitted]), fitted
         if chosen.protocol_level:
@@ -465,11 +469,11 @@ def _analyze_boolean_test(a: ExpressionAnalyzer, node: tree.IsTruth) -> Expressi
 
 
 def _analyze_is_distinct(a: ExpressionAnalyzer, node: tree.IsDistinct) -> Expression:
+    """Analyze IS [NOT] DISTINCT FROM. Two written rows are compared value by value."""
     if tree.ScalarSubquery in (type(node.left), type(node.right)) and (rows := as_rows(node.left, node.right)):
         pairs = zip(rows[0].items, rows[1].items, strict=True)
         differs = tree.Logic("or", tuple(tree.IsDistinct(*pair, False) for pair in pairs))
         return negate_if(a.analyze(differs), node.is_negated)
-    """Analyze IS [NOT] DISTINCT FROM. Two written rows are compared value by value."""
     if isinstance(node.left, tree.RowNode) and isinstance(node.right, tree.RowNode):
         if len(node.left.items) == len(node.right.items) > 0:
             pairs = zip(node.left.items, node.right.items, strict=True)

@@ -224,7 +224,7 @@ def cast_to_common_type(
     context: Context, operands: Sequence[Expression], *, is_comparison: bool = False
 ) -> tuple[Expression, ...]:
     """Cast all operands to the type that :func:`choose_operand_type` gives them."""
-    operands = floats_to_numerics(operands)
+    operands = floats_to_numerics(operands if is_comparison else read_decimals_as_reals(context, operands))
     if is_comparison and (padded := _pad_character_operands(context, operands)) is not None:
         return padded
     target = choose_operand_type(context, operands, is_comparison=is_comparison)
@@ -247,6 +247,19 @@ def cast_list_operands(context: Context, operand: Expression, items: Sequence[Ex
         if all(item.type != DOUBLE for item in items):
             items = [cast_to(context, item, REAL) if _is_read_as_real(item) else item for item in items]
     return cast_to_common_type(context, [operand, *items], is_comparison=True)
+
+
+def read_decimals_as_reals(context: Context, choices: Sequence[Expression]) -> list[Expression]:
+    """Read the decimal constants among the possible results as reals if the others are, as PostgreSQL does.
+
+    Rollups and the expressions of a table have stored their results as doubles, so they stay as they are.
+    """
+    if not context.is_postgres or context.has_stored_results:
+        return list(choices)
+    types = {one.type for one in choices if not _is_read_as_real(one)}
+    if REAL not in types or any(kind.is_numeric and not kind.is_integer and kind != REAL for kind in types):
+        return list(choices)
+    return [cast_to(context, one, REAL) if _is_read_as_real(one) else one for one in choices]
 
 
 def _is_read_as_real(item: Expression) -> bool:

@@ -38,7 +38,9 @@ def move_to_outer_query(scope: Scope, name: str, aggregate: Expression) -> Outer
         if own := named & around.column_ids():
             if not isinstance(host, ExpressionAnalyzer) or host.scope is not around or "aggregate" not in host.allows:
                 return None
-            host.has_aggregate = True
+            if not around.takes_aggregates:
+                return None
+            host.has_aggregate = around.has_taken_aggregate = True
             return add_outer_value(host, name, localize_outer_columns(aggregate, own))
         host, around = around.host, around.parent
     return None

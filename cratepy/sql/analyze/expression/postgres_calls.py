@@ -29,6 +29,7 @@ from cratepy.model.plan.expressions import (
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.coercion import cast_to
+from cratepy.sql.analyze.expression.operand_types import read_decimals_as_reals
 from cratepy.sql.analyze.expression.outputs import adapt_format, as_json, as_output
 from cratepy.sql.analyze.expression.postgres_casts import require_postgres_functions
 from cratepy.sql.analyze.expression.session_zone import build_cast, with_timestamp_kind
@@ -161,6 +162,13 @@ def _sum_exactly(context: Context, call: _Call) -> Expression:
 
 def _adapt_rounding(calls: _Calls, name: str, arguments: list[Expression]) -> Expression | None:
     """Adapt ``floor``, ``ceil``, ``round`` and ``trunc``, whose result is a double unless the argument is a numeric."""
+    if (
+        name == "trunc"
+        and len(arguments) == 2
+        and arguments[0].type.is_integer
+        and not calls.context.has_stored_results
+    ):
+        return calls.call(name, calls.cast(arguments[0], NUMERIC), arguments[1])
     if len(arguments) != 1 or arguments[0].type.kind == TypeKind.NUMERIC:
         return None
     value = calls.cast(arguments[0], DOUBLE)
@@ -182,6 +190,18 @@ def _adapt_arithmetic(calls: _Calls, name: str, arguments: list[Expression]) -> 
     if found.type.kind in FLOAT_KINDS and isinstance(divisor, Literal) and divisor.value != 0:
         return found
     return calls.cast(calls.call("_postgres_divide", *found.arguments), found.type)
+
+
+def _adapt_choice(calls: _Calls, name: str, arguments: list[Expression]) -> Expression | None:
+    """Adapt ``coalesce``, ``greatest`` and ``least``, which give a real for reals and decimal constants."""
+    return calls.call(name, *read_decimals_as_reals(calls.context, arguments))
+
+
+def _adapt_nullif(calls: _Calls, name: str, arguments: list[Expression]) -> Expression | None:
+    """Adapt ``nullif`` of a real, which stays a real although it is compared as a double."""
+    if not arguments or arguments[0].type != REAL or calls.context.has_stored_results:
+        return None
+    return calls.cast(calls.call(name, *arguments), REAL)
 
 
 def _may_be_date(operand: Expression) -> bool:
@@ -377,6 +397,7 @@ def _adapt_timezone(calls: _Calls, name: str, arguments: list[Expression]) -> Ex
 _ADAPTERS: Final[dict[str, _Adapter]] = {
     **dict.fromkeys(("floor", "ceil", "ceiling", "round", "trunc"), _adapt_rounding),
     **dict.fromkeys(("op_+", "op_-", "op_*", "op_/"), _adapt_arithmetic),
+    **dict.fromkeys(("coalesce", "greatest", "least"), _adapt_choice),
     **dict.fromkeys(_OF_DOUBLES, _adapt_to_doubles),
     **dict.fromkeys(("op_~", "op_~*"), _adapt_match),
     **dict.fromkeys(_FLAGS_AT, _adapt_regexp),
@@ -391,6 +412,7 @@ _ADAPTERS: Final[dict[str, _Adapter]] = {
     "cardinality": _adapt_cardinality,
     "decode": _adapt_decode,
     "log": _adapt_log,
+    "nullif": _adapt_nullif,
     "pg_typeof": _adapt_typeof,
     "split_part": _adapt_split_part,
     "timezone": _adapt_timezone,

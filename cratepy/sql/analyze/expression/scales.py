@@ -86,8 +86,8 @@ def keep_scales(context: Context, converted: _Expression, *sources: Expression) 
 
 
 def show_scales(context: Context, expression: Expression) -> Expression:
-    """Return a call in RETURNING with the display scales on its type, which becomes that of a result column."""
-    if not context.is_postgres or not isinstance(expression, Call) or not has_derived_scale(expression.type):
+    """Return an item of RETURNING with the display scales on its type, which becomes that of a result column."""
+    if not context.is_postgres or not has_derived_scale(expression.type):
         return expression
     return replace(expression, type=with_display_scales(expression.type, iter(find_scales(context, expression))))
 

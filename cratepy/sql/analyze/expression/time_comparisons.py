@@ -17,6 +17,7 @@ from cratepy.model.plan.expressions import Aggregate, Call, Cast, Column, Expres
 from cratepy.model.plan.walk import has_columns, subexpressions
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.coercion import cast_to
+from cratepy.sql.analyze.expression.key_numbers import count_time_units
 from cratepy.sql.analyze.expression.postgres_casts import decimals_as_doubles
 from cratepy.types.data_types import (
     DOUBLE,
@@ -59,7 +60,7 @@ def cast_to_time(context: Context, number: Expression, other: DataType) -> Expre
     """
     if not _is_time(other):
         return number
-    number = decimals_as_doubles(context, number)
+    number = decimals_as_doubles(context, count_time_units(context, number, TIMESTAMPTZ))
     element = innermost(number.type)
     instant = with_micros(TIMESTAMPTZ) if other.has_micros else TIMESTAMPTZ
     if element.is_integer:

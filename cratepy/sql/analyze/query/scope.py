@@ -273,6 +273,9 @@ class Scope:
     excluded: dict[str, Expression] | None = None
     #: In the empty scope between a subquery and its parent: the ExpressionAnalyzer of the clause that has the subquery.
     host: object = None
+    #: Whether an aggregate in a subquery belongs to this query if it names only its columns, and whether one has.
+    takes_aggregates: bool = True
+    has_taken_aggregate: bool = False
 
     def column_ids(self) -> set[int]:
         """Return the ids of this scope's own columns that have been referred to, and possibly of its others."""

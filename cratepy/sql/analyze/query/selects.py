@@ -59,6 +59,7 @@ from cratepy.records import dataclass
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.coercion import default_to_any_json
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer, PendingApply
+from cratepy.sql.analyze.expression.key_numbers import is_key_number
 from cratepy.sql.analyze.expression.naming import format_syntax_node, item_name, output_name
 from cratepy.sql.analyze.expression.ordered_types import UNORDERED_KINDS
 from cratepy.sql.analyze.expression.time_comparisons import note_milliseconds
@@ -67,7 +68,7 @@ from cratepy.sql.analyze.query.from_clause import FromClause, analyze_from
 from cratepy.sql.analyze.query.gap_filling import GapFiller, find_gap_filler
 from cratepy.sql.analyze.query.grouping_sets import GroupingSets, list_grouping_sets
 from cratepy.sql.analyze.query.queries import QueryRelation, ordinal, sort_key
-from cratepy.sql.analyze.query.scope import Scope, TableSource, WithBinding
+from cratepy.sql.analyze.query.scope import NameTrace, Scope, TableSource, WithBinding
 from cratepy.sql.parse import tree
 from cratepy.types.data_types import BIGINT, BOOLEAN, INTEGER, TypeKind
 from cratepy.work_budget import spend_steps
@@ -134,9 +135,30 @@ def analyze_select(
     parent: Scope | None,
     with_names: dict[str, WithBinding],
 ) -> QueryRelation:
-    """Analyze one SELECT into a relation whose output columns are its select list."""
+    """Analyze one SELECT into a relation whose output columns are its select list.
+
+    If the aggregates that it takes from its subqueries would make it an invalid grouped query, they stay where they are
+    written. Earlier versions always computed them there.
+    """
     spend_steps(100)
+    trace = context.name_trace or NameTrace()
+    relation_count, star_count = len(trace.relations), len(trace.stars)
     source = analyze_from(context, select.tables, parent=parent, with_names=with_names)
+    source.scope.takes_aggregates = id(select) not in context.ungrouped_selects
+    try:
+        return _analyze_clauses(context, select, order_by, source)
+    except GroupingError:
+        if not source.scope.has_taken_aggregate:
+            raise
+    del trace.relations[relation_count:], trace.stars[star_count:]
+    context.ungrouped_selects[id(select)] = select
+    return analyze_select(context, select, order_by, parent=parent, with_names=with_names)
+
+
+def _analyze_clauses(
+    context: Context, select: tree.Select, order_by: tuple[tree.SortItem, ...], source: FromClause
+) -> QueryRelation:
+    """Analyze the clauses of a SELECT other than FROM, and build its operators."""
     windows = _named_windows(select)
     where = analyze_where(context, source.scope, select.where)
     clauses = Clauses(context, source)
@@ -148,6 +170,7 @@ def analyze_select(
         _analyze_qualify(clauses, select.qualify, windows)
     if select.distinct_on:
         _analyze_distinct_on(clauses, select.distinct_on, windows)
+    key_numbers = [at for at, output in enumerate(clauses.outputs) if is_key_number(context, output.expression)]
     # All expressions are analyzed now, so the scans know which columns to read.
     relation = source.relation()
     if where is not None:
@@ -160,7 +183,9 @@ def analyze_select(
         relation = _add_aggregation(clauses, relation)
     elif clauses.having is not None:
         relation = Filter(relation, clauses.having)
-    return _add_projection(clauses, relation, is_distinct=select.is_distinct)
+    result = _add_projection(clauses, relation, is_distinct=select.is_distinct)
+    context.key_number_ids.update(result.columns[at].id for at in key_numbers)
+    return result
 
 
 def _named_windows(select: tree.Select) -> dict[str, tree.WindowDef]:

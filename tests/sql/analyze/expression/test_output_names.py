@@ -110,4 +110,4 @@ def test_the_branches_of_a_union_get_a_common_type() -> None:
 
 def test_undeclared_keys_of_ignored_objects_are_any_json() -> None:
     assert types_of("select i['x'] from t") == ["undefined"]
-    assert types_of("select i['x'] || 'q', i['y'] + 1 from t") == ["text", "integer"]
+    assert types_of("select i['x'] || 'q', i['y'] + 1 from t") == ["text", "numeric"]

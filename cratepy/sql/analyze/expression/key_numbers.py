@@ -1,0 +1,122 @@
+"""Computes with undeclared keys of objects, whose numbers may be whole in one row and have a fraction in the next.
+
+Beside integers, such a key is read as a numeric, so that it keeps its fraction. A *key number* is a numeric that comes
+from only such keys and integers. It acts like an integer where the two types differ: it counts days beside a date and
+milliseconds beside a timestamp, the quotient of two whole numbers is whole, and a whole one is an integer in an object.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Final, TypeVar
+
+from cratepy.functions.registry import Resolution
+from cratepy.model.plan.expressions import Branch, Call, Case, Cast, Column, Expression, Literal
+from cratepy.sql.analyze.context import Context
+from cratepy.sql.analyze.expression.coercion import cast_to, default_to_any_json
+from cratepy.sql.analyze.expression.shared_operands import share_operands
+from cratepy.types.data_types import (
+    ANY_JSON,
+    BIGINT,
+    BOOLEAN,
+    DATE,
+    DATETIME_KINDS,
+    DOUBLE,
+    INTEGER,
+    NUMERIC,
+    OBJECT,
+    TEXT,
+    DataType,
+)
+
+_Expression = TypeVar("_Expression", bound=Expression)
+#: Builds the call of a function by its name.
+Build = Callable[[str, list[Expression]], Expression]
+
+_ARITHMETIC: Final = frozenset({"op_+", "op_-", "op_*", "op_/", "op_%", "mod", "modulus"})
+_ROUNDING: Final = frozenset({"round", "trunc", "floor", "ceil", "ceiling"})
+_OF_ONE_NUMBER: Final = _ROUNDING | {"op_negate", "abs", "sign", "sum"}
+_CHOICES: Final = frozenset({"case", "if", "coalesce", "nullif", "greatest", "least", "min", "max", "lag", "lead"})
+#: The constructs that give an integer for integers.
+_KEEP_INTEGERS: Final = _ARITHMETIC | _OF_ONE_NUMBER | _CHOICES
+
+
+def keep_key_fractions(
+    context: Context, chosen: Resolution, arguments: Sequence[Expression], *, is_aggregate: bool = False
+) -> list[Expression] | None:
+    """Return the arguments with a type for their undeclared keys, or None unless the overload would truncate one.
+
+    Rollups and the expressions of a table have stored their results as integers, so they stay as they are.
+    """
+    if not any(map(_is_key, arguments)) or context.has_stored_results:
+        return None
+    is_statistic = is_aggregate and chosen.result_type == DOUBLE
+    count = 2 if chosen.function in _ARITHMETIC else int(is_statistic or chosen.function in _OF_ONE_NUMBER)
+    if not any(map(_is_key, arguments[:count])) or not all(one.is_integer for one in chosen.argument_types[:count]):
+        return None
+    kind = DOUBLE if is_statistic and not (context.is_postgres and chosen.function == "avg") else NUMERIC
+    return [cast_to(context, one, kind) if at < count and _is_key(one) else one for at, one in enumerate(arguments)]
+
+
+def build_with_key_numbers(context: Context, build: Build, name: str, arguments: list[Expression]) -> Expression:
+    """Build the call of a scalar function or an operator, whose arguments may be key numbers or undeclared keys."""
+    if context.key_numbers and name in ("op_+", "op_-") and len(arguments) == 2:
+        left, right = arguments
+        arguments = [count_time_units(context, left, right.type), count_time_units(context, right, left.type)]
+    found = build(name, arguments)
+    if name == "op_/" and found.type == NUMERIC and _are_key_numbers(context, arguments):
+        numbers = [cast_to(context, one, NUMERIC) for one in arguments]
+        found = share_operands(numbers, lambda shared: _divide(build, *shared), uses=4)
+    return note_key_number(context, name, arguments, found)
+
+
+def note_key_number(context: Context, name: str, arguments: Sequence[Expression], result: _Expression) -> _Expression:
+    """Return the result of a function or of ``case``, after recording it if it is a key number."""
+    if result.type == NUMERIC and name in _KEEP_INTEGERS and _are_key_numbers(context, arguments):
+        if name not in _ROUNDING or len(arguments) == 1:
+            context.key_numbers[id(result)] = result
+    return result
+
+
+def is_key_number(context: Context, expression: Expression) -> bool:
+    """Return True for a key number, and for a column of a query that selects one."""
+    if isinstance(expression, Column):
+        return expression.id in context.key_number_ids
+    return id(expression) in context.key_numbers
+
+
+def count_time_units(context: Context, number: Expression, other: DataType) -> Expression:
+    """Cast a key number to an integer if it meets a date or a timestamp. Return other expressions unchanged."""
+    if other.kind not in DATETIME_KINDS or not is_key_number(context, number):
+        return number
+    return cast_to(context, number, INTEGER if other == DATE else BIGINT)
+
+
+def as_json_number(context: Context, value: Expression) -> Expression:
+    """Turn a key number back into the value of an undeclared key, so that a whole one is stored as an integer.
+
+    Other expressions are returned unchanged.
+    """
+    if not is_key_number(context, value):
+        return value
+    opened = Call("op_||", (Literal('{"value":', TEXT), Cast(value, TEXT)), TEXT)
+    carrier = Cast(Call("op_||", (opened, Literal("}", TEXT)), TEXT), OBJECT)
+    return Call("subscript", (carrier, Literal("value", TEXT)), ANY_JSON)
+
+
+def _is_key(expression: Expression) -> bool:
+    return default_to_any_json(expression).type == ANY_JSON
+
+
+def _are_key_numbers(context: Context, operands: Sequence[Expression]) -> bool:
+    """Return True if some operands are undeclared keys or key numbers, and all other numbers are integers."""
+    others = [one.type for one in operands if not _is_key(one) and not is_key_number(context, one)]
+    has_fractions = any(kind.is_numeric and not kind.is_integer for kind in others)
+    return len(others) < len(operands) and not has_fractions and all(one != TEXT for one in others)
+
+
+def _divide(build: Build, dividend: Expression, divisor: Expression) -> Expression:
+    """Build a quotient of numerics that drops the remainder if both are whole."""
+    are_whole = tuple(build("op_=", [one, build("floor", [one])]) for one in (dividend, divisor))
+    remainder = Branch(Call("op_and", are_whole, BOOLEAN), build("op_%", [dividend, divisor]))
+    return build("op_/", [build("op_-", [dividend, Case((remainder,), Literal("0", NUMERIC), NUMERIC)]), divisor])
