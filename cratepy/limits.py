@@ -976,6 +976,8 @@ DIRECTORY_LABELS_MAX: Final = 4_096
 #: A segment gets a directory if its stretches have this many rows on average, or the second number if it has labels.
 DIRECTORY_ROWS_MIN: Final = 16
 DIRECTORY_LABELED_ROWS_MIN: Final = 2
+#: A segment with more stretches gets no directory. Building one takes 200 to 400 bytes of memory for each.
+DIRECTORY_STRETCHES_MAX: Final = 2_500_000
 #: The merge policy counts a row as at least this many bytes, however well it is compressed.
 MERGE_ROW_BYTES_MIN: Final = 64
 #: Neighbouring segments of like size that are merged into one.

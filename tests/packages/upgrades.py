@@ -209,7 +209,7 @@ def test_segments_keep_their_format_until_the_last_node_is_upgraded(tmp_path, re
         upgrade(cluster, [last])
         goes_on()
         first.sql("OPTIMIZE TABLE series, meanwhile, found, t WITH (max_num_segments = 1)")
-        assert any(_formats_on_disk(cluster) == {3} for _ in polls(30))
+        assert any(_formats_on_disk(cluster) == {4} for _ in polls(30))
         assert all(node.sql(query)["rows"] == rows for node in cluster.nodes)
         assert first.sql("INSERT INTO series (device, ts) VALUES ('d7', 3000) ON CONFLICT DO NOTHING")["rowcount"] == 0
         first.sql("DROP TABLE series")

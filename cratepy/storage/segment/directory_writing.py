@@ -108,7 +108,8 @@ class _Values:
     def _fold(self) -> None:
         # Values are numbered as they first occur, so the known ones keep their codes.
         encoded = pa.concat_arrays([*self._dictionary, *self._added]).dictionary_encode()
-        self._codes.append(view_numbers(encoded.indices)[sum(map(len, self._dictionary)) :].copy())
+        added = view_numbers(encoded.indices)[sum(map(len, self._dictionary)) :]
+        self._codes.append(added.astype(np.min_scalar_type(len(encoded.dictionary))))
         self._dictionary, self._added = [encoded.dictionary], []
         self._added_bytes, self.distinct_bytes = 0, encoded.dictionary.nbytes
 
@@ -161,8 +162,8 @@ class _Builder:
         return sum(map(len, self._bounds))
 
     def add_key(self, key: Sequence[str], stretch_rows_min: int) -> bool:
-        """Divide the rows by the columns that name a series. Return False if that leaves too short stretches."""
-        self._stretches_max = self.row_count // stretch_rows_min
+        """Divide the rows by the columns that name a series. Return False if stretches are too short or too many."""
+        self._stretches_max = min(self.row_count // stretch_rows_min, limits.DIRECTORY_STRETCHES_MAX)
         if not all(map(self.add_column, key)):
             return False
         self._stretches_max = self.stretch_count + -(-self.stretch_count // _STRETCHES_PER_CHANGE)
@@ -224,7 +225,7 @@ class _Builder:
         """End stretches at the changes of a column and return their rows, or None unless all blocks have theirs."""
         if len(changes) < len(self._blocks):
             return None
-        self._bounds = [np.union1d(*pair) for pair in zip(self._bounds, changes, strict=True)]
+        self._bounds = [np.bincount(np.append(*pair)).nonzero()[0] for pair in zip(self._bounds, changes, strict=True)]
         return self._to_rows(changes)
 
     def _to_rows(self, positions: Sequence[np.ndarray]) -> np.ndarray:

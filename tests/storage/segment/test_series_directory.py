@@ -126,6 +126,11 @@ def test_rows_that_form_no_series_and_earlier_formats_get_no_directory(tmp_path:
     assert not merge(tmp_path / "d", repeated, sort_key=("ts", "id"))[1].has_directory
 
 
+def test_too_many_stretches_get_no_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "DIRECTORY_STRETCHES_MAX", 2)
+    assert not merge(tmp_path, [("up", at % 3, at, "{}", at, 0.5) for at in range(300)])[1].has_directory
+
+
 def test_an_object_with_too_many_labels_is_left_out(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "DIRECTORY_LABELS_MAX", 2)
     shard, segment = merge(tmp_path, [("up", at % 3, at, f'{{"k{at % 3}":"v"}}', at, 0.5) for at in range(300)])
