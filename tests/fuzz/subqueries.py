@@ -20,6 +20,7 @@ class FailingSubqueries:
     def statement(self) -> tuple[str, Sequence[str]]:
         """Return a random query and the kinds of its columns."""
         table, value, kept = self.chance.choice(NAMES), self._guarded_value("o"), self._few_rows("o")
+        rows = self._rows("o")
         other = f"JOIN {self.chance.choice(NAMES)} AS p ON p.id = o.id AND {self._few_rows('p')}"
         forms = (
             f"SELECT o.id, {value} FROM {table} AS o WHERE {kept}",
@@ -30,6 +31,7 @@ class FailingSubqueries:
             f"SELECT min(o.id), max({value}) FROM {table} AS o WHERE {kept}",
             f"SELECT o.id, {value} FROM (SELECT * FROM {table} ORDER BY id LIMIT 2) AS o",
             f"SELECT o.id, x.c FROM {table} AS o, LATERAL (SELECT {value} AS c) AS x WHERE {kept}",
+            f"SELECT o.id, x.c FROM {table} AS o, LATERAL (SELECT max(84 / s.alt) AS c FROM {rows}) AS x WHERE {kept}",
         )
         return self.chance.choice(forms), ("integer", "integer")
 

@@ -75,6 +75,8 @@ class Context:
         self.calls_user_functions = False
         #: True if the statement calls ``time_bucket_gapfill``, ``locf`` or ``interpolate``.
         self.fills_gaps = False
+        #: While the relation of a FROM clause is built, the condition that its rows will have to satisfy.
+        self.where_condition: Expression | None = None
         #: The calls of ``time_bucket`` and ``time_bucket_gapfill`` whose quoted width was taken for an integer.
         self.integer_buckets: set[str] = set()
         #: True if the statement is DDL.

@@ -27,6 +27,7 @@ import msgspec
 
 from cratepy import limits
 from cratepy.errors import StatementTooComplex
+from cratepy.execution.engine.rewrite.volatile_conditions import block_pushdown
 from cratepy.functions.dependent_join import DependentJoinPushdown, sign_items
 from cratepy.functions.subquery_effects import fails_by_outer_row, has_one_row_at_most, varies_by_outer_row
 from cratepy.model.plan.expressions import (
@@ -76,7 +77,6 @@ from cratepy.model.plan.walk import (
 )
 from cratepy.types.data_types import BIGINT, BOOLEAN, TypeKind, array_of
 
-_ROWS_NEVER_REACHED: Final = 2**62
 _NEGATED: Final = {"op_=": "op_<>", "op_<>": "op_=", "op_<": "op_>=", "op_<=": "op_>", "op_>": "op_<=", "op_>=": "op_<"}
 _NEGATED_PATTERNS: Final = {
     "op_like": "op_not_like",
@@ -311,7 +311,7 @@ class _Decorrelator:
         distinct: Relation = Aggregation(right, (*distinct_keys.values(), distinct_value), ())
         if fails_by_outer_row(relation.right):
             # The engine would push a comparison with a constant operand down, and compute the value for all rows.
-            distinct = Limit(distinct, Literal(_ROWS_NEVER_REACHED, BIGINT))
+            distinct = block_pushdown(distinct)
         marker = self._new_item("marker", TRUE)
         marked = Project(distinct, (*identity_items(output_columns(distinct)), marker))
         columns = {column.id: column for column in output_columns(left)}

@@ -5,29 +5,47 @@ would sample the rows below a GROUP BY, a window or a join instead of those abov
 
 - A filter's volatile conditions become a column of a projection. No filter passes the projection that computes it.
 - A join's volatile conditions become one call that also names a column of each side.
+
+Its physical plan does pass a projection if a union below it takes the filter, and then computes the column twice. The
+unions of a tree with a volatile column therefore take no filter.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from typing import Final
 
 import msgspec
 
 from cratepy.functions.can_raise import may_fail
 from cratepy.functions.volatility import is_volatile
-from cratepy.model.plan.expressions import FALSE, TRUE, Branch, Call, Case, Expression, conjuncts
-from cratepy.model.plan.relations import ASOF, ExchangeInput, Filter, Item, Join, Relation, output_columns
+from cratepy.model.plan.expressions import FALSE, TRUE, Branch, Call, Case, Expression, Literal, conjuncts
+from cratepy.model.plan.relations import (
+    ASOF,
+    ExchangeInput,
+    Filter,
+    Item,
+    Join,
+    Limit,
+    Project,
+    Relation,
+    SetOperation,
+    output_columns,
+)
 from cratepy.model.plan.walk import (
     conjunction,
     is_join_key,
     item_reference,
     map_relations,
+    operators,
     output_ids,
     unused_ids,
     with_items,
     with_output,
 )
-from cratepy.types.data_types import BOOLEAN
+from cratepy.types.data_types import BIGINT, BOOLEAN
+
+_ROWS_NEVER_REACHED: Final = 2**62
 
 
 def pin_volatile_conditions(relation: Relation) -> Relation:
@@ -43,7 +61,18 @@ def pin_volatile_conditions(relation: Relation) -> Relation:
             case _:
                 return operator
 
-    return map_relations(relation, change)
+    pinned = map_relations(relation, change)
+    if not any(isinstance(one, SetOperation) for one in operators(pinned)):
+        return pinned
+    items = (item for one in operators(pinned) if isinstance(one, Project) for item in one.items)
+    if not any(is_volatile(item.expression) for item in items):
+        return pinned
+    return map_relations(pinned, lambda one: block_pushdown(one) if isinstance(one, SetOperation) else one)
+
+
+def block_pushdown(relation: Relation) -> Relation:
+    """Return the same rows below a limit, which the engine lets no filter pass."""
+    return Limit(relation, Literal(_ROWS_NEVER_REACHED, BIGINT))
 
 
 def _pin_filter(operator: Filter, ids: Iterator[int]) -> Relation:

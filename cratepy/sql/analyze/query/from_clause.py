@@ -83,6 +83,28 @@ class FromClause:
     scope: Scope
     relation: RelationBuilder
 
+    def build_for_condition(
+        self, context: Context, tables: Sequence[tree.TableNode], condition: Expression | None
+    ) -> Relation:
+        """Build the relation of these tables. It may lack rows that the caller's condition would drop anyway."""
+        around = context.where_condition
+        # Without some rows of its right side, an ASOF join would choose others.
+        context.where_condition = None if any(map(_has_asof_join, tables)) else condition
+        try:
+            return self.relation()
+        finally:
+            context.where_condition = around
+
+
+def _has_asof_join(table: tree.TableNode) -> bool:
+    pending = [table]
+    while pending:
+        if isinstance(one := pending.pop(), tree.JoinTable):
+            if one.is_asof:
+                return True
+            pending += one.left, one.right
+    return False
+
 
 def analyze_from(
     context: Context,

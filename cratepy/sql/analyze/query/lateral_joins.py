@@ -17,8 +17,10 @@ from dataclasses import replace
 
 from cratepy import limits
 from cratepy.errors import SQLParseError, StatementTooComplex
+from cratepy.functions.can_raise import may_fail
 from cratepy.functions.dependent_join import DependentJoinPushdown, sign_items
 from cratepy.functions.subquery_effects import fails_by_outer_row, varies_by_outer_row
+from cratepy.functions.volatility import is_volatile
 from cratepy.model.plan.expressions import TRUE, Call, Column, Expression, OuterColumn, Window, case_when, conjuncts
 from cratepy.model.plan.relations import (
     ASOF,
@@ -33,12 +35,14 @@ from cratepy.model.plan.relations import (
 )
 from cratepy.model.plan.renumbering import renumber_columns
 from cratepy.model.plan.walk import (
+    column_ids,
     conjunction,
     has_outer_recursion,
     identity_items,
     item_reference,
     map_items,
     operators,
+    outer_column_ids,
     outer_references,
     output_ids,
     reference,
@@ -52,6 +56,7 @@ from cratepy.sql.analyze.query.materialization import evaluate_once
 from cratepy.sql.parse import tree
 from cratepy.sql.plan.decorrelation import is_joinable, localize_outer_columns, pull_up_predicates
 from cratepy.sql.plan.repeatability import is_volatile_relation
+from cratepy.sql.plan.rules.filters import rejects_nulls
 from cratepy.sql.plan.subqueries import is_self_contained
 from cratepy.types.data_types import BIGINT, BOOLEAN
 
@@ -82,6 +87,8 @@ def build_lateral_join(context: Context, join: Join, outer: frozenset[int]) -> R
             items = map_items(right.items, lambda value: localize_outer_columns(value, outer))
             return Filter(Project(left, (*identity_items(output_columns(left)), *items)), join.condition or TRUE)
     is_exact = (fails_by_outer_row(right) or varies_by_outer_row(right)) and _may_read_twice(left)
+    if is_exact:
+        left = _keep_asked_rows(left, context.where_condition)
     if (not is_exact or is_joinable(right, outer)) and (pulled := pull_up_predicates(right, outer)) is not None:
         return Join(kind, left, pulled.relation, conjunction([*pulled.predicates, *written]))
     if is_exact and isinstance(right, Project) and (kind == "inner" or not written):
@@ -105,6 +112,17 @@ def filter_lateral_rows(join: Join, applies: Sequence[PendingApply]) -> Relation
 
     moved = [replace(apply, operand=apply.operand and transform(apply.operand, as_outer)) for apply in applies]
     return filter_with_applies(join.right, moved, transform(join.condition, as_outer))
+
+
+def _keep_asked_rows(left: Relation, where: Expression | None) -> Relation:
+    """Filter the left side by the parts of WHERE about it alone, so that the subquery cannot fail for other rows.
+
+    A later outer join may pad its other side with NULLs instead of these rows, so the parts have to reject NULLs.
+    """
+    ids = output_ids(left)
+    known = (one for one in conjuncts(where) if column_ids(one) <= ids and not outer_column_ids(one))
+    kept = [one for one in known if rejects_nulls(one, ids) and not is_volatile(one) and not may_fail(one)]
+    return Filter(left, conjunction(kept)) if kept else left
 
 
 def _may_read_twice(left: Relation) -> bool:

@@ -172,7 +172,7 @@ def _analyze_clauses(
         _analyze_distinct_on(clauses, select.distinct_on, windows)
     key_numbers = [at for at, output in enumerate(clauses.outputs) if is_key_number(context, output.expression)]
     # All expressions are analyzed now, so the scans know which columns to read.
-    relation = source.relation()
+    relation = source.build_for_condition(context, select.tables, None if where is None else where[0])
     if where is not None:
         relation = filter_with_applies(relation, where[1], where[0])
     if clauses.sets and clauses.group_keys:
