@@ -118,6 +118,12 @@ def format_array(values: list[Any], encode: Callable[[Any], bytes], *, is_bare: 
     return b"{" + b",".join(items) + b"}"
 
 
+def quote_if_needed(item: bytes) -> bytes:
+    """Return an element of an array literal, in quotes only if PostgreSQL would write them."""
+    is_plain = item and len(item.translate(None, b'{},"\\ \t\n\r\v\f')) == len(item) and item.lower() != b"null"
+    return item if is_plain else _quote_array_item(item)
+
+
 def _quote_array_item(item: bytes) -> bytes:
     return b'"' + item.replace(b"\\", b"\\\\").replace(b'"', b'\\"') + b'"'
 

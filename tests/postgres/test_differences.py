@@ -110,3 +110,11 @@ def test_prepared_and_multi_table_statements_check_privileges_on_every_execution
 def test_jsonb_is_not_sorted_as_its_text(connect):
     query = "WITH t(j) AS (VALUES ('10'::jsonb), ('9'::jsonb)) SELECT json_agg(j ORDER BY j), min(j), max(j) FROM t"
     assert connect().execute(query).fetchall() == [([9, 10], 9, 10)]
+
+
+def test_results_are_written_as_by_postgresql_with_its_compatibility(connect):
+    session = connect()
+    session.execute("SET compatibility = postgres")
+    result = session.execute("SELECT ARRAY['a', 'b c', '', 'Null', NULL, 'x\"']").pgresult
+    assert result.get_value(0, 0) == b'{a,"b c","","Null",NULL,"x\\""}'
+    assert session.execute("CREATE TEMP RECURSIVE VIEW r (n) AS VALUES (1)").statusmessage == "CREATE VIEW"

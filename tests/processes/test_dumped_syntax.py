@@ -13,6 +13,7 @@ VIEWS = {
     "joined": "AS SELECT * FROM syn.a NATURAL LEFT JOIN syn.b",
     "counted": '(k, "N") AS SELECT a.k, count(b.*) FROM syn.a NATURAL LEFT JOIN syn.b GROUP BY 1 -- a comment',
     "marked": "(found) AS SELECT /* compatibility=postgres */ s ~ 'b' AND s SIMILAR TO 'a%' FROM syn.a",
+    "whole": "AS SELECT b::text AS b, U&'\\00e9' desc FROM ONLY syn.b, generate_series(1, (SELECT 1))",
     "framed": "AS SELECT overlay(s PLACING '-' FROM 2) AS s, sum(k << 1) OVER "
     "(ORDER BY k ROWS 1 PRECEDING EXCLUDE TIES) FROM syn.a ORDER BY [k] FETCH FIRST ROW WITH TIES",
 }
@@ -20,6 +21,7 @@ ROWS = {
     "joined": [[1, "abc", 10], [2, "x", None]],
     "counted": [[1, 1], [2, 0]],
     "marked": [[False], [True]],
+    "whole": [["(1,10)", "é"]],
     "framed": [["a-c", 2]],
 }
 

@@ -273,6 +273,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
     _declare_aggregate("_covariance", "double,double -> double", sql="covar_pop({0}, {1}){filter}"),
     _declare_aggregate("_merge_covariance", "bigint,double,double,double -> double"),
     _declare_aggregate("_sum_of_logarithms", *_TO_DOUBLE, sql=_sum_of_logarithms_sql),
+    _declare_aggregate("_postgres_sum", "interval -> interval"),
     _declare_aggregate("_merge_sets", "E[] -> E[]"),
     _declare_aggregate("_merge_summary_parts", "double[] -> double[]"),
     *(

@@ -124,12 +124,6 @@ def _min_max_by(choose: Callable[..., Any]) -> Callable[[Types, DataType], Colle
 def _sum(_types: Types, result: DataType) -> Collector:
     """Return the collector that sums numerics or intervals."""
 
-    def sum_intervals(values: list[Any]) -> Any:
-        present = _drop_nulls(values)
-        if not present:
-            return None
-        return intervals.make_interval(*(sum(parts) for parts in zip(*map(intervals.unpack, present), strict=True)))
-
     def sum_numerics(values: list[Any]) -> Any:
         present = _drop_nulls(values)
         return numeric_text(exact_sum(present)) if present else None
@@ -137,6 +131,16 @@ def _sum(_types: Types, result: DataType) -> Collector:
     if result.kind == TypeKind.NUMERIC:
         return sum_numerics
     assert result.kind == TypeKind.INTERVAL
+    return _sum_intervals(intervals.make_interval)
+
+
+def _sum_intervals(build: Callable[[int, int, int], Any]) -> Collector:
+    """Return the collector that adds up the months, days and microseconds of intervals, and gives them to ``build``."""
+
+    def sum_intervals(values: list[Any]) -> Any:
+        present = _drop_nulls(values)
+        return build(*(sum(parts) for parts in zip(*map(intervals.unpack, present), strict=True))) if present else None
+
     return sum_intervals
 
 
@@ -424,6 +428,7 @@ _COLLECTOR_FACTORIES: Final[dict[str, Callable[[Types, DataType], Collector]]] =
     "min_by": _min_max_by(min),
     "max_by": _min_max_by(max),
     "sum": _sum,
+    "_postgres_sum": lambda _types, _result: _sum_intervals(intervals.keep_hours),
     "avg": _average,
     "variance": _dispersion(is_sample=False, is_root=False),
     "var_samp": _dispersion(is_sample=True, is_root=False),

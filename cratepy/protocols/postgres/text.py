@@ -1,7 +1,8 @@
 """Encodes SQL values in PostgreSQL's text format.
 
-Array elements other than numbers and booleans are always quoted, as in CrateDB. Nested arrays and objects are JSON, as
-their OIDs say. A scalar type has its formatter in :mod:`cratepy.types.registry`.
+Array elements other than numbers and booleans are always quoted, as in CrateDB, or with ``compatibility = postgres``
+where they need it. Nested arrays and objects are JSON, as their OIDs say. A scalar type has its formatter in
+:mod:`cratepy.types.registry`.
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ from cratepy.types.wire_formats import (
     format_array,
     format_oidvector,
     json_bytes,
+    quote_if_needed,
 )
 
 TextEncoder = Callable[[Any], bytes]
@@ -32,6 +34,8 @@ def text_encoder(data_type: DataType, styles: Styles | None = None) -> TextEncod
     if (element := data_type.element) is not None:
         encode_element = text_encoder(element, styles)
         is_bare = element.is_numeric or element.kind == TypeKind.BOOLEAN
+        if not is_bare and styles is not None and styles.is_postgres and not styles.is_dump:
+            return lambda value: format_array(value, lambda item: quote_if_needed(encode_element(item)))
         return lambda value: format_array(value, encode_element, is_bare=is_bare)
     if data_type.kind == TypeKind.RECORD:
         encoders = [text_encoder(field.type, styles) for field in data_type.fields]

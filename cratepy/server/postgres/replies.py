@@ -14,7 +14,7 @@ from cratepy.server.session.session import Session, command_tag
 #: The verb of a statement and the kind of its object, after any comments.
 _OBJECT_STATEMENT: Final = re.compile(
     r"(?>\s|--[^\n]*|/\*.*?\*/)*+(create|alter|drop|refresh)\s+"
-    r"(?>(?:or\s+replace|temp|temporary|local|global|unlogged|unique)\s+)*+"
+    r"(?>(?:or\s+replace|temp|temporary|local|global|unlogged|unique|recursive)\s+)*+"
     r"((?:materialized|foreign|blob)\s+\w+|user\s+mapping|\w+)",
     re.IGNORECASE | re.DOTALL,
 )

@@ -10,6 +10,8 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Final, assert_never
 
+import msgspec
+
 from cratepy.errors import CrateError, StatementTooComplex, TypeUnknown
 from cratepy.limits import PARAMETERS_MAX
 from cratepy.model.catalog.catalog_objects import user_types_in
@@ -132,6 +134,10 @@ def _analyze_statement(
     context: Context, node: statement_tree.Statement, parsed: ParsedStatement
 ) -> tuple[AnalyzedStatement, str]:
     """Check privileges, analyze the statement according to its kind, and return it with its command tag."""
+    if isinstance(node, statement_tree.UpdateNode | statement_tree.DeleteNode) and (
+        meant := context.name_after_only(node.name, node.alias)
+    ):
+        node = msgspec.structs.replace(node, name=meant, alias=None)
     check_statement_privileges(context, node)
     match node:
         case tree.Query():

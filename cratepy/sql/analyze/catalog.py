@@ -315,7 +315,7 @@ class CatalogView:
                 self.access.require(permission, found.name.schema, found.name.name)
             return found
         if parts == ("only",):
-            raise UnsupportedFeature("ONLY is not supported before a name without a schema. Tables have no children")
+            raise UnsupportedFeature("ONLY in a definition is not supported before a name without a schema or an alias")
         schema, name = split_name(parts)
         if not self.access.is_superuser and not self.access.sees(schema or self.current_schema):
             raise SchemaUnknown(f"Schema '{schema or self.current_schema}' unknown")

@@ -211,6 +211,15 @@ class Context:
         if not self.all_nodes_have(capability):
             raise upgrade_needed(what)
 
+    def name_after_only(self, name: tuple[str, ...], alias: str | None) -> tuple[str, ...] | None:
+        """Return ``t`` for ``ONLY t``, which the grammar reads as a table with an alias, if there is no such table.
+
+        A stored query must not depend on which tables exist later, so this returns None for it.
+        """
+        if name != ("only",) or alias is None or self.is_ddl or self.open_views or self.catalog.find(name) is not None:
+            return None
+        return (alias,)
+
     def means_built_in(self, name: tuple[str, ...]) -> bool:
         """Return True unless a call of this name is that of a user-defined function."""
         return registry.hides_user_function(".".join(name)) or not self.catalog.functions(name)

@@ -6,7 +6,7 @@ them.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
@@ -244,6 +244,10 @@ class Slice(msgspec.Struct, frozen=True):
     base: Node
     low: Node | None
     high: Node | None
+
+
+#: The field of ``(expression).*``.
+ALL_FIELDS: Final = "\0*"
 
 
 class FieldOf(msgspec.Struct, frozen=True):

@@ -123,11 +123,10 @@ _CONSTRUCTS: Final = (
     (r"group by all §[\w\"(]", "GROUP BY ALL before a list"),
     (r"\) §(search(?= (?:depth|breadth) first)|cycle(?= [\w\"]+ (?:,|set))) ", "{} in a recursive query"),
     # Expressions
-    (r"\) \. §\* ", "(value).*"),
     (r"[(,] variadic §[\w\"'$(]", "VARIADIC"),
     (r"is (?:not )?§document ", "IS DOCUMENT"),
     (r"collation §for \( ", "COLLATION FOR"),
-    (r"substring \( .*§similar ", "substring with SIMILAR"),
+    (r"\bu §& [\"'] ", "A name or string with Unicode escapes in this place"),
     (r"\b(treat|xml(?:element|attributes|forest|parse|pi|root|serialize|exists|table)) \( [^§]*§[^§]", "{}"),
     (r"§operator \( |operator \( [\w\"]+ \. §", "This use of OPERATOR"),
     (r"(?:is (?:not )?(?:null|true|false)|in \( .* \)) §:: ", "A cast of a predicate without parentheses"),

@@ -5,17 +5,19 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 from functools import partial
-from typing import Final
+from typing import Final, TypeVar
 
 import msgspec
 
 from cratepy import limits
 from cratepy.errors import FunctionLeftOut, FunctionUnknown, GroupingError, SQLParseError, UnsupportedFeature
 from cratepy.functions import left_out, registry
-from cratepy.functions.aggregate.aggregates import ORDERED_SETS, REGRESSIONS
+from cratepy.functions.aggregate.aggregates import NATIVE_ORDER, ORDERED_SETS, REGRESSIONS
 from cratepy.functions.analysis.snippets import HIGHLIGHT
+from cratepy.functions.scalar.comparison_keys import SORTED_BY
 from cratepy.functions.scalar.json_records import TO_RECORD
 from cratepy.functions.scalar.text.postgres_strings import NORMAL_FORMS
+from cratepy.functions.volatility import is_volatile
 from cratepy.model.plan.expressions import (
     Aggregate,
     Call,
@@ -24,6 +26,7 @@ from cratepy.model.plan.expressions import (
     Expression,
     FrameBound,
     Literal,
+    OuterColumn,
     Parameter,
     SortKey,
     Window,
@@ -32,6 +35,7 @@ from cratepy.model.plan.expressions import (
     strip_casts,
 )
 from cratepy.model.plan.relations import Item
+from cratepy.model.plan.walk import subexpressions
 from cratepy.model.settings.session_settings import DUMP
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.expression.bucket_calls import BUCKET_CALLS, analyze_bucket_call
@@ -87,6 +91,7 @@ from cratepy.types.data_types import (
     decimal_digits,
 )
 
+_Call = TypeVar("_Call", Aggregate, Window)
 _UNKNOWN_ARRAYS: Final = (UNDEFINED, array_of(UNDEFINED))
 _NEED_ELEMENT_TYPE: Final = frozenset({"array_length", "array_lower", "array_slice", "array_to_string", "array_upper"})
 _ADVISORY_LOCKS: Final = frozenset(
@@ -142,7 +147,7 @@ def analyze_call(a: ExpressionAnalyzer, node: tree.Function) -> Expression:
         window = _analyze_window(a, name, node, node.over)
         if window.function in REGRESSIONS:
             return expand_statistic(window)
-        return adapt_aggregate(a.context, node.name[-1], window) if a.context.is_postgres else window
+        return _adapt_to_postgres(a, node, window) if a.context.is_postgres else window
     if node.filter is not None:
         raise UnsupportedFeature("Only aggregate functions allow a FILTER clause")
     if node.is_star:
@@ -252,13 +257,39 @@ def _analyze_aggregate_call(a: ExpressionAnalyzer, name: str, node: tree.Functio
         if aggregate.function in STATISTICS_OF_PAIRS and a.context.all_nodes_have(Capability.ANALYTICAL_SQL):
             value = expand_statistic(aggregate)
         elif a.context.is_postgres:
-            value = adapt_aggregate(a.context, node.name[-1], aggregate)
+            value = _adapt_to_postgres(a, node, _sort_distinct(a, aggregate))
     if (outer := move_to_outer_query(a.scope, node.name[-1], value)) is not None:
         return outer
     if "aggregate" not in a.allows:
         raise _misplaced_aggregate_error(a, name, node)
     a.has_aggregate = True
     return value
+
+
+def _adapt_to_postgres(a: ExpressionAnalyzer, node: tree.Function, call: _Call) -> Expression:
+    """Return the value that an aggregate has in PostgreSQL, where a sum of intervals keeps its hours."""
+    if call.function not in ("sum", "avg") or call.type != INTERVAL or not _may_change_aggregates(a):
+        return adapt_aggregate(a.context, node.name[-1], call)
+    total = msgspec.structs.replace(call, function="_postgres_sum")
+    if call.function == "sum":
+        return total
+    return a.call("op_/", [total, msgspec.structs.replace(call, function="count", type=BIGINT)], node)
+
+
+def _sort_distinct(a: ExpressionAnalyzer, call: Aggregate) -> Aggregate:
+    """Return ``array_agg`` or ``string_agg`` with DISTINCT in ascending order, which PostgreSQL gives it too."""
+    if not call.is_distinct or call.order_by or call.function not in ("array_agg", "string_agg"):
+        return call
+    value = call.arguments[0]
+    is_ordered = value.type.kind in NATIVE_ORDER or value.type.kind in SORTED_BY
+    if not is_ordered or not _may_change_aggregates(a) or not can_order(a.context, value.type) or is_volatile(value):
+        return call
+    return msgspec.structs.replace(call, order_by=(SortKey(value, False, False),))
+
+
+def _may_change_aggregates(a: ExpressionAnalyzer) -> bool:
+    """Return False where an aggregate must be that of 0.2.0: beside its nodes, and in a rollup, which stores it."""
+    return not a.context.is_rollup and a.context.all_nodes_have(Capability.EVERYDAY_SYNTAX)
 
 
 def _analyze_aggregate(a: ExpressionAnalyzer, name: str, node: tree.Function) -> Aggregate:
@@ -510,6 +541,8 @@ def _analyze_frame_bound(a: ExpressionAnalyzer, edge: tree.FrameBoundNode, *, is
     if edge.offset is None:
         return FrameBound(edge.kind)
     offset = a.analyze(edge.offset)
+    if any(isinstance(part, Column | OuterColumn | Aggregate) for part in subexpressions(offset)):
+        raise UnsupportedFeature("A column or a subquery in the offset of a frame is not supported")
     if isinstance(offset, Literal) and isinstance(offset.value, int | float) and offset.value < 0:
         raise SQLParseError("Frame offset must not be negative")
     if is_null_literal(offset):

@@ -66,6 +66,13 @@ _LENGTH_MAX: Final = 2**31 - 1
 _WITH_LENGTH: Final = frozenset({TypeKind.TEXT, TypeKind.CHARACTER, TypeKind.BIT, TypeKind.FLOAT_VECTOR})
 
 
+_POSTGRES_ONLY_TYPES: Final = frozenset(
+    {"money", "xml", "tsvector", "tsquery", "macaddr", "macaddr8", "cidr", "varbit", "pg_lsn"}
+    | {"point", "line", "lseg", "box", "path", "polygon", "circle"}
+    | {f"{element}multirange" for element in ("int4", "int8", "num", "ts", "tstz", "date")}
+)
+
+
 def resolve_type_name(context: Context, written: TypeName) -> DataType:
     """Resolve a type name to its DataType. Raise SQLParseError if it is unknown or has invalid parameters."""
     result = _scalar_type(context, written)
@@ -83,6 +90,8 @@ def _scalar_type(context: Context, written: TypeName) -> DataType:
         return _scalar_type(context, msgspec.structs.replace(written, name=written.name.lower(), is_quoted=False))
     if known is None and written.name.startswith("_") and written.name[1:] in TYPE_NAMES:
         return array_of(_scalar_type(context, msgspec.structs.replace(written, name=written.name[1:])))
+    if known is None and written.name in _POSTGRES_ONLY_TYPES:
+        raise UnsupportedFeature(f"Cannot find data type: {written.name}. This type of PostgreSQL is not supported")
     if known is None or written.name == "undefined":
         raise SQLParseError(f"Cannot find data type: {written.name}")
     arguments = written.arguments

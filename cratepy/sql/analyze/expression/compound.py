@@ -23,6 +23,7 @@ from cratepy.sql.analyze.expression.scales import keep_scales
 from cratepy.sql.analyze.expression.shared_operands import share_operands
 from cratepy.sql.analyze.expression.storable import check_composite
 from cratepy.sql.analyze.expression.time_comparisons import align_list_with_time
+from cratepy.sql.analyze.expression.whole_rows import expand_stars
 from cratepy.sql.parse import tree
 from cratepy.types.canonical_strings import document_text
 from cratepy.types.cast_rules import can_cast
@@ -93,7 +94,7 @@ def analyze_array(a: ExpressionAnalyzer, node: tree.ArrayNode, *, is_compared: b
 
 def analyze_row(a: ExpressionAnalyzer, node: tree.RowNode) -> Expression:
     """Analyze a row constructor."""
-    return build_row(a, [a.analyze(item) for item in node.items])
+    return build_row(a, [a.analyze(item) for item in expand_stars(a.context, node, a.scope).items])
 
 
 def build_row(a: ExpressionAnalyzer, analyzed: Sequence[Expression]) -> Expression:

@@ -61,9 +61,9 @@ from cratepy.sql.analyze.expression.literals import (
     analyze_null,
     analyze_number,
     analyze_parameter,
+    analyze_star,
     analyze_string,
     reject_default,
-    reject_star,
 )
 from cratepy.sql.analyze.expression.naming import format_syntax_node
 from cratepy.sql.analyze.expression.object_comparisons import align_object_keys
@@ -91,6 +91,7 @@ from cratepy.sql.analyze.expression.timestamp_precision import (
     widen_for_intervals,
     widen_for_operands,
 )
+from cratepy.sql.analyze.expression.whole_rows import expand_stars
 from cratepy.sql.analyze.query.scope import Scope
 from cratepy.sql.parse import tree
 from cratepy.sql.parse.tree import Node
@@ -318,7 +319,7 @@ def _analyze_binary(a: ExpressionAnalyzer, node: tree.Binary) -> Expression:
     operator = node.operator
     if operator == "overlaps":
         return analyze_overlaps(a, node)
-    if operator in _COMPARISONS and (rows := as_rows(node.left, node.right)) is not None:
+    if operator in _COMPARISONS and (rows := as_rows(*_expand_sides(a, node))) is not None:
         test = expand_row_comparison(operator, *rows)
         return analyze_row_test(a, test, rows, uses=2) if operator in _ORDERINGS else a.analyze(test)
     left = a.analyze(node.left)
@@ -343,6 +344,15 @@ def _analyze_binary(a: ExpressionAnalyzer, node: tree.Binary) -> Expression:
         if operator == "||":
             left, right = coerce_concat_operand(left, right), coerce_concat_operand(right, left)
     return a.call(f"op_{operator}", [left, right], node)
+
+
+def _expand_sides(a: ExpressionAnalyzer, node: tree.Binary | tree.IsDistinct) -> tuple[Node, Node]:
+    """Return both operands of a comparison, with ``ROW(t.*)`` spelled out."""
+    left, right = node.left, node.right
+    return (
+        expand_stars(a.context, left, a.scope) if isinstance(left, tree.RowNode) else left,
+        expand_stars(a.context, right, a.scope) if isinstance(right, tree.RowNode) else right,
+    )
 
 
 def _read_at_sign(a: ExpressionAnalyzer, node: tree.Binary) -> tree.Binary:
@@ -470,6 +480,7 @@ def _analyze_boolean_test(a: ExpressionAnalyzer, node: tree.IsTruth) -> Expressi
 
 def _analyze_is_distinct(a: ExpressionAnalyzer, node: tree.IsDistinct) -> Expression:
     """Analyze IS [NOT] DISTINCT FROM. Two written rows are compared value by value."""
+    node = tree.IsDistinct(*_expand_sides(a, node), node.is_negated)
     if tree.ScalarSubquery in (type(node.left), type(node.right)) and (rows := as_rows(node.left, node.right)):
         pairs = zip(rows[0].items, rows[1].items, strict=True)
         differs = tree.Logic("or", tuple(tree.IsDistinct(*pair, False) for pair in pairs))
@@ -591,7 +602,7 @@ _HANDLERS: Final[dict[type, Callable[[ExpressionAnalyzer, Any], Expression]]] = 
     tree.ParameterNode: analyze_parameter,
     tree.DefaultKeyword: reject_default,
     tree.Name: analyze_column_name,
-    tree.Star: reject_star,
+    tree.Star: analyze_star,
     tree.Unary: _analyze_unary,
     tree.Binary: _analyze_binary,
     tree.Logic: _analyze_and_or,

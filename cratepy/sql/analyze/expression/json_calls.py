@@ -9,7 +9,7 @@ import msgspec
 from cratepy.errors import FunctionUnknown
 from cratepy.sql.analyze.expression.bucket_calls import name_arguments
 from cratepy.sql.analyze.expression.naming import format_syntax_node
-from cratepy.sql.analyze.expression.whole_rows import find_whole_row
+from cratepy.sql.analyze.expression.whole_rows import find_whole_row, list_row_columns, null_if_missing
 from cratepy.sql.analyze.query.scope import Scope
 from cratepy.sql.parse import tree
 
@@ -67,5 +67,6 @@ def _expand_whole_row(node: tree.Node, scope: Scope) -> tree.Node:
     """Return an object of all the relation's columns if the node names a relation and no column, else the node."""
     if not (relation := find_whole_row(node, scope)):
         return node
-    pairs = [(tree.StringLiteral(name), tree.Name((*relation, name))) for name, _ in scope.expand_star(relation)]
-    return tree.Function(("_whole_row",), tuple(part for pair in pairs for part in pair))
+    pairs = [(tree.StringLiteral(column.parts[-1]), column) for column in list_row_columns(relation, scope)]
+    row = tree.Function(("_whole_row",), tuple(part for pair in pairs for part in pair))
+    return null_if_missing(row, relation, scope)

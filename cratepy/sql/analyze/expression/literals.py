@@ -27,6 +27,7 @@ from cratepy.model.plan.expressions import (
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.expression.postgres_casts import decimal_literal
 from cratepy.sql.analyze.expression.session_zone import zone_of_cast
+from cratepy.sql.analyze.expression.whole_rows import analyze_whole_row
 from cratepy.sql.parse import tree
 from cratepy.types import intervals
 from cratepy.types.casts import try_convert
@@ -196,6 +197,8 @@ def analyze_column_name(a: ExpressionAnalyzer, node: tree.Name) -> Expression:
         # A table's stored expressions have to show which columns they read.
         if a.clause not in ("CHECK", "a generated column") and (subscript := expand_quoted_path(node)) is not None:
             return a.analyze(subscript)
+        if (row := analyze_whole_row(a, node)) is not None:
+            return row
         # These words are not reserved, so that columns may have them as names.
         if parts not in (("localtimestamp",), ("localtime",)):
             raise
@@ -213,6 +216,8 @@ def expand_quoted_path(node: tree.Name) -> tree.Node | None:
     return subscript
 
 
-def reject_star(_a: ExpressionAnalyzer, _node: tree.Star) -> Expression:
-    """Raise SQLParseError: ``*`` is not valid as a general expression."""
+def analyze_star(a: ExpressionAnalyzer, node: tree.Star) -> Expression:
+    """Analyze ``t.*`` inside an expression as the whole row of ``t``. Raise SQLParseError for any other ``*``."""
+    if (row := analyze_whole_row(a, node)) is not None:
+        return row
     raise SQLParseError("'*' can only be used in the select list and in count(*)")

@@ -70,6 +70,10 @@ def _postgres_name(node: Node) -> str | None:
             return _postgres_name(node.base)
         case tree.FieldOf():
             return node.field
+        case tree.Binary(operator="overlaps"):
+            return "overlaps"
+        case tree.Star(qualifier=(*_, relation)):
+            return relation
         case tree.ScalarSubquery(query=tree.Query(body=tree.Select(items=(item,)))):
             return item.alias or item_name(item.expression, is_postgres=True)
     return _POSTGRES_NAMES.get(type(node))
@@ -151,7 +155,7 @@ def format_syntax_node(node: Node, qualify: Qualify | None = None) -> str:
             high = "" if node.high is None else format_syntax_node(node.high, qualify)
             return f"{format_syntax_node(node.base, qualify)}[{low}:{high}]"
         case tree.FieldOf():
-            return f"({format_syntax_node(node.base, qualify)}).{node.field}"
+            return f"({format_syntax_node(node.base, qualify)}).{'*' if node.field == tree.ALL_FIELDS else node.field}"
         case tree.ArrayNode():
             return f"[{', '.join(format_syntax_node(item, qualify) for item in node.items)}]"
         case tree.ObjectNode():

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 from cratepy.errors import (
     ColumnUnknown,
     FunctionUnknown,
+    TypeMismatch,
     UnsupportedFeature,
 )
 from cratepy.model.catalog.inferred_types import types_by_keys
@@ -19,8 +20,10 @@ from cratepy.model.plan.expressions import (
     Literal,
     OuterColumn,
 )
+from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.expression.coercion import cast_to, default_to_any_json
 from cratepy.sql.analyze.expression.naming import format_syntax_node, output_name
+from cratepy.sql.analyze.expression.whole_rows import find_whole_row
 from cratepy.sql.analyze.similar_names import unknown_column
 from cratepy.sql.parse import tree
 from cratepy.sql.parse.tree import Node
@@ -66,6 +69,8 @@ def _analyze_subscript_chain(
         if isinstance(node.base, tree.Subscript):
             has_key = is_before_key or isinstance(node.index, tree.StringLiteral)
             base, deferred = _analyze_subscript_chain(a, node.base, is_before_key=has_key)
+        elif isinstance(node.base, tree.Name) and find_whole_row(node.base, a.scope):
+            base = a.scope.resolve(node.base.parts)  # A row has no subscripts, but a column may be named like one.
         else:
             base = a.analyze(node.base)
     except ColumnUnknown:
@@ -118,6 +123,11 @@ def _resolve_doc_subscript(a: ExpressionAnalyzer, node: tree.Subscript) -> Expre
 
 def analyze_field_access(a: ExpressionAnalyzer, node: tree.FieldOf) -> Expression:
     """Analyze ``(value).field`` on a composite value, a record or an object. One without declared keys may have any."""
+    if node.field == tree.ALL_FIELDS:
+        raise UnsupportedFeature("(value).* is supported only as an item of a select list")
+    if isinstance(node.base, tree.Name) and (relation := find_whole_row(node.base, a.scope)):
+        a.context.require(Capability.EVERYDAY_SYNTAX, "A field of a whole row")
+        return a.analyze(tree.Name((*relation, node.field)))
     base = a.analyze(node.base)
     if base.type.kind == TypeKind.COMPOSITE:
         names = [field.name for field in base.type.attributes]
@@ -132,6 +142,16 @@ def analyze_field_access(a: ExpressionAnalyzer, node: tree.FieldOf) -> Expressio
     if base.type == OBJECT:
         return Call("subscript", (base, Literal(node.field, TEXT)), UNDEFINED)
     return _build_subscript(a, base, Literal(node.field, TEXT), node)
+
+
+def expand_fields(a: ExpressionAnalyzer, node: tree.FieldOf) -> list[tuple[str, Expression]]:
+    """Return the name and value of each field that ``(value).*`` stands for."""
+    base = a.analyze(node.base)
+    if base.type.kind == TypeKind.COMPOSITE:
+        return [(field.name, build_attribute_access(base, index)) for index, field in enumerate(base.type.attributes)]
+    if base.type.kind != TypeKind.RECORD:
+        raise TypeMismatch(f"(value).* needs a composite type, and not {base.type.name}")
+    return [(one.name, Call("subscript", (base, Literal(one.name, TEXT)), one.type)) for one in base.type.fields]
 
 
 def build_attribute_access(row: Expression, index: int) -> Expression:

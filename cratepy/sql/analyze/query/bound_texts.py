@@ -95,9 +95,17 @@ def _narrow_whole_rows(cursor: Cursor, query: tree.Query, trace: NameTrace) -> l
 
     These relations are removed from the trace, because they need no other edit.
     """
-    functions = (node for node in walk_syntax(query) if isinstance(node, tree.Function))
+    nodes = list(walk_syntax(query))
+    functions = (node for node in nodes if isinstance(node, tree.Function))
     calls = (node for node in functions if node.name[-1] in JSON_CALLS or node.is_distinct)
     arguments = [one for call in calls for one in call.arguments if isinstance(one, tree.Name | tree.Star)]
+    listed_stars = {id(star) for star, _ in trace.stars}
+    columns = {name for _, names, _ in trace.relations for name in names}
+    counted = {id(node.arguments[0]) for node in nodes if isinstance(node, tree.Function) and _is_row_count(node)}
+    for node in nodes:
+        is_row = isinstance(node, tree.Star) and id(node) not in listed_stars
+        is_row |= isinstance(node, tree.Name) and len(node.parts) == 1 and node.parts[0] not in columns
+        arguments += [node] if is_row and id(node) not in counted else []
     used = {(one.parts if isinstance(one, tree.Name) else one.qualifier)[-1:] for one in arguments}
     indexes, edits = _index_tokens(cursor), []
     for table, names, unbound in list(trace.relations):
@@ -110,6 +118,11 @@ def _narrow_whole_rows(cursor: Cursor, query: tree.Query, trace: NameTrace) -> l
             name = ".".join(map(format_identifier, table.parts))
             edits.append((first, cursor.index, f"(SELECT {listed} FROM {name}) {alias}"))
     return edits
+
+
+def _is_row_count(call: tree.Function) -> bool:
+    """Return True for a ``count`` that does not depend on the columns of a whole row as its argument."""
+    return call.name[-1] == "count" and len(call.arguments) == 1 and not call.is_distinct
 
 
 def _rename_unbound(cursor: Cursor, trace: NameTrace, mentioned: Collection[str]) -> Iterator[_Edit]:

@@ -57,7 +57,13 @@ from cratepy.sql.analyze.expression.scales import note_scales
 from cratepy.sql.analyze.query.applies import empty_row, filter_with_applies, read_ids, with_applies
 from cratepy.sql.analyze.query.asof_joins import build_asof_join
 from cratepy.sql.analyze.query.file_functions import file_scan, split_hidden_columns
-from cratepy.sql.analyze.query.lateral import analyze_lateral_function, calls_table_function, column_names
+from cratepy.sql.analyze.query.lateral import (
+    analyze_function_with_subqueries,
+    analyze_lateral_function,
+    calls_table_function,
+    column_names,
+    has_subquery,
+)
 from cratepy.sql.analyze.query.lateral_joins import build_lateral_join, filter_lateral_rows, find_lateral_columns
 from cratepy.sql.analyze.query.materialization import needs_materializing, read_materialized
 from cratepy.sql.analyze.query.outer_join_subqueries import join_through_pairs
@@ -216,6 +222,8 @@ def _analyze_table_name(context: Context, table: tree.TableName, scope: Scope) -
     """Resolve a name in FROM to a WITH query, a view, or a foreign, system or user table."""
     if len(table.parts) == 1 and table.parts[0] in scope.with_names:
         return _analyze_with_reference(context, table, scope.with_names[table.parts[0]])
+    if (meant := context.name_after_only(table.parts, table.alias)) is not None:
+        table = replace(table, parts=meant, alias=None)
     is_sizes = table.parts == (SIZES.schema, SIZES.name)
     implicit_view = built_in_views()[SIZES] if is_sizes else sequence_view(context, table.parts)
     found = implicit_view or context.catalog.relation(table.parts)
@@ -446,11 +454,11 @@ def _analyze_function_table(context: Context, table: tree.FunctionTable, scope: 
     a = ExpressionAnalyzer(context, around, clause="a function in FROM")
     if not isinstance(call, tree.Function) or not calls_table_function(context, call):
         return _scalar_table(context, table, a)
+    if has_subquery(call):
+        return analyze_function_with_subqueries(context, table, call, around)
     name = ".".join(call.name)
     context.require_function(name)
     arguments = analyze_table_arguments(a, name, call)
-    if a.applies:
-        raise UnsupportedFeature("Subqueries are not supported in the arguments of a table function")
     types = [argument.type for argument in arguments]
     chosen = registry.resolve_table_function(name, types, shown=format_syntax_node(call))
     cast = tuple(cast_to(context, e, t) for e, t in zip(arguments, chosen.argument_types, strict=True))

@@ -62,7 +62,9 @@ from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer, Pendi
 from cratepy.sql.analyze.expression.key_numbers import is_key_number
 from cratepy.sql.analyze.expression.naming import format_syntax_node, item_name, output_name
 from cratepy.sql.analyze.expression.ordered_types import UNORDERED_KINDS
+from cratepy.sql.analyze.expression.subscripts import expand_fields
 from cratepy.sql.analyze.expression.time_comparisons import note_milliseconds
+from cratepy.sql.analyze.expression.whole_rows import find_whole_row
 from cratepy.sql.analyze.query.applies import filter_with_applies, read_ids, with_applies
 from cratepy.sql.analyze.query.from_clause import FromClause, analyze_from
 from cratepy.sql.analyze.query.gap_filling import GapFiller, find_gap_filler
@@ -223,6 +225,9 @@ def _analyze_select_list(clauses: Clauses, select: tree.Select, windows: dict[st
                 spend_steps(4)
                 clauses.outputs.append(Output(name, column, None))
             continue
+        if isinstance(item.expression, tree.FieldOf) and item.expression.field == tree.ALL_FIELDS:
+            clauses.outputs += (Output(name, value, None) for name, value in expand_fields(a, item.expression))
+            continue
         expression = default_to_any_json(a.analyze(item.expression))
         name = (
             item.alias
@@ -287,11 +292,12 @@ def _resolve_group_key(clauses: Clauses, node: tree.Node) -> tuple[Expression, s
             raise SQLParseError(f"GROUP BY position {position} is not in select list")
         output = clauses.outputs[position - 1]
         return output.expression, output.name
+    if (alias := _find_alias(clauses, node)) is not None and find_whole_row(node, clauses.source.scope):
+        return alias.expression, alias.name
     a = ExpressionAnalyzer(clauses.context, clauses.source.scope, clause="GROUP BY", allows=frozenset({"set"}))
     try:
         expression = default_to_any_json(a.analyze(node))
     except ColumnUnknown:
-        alias = _find_alias(clauses, node)
         if alias is None:
             raise
         return alias.expression, alias.name
@@ -560,6 +566,8 @@ def _dependent_columns(clauses: Clauses, grouped: set[int]) -> dict[int, Column]
     """
     found: dict[int, Column] = {}
     for source in clauses.source.scope.sources:
+        if (marker := source.marker.item) is not None:  # It only guards a whole row, whose columns are checked.
+            found[marker.id] = Column(marker.id, marker.name, BOOLEAN)
         if isinstance(source, TableSource) and isinstance(source.definition, TableDefinition):
             key = source.definition.primary_key
             if key and all(name in source.used and source.used[name].id in grouped for name in key):

@@ -14,7 +14,7 @@ import re
 from typing import Final
 
 from cratepy import limits
-from cratepy.errors import StatementTooComplex
+from cratepy.errors import StatementTooComplex, UnsupportedFeature
 from cratepy.limits import STATEMENT_NESTING_MAX
 from cratepy.sql.parse import tree
 from cratepy.sql.parse.grammar.special_forms import parse_special_form
@@ -54,6 +54,7 @@ _ALIAS_ENDS: Final = _QUERY_CONTINUATIONS | {",", "from", "where"}
 _CONTINUATION: Final = re.compile(r"\n[ \t]*'\Z")
 _INDENT_MAX: Final = 200
 _HEX_DIGITS: Final = re.compile("[0-9a-fA-F]*")
+_BITWISE_OPERAND: Final = re.compile(r"\s*[-+]?[\d_]+\s*")
 _NUMBER_WORD: Final = re.compile(r"[\w.]+")
 
 
@@ -329,13 +330,21 @@ def _parse_postfix(cursor: Cursor, *, is_zone: bool = False) -> Node:
             node = _parse_subscript(cursor, node)
         elif cursor.key == "." and not isinstance(node, tree.Name):
             cursor.advance()
-            node = tree.FieldOf(node, cursor.any_word())
+            node = tree.FieldOf(node, _parse_field(cursor))
         elif not is_zone and cursor.key == "at" and cursor.peek() == "time" and cursor.take_words("at", "time", "zone"):
             zone = _parse_unary(cursor) if cursor.key in ("+", "-") else _parse_postfix(cursor, is_zone=True)
             node = tree.Function(("timezone",), (zone, node))
         else:
             return node
     raise StatementTooComplex(f"More than {_CHAIN_MAX} casts or subscripts in a chain")
+
+
+def _parse_field(cursor: Cursor) -> str:
+    """Parse the name of a field, or the ``*`` that stands for all of them."""
+    if not cursor.take("*"):
+        return cursor.any_word()
+    cursor.new_syntax.append("(value).*")
+    return tree.ALL_FIELDS
 
 
 def _parse_subscript(cursor: Cursor, base: Node) -> Node:
@@ -455,7 +464,7 @@ def _parse_parenthesized(cursor: Cursor) -> Node:
     # In ``(t).x``, the parenthesized name is a value with fields, not a table with columns.
     if cursor.key == "." and isinstance(first, tree.Name):
         cursor.advance()
-        return tree.FieldOf(first, cursor.any_word())
+        return tree.FieldOf(first, _parse_field(cursor))
     return first
 
 
@@ -511,6 +520,9 @@ def _parse_keyword_primary(cursor: Cursor) -> Node:
             if not _HEX_DIGITS.fullmatch(cursor.text):
                 raise cursor.error("expecting hexadecimal digits")
             return tree.BitStringLiteral("".join(f"{int(digit, 16):04b}" for digit in cursor.advance()))
+        case "u" if cursor.source.startswith(("&'", '&"'), cursor.start + 1):
+            if (text := _parse_unicode_string(cursor)) is not None:
+                return text
         case "row" if cursor.peek() == "(":
             cursor.advance()
             cursor.advance()
@@ -524,6 +536,21 @@ def _parse_keyword_primary(cursor: Cursor) -> Node:
     if key == QUOTED or cursor.is_name() or (key in FUNCTION_WORDS and cursor.peek() == "("):
         return _parse_name_or_call(cursor)
     raise cursor.error()
+
+
+def _parse_unicode_string(cursor: Cursor) -> Node | None:
+    """Parse ``U&'…'`` into a call of ``unistr``. Return None where it can be a column ``u`` and a bitwise AND."""
+    start = cursor.index
+    cursor.rewind(start + 2)
+    if cursor.peek() == "uescape" and cursor.peek(2) == STRING:
+        raise UnsupportedFeature("UESCAPE is not supported")
+    if cursor.key == QUOTED and "\\" in cursor.text:
+        raise UnsupportedFeature('A name with Unicode escapes, U&"…", is not supported')
+    if cursor.key != STRING or _BITWISE_OPERAND.fullmatch(cursor.text):
+        cursor.rewind(start)
+        return None
+    cursor.new_syntax.append("U&'…'")
+    return tree.Function(("pg_catalog", "unistr"), (tree.StringLiteral(_parse_string(cursor)),), label="?column?")
 
 
 def _parse_name_or_call(cursor: Cursor) -> Node:

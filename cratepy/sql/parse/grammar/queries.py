@@ -22,8 +22,12 @@ from cratepy.sql.parse.tree import Node, Query, QueryBody, SelectItem, TableNode
 _ITEM_ENDS: Final = frozenset(
     {"", ")", "from", "where", "group", "having", "order", "limit", "offset", "union", "intersect", "except", "fetch"}
 )
+#: The reserved words that PostgreSQL does not take as the name of a column without AS.
+_NEED_AS: Final = _ITEM_ENDS | {"array", "create", "for", "grant", "into", "on", "returning", "window", "with"}
 _JOIN_WORDS: Final = frozenset({"join", "inner", "left", "right", "full", "cross", "natural"})
 _AFTER_ALIAS: Final = _ITEM_ENDS | _JOIN_WORDS | {",", "on", "using", "window", "returning"}
+#: The words that are not reserved, but can begin the clause after a table.
+_CLAUSE_WORDS: Final = NO_IMPLICIT_ALIAS | {"qualify", "asof"}
 
 
 def parse_query(cursor: Cursor) -> Query:
@@ -297,6 +301,10 @@ def _parse_select_item(cursor: Cursor) -> SelectItem:
         return SelectItem(expression, cursor.any_word())
     if cursor.key == QUOTED or (cursor.is_name() and cursor.key not in NO_IMPLICIT_ALIAS):
         return SelectItem(expression, cursor.advance())
+    is_last = cursor.peek() == "," or cursor.peek() in _ITEM_ENDS
+    if is_last and cursor.key.isidentifier() and cursor.key not in _NEED_AS:
+        cursor.new_syntax.append("A reserved word as an alias without AS")
+        return SelectItem(expression, cursor.advance())
     cursor.unnamed_items[cursor.index] = expression
     return SelectItem(expression)
 
@@ -406,9 +414,20 @@ def _parse_table_name(cursor: Cursor) -> tree.TableName:
 
 
 def take_only(cursor: Cursor) -> None:
-    """Skip ONLY before a qualified table name. Tables have no children, and a table may itself be named ``only``."""
-    if cursor.peek(2) == "." and cursor.peek() != ".":
-        cursor.take("only")
+    """Skip ONLY before a table name with a schema or an alias. Tables have no children.
+
+    A table may itself be named ``only``, so ``ONLY t`` alone is left to the analyzer.
+    """
+    start = cursor.index
+    if cursor.peek() == "." or not cursor.take("only") or cursor.peek() == ".":
+        return
+    is_table = cursor.is_name() and cursor.key not in _CLAUSE_WORDS
+    if is_table:
+        cursor.advance()
+        is_table = cursor.key == "as" or (cursor.is_name() and cursor.key not in _CLAUSE_WORDS)
+    if is_table:
+        cursor.new_syntax.append("ONLY before a name without a schema")
+    cursor.rewind(start + is_table)
 
 
 def _parse_sample(cursor: Cursor) -> tree.TableSample:

@@ -130,10 +130,17 @@ def _parse_substring(cursor: Cursor) -> Node:
     if cursor.take(")"):
         return tree.Function((name,))
     arguments = [_parse_expression(cursor)]
+    if cursor.take("similar"):
+        pattern = _parse_value(cursor)
+        cursor.expect("escape")
+        return _finish_similar_substring(cursor, arguments[0], pattern, _parse_expression(cursor))
     if cursor.take("from"):
         arguments.append(_parse_expression(cursor))
         if cursor.take("for"):
-            arguments.append(_parse_expression(cursor))
+            count = _parse_expression(cursor)
+            if isinstance(count, tree.StringLiteral) and len(count.value) == 1 and not count.value.isdigit():
+                return _finish_similar_substring(cursor, arguments[0], arguments[1], count)
+            arguments.append(count)
     elif cursor.take("for"):
         count = _parse_expression(cursor)
         if cursor.key == "from":
@@ -144,6 +151,15 @@ def _parse_substring(cursor: Cursor) -> Node:
             arguments.append(_parse_expression(cursor))
     cursor.expect(")")
     return tree.Function((name,), tuple(arguments))
+
+
+def _finish_similar_substring(cursor: Cursor, text: Node, pattern: Node, escape: Node) -> Node:
+    """Consume the end of ``substring(text SIMILAR pattern ESCAPE escape)``, and return it as a ``regexp_substr``."""
+    cursor.expect(")")
+    cursor.new_syntax.append("substring with a pattern of SIMILAR TO")
+    regex, one = tree.Function(("_similar_part_pattern",), (pattern, escape)), tree.NumberLiteral("1")
+    arguments = (text, regex, one, one, tree.StringLiteral(""), one)
+    return tree.Function(("pg_catalog", "regexp_substr"), arguments, label="substring")
 
 
 def _parse_position(cursor: Cursor) -> Node:
