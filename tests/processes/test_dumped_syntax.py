@@ -21,7 +21,7 @@ ROWS = {
     "joined": [[1, "abc", 10], [2, "x", None]],
     "counted": [[1, 1], [2, 0]],
     "marked": [[False], [True]],
-    "whole": [["(1,10)", "é"]],
+    "whole": [["(1,10,)", "é"]],  # As in PostgreSQL, a whole row has the later columns too.
     "framed": [["a-c", 2]],
 }
 

@@ -211,6 +211,11 @@ class Context:
         if not self.all_nodes_have(capability):
             raise upgrade_needed(what)
 
+    def require_in_definition(self, what: str) -> None:
+        """Refuse, in a definition, what nodes below level 13 can run but not analyze, while the cluster has one."""
+        if self.is_ddl and not self.stores_rows:
+            self.require(Capability.EVERYDAY_SYNTAX, what)
+
     def name_after_only(self, name: tuple[str, ...], alias: str | None) -> tuple[str, ...] | None:
         """Return ``t`` for ``ONLY t``, which the grammar reads as a table with an alias, if there is no such table.
 

@@ -259,6 +259,7 @@ def _analyze_aggregate_call(a: ExpressionAnalyzer, name: str, node: tree.Functio
         elif a.context.is_postgres:
             value = _adapt_to_postgres(a, node, _sort_distinct(a, aggregate))
     if (outer := move_to_outer_query(a.scope, node.name[-1], value)) is not None:
+        a.context.require_in_definition("An aggregate of an outer query")
         return outer
     if "aggregate" not in a.allows:
         raise _misplaced_aggregate_error(a, name, node)

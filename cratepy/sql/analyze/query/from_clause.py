@@ -556,6 +556,7 @@ def _join_with_subqueries(
     all_named = _outer_dependencies(applies)
     if any(named & left_ids and named & right_ids for named in all_named):
         if kind != "inner":
+            context.require_in_definition("A subquery over both sides of an outer join")
             return join_through_pairs(context, Join(kind, left, right, on), applies)
         return filter_with_applies(Join("cross", left, right, None), applies, on)
     for apply, named in zip(applies, all_named, strict=True):

@@ -363,6 +363,8 @@ def _analyze_limit_value(a: ExpressionAnalyzer, node: tree.Node | None) -> Expre
     known = len(a.applies)
     expression = cast_to(a.context, a.analyze(node), BIGINT)
     added = a.applies[known:]
+    if added or isinstance(node, tree.Name | tree.CaseNode):
+        a.context.require_in_definition("A computed LIMIT or OFFSET")
     if all(is_self_contained(one.right) and not outer_column_ids(one.operand or expression) for one in added):
         return None if is_null_literal(expression) else expression
     # A correlated subquery has one value for each row of the enclosing query, so that query computes it.

@@ -52,6 +52,7 @@ def analyze_subquery(
 
 def _analyze_row_subquery(a: ExpressionAnalyzer, node: tree.ScalarSubquery, count: int) -> Expression:
     """Analyze a subquery with ``count`` columns as one composite value, so that all of them come from the same row."""
+    a.context.require_in_definition("A subquery with several columns")
     relation, columns = _analyze_inner_query(a, node.query)
     _check_column_count(columns, count)
     row = Item(a.context.next_id(), "row", build_row(a, [reference(column) for column in columns]))
@@ -115,6 +116,7 @@ def _compare_row_with_each(
     """Analyze ANY or ALL for a row as a scalar subquery, which finds the most decisive result of the comparisons."""
     if operator.endswith("like"):
         raise UnsupportedFeature(f"{operator.upper()} {kind.upper()} (subquery) is not supported")
+    a.context.require_in_definition("This comparison of a row with a subquery")
     own = [a.analyze(item) for item in row.items]
     own = [value if is_constant(value) else add_outer_value(a, "operand", value) for value in own]
     columns = output_columns(relation)
