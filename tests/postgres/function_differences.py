@@ -15,7 +15,7 @@ LEFT_OUT_OVERLOADS = {
     "Strings are always compared by their code points, so use `<` and the like.": (
         "~<~(text,text) ~<=~(text,text) ~>=~(text,text) ~>~(text,text)"
     ),
-    "`substring` takes a regular expression, but no pattern of SIMILAR TO.": "substring(text,text,text)",
+    "Write `substring(text SIMILAR pattern ESCAPE character)`.": "substring(text,text,text)",
     "Full-text search uses MATCH.": "@@(text,text)",
 }
 _STATISTICS = r"(avg|corr|covar_\w+|regr_\w+|stddev\w*|var\w+)\("
