@@ -16,7 +16,7 @@ from tests.fuzz.databases import TABLE_SETTINGS, Refused, Rows
 from tests.fuzz.operands import routes
 from tests.fuzz.operands.columns import ROWS, Table, Value
 from tests.fuzz.operands.routes import Client, Form, write_values
-from tests.fuzz.operands.shapes import DELETE, SELECT, Shape, choose_shape
+from tests.fuzz.operands.shapes import SELECT, Shape, choose_shape
 from tests.fuzz.report import STATEMENTS
 from tests.fuzz.servers import ORDINARY, Servers
 from tests.fuzz.tables import SEEDS_PER_TABLES
@@ -37,6 +37,9 @@ class OperandChecker:
         self.client = Client(self.ours, schema=_SCHEMA)
         servers.call_later(self.client.close)
         self._number: int | None = None
+        #: How often each row has been updated, and the rows that no scan sees yet.
+        self._marks: dict[int, int] = {}
+        self._unrefreshed: set[int] = set()
 
     def check(self, seed: int, grammar: str, *, shrinks: bool) -> Failure | None:
         """Send the statement of this seed, and return the failure, if any. The statements are too small to shrink."""
@@ -89,31 +92,37 @@ class OperandChecker:
             return error
 
     def _ask_ours(self, shape: Shape, text: str, parameters: list[object], protocol: str) -> Rows | Refused:
-        """Return the rows of a query, or the ids of the rows that a write has changed. The write is undone."""
-        if shape.is_by_key:
-            self._replace_rows()
+        """Return the rows of a query, or the ids of the rows that a write has changed. Deleted rows are put back."""
+        if not shape.is_by_key:
+            self._refresh()
+        elif len(self._unrefreshed) < ROWS:
+            self._refresh()
+            self.ours.do("DELETE FROM narrow")
+            self.ours.refresh("narrow")
+            self._insert(_ALL_IDS)
         try:
             found: Rows | Refused = sorted(self.client.send(text, parameters, protocol), key=repr)
         except Refused as error:
             found = error
-        if shape.is_by_key or shape.verb != SELECT:
-            self.ours.refresh("narrow")
         if shape.verb == SELECT:
             return found
-        marks = dict(self.ours.read("SELECT id, mark FROM narrow"))
-        changed = [(one,) for one in _ALL_IDS if marks.get(one) == (None if shape.verb == DELETE else 1)]
-        if marks != dict.fromkeys(_ALL_IDS, 0):
-            self._replace_rows()
-            self.ours.refresh("narrow")
-        elif isinstance(found, Refused):
-            return found
-        return changed
-
-    def _replace_rows(self) -> None:
-        """Write the rows again, so that a scan sees none of them."""
-        self.ours.do("DELETE FROM narrow")
         self.ours.refresh("narrow")
-        self.ours.do(self._table.insert(_ALL_IDS, is_ours=True))
+        self._unrefreshed.clear()
+        before, self._marks = self._marks, dict(self.ours.read("SELECT id, mark FROM narrow"))
+        changed = [(one,) for one in _ALL_IDS if self._marks.get(one) != before[one]]
+        self._insert([one for one in _ALL_IDS if one not in self._marks])
+        return found if isinstance(found, Refused) and not changed else changed
+
+    def _insert(self, ids: list[int]) -> None:
+        if ids:
+            self.ours.do(self._table.insert(ids, is_ours=True))
+            self._marks |= dict.fromkeys(ids, 0)
+            self._unrefreshed.update(ids)
+
+    def _refresh(self) -> None:
+        if self._unrefreshed:
+            self.ours.refresh("narrow")
+            self._unrefreshed.clear()
 
     def _load(self, number: int) -> None:
         assert self.postgres
@@ -125,4 +134,4 @@ class OperandChecker:
             database.do(self._table.insert(_ALL_IDS, is_ours=database.is_ours))
         self.ours.build_segments("narrow", is_merged=number % 2 == 0)
         self.ours.refresh("narrow")
-        self._number = number
+        self._number, self._marks, self._unrefreshed = number, dict.fromkeys(_ALL_IDS, 0), set()
