@@ -27,6 +27,7 @@ from cratepy.storage.segment.blocks import Layout
 from cratepy.storage.segment.row_order import is_sortable
 from cratepy.storage.segment.runs import RunMeta
 from cratepy.storage.segment.segment import Segment
+from cratepy.storage.segment.series_keys import choose_time, drop_partitioning, is_time
 from cratepy.storage.segment.stored_blocks import StoredBlock
 from cratepy.types.arrow import stored_type
 from cratepy.types.fixed_width import is_fixed_width, view_numbers
@@ -93,19 +94,9 @@ def find_sort_key(layout: Layout) -> tuple[str, ...]:
 
 def find_time(layout: Layout) -> str | None:
     """Return the time of the table's series, or None unless its sort key has one that follows another column."""
-    partitioning = _list_partitioning(layout)
-    key = [source for source in find_sort_key(layout) if source not in partitioning]
-    times = _choose_time(key, [source for source in key if _is_time(stored_type(layout.types[source]))])
-    return times[0] if times and times[0] != key[0] else None
-
-
-def _list_partitioning(layout: Layout) -> set[str]:
-    return {source for name, source in layout.columns if name in layout.definition.partitioned_by}
-
-
-def _choose_time(key: Sequence[str], times: Sequence[str]) -> Sequence[str]:
-    """Return the time of a series, if the key has one. A first column that other times follow is rather a day."""
-    return times[1:2] if len(times) > 1 and times[0] == key[0] else times[:1]
+    key = drop_partitioning(find_sort_key(layout), layout)
+    time = choose_time(key, lambda source: stored_type(layout.types[source]))
+    return time if time in key[1:] else None
 
 
 def ticks_per_ms(kind: pa.DataType) -> int:
@@ -146,12 +137,11 @@ class RunPlanner:
         self._parts, self._schema, self._layout, self._read = parts, schema, layout, read
         definition = layout.definition
         self._is_declared = definition.sort_key is not None
-        partitioning = _list_partitioning(layout)
         self._sort_key = find_sort_key(layout)
         #: The columns of the key that can differ between rows.
-        self._key = [one for one in self._sort_key if one in schema.names and one not in partitioning]
-        self._times = _choose_time(self._key, [one for one in self._key if _is_time(schema.field(one).type)])
-        self._other_times = [one.name for one in schema if _is_time(one.type) and one.name not in partitioning]
+        self._key = drop_partitioning([one for one in self._sort_key if one in schema.names], layout)
+        self._time = choose_time(self._key, lambda source: schema.field(source).type)
+        self._other_times = drop_partitioning([one.name for one in schema if is_time(one.type)], layout)
         self._hashes: dict[int, np.ndarray] = {}
         #: Longer runs were found to gain nothing before this part, and whether more rows could change that.
         self._gainless_end, self._is_gainless_for_good = 0, False
@@ -180,7 +170,7 @@ class RunPlanner:
 
         A query for the latest rows would have to read all of a long run, because only the key's time has slices.
         """
-        if self._is_declared or self._times:
+        if self._is_declared or self._time:
             return False
         return any(_has_moved(self._parts[0], self._parts[-1], source, 0) for source in self._other_times)
 
@@ -247,8 +237,8 @@ class RunPlanner:
     def _series_sources(self) -> Sequence[str]:
         """Return the columns of the key that name a series: those before its time, or before a counter at its end."""
         key = self._key
-        if self._times:
-            return key[: key.index(self._times[0])]
+        if self._time:
+            return key[: key.index(self._time)]
         if not self._is_declared:
             return key[:-1]
         oldest, newest = (_find_bounds(self._parts[index], key[-1]) if key else None for index in (0, -1))
@@ -270,7 +260,7 @@ class RunPlanner:
         The time is that of the key, or else any column of times. One that is unrelated to the order of writing has
         about the same bounds in all parts, and so never ends a run.
         """
-        for source in self._times or [field.name for field in self._schema if _is_time(field.type)]:
+        for source in [self._time] if self._time else [field.name for field in self._schema if is_time(field.type)]:
             ticks = limits.RUN_SPAN_MS * ticks_per_ms(self._schema.field(source).type)
             if _has_moved(first, last, source, ticks):
                 return True
@@ -283,10 +273,6 @@ def _has_moved(first: RunPart, last: RunPart, source: str, ticks: int) -> bool:
     if not one or not other:
         return False
     return min(abs(one[0] - other[0]), abs(one[1] - other[1])) > max(ticks, (one[1] - one[0]) // 2)
-
-
-def _is_time(kind: pa.DataType) -> bool:
-    return bool(pa.types.is_timestamp(kind) or pa.types.is_date32(kind))
 
 
 def _find_bounds(part: RunPart, source: str) -> tuple[int, int] | None:

@@ -29,6 +29,7 @@ from cratepy.storage.segment.object_storage import find_changes
 from cratepy.storage.segment.row_order import find_order
 from cratepy.storage.segment.runs import Run
 from cratepy.storage.segment.series_directory import JSON_TEXT, STRING, ColumnEntry, Contents, SeriesEntry, TimeEntry
+from cratepy.storage.segment.series_keys import choose_time, drop_partitioning
 from cratepy.storage.segment.shredding import shred
 from cratepy.storage.segment.stored_blocks import StoredBlock
 from cratepy.types import lazy_compute as pc
@@ -69,12 +70,9 @@ def build_directory(blocks: Sequence[StoredBlock], runs: Sequence[Run], layout: 
 
 def _split_key(key: Sequence[str], schema: pa.Schema, layout: Layout) -> tuple[Sequence[str], str | None]:
     """Return the columns of a sort key that name a series, and the time or counter that follows them."""
-    partitioning = {source for name, source in layout.columns if name in layout.definition.partitioned_by}
-    key = [source for source in key if source not in partitioning]
-    times = [source for source in key if pa.types.is_temporal(schema.field(source).type)]
-    # A first column that other times follow is rather a day or a month.
-    if times := times[1:] if len(times) > 1 and times[0] == key[0] else times:
-        return key[: key.index(times[0])], times[0] if pa.types.is_timestamp(schema.field(times[0]).type) else None
+    key = drop_partitioning(key, layout)
+    if time := choose_time(key, lambda source: schema.field(source).type):
+        return key[: key.index(time)], time if pa.types.is_timestamp(schema.field(time).type) else None
     if len(key) > 1 and pa.types.is_integer(schema.field(key[-1]).type):
         return key[:-1], key[-1]
     return key, None
