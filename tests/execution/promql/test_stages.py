@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import random
 from functools import partial
+from itertools import product
 
 import pytest
 import trio
 
 from cratepy import limits
 from cratepy.errors import BadRequest
+from cratepy.execution.multi_step import collect_rows
+from cratepy.server.session.session import Session
 from cratepy.types.data_types import TIMESTAMPTZ
 from tests import effort
 from tests.execution.promql.reference import MINUTE, Data, Series, draw_boundaries, draw_query
@@ -130,6 +133,28 @@ async def _write_and_query(world: World, *, setting: str) -> None:
 @pytest.mark.parametrize("setting", [", refresh_interval = 0", pytest.param("", marks=pytest.mark.long)])
 def test_every_copy_has_a_sample_a_second_after_its_acknowledgement(setting: str) -> None:
     run_scenario(partial(_write_and_query, setting=setting), nodes=2)
+
+
+async def _ask_every_node_for_warnings(world: World) -> None:
+    node = find_master(world)
+    layout = "CLUSTERED INTO 1 SHARDS WITH (number_of_replicas = 0)"
+    await node.sql(f"CREATE TABLE prometheus.samples ({_COLUMNS}) {layout}")
+    await node.sql("INSERT INTO prometheus.samples VALUES (0, 'a', {}, 1, 5, false), (1, 'a', {}, 1, 7, false)")
+    await node.sql("REFRESH TABLE prometheus.samples")
+    await node.sql("CREATE VIEW top.samples AS SELECT * FROM prometheus.samples ORDER BY value DESC LIMIT 1")
+    for reader, schema in product(world.living, ("prometheus", "top")):
+        session = Session(reader.statements.for_sessions, user="crate", aborts_transactions=False)
+        # One warning arises where the samples are, and one where the parts are combined.
+        query = "quantile_over_time(2, a[1m]) * histogram_quantile(0.5, a) or a"
+        compiled = await session.compile(f"SELECT value FROM promql('{query}', 10, schema => '{schema}')")
+        result = await session.execute(compiled, ())
+        assert await collect_rows(result) == [(7,)]
+        session.finish()
+        assert ["quantile value" in one for one in sorted(result.notices + result.warnings)] == [False, True]
+
+
+def test_warnings_reach_the_client_if_one_other_node_has_all_samples() -> None:
+    run_scenario(_ask_every_node_for_warnings, nodes=2)
 
 
 async def _query_many_hours(world: World) -> None:

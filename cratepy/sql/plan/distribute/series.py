@@ -46,11 +46,11 @@ def distribute_series(evaluation: SeriesEvaluation, inputs: Sequence[Fragment], 
     if len(nodes) > 1 and not all(one.is_row_local or is_empty_relation(one.relation) for one in inputs):
         inputs, nodes = [builder.move_to_handler(fragment) for fragment in inputs], (builder.handler_id,)
     whole, shards = with_children(evaluation, [one.relation for one in inputs]), merge_shard_sources(inputs)
-    # Only the handler node can warn of the metrics that a contest has left out.
-    if len(nodes) == 1 and (nodes == (builder.handler_id,) or not evaluation.contests):
+    # The warnings of another node reach the client only as rows of a partial stage.
+    if nodes == (builder.handler_id,):
         return Fragment(relation=whole, nodes=nodes, shards=shards)
     spreads = tuple(
-        SeriesSpread(given.selector, _find_partitions(given, fragment, builder))
+        SeriesSpread(given.selector, () if len(nodes) == 1 else _find_partitions(given, fragment, builder))
         for given, fragment in zip(evaluation.inputs, inputs, strict=True)
     )
     columns = tuple(OutputColumn(builder.new_id(), name, kind) for name, kind in _PARTIAL_COLUMNS)
