@@ -105,6 +105,8 @@ _ADVISORY_LOCKS: Final = frozenset(
     )
     for suffix in ("", "_shared")
 )
+#: The types whose names PostgreSQL also has as functions that cast to them.
+_CAST_FUNCTIONS: Final = frozenset({"bool", "int2", "int4", "int8", "float4", "float8", "numeric", "text"})
 _SHAPE_TEXT: Final = re.compile(r"\s*(?:\{|LINE|POLY|MULTI|GEOM)", re.IGNORECASE)
 _ACCEPT_IGNORE_NULLS: Final = frozenset({"lag", "lead", "first_value", "last_value", "nth_value"})
 
@@ -168,6 +170,9 @@ def _analyze_scalar(a: ExpressionAnalyzer, name: str, node: tree.Function) -> Ex
         return analyze_highlight(a, node)
     if name.removeprefix("pg_catalog.") in SUMMARY_CALLS:
         return analyze_summary_call(a, plain, node)
+    if name.removeprefix("pg_catalog.") in _CAST_FUNCTIONS and len(node.arguments) == 1:
+        a.context.require_in_definition(f"The function {plain}")
+        return a.analyze(tree.CastNode(node.arguments[0], tree.TypeName(plain)))
     if plain in FUNCTION_HINTS:
         raise FunctionUnknown(f"Unknown function: {format_syntax_node(node)}. {FUNCTION_HINTS[plain]}")
     if plain in SIZE_FUNCTIONS:

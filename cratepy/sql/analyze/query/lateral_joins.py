@@ -16,7 +16,7 @@ from collections.abc import Sequence, Set
 from dataclasses import replace
 
 from cratepy import limits
-from cratepy.errors import SQLParseError, StatementTooComplex
+from cratepy.errors import SQLParseError, StatementTooComplex, UnsupportedFeature
 from cratepy.functions.can_raise import may_fail
 from cratepy.functions.dependent_join import DependentJoinPushdown, sign_items
 from cratepy.functions.subquery_effects import fails_by_outer_row, varies_by_outer_row
@@ -164,6 +164,8 @@ def _push_outer_values(
         if not is_read_twice:
             left, is_read_twice = evaluate_once(context, left, "LATERAL"), True
         source = _find_source(left, outer)
+        if has_outer_recursion(source):  # The engine reads the rows of the previous iteration only once.
+            raise UnsupportedFeature("This LATERAL subquery over the rows of a recursive query is not supported")
         if next(itertools.islice(operators(source), limits.DECORRELATED_OPERATORS_BASE, None), None) is not None:
             raise StatementTooComplex("Statement is too complex: too many LATERAL subqueries depend on each other")
         return renumber_columns(Project(source, values.items), context.next_id)
