@@ -38,6 +38,7 @@ from cratepy.model.plan.walk import (
     column_ids,
     conjunction,
     expressions_of,
+    has_outer_recursion,
     identity_items,
     item_reference,
     map_relations,
@@ -147,7 +148,8 @@ def _postpone_subqueries(operator: Filter | Project | Join) -> Relation:
         inputs = [inputs[0].left]
     movable = _PRESERVED_SIDES.get(operator.kind, ()) if isinstance(operator, Join) else (0,)
     selects = {at: one for at in movable if isinstance(one := inputs[at], Project) and _has_failing_subquery(one.child)}
-    if not selects:
+    # Above a join with the previous iteration of a recursion, a subquery would have to read those rows twice.
+    if not selects or (isinstance(operator, Join) and has_outer_recursion(operator)):
         return operator
     needed = set() if isinstance(operator, Project) else set(column_ids(*expressions_of(operator)))
     for apply in own:
