@@ -75,6 +75,8 @@ class Context:
         self.calls_user_functions = False
         #: True if the statement calls ``time_bucket_gapfill``, ``locf`` or ``interpolate``.
         self.fills_gaps = False
+        #: The ``jsonb`` forms of the undeclared keys that ``min`` and ``max`` compare, by their identity.
+        self.ordered_keys: dict[int, Expression] = {}
         #: While the relation of a FROM clause is built, the condition that its rows will have to satisfy.
         self.where_condition: Expression | None = None
         #: The calls of ``time_bucket`` and ``time_bucket_gapfill`` whose quoted width was taken for an integer.

@@ -44,7 +44,12 @@ from cratepy.sql.analyze.expression.coercion import NUMERIC_DIGITS_MAX, cast_to,
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.expression.hypothetical_sets import HYPOTHETICAL_SETS, rewrite_hypothetical_set
 from cratepy.sql.analyze.expression.json_calls import JSON_CALLS, order_json_options, rewrite_json_call
-from cratepy.sql.analyze.expression.key_numbers import keep_key_fractions, note_key_number
+from cratepy.sql.analyze.expression.key_numbers import (
+    as_key_value,
+    is_extreme_of_key,
+    keep_key_fractions,
+    note_key_number,
+)
 from cratepy.sql.analyze.expression.matching import analyze_highlight
 from cratepy.sql.analyze.expression.naming import format_syntax_node, output_name
 from cratepy.sql.analyze.expression.object_comparisons import COMPARING_FUNCTIONS, align_object_keys
@@ -149,7 +154,7 @@ def analyze_call(a: ExpressionAnalyzer, node: tree.Function) -> Expression:
         window = _analyze_window(a, name, node, node.over)
         if window.function in REGRESSIONS:
             return expand_statistic(window)
-        return _adapt_to_postgres(a, node, window) if a.context.is_postgres else window
+        return _restore_key(a, window, _adapt_to_postgres(a, node, window) if a.context.is_postgres else window)
     if node.filter is not None:
         raise UnsupportedFeature("Only aggregate functions allow a FILTER clause")
     if node.is_star:
@@ -263,6 +268,7 @@ def _analyze_aggregate_call(a: ExpressionAnalyzer, name: str, node: tree.Functio
             value = expand_statistic(aggregate)
         elif a.context.is_postgres:
             value = _adapt_to_postgres(a, node, _sort_distinct(a, aggregate))
+        value = _restore_key(a, aggregate, value)
     if (outer := move_to_outer_query(a.scope, node.name[-1], value)) is not None:
         a.context.require_in_definition("An aggregate of an outer query")
         return outer
@@ -306,7 +312,7 @@ def _analyze_aggregate(a: ExpressionAnalyzer, name: str, node: tree.Function) ->
         raise UnsupportedFeature(f"{name}(DISTINCT x) does not accept more than one argument")
     if node.is_star and node.name[-1] != "count":
         arguments = []
-    untyped = arguments
+    untyped = _order_key_as_jsonb(a, arguments, node)
     chosen, arguments = _resolve_aggregate(a, name, untyped, node)
     require_merging(a.context, chosen)
     _check_extreme(a, chosen)
@@ -327,6 +333,20 @@ def _analyze_aggregate(a: ExpressionAnalyzer, name: str, node: tree.Function) ->
         order_by=order_by,
     )
     return note_key_number(a.context, chosen.function, untyped, aggregate)
+
+
+def _order_key_as_jsonb(a: ExpressionAnalyzer, arguments: list[Expression], node: tree.Function) -> list[Expression]:
+    """Return the arguments of an aggregate, with an undeclared key of ``min`` or ``max`` as ``jsonb``."""
+    if not is_extreme_of_key(a.context, node.name[-1], arguments):
+        return arguments
+    document = a.call("to_jsonb", [default_to_any_json(arguments[0])], node)
+    a.context.ordered_keys[id(document)] = document
+    return [document]
+
+
+def _restore_key(a: ExpressionAnalyzer, call: Aggregate | Window, value: Expression) -> Expression:
+    """Return the value of an aggregate, as that of an undeclared key if its argument was one."""
+    return as_key_value(value) if call.arguments and id(call.arguments[0]) in a.context.ordered_keys else value
 
 
 def _check_extreme(a: ExpressionAnalyzer, chosen: registry.Resolution) -> None:
@@ -423,7 +443,7 @@ def _analyze_window(a: ExpressionAnalyzer, name: str, node: tree.Function, over:
     # The arguments may contain aggregates, because window functions are computed after grouping.
     inner = ExpressionAnalyzer(a.context, a.scope, clause="a window function", allows=a.allows - {"window", "set"})
     arguments = [inner.analyze(argument) for argument in node.arguments]
-    untyped = arguments
+    untyped = _order_key_as_jsonb(a, arguments, node)
     chosen, arguments = _resolve_window(a, name, untyped, node)
     require_merging(a.context, chosen)
     _check_extreme(a, chosen)

@@ -12,6 +12,7 @@ from typing import Final, TypeVar
 
 from cratepy.functions.registry import Resolution
 from cratepy.model.plan.expressions import Branch, Call, Case, Cast, Column, Expression, Literal
+from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.coercion import cast_to, default_to_any_json
 from cratepy.sql.analyze.expression.shared_operands import share_operands
@@ -97,11 +98,20 @@ def as_json_number(context: Context, value: Expression) -> Expression:
 
     Other expressions are returned unchanged.
     """
-    if not is_key_number(context, value):
-        return value
+    return as_key_value(value) if is_key_number(context, value) else value
+
+
+def as_key_value(value: Expression) -> Expression:
+    """Return a number or a ``jsonb`` as the value of an undeclared key."""
     opened = Call("op_||", (Literal('{"value":', TEXT), Cast(value, TEXT)), TEXT)
     carrier = Cast(Call("op_||", (opened, Literal("}", TEXT)), TEXT), OBJECT)
     return Call("subscript", (carrier, Literal("value", TEXT)), ANY_JSON)
+
+
+def is_extreme_of_key(context: Context, function: str, arguments: Sequence[Expression]) -> bool:
+    """Return True for ``min`` or ``max`` of an undeclared key, whose numbers and strings only ``jsonb`` can order."""
+    is_new = not context.has_stored_results and context.all_nodes_have(Capability.EVERYDAY_SYNTAX)
+    return function in ("min", "max") and len(arguments) == 1 and _is_key(arguments[0]) and is_new
 
 
 def _is_key(expression: Expression) -> bool:
