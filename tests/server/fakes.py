@@ -279,7 +279,7 @@ def _echo(context: StatementContext) -> Result:
 def _check_syntax(text: str) -> None:
     at = text.find("selct")
     if at >= 0:
-        raise ParsingError(f"line 1:{at + 1}: mismatched input 'selct'")
+        raise ParsingError.at_line(1, at + 1, "mismatched input 'selct'")
 
 
 _PATTERNS: list[tuple[str, Callable[[re.Match[str]], tuple[Plan, str]]]] = [

@@ -134,13 +134,13 @@ def _change_of_histograms(
     if name != "delta":
         resets = native_ranges.flag_pairs("resets", windows.values, cells, context)
     # Differences are scaled, and not the histograms themselves, so a bucket that has not changed is exactly zero.
-    gaps_ms = np.append(spans.start_gaps_ms[is_wanted], spans.end_gaps_ms[is_wanted])
+    gaps_ms: np.ndarray = np.append(spans.start_gaps_ms[is_wanted], spans.end_gaps_ms[is_wanted])
     (cut,) = gaps_ms.nonzero()
     pairs = np.append(firsts, lasts - 1)[cut]
     shares = gaps_ms[cut] / _find_intervals(windows, pairs)
     cuts = np.where(cut < len(firsts), shares, 1 - shares)
     terms, _ = native_ranges.add_changes(cells, np.append(firsts, pairs), np.append(lasts, pairs + 1), resets, context)
-    targets = np.append(np.arange(len(firsts)), cut % len(firsts))
+    targets: np.ndarray = np.append(np.arange(len(firsts)), cut % len(firsts))
     table, _ = native_ranges.add_weighted(terms, targets, np.append(np.ones(len(firsts)), -cuts), context)
     table.fields[HINT] = GAUGE
     customs = count_before(cells.table.fields[SCALE, cells.slots] == CUSTOM)
@@ -197,7 +197,7 @@ def _interpolate_histograms(
     changes, _ = native_ranges.add_changes(cells, positions[moved], positions[moved] + 1, resets, context)
     (kept,) = (~(np.append(resets, False)[positions] & (shares > 0))).nonzero()
     terms = histograms.concat([histograms.take(cells.table, old[kept]), changes])
-    weights = np.append(np.ones(len(kept)), shares[moved])
+    weights: np.ndarray = np.append(np.ones(len(kept)), shares[moved])
     table, _ = native_ranges.add_weighted(terms, np.append(kept, moved), weights, context)
     table.fields[HINT] = np.where(is_gauge[positions], GAUGE, UNKNOWN)
     return table, (fields[SCALE, old] == CUSTOM) == (fields[SCALE, new] == CUSTOM)

@@ -12,8 +12,18 @@ from dataclasses import replace
 import msgspec
 
 from cratepy.errors import ColumnUnknown, SQLParseError, UnsupportedFeature
+from cratepy.functions import registry
 from cratepy.functions.dependent_join import within_limit
-from cratepy.model.plan.expressions import Column, Expression, Literal, Parameter, SortKey, Window, is_null_literal
+from cratepy.model.plan.expressions import (
+    Call,
+    Column,
+    Expression,
+    Literal,
+    Parameter,
+    SortKey,
+    Window,
+    is_null_literal,
+)
 from cratepy.model.plan.relations import (
     Filter,
     Item,
@@ -29,6 +39,7 @@ from cratepy.model.plan.relations import (
     output_columns,
 )
 from cratepy.model.plan.walk import column_ids, expressions_of, item_reference, outer_column_ids, with_output
+from cratepy.protocols.node.capabilities import Capability
 from cratepy.records import dataclass
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.coercion import cast_to
@@ -47,8 +58,10 @@ from cratepy.sql.parse import tree
 from cratepy.sql.plan.decorrelation import localize_outer_columns
 from cratepy.sql.plan.subqueries import is_self_contained
 from cratepy.types.data_types import (
+    ANY_JSON,
     BIGINT,
     CHARACTER_KINDS,
+    JSONB,
     DataType,
     TypeKind,
     unbounded,
@@ -296,6 +309,8 @@ def ordinal(node: tree.Node) -> int | None:
 
 def sort_key(context: Context, expression: Expression, item: tree.SortItem) -> SortKey:
     """Build a sort key, with NULLs largest by default. Raise UnsupportedFeature for a type without an order."""
+    if expression.type == ANY_JSON and context.all_nodes_have(Capability.EVERYDAY_SYNTAX):
+        expression = Call(registry.resolve("to_jsonb", [ANY_JSON]).function, (expression,), JSONB)
     if not can_order(context, expression.type):
         raise UnsupportedFeature(
             f"Cannot ORDER BY '{format_syntax_node(item.expression)}': invalid data type '{expression.type.name}'."
