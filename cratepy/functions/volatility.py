@@ -11,7 +11,7 @@ from typing import Final
 from cratepy.functions.registry import SCALARS
 from cratepy.functions.signatures import Volatility
 from cratepy.functions.user_functions import USER_FUNCTION
-from cratepy.model.plan.expressions import Call, Expression, Parameter, SubqueryValue
+from cratepy.model.plan.expressions import Call, Column, Expression, Literal, Parameter, SubqueryValue
 from cratepy.model.plan.walk import has_columns, subexpressions
 
 # These indexes of the declarations save a look-up for each node, which the compiler would notice.
@@ -46,11 +46,14 @@ def is_constant(expression: Expression) -> bool:
 
 def _calls_any(expression: Expression, functions: frozenset[str], *, or_user_function: bool) -> bool:
     """Return True if the expression calls one of ``functions`` or, with ``or_user_function``, any UDF."""
-    return any(
-        type(node) is Call
-        and (node.function in functions or (or_user_function and node.function.startswith(USER_FUNCTION)))
-        for node in subexpressions(expression)
-    )
+    if type(expression) is Column or type(expression) is Literal:
+        return False
+    for node in subexpressions(expression):
+        if type(node) is Call and (
+            node.function in functions or (or_user_function and node.function.startswith(USER_FUNCTION))
+        ):
+            return True
+    return False
 
 
 def is_foldable_function(function: str) -> bool:

@@ -542,11 +542,11 @@ def output_columns(relation: Relation) -> tuple[OutputColumn, ...]:
         case Filter() | Sort() | Limit():
             return output_columns(relation.child)
         case Project():
-            return tuple(_item_column(item) for item in relation.items)
+            return tuple(map(_item_column, relation.items))
         case ProjectSet() | WindowCalculation():
-            return output_columns(relation.child) + tuple(_item_column(item) for item in relation.items)
+            return output_columns(relation.child) + tuple(map(_item_column, relation.items))
         case Aggregation():
-            return tuple(_item_column(item) for item in relation.keys + relation.aggregates)
+            return tuple(map(_item_column, relation.keys + relation.aggregates))
         case Join():
             if relation.kind in ("semi", "anti"):
                 return output_columns(relation.left)

@@ -137,11 +137,11 @@ def map_child_expressions(expression: Expression, change: ExpressionMap) -> Expr
 
     The items of an IN list of literals are skipped.
     """
-    before = child_expressions(expression)
-    if not before:
+    if type(expression) in _LEAVES:
         return expression
+    before = child_expressions(expression)
     after = tuple([change(part) for part in before])
-    if _are_same(before, after):
+    if all(map(is_, before, after)):
         return expression
     match expression:
         case Literal() | Column() | OuterColumn() | Parameter() | SubqueryValue():
@@ -194,6 +194,8 @@ def transform(expression: Expression, change: ExpressionMap) -> Expression:
 
     The items of an IN list of literals are skipped.
     """
+    if type(expression) in _LEAVES:
+        return change(expression)
     return change(map_child_expressions(expression, lambda part: transform(part, change)))
 
 
@@ -333,7 +335,12 @@ def balance_chains(expression: Expression) -> Expression:
 def map_relations(relation: Relation, change: Callable[[Relation], Relation]) -> Relation:
     """Rewrite an operator tree bottom-up by applying ``change`` to every operator."""
     spend_steps(2)
-    return change(with_children(relation, [map_relations(child, change) for child in children(relation)]))
+    if not (before := children(relation)):
+        return change(relation)
+    if len(before) == 1:  # Most operators have one input, and every rule walks the tree.
+        child = map_relations(before[0], change)
+        return change(relation if child is before[0] else with_children(relation, (child,)))
+    return change(with_children(relation, [map_relations(child, change) for child in before]))
 
 
 def operators(relation: Relation) -> Iterator[Relation]:
@@ -454,9 +461,10 @@ def _map_series_input(given: SeriesInput, change: ExpressionMap) -> SeriesInput:
 
 def _replace_if_changed(relation: _Struct, **values: object) -> _Struct:
     """Return the operator with these fields replaced, or itself if they already hold these identical objects."""
-    if all(getattr(relation, name) is value for name, value in values.items()):
-        return relation
-    return msgspec.structs.replace(relation, **values)
+    for name, value in values.items():
+        if getattr(relation, name) is not value:
+            return msgspec.structs.replace(relation, **values)
+    return relation
 
 
 def _map_optional(expression: Expression | None, change: ExpressionMap) -> Expression | None:
@@ -466,14 +474,14 @@ def _map_optional(expression: Expression | None, change: ExpressionMap) -> Expre
 def _map_each(expressions: tuple[Expression, ...], change: ExpressionMap) -> tuple[Expression, ...]:
     """Apply ``change`` to each expression. Return the same tuple if none changes."""
     spend_steps(len(expressions))
-    new = tuple(change(expression) for expression in expressions)
+    new = tuple([change(expression) for expression in expressions])
     return expressions if _are_same(expressions, new) else new
 
 
 def map_items(items: tuple[Item, ...], change: ExpressionMap) -> tuple[Item, ...]:
     """Apply ``change`` to the expression of each item. Return the same tuple if none changes."""
     spend_steps(len(items))
-    new = tuple(_map_item(item, change) for item in items)
+    new = tuple([_map_item(item, change) for item in items])
     return items if _are_same(items, new) else new
 
 

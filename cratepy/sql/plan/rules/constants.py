@@ -168,6 +168,8 @@ def simplify_booleans(relation: Relation) -> Relation:
 def simplify_node(expression: Expression) -> Expression:
     """Simplify one expression node using its constant operands. Its children must already be simplified."""
     match expression:
+        case Column() | Literal():  # Most nodes are these, and each pattern that does not match takes time.
+            return expression
         case Call(function="op_and", arguments=(left, right)):
             return _simplify_and_or(expression, left, right, neutral=TRUE, absorbing=FALSE)
         case Call(function="op_or", arguments=(left, right)):
