@@ -387,14 +387,8 @@ class Shard:
         """
         self._core.raise_if_unusable()
         self.prepare_for_search()
-        core, segments = self._core, self._scanned_segments()
-        # A directory is read before it is known which blocks are.
-        checked = {
-            live.segment for live in segments if choose and isinstance(live, LiveSegment) and live.segment.has_directory
-        }
-        core.check_sizes_of(checked)
-        blocks = live_blocks(segments, ranges, core.layout, core.cache, core.health.fail_with, choose)
-        core.check_sizes_of({block.live.segment for block in blocks if isinstance(block.live, LiveSegment)} - checked)
+        blocks = self._live_blocks(self._scanned_segments(), ranges, choose)
+        self._core.check_sizes_of({block.live.segment for block in blocks if isinstance(block.live, LiveSegment)})
         return blocks
 
     def search(self, request: SearchRequest) -> list[pa.RecordBatch]:
@@ -419,10 +413,12 @@ class Shard:
         """
         return self._live_blocks(matches.segments, ranges)
 
-    def _live_blocks(self, segments: Sequence[SearchableSegment], ranges: Sequence[ColumnRange]) -> list[LiveBlock]:
+    def _live_blocks(
+        self, segments: Sequence[SearchableSegment], ranges: Sequence[ColumnRange], choose: ChooseBlocks | None = None
+    ) -> list[LiveBlock]:
         """Return the non-empty blocks of the segments whose statistics do not rule out ``ranges``."""
         core = self._core
-        return live_blocks(segments, ranges, core.layout, core.cache, core.health.fail_with)
+        return live_blocks(segments, ranges, core.layout, core.cache, core.health.fail_with, choose)
 
     def search_top_k(self, request: SearchRequest) -> list[tuple[Any, ...]]:
         """Run a full-text search with a limit, and return the top rows as tuples of SQL values (``_doc`` and ``_raw``

@@ -6,7 +6,9 @@ stretches, in which deletes or a gap may leave no such row, are read like the ro
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Hashable, Mapping, Sequence
+from functools import partial
+from itertools import compress
 from typing import Final
 
 import numpy as np
@@ -20,11 +22,12 @@ from cratepy.model.catalog.full_text import subcolumn_path
 from cratepy.model.plan.relations import SeriesEvaluation
 from cratepy.storage.read.scanning import LiveBlock
 from cratepy.storage.read.series_selection import SegmentSeries
-from cratepy.storage.segment.label_sets import split_labels
-from cratepy.storage.segment.series_directory import NO_STRETCHES, DirectoryColumn
+from cratepy.storage.segment.label_sets import list_label_names
+from cratepy.storage.segment.series_directory import NO_STRETCHES, ColumnEntry, DirectoryColumn, Stretches
 from cratepy.types.data_types import TEXT
 from cratepy.types.fixed_width import unpack_booleans
 from cratepy.types.memory_checks import reserve
+from cratepy.types.string_arrays import string_offsets
 from cratepy.work_budget import spend_bytes, spend_work
 
 _NO_STRINGS: Final = pa.array([], pa.string())
@@ -33,6 +36,12 @@ _SLICE_TEXTS: Final = 8_192
 #: The memory of a cache entry or of a name, and that of a listed label while label sets are compared.
 _ENTRY_BYTES: Final = 512
 _LABEL_BYTES: Final = 100
+#: The memory of a probed series with its part of the entry's name, and the time in nanoseconds of any probe.
+_PROBE_BYTES: Final = 24
+_PROBE_NS: Final = 50_000
+#: The series of a segment that are probed for a list, and the most for one item. Each item gets at least one.
+_PROBES: Final = 1_024
+_PROBES_EACH_MAX: Final = 16
 #: Rough times in nanoseconds for comparing a value, and for splitting a byte of JSON.
 _VALUE_NS: Final = 100
 _BYTE_NS: Final = 10
@@ -49,7 +58,11 @@ def reduce_to_listed(labels: Labels, operator: SeriesEvaluation) -> Labels:
 
 
 def _has_values(strings: pa.Array) -> bool:
-    return bool(pc.max(pc.binary_length(strings)).as_py())
+    """Return True if one of some strings, none of which is NULL, is not empty."""
+    if not len(strings):
+        return False
+    offsets = string_offsets(strings if strings.type == _NO_STRINGS.type else strings.cast(pa.string()))
+    return bool(offsets[0] != offsets[-1])
 
 
 def _from_names(names: Sequence[str]) -> Labels:
@@ -101,21 +114,23 @@ class LabelLister:
                 continue
             if wanted is not None:
                 self._list_values(one, metrics if wanted == NAME else directory.open_column(labels.get(wanted)))
-                continue
-            missing = (name for name in labels if name not in self._names)
-            columns = {name: directory.open_column(labels[name]) for name in missing} | {NAME: metrics}
-            (self._list_names if self._operator.lists_names else self._list_series)(one, columns)
+            elif self._operator.lists_names:
+                self._list_names(one, labels, metrics)
+            else:
+                self._list_series(one, _open_columns(one, labels, metrics, [*labels, NAME]))
 
     def _list_values(self, one: SegmentSeries, column: DirectoryColumn) -> None:
         series = one.series
         if series is None and column.count and not _is_certain(one):
-            # The first series of a value usually settles it.
-            values = column.read_values(0, column.count)
-            missing = (~unpack_booleans(pc.is_in(values, self._join_values()))).nonzero()[0]
-            is_found = _probe(one, column, missing)
-            self._add_values(values.take(missing[is_found]))
-            rest = missing[~is_found]
-            series = np.sort(column.read_postings(*column.locate_postings(rest))) if len(rest) else rest
+            values, known = column.read_values(0, column.count), self._join_values()
+            missing = (~unpack_booleans(pc.is_in(values, known))).nonzero()[0] if len(known) else np.arange(len(values))
+            series = rest = missing
+            if len(missing):
+                sample = partial(column.sample_postings, missing, _count_probes(len(missing)))
+                is_found = _probe(one, (column.name, missing.tobytes()), sample)
+                rest = missing[~is_found]
+                self._add_values(values if len(missing) - len(rest) == len(values) else values.take(missing[is_found]))
+                series = np.sort(column.read_postings(*column.locate_postings(rest))) if len(rest) else rest
         elif series is None and column.count:
             self._add_values(column.read_values(0, column.count))
         if series is None or not len(stretches := one.list_stretches(series)):
@@ -126,16 +141,22 @@ class LabelLister:
         self._add_values(column.take_values(found))
         one.reduce_to(stretches.take((codes >= 0) & ~np.isin(codes, found)))
 
-    def _list_names(self, one: SegmentSeries, columns: Mapping[str, DirectoryColumn]) -> None:
-        unsettled = {}
-        for name, column in columns.items():
-            # A label with an empty value is a missing one, and that value is the first.
-            if name not in self._names and (first := int(column.bisect("")[1])) < column.count:
-                if one.series is None and (_is_certain(one) or _probe(one, column, np.array([column.count - 1]))[0]):
-                    self._names.add(name)
-                else:
-                    unsettled[name] = column, first
-        stretches = one.stretches if unsettled else NO_STRETCHES
+    def _list_names(self, one: SegmentSeries, labels: Mapping[str, ColumnEntry], metrics: DirectoryColumn) -> None:
+        names = [name for name in dict.fromkeys([*labels, NAME]) if name not in self._names]
+        if names and one.series is None:
+
+            def sample() -> np.ndarray:
+                columns = _open_columns(one, labels, metrics, names).values()
+                return np.array([_sample_label(column, _count_probes(len(names))) for column in columns])
+
+            self._names.update(compress(names, _probe(one, (self._labels, self._name, *names), sample).tolist()))
+        columns = _open_columns(one, labels, metrics, [name for name in names if name not in self._names])
+        firsts = {name: _find_first_value(column) for name, column in columns.items()}
+        unsettled = {name: (column, firsts[name]) for name, column in columns.items() if firsts[name] < column.count}
+        if not unsettled:
+            one.reduce_to(NO_STRETCHES)
+            return
+        stretches = one.stretches
         is_certain = one.have_selected_rows(stretches)
         is_needed: np.ndarray = np.zeros(len(stretches), bool)
         for name, (column, first) in unsettled.items() if len(stretches) else ():
@@ -190,7 +211,7 @@ class LabelLister:
                 self._check()
                 own = texts.slice(start, _SLICE_TEXTS).cast(pa.string())
                 (spend_bytes if positions is None else spend_work)(_BYTE_NS * own.nbytes)
-                names.update(name for name, label in split_labels(own).items() if _has_values(label.values))
+                names.update(list_label_names(own))
             return frozenset(names - {NAME}), _ENTRY_BYTES * (len(names) + 1)
 
         if rows.row_count > _SLICE_TEXTS or rows.positions is None:
@@ -205,14 +226,49 @@ def _is_certain(one: SegmentSeries) -> bool:
     return one.has_all_times and one.live.deletes is None
 
 
-def _probe(one: SegmentSeries, column: DirectoryColumn, indexes: np.ndarray) -> np.ndarray:
-    """Return which of the values with these ascending indexes have a first series with a selected row."""
+def _open_columns(
+    one: SegmentSeries, labels: Mapping[str, ColumnEntry], metrics: DirectoryColumn, names: Sequence[str]
+) -> dict[str, DirectoryColumn]:
+    return {name: metrics if name == NAME else one.directory.open_column(labels[name]) for name in names}
+
+
+def _find_first_value(column: DirectoryColumn) -> int:
+    """Return the index of the first value that is not empty. A label with an empty value is a missing one."""
+    return int(column.bisect("")[1])
+
+
+def _count_probes(items: int) -> int:
+    """Return how many series are probed for each of so many values or labels."""
+    return min(max(_PROBES // items, 1), _PROBES_EACH_MAX)
+
+
+def _sample_label(column: DirectoryColumn, count: int) -> np.ndarray:
+    """Return so many series whose value is not empty, from as many values as possible. All are -1 if there is none."""
+    indexes: np.ndarray = np.arange(max(_find_first_value(column), column.count - count), column.count)
     if not len(indexes):
-        return np.zeros(0, bool)
-    starts = column.locate_postings(indexes)[0]
-    series = column.read_postings(starts, starts + 1)
-    stretches = one.list_stretches(np.sort(series))
-    return np.isin(series, stretches.series[one.have_selected_rows(stretches)])
+        return np.full(count, -1)
+    return np.resize(column.sample_postings(indexes, count // len(indexes)), count)
+
+
+def _probe(one: SegmentSeries, name: Hashable, sample: Callable[[], np.ndarray]) -> np.ndarray:
+    """Return which of the rows that ``sample`` returns have a series that is certain to have a selected row.
+
+    A few series usually settle a value or a label. Their stretches are cached under ``name``, because a list is
+    repeated with other times.
+    """
+
+    def make() -> tuple[tuple[Stretches, np.ndarray, np.ndarray], int]:
+        series = np.unique(sampled := sample())
+        stretches = one.directory.list_stretches(series[series >= 0])
+        owners, places = series.searchsorted(stretches.series), series.searchsorted(sampled)
+        return (stretches, owners, places), stretches.table.nbytes + owners.nbytes + _PROBE_BYTES * places.size
+
+    stretches, owners, places = one.directory.file.cached(("probe", name), make)
+    spend_work(_PROBE_NS + _VALUE_NS * len(stretches) // 4)
+    has_row: np.ndarray = np.zeros(places.size, bool)
+    has_row[owners[one.may_have_selected_times(stretches) & one.have_selected_rows(stretches)]] = True
+    found: np.ndarray = np.logical_or.reduce(has_row[places], axis=1)
+    return found
 
 
 def _read_texts(block: LiveBlock, source: str, positions: np.ndarray | None) -> pa.Array:

@@ -85,7 +85,7 @@ def read_selected_rows(
             series.reducer = lister.list_directories
     if (blocks := _apply_filter(state, check)) is None:
         return None
-    reserve("a PromQL query", 0, work_bytes=sum([2 * one.row_count for one in blocks if one.positions is not None]))
+    reserve("a PromQL query", 0, work_bytes=sum([one.positions.nbytes for one in blocks if one.positions is not None]))
     if lister is not None and series is not None:
         bits = series.all_bits & ~state.program.all_conditions
         blocks = [one for one in blocks if one.decided & bits != bits or not lister.list_block(one)]

@@ -31,7 +31,7 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.execution.engine.direct_kernels import evaluate_with_kernels
-from cratepy.execution.scan.block_rows import BlockRows, UnsearchedRows
+from cratepy.execution.scan.block_rows import BlockRows, UnsearchedRows, row_count
 from cratepy.execution.scan.block_scan import BlockScan
 from cratepy.execution.scan.cutoffs import SAMPLE_BLOCKS_MAX, Cutoff, GroupCutoffs, can_rank_blocks, has_bounds
 from cratepy.execution.scan.programs import ScanProgram
@@ -79,9 +79,11 @@ def select_leading_rows(scan: BlockScan) -> list[BlockRows] | Declined | None:
     if scan.series is not None and not scan.matches and not scan.context.calls_user_functions:
         if (of_groups := scan.program.analyze(_find_group_demand)) is not None:
             scan.series.reducer = partial(keep_group_rows, of_groups)
+            blocks = scan.list_blocks()
             if not demands:
-                blocks = scan.list_blocks()
                 return _keep_distinct(scan, blocks, of_groups.groups) if blocks and scan.series.has_reduced else None
+            if scan.series.has_reduced and row_count(blocks) <= limits.LEADING_ROWS_MAX:
+                return list(blocks)  # Ranking so few rows would cost more than it saves.
     if not demands or scan.has_peers:
         return None
     if not (count := 1 if (limit := demands[0].limit) is None else limit_end(limit, scan.context)):

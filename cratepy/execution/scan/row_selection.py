@@ -179,7 +179,7 @@ def mask_numbers(blocks: Sequence[BlockRows], wanted: ColumnRange, block_index: 
 def plan_row_selection(scan: BlockScan, blocks: Sequence[BlockRows]) -> RowSelection | None:
     """Choose the conditions that are applied to the blocks directly. Return None if there are none."""
     ranked: list[tuple[int, ColumnRange]] = []
-    by_source, conditions, is_small = {}, 0, row_count(blocks) <= limits.EAGER_SCAN_ROWS_MAX
+    by_source, conditions = {}, 0
     for wanted, own in scan.bounds.list_exact():
         undecided = [block for block in blocks if own & ~block.decided] if wanted.values else ()
         largest = max([block.block for block in undecided], key=attrgetter("row_count")) if undecided else None
@@ -189,7 +189,7 @@ def plan_row_selection(scan: BlockScan, blocks: Sequence[BlockRows]) -> RowSelec
             rank = _Rank.CODES
         elif not lists_texts(wanted):
             rank = _Rank.NUMBERS
-        elif is_small:
+        elif row_count(blocks) <= limits.EAGER_SCAN_ROWS_MAX:
             rank = _Rank.STRINGS
         else:
             continue

@@ -8,7 +8,8 @@ leave the filter. A key of an object is tested last there, and extracted only fr
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from functools import cache, cached_property, partial, reduce
+from functools import cache, partial, reduce
+from operator import attrgetter
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -50,6 +51,7 @@ if TYPE_CHECKING:
 _EVALUATION_NS: Final = 50_000
 _VALUE_NS: Final = 150
 _ENTRY_BYTES: Final = 512
+_SOURCE: Final = attrgetter("source")
 
 #: Drops stretches that the statement does not need, from segments in which the directory has decided the whole filter.
 Reducer = Callable[[Sequence[SegmentSeries]], None]
@@ -76,15 +78,20 @@ class SeriesFilter:
         self.has_reduced = False
         #: The time of a directory, whose conditions need no tests.
         self.times: set[str] = set()
+        self._conditions: Sequence[SeriesCondition] | None = None
+        self._exact: Mapping[str, tuple[ColumnRange, int]] | None = None
+        self._run = Run(context)
 
     def list_rows(self, shard: Shard, schema: pa.Schema) -> list[BlockRows]:
         """Return the rows of a shard that statistics and directories leave. Raise StaleRouting after a widening."""
         listing, plan = _Listing(self), self._program.plan
         blocks = shard.blocks(self._bounds.ranges, listing.choose_blocks)
         check_columns(plan, blocks)
+        if not listing.is_used:
+            return [BlockRows(block, plan.columns, schema, number) for number, block in enumerate(blocks)]
         found: list[BlockRows] = []
         for block in blocks:
-            positions, decided = listing.select_rows(block) if listing.is_used else (None, 0)
+            positions, decided = listing.select_rows(block)
             if positions is None or len(positions):
                 positions = None if positions is None or len(positions) == block.row_count else positions
                 found.append(BlockRows(block, plan.columns, schema, len(found), positions, decided))
@@ -95,6 +102,17 @@ class SeriesFilter:
         """Return False if the scan needs every row."""
         return bool(self._program.conditions or self.matchers or self.reducer)
 
+    def may_use(self, live: SearchableSegment, layout: Layout) -> bool:
+        """Return False if a segment has no directory, or one without any column of the conditions."""
+        if (directory := live.segment.directory) is None:
+            return False
+        if self.matchers or self.reducer:
+            return True
+        for source in self._program.analyze(_list_filtered_sources):  # noqa: SIM110 - it is faster
+            if directory.is_constant(source, layout):
+                return True
+        return False
+
     @property
     def ranges(self) -> Sequence[ColumnRange]:
         return self._bounds.ranges
@@ -104,10 +122,12 @@ class SeriesFilter:
         """Return the mask of the filter's conditions and the matchers."""
         return self._program.all_conditions | sum([one.bits for one in self.matchers])
 
-    @cached_property
+    @property
     def exact(self) -> Mapping[str, tuple[ColumnRange, int]]:
         """The ranges that stand exactly for some conditions, with the mask of those, by source."""
-        return {wanted.source: (wanted, bits) for wanted, bits in self._bounds.list_exact()}
+        if self._exact is None:
+            self._exact = {one[0].source: one for one in self._bounds.list_exact()}
+        return self._exact
 
     def is_selective(self, one: SegmentSeries) -> bool:
         """Return True if listing the rows of the selected series is better than leaving the filter to the engine."""
@@ -117,10 +137,15 @@ class SeriesFilter:
         )
         return bool(self.constant_sources) or pays(self._context, is_few)
 
-    @cached_property
+    @property
     def conditions(self) -> Sequence[SeriesCondition]:
         """The conditions that read one column, or are an OR of such."""
-        found, listed, run = [], 0, Run(self._context)
+        if self._conditions is None:
+            self._conditions = self._list_conditions()
+        return self._conditions
+
+    def _list_conditions(self) -> Sequence[SeriesCondition]:
+        found, listed = [], 0
         for wanted, bits in self.exact.values():
             if wanted.values:
                 test = ValueTest(source=wanted.source, values=wanted.values, evaluate=lambda _: None)
@@ -128,11 +153,11 @@ class SeriesFilter:
                 listed |= bits
         for bit, options in () if self._context.calls_user_functions else self._program.analyze(_split_conditions):
             if not bit & listed and options[0][0].column.source not in self.times:
-                found.append(SeriesCondition(bit, [[self._make_test(one, bit, run) for one in own] for own in options]))
+                found.append(SeriesCondition(bit, [[self._make_test(one, bit) for one in own] for own in options]))
         return [*found, *self.matchers]
 
-    def _make_test(self, condition: _ColumnCondition, bit: int, run: Run) -> ValueTest:
-        source = condition.column.source
+    def _make_test(self, condition: _ColumnCondition, bit: int) -> ValueTest:
+        source, run = condition.column.source, self._run
         wanted = self._bounds.find_range(bit.bit_length() - 1, condition.column)
         evaluate = partial(_evaluate, condition, run, is_costly=bool(bit & self._program.costly_conditions))
         return ValueTest(source=source, evaluate=evaluate, minimum=wanted.minimum, maximum=wanted.maximum)
@@ -153,15 +178,16 @@ class _Listing:
     def choose_blocks(self, segments: Sequence[SearchableSegment], layout: Layout) -> dict[object, Sequence[int]]:
         """Return the indexes of the blocks to read by the key of their segment, unless statistics alone decide."""
         own = self._filter
-        if not own.constant_sources and not any(live.segment.has_directory for live in segments):
+        if not own.constant_sources and not any([own.may_use(live, layout) for live in segments]):  # noqa: C419
             return {}
         chosen: dict[object, Sequence[int]] = {}
         selected: list[SegmentSeries] = []
-        time_ranges = [*own.ranges, *(wanted for wanted, _ in own.exact.values())]
+        time_ranges = [*own.ranges, *[wanted for wanted, _ in own.exact.values()]]
         for live in segments:
             if (directory := live.segment.directory) is not None:
                 one = SegmentSeries(live, directory, layout, time_ranges)
-                own.times.update([one.time.source] if one.time else ())
+                if one.time is not None:
+                    own.times.add(one.time.source)
                 if one.low > one.high:
                     chosen[live.segment.key] = ()
                 else:
@@ -193,8 +219,13 @@ class _Listing:
         (rows, is_within), own = one.locate_rows(), self._filter
         time_bits = self._find_time_bits(one) if is_within else 0
         self._located[one.live.segment.key] = rows, one.decided | time_bits
-        known = {test.source for test in _list_tests(own.conditions, one.decided)} | {one.time and one.time.source}
-        return one.live.segment.matching_blocks([r for r in own.ranges if r.source not in known], one.layout, [*rows])
+        known = {one.time and one.time.source}
+        for condition in own.conditions:
+            if condition.bits & one.decided:
+                for tests in condition.options:
+                    known.update(map(_SOURCE, tests))
+        ranges = [wanted for wanted in own.ranges if wanted.source not in known]
+        return one.live.segment.matching_blocks(ranges, one.layout, [*rows]) if ranges else [*rows]
 
     def _choose_tests(self, decided: int, layout: Layout) -> tuple[Sequence[SeriesCondition], Sequence[ColumnRange]]:
         """Return the conditions for the blocks without a directory, and the ranges whose statistics they are asked."""
@@ -278,6 +309,11 @@ def _test_rows(block: LiveBlock, positions: np.ndarray | None, test: ValueTest) 
 
 
 # --- conditions of SQL -----------------------------------------------------------------------------------------------
+
+
+def _list_filtered_sources(program: ScanProgram) -> list[str]:
+    ids = column_ids(*program.conditions)
+    return [column.source for column in program.plan.columns if column.id in ids]
 
 
 def _split_conditions(program: ScanProgram) -> list[tuple[int, list[list[_ColumnCondition]]]]:

@@ -53,14 +53,12 @@ def keep_group_rows(demand: GroupDemand, selected: Sequence[SegmentSeries]) -> N
         is_ranked = demand.time is None or (one.time and one.time.source == demand.time and one.time.is_unique)
         if is_ranked and len(columns) == len(demand.groups):
             make = partial(_list_candidates, demand, one, columns)
-            is_whole = one.series is None and one.has_all_times
-            found.append(
-                (one, one.directory.file.cached((demand, one.live.generation), make) if is_whole else make()[0])
-            )
+            name = (demand, one.live.generation) if one.series is None and one.has_all_times else None
+            own = make()[0] if name is None else one.directory.file.cached(name, make)
+            one.reduce_to(own.stretches, name)
+            found.append((one, own))
         elif demand.time is None and all(one.directory.is_constant(source, one.layout) for source in demand.groups):
             one.reduce_to(_cut_to_witnesses(demand, one)[0])  # A whole object has no codes.
-    for one, own in found:
-        one.reduce_to(own.stretches)
     if len(found := [(one, own) for one, own in found if len(own.stretches)]) < 2:
         return
     stretches = Stretches(np.hstack([own.stretches.table for _, own in found]))

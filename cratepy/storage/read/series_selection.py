@@ -7,7 +7,10 @@ pass are then intersected, the shortest first, so that of a long list only the p
 from __future__ import annotations
 
 import math
+from bisect import bisect_right
 from collections.abc import Callable, Hashable, Sequence
+from functools import partial
+from operator import itemgetter
 from typing import Any, Final
 
 import msgspec
@@ -36,9 +39,17 @@ _LOOKUP_NS: Final = 3_000
 _ROW_NS: Final = 4
 #: The time in nanoseconds for listing any rows of a block, and the memory of its cached place.
 _BLOCK_NS: Final = 10_000
-_BLOCK_BYTES: Final = 300
+_BLOCK_BYTES: Final = 600
 #: The memory of a listed value in the name of a cache entry.
 _VALUE_BYTES: Final = 150
+#: Python places this many stretches as fast as the calls of NumPy start.
+_FEW_STRETCHES: Final = 64
+#: The memory of a stretch whose positions are not listed yet, as a slice and in arrays.
+_SLICE_BYTES: Final = 128
+_STRETCH_BYTES: Final = 16
+#: The positions of a stretch are a slice of these. NumPy indexes twice as fast with this type as with a smaller one.
+_POSITIONS: Final[np.ndarray] = np.arange(2**16)
+_POSITIONS.setflags(write=False)
 
 #: Returns a mask of the values that pass, or None if it cannot tell. They are as stored or as executed, or NULL.
 Evaluate = Callable[[pa.Array], np.ndarray | None]
@@ -78,13 +89,15 @@ class _Matches(msgspec.Struct, frozen=True):
     series_count: int
 
 
-class _Places(msgspec.Struct, frozen=True):
-    """Stretches in the order of their rows, each with its position in its block and its length."""
+class _Place(msgspec.Struct, frozen=True):
+    """The stretches in one block."""
 
-    #: For each block: its index, its range of the stretches, their rows or 0 for all, and their first and last time.
-    blocks: Sequence[Sequence[int]]
-    starts: np.ndarray
-    lengths: np.ndarray
+    index: int
+    first_time: int
+    last_time: int
+    row_count: int
+    #: The ascending stored positions, a function that lists them, or None for all rows of the block.
+    positions: np.ndarray | Callable[[], np.ndarray] | None
 
 
 class SegmentSeries:
@@ -171,8 +184,7 @@ class SegmentSeries:
         spend_work(_CONDITION_NS)
         if test.values is not None:
             spend_work(_LOOKUP_NS * len(test.values))
-            found = sorted([index for index, is_equal in map(column.bisect, test.values) if is_equal])
-            return _locate(column, np.array(found, np.int64), is_negated=False)
+            return _locate(column, np.array(column.find(test.values), np.int64), is_negated=False)
         if test.name is None:
             return _evaluate(column, test)[0]
         return directory.file.cached((test.source, test.label, test.name), lambda: _evaluate(column, test))
@@ -203,16 +215,24 @@ class SegmentSeries:
             self._stretches = self.list_stretches(self.series)
         return self._stretches
 
-    def reduce_to(self, stretches: Stretches) -> None:
-        """Replace the stretches by those of their rows that the statement needs."""
-        self._stretches, self.is_reduced = stretches, True
+    def reduce_to(self, stretches: Stretches, name: Hashable = None) -> None:
+        """Replace the stretches by those of their rows that the statement needs.
+
+        If ``name`` is given, it always stands for these stretches in this segment, so their places are cached.
+        """
+        self._stretches, self._name, self.is_reduced = stretches, name, True
 
     def list_stretches(self, series: np.ndarray | None) -> Stretches:
         """Return the stretches of some ascending series, or of all if None, that may have selected times."""
         found = self.directory.list_stretches(series)
-        if self.has_all_times:
+        if self.has_all_times or not len(found):
             return found
-        return found.take((found.last_times >= self.low) & (found.first_times <= self.high))
+        return found.take(self.may_have_selected_times(found))
+
+    def may_have_selected_times(self, stretches: Stretches) -> np.ndarray:
+        """Return a mask of the stretches that lie neither before nor after the selected times."""
+        overlaps: np.ndarray = (stretches.last_times >= self.low) & (stretches.first_times <= self.high)
+        return overlaps
 
     def find_witnesses(self, stretches: Stretches, *, is_last: bool) -> np.ndarray:
         """Return a mask of the stretches whose first row, or last row, is live and has a selected time."""
@@ -237,37 +257,74 @@ class SegmentSeries:
 
         Blocks in which they have no selected time are left out. Also return whether all their times are selected.
         """
-        if self.is_reduced or self._name is None:
-            places = self._find_places(self.stretches)[0]
+        if self._name is None:
+            places = self._find_places()[0]
         else:
-            name = self._name, "places"
-            places = self.directory.file.cached(
-                name, lambda: self._find_places(self.directory.list_stretches(self.series))
-            )
+            places = self.directory.file.cached((self._name, "places"), self._find_places)
         found: dict[int, np.ndarray | None] = {}
-        low, high, is_within = self.low, self.high, True
-        for index, first, end, count, first_time, last_time in places.blocks:
-            if first_time <= high and last_time >= low:
-                is_within = is_within and low <= first_time and last_time <= high
-                found[index] = None
-                if count:
-                    spend_work(_BLOCK_NS + _ROW_NS * count)
-                    found[index] = expand_ranges(places.starts[first:end], places.lengths[first:end]).astype(np.uint16)
+        low, high, is_within, work_ns = self.low, self.high, True, 0
+        for place in places:
+            if place.first_time <= high and place.last_time >= low:
+                is_within = is_within and low <= place.first_time and place.last_time <= high
+                if callable(positions := place.positions):
+                    spend_work(_ROW_NS * place.row_count)
+                    positions = positions()
+                found[place.index] = positions
+                work_ns += 0 if positions is None else _BLOCK_NS
+        spend_work(work_ns)
         return found, is_within
 
-    def _find_places(self, stretches: Stretches) -> tuple[_Places, int]:
-        """Return where the stretches are, and the size of that."""
-        if not len(stretches):
-            return _Places([], NO_NUMBERS, NO_NUMBERS), 0
-        _, rows, lengths, first_times, last_times, _ = stretches.table[:, stretches.first_rows.argsort()]
-        block_starts = np.array(self.live.segment.starts)
-        blocks = block_starts.searchsorted(rows, side="right") - 1
-        cuts: np.ndarray = np.append(0, (blocks[1:] != blocks[:-1]).nonzero()[0] + 1)
-        indexes, counts = blocks[cuts], np.add.reduceat(lengths, cuts)
-        counts[counts == block_starts[indexes + 1] - block_starts[indexes]] = 0
-        times = np.minimum.reduceat(first_times, cuts), np.maximum.reduceat(last_times, cuts)
-        listed = np.array([indexes, cuts, np.append(cuts[1:], len(rows)), counts, *times]).T.tolist()
-        return _Places(listed, rows - block_starts[blocks], lengths.copy()), 16 * len(rows) + _BLOCK_BYTES * len(listed)
+    def _find_places(self) -> tuple[Sequence[_Place], int]:
+        """Return where the stretches are, and the size of that. A cached selection has those of all times."""
+        is_timeless = self._name is not None and not self.is_reduced
+        stretches = self.directory.list_stretches(self.series) if is_timeless else self.stretches
+        place = _place_few if len(stretches) <= _FEW_STRETCHES else _place_many
+        places, size = place(stretches, self.live.segment.starts)
+        return places, size + _BLOCK_BYTES * len(places)
+
+
+def _place_few(stretches: Stretches, block_starts: Sequence[int]) -> tuple[list[_Place], int]:
+    """Return the places of some stretches in the order of their blocks, and the size of their positions."""
+    by_block: dict[int, list[list[int]]] = {}
+    for stretch in sorted(stretches.table[1:5].T.tolist(), key=itemgetter(0)):
+        by_block.setdefault(bisect_right(block_starts, stretch[0]) - 1, []).append(stretch)
+    places = []
+    for index, own in by_block.items():
+        start, (_, lengths, first_times, last_times) = block_starts[index], zip(*own, strict=True)
+        parts = [_POSITIONS[row - start : row - start + length] for row, length, _, _ in own]
+        positions: np.ndarray | Callable[[], np.ndarray] | None = None
+        if (count := sum(lengths)) < block_starts[index + 1] - start:
+            positions = parts[0] if len(parts) == 1 else partial(np.concatenate, parts)
+        places.append(_Place(index, min(first_times), max(last_times), count, positions))
+    return places, _SLICE_BYTES * len(stretches)
+
+
+def _place_many(stretches: Stretches, block_starts: Sequence[int]) -> tuple[list[_Place], int]:
+    """Do what :func:`_place_few` does, in arrays. Positions are listed at once if they take no more memory."""
+    _, rows, lengths, first_times, last_times, _ = stretches.table[:, stretches.first_rows.argsort()]
+    bounds = np.array(block_starts)
+    blocks = bounds.searchsorted(rows, side="right") - 1
+    starts, lengths = rows - bounds[blocks], lengths.copy()  # A copy does not keep the table in memory.
+    cuts: np.ndarray = np.append(0, (blocks[1:] != blocks[:-1]).nonzero()[0] + 1)
+    times = np.minimum.reduceat(first_times, cuts), np.maximum.reduceat(last_times, cuts)
+    columns = [blocks[cuts], cuts, np.append(cuts[1:], len(rows)), np.add.reduceat(lengths, cuts), *times]
+    is_listed = 2 * int(lengths.sum()) <= _STRETCH_BYTES * len(rows)
+    listed, done, places = _expand_positions(starts, lengths) if is_listed else None, 0, []
+    for index, first, end, count, first_time, last_time in np.array(columns).T.tolist():
+        positions: np.ndarray | Callable[[], np.ndarray] | None
+        if count == block_starts[index + 1] - block_starts[index]:
+            positions = None
+        elif listed is None:
+            positions = partial(_expand_positions, starts[first:end], lengths[first:end])
+        else:
+            positions = listed[done : done + count]
+        places.append(_Place(index, first_time, last_time, count, positions))
+        done += count
+    return places, _STRETCH_BYTES * len(rows)
+
+
+def _expand_positions(starts: np.ndarray, lengths: np.ndarray) -> np.ndarray:
+    return expand_ranges(starts, lengths).astype(np.uint16)
 
 
 def _evaluate(column: DirectoryColumn, test: ValueTest) -> tuple[_Matches | None, int]:

@@ -10,7 +10,8 @@ from __future__ import annotations
 
 import struct
 from bisect import bisect_left, bisect_right
-from collections.abc import Callable, Hashable, Sequence
+from collections.abc import Callable, Hashable, Iterable, Sequence
+from functools import partial
 from itertools import pairwise
 from typing import Any, Final, TypeVar
 
@@ -113,15 +114,21 @@ class PageWriter:
 class PageFile:
     """A mapped ``directory`` file. Its methods raise SegmentDamaged. Thread-safe."""
 
-    __slots__ = ("_cache", "_data", "_key", "_path", "_start")
+    __slots__ = ("_cache", "_check_size", "_data", "_key", "_path", "_start")
 
-    def __init__(self, data: pa.Buffer, *, path: str, cache: ColumnCache, key: object) -> None:
-        """Read nothing yet. ``key`` is that of the segment, whose cache entries are dropped with it."""
-        self._data, self._path, self._cache, self._key = data, path, cache, key
+    def __init__(
+        self, data: pa.Buffer, *, path: str, check_size: Callable[[], None], cache: ColumnCache, key: object
+    ) -> None:
+        """Read nothing yet. ``key`` is that of the segment, whose cache entries are dropped with it.
+
+        ``check_size`` raises if the file was truncated, in which case reading its map would kill the process.
+        """
+        self._data, self._path, self._check_size, self._cache, self._key = data, path, check_size, cache, key
         self._start = 0
 
     def read_contents(self) -> memoryview:
         """Return the verified contents. Call this before reading any page."""
+        self._check_size()
         header = self._data.slice(0, min(_HEADER.size, self._data.size)).to_pybytes().ljust(_HEADER.size)
         magic, number, size, checksum = _HEADER.unpack(header)
         if (magic, number) != (_MAGIC, _FORMAT) or _HEADER.size + size > self._data.size:
@@ -132,19 +139,18 @@ class PageFile:
 
     def read(self, page: Page, unpack: Callable[[memoryview], tuple[_T, int]]) -> _T:
         """Return what ``unpack`` makes of a page, through the cache. It also returns the size of that."""
-        return self.cached(
-            page.offset, lambda: unpack(self._verify(self._start + page.offset, page.size, page.checksum))
-        )
+        found: _T = self._cache.get((self._key, "directory", page.offset), partial(self._unpack, page, unpack))
+        return found
 
     def cached(self, name: Hashable, make: Callable[[], tuple[_T, int]]) -> _T:
         """Return what ``make`` computes from this file, through the cache. It also returns the size of that."""
-
-        def make_entry() -> tuple[_T, int]:
-            value, size = make()
-            return value, size + _ENTRY_BYTES
-
-        found: _T = self._cache.get((self._key, "directory", name), make_entry)
+        found: _T = self._cache.get((self._key, "directory", name), partial(_make_entry, make))
         return found
+
+    def _unpack(self, page: Page, unpack: Callable[[memoryview], tuple[_T, int]]) -> tuple[_T, int]:
+        self._check_size()
+        value, size = unpack(self._verify(self._start + page.offset, page.size, page.checksum))
+        return value, size + _ENTRY_BYTES
 
     def _verify(self, offset: int, size: int, checksum: int) -> memoryview:
         spend_bytes(_PAGE_COST_BYTES + _BYTE_COST * size)
@@ -174,13 +180,24 @@ class NumberList:
         parts = [self._page(number)[:, own] for number, own in _split_by_page(indexes, self._list.page_items)]
         return parts[0] if len(parts) == 1 else np.hstack(parts)
 
+    def take_bounds(self, indexes: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+        """Return the items of a list of offsets at ascending indexes, of which there is one or more, and after them."""
+        size, low = self._list.page_items, indexes.item(0)
+        if low // size != (indexes.item(-1) + 1) // size:
+            return self.take(indexes)[0], self.take(indexes + 1)[0]
+        items, at = self._page(low // size)[0], low % size
+        if len(indexes) == 1:
+            return items[at : at + 1], items[at + 1 : at + 2]
+        own = indexes if at == low else indexes - (low - at)
+        return items[own], items[1:][own]
+
+    def find(self, values: Iterable[int]) -> list[int]:
+        """Return the ascending indexes of those of some distinct values that an ascending list has."""
+        return _find(self._list, self._read_items, values)
+
     def bisect(self, value: int) -> tuple[int, bool]:
         """Return the index of the first item of an ascending list that is not below a value, and if it equals that."""
-        if (number := bisect_right(self._list.firsts, value) - 1) < 0:
-            return 0, False
-        items = self._page(number)[0].data
-        at = bisect_left(items, value)
-        return number * self._list.page_items + at, at < len(items) and items[at] == value
+        return _bisect(self._list, self._read_items, value)
 
     def narrow(self, start: int, end: int, wanted: np.ndarray) -> np.ndarray:
         """Return the items of the ascending range ``start`` to ``end`` that are in pages with a wanted number."""
@@ -191,6 +208,10 @@ class NumberList:
         numbers = np.unique(np.searchsorted(self._list.firsts[first + 1 : last + 1], wanted, side="right")) + first
         spans = ((max(start, number * size), min(end, (number + 1) * size)) for number in numbers.tolist())
         return np.concatenate([self.read(*span)[0] for span in spans])
+
+    def _read_items(self, number: int) -> Sequence[Any]:
+        items: Sequence[Any] = self._page(number)[0].data
+        return items
 
     def _page(self, number: int) -> np.ndarray:
         return self._file.read(self._list.pages[number], _unpack_numbers)
@@ -216,21 +237,46 @@ class StringList:
         pages = _split_by_page(indexes, self._list.page_items)
         return pa.concat_arrays([take_strings(self._page(number), own) for number, own in pages])
 
+    def find(self, values: Iterable[str]) -> list[int]:
+        """Return the ascending indexes of those of some distinct values that the list has."""
+        return _find(self._list, self._read_items, values)
+
     def bisect(self, value: str) -> tuple[int, bool]:
         """Return the index of the first item that is not below a value, and whether it equals that."""
-        if (number := bisect_right(self._list.firsts, value) - 1) < 0:
-            return 0, False
+        return _bisect(self._list, self._read_items, value)
 
+    def _read_items(self, number: int) -> Sequence[Any]:
         def make() -> tuple[list[Any], int]:
             page = self._page(number)
             return page.to_pylist(), page.nbytes + _STRING_BYTES * len(page)
 
-        items = self._file.cached((self._list.pages[number].offset, "strings"), make)
-        at = bisect_left(items, value)
-        return number * self._list.page_items + at, at < len(items) and items[at] == value
+        return self._file.cached((self._list.pages[number].offset, "strings"), make)
 
     def _page(self, number: int) -> pa.Array:
         return self._file.read(self._list.pages[number], _unpack_strings)
+
+
+def _make_entry(make: Callable[[], tuple[_T, int]]) -> tuple[_T, int]:
+    value, size = make()
+    return value, size + _ENTRY_BYTES
+
+
+def _bisect(stored: PagedList, read_page: Callable[[int], Sequence[Any]], value: Any) -> tuple[int, bool]:
+    if (number := bisect_right(stored.firsts, value) - 1) < 0:
+        return 0, False
+    at = bisect_left(items := read_page(number), value)
+    return number * stored.page_items + at, at < len(items) and items[at] == value
+
+
+def _find(stored: PagedList, read_page: Callable[[int], Sequence[Any]], values: Iterable[Any]) -> list[int]:
+    found, current = [], -1
+    items: Sequence[Any] = ()
+    for value in sorted(values):
+        if (number := bisect_right(stored.firsts, value) - 1) != current:
+            current, items = number, read_page(number)
+        if (at := bisect_left(items, value)) < len(items) and items[at] == value:
+            found.append(number * stored.page_items + at)
+    return found
 
 
 def _split_by_page(indexes: np.ndarray, size: int) -> Sequence[tuple[int, np.ndarray]]:

@@ -58,6 +58,19 @@ def split_labels(texts: pa.Array) -> dict[str, LabelColumn]:
     return found
 
 
+def list_label_names(texts: pa.Array) -> set[str]:
+    """Return the names of those labels of :func:`split_labels` that have a value other than the empty string."""
+    data, offsets = string_buffers(texts)
+    rows, quotes, others = _find_flat_labels(data, offsets)
+    if len(others) or (quotes[:, 3] - quotes[:, 2] == 1).any():  # An empty value may replace an earlier one.
+        labels = split_labels(texts).items()
+        return {name for name, label in labels if np.diff(string_buffers(label.values)[1]).any()}
+    if not len(rows):
+        return set()
+    pieces = view_strings(data, (quotes[:, :2] + np.array([1, 0], np.int32)).ravel())
+    return set(take_strings(pieces, np.arange(0, len(pieces), 2)).unique().to_pylist())
+
+
 def parse_labels(given: Any) -> dict[str, Any]:
     """Return the members of one object, or of its JSON text, that are not null."""
     given = msgspec.json.decode(given) if isinstance(given, str) else given

@@ -24,6 +24,7 @@ import operator
 import re
 import struct
 from collections.abc import Iterable, Iterator, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -151,6 +152,7 @@ class Segment:
         ids: pa.Buffer | None,
         directory: pa.Buffer | None,
         path: Path,
+        files: FileSystem,
         cache: ColumnCache,
     ) -> None:
         self.entry = entry
@@ -159,8 +161,9 @@ class Segment:
         self.rows = entry.rows
         #: The codec that the segment was written with.
         self.codec = meta.codec
-        #: The path and size of each mapped file, precomputed because building paths is expensive.
-        self._sizes = [(path / one.name, one.size) for one in entry.files if one.name in (COLUMNS, IDS, DIRECTORY)]
+        #: The path and size of each mapped file, precomputed because building paths is expensive. The directory is
+        #: checked only when a page of it is read.
+        self._sizes = [(path / one.name, one.size) for one in entry.files if one.name in (COLUMNS, IDS)]
         #: The mapped vector index files and the opened vector indexes, by source.
         self.vector_files: dict[str, tuple[FileEntry, pa.Buffer]] = {}
         self.vector_indexes: dict[str, object] = {}
@@ -200,7 +203,8 @@ class Segment:
         self.id_file = None if ids is None else IdFile(ids, self.rows)
         self._directory = None
         if directory is not None:
-            pages = PageFile(directory, path=str(path / DIRECTORY), cache=cache.indexes, key=self.key)
+            check = partial(_check_size, files, path / DIRECTORY, directory.size)
+            pages = PageFile(directory, path=str(path / DIRECTORY), check_size=check, cache=cache.indexes, key=self.key)
             self._directory = SeriesDirectory(pages)
         recipe = find_common_recipe(self.blocks)
         #: None if some ids are stored, or blocks derive them in different ways.
@@ -243,12 +247,7 @@ class Segment:
         A missing file is fine: it was merged away and its map stays valid.
         """
         for path, written in self._sizes:
-            try:
-                size = files.size(path)
-            except FileNotFoundError:
-                continue
-            if size < written:
-                raise SegmentDamaged(f"{path} is damaged: of {written} bytes {size} are left")
+            _check_size(files, path, written)
 
     def locate(self, row: int) -> tuple[StoredBlock, int]:
         """Return the block that holds a row, and the row's position in that block."""
@@ -464,7 +463,9 @@ def open_segment(files: FileSystem, directory: Path, entry: SegmentEntry, cache:
     try:
         stored = memoryview(encoded).cast("B")[HEADER.size :]
         meta = decode_meta(decompress(stored, meta_size or len(stored)))
-        segment = Segment(entry, meta, columns=columns, ids=ids, directory=series, path=target, cache=cache)
+        segment = Segment(
+            entry, meta, columns=columns, ids=ids, directory=series, path=target, files=files, cache=cache
+        )
         if segment.id_file is None and segment.key_search is None:
             raise ShardFailed(f"{target / IDS} is missing")
         segment.map_vector_files(files, target)
@@ -500,3 +501,12 @@ def _map_checked(files: FileSystem, directory: Path, entry: FileEntry) -> pa.Buf
     if data.size != entry.size or checksum_of(data) != entry.checksum:
         raise ShardFailed(f"{path} is damaged: its checksum does not match")
     return data
+
+
+def _check_size(files: FileSystem, path: Path, written: int) -> None:
+    try:
+        size = files.size(path)
+    except FileNotFoundError:
+        return
+    if size < written:
+        raise SegmentDamaged(f"{path} is damaged: of {written} bytes {size} are left")

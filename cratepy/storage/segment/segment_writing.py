@@ -146,7 +146,9 @@ def write_segment(
     entries = [column_file.entry(COLUMNS), meta_file]
     entry = SegmentEntry(number=number, rows=rows, files=tuple(entries), format=layout.segment_format)
     columns = files.map(target / COLUMNS)
-    written = Segment(entry, meta, columns=columns, ids=None, directory=None, path=target, cache=ColumnCache(0))
+    written = Segment(
+        entry, meta, columns=columns, ids=None, directory=None, path=target, files=files, cache=ColumnCache(0)
+    )
     if entry.format >= DIRECTORY_SEGMENT_FORMAT and (parts := build_directory(written.blocks, written.runs, layout)):
         entries.append(write_file(files, target, DIRECTORY, parts))
     if needs_id_file(written):

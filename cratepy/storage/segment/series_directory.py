@@ -13,7 +13,7 @@ The directory includes deleted rows. See decision 0108.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from functools import cached_property
 from typing import Any, Final
 
@@ -25,7 +25,7 @@ from cratepy.decoders import make_msgpack_decoder
 from cratepy.storage.segment.blocks import Layout
 from cratepy.storage.segment.directory_pages import NumberList, Page, PagedList, PageFile, StringList
 from cratepy.types.arrow import stored_type
-from cratepy.types.data_types import TEXT
+from cratepy.types.data_types import TEXT, DataType
 from cratepy.types.fixed_width import from_numpy
 from cratepy.work_budget import spend_bytes, spend_work
 
@@ -137,13 +137,15 @@ NO_STRETCHES: Final = Stretches(np.empty((6, 0), np.int64))
 class DirectoryColumn:
     """The values of a column or label in ascending order, and the series that have each. NULL is not among them."""
 
-    __slots__ = ("_file", "_name", "_postings", "_series_count", "_starts", "_values", "count")
+    __slots__ = ("_file", "_postings", "_series_count", "_starts", "_values", "count", "name")
 
     def __init__(self, file: PageFile, entry: ColumnEntry | None, lists: list[PagedList], series_count: int) -> None:
         is_text = entry is None or entry.type in (STRING, JSON_TEXT)
         self._values = StringList(file, lists[0]) if is_text else NumberList(file, lists[0])
         self._starts, self._postings = NumberList(file, lists[1]), NumberList(file, lists[2])
-        self._file, self._series_count, self._name = file, series_count, entry and entry.page.offset
+        self._file, self._series_count = file, series_count
+        #: Tells the column from the others of its directory, in the names of cache entries.
+        self.name = None if entry is None else entry.page.offset
         #: The number of values.
         self.count = lists[0].count
 
@@ -151,6 +153,10 @@ class DirectoryColumn:
     def has_nulls(self) -> bool:
         """Return True if some series has no value."""
         return self._postings.count < self._series_count
+
+    def find(self, values: Iterable[Any]) -> list[int]:
+        """Return the ascending indexes of those of some distinct values that the column has."""
+        return self._values.find(values)
 
     def bisect(self, value: Any) -> tuple[int, bool]:
         """Return the index of the first value that is not below this one, and whether it equals it."""
@@ -170,10 +176,7 @@ class DirectoryColumn:
 
     def locate_postings(self, indexes: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
         """Return where the posting lists of the values with these ascending indexes start and end."""
-        if len(indexes) == 1:
-            bounds = self._starts.read(indexes.item(0), indexes.item(0) + 2)[0]
-            return bounds[:1], bounds[1:]
-        return self._starts.take(indexes)[0], self._starts.take(indexes + 1)[0]
+        return self._starts.take_bounds(indexes)
 
     def read_postings(self, starts: np.ndarray, ends: np.ndarray, near: np.ndarray | None = None) -> np.ndarray:
         """Return the series of some posting lists, list by list. Those that are not ``near`` may be left out."""
@@ -183,6 +186,13 @@ class DirectoryColumn:
         if len(starts) == 1:
             return self._postings.read(starts.item(0), ends.item(0)).ravel()
         return self._postings.take(expand_ranges(starts, ends - starts)).ravel()
+
+    def sample_postings(self, indexes: np.ndarray, count: int) -> np.ndarray:
+        """Return a row for each value with these ascending indexes: its first ``count`` series, the last repeated."""
+        starts, ends = self.locate_postings(indexes)
+        places = np.minimum(starts[:, None] + np.arange(count), ends[:, None] - 1)
+        spend_work(_ITEM_NS * places.size)
+        return self._postings.take(places.ravel()).reshape(places.shape)
 
     def read_codes(self) -> np.ndarray:
         """Return the index of each series' value, or -1 for NULL. This reads all posting lists, and is cached."""
@@ -195,7 +205,7 @@ class DirectoryColumn:
                 codes[self._postings.read(0, self._postings.count)[0]] = np.repeat(np.arange(self.count), lengths)
             return codes, codes.nbytes
 
-        return self._file.cached((self._name, "codes"), make)
+        return self._file.cached((self.name, "codes"), make)
 
 
 class SeriesDirectory:
@@ -203,6 +213,8 @@ class SeriesDirectory:
 
     def __init__(self, file: PageFile) -> None:
         self.file = file
+        #: By source, the latest type of a layout that was found to be the stored one.
+        self._checked_types: dict[str, DataType] = {}
 
     @cached_property
     def entry(self) -> SeriesEntry | None:
@@ -227,12 +239,12 @@ class SeriesDirectory:
     def find_time(self, layout: Layout) -> TimeEntry | None:
         """Return the time of the stretches, unless they have none or its column now has another type."""
         time = self._series.time
-        return time if time and _has_type(time.source, time.type, layout) else None
+        return time if time and self._has_type(time.source, time.type, layout) else None
 
     def has_column(self, source: str, layout: Layout) -> bool:
         """Return True if a column or sub-column is constant in a series, and still has its stored type."""
         if (entry := self._series.columns.get(source)) is not None:
-            return _has_type(source, entry.type, layout)
+            return self._has_type(source, entry.type, layout)
         leaf = layout.subcolumns.get(source)
         if leaf is None or leaf.type != TEXT or len(leaf.path) > 1 or leaf.base not in self._series.labels:
             return False
@@ -273,17 +285,24 @@ class SeriesDirectory:
         if series is None:
             counts = np.diff(starts.read(0, starts.count)[0])
             series, stored = np.arange(len(counts)), stretches.read(0, stretches.count)
-        elif len(series) == 1:
-            first, end = starts.read(series.item(0), series.item(0) + 2)[0].tolist()
-            counts, stored = np.array([end - first]), stretches.read(first, end)
         else:
-            firsts = starts.take(series)[0]
-            counts = starts.take(series + 1)[0] - firsts
-            stored = stretches.take(expand_ranges(firsts, counts))
+            firsts, ends = starts.take_bounds(series)
+            counts = ends - firsts
+            first, end = firsts.item(0), ends.item(-1)
+            stored = stretches.read(first, end) if len(series) == 1 else stretches.take(expand_ranges(firsts, counts))
         table: np.ndarray = np.empty((len(stored) + 1, stored.shape[1]), np.int64)
         table[0], table[1:] = series.repeat(counts), stored
         table[4] += table[3]  # The file has the distance from the first time.
         return Stretches(table)
+
+    def _has_type(self, source: str, name: str, layout: Layout) -> bool:
+        if (kind := layout.types.get(source)) is None:
+            return False
+        if self._checked_types.get(source) is not kind:
+            if str(stored_type(kind)) != name:
+                return False
+            self._checked_types[source] = kind
+        return True
 
     def _unpack_lists(self, data: memoryview) -> tuple[list[NumberList], int]:
         return [NumberList(self.file, stored) for stored in _decode_lists(data)], _DECODED_BYTES * len(data)
@@ -296,10 +315,6 @@ def expand_ranges(starts: np.ndarray, lengths: np.ndarray) -> np.ndarray:
     ends = lengths.cumsum()
     numbers: np.ndarray = np.arange(ends.item(-1)) + (starts - ends + lengths).repeat(lengths)
     return numbers
-
-
-def _has_type(source: str, name: str, layout: Layout) -> bool:
-    return (kind := layout.types.get(source)) is not None and str(stored_type(kind)) == name
 
 
 def _to_array(values: pa.Array | np.ndarray) -> pa.Array:

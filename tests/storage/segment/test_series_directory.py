@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import random
 from pathlib import Path
 from typing import Any
@@ -13,8 +14,11 @@ import pytest
 
 from cratepy import limits
 from cratepy.storage.operations import WriteBatch
-from cratepy.storage.segment.label_sets import split_labels
-from cratepy.storage.segment.segment import Segment
+from cratepy.storage.read import series_selection
+from cratepy.storage.read.series_selection import SegmentSeries
+from cratepy.storage.segment.label_sets import list_label_names, split_labels
+from cratepy.storage.segment.segment import DIRECTORY, Segment
+from cratepy.storage.segment.stored_blocks import SegmentDamaged
 from cratepy.storage.shard import Shard
 from cratepy.types.data_types import BIGINT, DOUBLE, TEXT, TIMESTAMPTZ, Field, object_of
 from tests import effort
@@ -68,6 +72,8 @@ def test_labels_are_those_that_a_parser_finds(seed: int) -> None:
             name: v if isinstance(v, str) else json.dumps(v, separators=",:") for name, v in members if v is not None
         }
         assert labels == printed
+        assert list_label_names(pa.array([text], pa.string())) == {name for name in labels if labels[name]}
+    assert list_label_names(pa.array(texts, pa.string())) == {name for one in found for name in one if one[name]}
 
 
 @pytest.mark.parametrize("seed", effort.seeds(short=8, long=200))
@@ -124,6 +130,43 @@ def test_rows_that_form_no_series_and_earlier_formats_get_no_directory(tmp_path:
     assert not merge(tmp_path / "b", single)[1].has_directory
     assert not merge(tmp_path / "c", repeated, segment_format=3)[1].has_directory
     assert not merge(tmp_path / "d", repeated, sort_key=("ts", "id"))[1].has_directory
+
+
+def test_a_truncated_directory_is_noticed_before_a_page_is_read(tmp_path: Path) -> None:
+    shard, segment = merge(tmp_path, [("m", row % 20, row, "{}", 0, 0.5) for row in range(1_000)])
+    directory = segment.directory
+    assert directory is not None
+    (path,) = tmp_path.rglob(DIRECTORY)
+    os.truncate(path, 0)
+    with pytest.raises(SegmentDamaged, match="bytes 0 are left"):
+        directory.list_stretches(None)
+    shard.close()
+
+
+@pytest.mark.parametrize("seed", effort.seeds(short=20, long=500))
+def test_few_and_many_stretches_are_located_alike(tmp_path: Path, seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    chance = random.Random(seed)
+    count, length = chance.choice((1, 7, 40)), chance.choice((40, 300))
+    values = [("m", row % count, row, "{}", 0, 0.5) for row in range(count * length)]
+    shard, segment = merge(tmp_path, values[:1_500])
+    directory = segment.directory
+    assert directory is not None
+    block, stretches = shard.blocks()[0], directory.list_stretches(None)
+    stretches = stretches.cut(np.full(len(stretches), chance.random() < 0.3), is_last=True)
+    share = chance.choice((0.3, 1.0))
+    stretches = stretches.take(np.array([chance.random() < share for _ in range(len(stretches))]))
+    spans = zip(stretches.first_rows.tolist(), stretches.lengths.tolist(), strict=True)
+    expected = sorted(row for first, size in spans for row in range(first, first + size))
+    for few in (0, len(stretches)):
+        monkeypatch.setattr(series_selection, "_FEW_STRETCHES", few)
+        one = SegmentSeries(block.live, directory, block.layout, ())
+        one.reduce_to(stretches)
+        found: list[int] = []
+        for index, positions in one.locate_rows()[0].items():
+            first, end = segment.starts[index : index + 2]
+            found += range(first, end) if positions is None else (positions.astype(int) + first).tolist()
+        assert found == expected
+    shard.close()
 
 
 def test_too_many_stretches_get_no_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
