@@ -214,7 +214,7 @@ class LabelLister:
                 names.update(list_label_names(own))
             return frozenset(names - {NAME}), _ENTRY_BYTES * (len(names) + 1)
 
-        if rows.row_count > _SLICE_TEXTS or rows.positions is None:
+        if rows.row_count > _SLICE_TEXTS or rows.positions is None or block.find_cached(source, "names") is not None:
             names = block.compute_cached(source, "names", lambda: read(None))
             if rows.positions is None or names <= self._names:
                 return names

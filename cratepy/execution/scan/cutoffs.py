@@ -127,6 +127,9 @@ class Cutoff:
         return _drop_behind(block, ranks, self._rank)[0]
 
     def _count_rows(self, ranks: np.ndarray) -> None:
+        if self._count == 1:  # The newest row is asked for most often. NaN is ignored here too.
+            self._rank = float(np.fmin.reduce(ranks, initial=self._rank))
+            return
         self._best = np.concatenate([self._best, ranks[ranks <= self._rank]])
         if len(self._best) >= self._count:
             self._best = np.partition(self._best, self._count - 1)[: self._count]

@@ -15,7 +15,9 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from cratepy.functions.promql.labels import EMPTY, Labels, to_dicts
+from cratepy.types.string_arrays import string_offsets
 
+_SPACE, _QUOTE, _BACKSLASH = b' "\\'
 #: Up to this many series, Python is faster than the kernels.
 _FEW_SERIES: Final = 64
 #: With more names than this, most series lack most labels, and Python only visits those that they have.
@@ -44,7 +46,7 @@ def print_label_sets(labels: Labels) -> pa.Array:
 def split_label_sets(texts: pa.Array) -> tuple[pa.Array, pa.Array]:
     """Return the name and the value of every label in the JSON texts of some label sets."""
     texts = texts.cast(pa.string())
-    has_escapes = bool(pc.any(pc.match_substring(texts, "\\")).as_py())
+    has_escapes = bool((_view_characters(texts) == _BACKSLASH).any())
     for escape, placeholder in _PLACEHOLDERS if has_escapes else ():
         texts = pc.replace_substring(texts, escape, placeholder)
     # Without the last brace, each label is four parts: what precedes its name, the name, a colon and the value.
@@ -58,12 +60,23 @@ def split_label_sets(texts: pa.Array) -> tuple[pa.Array, pa.Array]:
 
 def escape_strings(values: pa.Array) -> pa.Array:
     """Return strings as they are written between the quotes of JSON."""
+    if values.type == pa.string():  # Compiling the pattern takes longer than looking at the characters.
+        found = _view_characters(values)
+        if not ((found < _SPACE) | (found == _QUOTE) | (found == _BACKSLASH)).any():
+            return values
     return _replace_matching(values, r'["\\\x00-\x1f]', lambda text: msgspec.json.encode(text).decode()[1:-1])
 
 
 def join_strings(*parts: pa.Array | str) -> pa.Array:
     """Return for each row the concatenation of its strings and of the constants."""
     return pc.binary_join_element_wise(*parts, EMPTY)
+
+
+def _view_characters(texts: pa.Array) -> np.ndarray:
+    """Return the bytes of all strings of an ordinary string array."""
+    if not len(texts) or (offsets := string_offsets(texts))[0] == offsets[-1]:
+        return np.zeros(0, np.uint8)
+    return np.frombuffer(texts.buffers()[2], np.uint8)[offsets[0] : offsets[-1]]
 
 
 def _unescape(text: str) -> str:

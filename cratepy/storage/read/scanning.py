@@ -198,7 +198,7 @@ class LiveBlock:
         if chunk is None or not self.stored.is_sparse_selection(chunk, positions):
             return False
         if chunk.encoding is Encoding.OBJECT:
-            return self._should_rebuild_few(source, len(positions))
+            return self._should_rebuild_few(source, len(positions), self.row_count)
         return is_text(self.layout.type_of(source))
 
     def should_extract(self, source: str, positions: np.ndarray) -> bool:
@@ -206,8 +206,11 @@ class LiveBlock:
         stored, leaf = self.stored, self.layout.subcolumns.get(source)
         if leaf is None or stored.has(source) or (chunk := stored.chunk_metadata(leaf.base)) is None:
             return False
+        if chunk.encoding is Encoding.DICTIONARY and isinstance(stored, StoredBlock):
+            # A key is extracted from each distinct object only once.
+            return self._should_rebuild_few(source, len(positions), min(chunk.count, self.row_count), "codes")
         is_few = chunk.encoding is Encoding.PLAIN and stored.is_sparse_selection(chunk, positions)
-        return is_few and self._should_rebuild_few(source, len(positions), "codes")
+        return is_few and self._should_rebuild_few(source, len(positions), self.row_count, "codes")
 
     def extract(self, source: str, positions: np.ndarray) -> pa.Array:
         """Return a key of the objects at some positions in storage representation, without caching it."""
@@ -218,15 +221,15 @@ class LiveBlock:
         except SegmentDamaged as error:
             raise self.fail_as_corrupt(error) from error
 
-    def _should_rebuild_few(self, source: str, count: int, name: str = "") -> bool:
+    def _should_rebuild_few(self, source: str, count: int, count_of_all: int, name: str = "") -> bool:
         """Return True unless all rows are cached under ``name``, or making a few at a time has cost as much."""
         if self.find_cached(source, name) is not None:
             return False
         key = _column_key(self.live, self.index, self.selection, source, self.layout, "rebuilt rows")
         spent: list[int] = self.cache.get(key, lambda: ([0], _ENTRY_BYTES))
         total = spent[0] + count + _REBUILD_SETUP_ROWS
-        spent[0] = total if total < self.row_count else 0
-        return total < self.row_count
+        spent[0] = total if total < count_of_all else 0
+        return total < count_of_all
 
     def codes(self, source: str) -> Codes | None:
         """Return the live rows' values as small integer codes, or None if the column is not stored that way.

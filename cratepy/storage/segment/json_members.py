@@ -13,6 +13,7 @@ import msgspec
 import numpy as np
 import orjson
 import pyarrow as pa
+from numpy.lib.stride_tricks import sliding_window_view
 
 from cratepy.records import dataclass
 from cratepy.types import lazy_compute as pc
@@ -217,9 +218,12 @@ def _find_all(characters: np.ndarray, wanted: bytes) -> np.ndarray:
 
 
 def _find_next_quotes(characters: np.ndarray, starts: np.ndarray) -> np.ndarray:
-    """Return the offset of the first quote from each start on. Most labels are short, so it looks nearby first."""
-    is_quote = characters.take(starts[:, None] + np.arange(_SHORT_BYTES), mode="clip") == _QUOTE
-    ends = starts + is_quote.argmax(axis=1)
+    """Return the offset of the first quote from each ascending start on. Most labels are short, so it looks nearby."""
+    inner = int(starts.searchsorted(len(characters) - _SHORT_BYTES, side="right"))
+    nearby = characters.take(starts[inner:, None] + np.arange(_SHORT_BYTES), mode="clip")
+    if inner:  # Copying whole windows needs no index for each of their characters.
+        nearby = np.concatenate([sliding_window_view(characters, _SHORT_BYTES)[starts[:inner]], nearby])
+    ends = starts + (nearby == _QUOTE).argmax(axis=1)
     if (characters[ends] != _QUOTE).any():
         quotes = np.flatnonzero(characters == _QUOTE)
         return quotes[quotes.searchsorted(starts)]

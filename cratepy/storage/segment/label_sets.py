@@ -67,8 +67,9 @@ def list_label_names(texts: pa.Array) -> set[str]:
         return {name for name, label in labels if np.diff(string_buffers(label.values)[1]).any()}
     if not len(rows):
         return set()
-    pieces = view_strings(data, (quotes[:, :2] + np.array([1, 0], np.int32)).ravel())
-    return set(take_strings(pieces, np.arange(0, len(pieces), 2)).unique().to_pylist())
+    # Each piece begins with its quote.
+    pieces = view_strings(data, quotes.ravel())
+    return {name[1:] for name in take_strings(pieces, np.arange(0, len(pieces), _QUOTES)).unique().to_pylist()}
 
 
 def parse_labels(given: Any) -> dict[str, Any]:

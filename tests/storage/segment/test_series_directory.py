@@ -169,6 +169,29 @@ def test_few_and_many_stretches_are_located_alike(tmp_path: Path, seed: int, mon
     shard.close()
 
 
+def test_without_a_directory_a_label_comes_from_few_rows_until_that_has_cost_as_much_as_all(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(limits, "SEGMENT_BLOCK_ROWS", 65_536)
+    pods = [None if row % 5_000 == 0 else f"p{row % 5_000}" + "x" * (row % 40) for row in range(30_000)]
+    texts = [pod and json.dumps({"pod": pod}, separators=(",", ":")) for pod in pods]
+    columns = (*COLUMNS[:3], ("labels", object_of((Field("pod", TEXT),))))
+    shard = open_shard(tmp_path, definition=table(columns, sort_key=SORT_KEY))
+    values = rows([("m", row % 5_000, row, text) for row, text in enumerate(texts)], columns)
+    shard.write(WriteBatch(kind="index", ids=[f"k{row}" for row in range(len(pods))], rows=values, primary_term=1))
+    shard.build_segment()
+    shard.refresh()
+    (block,) = shard.blocks()
+    source, leaf = next(one for one in block.layout.subcolumns.items() if one[1].path == ("pod",))
+    assert block.has_dictionary(leaf.base)
+    positions = np.arange(0, len(pods), 100)
+    assert block.should_extract(source, positions)
+    assert block.extract(source, positions).to_pylist() == pods[::100]
+    assert not block.should_extract(source, positions)
+    assert block.column(source).to_pylist() == pods
+    shard.close()
+
+
 def test_too_many_stretches_get_no_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "DIRECTORY_STRETCHES_MAX", 2)
     assert not merge(tmp_path, [("up", at % 3, at, "{}", at, 0.5) for at in range(300)])[1].has_directory
