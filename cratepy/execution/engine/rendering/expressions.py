@@ -367,7 +367,7 @@ def render_literal(value: Any, data_type: DataType, ctx: RenderContext) -> str:
     if data_type.kind == TypeKind.INTEGER:
         return f"CAST({value} AS INT)"
     ctx.literal_bytes += value_bytes(value)
-    if data_type.kind == TypeKind.ARRAY and len(value) > ITEMS_INLINE_MAX:
+    if data_type.kind == TypeKind.ARRAY and (len(value) > ITEMS_INLINE_MAX or _has_null_array(value, data_type)):
         key = ("array", id(value))
         ctx.keep_alive.append(value)
         name = ctx.add_kernel(key, lambda: repeat_array_kernel(value, data_type), [pa.float64()], arrow_type(data_type))
@@ -375,6 +375,13 @@ def render_literal(value: Any, data_type: DataType, ctx: RenderContext) -> str:
     ctx.nul_constants += "\0" in value if isinstance(value, str) else "\\x00" in repr(value)
     scalar = encode_values([value], data_type)[0]
     return f"arrow_cast({ctx.add_parameter(scalar)}, '{arrow_name(data_type)}')"
+
+
+def _has_null_array(array: list[Any], data_type: DataType) -> bool:
+    """Return True if an array has a NULL in place of an inner array, which the engine refuses in a parameter."""
+    if (inner := data_type.element) is None or inner.kind != TypeKind.ARRAY:
+        return False
+    return any(item is None or _has_null_array(item, inner) for item in array)
 
 
 # --- casts and calls -------------------------------------------------------------------------------------------------
