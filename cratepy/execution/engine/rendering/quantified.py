@@ -103,6 +103,8 @@ def repeat_array_kernel(values: list[Any], data_type: DataType) -> Callable[[Any
                 f"{_REPEATED_ITEMS_MAX} elements"
             )
         check_batch(len(counter) * size)
-        return one if len(counter) == 1 else pa.concat_arrays([one] * len(counter)).cast(arrow_type(data_type))
+        if len(counter) <= 1:
+            return one[: len(counter)]
+        return pa.concat_arrays([one] * len(counter)).cast(arrow_type(data_type))
 
     return kernel

@@ -70,8 +70,8 @@ def order_joins(relation: Relation, estimates: Estimates = UNKNOWN) -> Relation:
         relation = _push_semi_join_down(relation, estimates)
     if not _is_inner(relation):
         return with_children(relation, [order_joins(child, estimates) for child in children(relation)])
-    members = [order_joins(member, estimates) for member in _join_inputs(relation)]
-    written = _with_members(relation, iter(members))
+    written = _with_members(relation, (order_joins(member, estimates) for member in _join_inputs(relation)))
+    members = list(_join_inputs(written))  # An input whose semi join has moved down is now an inner join too.
     if len(members) < 3:
         return written
     sizes = [size for member in members if (size := estimate_cardinality(member, estimates)) is not None]
