@@ -56,7 +56,8 @@ from cratepy.model.plan.walk import (
     column_ids,
     has_outer_recursion,
     item_reference,
-    map_all_expressions,
+    map_expressions,
+    map_relations,
     operators,
     outer_column_ids,
     outer_references,
@@ -377,7 +378,13 @@ def _may_group_all_keys(apply: Apply) -> bool:
 
 def _substitute_below(left: Relation, apply_id: int, value: Expression) -> Relation:
     """Substitute a subquery's precomputed value where it is used below its Apply: in a MATCH, a LIMIT or an OFFSET."""
-    return map_all_expressions(left, lambda expression: substitute(expression, {apply_id: value}))
+
+    def change(operator: Relation) -> Relation:
+        if isinstance(operator, Project):
+            return operator  # The projections of the earlier subqueries repeat all columns, and none uses this value.
+        return map_expressions(operator, lambda expression: substitute(expression, {apply_id: value}))
+
+    return map_relations(left, change)
 
 
 def _with_value(apply: Apply, left: Relation, value: Expression) -> Relation:
