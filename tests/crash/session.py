@@ -418,23 +418,7 @@ class Session:
 
     def _check_directories(self) -> None:
         """Check that each directory of series has the values of its segment's rows, reading all its pages."""
-
-        def check(segments: Sequence[SearchableSegment], layout: Layout) -> dict[object, Sequence[int]]:
-            for live in segments:
-                if (directory := live.segment.directory) is not None and directory.entry is not None:
-                    stretches = directory.list_stretches(None)
-                    order = stretches.first_rows.argsort()
-                    series = stretches.series[order].repeat(stretches.lengths[order])
-                    assert len(series) == live.segment.rows
-                    for source, entry in directory.entry.columns.items():
-                        column = directory.open_column(entry)
-                        listed = column.take_values(column.read_codes()[series]).to_pylist()
-                        stored = (one.column(source) for one in live.segment.blocks if one.has(source))
-                        values = [value for one in stored if one is not None for value in one.to_pylist()]
-                        assert not values or listed == values, difference(f"directory of {source}", listed, values)
-            return {}
-
-        self.shard.blocks((), check)
+        self.shard.blocks((), _compare_directories)
 
     def _check_search(self, state: dict[str, Row]) -> None:
         """Check a search with one query that every row with words matches and a second, optional query."""
@@ -518,3 +502,20 @@ def _record_bytes() -> dict[tuple[bool, bool], int]:
         session.shard.write(WriteBatch(kind="index", ids=["k0" if is_first else row_id], rows=row, primary_term=1))
         found[is_first, replaces] = session.shard.stats().translog_bytes - before - _LEAST_TEXT
     return found
+
+
+def _compare_directories(segments: Sequence[SearchableSegment], layout: Layout) -> dict[object, Sequence[int]]:
+    """Check the directories, and choose no block, because a shard in another process could not send any back."""
+    for live in segments:
+        if (directory := live.segment.directory) is not None and directory.entry is not None:
+            stretches = directory.list_stretches(None)
+            order = stretches.first_rows.argsort()
+            series = stretches.series[order].repeat(stretches.lengths[order])
+            assert len(series) == live.segment.rows
+            for source, entry in directory.entry.columns.items():
+                column = directory.open_column(entry)
+                listed = column.take_values(column.read_codes()[series]).to_pylist()
+                stored = (one.column(source) for one in live.segment.blocks if one.has(source))
+                values = [value for one in stored if one is not None for value in one.to_pylist()]
+                assert not values or listed == values, difference(f"directory of {source}", listed, values)
+    return {live.segment.key: () for live in segments}

@@ -68,7 +68,7 @@ def test_dashboards_give_the_same_answers_and_take_their_paths(fuzzer: Fuzzer) -
 def test_values_mean_the_same_however_they_are_sent(fuzzer: Fuzzer, postgres: str | None) -> None:
     if postgres is None:
         pytest.skip("PostgreSQL is not installed")
-    before, count = fuzzer.count_paths().copy(), effort.choose(short=160, long=2_400)
+    before, count = fuzzer.count_paths().copy(), effort.choose(short=400, long=2_400)
     assert_no_failures(fuzzer, OPERANDS, range(count))
     assert fuzzer.counts["answers compared"] > count // 2
     assert {AccessPath.PLAN_TEMPLATES, AccessPath.KEY_READS} <= (fuzzer.count_paths() - before).keys()

@@ -170,7 +170,9 @@ def test_odd_values_of_every_setting(own_cluster):
     node, chance = own_cluster.nodes[0], random.Random(effort.seed(63))
     with S3Server() as store:
         targets = list(list_targets(store.endpoint, address(node), chance))
-        orders = [chance.sample(target.values, len(target.values)) for target in targets]
+        # Each setting has its own chance, so that a new setting does not change the values of the others.
+        draw = effort.seed(63)
+        orders = [random.Random(f"{draw} {one.name}").sample(one.values, len(one.values)) for one in targets]
         accepted, changed, failures = set(), {}, []
         for turn in range(effort.choose(short=1, long=len(VALUES))):
             targets = list(list_targets(store.endpoint, address(node), chance))

@@ -107,7 +107,7 @@ def _build_parser() -> argparse.ArgumentParser:
     shell.add_argument("-c", dest="script", metavar="SQL", help="run this SQL and exit")
     shell.add_argument("--json", action="store_true", help="print each result as a line of JSON")
     shell.add_argument("--expanded", "-x", action="store_true", help="print one line for each column of a row")
-    wait = commands.add_parser("wait", help="wait until a node is ready and all shards have their copies")
+    wait = commands.add_parser("wait", help="wait until a node is ready and has all shard copies")
     wait.add_argument(
         "level", nargs="?", default="green", choices=("joined", "master", "primaries", "green"), help="default: green"
     )
