@@ -307,7 +307,13 @@ def _place_many(stretches: Stretches, block_starts: Sequence[int]) -> tuple[list
     starts, lengths = rows - bounds[blocks], lengths.copy()  # A copy does not keep the table in memory.
     cuts: np.ndarray = np.append(0, (blocks[1:] != blocks[:-1]).nonzero()[0] + 1)
     times = np.minimum.reduceat(first_times, cuts), np.maximum.reduceat(last_times, cuts)
-    columns = [blocks[cuts], cuts, np.append(cuts[1:], len(rows)), np.add.reduceat(lengths, cuts), *times]
+    columns: list[np.ndarray] = [
+        blocks[cuts],
+        cuts,
+        np.append(cuts[1:], len(rows)),
+        np.add.reduceat(lengths, cuts),
+        *times,
+    ]
     is_listed = 2 * int(lengths.sum()) <= _STRETCH_BYTES * len(rows)
     listed, done, places = _expand_positions(starts, lengths) if is_listed else None, 0, []
     for index, first, end, count, first_time, last_time in np.array(columns).T.tolist():

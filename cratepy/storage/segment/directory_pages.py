@@ -182,7 +182,7 @@ class NumberList:
 
     def take_bounds(self, indexes: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
         """Return the items of a list of offsets at ascending indexes, of which there is one or more, and after them."""
-        size, low = self._list.page_items, indexes.item(0)
+        size, low = self._list.page_items, int(indexes.item(0))
         if low // size != (indexes.item(-1) + 1) // size:
             return self.take(indexes)[0], self.take(indexes + 1)[0]
         items, at = self._page(low // size)[0], low % size

@@ -288,7 +288,7 @@ class SeriesDirectory:
         else:
             firsts, ends = starts.take_bounds(series)
             counts = ends - firsts
-            first, end = firsts.item(0), ends.item(-1)
+            first, end = int(firsts.item(0)), int(ends.item(-1))
             stored = stretches.read(first, end) if len(series) == 1 else stretches.take(expand_ranges(firsts, counts))
         table: np.ndarray = np.empty((len(stored) + 1, stored.shape[1]), np.int64)
         table[0], table[1:] = series.repeat(counts), stored
