@@ -24,6 +24,7 @@ from tests.fuzz.tables import SEEDS_PER_TABLES
 SEEDS_PER_SHAPE: Final = 8
 _SCHEMA: Final = "operands"
 _UNTYPED: Final = (Form.QUOTED, Form.UNTYPED)
+_OF_POSTGRES: Final = (routes.TEXT, routes.BINARY, routes.PREPARED)
 _ALL_IDS: Final = list(range(ROWS))
 
 
@@ -55,7 +56,7 @@ class OperandChecker:
         forms = [chance.choice((Form.LITERAL, *choices))] * shape.value_count
         if chance.random() < 0.25:
             forms = [chance.choice(choices) for _ in forms]
-        protocols = (routes.TEXT, routes.BINARY, routes.PREPARED, routes.HTTP, routes.HTTP)
+        protocols = (*_OF_POSTGRES, routes.HTTP, routes.HTTP)
         protocol = chance.choice(protocols + (routes.BULK,) * (shape.verb != SELECT))
         values = [shape.column.choose(values_chance) for _ in forms]
         sent = write_values(values, forms, is_json=protocol in (routes.HTTP, routes.BULK))
@@ -71,6 +72,10 @@ class OperandChecker:
         quoted = [Form.QUOTED if form in _UNTYPED else Form.LITERAL for form in forms]
         other = self._ask_postgres(shape, values, quoted)
         is_refusal = isinstance(found, Refused) and "internal error" not in str(found)
+        if is_refusal and Form.QUOTED in quoted and not isinstance(other, Refused):
+            # A literal widens a list to integer, but the driver sends a small number as a smallint, which does not.
+            as_narrow = [Form.LITERAL if form == Form.LITERAL else Form.QUOTED for form in forms]
+            other = self._ask_postgres(shape, values, as_narrow) if protocol in _OF_POSTGRES else other
         if found == other or (is_refusal and isinstance(other, Refused)):
             return None
         context = [
