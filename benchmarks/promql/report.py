@@ -35,7 +35,7 @@ PEERS: Final = {Prometheus.name: programs.PROMETHEUS, VictoriaMetrics.name: prog
 Answer = dict[frozenset[tuple[str, str]], np.ndarray]
 _FORM: Final = {"Content-Type": "application/x-www-form-urlencoded"}
 #: The table that the servers refresh and merge.
-_TABLE: Final = workloads.Workload(
+SAMPLES_TABLE: Final = workloads.Workload(
     target="/api/v1/write",
     headers=prometheus.HEADERS,
     table="prometheus.samples",
@@ -99,8 +99,8 @@ def _load(server: Server, hosts: int) -> None:
     """Write the samples in the order of time. Each server merges them only as far as it does by itself."""
     for bodies in workload.encode_writes(hosts):
         connections = [bodies[turn :: workloads.CONNECTIONS] for turn in range(workloads.CONNECTIONS)]
-        ingest.send_concurrently(server.urls, _TABLE.target, _TABLE.headers, connections)
-    server.refresh(_TABLE)
+        ingest.send_concurrently(server.urls, SAMPLES_TABLE.target, SAMPLES_TABLE.headers, connections)
+    server.refresh(SAMPLES_TABLE)
 
 
 def _claim(query: Query, costs: Mapping[str, Latency]) -> Iterator[Claim]:

@@ -12,25 +12,16 @@ from typing import Final
 
 import msgspec
 
+from benchmarks.promql.report import SAMPLES_TABLE
 from benchmarks.series import ingest
 from benchmarks.series.report import OURS
 from benchmarks.series.servers import Cratepy, Prometheus, Server, VictoriaMetrics
-from benchmarks.series.workloads import CONNECTIONS, Workload
+from benchmarks.series.workloads import CONNECTIONS
 from benchmarks.size.fleet import Fleet
-from harness import prometheus
 from harness.installs import InstalledCluster
 from harness.processes import Cluster
 
 MEMORY_LIMIT: Final = "4gb"
-TABLE: Final = Workload(
-    target="/api/v1/write",
-    headers=prometheus.HEADERS,
-    table="prometheus.samples",
-    warm_up=[],
-    warm_up_count=0,
-    connections=[],
-    count=0,
-)
 #: The connections are opened again after about so many samples.
 _SAMPLES_PER_TURN: Final = 200_000
 
@@ -97,7 +88,7 @@ def write_samples(server: Server, pids: Sequence[int], fleet: Fleet) -> float:
     cpu_began_s, scrapes = ingest.cpu_seconds(pids), fleet.encode_scrapes()
     while turn := list(itertools.islice(scrapes, 1 + _SAMPLES_PER_TURN * fleet.scrapes // fleet.samples)):
         connections = [[body for bodies in turn for body in bodies[at::CONNECTIONS]] for at in range(CONNECTIONS)]
-        ingest.send_concurrently(server.urls, TABLE.target, TABLE.headers, connections)
-    server.refresh(TABLE)
+        ingest.send_concurrently(server.urls, SAMPLES_TABLE.target, SAMPLES_TABLE.headers, connections)
+    server.refresh(SAMPLES_TABLE)
     ingest.wait_until_quiet(server, pids, ingest.QUIET_S)
     return (ingest.cpu_seconds(pids) - cpu_began_s) / fleet.samples * 1e6
