@@ -15,7 +15,7 @@ from __future__ import annotations
 import traceback
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager, nullcontext
-from functools import partial
+from functools import cached_property, partial
 from typing import Final, TypeVar
 from urllib.parse import parse_qsl
 
@@ -142,7 +142,7 @@ class Call:
         #: The written and refused rows, once the endpoint has begun to write.
         self.outcome: Outcome | None = None
 
-    @property
+    @cached_property
     def query(self) -> dict[str, str]:
         """The parameters in the URL of a write. Those of a GET can be too long to parse on the event loop."""
         return dict(parse_qsl(self.request.query, keep_blank_values=True))

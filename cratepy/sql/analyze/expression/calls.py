@@ -336,7 +336,7 @@ def _analyze_aggregate(a: ExpressionAnalyzer, name: str, node: tree.Function) ->
 
 
 def _order_key_as_jsonb(a: ExpressionAnalyzer, arguments: list[Expression], node: tree.Function) -> list[Expression]:
-    """Return the arguments of an aggregate, with an undeclared key of ``min`` or ``max`` as ``jsonb``."""
+    """Convert the argument of ``min`` or ``max`` to ``jsonb`` if it is an undeclared key, so that it has an order."""
     if not is_extreme_of_key(a.context, node.name[-1], arguments):
         return arguments
     document = a.call("to_jsonb", [default_to_any_json(arguments[0])], node)
