@@ -65,7 +65,8 @@ class Capability(IntEnum):
     EVERYDAY_SYNTAX = 13  # Reads NATURAL JOIN, EXCLUDE, SIMILAR TO and the like, and orders arrays and jsonb.
     PROMQL_LISTS = 13  # Reduces the label sets of ``promql_series`` to one label or to the names.
     SEGMENT_FORMAT_4 = 13  # Reads segments with a directory of series.
-    LEVEL_13_FUNCTIONS = 13  # Has the built-in functions that are in none of the lists in ``functions/``.
+    LEVEL_13_FUNCTIONS = 13  # Has the built-in functions that ``functions/level_13.txt`` lists.
+    LEVEL_14_FUNCTIONS = 14  # Has the built-in functions that are in none of the lists in ``functions/``.
 
 
 #: The protocol level of this node.
