@@ -68,6 +68,23 @@ class FlatRows:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class SentRecords:
+    """What a sender has said about its log records, by which a retry is told from new records.
+
+    Each sequence has an entry for each row that the decoder returns. A row's position must depend only on the body.
+    """
+
+    #: The :func:`digest_request` of the request.
+    digest: bytes
+    #: The sender's time in nanoseconds since 1970 (int64 or uint64), or 0 where the time comes from the node's clock.
+    times_ns: np.ndarray
+    #: The same for a second time, such as that at which a collector has read the record.
+    observed_ns: np.ndarray | None = None
+    #: The sender's own ids, if some records have one.
+    ids: Sequence[str | None] | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class TableBatch:
     """Rows for one table. Their columns are matched by name, and converted like those of a Parquet file."""
 
@@ -87,6 +104,8 @@ class TableBatch:
     is_repeated: bool = False
     #: The columns to which ``ingest.max_time_ahead`` applies, if the rows have them.
     time_columns: tuple[str, ...] = (TIME_COLUMN,)
+    #: Set for log records, which have no key that would keep a retry from storing them again.
+    sent: SentRecords | None = None
 
 
 @dataclass(slots=True, kw_only=True)
@@ -196,6 +215,11 @@ def json_column(texts: Sequence[bytes | str | None] | pa.Array, indices: Any = N
     strings = texts if isinstance(texts, pa.Array) else pa.array(texts, pa.string())
     values = pa.ExtensionArray.from_storage(pa.json_(), strings)
     return values if indices is None else pa.DictionaryArray.from_arrays(pa.array(indices, pa.int32()), values)
+
+
+def digest_request(body: bytes, *context: str) -> bytes:
+    """Return a hash of a decompressed body, and of each parameter or header that has an effect on its rows."""
+    return xxhash.xxh3_128_digest(xxhash.xxh3_128_digest(body) + ascii(context).encode())
 
 
 def series_id(labels: bytes) -> int:
