@@ -88,7 +88,7 @@ from cratepy.shards.lifecycle.searchable_copies import SearchableCopies
 from cratepy.shards.service import ShardServices
 
 if TYPE_CHECKING:
-    from cratepy.execution.external.batch_inserts import BatchInserter
+    from cratepy.execution.writes.batches.inserter import BatchInserter
     from cratepy.protocols.ingest.batches import FlatRows
 
 _T = TypeVar("_T")
@@ -389,7 +389,7 @@ class ExecutionService:
         timeout_s: float | None,
         is_trial: bool = False,
     ) -> BatchResult:
-        """Execute an INSERT for the rows of an Arrow batch. See :mod:`~cratepy.execution.external.batch_inserts`."""
+        """Execute an INSERT for the rows of an Arrow batch. See :mod:`~cratepy.execution.writes.batches`."""
         if self._batch_inserts is None:
             self._batch_inserts = await trio.to_thread.run_sync(self._load_batch_inserts)
         insert = self._batch_inserts.try_insert if is_trial else self._batch_inserts.insert
@@ -412,13 +412,16 @@ class ExecutionService:
 
     def _load_batch_inserts(self) -> BatchInserter:
         """Import the conversions of Arrow batches, which most nodes never need, and return their executor."""
-        from cratepy.execution.external.batch_inserts import BatchInserter
+        from cratepy.execution.external.arrow_columns import infer_column_type, make_converter
+        from cratepy.execution.writes.batches.inserter import BatchInserter
 
         return BatchInserter(
             cluster=self._cluster,
             blocks=self._writes.blocks,
             objects=self._writes.objects,
             few_rows=self._writes.few_rows,
+            make_converter=make_converter,
+            infer_type=infer_column_type,
         )
 
     async def _run_job(

@@ -98,7 +98,7 @@ def _list_partitioning_columns(table: TableDefinition) -> tuple[str, ...]:
 
 def _build_template(rows: pa.RecordBatch, time_column: str | None) -> TableTemplate:
     """Return the layout of a table for the rows. A column that can only be NULL is left for a later stream to add."""
-    from cratepy.execution.external.batch_inserts import infer_column_type
+    from cratepy.execution.external.arrow_columns import infer_column_type
 
     definitions = []
     for name, array in zip(rows.schema.names, rows.columns, strict=True):

@@ -8,19 +8,23 @@ import orjson
 import pyarrow as pa
 
 from cratepy import limits
-from cratepy.execution.external.files.formats.parquet_rows import column_type
 from cratepy.model.catalog.schema import ColumnDefinition
 from cratepy.model.plan.expressions import Parameter
 from cratepy.model.plan.plans import InsertPlan
 from cratepy.protocols.ingest.batches import FlatRows
-from cratepy.types.data_types import TEXT, TypeKind
+from cratepy.types.data_types import BIGINT, BOOLEAN, DOUBLE, SMALLINT, TEXT, TIMESTAMPTZ_MICROS, TypeKind
 
 SHARED_TEXTS: Final = pa.dictionary(pa.int32(), pa.string())
 #: The type of column that stores the values of each Arrow type unchanged.
 STORED_AS_GIVEN: Final = {
-    arrow: column_type(arrow)
-    for arrow in (pa.float64(), pa.int64(), pa.int16(), pa.bool_(), pa.string(), pa.timestamp("us", "UTC"))
-} | {SHARED_TEXTS: TEXT}
+    pa.float64(): DOUBLE,
+    pa.int64(): BIGINT,
+    pa.int16(): SMALLINT,
+    pa.bool_(): BOOLEAN,
+    pa.string(): TEXT,
+    SHARED_TEXTS: TEXT,
+    pa.timestamp("us", "UTC"): TIMESTAMPTZ_MICROS,
+}
 
 
 def list_rows(plan: InsertPlan, batch: pa.RecordBatch, flat: FlatRows) -> list[tuple[Any, ...]] | None:

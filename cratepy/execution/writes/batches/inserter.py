@@ -1,0 +1,224 @@
+"""Inserts an Arrow batch that a client has sent. Its columns are converted like those of a Parquet file.
+
+The plan is that of ``INSERT INTO t (…) VALUES (?, …)``, with a target for each column of the batch. Where it has
+another expression than a parameter, such as DEFAULT, that gives the value for the column's NULLs. A row that fails does
+not stop the others, and leaves no column, key or wider type behind: before the schema is changed, the rows are tried
+against a private copy of the changed table.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Callable
+from typing import Any
+
+import numpy as np
+import pyarrow as pa
+import trio
+
+from cratepy import limits
+from cratepy.cluster.service import ClusterService
+from cratepy.errors import CrateError, VersionConflict
+from cratepy.execution.column_values import column_of_values, evaluate_constants
+from cratepy.execution.results import BatchResult
+from cratepy.execution.writes.batches.batch_rows import list_rows
+from cratepy.execution.writes.batches.columns import ColumnReader, Convert
+from cratepy.execution.writes.block_writer import BlockWriter, ReadColumns, SchemaChangeNeeded
+from cratepy.execution.writes.few_rows import FewRowsWriter
+from cratepy.execution.writes.rows.layout import TableLayout
+from cratepy.execution.writes.rows.object_cache import EncodedObjects, ObjectCache
+from cratepy.execution.writes.rows.program import WriteProgram, insert_program
+from cratepy.execution.writes.rows.row_block import RowBlock, TargetValues
+from cratepy.execution.writes.schema_evolution import definition_of, submit_inferred_columns
+from cratepy.model.plan.expressions import Expression, Parameter
+from cratepy.model.plan.plans import InsertPlan, StatementContext
+from cratepy.model.plan.walk import subexpressions
+from cratepy.model.settings.access_paths import AccessPath, run_path
+from cratepy.protocols.ingest.batches import FlatRows
+from cratepy.records import dataclass
+from cratepy.types.data_types import DataType, is_undetermined
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Trial:
+    """The valid rows of a batch with their indexes and their new types, and the errors of the others."""
+
+    batch: pa.RecordBatch
+    rows: np.ndarray
+    types: dict[str, DataType]
+    errors: dict[int, CrateError]
+    #: The rows of the last round, or None if the batch is empty.
+    block: RowBlock | None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BatchInserter:
+    """Executes INSERT statements whose rows are Arrow batches."""
+
+    cluster: ClusterService
+    blocks: BlockWriter
+    objects: ObjectCache
+    few_rows: FewRowsWriter
+    #: The conversion of any Arrow type and the type of a new column, which are shared with the reader of Parquet files.
+    make_converter: Callable[[TableLayout, StatementContext, dict[str, str]], Convert]
+    infer_type: Callable[[pa.Array], DataType]
+
+    async def insert(
+        self, plan: InsertPlan, context: StatementContext, batch: pa.RecordBatch, flat: FlatRows | None
+    ) -> BatchResult:
+        """Add the batch's new columns to the table, write its rows, and return the rows that failed or were skipped.
+
+        ``flat`` is what one of the node's own decoders knows about the rows. It is trusted.
+        """
+        assert tuple(batch.schema.names) == plan.targets
+        if flat is not None and (rows := list_rows(plan, batch, flat)) is not None:
+            started = run_path(AccessPath.SINGLE_WRITES, context, self.few_rows.start, plan, context, rows)
+            if started is not None:
+                outcome = await self.few_rows.finish(started)
+                return BatchResult(outcome.written, outcome.errors, outcome.skipped, ())
+        return await self._insert_block(plan, context, batch, flat)
+
+    async def try_insert(
+        self, plan: InsertPlan, context: StatementContext, batch: pa.RecordBatch, flat: FlatRows | None
+    ) -> BatchResult:
+        """Return or raise the errors that :meth:`insert` is known to meet. This only creates missing partitions."""
+        types = await trio.to_thread.run_sync(self._infer_types, plan, batch) if plan.new_columns else {}
+        trial = await self._drop_invalid_rows(plan, context, batch, flat, types)
+        if trial.block is not None:
+            await self.blocks.prepare_shards(trial.block)
+        return BatchResult(0, trial.errors, set(), ())
+
+    async def _insert_block(
+        self, plan: InsertPlan, context: StatementContext, batch: pa.RecordBatch, flat: FlatRows | None
+    ) -> BatchResult:
+        """Do the work of :meth:`insert` on the columnar path."""
+        types = await trio.to_thread.run_sync(self._infer_types, plan, batch) if plan.new_columns else {}
+        if not types:
+            try:
+                return await self._write(plan, context, batch, flat, may_change_schema=False)
+            except SchemaChangeNeeded as needed:
+                types = needed.types
+        trial = await self._drop_invalid_rows(plan, context, batch, flat, types)
+        rows, types = trial.rows, trial.types
+        await _add_columns(
+            plan, {new.name: types[new.name] for new in plan.new_columns if new.name in types}, self.cluster
+        )
+        result = await self._write(plan, context, trial.batch, flat, may_change_schema=True)
+        errors = trial.errors | dict(zip(rows[list(result.errors)].tolist(), result.errors.values(), strict=True))
+        return dataclasses.replace(result, errors=errors, skipped=set(rows[list(result.skipped)].tolist()))
+
+    async def _drop_invalid_rows(
+        self,
+        plan: InsertPlan,
+        context: StatementContext,
+        batch: pa.RecordBatch,
+        flat: FlatRows | None,
+        types: dict[str, DataType],
+    ) -> _Trial:
+        """Try the rows against a private copy of the table, whose changes start with ``types``."""
+        rows, errors, block = np.arange(batch.num_rows), dict[int, CrateError](), None
+        for _ in range(limits.DYNAMIC_ROUNDS_MAX if batch.num_rows else 0):
+            read = self._make_reader(plan, context, batch, flat, ObjectCache(), {})
+            block = await self.blocks.try_rows(_build_program(plan), read, len(rows), context, types)
+            found = block.errors
+            # An invalid row may have taken the room for the columns of a valid one, which gets another trial.
+            invalid = {row: error for row, error in found.items() if error.obstacle is None} or found
+            if invalid:
+                errors |= zip(rows[list(invalid)].tolist(), invalid.values(), strict=True)
+                rows = np.delete(rows, list(invalid))
+                batch = await trio.to_thread.run_sync(_drop_rows, plan, batch, list(invalid))
+                types = await trio.to_thread.run_sync(self._infer_types, plan, batch)
+            if len(invalid) == len(found):
+                break
+        return _Trial(batch=batch, rows=rows, types=types, errors=errors, block=block)
+
+    async def _write(
+        self,
+        plan: InsertPlan,
+        context: StatementContext,
+        batch: pa.RecordBatch,
+        flat: FlatRows | None,
+        *,
+        may_change_schema: bool,
+    ) -> BatchResult:
+        """Write the rows of a batch whose columns exist, apart from those that can only be NULL."""
+        if not batch.num_rows:
+            return BatchResult(0, {}, set(), ())
+        warnings: dict[str, str] = {}
+        read = self._make_reader(plan, context, batch, flat, self.objects, warnings)
+        # The sender repeats the whole batch after a block, and a table without a key would store its other rows again.
+        has_key = bool(definition_of(self.cluster, plan.table_uuid, plan.table).primary_key)
+        program = _build_program(plan, may_change_schema=may_change_schema, checks_blocks_first=not has_key)
+        may_inline = flat is not None and flat.text_bytes <= limits.INGEST_INLINE_BODY_BYTES
+        block, started = await self.blocks.build_and_start_write(
+            program, read, batch.num_rows, context, is_raw=True, may_inline=may_inline
+        )
+        outcome = await self.blocks.write(program, block, context, started=started)
+        return BatchResult(outcome.written, outcome.errors, outcome.skipped, (*warnings.values(), *context.warnings))
+
+    def _make_reader(
+        self,
+        plan: InsertPlan,
+        context: StatementContext,
+        batch: pa.RecordBatch,
+        flat: FlatRows | None,
+        cache: ObjectCache,
+        warnings: dict[str, str],
+    ) -> ReadColumns:
+        """Return the function that converts the batch for one version of the table."""
+
+        def read(block: RowBlock) -> list[TargetValues]:
+            known = block.layout.find_known_objects(context)
+            convert = self.make_converter(block.layout, context, warnings)
+            columns = ColumnReader(block.layout, convert, known, cache, block.conflicts).read(batch, flat, block.errors)
+            assert plan.rows is not None
+            return [_fill_nulls(values, given, context) for values, given in zip(columns, plan.rows[0], strict=True)]
+
+        return read
+
+    def _infer_types(self, plan: InsertPlan, batch: pa.RecordBatch) -> dict[str, DataType]:
+        """Return the types of the columns that the table still lacks, without those that can only be NULL."""
+        known = {column.name for column in definition_of(self.cluster, plan.table_uuid, plan.table).columns}
+        names = [new.name for new in plan.new_columns if new.name not in known]
+        return {name: kind for name in names if not is_undetermined(kind := self.infer_type(batch.column(name)))}
+
+
+def _build_program(plan: InsertPlan, **options: Any) -> WriteProgram:
+    """Return the write program. The values reach it in the types that the columns have by then."""
+    return dataclasses.replace(insert_program(plan), new_columns=(), **options)
+
+
+def _drop_rows(plan: InsertPlan, batch: pa.RecordBatch, rows: list[int]) -> pa.RecordBatch:
+    """Return the batch without some rows. A new column in which only those rows had values loses its type."""
+    rest = batch.take(np.delete(np.arange(batch.num_rows), rows))
+    for new in plan.new_columns:
+        index = rest.schema.get_field_index(new.name)
+        if not rest.column(index).is_valid().true_count:
+            rest = rest.set_column(index, new.name, pa.nulls(rest.num_rows))
+    return rest
+
+
+async def _add_columns(plan: InsertPlan, types: dict[str, DataType], cluster: ClusterService) -> None:
+    """Add the columns that the table lacks. If another writer adds one first, its type stays."""
+    definition = definition_of(cluster, plan.table_uuid, plan.table)
+    for _ in range(limits.DYNAMIC_ROUNDS_MAX):
+        known = {column.name for column in definition.columns}
+        missing = {name: kind for name, kind in types.items() if name not in known}
+        if not missing:
+            return
+        definition = await submit_inferred_columns(cluster, definition, missing)
+    raise VersionConflict(f"Other writers changed the columns of {plan.table} again and again")
+
+
+def _fill_nulls(values: TargetValues, expression: Expression, context: StatementContext) -> TargetValues:
+    """Replace each NULL of a column by a value of the plan's expression for it, unless that is a parameter."""
+    if type(expression) is Parameter or any(isinstance(part, Parameter) for part in subexpressions(expression)):
+        return values
+    if isinstance(values, list):
+        values = values.decode() if isinstance(values, EncodedObjects) else values
+        given = iter(evaluate_constants((expression,) * values.count(None), context))
+        return [next(given) if value is None else value for value in values]
+    fills = column_of_values(evaluate_constants((expression,) * values.null_count, context), expression.type)
+    is_null = values.is_null().to_numpy(zero_copy_only=False)
+    order = np.where(is_null, len(values) + np.cumsum(is_null) - 1, np.arange(len(values)))
+    return pa.concat_arrays([values, fills.cast(values.type)]).take(order)
