@@ -766,6 +766,12 @@ INGEST_PARSE_RUN_BYTES: Final = 64 * KIB
 INGEST_MESSAGE_FIELDS_MAX: Final = 2_000_000
 #: The records of a request that are refused alone for their memory. Finding that out can take a second for each.
 INGEST_OVERSIZED_RECORDS_MAX: Final = 3
+#: The nesting of a log record that a shipper sends as JSON, and the dotted name of an object that is still flattened.
+LOG_RECORD_DEPTH_MAX: Final = 64
+LOG_FLAT_PREFIX_CHARS_MAX: Final = 128
+#: Elasticsearch's ``_bulk``: the line of an action, and the items of a reply that is encoded on the event loop.
+BULK_ACTION_BYTES_MAX: Final = 64 * KIB
+BULK_INLINE_ITEMS_MAX: Final = 10_000
 #: The protobuf library does not parse messages that are nested more deeply either.
 PROTOBUF_DEPTH_MAX: Final = 100
 #: The chunks of a body in Snappy's framing format. A full chunk holds 64 KiB.

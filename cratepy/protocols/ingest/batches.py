@@ -156,6 +156,8 @@ class Outcome:
     table: RelationName | None = None
     written_by_table: dict[RelationName, int] = field(default_factory=dict)
     refusals: dict[tuple[RelationName | None, type[CrateError]], RefusedRows] = field(default_factory=dict)
+    #: The positions of all refused rows, each group with an error that stands for its rows.
+    refused_parts: list[tuple[Sequence[int] | np.ndarray, CrateError]] = field(default_factory=list)
     #: Returns the text of the row at a position, if the protocol has one.
     quote_row: Callable[[int], str] | None = None
     #: All rows of the request. It is complete once each of them is written or refused.
@@ -170,6 +172,7 @@ class Outcome:
         """Record that the rows at these ascending positions were refused for one reason."""
         if len(positions):
             last = int(positions[-1])
+            self.refused_parts.append((positions, error))
             self._add_refusal(RefusedRows(table=table or self.table, count=len(positions), position=last, error=error))
             if len(self.errors) < limits.INGEST_ERRORS_MAX or positions[0] < self.errors[-1][0]:
                 self._add_errors([(int(position), error) for position in positions[: limits.INGEST_ERRORS_MAX]])
@@ -182,6 +185,7 @@ class Outcome:
         self.skipped += other.skipped
         self.warnings += [warning for warning in other.warnings if warning not in self.warnings]
         self._add_errors(other.errors)
+        self.refused_parts += other.refused_parts
         for refused in other.refusals.values():
             self._add_refusal(refused)
 

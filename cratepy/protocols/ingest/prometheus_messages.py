@@ -8,9 +8,9 @@ same on the wire. The samples and histograms of version 2.0 only add a start to 
 from __future__ import annotations
 
 import struct
-from typing import Any, Final
+from typing import Final
 
-from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
+from cratepy.protocols.ingest.message_classes import declare_messages
 
 #: The bits of the NaN that marks the end of a series. Prometheus writes any other NaN as 0x7FF8000000000001.
 STALE_BITS: Final = 0x7FF0000000000002
@@ -72,30 +72,7 @@ _MESSAGES: Final = {
     "ReadResponse": {1: "QueryResult* results"},
 }
 
-
-def _build_pool() -> Any:
-    """Return a descriptor pool that holds the messages."""
-    field = descriptor_pb2.FieldDescriptorProto
-    file = descriptor_pb2.FileDescriptorProto(name="prometheus.proto", syntax="proto3")
-    for message, fields in _MESSAGES.items():
-        declared = file.message_type.add(name=message)
-        for number, text in fields.items():
-            kind, name = text.replace("*", "").split()
-            declared.field.add(
-                name=name,
-                number=number,
-                label=field.LABEL_REPEATED if "*" in text else field.LABEL_OPTIONAL,
-                type=field.TYPE_MESSAGE if kind in _MESSAGES else f"TYPE_{kind.upper()}",
-                type_name=f".{kind}" if kind in _MESSAGES else None,
-            )
-    pool = descriptor_pool.DescriptorPool()
-    pool.Add(file)
-    return pool
-
-
-_POOL: Final = _build_pool()
-#: All classes are built here, because the library would otherwise build them on whichever threads first need them.
-_CLASSES: Final = {name: message_factory.GetMessageClass(_POOL.FindMessageTypeByName(name)) for name in _MESSAGES}
+_CLASSES: Final = declare_messages("prometheus.proto", _MESSAGES)
 WriteRequest: Final = _CLASSES["WriteRequest"]
 WriteRequestV2: Final = _CLASSES["WriteRequestV2"]
 ReadRequest: Final = _CLASSES["ReadRequest"]

@@ -7,7 +7,9 @@ from typing import Final
 
 from cratepy.protocols.http.requests import Request
 from cratepy.server.ingest import arrow, influx, otlp, prometheus
+from cratepy.server.ingest.elasticsearch import find_elasticsearch_endpoint
 from cratepy.server.ingest.endpoint import Endpoint
+from cratepy.server.ingest.shippers import find_shipper_endpoint
 from cratepy.server.promql.routes import find_api_endpoint
 
 ENDPOINTS: Final[Mapping[str, Endpoint]] = {
@@ -29,4 +31,9 @@ def find_endpoint(request: Request) -> Endpoint | None:
         return arrow.INSERT
     if prometheus.WRITE_IN_SCHEMA.fullmatch(request.path):
         return prometheus.WRITE
-    return ENDPOINTS.get(request.path) or find_api_endpoint(request)
+    return (
+        ENDPOINTS.get(request.path)
+        or find_api_endpoint(request)
+        or find_shipper_endpoint(request)
+        or find_elasticsearch_endpoint(request)
+    )

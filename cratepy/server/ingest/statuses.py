@@ -40,9 +40,9 @@ _OTHER_FAULTS: Final[tuple[tuple[str, tuple[type[CrateError], ...]], ...]] = (
 _DATA_REASONS: Final = frozenset(reason for reason, _ in _DATA_FAULTS)
 _STATUSES: Final = {"too large": 413, "login": 401, "privilege": 403}
 #: The User-Agent of the senders that drop their data after 401 and 403: Telegraf's ``outputs.influxdb``, Prometheus,
-#: the distributions of the OpenTelemetry Collector, Vector and Fluent Bit.
+#: the distributions of the OpenTelemetry Collector, Vector, Fluent Bit and Loki's clients.
 _DROPS_WHEN_DENIED: Final = re.compile(
-    r"telegraf|prometheus|alloy|otelcol|opentelemetry|vector/|fluent-bit", re.IGNORECASE
+    r"telegraf|prometheus|alloy|otelcol|opentelemetry|vector/|fluent-bit|promtail|loki|grafanaagent", re.IGNORECASE
 )
 #: Telegraf's ``outputs.influxdb`` drops a batch at any status if the message has one of these phrases.
 _DROPPING_PHRASES: Final = re.compile(

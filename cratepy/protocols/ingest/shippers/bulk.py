@@ -1,0 +1,147 @@
+"""Decodes the body of Elasticsearch's ``_bulk``, and encodes its reply. The source is that API's reference.
+
+Each action is a line, and all but ``delete`` are followed by a line with a document. The reply has an item for each
+action, in their order. Records are only ever added, so ``index`` and ``create`` do the same.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+import msgspec
+
+from cratepy import limits
+from cratepy.decoders import make_json_decoder
+from cratepy.errors import BadRequest, CrateError, UnsupportedFeature
+from cratepy.protocols.ingest.batches import Batch, Outcome, shorten
+from cratepy.protocols.ingest.shippers.documents import DocumentReader
+from cratepy.protocols.ingest.shippers.json_texts import prepare_text, split_lines
+from cratepy.protocols.ingest.shippers.parameters import FieldNames, Target
+from cratepy.protocols.ingest.shippers.records import LogRecords
+from cratepy.records import dataclass
+
+_ACTIONS: Final = ("index", "create", "update", "delete")
+#: The memory for an action and its item, apart from their texts.
+_ACTION_BYTES: Final = 500
+
+
+class _Metadata(msgspec.Struct, gc=False):
+    index: str | None = msgspec.field(default=None, name="_index")
+    id: str | int | None = msgspec.field(default=None, name="_id")
+
+
+class _Action(msgspec.Struct, gc=False):
+    """What an action line says, and its item in the reply if all goes well."""
+
+    name: str
+    index: str | None
+    id: str | None
+    item: bytes
+
+
+@dataclass(frozen=True, slots=True)
+class BulkItems:
+    """The action of each record of a request, or None for a line that has come without one."""
+
+    actions: list[_Action | None]
+
+    def encode_reply(self, outcome: Outcome, *, took_ms: int) -> bytes:
+        """Return the body of the reply. Fluent Bit looks for ``"errors":false,"items":[`` in its beginning."""
+        items = [None if action is None else action.item for action in self.actions]
+        for positions, error in outcome.refused_parts:
+            result = {"status": 400, "error": describe_cause(error)}
+            for position in positions:
+                if (action := self.actions[position - 1]) is not None:
+                    items[position - 1] = _encode({action.name: {"_index": action.index, "_id": action.id, **result}})
+        has_errors = b"true" if outcome.refused else b"false"
+        return b'{"took":%d,"errors":%b,"items":[%b]}' % (took_ms, has_errors, b",".join(filter(None, items)))
+
+
+_decode_action: Final = make_json_decoder(dict[str, _Metadata]).decode
+_encode: Final = msgspec.json.Encoder().encode
+
+
+def decode_bulk(
+    body: bytes, target: Target, names: FieldNames, *, index: str | None
+) -> tuple[list[Batch], Outcome, BulkItems]:
+    """Return the batch of a body's documents, an outcome that counts the refused actions, and the items for the reply.
+
+    ``index`` is that of the URL. Raises CrateError if the body is bad as a whole, or if the allowance lacks the memory.
+    """
+    records = LogRecords(target)
+    reader, actions = DocumentReader(records, names), list[_Action | None]()
+    texts: list[bytes] = []
+
+    def add_pending() -> None:
+        own = actions[len(actions) - len(texts) :]
+        indexes, ids = [one.index if one else index for one in own], [one.id if one else None for one in own]
+        reader.add(texts, indexes=indexes, ids=ids if any(ids) else None)
+        texts.clear()
+
+    for action, text in _pair_lines(split_lines(prepare_text(body, records), records), index, records):
+        if action is None and not actions:
+            raise BadRequest(f"The body does not begin with an action, which is one of {', '.join(_ACTIONS)}")
+        if action is None or (text and action.name != "update"):
+            texts.append(text)
+        else:
+            if texts:
+                add_pending()
+            records.refuse(_explain_refusal(action.name))
+        actions.append(action)
+    add_pending()
+    return *records.build_batches(body), BulkItems(actions)
+
+
+def decode_document(
+    body: bytes, target: Target, names: FieldNames, *, index: str, id: str | None
+) -> tuple[list[Batch], Outcome]:
+    """Return the batch for a body that is one document. Raises like :func:`decode_bulk`."""
+    records = LogRecords(target)
+    if not (text := prepare_text(body, records).strip()):
+        raise BadRequest("The request has no document")
+    DocumentReader(records, names).add([text], indexes=[index], ids=[id] if id else None)
+    return records.build_batches(body)
+
+
+def describe_cause(error: CrateError) -> dict[str, str]:
+    """Return the error of an item in Elasticsearch's form."""
+    kind = "illegal_argument_exception" if isinstance(error, UnsupportedFeature) else "document_parsing_exception"
+    return {"type": kind, "reason": shorten(error.message)}
+
+
+def _pair_lines(lines: list[bytes], index: str | None, records: LogRecords) -> Iterator[tuple[_Action | None, bytes]]:
+    """Yield each action with its document, which may be empty. A line that should be an action but is not has none.
+
+    Such a line is usually the rest of a document in which the sender has not escaped a line break.
+    """
+    known: dict[bytes, _Action | None] = {}
+    remaining = iter(lines)
+    for line in filter(bytes.strip, remaining):
+        if (action := known.get(line)) is None:
+            records.allowance.take(_ACTION_BYTES + 3 * len(line) + len(index or ""))
+            action = known[line] = _read_action(line, index)
+        if action is None:
+            yield None, line
+        else:
+            yield action, b"" if action.name == "delete" else next(remaining, b"").strip()
+
+
+def _read_action(line: bytes, index: str | None) -> _Action | None:
+    if len(line) > limits.BULK_ACTION_BYTES_MAX:
+        return None
+    try:
+        ((name, metadata),) = _decode_action(line).items()
+    except (ValueError, RecursionError):
+        return None
+    if name not in _ACTIONS:
+        return None
+    index, own_id = metadata.index or index, None if metadata.id in (None, "") else str(metadata.id)
+    result = {"_index": index or "", "status": 201, "result": "created"}
+    return _Action(name, index, own_id, _encode({name: result if own_id is None else {"_id": own_id, **result}}))
+
+
+def _explain_refusal(name: str) -> CrateError:
+    if name in ("update", "delete"):
+        return UnsupportedFeature(f"The action {name} of _bulk is not supported, only index and create. Use SQL.")
+    return BadRequest(f"The action {name} has no document")

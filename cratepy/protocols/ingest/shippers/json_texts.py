@@ -1,0 +1,100 @@
+"""Splits and parses the JSON texts of records within a request's memory, so that a bad one costs no other record."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Any, Final
+
+import msgspec
+import numpy as np
+
+from cratepy import limits
+from cratepy.errors import BadRequest, BodyTooLarge
+from cratepy.protocols.ingest.allowances import too_large_for_memory
+from cratepy.protocols.ingest.fixed_tables import InvalidRecord, OversizedRecord
+from cratepy.protocols.ingest.invalid_text import REPAIR_WARNING, repair_json
+from cratepy.protocols.ingest.shippers.records import LogRecords
+
+#: Stands for a text that is not JSON.
+NOT_JSON: Final = object()
+#: The memory for a piece of the body, apart from its bytes.
+PIECE_BYTES: Final = 100
+
+#: The memory for a value of JSON, and for a byte, while they are parsed and converted.
+_VALUE_BYTES, _SCRATCH_FACTOR = 400, 8
+#: What remains of a byte of the body until the batch is built: its line, and its message in Python and in Arrow.
+_KEPT_FACTOR: Final = 3
+_COMPRESSED: Final = (b"\x1f\x8b", b"\x28\xb5\x2f\xfd", b"\xff\x06\x00\x00sNaPpY", b"\x04\x22\x4d\x18")
+_decode: Final = msgspec.json.Decoder().decode
+
+
+def prepare_text(body: bytes, records: LogRecords) -> bytes:
+    """Return a body as valid Unicode, and take the memory for its texts. Raises BadRequest if it is compressed."""
+    if body.startswith(_COMPRESSED):
+        raise BadRequest("The body is compressed, but the request has no Content-Encoding that says so")
+    text = repair_json(body, records.allowance)
+    if text is not body:
+        records.warn(REPAIR_WARNING)
+    records.allowance.take(_KEPT_FACTOR * len(text))
+    return text.removeprefix(b"\xef\xbb\xbf")
+
+
+def split_lines(text: bytes, records: LogRecords) -> list[bytes]:
+    """Return the lines of a text. Raises BodyTooLarge if there are too many."""
+    if (count := text.count(b"\n")) > limits.INGEST_LINES_MAX:
+        raise BodyTooLarge(f"A request may have {limits.INGEST_LINES_MAX:,} lines. Send smaller batches.")
+    records.allowance.take(PIECE_BYTES * count)
+    return text.split(b"\n")
+
+
+def parse_runs(texts: Sequence[bytes], records: LogRecords) -> Iterator[tuple[int, list[Any]]]:
+    """Yield the index of the first text of each run, and the values of the run's texts, or `NOT_JSON`.
+
+    The caller has to add a run's records before it asks for the next one. A text that is too large or too deeply nested
+    is in no run, and is counted as refused.
+    """
+    ends = np.cumsum(np.fromiter(map(len, texts), np.int64, len(texts)) + 1)
+    start, allowance = 0, records.allowance
+    while start < len(texts):
+        before = ends[start - 1] if start else 0
+        end = max(int(np.searchsorted(ends, before + limits.INGEST_PARSE_RUN_BYTES, side="right")), start + 1)
+        joined = b"".join(run := texts[start:end])
+        size_bytes = _SCRATCH_FACTOR * len(joined) + _VALUE_BYTES * sum(map(joined.count, b"{[,"))
+        if len(run) == 1 and size_bytes > allowance.bytes_max // 2:
+            records.refuse(OversizedRecord(too_large_for_memory(allowance.bytes_max // 2, "The record").message))
+        else:
+            with allowance.borrow(size_bytes):
+                yield from _parse_run(run, start, records)
+        start = end
+
+
+def _parse_run(run: Sequence[bytes], first: int, records: LogRecords) -> Iterator[tuple[int, list[Any]]]:
+    values: list[Any] = []
+    for text in run:
+        try:
+            value = _decode(text)
+            is_deep = len(text) > 2 * limits.LOG_RECORD_DEPTH_MAX and _is_too_deep(text, value)
+        except msgspec.DecodeError:
+            value, is_deep = NOT_JSON, False
+        except RecursionError:
+            value, is_deep = NOT_JSON, True
+        if not is_deep:
+            values.append(value)
+            continue
+        if values:
+            yield first, values
+        first, values = first + len(values) + 1, []
+        records.refuse(InvalidRecord(f"The record is nested more than {limits.LOG_RECORD_DEPTH_MAX} levels deep"))
+    if values:
+        yield first, values
+
+
+def _is_too_deep(text: bytes, value: Any) -> bool:
+    if text.count(b"{") + text.count(b"[") <= limits.LOG_RECORD_DEPTH_MAX:
+        return False
+    level = [value]
+    for _ in range(limits.LOG_RECORD_DEPTH_MAX):
+        containers = (one.values() if type(one) is dict else one for one in level if type(one) in (dict, list))
+        if not (level := [child for children in containers for child in children if type(child) in (dict, list)]):
+            return False
+    return True

@@ -1,0 +1,56 @@
+"""Describes what a shipper's request says outside its body: where its records go, and what their fields are called."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final
+
+from cratepy.errors import BadRequest
+from cratepy.protocols.ingest.allowances import Allowance
+from cratepy.protocols.ingest.batches import shorten
+from cratepy.records import dataclass
+
+#: The nanoseconds in each unit that a sender can name.
+_UNITS_NS: Final = {"s": 10**9, "ms": 10**6, "us": 10**3, "ns": 1}
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Target:
+    """Where the records of a request go, and what its decoder needs besides the body."""
+
+    schema: str
+    #: The time of the records that have none.
+    now_us: int
+    allowance: Allowance
+    #: The primary key of the table, by the table's name, if it exists.
+    keys: Mapping[str, tuple[str, ...]]
+    #: The parameters and headers that have an effect on the rows.
+    context: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FieldNames:
+    """The fields that a sender has named. They are tried before the usual ones."""
+
+    time: tuple[str, ...] = ()
+    #: The nanoseconds in a unit of a time that is a number, or None if its size has to tell.
+    time_unit_ns: int | None = None
+    message: tuple[str, ...] = ()
+    #: Further fields that belong to the resource.
+    resource: frozenset[str] = frozenset()
+
+
+def read_field_names(parameters: Mapping[str, str]) -> FieldNames:
+    """Return the fields that the parameters of a URL name. Raises BadRequest for an unknown unit."""
+    if (unit := parameters.get("time_unit")) and unit not in _UNITS_NS:
+        raise BadRequest(f"time_unit has to be one of {', '.join(_UNITS_NS)}, not {shorten(unit)}")
+
+    def split(name: str) -> tuple[str, ...]:
+        return tuple(dict.fromkeys(filter(None, parameters.get(name, "").split(","))))
+
+    return FieldNames(
+        time=split("time_field"),
+        time_unit_ns=_UNITS_NS[unit] if unit else None,
+        message=split("message_field"),
+        resource=frozenset(split("resource_fields")),
+    )

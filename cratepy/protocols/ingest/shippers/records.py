@@ -1,0 +1,235 @@
+"""Collects the log records of a shipper's request column by column, and builds their batch."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from itertools import repeat
+from typing import Any, Final, TypeVar
+
+import numpy as np
+import pyarrow as pa
+
+from cratepy.errors import CrateError
+from cratepy.protocols.ingest.batches import (
+    Batch,
+    Outcome,
+    SentRecords,
+    TableBatch,
+    digest_request,
+    json_column,
+    table_name,
+)
+from cratepy.protocols.ingest.fixed_tables import (
+    JSON_FACTOR,
+    ColumnRows,
+    InvalidRecord,
+    RecordCollector,
+    encode_json,
+)
+from cratepy.protocols.ingest.otlp_tables import LOGS
+from cratepy.protocols.ingest.shippers import usual_fields as usual
+from cratepy.protocols.ingest.shippers.parameters import Target
+
+#: The fields of a record or of a resource by name.
+Fields = dict[str, Any]
+
+#: The attribute that says why a line is stored as text, and the one for the sender's id of a record.
+ERROR_ATTRIBUTE: Final = "log.parse_error"
+ID_ATTRIBUTE: Final = "log.record.uid"
+#: The memory of a record apart from its texts, in Python and in Arrow together.
+_RECORD_BYTES: Final = 600
+_RESOURCE_BYTES: Final = 300
+_DIGITS_TO_ZERO: Final = bytes.maketrans(b"123456789", b"0" * 9)
+_LONG_NUMBER: Final = b"0" * len(str(2**63))
+_COLUMNS: Final = ("severity_number", "severity_text", "body", "is_body_json", "attributes", "trace_id", "span_id")
+
+_Value = TypeVar("_Value")
+
+
+class LogRecords:
+    """The records of one request. Its methods raise like those of `RecordCollector`."""
+
+    def __init__(self, target: Target) -> None:
+        self.allowance = target.allowance
+        self._target = target
+        self._collector = RecordCollector(target.schema, LOGS, target.allowance)
+        self.outcome = self._collector.outcome
+        self._columns: dict[str, list[Any]] = {name: [] for name in _COLUMNS}
+        self._positions: list[int] = []
+        #: The sender's time of each record or 0, the sender's id of each, and the number of each one's resource.
+        self._times_ns: list[int] = []
+        self._ids: list[str | None] = []
+        self._origins: list[int] = []
+        #: The JSON text, the service and the severity of each resource.
+        self._resources: list[bytes] = []
+        self._services: list[str | None] = []
+        self._severities: list[str | None] = []
+
+    def add_resource(self, fields: Fields) -> int:
+        """Add a resource, and return its number. As in OTLP, it gets the name of its service as ``service.name``."""
+        if (service := usual.find_service(fields)) is not None:
+            fields.setdefault("service.name", service)
+        (text,) = _encode_objects([fields])
+        self.allowance.take(_RESOURCE_BYTES + (JSON_FACTOR + 1) * len(text))
+        self._resources.append(text)
+        self._services.append(service)
+        self._severities.append(
+            next(filter(None, map(usual.read_severity, map(fields.get, usual.SEVERITY_FIELDS))), None)
+        )
+        return len(self._resources) - 1
+
+    def add(
+        self,
+        attributes: list[Fields],
+        *,
+        times_ns: Sequence[int | None],
+        bodies: Sequence[str | None],
+        origins: Sequence[int],
+        is_body_json: Sequence[bool] | None = None,
+        ids: Sequence[str | None] | None = None,
+    ) -> None:
+        """Add the next records. Their severities, trace ids and span ids are taken out of their attributes."""
+        count, present = len(attributes), set[str]().union(*attributes)
+        last = self._collector.advance(count)
+        texts = take_field(attributes, present, usual.SEVERITY_FIELDS, usual.read_severity)
+        if None in texts:
+            take_field(attributes, present, usual.DOUBTFUL_SEVERITY_FIELDS, usual.read_known_severity, found=texts)
+            take_field(attributes, present, usual.SEVERITY_FIELDS, usual.name_level, found=texts, is_kept=True)
+            texts = [text or self._severities[origin] for text, origin in zip(texts, origins, strict=True)]
+        numbers = list(map({text: usual.number_severity(text) for text in set(texts)}.get, texts))
+        if "severity_number" in present:
+            given = take_field(attributes, present, ("severity_number",), usual.read_severity_number)
+            numbers = [own or named for own, named in zip(given, numbers, strict=True)]
+        columns = self._columns
+        columns["severity_text"] += texts
+        columns["severity_number"] += numbers
+        columns["trace_id"] += take_field(attributes, present, usual.TRACE_FIELDS, usual.read_trace_id)
+        columns["span_id"] += take_field(attributes, present, usual.SPAN_FIELDS, usual.read_span_id)
+        encoded = _encode_objects(attributes)
+        self.allowance.take(_RECORD_BYTES * count + JSON_FACTOR * sum(map(len, encoded)))
+        columns["attributes"] += encoded
+        columns["body"] += bodies
+        columns["is_body_json"] += is_body_json or repeat(False, count)
+        self._times_ns += [time_ns or 0 for time_ns in times_ns]
+        self._ids += ids or repeat(None, count)
+        self._origins += origins
+        self._positions += range(last - count + 1, last + 1)
+
+    def refuse(self, error: InvalidRecord | CrateError) -> None:
+        """Count the next record as refused."""
+        self.allowance.take(_RECORD_BYTES)
+        if isinstance(error, InvalidRecord):
+            self._collector.refuse(error)
+        else:
+            self.outcome.refuse([self._collector.advance(1)], error, table=table_name(self._target.schema, LOGS.name))
+
+    def warn(self, warning: str) -> None:
+        """Add a warning to the outcome, unless it has that one."""
+        if warning not in self.outcome.warnings:
+            self.outcome.warnings.append(warning)
+
+    def build_batches(self, body: bytes) -> tuple[list[Batch], Outcome]:
+        """Return the batch of the records that came from this body, and the outcome that counts the refused ones."""
+        target, collector = self._target, self._collector
+        times_ns, positions = np.array(self._times_ns, np.int64), np.array(self._positions)
+        times_us = np.where(times_ns > 0, times_ns // 1000, target.now_us)
+        if self._positions and LOGS.find_key(target.keys):
+            # Only rows can be compared by the key that a user has given the table.
+            collector.add_rows(LOGS, self._list_rows(times_us), self._positions)
+        elif self._positions:
+            rows = self._build_columns(times_us)
+            collector.add_columns(LOGS, ColumnRows(rows=rows, positions=positions, conflicts=np.arange(0)))
+        batches: list[Batch] = []
+        for batch in collector.build_batches(target.keys):
+            assert isinstance(batch, TableBatch)
+            assert batch.positions is not None
+            kept = np.searchsorted(positions, batch.positions)
+            ids = list(map(self._ids.__getitem__, kept.tolist())) if any(self._ids) else None
+            sent = SentRecords(digest=digest_request(body, *target.context), times_ns=times_ns[kept], ids=ids)
+            batches.append(replace(batch, sent=sent))
+        return batches, self.outcome
+
+    def _list_rows(self, times_us: np.ndarray) -> list[Fields]:
+        self.allowance.take(_RECORD_BYTES * len(times_us))
+        columns = self._columns | {
+            "time": times_us.tolist(),
+            "service": [self._services[origin] for origin in self._origins],
+            "resource": [self._resources[origin] for origin in self._origins],
+            "scope": [b"{}"] * len(times_us),
+        }
+        return [dict(zip(columns, values, strict=True)) for values in zip(*columns.values(), strict=True)]
+
+    def _build_columns(self, times_us: np.ndarray) -> pa.RecordBatch:
+        origins = np.array(self._origins, np.int32)
+        services = pa.array(self._services, pa.string()).dictionary_encode()
+        arrays = {
+            "time": pa.array(times_us, LOGS.columns["time"].arrow),
+            "service": services.take(origins),
+            "resource": json_column(self._resources, origins),
+            "scope": json_column([b"{}"], np.zeros_like(origins)),
+            "attributes": json_column(self._columns["attributes"]),
+        }
+        for name, values in self._columns.items():
+            if name not in arrays:
+                arrays[name] = pa.array(values, LOGS.columns[name].arrow)
+        used = (name for name in LOGS.columns if name in arrays and arrays[name].null_count < len(origins))
+        return pa.RecordBatch.from_pydict({name: arrays[name] for name in used})
+
+
+def _encode_objects(objects: list[Fields]) -> list[bytes]:
+    """Return the JSON texts of objects. An integer beyond 64 bits becomes a string, which keeps its digits."""
+    texts = list(map(encode_json, objects))
+    if _LONG_NUMBER in b"".join(texts).translate(_DIGITS_TO_ZERO):
+        for index, text in enumerate(texts):
+            if _LONG_NUMBER in text.translate(_DIGITS_TO_ZERO):
+                texts[index] = encode_json(_spell_long_integers(objects[index]))
+    return texts
+
+
+def _spell_long_integers(value: Any) -> Any:
+    """Return a value with strings for its integers beyond 64 bits. The decoder has limited its depth."""
+    if type(value) is dict:
+        return {key: _spell_long_integers(child) for key, child in value.items()}
+    if type(value) is list:
+        return list(map(_spell_long_integers, value))
+    return str(value) if type(value) is int and not -(2**63) <= value < 2**63 else value
+
+
+def take_field(
+    records: list[Fields],
+    present: set[str],
+    names: Sequence[str],
+    read: Callable[[Any], _Value | None],
+    *,
+    found: list[_Value | None] | None = None,
+    is_kept: bool = False,
+) -> list[_Value | None]:
+    """Return for each record the first of the named fields that ``read`` accepts, and remove that field from it.
+
+    ``present`` has at least the names that occur. With ``found``, only its gaps are filled, in place.
+    """
+    found = [None] * len(records) if found is None else found
+    for name in filter(present.__contains__, names):
+        if not (gaps := found.count(None)):
+            break
+        values = list(map(read, map(dict.get, records, repeat(name))))
+        if gaps == len(found) and None not in values and not is_kept:
+            deque(map(dict.pop, records, repeat(name)), maxlen=0)
+            found[:] = values
+            break
+        for index, value in enumerate(values):
+            if value is not None and found[index] is None:
+                found[index] = value
+                if not is_kept:
+                    del records[index][name]
+    return found
+
+
+def put_field(fields: Fields, name: str, value: Any) -> None:
+    """Add a field without replacing another value. If the name is in use, a number is appended to it."""
+    number, free = len(fields), name
+    while fields.get(free, value) != value:
+        free, number = f"{name}_{number}", number + 1
+    fields[free] = value

@@ -1,0 +1,117 @@
+"""Lists the names under which shippers and logging libraries send the parts of a log record, and reads their values.
+
+Of several names in one record, the first in its list counts. Nested objects have been flattened to dotted names.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from typing import Any, Final
+
+TIME_FIELDS: Final = (
+    *("@timestamp", "timestamp", "time", "ts", "_time", "@t", "timereported", "ISODATE", "__REALTIME_TIMESTAMP"),
+    *("datetime", "asctime", "date"),
+)
+MESSAGE_FIELDS: Final = ("message", "msg", "log", "body", "_msg", "MESSAGE", "short_message", "@m", "@message", "event")
+SEVERITY_FIELDS: Final = (
+    *("severity_text", "log.level", "level", "severity", "levelname", "loglevel", "log_level", "lvl", "@l", "LEVEL"),
+    *("detected_level", "syslogseverity-text", "PRIORITY"),
+)
+#: These fields often mean something else, so they count only if they name a severity.
+DOUBTFUL_SEVERITY_FIELDS: Final = ("priority",)
+TRACE_FIELDS: Final = ("trace_id", "trace.id", "traceId", "traceID", "traceid", "TraceId", "otelTraceID", "@tr")
+SPAN_FIELDS: Final = ("span_id", "span.id", "spanId", "spanID", "spanid", "SpanId", "otelSpanID", "@sp")
+SERVICE_FIELDS: Final = (
+    *("service.name", "service_name", "service", "app", "application", "app_name", "appname", "app_kubernetes_io_name"),
+    *("compose_service", "kubernetes.container.name", "kubernetes.container_name", "container.name", "container_name"),
+    *("container", "SYSLOG_IDENTIFIER", "PROGRAM", "programname", "program", "job"),
+)
+#: The fields of a document that describe its origin and not its event. They go to the resource.
+_RESOURCE_FIELDS: Final = frozenset({*SERVICE_FIELDS, "host", "hostname", "HOST", "_HOSTNAME", "fromhost"})
+_RESOURCE_PREFIXES: Final = (
+    *("service.", "host.", "agent.", "cloud.", "container.", "kubernetes.", "k8s.", "orchestrator.", "deployment."),
+    *("data_stream.", "ecs."),
+)
+
+#: The numbers of "Logs Data Model", section "Field: SeverityNumber", and of its appendix on syslog.
+_SEVERITY_NUMBERS: Final = {
+    name: number
+    for number, names in {
+        1: "trace trc finest verbose",
+        5: "debug dbg fine d",
+        9: "info inf information informational i",
+        10: "notice",
+        13: "warn warning wrn w",
+        17: "error err eror severe e",
+        18: "crit critical",
+        19: "alert",
+        21: "fatal ftl panic emerg emergency f",
+    }.items()
+    for name in names.split()
+}
+#: The levels of syslog, the journal and GELF, and those of Pino and Bunyan.
+_NUMBERED_LEVELS: Final = {
+    **dict(zip("01234567", ("emerg", "alert", "crit", "err", "warning", "notice", "info", "debug"), strict=True)),
+    "10": "trace",
+    "20": "debug",
+    "30": "info",
+    "40": "warn",
+    "50": "error",
+    "60": "fatal",
+}
+_SEVERITY_CHARS_MAX: Final = 32
+#: Zipkin and Jaeger also have trace ids of 64 bits.
+_TRACE_ID: Final = re.compile(r"(?!0+\Z)(?:[0-9a-fA-F]{16}){1,2}")
+_SPAN_ID: Final = re.compile(r"(?!0+\Z)[0-9a-fA-F]{16}")
+
+
+def is_resource_field(name: str) -> bool:
+    """Return True if a field of a document belongs to its resource."""
+    return name in _RESOURCE_FIELDS or name.startswith(_RESOURCE_PREFIXES)
+
+
+def find_service(resource: Mapping[str, Any]) -> str | None:
+    """Return the name of the service that a resource's fields give."""
+    return next((value for name in SERVICE_FIELDS if (value := resource.get(name)) and type(value) is str), None)
+
+
+def read_text(value: Any) -> str | None:
+    """Return a value if it is a string."""
+    return value if type(value) is str else None
+
+
+def read_severity(value: Any) -> str | None:
+    """Return a value if it is a word that may name a severity."""
+    return value if type(value) is str and 0 < len(value) <= _SEVERITY_CHARS_MAX and not value.isdigit() else None
+
+
+def read_known_severity(value: Any) -> str | None:
+    """Return a value if it is the name of a severity."""
+    return value if type(value) is str and value.lower() in _SEVERITY_NUMBERS else None
+
+
+def name_level(value: Any) -> str | None:
+    """Return the name of a severity that is given as a number."""
+    return _NUMBERED_LEVELS.get(str(value)) if type(value) in (int, str) else None
+
+
+def number_severity(text: str | None) -> int | None:
+    """Return OpenTelemetry's number for the name of a severity, or None if the name is not known."""
+    return None if text is None else _SEVERITY_NUMBERS.get(text.strip().lower())
+
+
+def read_severity_number(value: Any) -> int | None:
+    """Return a value if it is one of OpenTelemetry's numbers for a severity."""
+    number = int(value) if type(value) is str and len(value) <= 2 and value.isdecimal() else value
+    return number if type(number) is int and 1 <= number <= 24 else None
+
+
+def read_trace_id(value: Any) -> str | None:
+    """Return a trace id as OTLP would have it, or None if the value is not one."""
+    return value.lower().zfill(32) if type(value) is str and _TRACE_ID.fullmatch(value) else None
+
+
+def read_span_id(value: Any) -> str | None:
+    """Return a span id as OTLP would have it, or None if the value is not one."""
+    return value.lower() if type(value) is str and _SPAN_ID.fullmatch(value) else None
