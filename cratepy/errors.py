@@ -139,6 +139,25 @@ class SQLParseError(CrateError):
     code, sqlstate, label = 4000, "42601", "SQLParseException"
 
 
+class InvalidSearch(SQLParseError):
+    """The text of ``search`` has a mistake."""
+
+    #: The position of the mistake in that text, in characters from 1.
+    search_position: int | None = None
+
+    @classmethod
+    def at(cls, position: int, problem: str) -> Self:
+        """Return an error that has the position both in its message and in ``search_position``."""
+        error = cls(f"Invalid search at position {position}: {problem}")
+        error.search_position = position
+        return error
+
+    @classmethod
+    def for_length(cls, chars_max: int) -> Self:
+        """Return the error for a text that is too long."""
+        return cls.at(chars_max + 1, f"a search has at most {chars_max} characters")
+
+
 class StatementTooLong(SQLParseError):
     sqlstate = "54000"
 

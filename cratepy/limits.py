@@ -550,9 +550,15 @@ TEXT_COPY_BYTES: Final = 4 * MIB
 TEXT_VIEWS_MAX: Final = 256
 #: Tokens in one MATCH. More are refused.
 MATCH_TOKENS_MAX: Final = 1_024
+#: The characters, the terms and the levels of parentheses in the text of ``search``. More are refused.
+SEARCH_CHARS_MAX: Final = 2_000
+SEARCH_TERMS_MAX: Final = 100
+SEARCH_DEPTH_MAX: Final = 16
 #: The characters of a text that ``highlight`` looks at, and the analyzed queries that it remembers.
 HIGHLIGHT_CHARS_MAX: Final = 1_000_000
 HIGHLIGHT_QUERIES_MAX: Final = 16
+#: The occurrences of each term of ``search`` that ``highlight`` finds in one text.
+HIGHLIGHT_OCCURRENCES_MAX: Final = 1_000
 #: The words that ``highlight`` compares to find one phrase in one text. It does not look for the phrase beyond them.
 HIGHLIGHT_PHRASE_STEPS_MAX: Final = 5_000_000
 #: The elements of a piece of a set: about the square root of the longest set, so that neither step repeats a row often.

@@ -18,7 +18,7 @@ import msgspec
 from cratepy.errors import FunctionUnknown
 from cratepy.functions import table_functions
 from cratepy.functions.aggregate import aggregates, windows
-from cratepy.functions.analysis import snippets
+from cratepy.functions.analysis import search_terms, snippets
 from cratepy.functions.catalog import function_descriptions, pg_functions, privileges, system_info
 from cratepy.functions.promql import durations
 from cratepy.functions.scalar import (
@@ -135,6 +135,7 @@ SCALARS: Final[tuple[Declaration, ...]] = (
     *enums_and_composites.DECLARATIONS,
     *ranges.DECLARATIONS,
     *functions.DECLARATIONS,
+    *search_terms.DECLARATIONS,
     *snippets.DECLARATIONS,
     *system_info.DECLARATIONS,
     *pg_functions.DECLARATIONS,

@@ -208,6 +208,7 @@ class StatementServices:
             settings=context.settings,
             sees_blob_parts=compiled.sees_blob_parts,
             is_ingest=compiled.is_ingest,
+            search_texts=compiled.search_texts,
         )
         state = self._cluster.state
         if without:

@@ -214,6 +214,7 @@ class Analysis(msgspec.Struct, frozen=True, kw_only=True):
     raw_parameters: frozenset[int] = frozenset()
     key_parameters: dict[int, str] = {}
     numeric_keys: dict[int, DataType] = {}
+    search_parameters: tuple[int, ...] = ()
     is_cacheable: bool = True
     reads_catalog: bool = False
     calls_user_functions: bool = False

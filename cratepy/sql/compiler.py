@@ -115,6 +115,8 @@ def compile_text(
                 raw_parameters=analysis.raw_parameters,
                 key_parameters=analysis.key_parameters,
                 numeric_keys=analysis.numeric_keys,
+                search_parameters=analysis.search_parameters,
+                search_texts=session.search_texts,
                 cuts_intervals=lacks_micros and INTERVAL in analysis.parameter_types,
                 tag=analysis.tag,
                 is_cacheable=analysis.is_cacheable,

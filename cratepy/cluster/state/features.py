@@ -11,6 +11,7 @@ from typing import Final
 
 from cratepy.cluster.metadata.segment_formats import has_format
 from cratepy.cluster.state.diff import StateDiff
+from cratepy.functions.analysis.analyzers import has_log_words
 from cratepy.model.catalog.roles import has_agent_credentials
 from cratepy.model.catalog.rollup_history import stores_documents
 from cratepy.model.catalog.schema import has_missing_values
@@ -34,6 +35,17 @@ class StateFeature:
     is_in: Callable[[ClusterState], bool]
     #: False if the feature only keeps nodes from joining, and leaves no mark in the state log.
     marks_log: bool = True
+
+
+def _uses_log_words(state: ClusterState) -> bool:
+    """Return True if an index or a custom analyzer has the tokenizer ``logs``."""
+    tables = (table.definition for table in state.tables.values() if table.definition.partition is None)
+    return has_log_words(state.analyzers, state.analyzers.values()) or any(
+        has_log_words(
+            [one.analyzer for one in table.columns] + [one.analyzer for one in table.indexes], table.analyzers
+        )
+        for table in tables
+    )
 
 
 FEATURES: Final = (
@@ -110,6 +122,7 @@ FEATURES: Final = (
     StateFeature(Capability.SNAPSHOT_POLICIES, "snapshot policies", lambda state: bool(state.snapshot_policies)),
     StateFeature(Capability.SEGMENT_FORMAT_3, "segments of format 3", lambda state: has_format(state, 3)),
     StateFeature(Capability.SEGMENT_FORMAT_4, "segments of format 4", lambda state: has_format(state, 4)),
+    StateFeature(Capability.LOG_WORDS, "the analyzer logs", _uses_log_words),
     StateFeature(Capability.SCHEMA_ISOLATION, "limits on the shards of schemas", has_shard_limits, marks_log=False),
     StateFeature(
         Capability.PROMOTED_ATTRIBUTES,

@@ -9,7 +9,7 @@ in the index (see :mod:`cratepy.functions.analysis.languages`) gets ``standard``
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from typing import Final
 
 import msgspec
@@ -29,6 +29,7 @@ from cratepy.functions.analysis.tokenizers import COSTLY_TOKENIZERS, TOKENIZER_A
 from cratepy.model.catalog.full_text import AnalyzerDefinition
 
 DEFAULT_ANALYZER: Final = "standard"
+LOGS_ANALYZER: Final = "logs"
 
 _Settings = tuple[tuple[str, str], ...]
 _LOWERCASE: Final[tuple[str, _Settings]] = ("lowercase", ())
@@ -58,6 +59,7 @@ _KEYWORD: Final = AnalyzerDefinition(name="keyword", tokenizer="keyword")
 BUILTIN_ANALYZERS: Final[Mapping[str, AnalyzerDefinition]] = {
     "standard": _STANDARD,
     "default": msgspec.structs.replace(_STANDARD, name="default"),
+    LOGS_ANALYZER: AnalyzerDefinition(name=LOGS_ANALYZER, tokenizer="logs", token_filters=(_LOWERCASE,)),
     "simple": AnalyzerDefinition(name="simple", tokenizer="letter", token_filters=(_LOWERCASE,)),
     "plain": msgspec.structs.replace(_KEYWORD, name="plain"),
     "keyword": _KEYWORD,
@@ -86,6 +88,12 @@ def find_analyzer(name: str | None, custom: Iterable[AnalyzerDefinition] = ()) -
         if definition.name == name:
             return definition
     return BUILTIN_ANALYZERS.get(name)
+
+
+def has_log_words(names: Iterable[str | None], custom: Collection[AnalyzerDefinition]) -> bool:
+    """Return True if an analyzer with one of these names has the tokenizer ``logs``, which earlier versions lack."""
+    found = (find_analyzer(name, custom) for name in names if name is not None)
+    return any(one is not None and tokenizer_kind(one) == "logs" for one in found)
 
 
 def extend_builtin(name: str, base: str, settings: Mapping[str, str]) -> AnalyzerDefinition:

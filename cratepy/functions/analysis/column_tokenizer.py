@@ -1,7 +1,7 @@
-"""Applies the ``standard`` tokenizer to whole columns, producing texts whose words are separated only by spaces.
+"""Applies the ``standard`` or ``logs`` tokenizer to whole columns, leaving only spaces between the words of a text.
 
-Splitting the result at spaces gives the same words as :func:`~cratepy.functions.analysis.tokenizers.split_standard`, so
-the index only needs its fastest tokenizer. With a regular expression per text, building was six times slower.
+Splitting the result at spaces gives the same words as the tokenizer in :mod:`~cratepy.functions.analysis.tokenizers`,
+so the index only needs its fastest tokenizer. With a regular expression per text, building was six times slower.
 
 All bytes are classified at once with numpy, which suffices for ASCII, Latin and Cyrillic letters. Rows with other
 characters, isolated underscores or overlong words are split one by one.
@@ -9,49 +9,59 @@ characters, isolated underscores or overlong words are split one by one.
 
 from __future__ import annotations
 
-from typing import Final
+from collections.abc import Callable
+from typing import Final, NamedTuple
 
 import numpy as np
 import pyarrow as pa
 
-from cratepy.functions.analysis.tokenizers import TOKEN_CHARS_MAX, split_standard
+from cratepy.functions.analysis.tokenizers import TOKEN_CHARS_MAX, split_logs, split_standard
 
 _SEPARATOR, _LETTER, _DIGIT, _MID_LETTER, _MID_NUMBER, _MID_BOTH, _JOINER, _HARD = range(8)
+_BLANK: Final = 32
 
 
-def _classes() -> np.ndarray:
-    """Return the character class of each of the 256 byte values."""
+class ColumnTokenizer(NamedTuple):
+    """A tokenizer with its tables for ``bytes.translate``, which takes a tenth of the time of numpy's indexing."""
+
+    split: Callable[[str], list[str]]
+    #: Maps each byte to its character class.
+    classes: bytes
+    #: Maps separator bytes to a space and leaves all others unchanged.
+    blanked: bytes
+
+
+def _build_tokenizer(split: Callable[[str], list[str]], *, has_inner_marks: bool) -> ColumnTokenizer:
+    """Classify each of the 256 byte values. Without inner marks, all punctuation separates words."""
     classes: np.ndarray = np.full(256, _HARD, dtype=np.uint8)
     for byte in range(128):
         char = chr(byte)
         classes[byte] = _LETTER if char.isalpha() else _DIGIT if char.isdigit() else _SEPARATOR
     for chars, kind in ((":", _MID_LETTER), (",;", _MID_NUMBER), (".'", _MID_BOTH), ("_", _JOINER)):
         for char in chars:
-            classes[ord(char)] = kind
+            classes[ord(char)] = kind if has_inner_marks else _SEPARATOR
     # Continuation bytes, and the lead bytes of U+00C0-U+017F and U+0400-U+047F. All are letters except U+00D7 and
     # U+00F7.
     classes[0x80:0xC0] = _LETTER
     classes[[0xC3, 0xC4, 0xC5, 0xD0, 0xD1]] = _LETTER
-    return classes
+    blanked = np.where(classes == _SEPARATOR, _BLANK, np.arange(256)).astype(np.uint8)
+    return ColumnTokenizer(split, classes.tobytes(), blanked.tobytes())
 
 
-_BLANK: Final = 32
-#: A table for ``bytes.translate``, which takes a tenth of the time of numpy's indexing.
-_CLASSES: Final = _classes().tobytes()
-#: Maps separator bytes to a space and leaves all others unchanged.
-_BLANKED: Final = np.where(_classes() == _SEPARATOR, _BLANK, np.arange(256)).astype(np.uint8).tobytes()
+STANDARD: Final = _build_tokenizer(split_standard, has_inner_marks=True)
+LOGS: Final = _build_tokenizer(split_logs, has_inner_marks=False)
 
 
 #: The number of bytes of text that are processed at a time.
 _SLICE_BYTES: Final = 1 << 18
 
 
-def separate_words(text: str) -> str:
+def separate_words(text: str, tokenizer: ColumnTokenizer = STANDARD) -> str:
     """Return the words of one text joined by spaces."""
-    return " ".join(split_standard(text))
+    return " ".join(tokenizer.split(text))
 
 
-def separate_column_words(array: pa.Array) -> list[str | None]:
+def separate_column_words(array: pa.Array, tokenizer: ColumnTokenizer = STANDARD) -> list[str | None]:
     """Return each text of a ``string`` array with its words separated by spaces. NULL stays None."""
     assert array.type == pa.string()
     rows = len(array)
@@ -65,11 +75,11 @@ def separate_column_words(array: pa.Array) -> list[str | None]:
     step = max(1, rows * _SLICE_BYTES // size)
     texts: list[str | None] = []
     for first in range(0, rows, step):
-        texts.extend(_separate_slice(array.slice(first, step), offsets[first : first + step + 1]))
+        texts.extend(_separate_slice(array.slice(first, step), offsets[first : first + step + 1], tokenizer))
     return texts
 
 
-def _separate_slice(array: pa.Array, offsets: np.ndarray) -> list[str | None]:
+def _separate_slice(array: pa.Array, offsets: np.ndarray, tokenizer: ColumnTokenizer) -> list[str | None]:
     """Return each string of the array with its words separated only by spaces, and None for NULL."""
     rows = len(array)
     validity, _, data_buffer = array.buffers()
@@ -77,8 +87,8 @@ def _separate_slice(array: pa.Array, offsets: np.ndarray) -> list[str | None]:
     if not content:
         return [None if text is None else "" for text in array.to_pylist()]
     offsets = offsets - offsets[0]
-    kinds: np.ndarray = np.frombuffer(content.translate(_CLASSES), dtype=np.uint8)
-    words: np.ndarray = np.frombuffer(bytearray(content.translate(_BLANKED)), dtype=np.uint8)
+    kinds: np.ndarray = np.frombuffer(content.translate(tokenizer.classes), dtype=np.uint8)
+    words: np.ndarray = np.frombuffer(bytearray(content.translate(tokenizer.blanked)), dtype=np.uint8)
     begins_row: np.ndarray = np.zeros(len(kinds) + 1, dtype=bool)
     begins_row[offsets] = True
     special = np.flatnonzero(kinds >= _MID_LETTER)
@@ -108,7 +118,7 @@ def _separate_slice(array: pa.Array, offsets: np.ndarray) -> list[str | None]:
     raw = pa.BinaryArray.from_buffers(pa.binary(), rows, buffers).to_pylist()
     for row in hard_rows:
         text = array[row].as_py()
-        raw[row] = None if text is None else separate_words(text).encode()
+        raw[row] = None if text is None else separate_words(text, tokenizer).encode()
     return [None if text is None else text.decode() for text in raw]
 
 

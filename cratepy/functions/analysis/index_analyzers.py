@@ -18,9 +18,11 @@ positions.
 
 from __future__ import annotations
 
+import bisect
 import contextlib
 import functools
 import hashlib
+import itertools
 from collections.abc import Callable, Sequence
 from typing import Any, Final, Literal
 
@@ -30,7 +32,7 @@ import tantivy
 from cratepy import limits
 from cratepy.functions.analysis.analyzers import build_tokenizer, may_be_costly, tokenizer_kind
 from cratepy.functions.analysis.budget import AnalysisTooCostly, bounded_analysis
-from cratepy.functions.analysis.column_tokenizer import separate_column_words
+from cratepy.functions.analysis.column_tokenizer import LOGS, STANDARD, separate_column_words
 from cratepy.functions.analysis.filters import (
     CharFilter,
     NativeFilter,
@@ -39,14 +41,14 @@ from cratepy.functions.analysis.filters import (
     build_char_filter,
     build_token_filter,
 )
-from cratepy.functions.analysis.tokenizers import Token
+from cratepy.functions.analysis.tokenizers import Token, count_log_tokens
 from cratepy.model.catalog.full_text import AnalyzerDefinition
 
 #: Elasticsearch's ``position_increment_gap``.
 _POSITION_GAP: Final = 100
 #: The tokenizers whose tokens never contain spaces.
 _WORD_TOKENIZERS: Final = frozenset(
-    {"standard", "classic", "thai", "letter", "lowercase", "whitespace", "uax_url_email"}
+    {"standard", "classic", "thai", "logs", "letter", "lowercase", "whitespace", "uax_url_email"}
 )
 #: The number of words whose filtered form is cached per filter.
 _REMEMBERED_WORDS: Final = 16_384
@@ -93,9 +95,11 @@ class Analyzer:
             self.mode = "whole" if kind == "keyword" else "words" if kind in _WORD_TOKENIZERS else "tokens"
         #: True if some texts may exceed the analysis limits.
         self.may_be_costly = may_be_costly(definition)
-        self._is_plain_standard = (
+        #: True if a word such as ``10.0.0.1`` becomes several tokens, which a query has to find next to each other.
+        self.splits_words = kind == "logs"
+        self._has_column_tokenizer = (
             self.mode == "words"
-            and kind in ("standard", "classic", "thai")
+            and kind in ("standard", "classic", "thai", "logs")
             and not self.char_filters
             and not self._changes
             and "max_token_length" not in dict(definition.tokenizer_settings)
@@ -110,8 +114,8 @@ class Analyzer:
 
         The value is None for NULL, and for a text whose analysis exceeds the limits.
         """
-        if self._is_plain_standard:
-            return separate_column_words(array)
+        if self._has_column_tokenizer:
+            return separate_column_words(array, LOGS if self.splits_words else STANDARD)
         make = self._bounded_value if self.may_be_costly else self._value
         return [None if text is None else make(text) for text in array.to_pylist()]
 
@@ -165,6 +169,14 @@ class Analyzer:
         """Return the tokens of a text as they appear in the index. Raises AnalysisTooCostly."""
         with bounded_analysis():
             return self._tokens(text)
+
+    def group_by_word(self, text: str, tokens: Sequence[Token]) -> list[list[Token]]:
+        """Group a query's tokens by the word that they were made of. Those at one position are alternatives."""
+        if not self.splits_words:
+            return [list(same) for _, same in itertools.groupby(tokens, key=lambda token: token.position)]
+        with bounded_analysis():
+            ends = list(itertools.accumulate(count_log_tokens(self._apply_char_filters(text))))
+        return [list(same) for _, same in itertools.groupby(tokens, key=lambda one: bisect.bisect(ends, one.position))]
 
     def _tokens(self, text: str) -> list[Token]:
         """Run the whole analyzer on the text, and return its tokens with their positions."""

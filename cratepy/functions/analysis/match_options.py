@@ -18,9 +18,12 @@ from cratepy.functions.analysis.tokenizers import TOKEN_CHARS_MAX
 from cratepy.records import dataclass
 
 KINDS: Final = ("best_fields", "most_fields", "cross_fields", "phrase", "phrase_prefix")
+#: A match type that only ``search`` uses. Its text has regular expressions between blanks, and each of them must match
+#: a word of the row.
+PATTERNS: Final = "patterns"
 #: Lucene's ``FuzzyQuery.defaultMaxExpansions``, and our limit.
-_EXPANSIONS_DEFAULT: Final = 50
-_EXPANSIONS_MAX: Final = 1_024
+EXPANSIONS_DEFAULT: Final = 50
+EXPANSIONS_MAX: Final = 1_024
 _SLOP_MAX: Final = 1_000_000
 #: Scores are 32-bit floats. The product of two such boosts stays well within their range.
 BOOST_MAX: Final = 1e9
@@ -61,7 +64,7 @@ class MatchOptions:
     fuzziness: int | tuple[int, int] | None = None
     prefix_length: int = 0
     has_transpositions: bool = False
-    max_expansions: int = _EXPANSIONS_DEFAULT
+    max_expansions: int = EXPANSIONS_DEFAULT
     slop: int = 0
     tie_breaker: float = 0.0
     matches_all_without_terms: bool = False
@@ -87,7 +90,7 @@ class MatchOptions:
 
 def match_options(kind: str | None, options: Sequence[tuple[str, str]]) -> MatchOptions:
     """Parse the match type and options of a MATCH. Raise BadRequest for an unknown type, option or value."""
-    return _match_options(kind, tuple(options))
+    return MatchOptions(kind=PATTERNS) if kind == PATTERNS else _match_options(kind, tuple(options))
 
 
 def check_option_names(kind: str | None, names: Sequence[str]) -> str:
@@ -129,7 +132,7 @@ def _match_options(kind: str | None, options: tuple[tuple[str, str], ...]) -> Ma
         fuzziness=fuzziness,
         prefix_length=int(_parse_number(given, "prefix_length", 0, low=0, high=1_000)),
         has_transpositions=_parse_choice(given, "fuzzy_transpositions", ("false", "true")) == "true",
-        max_expansions=int(_parse_number(given, "max_expansions", _EXPANSIONS_DEFAULT, low=1, high=_EXPANSIONS_MAX)),
+        max_expansions=int(_parse_number(given, "max_expansions", EXPANSIONS_DEFAULT, low=1, high=EXPANSIONS_MAX)),
         slop=int(_parse_number(given, "slop", 0, low=0, high=_SLOP_MAX)),
         tie_breaker=_parse_number(given, "tie_breaker", 1.0 if kind == "most_fields" else 0.0, low=0.0, high=1.0),
         matches_all_without_terms=_parse_choice(given, "zero_terms_query", ("none", "all")) == "all",

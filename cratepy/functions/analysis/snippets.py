@@ -10,6 +10,7 @@ from __future__ import annotations
 import bisect
 import collections
 import contextlib
+import dataclasses
 import functools
 import itertools
 import re
@@ -24,6 +25,7 @@ from cratepy.decoders import make_json_decoder
 from cratepy.errors import BadRequest
 from cratepy.functions.analysis.analyzers import find_analyzer, may_be_costly
 from cratepy.functions.analysis.match_options import MatchOptions, match_options
+from cratepy.functions.scalar.text.patterns import find_matches
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.model.catalog.full_text import AnalyzerDefinition
 from cratepy.types.memory_checks import reserve
@@ -62,6 +64,8 @@ class Searches(msgspec.Struct, frozen=True, omit_defaults=True):
 
     searches: tuple[Search, ...] = ()
     analyzers: tuple[AnalyzerDefinition, ...] = ()
+    #: The regular expressions of the terms of ``search``. The first group of each is marked.
+    terms: tuple[str, ...] = ()
 
 
 class _Query(NamedTuple):
@@ -95,20 +99,20 @@ def highlight(text: str, length: int = DEFAULT_LENGTH, searches: str = "{}", *va
     if not 0 < length <= limits.HIGHLIGHT_CHARS_MAX:
         raise BadRequest(f"The length of highlight must be from 1 to {limits.HIGHLIGHT_CHARS_MAX}, not {length}")
     leave_event_loop()
-    queries = _analyze_queries(searches, values)
+    queries, terms = _analyze_queries(searches, values)
     analyzers = dict.fromkeys(query.analyzer for query in queries)
     is_cut, text = len(text) > limits.HIGHLIGHT_CHARS_MAX, text[: limits.HIGHLIGHT_CHARS_MAX]
     text = min((strip_markup(text, analyzer) for analyzer in analyzers), key=len, default=text)
     tokens_max = len(text) * (_COSTLY_TOKENS if any(map(may_be_costly, analyzers)) else 1)
     with _LONG_TEXT_LOCK if tokens_max >= limits.LARGE_VALUE_BYTES else contextlib.nullcontext():
-        hits = _find_hits(text, queries)
+        hits = _find_hits(text, queries, terms)
         start, end = _choose_passage(text, hits, length)
         return "…" * (start > 0) + _mark_hits(text, hits, start, end) + "…" * (is_cut or end < len(text))
 
 
 @functools.lru_cache(maxsize=limits.HIGHLIGHT_QUERIES_MAX)
-def _analyze_queries(encoded: str, values: tuple[str, ...]) -> tuple[_Query, ...]:
-    """Decode the searches of a call and analyze their texts. Raises BadRequest for an invalid option."""
+def _analyze_queries(encoded: str, values: tuple[str, ...]) -> tuple[tuple[_Query, ...], tuple[str, ...]]:
+    """Return the analyzed searches of a call, and its terms. Raises BadRequest for an invalid option."""
     from cratepy.functions.analysis.index_analyzers import get_analyzer
 
     given, remaining, queries = make_json_decoder(Searches).decode(encoded), iter(values), []
@@ -119,16 +123,22 @@ def _analyze_queries(encoded: str, values: tuple[str, ...]) -> tuple[_Query, ...
         searching = find_analyzer(options.analyzer or search.analyzer, given.analyzers)
         if indexing is None or searching is None:
             raise BadRequest(f"No analyzer found for [{options.analyzer or search.analyzer}]")
-        tokens = get_analyzer(searching).tokens(text)[: limits.MATCH_TOKENS_MAX]
-        groups = itertools.groupby(tokens, key=lambda token: token.position)
-        queries.append(_Query(indexing, options, {at: frozenset(one.text for one in same) for at, same in groups}))
-    return tuple(queries)
+        analyzer = get_analyzer(searching)
+        tokens = analyzer.tokens(text)[: limits.MATCH_TOKENS_MAX]
+        parts = [(options, tokens)]
+        if analyzer.splits_words and options.kind not in ("phrase", "phrase_prefix") and options.fuzziness is None:
+            as_phrase = dataclasses.replace(options, kind="phrase")
+            parts = [(as_phrase, word) for word in analyzer.group_by_word(text, tokens)]
+        for own, part in parts:
+            groups = itertools.groupby(part, key=lambda token: token.position)
+            queries.append(_Query(indexing, own, {at: frozenset(one.text for one in same) for at, same in groups}))
+    return tuple(queries), given.terms
 
 
 # --- matching, as ``storage.text.queries`` asks the index ------------------------------------------------------------
 
 
-def _find_hits(text: str, queries: Sequence[_Query]) -> list[_Hit]:
+def _find_hits(text: str, queries: Sequence[_Query], terms: Sequence[str]) -> list[_Hit]:
     """Return the ranges that the queries find, in order. A range is listed once, however many query words find it."""
     found: dict[tuple[int, int], int] = {}
     first_bit = 0
@@ -143,6 +153,9 @@ def _find_hits(text: str, queries: Sequence[_Query]) -> list[_Hit]:
                 span = token.start, token.end
                 found[span] = found.get(span, 0) | origins
         del by_term
+    for bit, term in enumerate(terms, first_bit):
+        for occurrence in find_matches(term, "", text, count=limits.HIGHLIGHT_OCCURRENCES_MAX):
+            found[occurrence.span(1)] = found.get(occurrence.span(1), 0) | 1 << bit
     hits = [_Hit(*span, origins) for span, origins in (found.popitem() for _ in range(len(found)))]
     hits.sort()
     return hits

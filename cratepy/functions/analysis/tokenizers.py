@@ -17,6 +17,7 @@ from typing import Final, NamedTuple
 
 from cratepy.errors import BadRequest
 from cratepy.functions.analysis.budget import BoundedRegex, collect_within_budget
+from cratepy.work_budget import leave_event_loop
 
 #: Lucene's default ``max_token_length`` in characters.
 TOKEN_CHARS_MAX: Final = 255
@@ -37,12 +38,14 @@ Settings = Mapping[str, str]
 #: A function that splits a string into tokens.
 Tokenizer = Callable[[str], list[str]]
 
-_ALONE: Final = (
+IDEOGRAPHS: Final = (
     "\u2e80-\u2fdf\u3005-\u3007\u3021-\u3029\u3038-\u303b\u3041-\u309f"
     "\u3400-\u4dbf\u4e00-\u9fff\uf900-\ufaff\U00020000-\U0003ffff"
 )
 _KATAKANA: Final = "\u30a1-\u30fa\u30fc-\u30ff\u31f0-\u31ff\uff66-\uff9f"
 _SOUTH_EAST: Final = "\u0e01-\u0e4e\u0e80-\u0ecf\u0edc-\u0eff\u1000-\u103f\u1050-\u109f\u1780-\u17dd"
+#: The letters of scripts without blanks between their words. A run of them is one token.
+UNSPACED_LETTERS: Final = f"{_KATAKANA}{_SOUTH_EAST}"
 #: Characters that extend the preceding one: combining marks, variation selectors and joiners.
 _EXTEND: Final = (
     "\u0300-\u036f\u0483-\u0489\u0591-\u05bd\u05bf\u05c1\u05c2\u05c4\u05c5\u0610-\u061a\u064b-\u065f\u0670\u06d6-\u06dc"
@@ -50,7 +53,7 @@ _EXTEND: Final = (
     "\u0c81-\u0ccd\u0d00-\u0d4d\u0f71-\u0f84\u1ab0-\u1aff\u1dc0-\u1dff\u20d0-\u20ff\u3099\u309a\ufe20-\ufe2f\u00ad"
     "\u200c\u200d\u200e\u200f\ufe00-\ufe0f"
 )
-_SPECIAL: Final = f"{_ALONE}{_KATAKANA}{_SOUTH_EAST}{_EXTEND}"
+_SPECIAL: Final = f"{IDEOGRAPHS}{_KATAKANA}{_SOUTH_EAST}{_EXTEND}"
 _LETTERS_RUN: Final = f"(?>[^\\W\\d_{_SPECIAL}]++[{_EXTEND}]*+)++"
 _DIGITS_RUN: Final = f"(?>\\d++[{_EXTEND}]*+)++"
 _JOINER: Final = "[_\u203f\u2040\u2054\ufe33\ufe34\ufe4d-\ufe4f\uff3f]"
@@ -58,6 +61,11 @@ _MID_LETTER: Final = "['.:\u00b7\u0387\u05f4\u2018\u2019\u2024\u2027\ufe13\ufe52
 _MID_NUMBER: Final = (
     "['.,;\u037e\u0589\u060c\u060d\u066c\u07f8\u2018\u2019\u2024\u2044\ufe10\ufe14\ufe50\ufe54\uff07\uff0c\uff0e\uff1b]"
 )
+#: The punctuation that ``standard`` may keep in a token, and at which ``logs`` splits.
+INNER_MARKS: Final = "".join(sorted(set(_JOINER + _MID_LETTER + _MID_NUMBER) - set("[]")))
+_BLANKED_MARKS: Final = dict.fromkeys(map(ord, INNER_MARKS), " ")
+#: The longest token of ``logs``. Any such token fits in a term of the index.
+LOG_TOKEN_CHARS_MAX: Final = 16_000
 _PICTURE: Final = (
     "[\u00a9\u00ae\u203c\u2049\u2122\u2139\u2194-\u21aa\u231a-\u23ff\u24c2\u25aa-\u25fe\u2600-\u27bf\u2934\u2935\u2b05-\u2b55"
     "\u3030\u303d\u3297\u3299\U0001f004\U0001f0cf\U0001f170-\U0001f19a\U0001f201-\U0001f251\U0001f300-\U0001faff]"
@@ -68,12 +76,14 @@ _STANDARD: Final = (
     f"{_DIGITS_RUN}(?>{_MID_NUMBER}{_DIGITS_RUN})*+))++{_JOINER}*+"
     f"|[{_SOUTH_EAST}][{_SOUTH_EAST}{_EXTEND}]*"
     f"|[{_KATAKANA}][{_KATAKANA}{_EXTEND}]*"
-    f"|[{_ALONE}][{_EXTEND}]*"
+    f"|[{IDEOGRAPHS}][{_EXTEND}]*"
     f"|[\U0001f1e6-\U0001f1ff]{{2}}"
     f"|{_PICTURE}{_MODIFIER}*(?:\u200d{_PICTURE}{_MODIFIER}*)*"
 )
 #: The same pattern for ASCII-only strings, which is six times as fast.
 _STANDARD_ASCII: Final = re.compile(r"(?>_*+(?:[A-Za-z]++(?>['.:][A-Za-z]++)*+|[0-9]++(?>['.,;][0-9]++)*+))++_*+")
+_LOGS_ASCII: Final = re.compile("[A-Za-z0-9]+")
+_WORD_CHARACTER: Final = rf"[^\W_]|[{_EXTEND}]"
 _LETTERS: Final = re.compile(r"[^\W\d_]+")
 _NOT_BLANK: Final = re.compile(r"\S+")
 _URL_OR_EMAIL: Final = (
@@ -86,6 +96,25 @@ _URL_OR_EMAIL: Final = (
 def split_standard(text: str) -> list[str]:
     """Split the text into words as the ``standard`` tokenizer does."""
     return split_long_tokens((_STANDARD_ASCII if text.isascii() else _compile_cached(_STANDARD)).findall(text))
+
+
+def split_logs(text: str) -> list[str]:
+    """Split the text as the ``logs`` tokenizer does: like ``standard``, and also at the punctuation within words."""
+    if text.isascii():
+        return split_long_tokens(_LOGS_ASCII.findall(text), LOG_TOKEN_CHARS_MAX)
+    leave_event_loop()  # The pattern may have to be compiled.
+    return split_long_tokens(_compile_cached(_STANDARD).findall(text.translate(_BLANKED_MARKS)), LOG_TOKEN_CHARS_MAX)
+
+
+def count_log_tokens(text: str) -> list[int]:
+    """Return the number of tokens that ``logs`` makes of each word of the ``standard`` tokenizer."""
+    words = (_STANDARD_ASCII if text.isascii() else _compile_cached(_STANDARD)).findall(text)
+    return [len(split_logs(word)) for word in words]
+
+
+def is_word_character(character: str) -> bool:
+    """Return True for a letter, a digit or a mark that extends them."""
+    return _compile_cached(_WORD_CHARACTER).match(character) is not None
 
 
 @functools.cache
@@ -239,6 +268,7 @@ TOKENIZERS: Final[Mapping[str, Callable[[Settings], Tokenizer]]] = {
     "standard": _standard_tokenizer,
     "classic": _standard_tokenizer,
     "thai": _standard_tokenizer,
+    "logs": lambda settings: split_logs,
     "letter": lambda settings: split_letters,
     "lowercase": _lowercase_tokenizer,
     "whitespace": lambda settings: split_whitespace,

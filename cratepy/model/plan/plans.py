@@ -819,6 +819,11 @@ class CompiledStatement(msgspec.Struct, frozen=True, kw_only=True):
     key_parameters: dict[int, str] = {}
     #: By parameter, the object type with numeric keys that it is cast to. Their fractions must not become doubles.
     numeric_keys: dict[int, DataType] = {}
+    #: The parameters that are texts of ``search``. If there are any, the plan only describes the statement, which has
+    #: to be compiled again with their values.
+    search_parameters: tuple[int, ...] = ()
+    #: See :class:`SessionView`.
+    search_texts: tuple[tuple[int, str | None], ...] = ()
     #: True if intervals among the parameters must lose their microseconds, because the cluster has older nodes.
     cuts_intervals: bool = False
     is_cacheable: bool = True

@@ -16,7 +16,7 @@ import orjson
 import pyarrow as pa
 
 from cratepy import limits
-from cratepy.errors import CrateError
+from cratepy.errors import CrateError, InvalidSearch
 from cratepy.functions.stored_keys import read_stored_value
 from cratepy.model.plan.relations import OutputColumn
 from cratepy.types.arrow import from_arrow
@@ -126,6 +126,8 @@ def bulk_body(
 def error_body(error: CrateError, trace: str | None = None) -> bytes:
     """Encode an error as a JSON reply body, with ``error_trace`` if a trace is given."""
     body: dict[str, Any] = {"error": {"message": error.labelled, "code": error.code}}
+    if isinstance(error, InvalidSearch):
+        body["error"]["position"] = error.search_position
     if trace is not None:
         body["error_trace"] = trace
     return _dump(body)

@@ -58,6 +58,10 @@ class ColumnType:
 
 
 TEXT: Final = ColumnType("TEXT", pa.string())
+#: The option of an index for the words of logs. A table is created without it while the cluster cannot use it.
+LOG_WORDS: Final = " WITH (analyzer = 'logs')"
+#: The line of a log record.
+LOG_TEXT: Final = ColumnType(f"TEXT INDEX USING FULLTEXT{LOG_WORDS}", pa.string())
 BOOLEAN: Final = ColumnType("BOOLEAN", pa.bool_())
 INTEGER: Final = ColumnType("INTEGER", pa.int32())
 BIGINT: Final = ColumnType("BIGINT", pa.int64())

@@ -66,6 +66,7 @@ class Capability(IntEnum):
     PROMQL_LISTS = 13  # Reduces the label sets of ``promql_series`` to one label or to the names.
     SEGMENT_FORMAT_4 = 13  # Reads segments with a directory of series.
     LEVEL_13_FUNCTIONS = 13  # Has the built-in functions that ``functions/level_13.txt`` lists.
+    LOG_WORDS = 14  # Has the analyzer and the tokenizer ``logs``.
     LEVEL_14_FUNCTIONS = 14  # Has the built-in functions that are in none of the lists in ``functions/``.
 
 

@@ -18,6 +18,7 @@ from cratepy.errors import (
     Obstacle,
     OperationOnInaccessibleRelation,
 )
+from cratepy.functions.analysis.analyzers import LOGS_ANALYZER
 from cratepy.model.catalog.names import RelationName, check_relation_name, quoted_name
 from cratepy.model.catalog.retention import COLUMN, PERIOD
 from cratepy.model.catalog.roles import Access
@@ -27,6 +28,7 @@ from cratepy.model.catalog.table_blocks import check_blocks
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.settings.cluster_settings import CLUSTER_SETTINGS
 from cratepy.protocols.ingest.batches import PARTITION_COLUMN, TableTemplate
+from cratepy.protocols.ingest.fixed_tables import LOG_WORDS
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.server.session.session import Session
 from cratepy.sql.analyze.catalog import CatalogView
@@ -82,6 +84,9 @@ async def create_table(session: Session, name: RelationName, template: TableTemp
     check_relation_name(name)
     if session.services.compiler.protocol_level() < Capability.SEGMENT_FORMAT_3:
         template = replace(template, sort_key=())
+    is_name_taken = LOGS_ANALYZER in session.services.cluster.state.analyzers
+    if is_name_taken or session.services.compiler.protocol_level() < Capability.LOG_WORDS:
+        template = replace(template, columns=template.columns.replace(LOG_WORDS, ""))
     text = create_statement(name, template, session.services.cluster.state)
     await session.execute(await session.compile(text, is_ingest=True))
     if (table := find_table(session, name)) is None:

@@ -288,6 +288,8 @@ def _compile_with_parameters(
     generic, *others = compile_text(text := replace_literals(split, replacements), types)
     if others or not generic.is_cacheable or len(generic.parameter_types) != len(types):
         raise Unsuitable(_NEEDS_VALUES)
+    if generic.search_parameters:
+        raise Unsuitable("the text of a search decides the plan", generic.search_parameters)
     # Unlike a parameter, a string does not take the length of the varchar that it is stored in.
     unbounded = [TEXT if one.kind == TypeKind.TEXT and one.length else None for one in generic.parameter_types]
     if any(unbounded):

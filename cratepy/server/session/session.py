@@ -119,6 +119,7 @@ from cratepy.server.session.dump_holds import DumpHolds
 from cratepy.server.session.dumps import plan_refresh, warn_of_losses
 from cratepy.server.session.nested_statements import describe_execute
 from cratepy.server.session.registry import SessionRegistry
+from cratepy.server.session.search_parameters import bind_searches, execute_bulk_searches
 from cratepy.server.session.session_plans import SESSION_PLANS, show_columns
 from cratepy.server.session.session_settings import SessionSettings
 from cratepy.server.session.splitting import split_statements
@@ -453,6 +454,7 @@ class Session:
         origin: tuple[str, int] | None = None,
         files: Mapping[FileCall, FileTable] = {},
         is_ingest: bool = False,
+        search_texts: tuple[tuple[int, str | None], ...] = (),
     ) -> CompiledStatement:
         """Compile one statement, or take it from the node's plan cache.
 
@@ -465,6 +467,8 @@ class Session:
         view_key = self._view_key
         if is_ingest:
             view, view_key = replace(view, is_ingest=True), (*view_key, "ingest")
+        if search_texts:
+            view, view_key = replace(view, search_texts=search_texts), (*view_key, search_texts)
         try:
             compiled = await self.services.compiler.compile(
                 text if self.settings.dump_mode == "off" else unescape_dumped(text),
@@ -483,10 +487,11 @@ class Session:
             self.running_job_id = context.job_id
             table = await self.services.execution.describe_files(wanted.call, context, timeout_s=timeout_s)
             self.finish()
-            return await self.compile(text, parameter_types, origin=origin, files={**files, wanted.call: table})
+            files = {**files, wanted.call: table}
+            return await self.compile(text, parameter_types, origin=origin, files=files, search_texts=search_texts)
         except CrateError as error:
             if isinstance(error, NoTemporarySchema) and self._begin_temporary_schema():
-                return await self.compile(text, parameter_types, origin=origin)
+                return await self.compile(text, parameter_types, origin=origin, search_texts=search_texts)
             self._log_compile_error(text, error)
             raise
         return await describe_execute(self, compiled) if type(compiled.plan) is ExecutePlan else compiled
@@ -602,6 +607,8 @@ class Session:
         if self.transaction_status == "E" and plan_type is not TransactionPlan:
             raise InFailedTransaction("current transaction is aborted, commands ignored until end of transaction block")
         self._check_writable(compiled)
+        if compiled.search_parameters:
+            compiled = await bind_searches(self, compiled, parameters)
         if self.settings.dump_mode == DUMP and (refresh := plan_refresh(compiled)):
             await self.execute(refresh)
         elif is_refreshed:
@@ -670,7 +677,7 @@ class Session:
         self.check_temporary_relations()
         if type(compiled.plan) in SESSION_PLANS or compiled.notices or self._find_tables_to_refresh(compiled.plan):
             return Unanswered.NEEDS_TASK
-        if self.settings.dump_mode == DUMP:
+        if self.settings.dump_mode == DUMP or compiled.search_parameters:
             return Unanswered.NEEDS_TASK
         if self.settings.is_read_only:
             self._check_writable(compiled)
@@ -752,6 +759,10 @@ class Session:
         if self.transaction_status == "E":
             raise InFailedTransaction("current transaction is aborted, commands ignored until end of transaction block")
         self._check_writable(compiled)
+        if compiled.search_parameters:
+            return await execute_bulk_searches(
+                self, compiled, parameter_rows, stops_at_error=stops_at_error, warnings=warnings
+            )
         context = self.make_context(compiled, ())
         try:
             is_read_on_thread = isinstance(compiled.plan, InsertPlan) and compiled.plan.query is None

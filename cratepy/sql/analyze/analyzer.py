@@ -107,6 +107,7 @@ def analyze(
         ),
         key_parameters=context.key_parameters,
         numeric_keys=context.numeric_keys,
+        search_parameters=tuple(sorted(context.search_parameters)),
         tag=tag,
         is_cacheable=context.is_cacheable,
         reads_catalog=context.reads_catalog,

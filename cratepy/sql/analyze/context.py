@@ -120,6 +120,10 @@ class Context:
         self.tables_with_conflicts: dict[str, TableDefinition] = {}
         #: The types of the statement's objects in which any key is text, such as the labels of PromQL's series.
         self.text_objects: set[DataType] = set()
+        #: See ``CompiledStatement.search_parameters``.
+        self.search_parameters: set[int] = set()
+        #: The regular expressions of the terms that ``search`` looks for, by the id and the keys of their column.
+        self.searched_terms: dict[tuple[int, tuple[str, ...]], list[str]] = {}
         self.notices: list[str] = []
         #: The WITH queries that precede an INSERT, UPDATE or DELETE, by name.
         self.with_names: dict[str, WithBinding] = {}

@@ -15,6 +15,7 @@ Differences from Elasticsearch:
 
 from __future__ import annotations
 
+import dataclasses
 import enum
 import itertools
 from collections.abc import Mapping, Sequence
@@ -29,7 +30,15 @@ from cratepy.caches import Cache, CacheName
 from cratepy.errors import BadRequest, StaleRouting
 from cratepy.functions.analysis.analyzers import find_analyzer
 from cratepy.functions.analysis.index_analyzers import TERM_BYTES_MAX, Analyzer, get_analyzer
-from cratepy.functions.analysis.match_options import BOOST_MAX, MatchOptions, match_options, minimum_count
+from cratepy.functions.analysis.match_options import (
+    BOOST_MAX,
+    EXPANSIONS_DEFAULT,
+    EXPANSIONS_MAX,
+    PATTERNS,
+    MatchOptions,
+    match_options,
+    minimum_count,
+)
 from cratepy.functions.analysis.tokenizers import Token
 from cratepy.model.catalog.full_text import (
     AnalyzerDefinition,
@@ -131,7 +140,7 @@ class QueryBuilder:
                 options = match_options(query.kind, query.options)
                 if (
                     options.fuzziness is not None
-                    or options.kind == "phrase_prefix"
+                    or options.kind in ("phrase_prefix", PATTERNS)
                     or options.matches_all_without_terms
                 ):
                     built = self.make(query)
@@ -164,7 +173,7 @@ class QueryBuilder:
         options = match_options(query.kind, query.options)
         if (
             options.fuzziness is not None
-            or options.kind == "phrase_prefix"
+            or options.kind in ("phrase_prefix", PATTERNS)
             or options.matches_all_without_terms
             or len(query.text) > _SHORT_TEXT_CHARS
             or any(self._analyzer(one.source, options).may_be_costly for one in query.sources)
@@ -172,11 +181,14 @@ class QueryBuilder:
             return UNKNOWN_COST
         read = 0
         for one in query.sources:
-            counts = [self._frequency(one.source, t.text) for t in self._tokens(one.source, query.text, options)]
+            tokens = self._tokens(one.source, query.text, options)
+            counts = [self._frequency(one.source, token.text) for token in tokens]
+            words = self._analyzer(one.source, options).group_by_word(query.text, tokens)
+            has_phrase = options.kind == "phrase" or any(word[0].position != word[-1].position for word in words)
             is_leapt = options.kind == "phrase" or (options.is_and and options.kind != "cross_fields")
             # If all words are required, the rarest one drives the intersection.
             here = min(sum(counts), _SEEK_COST * min(counts)) if counts and is_leapt else sum(counts)
-            read += here * _POSITIONS_COST if options.kind == "phrase" else here
+            read += here * _POSITIONS_COST if has_phrase else here
         return read
 
     def _frequency(self, source: str, text: str) -> int:
@@ -224,6 +236,11 @@ class QueryBuilder:
 
     def _one_field(self, source: str, text: str, options: MatchOptions) -> BuiltQuery:
         """Build the query that matches a MATCH text against a single field."""
+        if options.kind == PATTERNS:
+            if not self._is_indexed(source):
+                return NOTHING
+            patterns = [(_MUST, tantivy.Query.regex_query(self.schema, source, one)) for one in text.split(" ")]
+            return tantivy.Query.boolean_query(patterns)
         tokens = self._tokens(source, text, options)
         if not tokens:
             return EVERYTHING if options.matches_all_without_terms else NOTHING
@@ -235,35 +252,31 @@ class QueryBuilder:
             case "phrase_prefix":
                 return self._phrase_prefix(source, tokens, options)
             case _:
-                clauses = [
-                    _any([self._word(source, token.text, options) for token in same])
-                    for same in _group_by_position(tokens)
-                ]
-                return _all_or_some(clauses, options)
+                words = self._analyzer(source, options).group_by_word(text, tokens)
+                return _all_or_some([self._whole_word(source, word, options) for word in words], options)
 
     def _cross_fields(self, query: MatchQuery, options: MatchOptions) -> BuiltQuery:
         """Build a ``cross_fields`` query, in which each word may occur in any of the fields that analyze the text
         alike.
         """
-        groups: dict[tuple[Token, ...], list[IndexedSource]] = {}
+        groups: dict[tuple[tuple[Token, ...], ...], list[IndexedSource]] = {}
         for source in query.sources:
-            tokens = tuple(self._tokens(source.source, query.text, options))
-            groups.setdefault(tokens, []).append(source)
+            tokens = self._tokens(source.source, query.text, options)
+            grouped = self._analyzer(source.source, options).group_by_word(query.text, tokens)
+            groups.setdefault(tuple(map(tuple, grouped)), []).append(source)
+        exact = dataclasses.replace(options, fuzziness=None)
         parts: list[BuiltQuery] = []
-        for tokens, sources in groups.items():
-            if not tokens:
+        for words, sources in groups.items():
+            if not words:
                 parts.append(EVERYTHING if options.matches_all_without_terms else NOTHING)
                 continue
             present = [source for source in sources if source.source in self.indexed]
             clauses = [
                 _disjunction_max(
-                    [
-                        _apply_boost(_any([self._term(source.source, token.text) for token in same]), source.boost)
-                        for source in present
-                    ],
+                    [_apply_boost(self._whole_word(source.source, word, exact), source.boost) for source in present],
                     options.tie_breaker,
                 )
-                for same in _group_by_position(tokens)
+                for word in words
             ]
             parts.append(_all_or_some(clauses, options) if present else NOTHING)
         return _disjunction_max(parts, 0.0)
@@ -273,6 +286,21 @@ class QueryBuilder:
     def _term(self, source: str, text: str) -> Any:
         """Return a tantivy query for one term in a field."""
         return tantivy.Query.term_query(self.schema, source, text, index_option="freq")
+
+    def _whole_word(self, source: str, tokens: Sequence[Token], options: MatchOptions) -> Any:
+        """Build the query for the tokens of one word. If the analyzer has split it, its parts are a phrase."""
+        if tokens[0].position == tokens[-1].position:
+            return _any([self._word(source, token.text, options) for token in tokens])
+        phrase = self._phrase(source, tokens, 0)
+        if not (edits := options.edits(" ".join(token.text for token in tokens))):
+            return phrase
+        # tantivy has no fuzzy phrases. Each part must be near a word of the row, and an edit spoils at most one part.
+        each = dataclasses.replace(options, fuzziness=edits, prefix_length=0)
+        parts = _group_by_position(tokens)
+        near = [(_MUST, _any([self._word(source, token.text, each) for token in same])) for same in parts]
+        exact = [(_SHOULD, _any([self._term(source, token.text) for token in same])) for same in parts]
+        minimum = len(parts) - edits if len(parts) > edits else None
+        return _any([phrase, tantivy.Query.boolean_query(near + exact, minimum_number_should_match=minimum)])
 
     def _word(self, source: str, text: str, options: MatchOptions) -> Any:
         """Build the query for one word: a term query, or a fuzzy query if the options allow edits."""
@@ -314,12 +342,21 @@ class QueryBuilder:
     def _phrase_prefix(self, source: str, tokens: Sequence[Token], options: MatchOptions) -> BuiltQuery:
         """Return a phrase query whose last token is expanded to the indexed terms that start with it."""
         *before, last = tokens
-        found = self.searcher.terms_with_prefix(source, last.text, None, options.max_expansions)
+        is_single = all(token.position == last.position for token in before)
+        # The parts of words are short and many, so the most frequent ones with a prefix would leave out too much.
+        is_widened = self._analyzer(source, options).splits_words and options.max_expansions == EXPANSIONS_DEFAULT
+        if is_widened and not is_single:
+            rows = self._whole_word(source, before, dataclasses.replace(options, fuzziness=None))
+            found = self.searcher.terms_with_prefix(source, last.text, None if options.slop else rows, EXPANSIONS_MAX)
+        else:
+            found = self.searcher.terms_with_prefix(source, last.text, None, options.max_expansions)
         if not found:
             return NOTHING
         ends = [term for term, _ in found]
-        if not before or all(token.position == last.position for token in before):
-            return _disjunction_max([self._term(source, term) for term in ends], 0.0)
+        if is_single:
+            others = [self._make(PrefixQuery(source=source, prefix=last.text))] if is_widened else []
+            lowest = [tantivy.Query.const_score_query(query, 0.0) for query in others]
+            return _disjunction_max([*(self._term(source, term) for term in ends), *lowest], 0.0)
         return _disjunction_max(
             [self._phrase(source, [*before, Token(term, last.position)], options.slop) for term in ends], 0.0
         )

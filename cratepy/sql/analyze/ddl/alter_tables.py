@@ -96,6 +96,8 @@ def alter_table(
             return rewrites.add_primary_key(context, node, table)
         case "set_type":
             return rewrites.change_type(context, node, table)
+        case "set_index":
+            return rewrites.change_index(context, node, table)
         case "set" | "reset":
             return _change_settings(context, node, table, partition)
         case "reroute":

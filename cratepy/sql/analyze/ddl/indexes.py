@@ -13,9 +13,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 
 from cratepy.errors import SQLParseError, UnsupportedFeature
-from cratepy.functions.analysis.analyzers import DEFAULT_ANALYZER
+from cratepy.functions.analysis.analyzers import DEFAULT_ANALYZER, has_log_words
 from cratepy.model.catalog.full_text import AnalyzerDefinition, IndexDefinition, subcolumn_path
 from cratepy.model.catalog.schema import ColumnDefinition
+from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.naming import format_syntax_node
 from cratepy.sql.analyze.expression.option_values import evaluate_constant
@@ -53,6 +54,8 @@ def _resolve_analyzer_name(context: Context, name: str, options: Iterable[tuple[
     )
     if not context.catalog.has_analyzer(analyzer):
         raise SQLParseError(f'Analyzer "{analyzer}" not found for column "{name}"')
+    if has_log_words([analyzer], context.catalog.state.analyzers.values()):
+        context.require(Capability.LOG_WORDS, f"The analyzer {analyzer}")
     return analyzer
 
 

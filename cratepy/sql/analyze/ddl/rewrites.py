@@ -1,4 +1,4 @@
-"""Analyzes the forms of ALTER TABLE that change a column's type or add a primary key. They rewrite all rows.
+"""Analyzes the forms of ALTER TABLE that change a column's type or index, or add a primary key. They rewrite all rows.
 
 The rules and messages follow PostgreSQL's, with one exception: a cast that the statement does not write itself must not
 round or cut a value.
@@ -29,6 +29,7 @@ from cratepy.model.settings.session_settings import RESTORE
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.ddl.column_definitions import column_at, is_declared_varchar, resolve_column_type, with_column
+from cratepy.sql.analyze.ddl.indexes import column_index, custom_analyzers
 from cratepy.sql.analyze.ddl.table_definitions import analyze_key_columns, check_key_column
 from cratepy.sql.analyze.expression.coercion import cast_to
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
@@ -155,6 +156,30 @@ def _plan_new_key(
     target = replace(target, columns=columns, primary_key=key, clustered_by=clustered_by)
     used = (column.oid for column in columns if column.name in key)
     return plan_rewrite(context, table, target, RowConversion(), used=used, moves_rows=True)
+
+
+# --- ALTER COLUMN SET INDEX ------------------------------------------------------------------------------------------
+
+
+def change_index(
+    context: Context, node: statement_tree.AlterTableNode, table: TableDefinition
+) -> RewritePlan | NoOperationPlan:
+    """Analyze ALTER COLUMN … SET INDEX USING FULLTEXT. It does nothing if the column has exactly this index."""
+    if len(node.paths[0]) > 1:
+        raise UnsupportedFeature("SET INDEX is supported only for top-level columns")
+    old = column_at(table, node.paths[0])
+    if old.name in table.partitioned_by:
+        raise UnsupportedFeature(f'cannot index column "{old.name}": it is part of the partition key')
+    index, analyzer = column_index(context, node.columns[0], old.type)
+    column = replace(old, index=index, analyzer=analyzer)
+    if column == old:
+        return NoOperationPlan(notice=f'column "{old.name}" already has this index, skipping')
+    # If the table has a copy of a custom analyzer of that name, its other indexes depend on that copy.
+    used = {one.analyzer for one in table.columns if one is not old} | {one.analyzer for one in table.indexes}
+    kept = tuple(one for one in table.analyzers if one.name in used)
+    added = () if analyzer in used else custom_analyzers(context, [column], [])
+    target = replace(with_column(table, column), analyzers=(*kept, *added))
+    return plan_rewrite(context, table, target, RowConversion(), used=[column.oid])
 
 
 # --- ALTER COLUMN TYPE -----------------------------------------------------------------------------------------------

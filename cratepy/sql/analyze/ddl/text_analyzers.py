@@ -16,14 +16,17 @@ from cratepy.errors import AnalyzerUnknown, BadRequest, SQLParseError, Unsupport
 from cratepy.functions.analysis.analyzers import (
     BUILTIN_ANALYZERS,
     CHAR_FILTER_NAMES,
+    LOGS_ANALYZER,
     TOKEN_FILTER_NAMES,
     TOKENIZER_NAMES,
     check_analyzer,
     extend_builtin,
+    has_log_words,
 )
 from cratepy.functions.analysis.tokenizers import TOKENIZER_ALIASES
 from cratepy.model.catalog.full_text import AnalyzerDefinition
 from cratepy.model.cluster.commands import CreateAnalyzer, DropAnalyzer
+from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.option_values import evaluate_constant
 from cratepy.sql.parse import statement_tree, tree
@@ -43,13 +46,15 @@ def create_analyzer(context: Context, node: statement_tree.CreateAnalyzerNode) -
     """Return the command for CREATE ANALYZER. Raise SQLParseError, AnalyzerUnknown or UnsupportedFeature."""
     if node.name == "default":
         raise SQLParseError("Overriding the default analyzer is forbidden")
-    if node.name in BUILTIN_ANALYZERS:
+    if node.name in BUILTIN_ANALYZERS and node.name != LOGS_ANALYZER:  # Earlier versions left that name to users.
         raise SQLParseError(f"Cannot override builtin analyzer '{node.name}'")
     try:
         analyzer = _build_definition(context, node)
         check_analyzer(analyzer)
     except BadRequest as error:
         raise SQLParseError(error.message) from error
+    if has_log_words([analyzer.name], [analyzer]):
+        context.require(Capability.LOG_WORDS, "The tokenizer logs")
     return CreateAnalyzer(analyzer)
 
 

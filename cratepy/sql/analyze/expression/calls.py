@@ -13,6 +13,7 @@ from cratepy import limits
 from cratepy.errors import FunctionLeftOut, FunctionUnknown, GroupingError, SQLParseError, UnsupportedFeature
 from cratepy.functions import left_out, registry
 from cratepy.functions.aggregate.aggregates import NATIVE_ORDER, ORDERED_SETS, REGRESSIONS
+from cratepy.functions.analysis.search_terms import SEARCH
 from cratepy.functions.analysis.snippets import HIGHLIGHT
 from cratepy.functions.scalar.comparison_keys import SORTED_BY
 from cratepy.functions.scalar.json_records import TO_RECORD
@@ -59,6 +60,7 @@ from cratepy.sql.analyze.expression.outer_values import move_to_outer_query
 from cratepy.sql.analyze.expression.outputs import numeric_as_text
 from cratepy.sql.analyze.expression.postgres_calls import adapt_aggregate, adapt_table_arguments, numerics_to_doubles
 from cratepy.sql.analyze.expression.postgres_casts import decimal_literal
+from cratepy.sql.analyze.expression.searching import analyze_search
 from cratepy.sql.analyze.expression.series_calls import adapt_series_arguments
 from cratepy.sql.analyze.expression.shared_operands import share_operands
 from cratepy.sql.analyze.expression.statistics import STATISTICS_OF_PAIRS, expand_statistic
@@ -173,6 +175,8 @@ def _analyze_scalar(a: ExpressionAnalyzer, name: str, node: tree.Function) -> Ex
         return analyze_bucket_call(a, plain, node)
     if name.removeprefix("pg_catalog.") == HIGHLIGHT:
         return analyze_highlight(a, node)
+    if name.removeprefix("pg_catalog.") == SEARCH:
+        return analyze_search(a, node)
     if name.removeprefix("pg_catalog.") in SUMMARY_CALLS:
         return analyze_summary_call(a, plain, node)
     if name.removeprefix("pg_catalog.") in _CAST_FUNCTIONS and len(node.arguments) == 1:

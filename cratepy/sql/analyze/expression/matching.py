@@ -17,10 +17,10 @@ from typing import Final
 import msgspec
 
 from cratepy.errors import BadRequest, ColumnUnknown, SQLParseError, UnsupportedFeature
-from cratepy.functions.analysis.analyzers import DEFAULT_ANALYZER, find_analyzer
-from cratepy.functions.analysis.match_options import check_option_names, match_options
+from cratepy.functions.analysis.analyzers import DEFAULT_ANALYZER, find_analyzer, has_log_words
+from cratepy.functions.analysis.match_options import PATTERNS, check_option_names, match_options
 from cratepy.functions.analysis.snippets import DEFAULT_LENGTH, HIGHLIGHT, Search, Searches
-from cratepy.model.catalog.full_text import IndexedSource, subcolumn_path
+from cratepy.model.catalog.full_text import AnalyzerDefinition, IndexDefinition, IndexedSource, subcolumn_path
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 from cratepy.model.plan.expressions import Call, Column, Expression, Literal, OuterColumn, is_null_literal
 from cratepy.model.plan.relations import (
@@ -42,6 +42,7 @@ from cratepy.model.plan.relations import (
 )
 from cratepy.model.plan.walk import subexpressions
 from cratepy.model.settings.values import text_value
+from cratepy.protocols.node.capabilities import Capability
 from cratepy.records import dataclass
 from cratepy.sql.analyze.expression.coercion import cast_to
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer, compare, negate_if
@@ -204,6 +205,45 @@ def _add_match_column(a: ExpressionAnalyzer, target: _Target, wanted: TextMatch)
     return column
 
 
+# --- lookups for ``search`` ------------------------------------------------------------------------------------------
+
+
+def find_index_analyzer(a: ExpressionAnalyzer, node: tree.Node) -> AnalyzerDefinition | None:
+    """Return the analyzer of the full-text index of a column or sub-column, or None if MATCH could not use one."""
+    try:
+        target = _resolve_target(a, node, None)
+    except (SQLParseError, UnsupportedFeature, ColumnUnknown):
+        return None
+    definition = target.definition
+    indexed: list[ColumnDefinition | IndexDefinition] = [one for one in definition.columns if one.index == "fulltext"]
+    indexed += [one for one in definition.indexes if one.method == "fulltext"]
+    found = next((one for one in indexed if f"c{one.oid}" == target.index), None)
+    return None if found is None else find_analyzer(found.analyzer, definition.analyzers)
+
+
+def add_index_lookup(a: ExpressionAnalyzer, node: tree.Node, text: str, kind: str) -> Expression:
+    """Return a MATCH of this type on a column for which :func:`find_index_analyzer` has found an index."""
+    return _add_fulltext_match(a, [_resolve_target(a, node, None)], Literal(text, TEXT), kind, (), ())
+
+
+def identify_column(a: ExpressionAnalyzer, node: tree.Node) -> tuple[int, tuple[str, ...]] | None:
+    """Return the id that a column has in its scan and the keys of a sub-column, or None for another expression."""
+    base = node
+    while isinstance(base, tree.Subscript) and isinstance(base.index, tree.StringLiteral):
+        base = base.base
+    try:
+        column = a.scope.resolve(base.parts) if isinstance(base, tree.Name) else None
+    except ColumnUnknown:  # A column of a subquery can be named like a subscript.
+        return None
+    if not isinstance(column, Column):
+        return None
+    keys = _split_subscripts(node)[1]
+    for source in a.scope.sources:
+        if isinstance(source, DerivedSource) and (scanned := _trace_to_scan(source.built, column.id)) is not None:
+            return next(one.id for one in scanned[0].columns if one.source == scanned[1]), keys
+    return column.id, keys
+
+
 # --- highlight -------------------------------------------------------------------------------------------------------
 
 
@@ -218,11 +258,14 @@ def analyze_highlight(a: ExpressionAnalyzer, node: tree.Function) -> Expression:
     definition, path, matches = _find_scan_matches(a, node.arguments[0]) or (None, "", ())
     analyzers = {} if definition is None else _find_index_analyzers(definition, path)
     found = [(one, analyzers[index.source]) for one in matches for index in one.columns if index.source in analyzers]
-    if definition is None or not found:
+    identity = identify_column(a, node.arguments[0])
+    terms = None if identity is None else a.context.searched_terms.get(identity)
+    if not found and terms is None:
         raise SQLParseError(
             f"highlight needs a column that a MATCH searches through a fulltext index, "
             f"and {format_syntax_node(node.arguments[0])} is not one"
         )
+    found = [(one, name) for one, name in found if one.kind != PATTERNS]
     values = [value for one, _ in found for value in (one.text, *(late for _, late in one.late_options))]
     if any(isinstance(part, Column | OuterColumn) for value in values for part in subexpressions(value)):
         raise UnsupportedFeature("highlight cannot be used with a MATCH whose query term is a subquery")
@@ -230,7 +273,8 @@ def analyze_highlight(a: ExpressionAnalyzer, node: tree.Function) -> Expression:
         tuple(
             Search(name, one.kind, one.options, tuple(option for option, _ in one.late_options)) for one, name in found
         ),
-        definition.analyzers,
+        () if definition is None else definition.analyzers,
+        tuple(terms or ()),
     )
     text, length = (*call.arguments, Literal(DEFAULT_LENGTH, INTEGER))[:2]
     return Call(HIGHLIGHT, (text, length, Literal(msgspec.json.encode(searches).decode(), TEXT), *values), TEXT)
@@ -477,6 +521,8 @@ def _analyze_options(
         raise SQLParseError(error.message) from error
     if checked.analyzer is not None and find_analyzer(checked.analyzer, definition.analyzers) is None:
         raise SQLParseError(f"[match] analyzer [{checked.analyzer}] not found")
+    if has_log_words([checked.analyzer], definition.analyzers):
+        a.context.require(Capability.LOG_WORDS, f"The analyzer {checked.analyzer}")
     return checked.kind, tuple(found.items()), late
 
 

@@ -93,8 +93,9 @@ class WithReaders:
 
 
 def _is_match(node: msgspec.Struct) -> bool:
-    """Return True if the syntax node is a MATCH predicate or a call of ``knn_match``."""
-    return isinstance(node, tree.MatchNode) or (isinstance(node, tree.Function) and node.name[-1] == "knn_match")
+    """Return True if the syntax node is a MATCH predicate or a call of ``knn_match`` or ``search``."""
+    is_call = isinstance(node, tree.Function) and node.name[-1] in ("knn_match", "search")
+    return is_call or isinstance(node, tree.MatchNode)
 
 
 def needs_materializing(name: str, relation: Relation, readers: WithReaders, *, is_requested: bool) -> bool:

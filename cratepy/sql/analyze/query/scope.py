@@ -122,6 +122,10 @@ class TableSource:
         real = real or name
         return real if real in self._types else None
 
+    def get_type(self, name: str) -> DataType:
+        """Return the type of one of :meth:`names`, without making the scan read the column."""
+        return self._types[self.renamed.get(name, name)][0]
+
     def find(self, name: str) -> list[Expression]:
         """Return the column with this name as a list of one, or [] if there is none. The scan will read it."""
         real = self.real_name(name)

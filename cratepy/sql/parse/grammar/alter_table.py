@@ -206,7 +206,7 @@ def _parse_drop(cursor: Cursor, name: tuple[str, ...]) -> AlterTableNode:
 
 
 def _parse_alter_column(cursor: Cursor, name: tuple[str, ...]) -> AlterTableNode:
-    """Parse an ALTER COLUMN action on the table ``name``: a change of NOT NULL, the type or the default."""
+    """Parse an ALTER COLUMN action on the table ``name``: a change of NOT NULL, the type, the index or the default."""
     cursor.take("column")
     path = parse_column_path(cursor)
     if (ignored := _parse_ignored_action(cursor, name, _IGNORED_ON_COLUMNS)) is not None:
@@ -228,6 +228,12 @@ def _parse_alter_column(cursor: Cursor, name: tuple[str, ...]) -> AlterTableNode
         written = parse_type(cursor)
         using = parse_expression(cursor) if cursor.take("using") else None
         return AlterTableNode(name=name, action="set_type", paths=(path,), type=written, using=using)
+    if cursor.take_words("set", "index"):
+        cursor.expect("using")
+        cursor.expect("fulltext")
+        options = parse_settings(cursor) if cursor.take("with") else ()
+        indexed = ColumnDef(name=path[0], index="fulltext", index_options=options)
+        return AlterTableNode(name=name, action="set_index", paths=(path,), columns=(indexed,))
     if cursor.take("set"):
         cursor.expect("default")
         return AlterTableNode(name=name, action="set_default", paths=(path,), default=parse_with_text(cursor))

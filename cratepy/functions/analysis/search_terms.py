@@ -1,0 +1,121 @@
+"""Defines what a word or a phrase of ``search`` finds in a text, and which words of an index such a text has.
+
+A regular expression is the definition: the term occurs as written, in any case, and does not begin or end inside a word
+of the ``logs`` analyzer. An index only finds the same rows sooner (decision 0114).
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final, NamedTuple
+
+from cratepy.errors import UnsupportedFeature
+from cratepy.functions.analysis.tokenizers import (
+    IDEOGRAPHS,
+    INNER_MARKS,
+    UNSPACED_LETTERS,
+    is_word_character,
+    split_logs,
+)
+from cratepy.functions.signatures import Declaration, signatures
+from cratepy.records import dataclass
+
+SEARCH: Final = "search"
+#: The number of words of a term that are looked up by pattern. Each may have to be compared with all indexed words.
+_PATTERNS_MAX: Final = 2
+#: tantivy refuses a regular expression with more than 1,000 states.
+_PATTERN_CHARS_MAX: Final = 48
+_NO_WORD: Final = rf"[\W_{IDEOGRAPHS}{UNSPACED_LETTERS}]"
+_GAPS: Final = re.compile(r"(\s+)")
+_GAPS_AND_WILDCARDS: Final = re.compile(r"(\s+|\*+)")
+_SPECIAL: Final = re.compile(r"[\\.^$*+?()\[\]{}|]")
+_UNSPACED: Final = re.compile(f"[{UNSPACED_LETTERS}]")
+_IDEOGRAPH: Final = re.compile(f"[{IDEOGRAPHS}]")
+
+
+class _Word(NamedTuple):
+    """A word of a term. At an open side, the word in the text may go on."""
+
+    text: str
+    is_open_before: bool
+    is_open_after: bool
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SearchTerm:
+    """A word or a phrase of a search, taken apart for the lookups that can find it."""
+
+    #: The regular expression that a text must contain. Its first group is the term itself.
+    regex: str
+    #: The same for finding all occurrences. It does not consume the character after one, but RE2 cannot run it.
+    repeatable_regex: str
+    words: tuple[_Word, ...]
+    #: True if the term has no punctuation, and no wildcards within it, so that its words say everything about it.
+    has_only_words: bool
+
+    @property
+    def has_whole_words(self) -> bool:
+        return not any(word.is_open_before or word.is_open_after for word in self.words)
+
+    def make_patterns(self, *, are_words_joined: bool) -> tuple[list[str], bool]:
+        """Return expressions that each match an indexed word of a text with the term, and whether they suffice.
+
+        ``are_words_joined`` is for the ``standard`` analyzer, whose words may consist of several of ours.
+        """
+        before, after = (f"(.*[{INNER_MARKS}])?", f"([{INNER_MARKS}].*)?") if are_words_joined else ("", "")
+        # A pattern with a fixed start is compared with few indexed words, and a long one matches few.
+        best = sorted(self.words, key=lambda word: (word.is_open_before, -len(word.text)))[:_PATTERNS_MAX]
+        patterns = [
+            (".*" if word.is_open_before else before)
+            + "".join(character.lower() for character in word.text[:_PATTERN_CHARS_MAX])
+            + (".*" if word.is_open_after or len(word.text) > _PATTERN_CHARS_MAX else after)
+            for word in best
+        ]
+        return patterns, self.has_only_words and len(self.words) == 1 and len(best[0].text) <= _PATTERN_CHARS_MAX
+
+
+def analyze_term(text: str, *, has_wildcards: bool) -> SearchTerm:
+    """Take a term apart. Blanks stand for anything but words, and a wildcard for any characters but blanks."""
+    # The literal pieces are at the even indexes.
+    parts = (_GAPS_AND_WILDCARDS if has_wildcards else _GAPS).split(text.strip())
+    words: list[_Word] = []
+    for at in range(0, len(parts), 2):
+        piece, found = parts[at], split_logs(parts[at])
+        follows_wildcard = at > 0 and parts[at - 1].startswith("*")
+        precedes_wildcard = at + 1 < len(parts) and parts[at + 1].startswith("*")
+        for number, word in enumerate(found):
+            is_first = number == 0 and piece.startswith(word)
+            is_last = number == len(found) - 1 and piece.endswith(word)
+            # Katakana and Thai have no blanks between words, so a term may begin or end anywhere in them.
+            is_unspaced = _UNSPACED.match(word) is not None
+            is_open_before = is_first and (follows_wildcard or is_unspaced)
+            words.append(_Word(word, is_open_before, is_last and (precedes_wildcard or is_unspaced)))
+    pieces = [piece for piece in parts[::2] if piece]
+    inner = parts[2 * (not parts[0]) : len(parts) - 2 * (not parts[-1])]
+    body = "".join(
+        _SPECIAL.sub(r"\\\g<0>", part) if at % 2 == 0 else r"\S*" if part.startswith("*") else r"[\W_]+"
+        for at, part in enumerate(inner)
+    )
+    start = rf"(?:\A|{_NO_WORD})" if _needs_boundary(parts[0][:1]) else ""
+    end = rf"(?:\Z|{_NO_WORD})" if _needs_boundary(parts[-1][-1:]) else ""
+    return SearchTerm(
+        regex=f"(?i){start}({body}){end}",
+        repeatable_regex=f"(?i){start}({body})(?={end})",
+        words=tuple(words),
+        has_only_words=pieces == [word.text for word in words] and all(gap.isspace() for gap in inner[1::2]),
+    )
+
+
+def _needs_boundary(character: str) -> bool:
+    """Return True if a term with this first or last character must not have another part of a word beside it."""
+    return is_word_character(character) and not _UNSPACED.match(character) and not _IDEOGRAPH.match(character)
+
+
+def _refuse_unbound(column: str, text: str) -> bool:
+    """Stand in for a search whose text is a parameter. The session compiles the statement again with the value."""
+    raise UnsupportedFeature("The text of search cannot be a parameter in this statement")
+
+
+DECLARATIONS: Final = (
+    Declaration(name=SEARCH, signatures=signatures("text,text -> boolean"), row=_refuse_unbound, is_costly=True),
+)

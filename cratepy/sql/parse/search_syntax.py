@@ -1,0 +1,257 @@
+"""Parses the text of ``search(column, text)``, the syntax of a search box for logs.
+
+::
+
+    search     = [ any ]
+    any        = all { "OR" all }
+    all        = negation { [ "AND" ] negation }
+    negation   = { "NOT" | "-" } ( [ field ":" ] "(" any ")" | field operator value | value )
+    operator   = ":" | "=" | "!=" | [ ":" ] ( "<" | "<=" | ">" | ">=" )
+    value      = word | '"' phrase '"'
+
+People paste pieces of log lines, which are full of colons, brackets and quotes. A character is therefore an operator
+only at the start of a word or after the name of a field, and the parser has to know these names. Decision 0114 has the
+reasons.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection
+from typing import Final
+
+from cratepy import limits
+from cratepy.errors import InvalidSearch
+from cratepy.records import dataclass
+
+_BLANKS: Final = re.compile(r"\s*")
+_KEYWORD: Final = re.compile(r"""(?:AND|OR|NOT)(?![^\s()"])""")
+#: A minus sign that negates. In ``-``, ``--force`` and ``->`` it is text.
+_MINUS: Final = re.compile(r"-[^\s)>-]")
+_QUOTED: Final = re.compile(r'"((?>[^"\\]|\\.)*+)"', re.DOTALL)
+_ESCAPE: Final = re.compile(r'\\(["\\])')
+_NAME: Final = re.compile(r"(?:[^\W\d]|@)[\w.@/-]*+(?>\['(?>[^']|'')*+'\])*+")
+_OPERATOR: Final = re.compile(r":?[<>]=?|!=|:(?![:=]|//)|=(?![=>])")
+_SPACED_OPERATOR: Final = re.compile(r"\s+([<>]=?|!=|=)(?![<>=])\s*")
+_RANGE: Final = re.compile(r"[\[{]\S+ TO ")
+NUMBER: Final = re.compile(r"[-+]?(?:[0-9]+(?:\.[0-9]+)?|\.[0-9]+)(?:[eE][-+]?[0-9]{1,3})?")
+ORDERINGS: Final = frozenset({"<", "<=", ">", ">="})
+#: A shorter name is one typing error away from too many words.
+_MISSPELLED_CHARS_MIN: Final = 5
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Term:
+    """A test of one field, or of the searched column if ``field`` is None."""
+
+    field: str | None
+    #: ``:``, or one of ``ORDERINGS``.
+    operator: str
+    value: str
+    #: True if each ``*`` in the value is a wildcard, as it is outside quotes.
+    has_wildcards: bool
+    #: The position of the value in the text, from 1.
+    position: int
+
+
+@dataclass(frozen=True, slots=True)
+class Not:
+    operand: Condition
+
+
+@dataclass(frozen=True, slots=True)
+class AllOf:
+    """A conjunction. It has no operands if the search is empty."""
+
+    operands: tuple[Condition, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class AnyOf:
+    operands: tuple[Condition, ...]
+
+
+Condition = Term | Not | AllOf | AnyOf
+
+
+def parse_search(text: str, fields: Collection[str]) -> Condition:
+    """Parse a search of a relation whose fields have these names. Raises InvalidSearch."""
+    if len(text) > limits.SEARCH_CHARS_MAX:
+        raise InvalidSearch.for_length(limits.SEARCH_CHARS_MAX)
+    return _Parser(text, fields).parse()
+
+
+class _Parser:
+    """A recursive descent parser. Its methods take the ``field`` of an enclosing ``field:(…)``, or None."""
+
+    def __init__(self, text: str, fields: Collection[str]) -> None:
+        self._text, self._fields = text, fields
+        self._at = self._depth = self._terms = 0
+
+    def parse(self) -> Condition:
+        if not self._peek():
+            return AllOf(())
+        condition = self._parse_any(None)
+        if self._peek():
+            raise self._error('this ")" closes nothing. Put it in double quotes to search for it')
+        return condition
+
+    def _parse_any(self, field: str | None) -> Condition:
+        operands = [self._parse_all(field)]
+        while self._accept("OR"):
+            operands.append(self._parse_all(field))
+        return operands[0] if len(operands) == 1 else AnyOf(tuple(operands))
+
+    def _parse_all(self, field: str | None) -> Condition:
+        operands = [self._parse_negation(field)]
+        while self._peek() not in ("", ")", "OR"):
+            self._accept("AND")
+            operands.append(self._parse_negation(field))
+        return operands[0] if len(operands) == 1 else AllOf(tuple(operands))
+
+    def _parse_negation(self, field: str | None) -> Condition:
+        is_negated = False
+        while self._accept("NOT"):
+            is_negated = not is_negated
+        if _MINUS.match(self._text, self._at) and not (field and NUMBER.match(self._text, self._at)):
+            self._at, is_negated = self._at + 1, not is_negated
+        if (found := self._peek()) in ("", ")", "AND", "OR", "NOT"):
+            raise self._error(f'a term is missing before "{found}"' if found else "a term is missing at the end")
+        if found == "(":
+            operand = self._parse_group(field)
+        else:
+            operand = (self._parse_field_test() if field is None else None) or self._parse_term(field, ":")
+        return Not(operand) if is_negated else operand
+
+    def _parse_group(self, field: str | None) -> Condition:
+        start = self._at
+        if self._depth >= limits.SEARCH_DEPTH_MAX:
+            raise self._error(f"parentheses are nested at most {limits.SEARCH_DEPTH_MAX} deep")
+        self._at, self._depth = self._at + 1, self._depth + 1
+        condition = self._parse_any(field)
+        if not self._accept(")"):
+            raise self._error('this "(" is not closed. Put it in double quotes to search for it', start)
+        self._depth -= 1
+        return condition
+
+    def _parse_field_test(self) -> Condition | None:
+        """Parse ``field operator value``. Return None, and consume nothing, if the word is text."""
+        text, start = self._text, self._at
+        if (written := _QUOTED.match(text, start) or _NAME.match(text, start)) is None:
+            return None
+        is_quoted = text[start] == '"'
+        name = _ESCAPE.sub(r"\1", written[1]) if is_quoted else written[0]
+        found = _OPERATOR.match(text, written.end()) or _SPACED_OPERATOR.match(text, written.end())
+        if found is None:
+            return None
+        if name not in self._fields:
+            if found.re is _OPERATOR and not is_quoted:
+                self._refuse_unknown_field(name, found)
+            return None
+        operator = found[0].strip().removeprefix(":") or ":"
+        is_glued = found.re is _OPERATOR
+        if is_glued and (operator == "=" or is_quoted):
+            # This is how logfmt and JSON write a key, so the piece may be in the line as well as in the field.
+            pasted = self._parse_term(None, ":")
+            end, self._at = self._at, found.end()
+            if not self._is_at_value() or self._find_value_end() != end:
+                self._at = end
+                return pasted
+            return AnyOf((self._parse_term(name, operator if operator in ORDERINGS else ":"), pasted))
+        self._at = found.end()
+        if operator != ":":
+            self._peek()
+        if not self._is_at_value():
+            raise self._error(f'the field {name} needs a value. To search for "{name}{operator}", put it in quotes')
+        if _RANGE.match(text, self._at):
+            raise self._error(f"write a range as two comparisons, such as {name}>=1 {name}<=9")
+        if text[self._at] == "(" and operator in ORDERINGS:
+            raise self._error(f'"{operator}" compares with one value')
+        if text[self._at] == "(":
+            test = self._parse_group(name)
+        else:
+            test = self._parse_term(name, operator if operator in ORDERINGS else ":")
+        return Not(test) if operator == "!=" else test
+
+    def _refuse_unknown_field(self, name: str, operator: re.Match[str]) -> None:
+        """Raise InvalidSearch if what looks like a field was evidently not pasted from a line."""
+        symbol, value = operator[0], self._text[operator.end() : self._find_word_end(operator.end())]
+        if not value or symbol == "=":
+            return
+        similar = _find_misspelled(name, self._fields)
+        if symbol == ":":
+            is_key = any(known.startswith(f"{name.partition('.')[0]}.") for known in self._fields) and "." in name
+            is_field = similar is not None or is_key or "['" in name or value == "*" or value[0] in '"('
+        else:
+            is_field = symbol == "!=" or NUMBER.fullmatch(value) is not None or value[0] in '"0123456789'
+        if is_field:
+            advice = "To search for this text, put it in quotes" if similar is None else f"Did you mean {similar}?"
+            raise self._error(f"there is no field {name}. {advice}")
+
+    def _parse_term(self, field: str | None, operator: str) -> Term:
+        """Parse a word or a phrase. A word that only starts with a quoted part, as JSON does, keeps its quotes."""
+        self._terms += 1
+        if self._terms > limits.SEARCH_TERMS_MAX:
+            raise self._error(f"a search has at most {limits.SEARCH_TERMS_MAX} terms")
+        start, end = self._at, self._find_value_end()
+        quoted = _QUOTED.fullmatch(self._text, start, end)
+        value = _ESCAPE.sub(r"\1", quoted[1]) if quoted else self._text[start:end]
+        if field is None and not value.strip():
+            raise self._error("the phrase is empty")
+        self._at = end
+        has_wildcards = self._text[start] != '"' and "*" in value
+        return Term(field=field, operator=operator, value=value, has_wildcards=has_wildcards, position=start + 1)
+
+    def _is_at_value(self) -> bool:
+        return self._text[self._at : self._at + 1].strip() not in ("", ")")
+
+    def _find_value_end(self) -> int:
+        if self._text[self._at] == '"' and not _QUOTED.match(self._text, self._at):
+            raise self._error("this quotation mark is not closed")
+        return self._find_word_end(self._at)
+
+    def _find_word_end(self, at: int) -> int:
+        """Return the end of a word, which is a blank or a ``)`` that the word has not opened.
+
+        Quotes at its start, or after a key's ``=`` or ``:``, take in blanks and parentheses.
+        """
+        text, start, opened = self._text, at, 0
+        while at < len(text) and not text[at].isspace() and (opened or text[at] != ")"):
+            if (at == start or text[at - 1] in "=:") and (quoted := _QUOTED.match(text, at)):
+                at = quoted.end()
+            else:
+                opened += (text[at] == "(") - (text[at] == ")")
+                at += 1
+        return at
+
+    def _peek(self) -> str:
+        """Skip blanks, and return the keyword or the character that follows. The end is an empty string."""
+        blanks = _BLANKS.match(self._text, self._at)
+        assert blanks is not None
+        self._at = blanks.end()
+        keyword = _KEYWORD.match(self._text, self._at)
+        return keyword[0] if keyword else self._text[self._at : self._at + 1]
+
+    def _accept(self, expected: str) -> bool:
+        if is_next := self._peek() == expected:
+            self._at += len(expected)
+        return is_next
+
+    def _error(self, problem: str, offset: int | None = None) -> InvalidSearch:
+        return InvalidSearch.at(1 + (self._at if offset is None else offset), problem)
+
+
+def _find_misspelled(name: str, fields: Collection[str]) -> str | None:
+    """Return a field whose name differs from ``name`` by its case, or by one typing error."""
+    wanted = name.lower()
+    similar = (field for field in fields if abs(len(field) - len(name)) <= 1 and _is_typo(wanted, field.lower()))
+    return min(similar, default=None)
+
+
+def _is_typo(one: str, other: str) -> bool:
+    """Return True if two names are equal, or long and equal but for one wrong, extra or displaced character."""
+    if one == other or max(len(one), len(other)) < _MISSPELLED_CHARS_MIN:
+        return one == other
+    same = next((at for at, (a, b) in enumerate(zip(one, other, strict=False)) if a != b), min(len(one), len(other)))
+    one, other = one[same:], other[same:]
+    return other in (one[1:], one[1::-1] + one[2:]) or other[1:] in (one, one[1:])
