@@ -151,6 +151,7 @@ _TEMPLATES: dict[str, tuple[str, ...]] = {
         "ALTER TABLE vault.wages DROP CONSTRAINT IF EXISTS wages_check",
         "ALTER TABLE vault.wages ALTER wages_spare [SET DEFAULT 2|DROP DEFAULT|DROP NOT NULL]",
         "ALTER TABLE vault.wages ALTER wages_text TYPE varchar(30)",
+        "ALTER TABLE vault.wages ALTER wages_stamp SET INDEX USING FULLTEXT WITH (analyzer = 'logs')",
         "ALTER TABLE vault.wages ALTER wages_spare TYPE bigint [USING wages_spare + 1]",
         "ALTER TABLE vault.wages [ALTER wages_text SET NOT NULL|ADD CHECK (id < 9)|RENAME wages_spare TO other]",
         "ALTER TABLE vault.wages REROUTE CANCEL SHARD 0 ON 'n1' WITH (allow_primary = true)",

@@ -106,6 +106,8 @@ def test_the_log_panels_run_with_their_macros_expanded(grafana):
         for (statement,) in sql_blocks("grafana.md")[1:]:
             text = re.sub("|".join(map(re.escape, macros)), lambda macro: macros[macro[0]], statement)
             found += [(time.timestamp(), *rest) for time, *rest in connection.execute(text)]
+        panel = sql_blocks("grafana.md")[1][0].replace("$__timeFilter(time)", macros["$__timeFilter(time)"])
+        assert len(connection.execute(panel.replace("${search:sqlstring}", "''")).fetchall()) == 2
     assert found == [(START + 70, "A timeout", "error", "shop"), (START + 60, "shop", 2)]
 
 

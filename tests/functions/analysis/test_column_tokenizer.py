@@ -6,8 +6,8 @@ import pyarrow as pa
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from cratepy.functions.analysis.column_tokenizer import separate_column_words
-from cratepy.functions.analysis.tokenizers import split_standard
+from cratepy.functions.analysis.column_tokenizer import LOGS, separate_column_words
+from cratepy.functions.analysis.tokenizers import count_log_tokens, split_logs, split_standard
 
 _PIECES = st.sampled_from(
     [
@@ -57,6 +57,11 @@ def test_the_words_of_a_column_are_those_of_its_texts(texts: list[str | None], s
     assert [None if text is None else text.split() for text in separated] == [
         None if text is None else split_standard(text) for text in texts[skipped:]
     ]
+    assert [None if text is None else text.split() for text in separate_column_words(array, LOGS)] == [
+        None if text is None else split_logs(text) for text in texts[skipped:]
+    ]
+    # MATCH relies on the words of logs being the parts of the standard ones.
+    assert all(sum(count_log_tokens(text)) == len(split_logs(text)) for text in texts if text)
 
 
 def test_punctuation_does_not_join_the_words_of_adjacent_rows() -> None:
