@@ -478,6 +478,8 @@ class ExecutionService:
         """
         job = self._jobs.job(context.job_id)
         assert job is not None, f"job {context.job_id} is not running here"
+        if plan.tables_to_refresh:
+            await self.refresh_best_effort(plan.tables_to_refresh)
         try:
             result = await self._queries.query(
                 job, plan, context, state_version=self._cluster.state.version, on_end=lambda error, rows: None

@@ -146,6 +146,25 @@ def test_statements_by_key_see_the_latest_write(cluster, connect, kind, compatib
     assert wrong == []
 
 
+@pytest.mark.parametrize(
+    ("condition", "values"),
+    [("k = ?", [6]), ("k IN (6, 7)", []), ("k = ? OR k = ?", [7, 6]), ("k = ANY (?)", [[6, 7]])],
+)
+def test_a_change_by_a_text_key_and_a_number_sees_the_latest_write(cluster, condition, values):
+    node = cluster.nodes[0]
+    node.sql("CREATE TABLE text_keys (k TEXT PRIMARY KEY, n INT) WITH (refresh_interval = 0)")
+    node.sql("INSERT INTO text_keys VALUES ('5', 0), ('6', 0)")
+    assert node.sql(f"UPDATE text_keys SET n = 1 WHERE {condition} RETURNING k", values)["rows"] == [["6"]]
+    node.sql("INSERT INTO text_keys VALUES ('06', 2)")
+    assert sorted(node.sql(f"DELETE FROM text_keys WHERE {condition} RETURNING n", values)["rows"]) == [[1], [2]]
+    node.sql("DROP TABLE text_keys")
+
+
+def test_a_string_in_a_list_is_read_as_the_widest_integer(cluster):
+    query = "SELECT /* compatibility=postgres */ x FROM unnest([7, 32767]::smallint[]) AS t (x) WHERE x IN "
+    assert cluster.nodes[0].sql(query + "(32767, '-40000')")["rows"] == [[32767]]
+
+
 def test_bulk_arguments_keep_their_fractions(cluster):
     node = cluster.nodes[0]
     node.sql("CREATE TABLE bulk_seats (id INT PRIMARY KEY, n INT) WITH (refresh_interval = 0)")

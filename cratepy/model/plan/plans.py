@@ -173,6 +173,8 @@ class QueryPlan(msgspec.Struct, frozen=True, tag_field="$", tag="query", kw_only
     rollups: tuple[RollupRead, ...] = ()
     #: Once those have been replaced, the pinned snapshots that the scans read, by shard.
     snapshots: dict[str, int] = {}
+    #: The tables to refresh first, because a write names their keys in a way that only a scan can match.
+    tables_to_refresh: tuple[str, ...] = ()
 
 
 def direct_leaf(plan: Plan) -> KeyRead | RowCount | None:

@@ -154,6 +154,34 @@ def as_key_read(relation: Relation, state: ClusterState, *, has_subqueries: bool
     return result
 
 
+def find_converted_keys(relation: Relation, state: ClusterState) -> tuple[str, ...]:
+    """Return the tables that are scanned for values of their whole primary key, of which a column is converted first.
+
+    Many texts equal the number 5, so no read by key can find them, although the statement names its rows by key.
+    """
+    found = []
+    for scan in operators(relation):
+        if isinstance(scan, Scan) and scan.filter is not None and _filters_by_key(scan, state):
+            table = state.tables[scan.table_uuid].definition
+            ids = {column.source: column.id for column in scan.columns}
+            key = {ids.get(get_key_column(table, name).source) for name in table.primary_key}
+            compared = [one for one in _list_equal_operands(restrictions_of(scan)) if column_ids(one) <= key]
+            if key <= column_ids(*compared) and any(map(_is_conversion, compared)):
+                found.append(scan.table_uuid)
+    return tuple(found)
+
+
+def _list_equal_operands(restriction: Restriction) -> list[Expression]:
+    """Return the expressions that some part of a restriction compares with a list of values."""
+    if isinstance(restriction, Term):
+        return [restriction.operand] if restriction.is_equality else []
+    return [operand for part in restriction.parts for operand in _list_equal_operands(part)]
+
+
+def _is_conversion(operand: Expression) -> bool:
+    return isinstance(operand, Cast) or (isinstance(operand, Call) and operand.function == "_cast_in_zone")
+
+
 def _may_find_several(keys: Sequence[Sequence[Expression]], table: TableDefinition) -> bool:
     """Return True if one of the keys may equal the keys of several rows."""
     stored = [get_key_column(table, name).type for name in table.primary_key]

@@ -63,7 +63,7 @@ from cratepy.sql.analyzed_statements import (
 )
 from cratepy.sql.plan.cost.cardinality import estimate_cardinality
 from cratepy.sql.plan.cost.estimates import Estimates
-from cratepy.sql.plan.direct_reads import as_key_read, as_row_count
+from cratepy.sql.plan.direct_reads import as_key_read, as_row_count, find_converted_keys
 from cratepy.sql.plan.distribute.physical import plan_query
 from cratepy.sql.plan.explain import (
     JsonPlan,
@@ -292,10 +292,14 @@ def _plan_row_lookup(query: AnalyzedQuery, context: PlannerContext, *, expects_v
 
     Raises VersioningValidation if ``expects_version`` is set and the rows cannot be found by key, without a scan.
     """
-    found = plan_analyzed_query(query, context, is_for_change=True).plan
+    planned = plan_analyzed_query(query, context, is_for_change=True)
+    found = planned.plan
     if expects_version and any(phase.shards for phase in found.phases):
         # A scan sees the last refresh, so the version that it compares may be stale.
         raise VersioningValidation(SEQ_NO_USAGE)
+    if any(phase.shards for phase in found.phases):
+        tables = find_converted_keys(planned.optimized.relation, context.state)
+        return msgspec.structs.replace(found, tables_to_refresh=tables)
     return found
 
 

@@ -84,7 +84,7 @@ def _fit_numbers(
     """Apply :func:`fit_operands` to operands whose common type is a number."""
     numbers = [one for one in operands if innermost(one.type).is_numeric]
     if is_comparison and (narrow := _find_type_without_literals(numbers)) is not None:
-        common = narrow
+        common = narrow if not context.is_postgres or _reads_strings(narrow, operands) else common
     elif common == REAL and is_comparison and any(_may_round(one, REAL) for one in numbers):
         common = DOUBLE
     if common == DOUBLE and _needs_exact_digits(numbers, is_comparison=is_comparison):
@@ -109,6 +109,12 @@ def _find_type_without_literals(numbers: Sequence[Expression]) -> DataType | Non
     if kind.is_integer and any(innermost(one.type).kind == TypeKind.NUMERIC for one in literals):
         return None  # The stored columns of rollups are named after these literals as they are.
     return kind if all(_holds(kind, value) for one in literals for value in _list_values(one)) else None
+
+
+def _reads_strings(kind: DataType, operands: Sequence[Expression]) -> bool:
+    """Return False if an integer type would refuse a string constant among the operands."""
+    strings = [one for one in operands if isinstance(one, Literal) and _is_untyped(one)] if kind.is_integer else []
+    return all(try_convert(str(value), TEXT, kind) is not None for one in strings for value in _list_values(one))
 
 
 def _holds(kind: DataType, value: int | float | str) -> bool:
