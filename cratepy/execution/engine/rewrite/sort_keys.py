@@ -9,7 +9,7 @@ import msgspec
 
 from cratepy.functions.registry import window_of
 from cratepy.functions.volatility import is_constant
-from cratepy.model.plan.expressions import Aggregate, Call, Column, Expression, SortKey, Window
+from cratepy.model.plan.expressions import Aggregate, Branch, Case, Column, Expression, Literal, SortKey, Window
 from cratepy.model.plan.relations import (
     Aggregation,
     Item,
@@ -70,8 +70,8 @@ def key_columns(relation: Relation, *, merges_joins: bool) -> set[int]:
 def with_key_columns(relation: WindowCalculation, ids: Iterator[int]) -> WindowCalculation:
     """Move the keys of windows, and some of their arguments, into a projection below them with new column ids.
 
-    The arguments moved are those of an aggregate that has only constant ones, or else a computed first argument if
-    there is no FILTER. Constant keys are dropped, except the ORDER BY keys of a frame that is not ROWS.
+    The arguments moved are those of an aggregate that has only constant ones, or else a computed first argument.
+    A FILTER moves too. Constant keys are dropped, except the ORDER BY keys of a frame that is not ROWS.
 
     The engine loses the order of some functions of a column, and cannot plan ``OVER (ORDER BY abs(abs(x)))``. It also
     names aggregates after their arguments' values, and refuses two of the same name.
@@ -90,12 +90,16 @@ def with_key_columns(relation: WindowCalculation, ids: Iterator[int]) -> WindowC
     for item in relation.items:
         window = item.expression
         assert isinstance(window, Window)
-        arguments = window.arguments
+        arguments, condition = window.arguments, window.filter
         if window_of(window.function) is None and not any(map(has_columns, arguments)):
             arguments = tuple(map(beneath, arguments))
-        elif window.filter is None and arguments and isinstance(arguments[0], Call) and has_columns(arguments[0]):
-            # The engine treats ``x + 1`` and ``1 + x`` as one expression, and then fails on two equal windows.
-            arguments = (beneath(arguments[0]), *arguments[1:])
+        elif arguments and not isinstance(first := arguments[0], Column) and has_columns(first):
+            # The engine simplifies ``x + 1`` and ``1 + x`` to one expression, and then fails on two equal windows.
+            if condition is not None:
+                first = Case((Branch(condition, first),), Literal(None, first.type), first.type)
+            arguments = (beneath(first), *arguments[1:])
+        if condition is not None:
+            window = msgspec.structs.replace(window, filter=beneath(condition))
         parts = tuple(beneath(part) for part in window.partition_by if not is_constant(part))
         # A frame's offsets are relative to the key, so it is needed even if it is constant.
         needs_keys = window.frame is not None and window.frame.unit != "rows"
