@@ -36,6 +36,7 @@ from cratepy.execution.promql.sample_rows import (
     Runs,
     SampleRows,
     as_column,
+    encode_values,
     find_runs,
     keep_runs_with_values,
     read_array,
@@ -106,8 +107,8 @@ class OtlpSeries:
         #: The rows and positions whose lists were read last, and those lists. Each of their buckets asks for them.
         self._last_lists: tuple[Runs, np.ndarray, np.ndarray] | None = None
 
-    def split(self) -> Iterator[_Piece]:
-        """Yield at least the runs of the series that match."""
+    def split(self, *, needs_only_names: bool) -> Iterator[_Piece]:
+        """Yield at least the runs of the series that match, or with ``needs_only_names`` of one with each name."""
         has_targets = self._accepts(otlp_names.TARGET_INFO)
         for rows, positions, count in self._input.parts:
             if not has_targets:
@@ -115,10 +116,12 @@ class OtlpSeries:
             if not count:
                 continue
             runs = find_runs(rows, positions, count, self._keys)
+            runs = self._keep_each_name(runs, needs_targets=has_targets) if needs_only_names else runs
             spend_work(_PART_NS + _RUN_NS * len(runs.starts))
             series = self._describe(runs)
             if has_targets:
                 yield from self._split_targets(runs, series)
+                has_targets = not (needs_only_names and any(one.target for one in series))
             kinds = [one.kind if self._has_listed_values(one.labels) else "" for one in series]
             for kind in sorted(set(kinds) - {""}):
                 yield from self._split_kind(kind, *_keep(runs, series, [one == kind for one in kinds]))
@@ -134,6 +137,24 @@ class OtlpSeries:
         is_wanted[wanted] = True
         kept = is_wanted[codes].nonzero()[0]
         return kept if positions is None else positions[kept], len(kept)
+
+    def _keep_each_name(self, runs: Runs, *, needs_targets: bool) -> Runs:
+        """Return one of the runs that give the same names, and with ``needs_targets`` one of each resource."""
+        spend_work(_PART_NS + _RUN_NS * len(runs.starts) // 16)
+
+        def encode(name: str) -> np.ndarray:
+            return encode_values(read_array(runs.rows, self._columns[name], runs.first_positions))
+
+        codes = [encode(name) for name in _IDENTITY[:4] if name in self._columns]
+        if "sum" in self._columns:
+            codes.append(np.isin(np.arange(len(runs.starts)), keep_runs_with_values(runs, self._columns["sum"])[1]))
+        kept = [np.unique(np.stack(codes, axis=1), axis=0, return_index=True)[1]]
+        kinds, by_kind = runs.rows.texts(self._columns["kind"], None)
+        named_by_lists = [by_kind.get(kind, -1) for kind in (["summary"] if "count" in self._columns else _LISTS)]
+        kept.append(np.isin(kinds[runs.first_positions], named_by_lists).nonzero()[0])
+        if needs_targets and "resource" in self._columns:
+            kept.append(np.unique(encode("resource"), return_index=True)[1])
+        return runs.take(np.unique(np.concatenate(kept)))
 
     def _has_listed_values(self, labels: LabelSet) -> bool:
         return all([labels.get(name, "") in values for name, values in self._listed])  # noqa: C419 - it is faster

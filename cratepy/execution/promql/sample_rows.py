@@ -80,7 +80,7 @@ class StoredRows:
         if column.type == BIGINT and not self.may_be_null(column):
             return self.numbers(column, positions)[0]
         if (codes := self.block.codes(self.sources[column.id])) is None:
-            return _encode(self.array(column, positions))
+            return encode_values(self.array(column, positions))
         return codes.numbers if positions is None else codes.numbers[positions]
 
     def may_be_true(self, column: Column) -> bool:
@@ -115,7 +115,7 @@ class ComputedRows:
         return to_numpy(self.array(column, positions))
 
     def codes(self, column: Column, positions: Positions) -> np.ndarray:
-        return _encode(self.array(column, positions))
+        return encode_values(self.array(column, positions))
 
     def may_be_true(self, column: Column) -> bool:
         return True
@@ -152,7 +152,7 @@ class DerivedRows:
         return to_numpy(self.array(column, positions)) if is_computed else self.rows.numbers(column, positions)
 
     def codes(self, column: Column, positions: Positions) -> np.ndarray:
-        return _encode(self.array(column, positions))
+        return encode_values(self.array(column, positions))
 
     def may_be_true(self, column: Column) -> bool:
         return True
@@ -190,7 +190,8 @@ def _encode_texts(texts: pa.Array) -> tuple[np.ndarray, Mapping[str | None, int]
     return encoded.indices.to_numpy(), {text: code for code, text in enumerate(encoded.dictionary.to_pylist())}
 
 
-def _encode(values: pa.Array) -> np.ndarray:
+def encode_values(values: pa.Array) -> np.ndarray:
+    """Return numbers that are equal where the values are."""
     if is_fixed_width(values.type) and not values.null_count:
         return to_numpy(values)[0]
     plain = values.cast(pa.large_string()) if values.type == pa.string_view() else values

@@ -49,10 +49,23 @@ class SelectedSeries:
     """The series that match a selector, among the rows of some inputs. Series with equal labels are one."""
 
     def __init__(
-        self, selector: Selector, inputs: Sequence[InputRows], statement: StatementContext, context: Context
+        self,
+        selector: Selector,
+        inputs: Sequence[InputRows],
+        statement: StatementContext,
+        context: Context,
+        *,
+        needs_only_names: bool = False,
     ) -> None:
+        """With ``needs_only_names``, a series may be left out if another has its name."""
         self._context = context
-        numbered = [(one, _number_runs(one, selector, statement, context)) for one in inputs if one.parts]
+        numbered = [
+            (one, _number_points(one, selector, context, needs_only_names=needs_only_names))
+            if one.given.layout == OTLP_POINTS
+            else (one, _number_runs(one, statement, context))
+            for one in inputs
+            if one.parts
+        ]
         self._parts = [part for _, own in numbered for part in own.parts]
         labels = label_sets.concat([own.labels for _, own in numbered] or [Labels(0, {})])
         is_kept, first = match_labels(labels, selector.matchers), 0
@@ -121,10 +134,8 @@ class SelectedSeries:
         )
 
 
-def _number_runs(one: InputRows, selector: Selector, statement: StatementContext, context: Context) -> NumberedRuns:
+def _number_runs(one: InputRows, statement: StatementContext, context: Context) -> NumberedRuns:
     """Return the runs of an input that has rows, with their series."""
-    if one.given.layout == OTLP_POINTS:
-        return _number_points(one, selector, context)
     keys, parts = list(map(as_column, one.given.keys)), []
     for rows, positions, count in one.parts:
         context.check()
@@ -137,10 +148,10 @@ def _number_runs(one: InputRows, selector: Selector, statement: StatementContext
     return NumberedRuns([(runs, one.given) for runs in parts], series, labels)
 
 
-def _number_points(one: InputRows, selector: Selector, context: Context) -> NumberedRuns:
+def _number_points(one: InputRows, selector: Selector, context: Context, *, needs_only_names: bool) -> NumberedRuns:
     found: list[LabelSet] = []
     parts, numbers, known = [], [], 0
-    for runs, given, own in OtlpSeries(one, selector, found).split():
+    for runs, given, own in OtlpSeries(one, selector, found).split(needs_only_names=needs_only_names):
         context.check()
         numbers += own
         parts.append((runs, given))

@@ -8,7 +8,7 @@ label sets, which follows in any case.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -17,21 +17,22 @@ import pyarrow as pa
 from msgspec.structs import replace
 
 from cratepy.execution.engine.inputs import FragmentInput
+from cratepy.execution.promql import otlp_selection
 from cratepy.execution.promql.listed_labels import LabelLister
+from cratepy.execution.promql.representatives import ListDemand, Representatives
 from cratepy.execution.scan.block_rows import BlockRows, find_decided
 from cratepy.execution.scan.block_scan import BlockScan
 from cratepy.execution.scan.programs import bind_fragment
 from cratepy.execution.scan.reduction import choose_blocks
 from cratepy.execution.scan.row_selection import plan_row_selection
 from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
-from cratepy.functions.promql import otlp_names
 from cratepy.functions.promql.labels import EMPTY
-from cratepy.functions.promql.matchers import list_accepted, match_values, select_values
+from cratepy.functions.promql.matchers import list_accepted, match_values
 from cratepy.model.catalog.full_text import subcolumn_path
 from cratepy.model.plan.expressions import Column, Expression
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.promql import NAME_LABEL, LabelMatcher, list_selectors
-from cratepy.model.plan.relations import LABEL_SETS, OTLP_POINTS, Scan, SeriesEvaluation, output_columns
+from cratepy.model.plan.relations import LABEL_SETS, METRIC_FIELDS, OTLP_POINTS, Scan, SeriesEvaluation, output_columns
 from cratepy.storage.read.series_selection import SeriesCondition, ValueTest
 from cratepy.types.data_types import TEXT, TypeKind
 from cratepy.types.memory_checks import reserve
@@ -43,9 +44,8 @@ if TYPE_CHECKING:
 #: The plain characters at the start of a pattern, without one that may be optional or repeated.
 _PREFIX: Final = re.compile(r"(?:[^\\.+*?()|\[\]{}^$](?![*?{(\\]))*")
 _LAST_CHARACTER: Final = "\U0010ffff"
-#: Rough times in nanoseconds for testing a value, and for naming a metric.
+#: The rough time in nanoseconds for testing a value.
 _VALUE_NS: Final = 150
-_METRIC_NS: Final = 10_000
 
 
 def read_selected_rows(
@@ -66,23 +66,34 @@ def read_selected_rows(
         name = _find_source(scan, given.name, TypeKind.TEXT)
         labels = _find_source(scan, given.labels, TypeKind.OBJECT)
         matchers = _bind_matchers(operator, given.selector, context)
+        demand, first = None, len(state.program.conditions)
+        is_listing = operator.output == LABEL_SETS and (operator.lists_names or operator.listed_label is not None)
         if given.layout == OTLP_POINTS:
-            name = next(
-                _find_source(scan, one.expression, TypeKind.TEXT) for one in given.fields if one.name == "metric"
-            )
-            tests = list(_test_otlp_metrics(name, matchers))
+            sources = {one.name: _find_source(scan, one.expression) for one in given.fields}
+            name = sources["metric"]
+            tests = list(otlp_selection.check_metrics(name, matchers))
+            finders = list(otlp_selection.check_labels(sources, matchers, _make_value_test))
+            demand = otlp_selection.describe_list(operator, sources, matchers) if is_listing else None
         else:
             listed = {source: wanted.values for source, (wanted, _) in series.exact.items()}
             tests = [test for one in matchers if (test := _make_test(one, name, labels))]
-            tests = [test for test in tests if not _is_implied(test, listed)]
-        first = len(state.program.conditions)
-        series.matchers = [SeriesCondition(1 << bit, ((test,),)) for bit, test in enumerate(tests, first)]
+            tests, finders = [test for test in tests if not _is_implied(test, listed)], []
+            if given.layout == METRIC_FIELDS and is_listing and labels:
+                demand = _describe_field_list(
+                    operator, labels, [_find_source(scan, f.expression) for f in given.fields]
+                )
+        series.matchers = [
+            *(SeriesCondition(1 << bit, ((test,),)) for bit, test in enumerate(tests, first)),
+            *(SeriesCondition(1 << bit, (), find) for bit, find in enumerate(finders, first + len(tests))),
+        ]
         series.constant_sources = frozenset(filter(None, (name, labels)))
         # What a contest leaves out is known only later.
         is_whole = not given.layout and all(contest.input != number for contest in operator.contests)
         if operator.output == LABEL_SETS and is_whole and name and labels:
             lister = LabelLister(operator, name=name, labels=labels, check=check)
             series.reducer = lister.list_directories
+        elif demand is not None:
+            series.reducer = Representatives(demand, check).reduce
     if (blocks := _apply_filter(state, check)) is None:
         return None
     reserve("a PromQL query", 0, work_bytes=sum([one.positions.nbytes for one in blocks if one.positions is not None]))
@@ -114,12 +125,23 @@ def _apply_filter(state: BlockScan, check: Callable[[], None]) -> Sequence[Block
     return selected
 
 
-def _find_source(scan: Scan, expression: Expression, kind: TypeKind) -> str | None:
-    """Return the name in storage of an expression that is a table's own column of this kind."""
+def _describe_field_list(operator: SeriesEvaluation, tags: str, fields: Sequence[str | None]) -> ListDemand | None:
+    """Return what a list of line protocol depends on, once the directory has decided the matchers of its tags."""
+    if None in fields:
+        return None
+    return ListDemand(
+        labels=((tags, frozenset(filter(None, [operator.listed_label]))),),
+        keyed=(tags,) if operator.lists_names else (),
+        nullable=tuple(filter(None, fields)),
+    )
+
+
+def _find_source(scan: Scan, expression: Expression, kind: TypeKind | None = None) -> str | None:
+    """Return the name in storage of an expression that is a table's own column, of this kind if one is given."""
     if (
         isinstance(expression, Column)
-        and expression.type.kind is kind
-        and (kind is not TypeKind.TEXT or expression.type == TEXT)
+        and kind in (None, expression.type.kind)
+        and (expression.type.kind is not TypeKind.TEXT or expression.type == TEXT)
     ):
         source = next(column.source for column in scan.columns if column.id == expression.id)
         return None if source.startswith("_") else source
@@ -143,8 +165,10 @@ def _bind_matchers(operator: SeriesEvaluation, selector: int, context: Statement
 def _make_test(matcher: LabelMatcher, name: str | None, labels: str | None) -> ValueTest | None:
     """Return the test of a matcher, or None if what it reads is not stored."""
     source, label = (name, None) if matcher.name == NAME_LABEL else (labels, matcher.name)
-    if source is None:
-        return None
+    return None if source is None else _make_value_test(matcher, source, label)
+
+
+def _make_value_test(matcher: LabelMatcher, source: str, label: str | None) -> ValueTest:
     values, prefix = list_accepted(matcher), ""
     if matcher.operator == "=~" and values is None and "|" not in matcher.value:
         prefix = found[0] if (found := _PREFIX.match(matcher.value)) else ""
@@ -173,16 +197,3 @@ def _match(matcher: LabelMatcher, values: pa.Array) -> np.ndarray | None:
         return match_values(values.cast(pa.string()).fill_null(EMPTY), matcher)
     except pa.ArrowInvalid:
         return None  # The evaluation refuses a pattern that came as a parameter.
-
-
-def _test_otlp_metrics(source: str | None, matchers: Sequence[LabelMatcher]) -> Iterator[ValueTest]:
-    """Yield a test for the metrics that can have a selected name, unless that may be the one that any row has."""
-    of_names = tuple(matcher for matcher in matchers if matcher.name == NAME_LABEL)
-    if source is not None and not select_values(of_names, [otlp_names.TARGET_INFO]):
-        may_match = otlp_names.make_metric_test(of_names)
-
-        def evaluate(metrics: pa.Array) -> np.ndarray:
-            spend_work(_METRIC_NS * len(metrics))
-            return np.array([may_match(metric or "") for metric in metrics.to_pylist()], bool)
-
-        yield ValueTest(source=source, evaluate=evaluate, name=(OTLP_POINTS, of_names))

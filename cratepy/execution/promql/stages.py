@@ -38,6 +38,7 @@ from cratepy.model.plan.expressions import Column, Expression
 from cratepy.model.plan.plans import NO_STATEMENT, StatementContext
 from cratepy.model.plan.promql import (
     MATRIX,
+    NAME_LABEL,
     TIME_MS_MAX,
     TIME_MS_MIN,
     Selector,
@@ -65,7 +66,9 @@ def run_on_samples(
     supply = _ScannedSamples(inputs, statement, context)
     if operator.output == LABEL_SETS:
         assert isinstance(operator.expression, Selector)
-        labels = SelectedSeries(operator.expression, inputs, statement, context).labels
+        selector = operator.expression
+        only_names = {operator.listed_label, *(matcher.name for matcher in selector.matchers)} == {NAME_LABEL}
+        labels = SelectedSeries(selector, inputs, statement, context, needs_only_names=only_names).labels
         found = [reduce_to_listed(labels, operator), *(own for one in inputs for own in one.listed)]
         labels = reduce_to_listed(label_sets.concat([own for own in found if own.count] or found), operator)
         if not operator.is_partial:

@@ -234,7 +234,8 @@ class _Listing:
             return (), own.ranges
         plain, keys = list[SeriesCondition](), list[SeriesCondition]()
         for condition in own.conditions:
-            tests = _list_tests([condition], condition.bits)
+            if not (tests := _list_tests([condition], condition.bits)):
+                continue
             bases = {subcolumns[test.source].base if test.source in subcolumns else test.source for test in tests}
             if condition.bits & decided or bases <= own.constant_sources:
                 (keys if any(test.label or test.source in subcolumns for test in tests) else plain).append(condition)

@@ -6,6 +6,7 @@ applies them by default (the strategy ``UnderscoreEscapingWithSuffixes``).
 
 from __future__ import annotations
 
+import functools
 import math
 import re
 from collections.abc import Callable, Mapping, Sequence
@@ -14,13 +15,14 @@ from typing import Any, Final
 
 import orjson
 
+from cratepy import limits
 from cratepy.functions.promql.matchers import list_accepted
 from cratepy.model.plan.promql import NAME_LABEL, LabelMatcher
 
 TARGET_INFO: Final = "target_info"
 
 #: The attributes of a resource that become the labels ``job`` and ``instance``.
-_SERVICE, _NAMESPACE, _INSTANCE = _IDENTIFYING = ("service.name", "service.namespace", "service.instance.id")
+SERVICE, NAMESPACE, _INSTANCE = _IDENTIFYING = ("service.name", "service.namespace", "service.instance.id")
 #: Stands for all attributes in the list of the promoted ones.
 _ALL: Final = "*"
 #: The words that a name gets, or that move, at its end.
@@ -102,6 +104,13 @@ def name_label(key: str) -> str:
     return f"key{name}" if name.startswith("_") and not name.startswith("__") else name
 
 
+@functools.lru_cache(limits.DIRECTORY_LABELS_MAX)
+def list_labels_of(key: str) -> tuple[str, ...]:
+    """Return the names of the labels that may depend on the key of a point's or a resource's attribute."""
+    identifying = {SERVICE: ("job",), NAMESPACE: ("job",), _INSTANCE: ("instance",)}
+    return name_label(key), *identifying.get(key, ())
+
+
 def label_point(
     attributes: Mapping[str, Any] | None, resource: Mapping[str, Any] | None, promoted: Sequence[str] = ()
 ) -> dict[str, str]:
@@ -117,8 +126,8 @@ def label_point(
     for key in sorted(resource if _ALL in promoted else resource.keys() & promoted):
         if not labels.get(name := name_label(key)):
             labels[name] = print_attribute(resource[key])
-    if _SERVICE in resource:
-        labels["job"] = "/".join(print_attribute(resource[key]) for key in (_NAMESPACE, _SERVICE) if key in resource)
+    if SERVICE in resource:
+        labels["job"] = "/".join(print_attribute(resource[key]) for key in (NAMESPACE, SERVICE) if key in resource)
     if _INSTANCE in resource:
         labels["instance"] = print_attribute(resource[_INSTANCE])
     return {name: text for name, text in labels.items() if text and name not in ("", NAME_LABEL)}
@@ -127,7 +136,7 @@ def label_point(
 def label_target(resource: Mapping[str, Any]) -> dict[str, str]:
     """Return all labels of a resource's ``target_info``, or none if it has nothing to tell or to be joined by."""
     others = {key: value for key, value in resource.items() if key not in _IDENTIFYING}
-    if not others or not (_SERVICE in resource or _INSTANCE in resource):
+    if not others or not (SERVICE in resource or _INSTANCE in resource):
         return {}
     return {**label_point(others, resource), NAME_LABEL: TARGET_INFO}
 

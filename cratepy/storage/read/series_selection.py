@@ -71,11 +71,16 @@ class ValueTest(msgspec.Struct, frozen=True, kw_only=True):
     name: Hashable = None
 
 
+Options = Sequence[Sequence[ValueTest]]
+
+
 class SeriesCondition(msgspec.Struct, frozen=True):
     """Holds if all tests of one of the ``options`` do. ``bits`` are the caller's name for it in a mask."""
 
     bits: int
-    options: Sequence[Sequence[ValueTest]]
+    options: Options
+    #: If set, it has no options of its own. This returns those for a directory, or None if that cannot decide it.
+    find_options: Callable[[SeriesDirectory, Layout], Options | None] | None = None
 
 
 class _Matches(msgspec.Struct, frozen=True):
@@ -132,9 +137,11 @@ class SegmentSeries:
     def select(self, conditions: Sequence[SeriesCondition]) -> None:
         """Keep only the series that satisfy those of the conditions that the directory can decide. Call it once."""
         usable, names = [], []
-        for condition in conditions:
+        for given in conditions:
+            options = given.options if given.find_options is None else given.find_options(self.directory, self.layout)
+            condition = given if options is given.options else SeriesCondition(given.bits, options or ())
             tests = [test for own in condition.options for test in own]
-            if all([self._has_column(test) for test in tests]):  # noqa: C419 - it is faster
+            if tests and all([self._has_column(test) for test in tests]):  # noqa: C419 - it is faster
                 usable.append(condition)
                 name = tests[0].name if tests[0].values is None else tests[0].values
                 names.append(

@@ -1,0 +1,135 @@
+"""Says what a selector or a list needs of the stored series of OTLP, whose names and labels are computed.
+
+The conditions are necessary but not sufficient. The labels of the series that pass them are tested afterwards.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import partial
+from typing import Final
+
+import numpy as np
+import pyarrow as pa
+
+from cratepy.errors import ParsingError
+from cratepy.execution.promql.representatives import ListDemand
+from cratepy.functions.promql import otlp_names
+from cratepy.functions.promql.matchers import list_accepted, matches_missing_label, select_values
+from cratepy.model.catalog.full_text import subcolumn_path
+from cratepy.model.plan.promql import NAME_LABEL, LabelMatcher
+from cratepy.model.plan.relations import SeriesEvaluation
+from cratepy.storage.read.series_selection import Options, ValueTest
+from cratepy.storage.segment.blocks import Layout
+from cratepy.storage.segment.series_directory import STRING, SeriesDirectory
+from cratepy.types.data_types import TEXT
+from cratepy.work_budget import spend_work
+
+#: The rough time in nanoseconds for naming a metric.
+_METRIC_NS: Final = 10_000
+#: The labels that come from the buckets and quantiles of the rows.
+_ROW_LABELS: Final = ("le", "quantile")
+
+#: Returns the test of a matcher for the object with this source and its key, which holds strings.
+MakeTest = Callable[[LabelMatcher, str, str], ValueTest]
+#: The source of each field of the input, or None for one that is no stored column.
+Sources = Mapping[str, str | None]
+
+
+def check_metrics(source: str | None, matchers: Sequence[LabelMatcher]) -> Iterator[ValueTest]:
+    """Yield a test for the metrics that can have a selected name, unless that may be the one that any row has."""
+    of_names = tuple(matcher for matcher in matchers if matcher.name == NAME_LABEL)
+    if source is not None and not select_values(of_names, [otlp_names.TARGET_INFO]):
+        may_match = otlp_names.make_metric_test(of_names)
+
+        def evaluate(metrics: pa.Array) -> np.ndarray:
+            spend_work(_METRIC_NS * len(metrics))
+            return np.array([may_match(metric or "") for metric in metrics.to_pylist()], bool)
+
+        yield ValueTest(source=source, evaluate=evaluate, name=("OTLP", of_names))
+
+
+def check_labels(
+    sources: Sources, matchers: Sequence[LabelMatcher], make_test: MakeTest
+) -> Iterator[Callable[[SeriesDirectory, Layout], Options | None]]:
+    """Yield for each matcher that needs a label the function that finds its tests in a directory."""
+    if objects := _list_objects(sources):
+        for matcher in matchers:
+            if matcher.name not in (NAME_LABEL, *_ROW_LABELS) and _needs_label(matcher):
+                yield partial(_find_options, matcher, objects, make_test)
+
+
+def _needs_label(matcher: LabelMatcher) -> bool:
+    try:
+        return matcher.operator in ("=", "=~") and not matches_missing_label(matcher)
+    except ParsingError:
+        return False  # The evaluation refuses a pattern that came as a parameter.
+
+
+def _list_objects(sources: Sources) -> list[str]:
+    """Return the sources of the table's attributes and resource, or none if one of them is computed."""
+    found = [sources[name] for name in ("attributes", "resource") if name in sources]
+    return [] if None in found else list(filter(None, found))
+
+
+def _find_options(
+    matcher: LabelMatcher, objects: Sequence[str], make_test: MakeTest, directory: SeriesDirectory, layout: Layout
+) -> Options | None:
+    """Return tests of which a series passes one if it can have a matching label, or None if the directory cannot tell.
+
+    A key is compared with the matcher if its string is the label. Of any other key it is enough that it exists.
+    """
+    tests = []
+    for source in objects:
+        if (entries := directory.list_labels(source)) is None:
+            return None
+        keys = [key for key in entries if matcher.name in otlp_names.list_labels_of(key)]
+        are_strings = all(
+            entries[key].type == STRING and layout.types.get(subcolumn_path(source, key), TEXT) == TEXT for key in keys
+        )
+        is_job = keys == [otlp_names.SERVICE, otlp_names.NAMESPACE]
+        if are_strings and len(keys) == 1:
+            tests.append(make_test(matcher, source, keys[0]))
+        elif are_strings and is_job and (jobs := list_accepted(matcher)):
+            evaluate = partial(_ends_any, jobs)
+            tests.append(ValueTest(source=source, label=otlp_names.SERVICE, evaluate=evaluate, name=("job", *jobs)))
+        else:
+            tests += [ValueTest(source=source, label=key, evaluate=_has_value, name="exists") for key in keys]
+    return [(test,) for test in tests or [make_test(matcher, objects[0], matcher.name)]]
+
+
+def _ends_any(jobs: Sequence[str], services: pa.Array) -> np.ndarray:
+    """Return which names of services are the end of a job, which begins with the namespace if there is one."""
+    spend_work(_METRIC_NS * len(services) * len(jobs) // 32)
+    return np.array([own is not None and any(job.endswith(own) for job in jobs) for own in services.to_pylist()], bool)
+
+
+def _has_value(values: pa.Array) -> np.ndarray:
+    is_valid: np.ndarray = values.is_valid().to_numpy(zero_copy_only=False)
+    return is_valid
+
+
+def describe_list(operator: SeriesEvaluation, sources: Sources, matchers: Sequence[LabelMatcher]) -> ListDemand | None:
+    """Return what the names or the values that an operator lists depend on, or None if a column is computed."""
+    labels = {matcher.name for matcher in matchers} | {operator.listed_label or NAME_LABEL}
+    is_named = NAME_LABEL in labels or bool(operator.contests)
+    columns = [name for name in ("kind", "metric", "unit")[: 3 if is_named else 1] if name in sources]
+    nullable = [name for name in ("sum", "is_monotonic") if name in sources and is_named]
+    keyed = [name for name in ("resource", "attributes")[: 1 + operator.lists_names] if name in sources]
+    if any(sources.get(name, "") is None for name in (*columns, *nullable, "attributes", "resource")):
+        return None
+
+    # A histogram's count is its last bucket, so it has that name and label whatever its list of buckets is.
+    kinds_with_lists = ["summary"] if "count" in sources and "le" not in labels else ["summary", "histogram"]
+
+    def list_sources(names: Sequence[str]) -> tuple[str, ...]:
+        return tuple(sources[name] or "" for name in names)
+
+    return ListDemand(
+        columns=list_sources(columns),
+        labels=tuple((source, frozenset(labels - {NAME_LABEL})) for source in _list_objects(sources)),
+        name_labels=otlp_names.list_labels_of,
+        keyed=list_sources(keyed),
+        nullable=list_sources(nullable),
+        exempt=(sources["kind"] or "", frozenset(kinds_with_lists)),
+    )
