@@ -766,6 +766,8 @@ INGEST_STREAM_ROWS_MAX: Final = 10_000_000
 INGEST_STREAM_MESSAGES_MAX: Final = 10_000
 #: The samples, log records, spans or data points of one request. Each takes up to a kilobyte while it is decoded.
 INGEST_RECORDS_MAX: Final = 250_000
+#: The ids of log records that are made and routed on the event loop, at about 0.2 µs each.
+INGEST_INLINE_IDS_MAX: Final = 4_096
 #: The bytes of protobuf or JSON that are parsed at once without predicting their memory.
 INGEST_PARSE_RUN_BYTES: Final = 64 * KIB
 #: The fields of one protobuf message, such as the records of a scope or the symbols of a remote write.
@@ -944,6 +946,8 @@ SEGMENT_BLOCK_ROWS: Final = 65_536
 SEGMENT_BLOCK_BYTES: Final = 256 * MIB
 #: A block whose generated ids come from more processes than this stores them in full. An index takes one byte.
 BLOCK_ID_PREFIXES_MAX: Final = 256
+#: The ranges by which a block's metadata describes the prefixes of digest ids, however many those are.
+BLOCK_DIGEST_RANGES_MAX: Final = 8
 #: Column readers (1 to 2 kB each) that a block keeps after key lookups. Further readers go to the column cache.
 BLOCK_READERS_MAX: Final = 128
 #: A block with fewer objects in a column stores their texts, because chunks for their keys would cost more.

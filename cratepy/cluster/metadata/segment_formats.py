@@ -17,7 +17,11 @@ from cratepy.protocols.node.capabilities import Capability
 replace = msgspec.structs.replace
 
 #: What a node needs to read each format after the oldest.
-FORMAT_CAPABILITIES: Final = {3: Capability.SEGMENT_FORMAT_3, 4: Capability.SEGMENT_FORMAT_4}
+FORMAT_CAPABILITIES: Final = {
+    3: Capability.SEGMENT_FORMAT_3,
+    4: Capability.SEGMENT_FORMAT_4,
+    5: Capability.SEGMENT_FORMAT_5,
+}
 assert max(FORMAT_CAPABILITIES) == NEWEST_SEGMENT_FORMAT
 
 

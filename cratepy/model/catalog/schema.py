@@ -32,9 +32,11 @@ FULL_DISK_BLOCK: Final = "blocks.read_only_allow_delete"
 
 #: The segment formats that this version reads and writes. docs/architecture/storage.md specifies them.
 OLDEST_SEGMENT_FORMAT: Final = 2
-NEWEST_SEGMENT_FORMAT: Final = 4
+NEWEST_SEGMENT_FORMAT: Final = 5
 #: From this format on, a segment may have a ``directory`` file.
 DIRECTORY_SEGMENT_FORMAT: Final = 4
+#: From this format on, ids may have the encoding DIGESTS.
+DIGESTS_SEGMENT_FORMAT: Final = 5
 
 
 class SequenceOptions(msgspec.Struct, frozen=True, gc=False, kw_only=True):

@@ -63,6 +63,7 @@ class Encoding(IntEnum):
     KEYS = 7
     PRIMARY_KEY = 16
     COUNTERS = 17
+    DIGESTS = 18
     OBJECT = 20
 
 
@@ -81,9 +82,9 @@ class ColumnChunk(msgspec.Struct, frozen=True, array_like=True):
     step: int = 0
     #: The byte width of each index, difference or offset. 0 if none are stored because they would all be equal.
     width: int = 0
-    #: The number of dictionary values, or of KEYS prefixes.
+    #: The number of dictionary values, or of the prefixes of KEYS and DIGESTS.
     count: int = 0
-    #: The column that SAME refers to, the recipe of PRIMARY_KEY, or the prefixes of COUNTERS.
+    #: The column that SAME refers to, the recipe of PRIMARY_KEY, or the prefixes of COUNTERS and DIGESTS.
     source: str = ""
     #: The offset of the bytes in the ``columns`` file, their size and their crc32c.
     offset: int = 0

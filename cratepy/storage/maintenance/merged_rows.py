@@ -16,6 +16,7 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy import limits
+from cratepy.model.catalog.schema import DIRECTORY_SEGMENT_FORMAT
 from cratepy.records import dataclass
 from cratepy.storage.chunks.column_cache import live_rows
 from cratepy.storage.chunks.dictionary_arrays import concatenate, expand, expanded_bytes
@@ -92,8 +93,12 @@ def merged_schema(plan: MergePlan, layout: Layout) -> pa.Schema:
 
 
 def has_merged_encodings(segment: Segment, layout: Layout) -> bool:
-    """Return True if the segment has the format and the codec that a merge would give it."""
-    return segment.entry.format == layout.segment_format and segment.codec == layout.merge_codec
+    """Return True if the segment has the encodings and the codec that a merge would give it.
+
+    Format 5 only adds an encoding for ids that format 4 rarely holds, which is not worth converting all segments.
+    """
+    oldest = min(layout.segment_format, DIRECTORY_SEGMENT_FORMAT)
+    return oldest <= segment.entry.format <= layout.segment_format and segment.codec == layout.merge_codec
 
 
 def merged_batches(plan: MergePlan, schema: pa.Schema, layout: Layout, check: Callable[[], None]) -> _Blocks:

@@ -29,7 +29,7 @@ FORMAT_WITH_MISSING_VALUES: Final = 4
 #: They would also miscount the expired rows of some rollups.
 FORMAT_WITH_HISTORY: Final = 5
 #: They cannot read the segments. The keys are the formats of those.
-FORMATS_WITH_SEGMENTS: Final = {3: 6, 4: 7}
+FORMATS_WITH_SEGMENTS: Final = {3: 6, 4: 7, 5: 8}
 #: The newest format.
 FORMAT: Final = max(FORMATS_WITH_SEGMENTS.values())
 _HEADER: Final = struct.Struct("<8sIIQ")

@@ -18,6 +18,7 @@ DERIVATIONS: Final[Mapping[Encoding, Derivation]] = {
     Encoding.SAME: IDS_FROM_KEY,
     Encoding.PRIMARY_KEY: IDS_FROM_KEY,
     Encoding.COUNTERS: IDS_FROM_COUNTERS,
+    Encoding.DIGESTS: IDS_FROM_COUNTERS,
     Encoding.OBJECT: SPLIT_OBJECTS,
 }
 

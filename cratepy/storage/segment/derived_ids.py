@@ -11,7 +11,7 @@ from typing import Final
 import numpy as np
 import pyarrow as pa
 
-from cratepy.model.catalog.schema import OLDEST_SEGMENT_FORMAT
+from cratepy.model.catalog.schema import DIGESTS_SEGMENT_FORMAT, OLDEST_SEGMENT_FORMAT
 from cratepy.model.cluster.routing import composite_id, key_text
 from cratepy.storage.chunks.derivation import Derivation, DerivedChunk, SourceBlock
 from cratepy.storage.chunks.dictionary_arrays import expand, is_dictionary
@@ -60,7 +60,10 @@ def derive_ids(batch: pa.RecordBatch, schema: pa.Schema, layout: Layout) -> dict
     """Return the chunk of ``_id`` if the batch lacks its ids or other columns determine them, otherwise nothing."""
     is_oldest, recipe = layout.segment_format == OLDEST_SEGMENT_FORMAT, layout.key_recipe
     if not recipe:
-        counters = None if is_oldest else encode_counters(expand(batch.column(ID)), expand(batch.column(SEQ_NO)))
+        if is_oldest:
+            return {}
+        ids, seq_nos = expand(batch.column(ID)), expand(batch.column(SEQ_NO))
+        counters = encode_counters(ids, seq_nos, allows_digests=layout.segment_format >= DIGESTS_SEGMENT_FORMAT)
         return {} if counters is None else {ID: counters}
     if not can_derive_ids(schema, layout):
         return {}

@@ -1,7 +1,9 @@
 """Stores generated ids as the differences of their counters, in the order in which the rows were written.
 
 A generated id is a prefix for each process and a counter, so counters rise with ``_seq_no``. Listing them in that order
-keeps the differences small however the block is sorted. docs/architecture/storage.md specifies the COUNTERS encoding.
+keeps the differences small however the block is sorted. A digest id (:mod:`cratepy.model.cluster.digest_ids`) has the
+same form with a prefix for each request, so a block can have as many prefixes as rows. docs/architecture/storage.md
+specifies the encodings COUNTERS and DIGESTS.
 """
 
 from __future__ import annotations
@@ -16,6 +18,7 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.decoders import make_json_decoder
+from cratepy.model.cluster.digest_ids import DIGEST_COUNTER_MIN, read_digest_times
 from cratepy.records import dataclass
 from cratepy.storage.chunks.derivation import Derivation, DerivedChunk, SourceBlock
 from cratepy.storage.chunks.encoding import (
@@ -34,16 +37,21 @@ from cratepy.types.fixed_width import view_numbers
 from cratepy.work_budget import spend_bytes
 
 _PREFIX_CHARS: Final = KEY_CHARS - TAIL_CHARS
-_COUNTER_BYTES: Final = 6
+_PREFIX_BYTES, _COUNTER_BYTES = 9, 6
+#: The bytes of the difference between the indexes of two prefixes.
+_CODE_BYTES: Final = 3
+#: The memory of a prefix as a string in a list.
+_PREFIX_MEMORY_BYTES: Final = 72
 #: Decoding a counter takes about as long as unpacking this many bytes.
 _ROW_COST_BYTES: Final = 32
 _TO_STANDARD: Final = bytes.maketrans(b"-_", b"+/")
 _TO_URL_SAFE: Final = bytes.maketrans(b"+/", b"-_")
 
-#: A prefix with its lowest and its highest counter in a block.
-CounterRange: TypeAlias = tuple[str, int, int]
+#: The lowest and the highest prefix of some ids of a block, and their lowest and highest counter.
+IdRange: TypeAlias = tuple[str, str, int, int]
 
-_RANGES: Final = make_json_decoder(list[CounterRange])
+_COUNTER_RANGES: Final = make_json_decoder(list[tuple[str, int, int]])
+_ID_RANGES: Final = make_json_decoder(list[IdRange])
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -94,31 +102,80 @@ def split_ids(ids: pa.StringArray) -> Counters | None:
 # --- writing ---------------------------------------------------------------------------------------------------------
 
 
-def encode_counters(ids: pa.StringArray, seq_nos: pa.Array) -> DerivedChunk | None:
-    """Encode the ids of a block, or return None if they are not generated ids of a few processes."""
-    split = split_ids(ids)
-    if split is None or len(split.prefixes) > limits.BLOCK_ID_PREFIXES_MAX:
+def encode_counters(ids: pa.StringArray, seq_nos: pa.Array, *, allows_digests: bool) -> DerivedChunk | None:
+    """Encode the ids of a block, or return None if they are neither digest ids nor those of a few processes."""
+    if (split := split_ids(ids)) is None:
         return None
     numbers = view_numbers(seq_nos)
     written = np.argsort(numbers, kind="stable")
-    codes = split.codes[written].astype(np.uint8)
+    codes = split.codes[written].astype(np.min_scalar_type(len(split.prefixes) - 1))
     order = written[np.argsort(codes, kind="stable")]
     counters, sizes = split.counters[order], np.bincount(codes)
     starts = np.cumsum(sizes) - sizes
     lows, highs = np.minimum.reduceat(counters, starts), np.maximum.reduceat(counters, starts)
+    is_digest = (lows >= DIGEST_COUNTER_MIN) & allows_digests
+    if np.count_nonzero(~is_digest) > limits.BLOCK_ID_PREFIXES_MAX:
+        return None
     differences = np.diff(counters - np.repeat(lows, sizes), prepend=0)
     # With n shards, a counter rises by about n for each sequence number.
     gaps = _gaps(numbers[order])
     step = int(np.median(differences // np.maximum(gaps, 1)))
-    residuals = differences - step * gaps
-    zigzag = (residuals << 1 ^ residuals >> 63).view(np.uint64)
-    width = (int(zigzag.max()).bit_length() + 7) // 8
-    body = SectionWriter()
-    if len(sizes) > 1:
-        body.add(codes)
-    body.add(zigzag.view(np.uint8).reshape(-1, 8)[:, :width].T)
-    ranges = msgspec.json.encode(list(zip(split.prefixes, lows.tolist(), highs.tolist(), strict=True))).decode()
-    return ColumnChunk(Encoding.COUNTERS, 0, None, None, step=step, width=width, source=ranges), body.bytes()
+    residuals = _to_zigzag(differences - step * gaps)
+    width = (int(residuals.max()).bit_length() + 7) // 8
+    body, chunk = SectionWriter(), ColumnChunk(Encoding.COUNTERS, 0, None, None, step=step, width=width)
+    if is_digest.any():
+        characters = np.frombuffer("".join(split.prefixes).encode(), np.uint8).reshape(-1, _PREFIX_CHARS)
+        heads = np.frombuffer(a2b_base64(characters.tobytes().translate(_TO_STANDARD)), np.uint8)
+        body.add(heads.reshape(-1, _PREFIX_BYTES).T)
+        body.add(_to_planes(lows, _COUNTER_BYTES))
+        body.add(_to_planes(_to_zigzag(np.diff(codes.astype(np.int64), prepend=0)), _CODE_BYTES))
+        chunk = _describe_digests(chunk, characters, lows, highs)
+    else:
+        if len(sizes) > 1:
+            body.add(codes)
+        ranges = list(zip(split.prefixes, lows.tolist(), highs.tolist(), strict=True))
+        chunk = msgspec.structs.replace(chunk, source=msgspec.json.encode(ranges).decode())
+    body.add(_to_planes(residuals, width))
+    return chunk, body.bytes()
+
+
+def _describe_digests(chunk: ColumnChunk, characters: np.ndarray, lows: np.ndarray, highs: np.ndarray) -> ColumnChunk:
+    """Return the metadata of a DIGESTS chunk, given the characters and the bounds of the counters of each prefix.
+
+    The digests are cut into ranges where their times are furthest apart, so that a sender that lags, or whose clock is
+    wrong, does not make the block seem to hold all times in between.
+    """
+    prefixes, is_digest = characters.view(f"S{_PREFIX_CHARS}").ravel(), lows >= DIGEST_COUNTER_MIN
+    digests = np.flatnonzero(is_digest)
+    digests = digests[np.argsort(prefixes[digests])]
+    times = read_digest_times(characters[digests])
+    distances = np.diff(times)
+    widest = np.argsort(-distances, kind="stable")[: limits.BLOCK_DIGEST_RANGES_MAX - 1]
+    groups = [
+        *np.flatnonzero(~is_digest).reshape(-1, 1),
+        *np.split(digests, np.sort(widest[distances[widest] > 1]) + 1),
+    ]
+    ranges = [
+        (prefixes[one[0]].decode(), prefixes[one[-1]].decode(), int(lows[one].min()), int(highs[one].max()))
+        for one in groups
+    ]
+    return msgspec.structs.replace(
+        chunk,
+        encoding=Encoding.DIGESTS,
+        base=int(np.count_nonzero(times == 0)),
+        count=len(prefixes),
+        source=msgspec.json.encode(ranges).decode(),
+    )
+
+
+def _to_zigzag(numbers: np.ndarray) -> np.ndarray:
+    zigzag: np.ndarray = (numbers << 1 ^ numbers >> 63).view(np.uint64)
+    return zigzag
+
+
+def _to_planes(numbers: np.ndarray, width: int) -> np.ndarray:
+    """Return the lowest bytes of all 64-bit numbers, then their second bytes, and so on."""
+    return numbers.view(np.uint8).reshape(-1, 8)[:, :width].T
 
 
 def _gaps(seq_nos: np.ndarray) -> np.ndarray:
@@ -129,36 +186,74 @@ def _gaps(seq_nos: np.ndarray) -> np.ndarray:
 # --- reading ---------------------------------------------------------------------------------------------------------
 
 
-def read_counter_ranges(chunk: ColumnChunk) -> list[CounterRange]:
-    """Return the prefixes of a COUNTERS chunk with the bounds of their counters, without reading its bytes."""
-    ranges: list[CounterRange] = _RANGES.decode(chunk.source)
+def read_id_ranges(chunk: ColumnChunk) -> list[IdRange]:
+    """Return ranges that contain all ids of a COUNTERS or DIGESTS chunk, without reading its bytes."""
+    if chunk.encoding is Encoding.COUNTERS:
+        return [(prefix, prefix, low, high) for prefix, low, high in _COUNTER_RANGES.decode(chunk.source)]
+    ranges: list[IdRange] = _ID_RANGES.decode(chunk.source)
     return ranges
 
 
+def read_prefixes(block: SourceBlock) -> pa.StringArray:
+    """Return the prefixes of a DIGESTS chunk, without decoding the ids of its rows."""
+    chunk = block.chunk_metadata(ID)
+    assert chunk is not None
+    return _decode_prefixes(SectionReader(block.chunk_bytes(ID)), chunk.count)
+
+
+def _decode_prefixes(parts: SectionReader, count: int) -> pa.StringArray:
+    spend_bytes(_ROW_COST_BYTES * count)
+    heads = parts.array(count * _PREFIX_BYTES, np.uint8).reshape(_PREFIX_BYTES, count).T.tobytes()
+    characters = b2a_base64(heads, newline=False).translate(_TO_URL_SAFE)
+    offsets = np.arange(count + 1, dtype=np.int32) * np.int32(_PREFIX_CHARS)
+    return pa.StringArray.from_buffers(count, pa.py_buffer(offsets), pa.py_buffer(characters))
+
+
 def read_counters(block: SourceBlock) -> Counters:
-    """Return the ids of a block with a COUNTERS chunk, through the node's cache."""
-    return block.cached((ID, "counters"), lambda: (_decode_counters(block), 9 * block.row_count))
+    """Return the ids of a block with a COUNTERS or DIGESTS chunk, through the node's cache."""
+
+    def decode() -> tuple[Counters, int]:
+        split = _decode_counters(block)
+        return split, split.codes.nbytes + split.counters.nbytes + _PREFIX_MEMORY_BYTES * len(split.prefixes)
+
+    return block.cached((ID, "counters"), decode)
+
+
+def _from_planes(parts: SectionReader, count: int, width: int) -> np.ndarray:
+    """Read the section that :func:`_to_planes` has made (uint64)."""
+    words: np.ndarray = np.zeros((count, 8), np.uint8)
+    words[:, :width] = parts.array(count * width, np.uint8).reshape(width, count).T
+    return words.view(np.uint64).ravel()
+
+
+def _from_zigzag(zigzag: np.ndarray) -> np.ndarray:
+    numbers: np.ndarray = (zigzag >> np.uint64(1)).view(np.int64) ^ -(zigzag.view(np.int64) & 1)
+    return numbers
 
 
 def _decode_counters(block: SourceBlock) -> Counters:
     chunk, rows = block.chunk_metadata(ID), block.row_count
     assert chunk is not None
     spend_bytes(_ROW_COST_BYTES * rows)
-    prefixes, lows, _ = zip(*read_counter_ranges(chunk), strict=True)
     parts = SectionReader(block.chunk_bytes(ID))
-    listed = parts.array(rows, np.uint8) if len(prefixes) > 1 else np.zeros(rows, np.uint8)
-    words: np.ndarray = np.zeros((rows, 8), np.uint8)
-    words[:, : chunk.width] = parts.array(rows * chunk.width, np.uint8).reshape(chunk.width, rows).T
-    zigzag: np.ndarray = words.view(np.uint64).ravel()
-    residuals = (zigzag >> np.uint64(1)).view(np.int64) ^ -(zigzag.view(np.int64) & 1)
+    if chunk.encoding is Encoding.DIGESTS:
+        prefixes = _decode_prefixes(parts, chunk.count).to_pylist()
+        lows = _from_planes(parts, chunk.count, _COUNTER_BYTES).view(np.int64)
+        listed = np.cumsum(_from_zigzag(_from_planes(parts, rows, _CODE_BYTES)))
+        listed = listed.astype(np.min_scalar_type(chunk.count - 1))
+    else:
+        ranges = read_id_ranges(chunk)
+        prefixes, lows = [one[0] for one in ranges], np.array([one[2] for one in ranges], np.int64)
+        listed = parts.array(rows, np.uint8) if len(prefixes) > 1 else np.zeros(rows, np.uint8)
+    residuals = _from_zigzag(_from_planes(parts, rows, chunk.width))
     numbers = view_numbers(block.values(SEQ_NO, None))
     written = np.argsort(numbers, kind="stable")
     order = written[np.argsort(listed, kind="stable")]
-    codes: np.ndarray = np.empty(rows, np.uint8)
+    codes: np.ndarray = np.empty(rows, listed.dtype)
     counters: np.ndarray = np.empty(rows, np.int64)
     codes[written] = listed
     counters[order] = np.cumsum(residuals + chunk.step * _gaps(numbers[order]))
-    counters += np.array(lows, np.int64)[codes]
+    counters += lows[codes]
     return Counters(prefixes=prefixes, codes=codes, counters=counters)
 
 

@@ -34,6 +34,8 @@ _OUTLIER_SHARE: Final = 10
 _STRETCH_ROWS_MIN: Final = 4
 #: A lookup should not have to search more blocks of a run, because each may need a hash index that takes milliseconds.
 _SEARCHED_BLOCKS_MAX: Final = 4
+#: A segment gets the file if it has fewer rows than this for each digest without a time.
+_TIMELESS_SHARE: Final = 8
 
 
 def needs_id_file(segment: Segment) -> bool:
@@ -41,7 +43,9 @@ def needs_id_file(segment: Segment) -> bool:
     if segment.entry.format == OLDEST_SEGMENT_FORMAT or segment.key_search is None:
         return True
     if not (search := segment.key_search).recipe:
-        return False  # Generated ids always move on, and rows are seldom read by them.
+        # Generated ids move on, and rows are seldom read by them. Only digests without a time are scattered.
+        chunks = (block.chunk_metadata(ID) for block in segment.blocks)
+        return _TIMELESS_SHARE * sum(chunk.base for chunk in chunks if chunk is not None) > segment.rows
     run = max(segment.runs, key=lambda run: len(run.blocks) if run.sorted_by else 0)
     is_long = bool(run.sorted_by) and len(run.blocks) > _SEARCHED_BLOCKS_MAX
     is_spread = is_long and search.count_searched_blocks(run) > _SEARCHED_BLOCKS_MAX

@@ -19,10 +19,11 @@ import numpy as np
 from cratepy.model.cluster.routing import key_text
 from cratepy.storage.chunks.column_cache import ColumnCache
 from cratepy.storage.chunks.encoding import Encoding
+from cratepy.storage.io.hashing import hash_array, hash_id
 from cratepy.storage.rows.cells import CellReader
 from cratepy.storage.segment.blocks import ID
 from cratepy.storage.segment.derived_ids import read_recipe
-from cratepy.storage.segment.generated_ids import read_counter_ranges, read_counters
+from cratepy.storage.segment.generated_ids import read_counters, read_id_ranges, read_prefixes
 from cratepy.storage.segment.key_recipes import KeyRecipe
 from cratepy.storage.segment.runs import Run
 from cratepy.storage.segment.series_index import SeriesIndex, build_series_index
@@ -57,6 +58,7 @@ class _BlockKeys:
         "_block",
         "_cache",
         "_entry",
+        "_has_digests",
         "_is_sorted",
         "_parts",
         "_recipe",
@@ -72,16 +74,17 @@ class _BlockKeys:
         self._parts = [(part.source, part.type, part.is_ordered) for part in recipe]
         chunk = block.chunk_metadata(ID)
         self._is_sorted = chunk is not None and chunk.encoding is Encoding.PRIMARY_KEY and chunk.step == 1
+        self._has_digests = chunk is not None and chunk.encoding is Encoding.DIGESTS
         #: True if the key is one number, and the block is sorted by it.
         self.is_sorted_number = self._is_sorted and len(recipe) == 1 and recipe[0].is_number
         self._bisections = 0
 
     def boxes(self) -> list[_Box]:
-        """Return boxes that together contain all keys: one for each prefix of generated ids, otherwise just one."""
+        """Return boxes that together contain all keys: one for each range of generated ids, otherwise just one."""
         if not self._recipe:
             chunk = self._block.chunk_metadata(ID)
             assert chunk is not None
-            return [((prefix, prefix), (low, high)) for prefix, low, high in read_counter_ranges(chunk)]
+            return [((first, last), (low, high)) for first, last, low, high in read_id_ranges(chunk)]
         chunks = (self._block.chunk_metadata(source) if is_ordered else None for source, _, is_ordered in self._parts)
         return [[(None, None) if chunk is None else (chunk.minimum, chunk.maximum) for chunk in chunks]]
 
@@ -108,6 +111,10 @@ class _BlockKeys:
 
     def find(self, key: Key, key_hash: int) -> int:
         """Return the position of the row with this key, or -1."""
+        if self._has_digests:
+            known, hashed = self._prefix_hashes(), hash_id(key[0])
+            if (at := bisect_left(known, hashed)) == len(known) or known[at] != hashed:
+                return -1
         if self._is_sorted and self._bisections < _BISECTIONS_MAX and not self._cache.peek(self._entry):
             self._bisections += 1
             return self._bisect(key)
@@ -119,6 +126,23 @@ class _BlockKeys:
                 return position
             at += 1
         return -1
+
+    def may_have_any(self, keys: KeyBatch) -> bool:
+        """Return False if the block has digest ids but none of the keys' prefixes, which saves building its index."""
+        if not self._has_digests:
+            return True
+        known, wanted = np.asarray(self._prefix_hashes()), keys.prefix_hashes
+        return bool((known.take(known.searchsorted(wanted), mode="clip") == wanted).any())
+
+    def _prefix_hashes(self) -> memoryview:
+        """Return the sorted hashes of the prefixes of a block with digest ids."""
+
+        def build() -> tuple[memoryview, int]:
+            hashes = np.sort(hash_array(read_prefixes(self._block)))
+            return hashes.data, hashes.nbytes + _ENTRY_BYTES
+
+        known: memoryview = self._cache.get((*self._entry[:3], "prefixes"), build)
+        return known
 
     def _is_at(self, position: int, key: Key) -> bool:
         """Return True if the row at this position has the key."""
@@ -376,6 +400,8 @@ class KeySearch:
     def find_many(self, keys: KeyBatch) -> tuple[np.ndarray, np.ndarray]:
         """Return the indexes of the keys that the segment has, and their rows (both int64)."""
         boxes = [box for group in self._groups for box in group.overlapping(keys)] if keys.count else []
+        if not self.recipe:
+            boxes = [(holder, box) for holder, box in boxes if type(holder) is _BlockKeys and holder.may_have_any(keys)]
         if not boxes:
             return _NOTHING, _NOTHING
         if keys.count < _KEYS_PER_BLOCK_MIN * len(boxes):
@@ -397,7 +423,7 @@ class KeySearch:
 def find_common_recipe(blocks: Sequence[StoredBlock]) -> KeyRecipe | None:
     """Return the recipe of all blocks, which is empty for generated ids, or None if some ids are stored or differ."""
     chunks = [chunk for block in blocks if (chunk := block.chunk_metadata(ID)) is not None]
-    if all(chunk.encoding is Encoding.COUNTERS for chunk in chunks):
+    if all(chunk.encoding in (Encoding.COUNTERS, Encoding.DIGESTS) for chunk in chunks):
         return ()
     first = chunks[0]
     if any(chunk.encoding is not first.encoding or chunk.source != first.source for chunk in chunks):

@@ -194,6 +194,11 @@ class KeyBatch:
     def hashes(self) -> np.ndarray:
         return hash_keys(self.columns)
 
+    @cached_property
+    def prefix_hashes(self) -> np.ndarray:
+        """Return the hashes of the distinct prefixes of generated ids."""
+        return hash_array(self.columns[0].unique())
+
     def values_at(self, chosen: np.ndarray) -> list[list[Any]]:
         """Return the values of the chosen keys as a Python list for each column."""
         return [column.take(chosen).tolist() for column in self._arrays]

@@ -9,7 +9,7 @@ from cratepy.model.cluster.state import ClusterState, Coordination
 from cratepy.protocols.node.capabilities import Capability
 from tests.cluster.states import created, node, started, with_nodes
 
-NEW = int(Capability.SEGMENT_FORMAT_4)
+NEW = int(Capability.SEGMENT_FORMAT_5)
 
 
 def new(name, incarnation=2):
@@ -39,16 +39,16 @@ class Master:
 
 def test_a_new_cluster_creates_its_tables_with_the_newest_format():
     table = Master(new("a")).state.tables["uuid-t"].definition
-    assert (table.segment_format, table.version) == (4, 1)
+    assert (table.segment_format, table.version) == (5, 1)
 
 
 def test_tables_change_their_format_and_version_when_the_last_node_is_upgraded():
     master = Master(new("a"), old("b"))
     assert master.create("u") == {2}
     assert find_unknown_feature(master.state, NEW - 1) is None
-    assert master.see(new("a"), new("b")) == {4}
+    assert master.see(new("a"), new("b")) == {5}
     assert [table.definition.version for table in master.state.tables.values()] == [2, 2]
-    assert "format 4" in find_unknown_feature(master.state, NEW - 1).description
+    assert "format 5" in find_unknown_feature(master.state, NEW - 1).description
 
 
 def test_an_older_node_can_restart_although_it_has_no_vote_and_no_shards():
@@ -56,13 +56,13 @@ def test_an_older_node_can_restart_although_it_has_no_vote_and_no_shards():
     assert master.see(new("a")) == master.create("u") == {2}
     assert master.see(new("a"), old("b", 2)) == {2}
     assert master.see(new("a")) == {2}
-    assert master.see(new("a"), new("c")) == {4}
+    assert master.see(new("a"), new("c")) == {5}
 
 
 def test_nobody_waits_for_an_older_node_that_was_decommissioned():
     master = Master(new("a"), old("b"))
     master.change(replace(master.state, coordination=replace(master.state.coordination, retired=("b",))))
-    assert master.see(new("a")) == {4}
+    assert master.see(new("a")) == {5}
 
 
 @pytest.mark.parametrize("has_vote", [True, False])
@@ -72,18 +72,19 @@ def test_a_new_master_waits_for_an_absent_voter_or_holder_of_shards(has_vote):
     master.see(new("a"))
     master.switch = SegmentFormatSwitch()
     assert master.create("u") == {2}
-    assert master.see(new("a"), new("b")) == {4}
+    assert master.see(new("a"), new("b")) == {5}
 
 
 def test_later_tables_get_the_format_while_a_node_is_absent():
     master = Master(new("a"), new("b"), voters=("a", "b"))
-    assert master.see(new("a")) == master.create("u") == {4}
+    assert master.see(new("a")) == master.create("u") == {5}
 
 
 def test_tables_get_the_newest_format_that_all_nodes_read():
-    release = replace(node("b"), protocol_level=NEW - 1, is_data=False)
+    release = replace(node("b"), protocol_level=Capability.SEGMENT_FORMAT_4 - 1, is_data=False)
     master = Master(new("a"), old("b"))
     assert master.see(new("a"), replace(release, ephemeral_id="again")) == {3}
-    assert find_unknown_feature(master.state, NEW - 1) is None
+    assert find_unknown_feature(master.state, release.protocol_level) is None
     assert master.see(new("a")) == master.create("u") == {3}
-    assert master.see(new("a"), new("b")) == {4}
+    assert master.see(new("a"), replace(new("b", 3), protocol_level=NEW - 1)) == {4}
+    assert master.see(new("a"), new("b")) == {5}

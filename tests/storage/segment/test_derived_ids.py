@@ -132,14 +132,15 @@ def test_generated_ids_of_many_processes_and_with_extreme_counters_are_kept(proc
     assert shard.get(ids, ["_id"]) == scanned(shard, ["_id"]) == [(one,) for one in ids]
 
 
-def test_damaged_counters_fail_the_shard(tmp_path: Path) -> None:
-    definition, ids = table((("n", BIGINT),)), [f"{0:012}{number**2:08}" for number in range(50)]
+@pytest.mark.parametrize(("first", "encoding"), [("A", Encoding.COUNTERS), ("0", Encoding.DIGESTS)])
+def test_damaged_counters_fail_the_shard(first: str, encoding: Encoding, tmp_path: Path) -> None:
+    definition, ids = table((("n", BIGINT),)), [f"{0:012}{first}{number**2:07}" for number in range(50)]
     shard = open_shard(tmp_path, definition=definition)
     shard.write(batch_of([(0,)] * len(ids), definition, ids=ids))
     shard.flush()
     chunk = shard.segments()[0].blocks[0].chunk_metadata("_id")
     assert chunk is not None
-    assert chunk.encoding is Encoding.COUNTERS
+    assert chunk.encoding is encoding
     shard.close()
     with next(tmp_path.rglob("columns")).open("r+b") as file:
         file.seek(chunk.offset)

@@ -436,11 +436,11 @@ def test_a_merge_that_reads_corrupt_data_fails_the_copy(tmp_path: Path) -> None:
 def test_a_segment_in_another_format_is_refused_with_a_version_error(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    shard = open_shard(tmp_path / "s", definition=table((("n", BIGINT),), segment_format=5))
+    shard = open_shard(tmp_path / "s", definition=table((("n", BIGINT),), segment_format=6))
     write(shard, 0, [pa.array([1])])
     with monkeypatch.context() as patch:
-        patch.setattr("cratepy.storage.segment.segment.NEWEST_SEGMENT_FORMAT", 5)
+        patch.setattr("cratepy.storage.segment.segment.NEWEST_SEGMENT_FORMAT", 6)
         shard.flush()
     shard.close()
-    with pytest.raises(ShardFailed, match="has format 5; this version reads formats 2 to 4"):
+    with pytest.raises(ShardFailed, match="has format 6; this version reads formats 2 to 5"):
         open_shard(tmp_path / "s", definition=table((("n", BIGINT),)), create=False)

@@ -1,0 +1,55 @@
+"""Makes row ids from the digest of a request, so that a retry gives its rows the ids that they already have.
+
+A digest id has the form of a generated id, 12 characters of prefix and 8 of counter, and is routed like one:
+
+    time (24 bits) | digest (48 bits) | 1 | digest (26 bits) | number of the row (21 bits)
+
+The time is in seconds. It wraps around after 194 days, and is 0 if it is not known. Its digits ascend in ASCII, so
+segments skip the blocks of other times. The counters of generated ids never have the highest bit set. Ids are stored,
+so a change of this layout would make a retry during an upgrade store its rows again. See decision 0111.
+"""
+
+from __future__ import annotations
+
+import base64
+from typing import Final
+
+import numpy as np
+import pyarrow as pa
+
+DIGEST_BYTES: Final = 12
+DIGEST_COUNTER_MIN: Final = 1 << 47
+_ROW_BITS: Final = 21
+_TIME_DIGITS: Final = np.frombuffer(b"-0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZ_abcdefghijklmnopqrstuvwxyz", np.uint8)
+_TIME_SHIFTS: Final = np.array([18, 12, 6, 0])
+_ID_CHARS: Final = 20
+
+
+def make_digest_ids(digests: bytes, times_s: np.ndarray, numbers: np.ndarray | None = None) -> pa.StringArray:
+    """Return the ids of the rows with these ``numbers`` (int64) under one digest and time.
+
+    Without ``numbers``, each digest and its time give one id, in which the digest also takes the bits of the number.
+    """
+    parts = np.frombuffer(digests, np.uint8).reshape(len(times_s), DIGEST_BYTES)
+    words: np.ndarray = np.zeros((len(parts), 8), np.uint8)
+    words[:, 2:] = parts[:, 6:]
+    counters = words.view(">i8").ravel().astype(np.int64) % DIGEST_COUNTER_MIN
+    if numbers is not None:
+        counters = (counters >> _ROW_BITS << _ROW_BITS) + numbers & DIGEST_COUNTER_MIN - 1
+    tails = (counters + DIGEST_COUNTER_MIN).astype(">i8").view(np.uint8).reshape(-1, 8)[:, 2:]
+    characters: np.ndarray = np.empty((len(counters), _ID_CHARS), np.uint8)
+    characters[:, :4] = _TIME_DIGITS[times_s[:, np.newaxis] >> _TIME_SHIFTS & 63]
+    characters[:, 4:12], characters[:, 12:] = _encode(parts[:, :6]), _encode(tails)
+    offsets: np.ndarray = np.arange(0, characters.size + 1, _ID_CHARS, dtype=np.int32)
+    return pa.StringArray.from_buffers(len(counters), pa.py_buffer(offsets), pa.py_buffer(characters))
+
+
+def read_digest_times(characters: np.ndarray) -> np.ndarray:
+    """Return the time of each id or prefix, given a row of characters for each (int64)."""
+    times: np.ndarray = (_TIME_DIGITS.searchsorted(characters[:, :4]) << _TIME_SHIFTS).sum(axis=1)
+    return times
+
+
+def _encode(rows: np.ndarray) -> np.ndarray:
+    """Return the 8 base64url characters of each row of 6 bytes."""
+    return np.frombuffer(base64.urlsafe_b64encode(rows.tobytes()), np.uint8).reshape(-1, 8)
