@@ -388,11 +388,12 @@ class ExecutionService:
         *,
         timeout_s: float | None,
         is_trial: bool = False,
+        ids: pa.StringArray | None = None,
     ) -> BatchResult:
         """Execute an INSERT for the rows of an Arrow batch. See :mod:`~cratepy.execution.writes.batches`."""
         if self._batch_inserts is None:
             self._batch_inserts = await trio.to_thread.run_sync(self._load_batch_inserts)
-        insert = self._batch_inserts.try_insert if is_trial else self._batch_inserts.insert
+        insert = self._batch_inserts.try_insert if is_trial else partial(self._batch_inserts.insert, ids=ids)
         await self._check_master(compiled.plan)
         job = self._jobs.start(context, classification=classify_plan(compiled.plan), timeout_s=timeout_s)
 

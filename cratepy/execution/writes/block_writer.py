@@ -60,7 +60,7 @@ from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.settings.access_paths import AccessPath, Declined, run_path, take_path
 from cratepy.records import dataclass
-from cratepy.storage.rows.ids import ids_at
+from cratepy.storage.rows.ids import IdArray, ids_at
 from cratepy.types.arrow import stored_type
 from cratepy.types.data_types import DataType
 
@@ -293,7 +293,10 @@ class BlockWriter:
                     error.column = name
         if not grown:
             add_sequence_values(block, dict(program.numbered), numbers)
-            self._choose_ids(block, context)
+            if program.ids is None:
+                self._choose_ids(block, context)
+            else:
+                block.ids = IdArray(program.ids)
             program.complete(block, self._engine, context, self._ids.take)
             if program.checks_blocks_first:
                 _check_partition_blocks(block, self._cluster.state)
@@ -428,10 +431,10 @@ class BlockWriter:
         Return the rows whose conflicting row has since been deleted, which must be inserted again.
         """
         conflict = program.conflict
-        if conflict is None:
+        if conflict is None and program.ids is None:
             outcome.errors.update({block_rows[i]: DuplicateKey(DUPLICATE_KEY_MESSAGE) for i in duplicates})
             return []
-        if not conflict.assignments:
+        if conflict is None or not conflict.assignments:
             outcome.skipped.update(block_rows[i] for i in duplicates)
             return []
         rows = batch.take(pa.array(duplicates, type=pa.int64()))

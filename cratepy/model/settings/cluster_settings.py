@@ -17,6 +17,7 @@ SHARDS_PER_SCHEMA: Final = "cluster.max_shards_per_schema"
 #: The name of a schema follows.
 SHARDS_OF_SCHEMA: Final = "cluster.max_shards_of_schema."
 TIME_AHEAD: Final = "ingest.max_time_ahead"
+RECOGNIZE_RETRIES: Final = "ingest.recognize_retries"
 SCHEMA_ORDER: Final = "promql.schema_order"
 PROMOTED_ATTRIBUTES: Final = "promql.promote_resource_attributes"
 
@@ -203,6 +204,10 @@ _DECLARATIONS: Final = (
     _declare(
         "ingest.partition_interval", ("hour", "day", "week", "month", "quarter", "year"), "month",
         "The time that one partition covers in the tables that data from agents creates.",
+    ),
+    _declare(
+        RECOGNIZE_RETRIES, "boolean", "true",
+        "Whether log records that a sender repeats are stored only once, if their ids or times show that.",
     ),
     _declare(
         "ingest.retention_period", "age", None,

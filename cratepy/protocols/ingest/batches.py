@@ -85,6 +85,18 @@ class SentRecords:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class RecordIds:
+    """The ids that the rows at some ascending positions get in each attempt of a request."""
+
+    positions: np.ndarray
+    ids: pa.StringArray
+
+    def at(self, positions: np.ndarray) -> pa.StringArray:
+        """Return the ids of the rows at some of the positions."""
+        return self.ids.take(self.positions.searchsorted(positions))
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class TableBatch:
     """Rows for one table. Their columns are matched by name, and converted like those of a Parquet file."""
 
@@ -106,6 +118,8 @@ class TableBatch:
     time_columns: tuple[str, ...] = (TIME_COLUMN,)
     #: Set for log records, which have no key that would keep a retry from storing them again.
     sent: SentRecords | None = None
+    #: The ids that the writer has made from ``sent``. A row whose id exists is skipped.
+    ids: RecordIds | None = None
 
 
 @dataclass(slots=True, kw_only=True)
@@ -124,6 +138,8 @@ class TupleBatch:
     point_columns: tuple[str, ...] = ()
     #: True if some of those rows lack some of the other columns.
     has_gaps: bool = False
+    #: See `TableBatch`.
+    sent: SentRecords | None = None
 
 
 #: What a decoder returns for a table. It may return a `TupleBatch` only if it has no other batch for the table.

@@ -8,11 +8,13 @@ nanoseconds to microseconds.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from itertools import repeat
 from typing import Any, Final
 
 import msgspec
+import numpy as np
 from opentelemetry.proto.collector.logs.v1.logs_service_pb2 import ExportLogsServiceRequest
 from opentelemetry.proto.collector.metrics.v1.metrics_service_pb2 import ExportMetricsServiceRequest
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
@@ -20,7 +22,7 @@ from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTrace
 from cratepy.caches import BulkCache
 from cratepy.errors import BadRequest
 from cratepy.protocols.ingest.allowances import Allowance
-from cratepy.protocols.ingest.batches import Batch, Outcome, series_id, shorten
+from cratepy.protocols.ingest.batches import Batch, Outcome, SentRecords, digest_request, series_id, shorten
 from cratepy.protocols.ingest.fixed_tables import (
     ELEMENT_BYTES,
     JSON_FACTOR,
@@ -93,8 +95,10 @@ def decode_export_request(
     records = RecordCollector(schema, _TABLES[signal], allowance or Allowance())
     reader = MessageReader(_SIGNALS[signal][0], body, allowance=records.allowance, is_json=is_json)
     scopes = _walk_scopes(reader, signal, records, cache)
+    sent = None
     if signal == "logs":
-        _add_logs(reader, scopes, records, now_us)
+        times_ns, observed_ns = _add_logs(reader, scopes, records, now_us)
+        sent = SentRecords(digest=digest_request(body, "otlp"), times_ns=times_ns, observed_ns=observed_ns)
     elif signal == "traces":
         _add_spans(reader, scopes, records, is_json=is_json)
     else:
@@ -103,7 +107,8 @@ def decode_export_request(
         _check_signal(body, signal, is_json=is_json)
     if reader.has_repaired:
         records.outcome.warnings.append(REPAIR_WARNING)
-    return records.build_batches(keys or {}, tuples_max=tuples_max), records.outcome
+    batches = records.build_batches(keys or {}, tuples_max=tuples_max)
+    return batches if sent is None else [replace(batch, sent=sent) for batch in batches], records.outcome
 
 
 def _check_signal(body: bytes, signal: str, *, is_json: bool) -> None:
@@ -188,16 +193,20 @@ def _convert_nested_time(time_ns: int) -> datetime | None:
 # --- logs ------------------------------------------------------------------------------------------------------------
 
 
-def _add_logs(reader: MessageReader, scopes: Iterable[_Scope], records: RecordCollector, now_us: int) -> None:
+def _add_logs(reader: MessageReader, scopes: Iterable[_Scope], records: RecordCollector, now_us: int) -> np.ndarray:
+    """Add the log records, and return the times and the observed times that the sender has given the valid ones."""
+    times_ns: list[int] = []
     for parts, origin, _ in scopes:
         for part in parts:
             try:
-                row = _convert_log_record(reader.parse(part), now_us)
+                row = _convert_log_record(record := reader.parse(part), now_us)
             except InvalidRecord as error:
                 records.refuse(error)
                 continue
             json_bytes = len(row["attributes"]) + (len(row["body"]) if row["is_body_json"] else 0)
             records.add(LOGS, row, JSON_FACTOR * json_bytes, shared=origin)
+            times_ns += record.time_unix_nano, record.observed_time_unix_nano
+    return np.array(times_ns, np.uint64).reshape(-1, 2).T
 
 
 def _convert_log_record(record: Any, now_us: int) -> Row:

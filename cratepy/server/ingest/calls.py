@@ -35,6 +35,7 @@ from cratepy.protocols.ingest.slices import is_quick_to_plan, plan_write
 from cratepy.server.client_memory import ClientMemory
 from cratepy.server.ingest.forecast import Forecast
 from cratepy.server.ingest.future_rows import refuse_future_rows
+from cratepy.server.ingest.retries import identify_records
 from cratepy.server.ingest.tables import check_may_write, session_catalog
 from cratepy.server.ingest.tuples import TupleWriter
 from cratepy.server.ingest.writer import try_batches, write_batches
@@ -258,7 +259,7 @@ class Call:
         """
         self.outcome = outcome = outcome or Outcome()
         outcome.total = outcome.refused + sum(len(batch.rows) for batch in given)
-        given = await refuse_future_rows(self.session, given, outcome)
+        given = await refuse_future_rows(self.session, await identify_records(self.session, given), outcome)
         if is_doubtful := bool(self.load.forecast.find_doubtful(self.session, given, outcome)):
             given = [one.to_batch(range(len(one.rows))) if isinstance(one, TupleBatch) else one for one in given]
         batches = [batch for batch in given if isinstance(batch, TableBatch)]

@@ -129,15 +129,19 @@ def create_statement(name: RelationName, template: TableTemplate, state: Cluster
     if key:
         elements.append(f"PRIMARY KEY ({', '.join(map(quoted_name, key))})")
     routing = "" if template.routing is None else f" BY ({quoted_name(template.routing)})"
-    shards = _setting(state, "number_of_shards") or max(1, sum(node.is_data for node in state.nodes.values()))
     options = ", ".join(
         f"{quoted_name(option)} = {quote_literal(value) if isinstance(value, str) else value}"
         for option, value in {**settings, **template.settings}.items()
     )
     return (
         f"CREATE TABLE IF NOT EXISTS {quoted_name(name.schema, name.name)} ({', '.join(elements)})"
-        f" CLUSTERED{routing} INTO {shards} SHARDS{partitioning} WITH ({options})"
+        f" CLUSTERED{routing} INTO {count_new_shards(state)} SHARDS{partitioning} WITH ({options})"
     )
+
+
+def count_new_shards(state: ClusterState) -> int:
+    """Return the number of shards that a table for agents gets if it is created now."""
+    return int(str(_setting(state, "number_of_shards"))) or max(1, sum(node.is_data for node in state.nodes.values()))
 
 
 def session_catalog(session: Session) -> CatalogView:

@@ -202,7 +202,8 @@ async def _write_blocks(
         if batch.is_repeated and _may_merge_at_once(block.batch, table):
             await _merge(session, target, block, outcome, skips_unchanged=True)
             continue
-        skipped = await _insert(session, target, table, block, batch.on_duplicate, outcome)
+        ids = None if batch.ids is None else batch.ids.at(block.positions)
+        skipped = await _insert(session, target, table, block, batch.on_duplicate, outcome, ids)
         if len(skipped) and batch.on_duplicate is OnDuplicate.MERGE:
             await _merge(session, target, await trio.to_thread.run_sync(block.take, skipped), outcome)
         else:
@@ -313,10 +314,11 @@ async def _insert(
     rows: _Rows,
     on_duplicate: OnDuplicate,
     outcome: Outcome,
+    ids: pa.StringArray | None,
 ) -> np.ndarray:
     """Insert the rows that are new. Return the indexes of those that were skipped because their key exists."""
     text = _build_insert(table, rows, on_duplicate)
-    failed, skipped = await _execute(session, target, text, rows.batch, rows.flat, outcome)
+    failed, skipped = await _execute(session, target, text, rows.batch, rows.flat, outcome, ids)
     for error, indexes in failed:
         _refuse(outcome, rows.positions[indexes], error)
     outcome.written += rows.batch.num_rows - len(skipped) - sum(len(indexes) for _, indexes in failed)
@@ -418,12 +420,18 @@ def write_insert_text(table: RelationName, names: Sequence[str], defaulted: Coll
 
 
 async def _execute(
-    session: Session, target: TargetTable, text: str, batch: pa.RecordBatch, flat: FlatRows | None, outcome: Outcome
+    session: Session,
+    target: TargetTable,
+    text: str,
+    batch: pa.RecordBatch,
+    flat: FlatRows | None,
+    outcome: Outcome,
+    ids: pa.StringArray | None = None,
 ) -> tuple[list[tuple[CrateError, np.ndarray]], np.ndarray]:
     """Execute an INSERT for a batch. Return each error with the indexes of its rows, and the skipped rows' indexes."""
     try:
         target.find()  # A block may have been set meanwhile, which the compiler would not call temporary.
-        result = await session.insert_batch(await session.compile(text, is_ingest=True), batch, flat)
+        result = await session.insert_batch(await session.compile(text, is_ingest=True), batch, flat, ids=ids)
     except CrateError as error:
         return [(error, np.arange(batch.num_rows))], np.arange(0)
     outcome.warnings += [warning for warning in result.warnings if warning not in outcome.warnings]

@@ -224,6 +224,7 @@ class Execution(Protocol):
         *,
         timeout_s: float | None,
         is_trial: bool = False,
+        ids: pa.StringArray | None = None,
     ) -> BatchResult:
         """Execute an INSERT for the rows of an Arrow batch, and return the rows that failed or were skipped."""
 
@@ -791,6 +792,7 @@ class Session:
         flat: FlatRows | None = None,
         *,
         is_trial: bool = False,
+        ids: pa.StringArray | None = None,
     ) -> BatchResult:
         """Run an INSERT whose targets are the columns of an Arrow batch, for the rows of that batch.
 
@@ -800,7 +802,7 @@ class Session:
         context, timeout_s = self.make_context(compiled, ()), self.settings.statement_timeout_s
         try:
             return await self.services.execution.insert_batch(
-                compiled, context, batch, flat, timeout_s=timeout_s, is_trial=is_trial
+                compiled, context, batch, flat, timeout_s=timeout_s, is_trial=is_trial, ids=ids
             )
         finally:
             self.finish()

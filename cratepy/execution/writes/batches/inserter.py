@@ -64,19 +64,25 @@ class BatchInserter:
     infer_type: Callable[[pa.Array], DataType]
 
     async def insert(
-        self, plan: InsertPlan, context: StatementContext, batch: pa.RecordBatch, flat: FlatRows | None
+        self,
+        plan: InsertPlan,
+        context: StatementContext,
+        batch: pa.RecordBatch,
+        flat: FlatRows | None,
+        ids: pa.StringArray | None = None,
     ) -> BatchResult:
         """Add the batch's new columns to the table, write its rows, and return the rows that failed or were skipped.
 
-        ``flat`` is what one of the node's own decoders knows about the rows. It is trusted.
+        ``flat`` is what one of the node's own decoders knows about the rows. It is trusted. ``ids`` take the place of
+        generated ones, and a row whose id exists is skipped.
         """
         assert tuple(batch.schema.names) == plan.targets
-        if flat is not None and (rows := list_rows(plan, batch, flat)) is not None:
+        if ids is None and flat is not None and (rows := list_rows(plan, batch, flat)) is not None:
             started = run_path(AccessPath.SINGLE_WRITES, context, self.few_rows.start, plan, context, rows)
             if started is not None:
                 outcome = await self.few_rows.finish(started)
                 return BatchResult(outcome.written, outcome.errors, outcome.skipped, ())
-        return await self._insert_block(plan, context, batch, flat)
+        return await self._insert_block(plan, context, batch, flat, ids)
 
     async def try_insert(
         self, plan: InsertPlan, context: StatementContext, batch: pa.RecordBatch, flat: FlatRows | None
@@ -89,13 +95,18 @@ class BatchInserter:
         return BatchResult(0, trial.errors, set(), ())
 
     async def _insert_block(
-        self, plan: InsertPlan, context: StatementContext, batch: pa.RecordBatch, flat: FlatRows | None
+        self,
+        plan: InsertPlan,
+        context: StatementContext,
+        batch: pa.RecordBatch,
+        flat: FlatRows | None,
+        ids: pa.StringArray | None,
     ) -> BatchResult:
         """Do the work of :meth:`insert` on the columnar path."""
         types = await trio.to_thread.run_sync(self._infer_types, plan, batch) if plan.new_columns else {}
         if not types:
             try:
-                return await self._write(plan, context, batch, flat, may_change_schema=False)
+                return await self._write(plan, context, batch, flat, ids, may_change_schema=False)
             except SchemaChangeNeeded as needed:
                 types = needed.types
         trial = await self._drop_invalid_rows(plan, context, batch, flat, types)
@@ -103,7 +114,8 @@ class BatchInserter:
         await _add_columns(
             plan, {new.name: types[new.name] for new in plan.new_columns if new.name in types}, self.cluster
         )
-        result = await self._write(plan, context, trial.batch, flat, may_change_schema=True)
+        ids = None if ids is None else ids.take(rows)
+        result = await self._write(plan, context, trial.batch, flat, ids, may_change_schema=True)
         errors = trial.errors | dict(zip(rows[list(result.errors)].tolist(), result.errors.values(), strict=True))
         return dataclasses.replace(result, errors=errors, skipped=set(rows[list(result.skipped)].tolist()))
 
@@ -138,6 +150,7 @@ class BatchInserter:
         context: StatementContext,
         batch: pa.RecordBatch,
         flat: FlatRows | None,
+        ids: pa.StringArray | None,
         *,
         may_change_schema: bool,
     ) -> BatchResult:
@@ -148,7 +161,7 @@ class BatchInserter:
         read = self._make_reader(plan, context, batch, flat, self.objects, warnings)
         # The sender repeats the whole batch after a block, and a table without a key would store its other rows again.
         has_key = bool(definition_of(self.cluster, plan.table_uuid, plan.table).primary_key)
-        program = _build_program(plan, may_change_schema=may_change_schema, checks_blocks_first=not has_key)
+        program = _build_program(plan, may_change_schema=may_change_schema, checks_blocks_first=not has_key, ids=ids)
         may_inline = flat is not None and flat.text_bytes <= limits.INGEST_INLINE_BODY_BYTES
         block, started = await self.blocks.build_and_start_write(
             program, read, batch.num_rows, context, is_raw=True, may_inline=may_inline

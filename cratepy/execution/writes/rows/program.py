@@ -152,6 +152,8 @@ class WriteProgram:
     #: are replaced.
     conflict: Changes | None
     overwrites: bool = False
+    #: The ids of the rows of one block, in place of generated ones. A row whose id exists is skipped.
+    ids: pa.StringArray | None = None
     #: If True, no row is written if one of the rows' partitions is blocked.
     checks_blocks_first: bool = False
     #: If False, rows that need new keys or wider types raise SchemaChangeNeeded.

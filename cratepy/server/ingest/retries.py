@@ -1,0 +1,167 @@
+"""Gives log records ids that a retry of their request gives them again, so that their shards store them only once.
+
+That needs the sender's own ids, or times that show that an equal request cannot hold new records. Other records get
+generated ids, because losing a line is worse than storing it twice. Nothing here may depend on the node or its clock.
+See decision 0111.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import Counter
+from collections.abc import Sequence
+from dataclasses import replace
+from functools import partial
+from hashlib import blake2b
+from typing import Final
+
+import numpy as np
+import pyarrow as pa
+import trio
+import xxhash
+
+from cratepy import limits
+from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.cluster.digest_ids import DIGEST_BYTES, make_digest_ids
+from cratepy.model.cluster.routing import routing_hashes, routing_shards_of
+from cratepy.model.settings.cluster_settings import RECOGNIZE_RETRIES
+from cratepy.protocols.ingest.batches import Batch, RecordIds, SentRecords, TableBatch
+from cratepy.records import dataclass
+from cratepy.server.ingest.tables import count_new_shards, session_catalog
+from cratepy.server.session.session import Session
+
+_NS_PER_US, _NS_PER_MS, _NS_PER_S = 10**3, 10**6, 10**9
+#: A request with this many different times in milliseconds spans a stretch of time that does not come again.
+_MILLISECOND_TIMES_MIN: Final = 8
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class IdScope:
+    """What the ids of a batch depend on besides its request."""
+
+    user: str
+    #: The shards and the routing shards of the table's new partitions, or (1, 1) to spread the rows over all shards.
+    layout: tuple[int, int]
+    #: A unique text, for the records that cannot be recognized although others of their batch can.
+    unique: str
+
+
+async def identify_records(session: Session, batches: Sequence[Batch]) -> Sequence[Batch]:
+    """Return the batches with ids for those log records that a retry can be recognized by."""
+    state = session.services.cluster.state
+    if all(batch.sent is None for batch in batches) or state.setting(RECOGNIZE_RETRIES) is False:
+        return batches
+    identified = []
+    for batch in batches:
+        if batch.sent is not None and (layout := _find_layout(session, batch)) is not None:
+            if not isinstance(batch, TableBatch):
+                batch = replace(batch.to_batch(range(len(batch.rows))), sent=batch.sent)
+            scope = IdScope(user=session.user, layout=layout, unique=session.services.clock.new_id())
+            make = partial(make_record_ids, batch, scope)
+            is_quick = len(batches) == 1 and _count_steps(batch, scope) <= limits.INGEST_INLINE_IDS_MAX
+            batch = replace(batch, ids=make() if is_quick else await trio.to_thread.run_sync(make))
+        identified.append(batch)
+    return identified
+
+
+def _find_layout(session: Session, batch: Batch) -> tuple[int, int] | None:
+    """Return the layout of the table that a batch has or will create, or None if a primary key gives the ids."""
+    catalog = session_catalog(session)
+    table = catalog.find((batch.table.schema, batch.table.name))
+    if not isinstance(table, TableDefinition):
+        shards = count_new_shards(catalog.state)
+        return shards, routing_shards_of(shards)
+    if table.primary_key:
+        return None
+    is_routed_by_id = table.clustered_by in (None, "_id")
+    return (table.shards, table.routing_shards) if table.partitioned_by and is_routed_by_id else (1, 1)
+
+
+def _count_steps(batch: TableBatch, scope: IdScope) -> float:
+    """Return about how many ids :func:`make_record_ids` tries. Hashing the values of rows can take any time."""
+    assert batch.sent is not None
+    return batch.rows.num_rows * scope.layout[0] if batch.sent.ids is None else math.inf
+
+
+def make_record_ids(batch: TableBatch, scope: IdScope) -> RecordIds | None:
+    """Return the ids for the rows of a decoder's batch, or None if an equal request could hold new records."""
+    sent, count = batch.sent, batch.rows.num_rows
+    assert sent is not None
+    assert len(sent.times_ns) == count
+    times = np.stack([one.astype(np.uint64) for one in (sent.times_ns, sent.observed_ns) if one is not None])
+    own = np.flatnonzero([bool(one) for one in sent.ids or ()])
+    is_unique = len(own) < count and cannot_recur(times)
+    if not is_unique and not len(own):
+        return None
+    positions = np.arange(1, count + 1) if batch.positions is None else batch.positions.astype(np.int64)
+    key = blake2b(ascii((scope.user, batch.table.schema, batch.table.name)).encode(), digest_size=32).digest()
+    times_s = (times.max(axis=0) // np.uint64(_NS_PER_S)).astype(np.int64)
+    source = key + (sent.digest if is_unique else scope.unique.encode())
+    ids = _number_rows(source, times_s.max(keepdims=True), positions, (1, 1) if len(own) else scope.layout)
+    if len(own):
+        order = np.arange(count)
+        order[own] = count + np.arange(len(own))
+        digests = _digest_records(key, sent, batch.rows, own)
+        ids = pa.concat_arrays([ids, make_digest_ids(digests, times_s[own])]).take(order)
+    return RecordIds(positions=positions, ids=ids)
+
+
+def cannot_recur(times_ns: np.ndarray) -> bool:
+    """Return True if a sender's times (uint64) are so fine that another request with all of them is a retry."""
+    # A time in milliseconds that has been a float is off by less than a microsecond.
+    fractions = times_ns % np.uint64(_NS_PER_MS)
+    if ((fractions >= _NS_PER_US) & (fractions <= _NS_PER_MS - _NS_PER_US)).any():
+        return True
+    return len(np.unique(times_ns[times_ns % np.uint64(_NS_PER_S) != 0])) >= _MILLISECOND_TIMES_MIN
+
+
+def _number_rows(source: bytes, time_s: np.ndarray, positions: np.ndarray, layout: tuple[int, int]) -> pa.StringArray:
+    """Return the ids of a request's rows at some positions, which route to one shard or a few if that pays."""
+    (shards, routing_shards), last = layout, int(positions.max())
+    parts = math.ceil(last * shards / limits.ID_POOL_IDS_MAX)
+    is_dense = len(positions) > max(limits.WRITE_INLINE_ROWS, last // limits.ID_POOL_PARTS_MAX)
+    if not is_dense or parts >= min(shards, limits.ID_POOL_PARTS_MAX):
+        return make_digest_ids(_digest(source), time_s, positions)
+    # The number of a row depends on these values. With other values, it must not get the id of another row.
+    digest = _digest(source + b" %d %d %d" % (shards, routing_shards, parts))
+    first_shard, chosen = int.from_bytes(digest) % shards, list[pa.StringArray]()
+    step = (last + 4 * math.isqrt(last)) * shards // parts
+    while sum(map(len, chosen)) <= last:
+        tried = make_digest_ids(digest, time_s, np.arange(step) + step * len(chosen))
+        routed = routing_hashes(tried) % routing_shards // (routing_shards // shards)
+        chosen.append(tried.filter((routed - first_shard) % shards < parts))
+    return pa.concat_arrays(chosen).take(positions)
+
+
+def _digest_records(key: bytes, sent: SentRecords, rows: pa.RecordBatch, own: np.ndarray) -> bytes:
+    """Return a digest for each of the rows that have an id of the sender, which does not depend on the other rows.
+
+    It covers the values, so a record that reuses an id is stored too. Equal records of a request are numbered.
+    """
+    assert sent.ids is not None
+    contents: np.ndarray = np.zeros((len(own), 3), np.uint64)
+    contents[:, 0] = sent.times_ns[own]
+    contents[:, 1] = 0 if sent.observed_ns is None else sent.observed_ns[own]
+    for name, column in zip(rows.schema.names, rows.columns, strict=True):
+        if not pa.types.is_timestamp(column.type):  # Those may have the time of the node's clock.
+            contents[:, 2] += _hash_values(column, xxhash.xxh3_64_intdigest(name.encode()))[own]
+    digests, seen = [], Counter[bytes]()
+    for row, content in zip(own.tolist(), contents.view("V24").ravel().tolist(), strict=True):
+        record = b"%b%b%a" % (key, content, sent.ids[row])
+        seen[record] += 1
+        digests.append(_digest(b"%b %d" % (record, seen[record])))
+    return b"".join(digests)
+
+
+def _hash_values(column: pa.Array, seed: int) -> np.ndarray:
+    """Return a hash of each value of a column of scalars or JSON texts, and 0 for NULL as for a missing column."""
+    if pa.types.is_dictionary(column.type):
+        hashes = np.append(_hash_values(column.dictionary, seed), np.uint64(0))
+        return hashes.take(column.indices.fill_null(-1).to_numpy())
+    values = (column.storage if isinstance(column, pa.ExtensionArray) else column).cast(pa.large_string())
+    texts = values.cast(pa.large_binary()).to_pylist()
+    return np.array([0 if text is None else xxhash.xxh3_64_intdigest(text, seed) for text in texts], np.uint64)
+
+
+def _digest(data: bytes) -> bytes:
+    return blake2b(data, digest_size=DIGEST_BYTES).digest()
