@@ -224,6 +224,22 @@ def test_fields_of_other_types(tmp_path: Path) -> None:
     run_local_script(script, tmp_path)
 
 
+def test_values_and_keys_that_have_no_sub_column(tmp_path: Path) -> None:
+    async def script(node: LocalNode) -> None:
+        settings = '"mapping.keep_conflicts" = true, "mapping.total_fields.limit" = 4'
+        await node.sql(f"CREATE TABLE t (id INT, body TEXT, o OBJECT) CLUSTERED INTO 1 SHARDS WITH ({settings})")
+        await node.sql("INSERT INTO t VALUES (0, 'id=x level:warn', {status = 200})")
+        await node.sql("INSERT INTO t VALUES (1, '', {status = 'timeout', \"late.key\" = 5})")
+        await node.sql("REFRESH TABLE t")
+        for text in ("status:timeout", "o.late.key:5", "o.late.key>4", "-id=x", "-level:warn"):
+            assert await find(node, "t", text) == [1], text
+        session = Session(node.statements.for_sessions, user="crate", aborts_transactions=False)
+        compiled = await session.compile("SELECT id FROM t WHERE search(body, 'level:warn')")
+        assert compiled.notices == ("There is no field level, so level:warn is searched as text",)
+
+    run_local_script(script, tmp_path)
+
+
 def test_a_search_sees_only_the_columns_of_its_view(tmp_path: Path) -> None:
     async def script(node: LocalNode) -> None:
         await load_lines(node, "fine")
@@ -237,10 +253,16 @@ def test_a_search_sees_only_the_columns_of_its_view(tmp_path: Path) -> None:
             await run(node, query, "service:*", user="reader")
         with pytest.raises(CrateError, match=r"unknown|privilege"):
             await run(node, "SELECT id FROM fine WHERE search(body, $1)", "", user="reader")
+        # Read as text, the lost field would make a view with a negation show more rows.
+        await node.sql("CREATE VIEW others AS SELECT id FROM fine WHERE search(body, '-service:api')")
+        await node.sql("ALTER TABLE fine RENAME COLUMN service TO program")
+        for statement in ("SELECT id FROM others", "CREATE VIEW v AS SELECT id FROM fine WHERE search(body, 'a:b')"):
+            with pytest.raises(CrateError, match="there is no field"):
+                await node.sql(statement)
         with pytest.raises(UnsupportedFeature, match="CHECK"):
             await node.sql("CREATE TABLE checked (body TEXT CHECK (search(body, 'a')))")
         with pytest.raises(UnsupportedFeature, match="constant or a parameter"):
-            await node.sql("SELECT id FROM fine WHERE search(body, service)")
+            await node.sql("SELECT id FROM fine WHERE search(body, program)")
 
     run_local_script(script, tmp_path)
 

@@ -18,6 +18,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection
+from dataclasses import replace
 from typing import Final
 
 from cratepy import limits
@@ -52,6 +53,10 @@ class Term:
     has_wildcards: bool
     #: The position of the value in the text, from 1.
     position: int
+    #: True if the search may mean a piece of a line instead, so that a value of another type is no mistake.
+    is_tentative: bool = False
+    #: For a piece of text that looks like ``name:value``, the name, which no field has.
+    unknown_field: str | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,18 +79,21 @@ class AnyOf:
 Condition = Term | Not | AllOf | AnyOf
 
 
-def parse_search(text: str, fields: Collection[str]) -> Condition:
-    """Parse a search of a relation whose fields have these names. Raises InvalidSearch."""
+def parse_search(text: str, fields: Collection[str], *, is_stored: bool = False) -> Condition:
+    """Parse a search of a relation whose fields have these names. Raises InvalidSearch.
+
+    In a search that ``is_stored``, an unknown field is never text. Otherwise a renamed column would change it.
+    """
     if len(text) > limits.SEARCH_CHARS_MAX:
         raise InvalidSearch.for_length(limits.SEARCH_CHARS_MAX)
-    return _Parser(text, fields).parse()
+    return _Parser(text, fields, is_stored=is_stored).parse()
 
 
 class _Parser:
     """A recursive descent parser. Its methods take the ``field`` of an enclosing ``field:(…)``, or None."""
 
-    def __init__(self, text: str, fields: Collection[str]) -> None:
-        self._text, self._fields = text, fields
+    def __init__(self, text: str, fields: Collection[str], *, is_stored: bool) -> None:
+        self._text, self._fields, self._is_stored = text, fields, is_stored
         self._at = self._depth = self._terms = 0
 
     def parse(self) -> Condition:
@@ -135,7 +143,7 @@ class _Parser:
         return condition
 
     def _parse_field_test(self) -> Condition | None:
-        """Parse ``field operator value``. Return None, and consume nothing, if the word is text."""
+        """Parse ``field operator value``. Return None, and consume nothing, if the word does not look like that."""
         text, start = self._text, self._at
         if (written := _QUOTED.match(text, start) or _NAME.match(text, start)) is None:
             return None
@@ -145,19 +153,22 @@ class _Parser:
         if found is None:
             return None
         if name not in self._fields:
-            if found.re is _OPERATOR and not is_quoted:
-                self._refuse_unknown_field(name, found)
-            return None
+            if self._is_stored:
+                raise self._error(f"there is no field {name}. In a view, text that looks like a field needs quotes")
+            if found.re is not _OPERATOR or is_quoted:
+                return None
+            self._refuse_unknown_field(name, found)
+            pasted = self._parse_term(None, ":")
+            return replace(pasted, unknown_field=name) if found[0] == ":" and self._at > found.end() else pasted
         operator = found[0].strip().removeprefix(":") or ":"
-        is_glued = found.re is _OPERATOR
-        if is_glued and (operator == "=" or is_quoted):
+        if found[0] == "=" or (found[0] == ":" and is_quoted):
             # This is how logfmt and JSON write a key, so the piece may be in the line as well as in the field.
             pasted = self._parse_term(None, ":")
             end, self._at = self._at, found.end()
             if not self._is_at_value() or self._find_value_end() != end:
                 self._at = end
                 return pasted
-            return AnyOf((self._parse_term(name, operator if operator in ORDERINGS else ":"), pasted))
+            return AnyOf((replace(self._parse_term(name, ":"), is_tentative=True), pasted))
         self._at = found.end()
         if operator != ":":
             self._peek()
@@ -180,7 +191,7 @@ class _Parser:
             return
         similar = _find_misspelled(name, self._fields)
         if symbol == ":":
-            is_key = any(known.startswith(f"{name.partition('.')[0]}.") for known in self._fields) and "." in name
+            is_key = "." in name and any(known.startswith(f"{name.partition('.')[0]}['") for known in self._fields)
             is_field = similar is not None or is_key or "['" in name or value == "*" or value[0] in '"('
         else:
             is_field = symbol == "!=" or NUMBER.fullmatch(value) is not None or value[0] in '"0123456789'

@@ -26,6 +26,7 @@ from cratepy.sql.analyze.expression.coercion import cast_to
 from cratepy.sql.analyze.expression.compound import build_balanced_tree
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.expression.matching import add_index_lookup, find_index_analyzer, identify_column
+from cratepy.sql.analyze.expression.subscripts import may_have_undeclared_keys
 from cratepy.sql.analyze.query.scope import Scope, Source, TableSource, matches_qualifier
 from cratepy.sql.parse import tree
 from cratepy.sql.parse.search_syntax import NUMBER, ORDERINGS, AllOf, AnyOf, Condition, Not, Term, parse_search
@@ -80,8 +81,10 @@ def analyze_search(a: ExpressionAnalyzer, node: tree.Function) -> Expression:
     if text.value is None:
         return Literal(None, BOOLEAN)
     spend_steps(len(text.value))
-    fields = _Fields(_find_sources(a.scope, column))
-    return _Translator(a, column, fields).translate(parse_search(text.value, fields), is_wanted=True)
+    fields = _Fields(a, _find_sources(a.scope, column))
+    is_stored = bool(a.context.open_views) or (a.context.is_ddl and not a.context.stores_rows)
+    condition = parse_search(text.value, fields, is_stored=is_stored)
+    return _Translator(a, column, fields).translate(condition, is_wanted=True)
 
 
 def _record_for_highlight(a: ExpressionAnalyzer, column: tree.Node, regex: str | None) -> None:
@@ -113,8 +116,8 @@ class _Fields(Mapping[str, list[_Field]]):
     The key ``b`` of the object ``a`` is ``a.b`` and ``a['b']``. It is also ``b``, unless that is a full name.
     """
 
-    def __init__(self, sources: Sequence[Source]) -> None:
-        self._sources = sources
+    def __init__(self, a: ExpressionAnalyzer, sources: Sequence[Source]) -> None:
+        self._a, self._sources = a, sources
 
     @functools.cached_property
     def _by_name(self) -> dict[str, list[_Field]]:
@@ -136,12 +139,16 @@ class _Fields(Mapping[str, list[_Field]]):
         if (found := self._by_name.get(name)) is not None:
             return found
         for dot in (at for at, character in enumerate(name) if character == "."):
-            objects = [one for one in self._by_name.get(name[:dot], ()) if one.type.has_untyped_keys]
+            objects = [one for one in self._by_name.get(name[:dot], ()) if self._has_any_keys(one.type)]
             if objects and name[dot + 1 :]:
                 # Nothing says whether the dots are in one key or nest, so both are tried.
                 paths = dict.fromkeys([(name[dot + 1 :],), tuple(name[dot + 1 :].split("."))])
                 return [_Field(one.column, (*one.keys, *path), UNDEFINED) for one in objects for path in paths]
         raise KeyError(name)
+
+    def _has_any_keys(self, kind: DataType) -> bool:
+        """Return True for an object that may have keys without sub-columns."""
+        return kind.has_untyped_keys or (kind.policy == "dynamic" and may_have_undeclared_keys(self._a, kind))
 
     def __iter__(self) -> Iterator[str]:
         return iter(self._by_name)
@@ -176,6 +183,10 @@ class _Translator:
                 inner = self.translate(operand, is_wanted=not is_wanted)
                 return self._a.call("op_is_distinct_from", [inner, _TRUE], self._column)
             case Term(field=None):
+                if (name := condition.unknown_field) is not None:
+                    self._a.context.notices.append(
+                        f"There is no field {name}, so {condition.value} is searched as text"
+                    )
                 return self._find_words(self._column, condition, is_wanted=is_wanted)
             case Term():
                 return self._test_fields(condition, is_wanted=is_wanted)
@@ -222,10 +233,18 @@ class _Translator:
         assert term.field is not None
         fields = self._fields[term.field]
         tests = [test for field in fields if (test := self._test_field(field, term, is_wanted=is_wanted)) is not None]
-        if not tests:
+        if not tests and term.operator == ":" and not term.has_wildcards and self._a.context.tables_with_conflicts:
+            tests = [self._test_kept_value(field, term) for field in fields if field.keys]
+        if not tests and not term.is_tentative:
             problem = f'the field {term.field} has the type {fields[0].type.name}, so it cannot be compared with "'
             raise InvalidSearch.at(term.position, f'{problem}{term.value}"')
-        return build_balanced_tree("op_or", tests)
+        return build_balanced_tree("op_or", tests or [Literal(False, BOOLEAN)])
+
+    def _test_kept_value(self, field: _Field, term: Term) -> Expression:
+        """Return the test for a value that does not fit its key's type, which only the object itself can hold."""
+        document = tree.CastNode(tree.Name(field.column), tree.TypeName("jsonb"))
+        value = tree.Binary("#>>", document, tree.ArrayNode(tuple(map(tree.StringLiteral, field.keys))))
+        return self._a.analyze(tree.Binary("=", value, tree.StringLiteral(term.value)))
 
     def _test_field(self, field: _Field, term: Term, *, is_wanted: bool) -> Expression | None:
         """Return the test of one field, or None if the term's value makes no sense for its type."""

@@ -245,7 +245,7 @@ def _declared_field_type(
         not a.context.session.fails_on_unknown_object_key or not (is_column or object_type.fields)
     ):
         return UNDEFINED
-    if object_type.policy == "dynamic" and _may_have_undeclared_keys(a, object_type):
+    if object_type.policy == "dynamic" and may_have_undeclared_keys(a, object_type):
         return undeclared_key_type(object_type)
     inner = ", ".join(f'"{field.name}" {field.type.name.upper()}' for field in object_type.fields)
     shown = f"OBJECT({object_type.policy.upper()})" + (f" AS ({inner})" if inner else "")
@@ -255,7 +255,7 @@ def _declared_field_type(
     raise _unknown_key_error(a, shown, name, base, node)
 
 
-def _may_have_undeclared_keys(a: ExpressionAnalyzer, object_type: DataType) -> bool:
+def may_have_undeclared_keys(a: ExpressionAnalyzer, object_type: DataType) -> bool:
     """Return True if the type is that of an object in a table of the statement that keeps keys beyond its limit."""
     columns = (
         one
