@@ -33,6 +33,8 @@ from cratepy.server.session.session import Session
 _NS_PER_US, _NS_PER_MS, _NS_PER_S = 10**3, 10**6, 10**9
 #: A request with this many different times in milliseconds spans a stretch of time that does not come again.
 _MILLISECOND_TIMES_MIN: Final = 8
+#: The smallest batches into which senders usually cut a backlog have this many records.
+_FLOOD_ROWS_MIN: Final = 128
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -90,7 +92,7 @@ def make_record_ids(batch: TableBatch, scope: IdScope) -> RecordIds | None:
     assert len(sent.times_ns) == count
     times = np.stack([one.astype(np.uint64) for one in (sent.times_ns, sent.observed_ns) if one is not None])
     own = np.flatnonzero([bool(one) for one in sent.ids or ()])
-    is_unique = len(own) < count and cannot_recur(times)
+    is_unique = len(own) < count and cannot_recur(times) and not _is_flood(batch.rows)
     if not is_unique and not len(own):
         return None
     positions = np.arange(1, count + 1) if batch.positions is None else batch.positions.astype(np.int64)
@@ -113,6 +115,11 @@ def cannot_recur(times_ns: np.ndarray) -> bool:
     if ((fractions >= _NS_PER_US) & (fractions <= _NS_PER_MS - _NS_PER_US)).any():
         return True
     return len(np.unique(times_ns[times_ns % np.uint64(_NS_PER_S) != 0])) >= _MILLISECOND_TIMES_MIN
+
+
+def _is_flood(rows: pa.RecordBatch) -> bool:
+    """Return True for many equal records. Some senders read the clock once for thousands, and send them in parts."""
+    return rows.num_rows >= _FLOOD_ROWS_MIN and all(one[1:].equals(one[:-1]) for one in rows.columns)
 
 
 def _number_rows(source: bytes, time_s: np.ndarray, positions: np.ndarray, layout: tuple[int, int]) -> pa.StringArray:

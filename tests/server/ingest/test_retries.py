@@ -38,7 +38,7 @@ def make_ids(
     batch = TableBatch(
         table=RelationName("otel", table),
         build_template=LOGS.build_template,
-        rows=pa.record_batch(columns or {"body": ["line"] * len(positions)}),
+        rows=pa.record_batch(columns or {"body": [f"line {one}" for one in positions]}),
         on_duplicate=OnDuplicate.SKIP,
         positions=np.array(positions),
     )
@@ -79,11 +79,17 @@ def test_an_id_never_belongs_to_two_rows_whichever_rows_and_shards_an_attempt_ha
             assert owners.setdefault(row_id, owner := (position, *request.values())) == owner
 
 
+@pytest.mark.parametrize(("lines", "is_recognized"), [("a" * 127, True), ("a" * 128, False), ("a" * 128 + "b", True)])
+def test_a_flood_of_equal_lines_may_go_on_in_an_equal_request(lines: str, is_recognized: bool) -> None:
+    labels = json_column(["{}"], [0] * len(lines))
+    assert bool(make_ids(range(1, len(lines) + 1), line=list(lines), labels=labels)) == is_recognized
+
+
 def test_stored_ids_do_not_change_between_versions() -> None:
     assert make_ids([1]) + make_ids(range(1, 21), shards=3)[-1:] + make_ids([1], own=["a"]) == [
         "HS7--mkevVjgviJBAAAB",
         "HS7-VbdLYuNpvRkgYAA3",
-        "HS7-Kp-8tkcy1yHymvLG",
+        "HS7-r1kKzj8E4CyVjGu1",
     ]
 
 

@@ -7,6 +7,7 @@ action, in their order. Records are only ever added, so ``index`` and ``create``
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import replace
 from typing import Final
 
 import msgspec
@@ -101,7 +102,9 @@ def decode_document(
     if not (text := prepare_text(body, records).strip()):
         raise BadRequest("The request has no document")
     DocumentReader(records, names).add([text], indexes=[index], ids=[id] if id else None)
-    return records.build_batches(body)
+    batches, outcome = records.build_batches(body)
+    # rsyslog gives one time to all lines that it reads at once, so only an id shows that a document is a retry.
+    return batches if id else [replace(batch, sent=None) for batch in batches], outcome
 
 
 def describe_cause(error: CrateError) -> dict[str, str]:
