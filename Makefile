@@ -161,6 +161,9 @@ clients: $(COMPILED) client-tools  ## drivers, ORMs, data frames, dbt and agents
 .drivers/collector: $(wildcard tests/clients/agents/collector/*)
 	@cd tests/clients/agents/collector && go build -o $(CURDIR)/$@ .
 
+.drivers/victoria-logs: $(wildcard benchmarks/logs/victoria-logs/*)
+	@cd benchmarks/logs/victoria-logs && go build -o $(CURDIR)/$@ github.com/VictoriaMetrics/VictoriaLogs/app/victoria-logs
+
 .drivers/go-drivers: $(wildcard tests/clients/drivers/go/*)
 	@cd tests/clients/drivers/go && go build -o $(CURDIR)/$@ .
 
@@ -186,7 +189,7 @@ layers: $(STAMP)  ## import-linter: packages import only downwards
 	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --target .drivers/tpch duckdb==1.5.5 duckdb-extension-tpch==1.5.5
 	@touch $@
 
-bench: $(COMPILED) .drivers/peers/.installed  ## benchmarks against PostgreSQL and DuckDB in the same run (needs Debian's postgresql)
+bench: $(COMPILED) .drivers/peers/.installed $(if $(filter logs,$(or $(ARGS),logs)),.drivers/victoria-logs)  ## benchmarks against PostgreSQL and DuckDB in the same run (needs Debian's postgresql)
 	@$(BIN)/python -m benchmarks $(ARGS)
 
 bench-storage: $(STAMP)  ## storage against raw Arrow, DuckDB, SQLite: ARGS="insert get"; BENCH_ROWS=1000000 is a short run

@@ -20,7 +20,6 @@ from benchmarks import (
     growth,
     idle,
     join_order,
-    logs,
     mirrors,
     partitions,
     point_read,
@@ -37,6 +36,7 @@ from benchmarks import (
     watching,
 )
 from benchmarks.common import Claim, print_claims
+from benchmarks.logs import report as logs
 from benchmarks.machine_data import report as machine_data
 from benchmarks.promql import report as promql
 from benchmarks.requests import report as requests

@@ -8,9 +8,12 @@ import subprocess
 import urllib.request
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
+from pathlib import Path
 from typing import IO, Final
 
 from harness.processes import START_TIMEOUT_S, polls
+
+_ROOT: Final = Path(__file__).parents[2]
 
 
 @dataclass(frozen=True)
@@ -19,13 +22,17 @@ class Program:
 
     package: str
     upstream_name: str
+    #: If Debian lacks the program: the file that the Makefile builds, relative to the repository.
+    built: str | None = None
 
     def find(self) -> str | None:
-        return shutil.which(self.package) or shutil.which(self.upstream_name)
+        built = shutil.which(_ROOT / self.built) if self.built else None
+        return str(built) if built else shutil.which(self.package) or shutil.which(self.upstream_name)
 
 
 PROMETHEUS: Final = Program("prometheus", "prometheus")
 VICTORIA_METRICS: Final = Program("victoria-metrics", "victoria-metrics-prod")
+VICTORIA_LOGS: Final = Program("victoria-logs", "victoria-logs-prod", built=".drivers/victoria-logs")
 NODE_EXPORTER: Final = Program("prometheus-node-exporter", "node_exporter")
 
 
@@ -34,7 +41,10 @@ class MissingPrograms(Exception):
 
 
 def require(programs: Iterable[Program]) -> None:
-    if missing := " ".join(sorted({program.package for program in programs if program.find() is None})):
+    absent = [program for program in programs if program.find() is None]
+    if unbuilt := " ".join(program.built for program in absent if program.built):
+        raise MissingPrograms(f"A program is missing. Build it with `make {unbuilt}`, which needs Go.")
+    if missing := " ".join(sorted({program.package for program in absent})):
         raise MissingPrograms(
             f"These programs are not on the PATH: {missing}. On Debian, run "
             f"`apt-get install --no-install-recommends {missing}`. The benchmark starts its own processes, so you can "

@@ -4,22 +4,20 @@ from __future__ import annotations
 
 import contextlib
 import shutil
-import tempfile
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
-from pathlib import Path
 from typing import Final
 
 from benchmarks.common import Claim
 from benchmarks.promql.report import PEERS
-from benchmarks.series import programs
 from benchmarks.series.report import OURS
 from benchmarks.series.servers import Cratepy, Prometheus, VictoriaMetrics
 from benchmarks.size import asking, questions
 from benchmarks.size.asking import Session, Timing
 from benchmarks.size.fleet import Fleet
+from benchmarks.size.options import Options, run_parts
 from benchmarks.size.questions import Question
-from benchmarks.size.stores import Options, Store, write_samples
+from benchmarks.size.stores import Store, write_samples
 from harness.processes import peak_memory_mib
 
 _PROMETHEUS, _VICTORIA = Prometheus.name, VictoriaMetrics.name
@@ -33,14 +31,7 @@ _RATE_S: Final = 6.0
 
 def run(options: Options | None = None) -> list[Claim]:
     """Return a claim for each aim. Raises WrongData if a server's answer is not cratepy's."""
-    options = options or Options()
-    try:
-        programs.require(program for name, program in PEERS.items() if name not in options.without)
-    except programs.MissingPrograms as error:
-        raise SystemExit(str(error)) from None
-    with tempfile.TemporaryDirectory(prefix="bench-") as temporary:
-        options = replace(options, data=options.data or Path(temporary))
-        return [claim for part in options.parts or PARTS for claim in PARTS[part](options)]
+    return run_parts(options or Options(), PARTS, PEERS)
 
 
 def _scale(pods: int, options: Options) -> int:
@@ -59,9 +50,9 @@ def _pods(options: Options) -> Iterator[Claim]:
     fleet = _wide_fleet(options)
     stores = {name: Store(name, fleet, options) for name in (OURS, *PEERS) if name not in options.without}
     costs = {name: store.load() for name, store in stores.items()}
-    _print_row(str(fleet), stores)
-    _print_row("  writing a sample: CPU µs", (f"{cost.cpu_us:.1f}" for cost in costs.values()))
-    _print_row("  bytes of a sample, with all files", (f"{cost.bytes:.2f}" for cost in costs.values()))
+    print_row(str(fleet), stores)
+    print_row("  writing a sample: CPU µs", (f"{cost.cpu_us:.1f}" for cost in costs.values()))
+    print_row("  bytes of a sample, with all files", (f"{cost.bytes:.2f}" for cost in costs.values()))
     with asking.start_sessions({name: store.create_server() for name, store in stores.items()}) as sessions:
         yield from _compare(_PANELS, fleet, sessions, by_cpu=False)
         rates = {
@@ -69,7 +60,7 @@ def _pods(options: Options) -> Iterator[Claim]:
             for name, session in sessions.items()
         }
     title = f"small panels at {asking.VIEWERS} connections"
-    _print_row(f"  {title}, a second", (f"{rate:,.0f}" for rate in rates.values()))
+    print_row(f"  {title}, a second", (f"{rate:,.0f}" for rate in rates.values()))
     if _PROMETHEUS in stores:
         yield Claim(title, rates[OURS], rates[_PROMETHEUS], "/s", _PROMETHEUS, 1, False)
         yield Claim("writing a sample", costs[OURS].cpu_us, costs[_PROMETHEUS].cpu_us, "CPU µs", _PROMETHEUS, 0.5, True)
@@ -80,9 +71,9 @@ def _history(options: Options) -> Iterator[Claim]:
     fleet = _long_fleet(options)
     stores = {name: Store(name, fleet, options) for name in (OURS, _VICTORIA) if name not in options.without}
     costs = [store.load() for store in stores.values()]
-    _print_row(str(fleet), stores)
-    _print_row("  writing a sample: CPU µs", (f"{cost.cpu_us:.1f}" for cost in costs))
-    _print_row("  bytes of a sample, with all files", (f"{cost.bytes:.2f}" for cost in costs))
+    print_row(str(fleet), stores)
+    print_row("  writing a sample: CPU µs", (f"{cost.cpu_us:.1f}" for cost in costs))
+    print_row("  bytes of a sample, with all files", (f"{cost.bytes:.2f}" for cost in costs))
     with asking.start_sessions({name: store.create_server() for name, store in stores.items()}) as sessions:
         yield from _compare(questions.HISTORY, fleet, sessions, by_cpu=True)
     _print_sql(questions.HISTORY, stores[OURS])
@@ -92,13 +83,13 @@ def _cluster(options: Options) -> Iterator[Claim]:
     fleet = _wide_fleet(options)
     stores = {OURS: Store(OURS, fleet, options, nodes=3), "one node": Store(OURS, fleet, options)}
     costs = [store.load() for store in stores.values()]
-    _print_row(str(fleet), ("three nodes, a replica", "one node"))
-    _print_row("  writing a sample: CPU µs", (f"{cost.cpu_us:.1f}" for cost in costs))
+    print_row(str(fleet), ("three nodes, a replica", "one node"))
+    print_row("  writing a sample: CPU µs", (f"{cost.cpu_us:.1f}" for cost in costs))
     print(f"    {_LEGEND}")
     with asking.start_sessions({name: store.create_server() for name, store in stores.items()}) as sessions:
         for question in _PANELS:
             three, one = asking.ask_promql(question, fleet, sessions).values()
-            _print_row(f"  {question.name}", (three, one))
+            print_row(f"  {question.name}", (three, one))
             if question in questions.SMALL_PANELS:
                 name = f"three nodes: {question.name}"
                 yield Claim(name, three.later_cpu_ms, one.later_cpu_ms, "CPU ms", "one node", 2, True)
@@ -110,7 +101,7 @@ def _growth(options: Options) -> Iterator[Claim]:
         ("ten times the series", questions.ANY_METRIC, wide, replace(wide, pods=max(2, wide.pods // 10))),
         ("ten times the history", questions.HISTORY[0], long, replace(long, scrapes=long.scrapes // 10)),
     )
-    _print_row(f"with memory.limit={_SMALL_MEMORY}", ("all the data", "a tenth"))
+    print_row(f"with memory.limit={_SMALL_MEMORY}", ("all the data", "a tenth"))
     print(f"    {_LEGEND}")
     for title, question, *fleets in pairs:
         timings = []
@@ -118,7 +109,7 @@ def _growth(options: Options) -> Iterator[Claim]:
             (store := Store(OURS, fleet, options)).load()
             with asking.start_sessions({OURS: store.create_server(_SMALL_MEMORY)}) as sessions:
                 timings += asking.ask_promql(replace(question, runs=200), fleet, sessions).values()
-        _print_row(f"  {title}: {question.name}", timings)
+        print_row(f"  {title}: {question.name}", timings)
         yield Claim(title, timings[0].later_cpu_ms, timings[1].later_cpu_ms, "CPU ms", "a tenth", 1.5, True)
 
 
@@ -130,8 +121,8 @@ def _million(options: Options) -> Iterator[Claim]:
     assert isinstance(server, Cratepy)
     with server.running() as pids, peak_memory_mib(server.node) as peak_mib:
         cpu_us = write_samples(server, pids, fleet)
-        _print_row(f"{fleet}, memory.limit={_MILLION_LIMIT_MIB}mb", [OURS])
-        _print_row("  writing a sample: CPU µs", [f"{cpu_us:.1f}"])
+        print_row(f"{fleet}, memory.limit={_MILLION_LIMIT_MIB}mb", [OURS])
+        print_row("  writing a sample: CPU µs", [f"{cpu_us:.1f}"])
         all_pods = Question(name="all pods", route="label/pod/values")
         asked = [replace(one, runs=5) for one in (*questions.LISTS, all_pods, questions.ANY_METRIC)]
         with contextlib.closing(Session(server.urls[0], pids)) as session:
@@ -150,7 +141,7 @@ def _compare(
     print(f"    {_LEGEND}")
     for question in asked:
         timings = asking.ask_promql(question, fleet, sessions)
-        _print_row(f"  {question.name}", timings.values())
+        print_row(f"  {question.name}", timings.values())
         for at, (suffix, aim) in enumerate(((", first run", question.first_aim), ("", question.aim))):
             if aim is not None and aim[0] in timings:
                 ours, theirs = choose(timings[OURS])[at], choose(timings[aim[0]])[at]
@@ -161,10 +152,10 @@ def _print_sql(asked: Sequence[Question], store: Store) -> None:
     print("    in SQL, after another restart")
     with asking.start_sessions({OURS: store.create_server()}) as sessions:
         for question in (one for one in asked if one.sql):
-            _print_row(f"  {question.name}", [asking.ask_sql(question, store.fleet, sessions[OURS])])
+            print_row(f"  {question.name}", [asking.ask_sql(question, store.fleet, sessions[OURS])])
 
 
-def _print_row(title: str, cells: Iterable[object]) -> None:
+def print_row(title: str, cells: Iterable[object]) -> None:
     print(f"  {title:<50}" + "".join(f"{cell!s:>24}" for cell in cells), flush=True)
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import itertools
-import os
 import shutil
 from collections.abc import Sequence
 from dataclasses import dataclass, field
@@ -15,31 +14,18 @@ import msgspec
 from benchmarks.promql.report import SAMPLES_TABLE
 from benchmarks.series import ingest
 from benchmarks.series.report import OURS
-from benchmarks.series.servers import Cratepy, Prometheus, Server, VictoriaMetrics
+from benchmarks.series.servers import Prometheus, Server, VictoriaMetrics
 from benchmarks.series.workloads import CONNECTIONS
 from benchmarks.size.fleet import Fleet
-from harness.installs import InstalledCluster
-from harness.processes import Cluster
+from benchmarks.size.options import Options
 
 MEMORY_LIMIT: Final = "4gb"
 #: The connections are opened again after about so many samples.
 _SAMPLES_PER_TURN: Final = 200_000
 
 
-@dataclass(frozen=True, kw_only=True)
-class Options:
-    """``python -m benchmarks.size --help`` explains each option."""
-
-    parts: Sequence[str] = ()
-    size: float = float(os.environ.get("BENCH_SIZE", "1"))
-    without: Sequence[str] = ()
-    is_installed: bool = True
-    commit: str | None = None
-    data: Path | None = None
-
-
 class WriteCost(msgspec.Struct):
-    """What a sample costs, with the merges that the server does by itself."""
+    """What a sample or a log record costs, with the merges that the server does by itself."""
 
     cpu_us: float
     bytes: float
@@ -56,20 +42,14 @@ class Store:
 
     @property
     def directory(self) -> Path:
-        assert self.options.data is not None
-        version = self.options.commit if self.name == OURS and self.options.commit else self.name
-        return self.options.data / f"{version}-{self.nodes}-{self.fleet.pods}-{self.fleet.scrapes}"
+        return self.options.find_directory(self.name, f"{self.nodes}-{self.fleet.pods}-{self.fleet.scrapes}")
 
     def create_server(self, memory_limit: str = MEMORY_LIMIT) -> Server:
         """Return the server, which is not started yet."""
         self.directory.mkdir(parents=True, exist_ok=True)
         if self.name != OURS:
             return (Prometheus if self.name == Prometheus.name else VictoriaMetrics)(self.directory)
-        # A node opens only a data directory of its own cluster, so the name must not depend on the ports.
-        arguments = {"size": self.nodes, "name": "size", "settings": (f"memory.limit={memory_limit}",)}
-        if self.options.is_installed:
-            return Cratepy(OURS, InstalledCluster(self.directory, commit=self.options.commit, **arguments))
-        return Cratepy(OURS, Cluster(self.directory, **arguments))
+        return self.options.create_cratepy(self.directory, nodes=self.nodes, memory_limit=memory_limit)
 
     def load(self) -> WriteCost:
         """Write the samples unless an earlier part or run has, and return what that cost."""

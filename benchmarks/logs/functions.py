@@ -40,13 +40,13 @@ QUERIES = {
 }
 
 
-def run() -> list[Claim]:
+def run(size: float) -> list[Claim]:
     import duckdb
 
     claims = []
     with tempfile.TemporaryDirectory(prefix="bench-logs-") as directory, cratepy_node() as node:
         file = Path(directory) / "logs.parquet"
-        duckdb.execute(f"COPY ({ROWS} FROM '{clicks.file_of(clicks.ROWS)}') TO '{file}'")
+        duckdb.execute(f"COPY ({ROWS} FROM '{clicks.file_of(round(clicks.ROWS * size))}') TO '{file}'")
         for statement in (TABLE, f"COPY logs FROM '{file}'", "OPTIMIZE TABLE logs"):
             node.sql(statement, timeout_s=3600)
         ours, peer = engines.cratepy(node), engines.duckdb({"logs": file})
