@@ -161,6 +161,20 @@ HTTP_BODY_BYTES_MAX: Final = 100 * MIB
 HTTP_HEADER_BYTES_MAX: Final = 16 * KIB
 #: The parameters in the URL of a GET of Prometheus' API, in which a dashboard lists all values of a variable.
 HTTP_LONG_QUERY_BYTES_MAX: Final = 256 * KIB
+#: The calls that one HTTP/2 connection may have at once, and the memory that each is counted with beside its request.
+HTTP2_STREAMS_MAX: Final = 32
+HTTP2_STREAM_BYTES: Final = 8 * KIB
+#: The closed streams that such a connection remembers, and the different settings that its client may send.
+HTTP2_CLOSED_STREAMS_MAX: Final = 128
+HTTP2_SETTINGS_MAX: Final = 64
+#: The credit of an HTTP/2 client, of which each frame takes 1, and what a second and an authenticated call add to it.
+HTTP2_CREDIT_MAX: Final = 4_000
+HTTP2_CREDIT_PER_S: Final = 100
+HTTP2_CREDIT_PER_REQUEST: Final = 80
+#: This many bytes of a body add 1 to the credit, and as many bytes of any other frame take 1.
+HTTP2_CREDIT_BYTES: Final = 256
+#: The error message of a gRPC call. Clients refuse more than 8 KiB of headers, and escaping triples a byte.
+GRPC_STATUS_BYTES_MAX: Final = KIB
 #: The gzip members in one compressed body, and the bytes that are decompressed in one step.
 HTTP_GZIP_MEMBERS_MAX: Final = 10_000
 HTTP_INFLATE_STEP_BYTES: Final = 4 * KIB

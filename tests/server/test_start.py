@@ -14,6 +14,7 @@ HEAVY = {
     "blake3": "the function blake3",
     "cryptography": "cluster.secret",
     "datafusion": "queries that the engine runs",
+    "h2": "gRPC",
     "dns": "discovery by SRV records",
     "google.protobuf": "data from Prometheus and OpenTelemetry",
     "html.entities": "the analyzer that strips HTML",

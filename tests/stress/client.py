@@ -1,4 +1,7 @@
-"""Sends requests over both protocols and repeats those that an agent would. Any other failure is a finding."""
+"""Sends requests over HTTP, gRPC and PostgreSQL's protocol, and repeats those that an agent would.
+
+Any other failure is a finding.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +14,10 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final, TypeVar
 
 import psycopg
+from h2.errors import ErrorCodes
 
+from cratepy.protocols.ingest.grpc import PREFIX_BYTES, Code
+from harness.grpc_client import GrpcClient
 from harness.processes import Node
 
 T = TypeVar("T")
@@ -52,6 +58,7 @@ class Client:
         self._stop = stop
         self._http = http.client.HTTPConnection(node.host, node.http_port, timeout=PATIENCE_S)
         self._postgres: psycopg.Connection[Any] | None = None
+        self._grpc: GrpcClient | None = None
 
     def close(self) -> None:
         """Close the connections. The next request opens a new one."""
@@ -59,6 +66,9 @@ class Client:
         if self._postgres is not None:
             self._postgres.close()
             self._postgres = None
+        if self._grpc is not None:
+            self._grpc.close()
+            self._grpc = None
 
     def request(
         self, path: str, body: bytes | None = None, headers: Mapping[str, str] = JSON, *, method: str = "POST"
@@ -100,6 +110,25 @@ class Client:
                 raise Finding(f"{error.sqlstate or 'the connection ended without a reply'}: {error}") from error
 
         return self._repeat(subject, attempt)
+
+    def call_grpc(self, method: str, body: bytes, headers: Mapping[str, str]) -> bytes:
+        """Make a gRPC call until it succeeds, and return the message of its reply."""
+
+        def attempt() -> bytes:
+            try:
+                self._grpc = self._grpc or GrpcClient(self.node.host, self.node.http_port, timeout_s=PATIENCE_S)
+                answer = self._grpc.call(method, body, headers)
+            except TimeoutError as error:
+                raise Stuck(f"no reply within {PATIENCE_S:.0f} s") from error
+            except OSError as error:
+                raise Finding(f"the connection ended without a reply: {error!r}") from error
+            if answer.code == Code.UNAVAILABLE or answer.reset_code == ErrorCodes.REFUSED_STREAM:
+                raise _TryAgain("UNAVAILABLE", answer.error)
+            if answer.code != Code.OK:
+                raise Finding(f"gRPC's code {answer.code}: {answer.error}")
+            return answer.body[PREFIX_BYTES:]
+
+        return self._repeat(method, attempt)
 
     def _request_once(self, path: str, body: bytes | None, headers: Mapping[str, str], method: str = "POST") -> bytes:
         try:

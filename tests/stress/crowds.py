@@ -10,7 +10,10 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
+from h2.connection import H2Connection
+
 from harness import prometheus
+from harness.grpc_client import METHODS, encode_frame
 from harness.prometheus import encode_fields
 from tests.protocols.postgres.frames import frame
 from tests.server.postgres.wire import SYNC, execute, parse, plain_bind
@@ -75,7 +78,7 @@ def list_crowds(*, is_mixed: bool) -> Iterator[Crowd]:
     bomb = _http("SQL", "POST /_sql", gzip.compress(_statement("SELECT 1") + b" " * (90 * MB), 1), _encoded("gzip"))
     for crowd in (
         Crowd("idle", list(_large_requests(4 * MB)), 150, is_idle=True),
-        Crowd("half sent", [*large, *_unfinished_sequences(10 * MB)], 70, withheld_bytes=1000),
+        Crowd("half sent", [*large, *_unfinished_sequences(10 * MB), _grpc_calls(10 * MB)], 70, withheld_bytes=1000),
         Crowd("half sent in chunks", chunked, 70, withheld_bytes=1000),
         Crowd("too large", [too_large, _to_chunked(too_large)], 8, withheld_bytes=1000),
         Crowd("compressed", [bomb], 8),
@@ -122,6 +125,18 @@ def _unfinished_sequences(size: int) -> Iterator[Script]:
     yield Script("Bind without Execute", bind + last, is_postgres=True)
     yield Script("batch without Sync", batch + last, is_postgres=True)
     yield Script("row of COPY", _query(b"COPY sink FROM STDIN") + frame(b"d", piece) * 200, is_postgres=True)
+
+
+def _grpc_calls(size: int) -> Script:
+    """Return many calls on one connection, which each announce a message of this size and fill their first window."""
+    connection = H2Connection()
+    connection.initiate_connection()
+    head = {":method": "POST", ":scheme": "http", ":path": METHODS["logs"], ":authority": "x"}
+    beginning, frames = b"\0" + size.to_bytes(4) + bytes(16_000), []
+    for stream_id in range(1, 60, 2):
+        connection.send_headers(stream_id, [*head.items(), ("content-type", "application/grpc")])
+        frames += [connection.data_to_send(), encode_frame(0, stream_id, beginning) * 4]
+    return Script("gRPC", b"".join(frames))
 
 
 def _large_reads() -> Iterator[Script]:

@@ -13,6 +13,7 @@ import psycopg
 import pyarrow as pa
 
 from harness import prometheus
+from harness.grpc_client import METHODS, frame_message
 from harness.prometheus import encode_fields, encode_varint
 from tests.stress.client import Client, Finding
 from tests.stress.ledger import Batch, Table
@@ -175,13 +176,19 @@ def _encode_record(batch: Batch, number: int, *, time_fields: tuple[int, ...], a
 
 
 def _export(batch: Batch, signal: str, records: list[bytes]) -> Send:
+    """Encode a request of OTLP, which every other step sends over gRPC."""
     resource = _encode_attributes(1, {"service.name": "shop", f"r{batch.step}": "new"})
     scope = encode_fields(*((2, record) for record in records))
     body = gzip.compress(encode_fields((1, encode_fields((1, resource), (2, scope)))), 1)
     headers = {"Content-Type": "application/x-protobuf", "Content-Encoding": "gzip"}
 
     def send(client: Client) -> None:
-        if reply := client.request(f"/v1/{signal}?schema={batch.schema}", body, headers):
+        if batch.step % 2:
+            metadata = {"grpc-encoding": "gzip", "default-schema": batch.schema}
+            reply = client.call_grpc(METHODS[signal], frame_message(body, is_compressed=True), metadata)
+        else:
+            reply = client.request(f"/v1/{signal}?schema={batch.schema}", body, headers)
+        if reply:
             raise Finding(f"some {signal} were rejected by {client.node.name}: {reply!r}")
 
     return send

@@ -19,7 +19,7 @@ def encode_export_response(*, rejected_field: str, rejected: int, message: str, 
         return msgspec.json.encode({"partialSuccess": partial} if message else {})
     if not message:
         return b""
-    return encode_bytes_field(1, b"\x08" + _encode_varint(rejected) + encode_bytes_field(2, message.encode()))
+    return encode_bytes_field(1, encode_integer_field(1, rejected) + encode_bytes_field(2, message.encode()))
 
 
 def encode_status(message: str, *, is_json: bool) -> bytes:
@@ -31,6 +31,11 @@ def encode_status(message: str, *, is_json: bool) -> bytes:
 def encode_bytes_field(number: int, value: bytes) -> bytes:
     """Return a field of protobuf that holds bytes, a string or a message."""
     return _encode_varint(number << 3 | 2) + _encode_varint(len(value)) + value
+
+
+def encode_integer_field(number: int, value: int) -> bytes:
+    """Return a field of protobuf that holds an integer that is not negative."""
+    return _encode_varint(number << 3) + _encode_varint(value)
 
 
 def _encode_varint(number: int) -> bytes:

@@ -21,8 +21,8 @@ from cratepy.records import dataclass
 
 log = logging.getLogger("cratepy.node")
 
-#: The ALPN name of each protocol.
-_PROTOCOLS: Final = {"psql": "postgresql", "http": "http/1.1"}
+#: The ALPN names of each protocol, the preferred one first. HTTP/2 serves only gRPC, whose clients offer nothing else.
+_PROTOCOLS: Final = {"psql": ("postgresql",), "http": ("http/1.1", "h2")}
 
 
 class TlsError(CrateError):
@@ -103,7 +103,7 @@ def _make_context(certificate: Certificate, protocol: str) -> ssl.SSLContext:
     """Build the server TLS context for one client protocol. With an authority, clients may present certificates."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
-    context.set_alpn_protocols([_PROTOCOLS[protocol]])
+    context.set_alpn_protocols(_PROTOCOLS[protocol])
     with private_file(certificate.chain) as path:
         context.load_cert_chain(path)
     if certificate.authority:

@@ -26,7 +26,6 @@ from cratepy.errors import (
 )
 from cratepy.execution.ingest_counts import IngestCounts
 from cratepy.model.catalog.roles import Access
-from cratepy.model.settings.session_settings import COMPATIBILITY, CRATEDB
 from cratepy.protocols.http import replies
 from cratepy.protocols.http.requests import (
     BodyRefused,
@@ -43,6 +42,7 @@ from cratepy.protocols.ingest.allowances import Allowance
 from cratepy.records import dataclass
 from cratepy.server.auth.authentication import Authenticator
 from cratepy.server.console.serving import console_reply, is_for_console
+from cratepy.server.http.agent_sessions import AgentSessions, open_session
 from cratepy.server.http.arguments import (
     BulkArguments,
 )
@@ -110,8 +110,7 @@ class HttpConnection:
         self._saved_state: str | None = None
         #: The state that the last statement's request has brought.
         self._given_state: str | None = None
-        #: What the last agent's session was made from, that session, and the version of its settings.
-        self._agent_session: tuple[tuple[str, str | None, int], Session, int] | None = None
+        self._agent_sessions = AgentSessions(services, client)
         self._parser = RequestParser(body_bytes_max=settings.body_bytes_max)
         self._fast_path = HttpFastPath(
             client,
@@ -337,12 +336,14 @@ class HttpConnection:
     async def _handle_agent(self, endpoint: Endpoint, request: Request, user: str, extra: str) -> None:
         """Serve the request of an agent. Most get a session of their own, which no earlier SET can have changed."""
         settings = self._settings
+        lent: contextlib.AbstractContextManager[Session]
         if endpoint.uses_sql_session:
             session = await self._get_session(request, user)
             session.settings.use_request_zone(None)
+            lent = contextlib.nullcontext(session)
         else:
-            session = self._resume_agent_session(request, user)
-        try:
+            lent = self._agent_sessions.lend(request, user)
+        with lent as session:
             reply = await serve(
                 endpoint,
                 request,
@@ -351,30 +352,12 @@ class HttpConnection:
                 counts=settings.ingest_counts,
                 body_bytes_max=settings.body_bytes_max,
             )
-        finally:
-            if session is not self._session:
-                self._services.sessions.remove(session.id)
         if endpoint.uses_sql_session:
             extra += self._report_session()
         encoded = reply.encode(request, extra + state_header(self._services))
         del reply
         self._client.may_refuse_reply = endpoint.protocol is None
         await self._write_reply(encoded)
-
-    def _resume_agent_session(self, request: Request, user: str) -> Session:
-        """Register and return a session for an agent's request. That of the last one serves if it would be the same."""
-        origin = user, request.headers.get("default-schema"), self._services.cluster.state.version
-        if self._agent_session is not None:
-            known_origin, session, settings_version = self._agent_session
-            if known_origin == origin and session.settings.version == settings_version:
-                session.id = self._services.sessions.add(session)
-                return session
-        session = self._open_session(request, user)
-        session.settings.reset_user_sql_settings()
-        if session.settings.is_postgres:
-            session.settings.set(COMPATIBILITY, CRATEDB)  # The statements are ours, whatever the user's default is.
-        self._agent_session = origin, session, session.settings.version
-        return session
 
     # --- pages -------------------------------------------------------------------------------------------------------
 
@@ -438,7 +421,7 @@ class HttpConnection:
             self._session = self._saved_state = None
             if session is not None:
                 await session.aclose()
-            self._session = session = self._open_session(request, user)
+            self._session = session = open_session(self._services, self._client, request, user)
             try:
                 await restore_session(session, state)
             except SessionLost:
@@ -462,26 +445,9 @@ class HttpConnection:
         if self._session is None or self._session.login_user != user:
             if self._session is not None:
                 await self._session.aclose()
-            self._session = self._open_session(request, user)
+            self._session = open_session(self._services, self._client, request, user)
         self._session.token = self._login.token
         return self._session
-
-    def _open_session(self, request: Request, user: str) -> Session:
-        """Return a new session for the user, with the request's Default-Schema."""
-        session = Session(
-            self._services,
-            user=user,
-            aborts_transactions=False,
-            protocol="http",
-            client_address=self._client.peer_address,
-            is_encrypted=self._client.is_encrypted,
-        )
-        schema = request.headers.get("default-schema")
-        if schema:
-            # Headers are decoded as latin-1 (RFC 9110), but clients send UTF-8.
-            name = schema.encode("latin-1").decode("utf-8", "replace").replace('"', '""')
-            session.settings.set("search_path", [f'"{name}"'])
-        return session
 
     async def _handle_sql(self, request: Request, user: str, extra: str) -> bool:
         """Handle a ``/_sql`` or upload request, including its errors.

@@ -2,11 +2,12 @@
 
 As in the PostgreSQL listener, each connection has one task that owns its socket and one session, and a running
 statement is cancelled when the client disconnects. A client that half-closes its connection during a statement counts
-as disconnected.
+as disconnected. A client that begins with the preface of HTTP/2 is served gRPC.
 """
 
 from __future__ import annotations
 
+import importlib
 from collections.abc import Callable
 from typing import Final
 
@@ -26,6 +27,8 @@ from cratepy.server.session.session import SessionServices, default_authenticato
 
 #: The first byte of a TLS handshake.
 _TLS_HANDSHAKE: Final = b"\x16"
+#: The first line of an HTTP/2 connection, with or without TLS.
+_HTTP2_PREFACE: Final = b"PRI * HTTP/2.0\r\n"
 _CONNECTION_CLOSE: Final = "connection: close\r\n"
 
 
@@ -83,8 +86,8 @@ class HttpServer(ClientListener):
         if self._is_full_for(client):
             client.write(replies.reply(503, b"too many connections", content_type=None, extra=_CONNECTION_CLOSE))
             await client.flush()
-        else:
-            await self._serve_requests(client, on_login)
+        elif await self._serve_requests(client, on_login):
+            await self._serve_grpc(client, on_login)
 
     async def _negotiate_tls(self, client: ClientSocket, tls: ClientTls) -> bool:
         """Perform the TLS handshake and return True.
@@ -103,15 +106,17 @@ class HttpServer(ClientListener):
             await client.linger()
         return False
 
-    async def _serve_requests(self, client: ClientSocket, on_login: Callable[[], None]) -> None:
+    async def _serve_requests(self, client: ClientSocket, on_login: Callable[[], None]) -> bool:
         """Serve the client's requests until the connection ends, and cancel a running statement if the client
-        disconnects.
+        disconnects. Return True, with nothing read, if the client speaks HTTP/2 instead.
         """
         connection = HttpConnection(
             client, self._services, self._settings, self._authenticator, self._open_connections, on_login
         )
         try:
             with self._open_connections.track(connection) as scope, scope:
+                if await client.starts_with(_HTTP2_PREFACE):
+                    return True
 
                 def hang_up() -> None:
                     client.on_readable = None  # Only the task can read to the end and close the connection.
@@ -126,3 +131,15 @@ class HttpServer(ClientListener):
         finally:
             with trio.CancelScope(shield=True, deadline=trio.current_time() + limits.CONNECTION_CLOSE_TIMEOUT_S):
                 await connection.aclose()
+        return False
+
+    async def _serve_grpc(self, client: ClientSocket, on_login: Callable[[], None]) -> None:
+        """Serve the calls of an HTTP/2 client until the connection ends."""
+        await trio.to_thread.run_sync(importlib.import_module, "cratepy.server.http.grpc_connection")
+        from cratepy.server.http.grpc_connection import GrpcConnection
+
+        connection = GrpcConnection(
+            client, self._services, self._settings, self._authenticator, self._open_connections, on_login
+        )
+        with self._open_connections.track(connection) as scope, scope:
+            await connection.run()

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from cratepy.protocols.http.requests import Request
-from cratepy.server.ingest import arrow, influx, otlp, prometheus
+from cratepy.server.ingest import arrow, grpc, influx, otlp, prometheus
 from cratepy.server.ingest.elasticsearch import find_elasticsearch_endpoint
 from cratepy.server.ingest.endpoint import Endpoint
 from cratepy.server.ingest.shippers import find_shipper_endpoint
@@ -22,6 +22,7 @@ ENDPOINTS: Final[Mapping[str, Endpoint]] = {
     "/v1/logs": otlp.LOGS,
     "/v1/traces": otlp.TRACES,
     "/v1/metrics": otlp.METRICS,
+    **grpc.METHODS,
 }
 
 

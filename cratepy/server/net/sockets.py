@@ -143,7 +143,7 @@ class ClientSocket:
         self._poll = poll
         self._write_buffer: list[bytes | memoryview] = []
         self._tls: SecureChannel | None = None
-        #: Bytes that have left the write buffer but are not sent yet, and decrypted bytes that are not delivered yet.
+        #: Bytes that have left the write buffer but are not sent yet, and received bytes that are not delivered yet.
         self._unsent: bytes | memoryview = b""
         self._decrypted = b""
         self._waiting: trio.lowlevel.Task | None = None
@@ -214,6 +214,14 @@ class ClientSocket:
                 return b""
         failure, self._failure = self._failure, None
         raise failure
+
+    async def starts_with(self, prefix: bytes) -> bool:
+        """Wait until it is known whether the unread data starts with these bytes. The data stays unread."""
+        data = b""
+        while len(data) < len(prefix) and prefix.startswith(data):
+            data += await self.receive()
+        self._decrypted = data
+        return data.startswith(prefix)
 
     async def receive_rest(self, *, present_bytes: int, wanted_bytes: int) -> bytes:
         """Like :meth:`receive`, for a request of ``wanted_bytes`` of which ``present_bytes`` have arrived.
