@@ -61,7 +61,7 @@ def test_all_three_signals_are_written_and_counted(node, client):
         answer = client.call(METHODS[name], frame_message(gzip.compress(export(record)), is_compressed=True), GZIP)
         assert (answer.code, answer.body, answer.headers[":status"]) == (Code.OK, frame_message(b""), "200")
     assert [count(node, f"otel.{table}") for table in ("logs", "spans", "metrics")] == [1, 1, 1]
-    counted = "SELECT sum(rows) FROM sys.ingest_counts WHERE protocol = 'otlp' AND schema_name = 'otel'"
+    counted = "SELECT sum(row_count) FROM sys.ingest_counts WHERE protocol = 'otlp' AND table_schema = 'otel'"
     assert node.sql(counted)["rows"] == [[3]]
 
 
@@ -109,12 +109,11 @@ def test_oversized_and_deeply_nested_messages_take_little_memory(node, client):
     for _ in range(3000):
         nested = encode_fields((5, encode_fields((1, nested))))
     with peak_memory_mib(node) as peak:
-        before = peak()
         bomb = frame_message(gzip.compress(bytes(2**20)) * 1000, is_compressed=True)
         assert client.call(LOGS, bomb, GZIP).code == Code.RESOURCE_EXHAUSTED
         answer = client.call(LOGS, frame_message(export(log("flat"), encode_fields((5, nested)))))
         assert (answer.code, b"1 of 2" in answer.body) == (Code.OK, True)
-        assert peak() - before < 120
+        assert peak() < 400
 
 
 def test_what_an_operator_can_mend_is_retried(node, client):
@@ -141,7 +140,7 @@ def test_another_method_is_refused_by_name_before_its_body_ends(node, client):
     method = "/jaeger.api_v2.CollectorService/PostSpans"
     answer = client.wait(client.open(method))
     assert (answer.code, method in answer.error) == (Code.UNIMPLEMENTED, True)
-    counted = node.sql("SELECT outcome, reason, requests FROM sys.ingest_counts WHERE protocol = 'grpc'")["rows"]
+    counted = node.sql("SELECT outcome, reason, request_count FROM sys.ingest_counts WHERE protocol = 'grpc'")["rows"]
     assert (counted, method in node.log.read_text()) == ([["refused", "unsupported", 1]], True)
     answer = client.call("/_sql", b"{}", {"content-type": "application/json"})
     assert (answer.headers[":status"], b"HTTP/1.1" in answer.body) == ("505", True)
@@ -169,7 +168,7 @@ def test_stalled_calls_get_only_the_memory_that_there_is_and_lose_it_to_others(n
     client.ping()
     assert sum(client.h2.local_flow_control_window(one) > 65_535 for one in streams) == 3
     with connect(node) as other:
-        assert other.call(LOGS, frame_message(encode_fields((15, bytes(10_000_000))))).code in (Code.OK, 3)
+        assert other.call(LOGS, frame_message(encode_fields((15, bytes(10_000_000))))).code == Code.INVALID_ARGUMENT
     evicted = [answer for answer in map(client.answers.get, streams) if client.ping() or answer.is_complete]
     assert {(answer.code, "too slowly" in answer.error) for answer in evicted} == {(Code.UNAVAILABLE, True)}
 

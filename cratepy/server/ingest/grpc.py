@@ -41,7 +41,7 @@ _ACCEPTED_ENCODINGS: Final = "grpc-accept-encoding: identity,gzip,deflate,zstd,s
 async def _call_method(endpoint: Endpoint, call: Call) -> Reply:
     """Let the endpoint serve the message of a call, and return its reply as a message."""
     if is_grpc(call.request):
-        # Only a call over HTTP/1.1 still has its prefix. Java's exporter makes those, because its TLS offers both.
+        # Only a call over HTTP/1.1 still has its prefix. OkHttp makes those, because its ALPN offers both.
         reader = MessageReader()
         reader.feed(call.request.body)
         call.request = reader.to_request(call.request)

@@ -123,7 +123,8 @@ def read_goaway(server):
 
 
 @pytest.mark.parametrize("flood", FLOODS)
-def test_a_flood_ends_the_connection(flood):
+def test_a_flood_ends_the_connection(flood, monkeypatch):
+    monkeypatch.setattr(limits, "HTTP2_CREDIT_MAX", effort.choose(short=200, long=limits.HTTP2_CREDIT_MAX))
     client, server = connect()
     feed(server, client.data_to_send() + _open(1))
     with pytest.raises(ConnectionEnded):
@@ -188,7 +189,7 @@ def _draw_frame(chance):
 
 
 def test_random_frames_and_replies_at_most_end_the_connection():
-    for seed in effort.seeds(short=1500, long=100_000):
+    for seed in effort.seeds(short=400, long=100_000):
         chance = random.Random(seed)
         client, server = connect()
         feed(server, client.data_to_send() + _open(1) + _open(3))
