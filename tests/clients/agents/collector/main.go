@@ -1,13 +1,15 @@
-// The OpenTelemetry Collector with only the components that the manual's configuration uses.
+// The OpenTelemetry Collector with only the components that the manual's configurations use.
 package main
 
 import (
 	"log"
 
+	"github.com/open-telemetry/opentelemetry-collector-contrib/receiver/filelogreceiver"
 	"go.opentelemetry.io/collector/component"
 	"go.opentelemetry.io/collector/confmap"
 	"go.opentelemetry.io/collector/confmap/provider/envprovider"
 	"go.opentelemetry.io/collector/confmap/provider/fileprovider"
+	"go.opentelemetry.io/collector/exporter/otlpexporter"
 	"go.opentelemetry.io/collector/exporter/otlphttpexporter"
 	"go.opentelemetry.io/collector/otelcol"
 	"go.opentelemetry.io/collector/processor/batchprocessor"
@@ -18,9 +20,9 @@ import (
 func components() (otelcol.Factories, error) {
 	factories := otelcol.Factories{Telemetry: otelconftelemetry.NewFactory()}
 	// MakeFactoryMap fails only if two components have the same name.
-	factories.Receivers, _ = otelcol.MakeFactoryMap(otlpreceiver.NewFactory())
+	factories.Receivers, _ = otelcol.MakeFactoryMap(otlpreceiver.NewFactory(), filelogreceiver.NewFactory())
 	factories.Processors, _ = otelcol.MakeFactoryMap(batchprocessor.NewFactory())
-	factories.Exporters, _ = otelcol.MakeFactoryMap(otlphttpexporter.NewFactory())
+	factories.Exporters, _ = otelcol.MakeFactoryMap(otlpexporter.NewFactory(), otlphttpexporter.NewFactory())
 	return factories, nil
 }
 
