@@ -24,6 +24,7 @@ All fixtures were made by killing the nodes.
 - ``nodes_16``: roles with ids, a view of a dropped user, a dropped token, a denial on a dropped table, and a snapshot
   from before the drops with the ids of its owners.
 - ``nodes_17``: segments of format 4 with directories of series and deleted rows, and a snapshot of them in format 7.
+- ``nodes_18``: log records with the ids of their requests in segments of format 5, and a snapshot of them in format 8.
 - ``red_tables``: three nodes of release 0.2.0, on which every copy of three tables has used up its allocation retries,
   because a column was widened and dropped before a flush.
 """
@@ -39,6 +40,7 @@ import pytest
 from cratepy.storage.manifest import decode_manifest
 from harness.processes import Cluster, Node, SqlError
 from tests.archives import unpack
+from tests.processes.test_repeated_requests import FINE_NS, PROTOCOLS, Lines, count_lines, send
 from tests.processes.waiting import wait_for, wait_until_green
 from tests.processes.web import request
 
@@ -446,6 +448,36 @@ def test_directories_of_series_survive_an_upgrade(tmp_path: Path) -> None:
         node.sql("DROP TABLE keyed")
         node.sql("RESTORE SNAPSHOT store.everything ALL WITH (wait_for_completion = true)")
         check()
+
+
+def test_stored_log_records_are_recognized_after_an_upgrade(tmp_path: Path) -> None:
+    cluster, _ = _cluster_of(FIXTURES / "nodes_18.tar.gz", tmp_path)
+    del cluster.nodes[1:]
+    (node,) = cluster.nodes
+    node.settings = (*node.settings, f"path.repo={tmp_path / 'node-1/repos'}")
+    assert {path.read_bytes()[8] for path in tmp_path.glob("node-1/nodes/0/indices/*/*/*/seg-*/meta")} == {5}
+    expected = {line: 1 for _, lines in make_log_requests() for _, line in lines} | {"generated": 1}
+
+    def check() -> None:
+        wait_until_green(node)
+        assert count_lines(node, "otel") == expected
+        assert all(send(node, protocol, "otel", lines)[0] < 300 for protocol, lines in make_log_requests())
+        assert count_lines(node, "otel") == expected
+
+    with cluster:
+        check()
+        node.sql("DROP TABLE otel.logs")
+        node.sql("RESTORE SNAPSHOT store.everything ALL WITH (wait_for_completion = true)")
+        check()
+
+
+def make_log_requests() -> list[tuple[str, Lines]]:
+    """Return the requests whose records ``nodes_18`` holds."""
+    return [
+        (protocol, [(FINE_NS + size * 10**11, f"{protocol} {size} {line}") for line in range(size)])
+        for protocol in PROTOCOLS
+        for size in (1, 40)
+    ]
 
 
 def test_tables_that_a_dropped_column_turned_red_open_with_all_rows(tmp_path: Path) -> None:
