@@ -8,6 +8,8 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
+import pyarrow as pa
+
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import CLIENT_DISCONNECTED, CrateError, JobKilled
 from cratepy.execution.commands.statements import classify_plan
@@ -26,6 +28,8 @@ class RowStatement(NamedTuple):
     compiled: CompiledStatement
     context: StatementContext
     rows: Sequence[Sequence[Any]]
+    #: The ids of the rows, in place of generated ones.
+    ids: pa.StringArray | None = None
 
 
 class RowStatements:
@@ -62,14 +66,14 @@ class RowStatements:
 
     def _start(self, statement: RowStatement) -> StartedRows | None:
         """Hand the rows of a statement to their shards, unless it has to wait or to be compiled again."""
-        (compiled, context, rows), state = statement, self._cluster.state
+        (compiled, context, rows, ids), state = statement, self._cluster.state
         plan = compiled.plan
         assert isinstance(plan, InsertPlan)
         if not (self._cluster.has_master and self._jobs.has_capacity) or is_held(state, plan.table_uuid):
             return None
         if state.version > compiled.state_version and is_outdated(state, plan):
             return None
-        return run_path(AccessPath.SINGLE_WRITES, context, self._writer.start, plan, context, rows)
+        return run_path(AccessPath.SINGLE_WRITES, context, self._writer.start, plan, context, rows, ids)
 
     async def _finish(self, running: list[tuple[int, Job, StartedRows]], results: list[BatchResult | None]) -> None:
         """Wait for the started statements within the scope of all their jobs, and finish those."""

@@ -11,6 +11,8 @@ import psycopg
 import pytest
 
 from harness.processes import Cluster, SqlError, checked_out, polls
+from harness.shippers import encode_lines
+from tests.processes.test_repeated_requests import FINE_NS, count_lines, send
 from tests.processes.web import request
 
 FIRST_FORMAT, WITH_REPLICAS, FIRST_RELEASE, LATEST_RELEASE = "790f2d3", "c5023aa", "d204bc2", "006f5d27"
@@ -151,6 +153,26 @@ def test_users_keep_their_sessions_views_and_tokens_through_a_rolling_upgrade(tm
             first.sql("SELECT * FROM v")
 
 
+def test_repeated_logs_are_stored_once_on_the_shards_of_older_nodes(tmp_path):
+    with written_cluster(LATEST_RELEASE, tmp_path) as (cluster, _):
+        first, sent = cluster.nodes[0], []
+        assert send(first, "otlp", "otel", [(FINE_NS, "old")])[0] == 200
+        wait_for(first, "green")
+        for step, node in enumerate(cluster.nodes):
+            upgrade(cluster, [node])
+            node.sql("SET GLOBAL ingest.recognize_retries = true")
+            sent += [[(FINE_NS, f"{step} {size} {line}") for line in range(size)] for size in (1, 2, 40, 41, 42, 900)]
+            own_ids = [({"create": {"_id": line}}, {"time": FINE_NS, "message": f"id {line}"}) for line in range(900)]
+            for upgraded in (first, node):
+                assert all(send(upgraded, "otlp", "otel", lines)[0] == 200 for lines in sent)
+                body = encode_lines(line for pair in own_ids for line in pair)
+                assert request(upgraded, "POST", "/elasticsearch/_bulk", body)[0] == 200
+                upgraded.sql("OPTIMIZE TABLE otel.logs WITH (max_num_segments = 1)")
+            for asked in cluster.nodes:
+                assert asked.sql("SELECT settings FROM sys.cluster")["rows"]
+                assert list(count_lines(asked, "otel").values()) == [1] * (901 + sum(map(len, sent)))
+
+
 def _formats_on_disk(cluster):
     """Return the format numbers in the headers of all segments."""
     formats = set()
@@ -209,7 +231,7 @@ def test_segments_keep_their_format_until_the_last_node_is_upgraded(tmp_path, re
         upgrade(cluster, [last])
         goes_on()
         first.sql("OPTIMIZE TABLE series, meanwhile, found, t WITH (max_num_segments = 1)")
-        assert any(_formats_on_disk(cluster) == {4} for _ in polls(30))
+        assert any(_formats_on_disk(cluster) == {5} for _ in polls(30))
         assert all(node.sql(query)["rows"] == rows for node in cluster.nodes)
         assert first.sql("INSERT INTO series (device, ts) VALUES ('d7', 3000) ON CONFLICT DO NOTHING")["rowcount"] == 0
         first.sql("DROP TABLE series")

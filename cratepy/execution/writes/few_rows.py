@@ -12,9 +12,11 @@ block afterwards.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import field
+from dataclasses import field, replace
 from functools import partial
 from typing import Any
+
+import pyarrow as pa
 
 from cratepy import limits
 from cratepy.cluster.service import ClusterService
@@ -22,7 +24,7 @@ from cratepy.errors import CrateError, DuplicateKey, OutcomeUnknown, StaleRoutin
 from cratepy.execution.writes.block_writer import DUPLICATE_KEY_MESSAGE, BlockOutcome, BlockWriter, first_error
 from cratepy.execution.writes.routing.pending import PendingWrite, resolve_outcome
 from cratepy.execution.writes.routing.router import WriteRouter
-from cratepy.execution.writes.rows.identity import set_ids
+from cratepy.execution.writes.rows.identity import TakeIds, set_ids
 from cratepy.execution.writes.rows.layout import LayoutCache
 from cratepy.execution.writes.rows.program import RowInsert, RowProgramCache, compile_row_insert, insert_program
 from cratepy.execution.writes.rows.row_block import RowBlock
@@ -47,6 +49,8 @@ class StartedRows:
     context: StatementContext
     insert: RowInsert
     rows: list[tuple[str, TupleRow]]
+    #: The ids that the caller has given in place of generated ones.
+    ids: pa.StringArray | None
     #: The local primaries without replicas that have decided some rows, each with the translog position to wait for.
     positions: list[tuple[Shard, int]] = field(default_factory=list)
     #: The rows that they have decided, and those of them whose key exists.
@@ -86,21 +90,27 @@ class FewRowsWriter:
         return self._programs.of(plan, self._layouts.of(definition_of(self._cluster, plan.table_uuid, plan.table)))
 
     def start(
-        self, plan: InsertPlan, context: StatementContext, parameter_rows: Sequence[Sequence[Any]]
+        self,
+        plan: InsertPlan,
+        context: StatementContext,
+        parameter_rows: Sequence[Sequence[Any]],
+        ids: pa.StringArray | None = None,
     ) -> StartedRows | Declined | None:
         """Complete the plan's rows for each row of parameters, and hand them to their shards without waiting.
 
-        Return None if they are not few. Unless this returns StartedRows, nothing was written.
+        Return None if they are not few. Unless this returns StartedRows, nothing was written. ``ids`` take the place
+        of generated ones, and a row whose id exists is skipped.
         """
         count = len(parameter_rows) * len(plan.rows or ())
         if not 0 < count <= limits.FEW_ROWS_MAX or count * len(plan.targets) > limits.FEW_ROWS_VALUES_MAX:
             return None
         if (insert := self.find_program(plan)) is None:
             return NEEDS_COLUMNS
-        rows = insert.build_rows(context, parameter_rows, self._blocks.row_ids(insert.layout, context))
+        take_ids: TakeIds = self._blocks.row_ids(insert.layout, context) if ids is None else lambda _: ids.to_pylist()
+        rows = insert.build_rows(context, parameter_rows, take_ids)
         if rows is None or (shards := self._group_by_shard(insert, rows)) is None:
             return NEEDS_COLUMNS
-        started, state, others = StartedRows(plan, context, insert, rows), self._cluster.state, []
+        started, state, others = StartedRows(plan, context, insert, rows, ids), self._cluster.state, []
         for shard_key, definition, shard, indexes in shards:
             copy, term = self._router.local_primary(state, definition, shard)
             if copy is None or copy.global_checkpoint is not None:
@@ -190,7 +200,7 @@ class FewRowsWriter:
                     (unwritten if count is None else duplicates).append(index)
         if started.insert.change is not None:
             unwritten += duplicates
-        elif started.insert.skips_duplicates:
+        elif started.insert.skips_duplicates or started.ids is not None:
             outcome.skipped.update(duplicates)
         else:
             outcome.errors.update({index: DuplicateKey(DUPLICATE_KEY_MESSAGE) for index in duplicates})
@@ -205,8 +215,9 @@ class FewRowsWriter:
         block = RowBlock(layout, len(indexes), dict(zip(layout.by_oid, batch.columns, strict=True)))
         block.paths = started.context
         set_ids(block, partial(_list_ids, started.rows, indexes))
+        program = replace(insert_program(started.plan), ids=None if started.ids is None else started.ids.take(indexes))
         try:
-            rest = await self._blocks.write(insert_program(started.plan), block, started.context)
+            rest = await self._blocks.write(program, block, started.context)
         except CrateError as error:  # The caller has to learn that the other rows were written.
             outcome.errors.update(dict.fromkeys(indexes, error))
             if started.insert.change is not None:  # It may have written some of these rows, so no count is right.

@@ -138,8 +138,10 @@ class TupleBatch:
     point_columns: tuple[str, ...] = ()
     #: True if some of those rows lack some of the other columns.
     has_gaps: bool = False
-    #: See `TableBatch`.
+    #: See `TableBatch`. Rows with ``sent`` need their positions.
+    positions: Sequence[int] | None = None
     sent: SentRecords | None = None
+    ids: RecordIds | None = None
 
 
 #: What a decoder returns for a table. It may return a `TupleBatch` only if it has no other batch for the table.

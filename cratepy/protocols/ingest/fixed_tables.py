@@ -255,6 +255,7 @@ class RecordCollector:
             list_columns=lambda: {name: table.columns[name].arrow for name in names},
             rows=tuples,
             to_batch=to_batch,
+            positions=rows.positions,
         )
 
     def advance(self, count: int) -> int:

@@ -56,14 +56,19 @@ async def identify_records(session: Session, batches: Sequence[Batch]) -> Sequen
     identified = []
     for batch in batches:
         if batch.sent is not None and (layout := _find_layout(session, batch)) is not None:
-            if not isinstance(batch, TableBatch):
-                batch = replace(batch.to_batch(range(len(batch.rows))), sent=batch.sent)
             scope = IdScope(user=session.user, layout=layout, unique=session.services.clock.new_id())
             make = partial(make_record_ids, batch, scope)
             is_quick = len(batches) == 1 and _count_steps(batch, scope) <= limits.INGEST_INLINE_IDS_MAX
-            batch = replace(batch, ids=make() if is_quick else await trio.to_thread.run_sync(make))
+            batch = _add_ids(batch, make() if is_quick else await trio.to_thread.run_sync(make))
         identified.append(batch)
     return identified
+
+
+def _add_ids(batch: Batch, ids: RecordIds | None) -> Batch:
+    if isinstance(batch, TableBatch):
+        return replace(batch, ids=ids)
+    to_batch = batch.to_batch
+    return replace(batch, ids=ids, to_batch=lambda indexes: replace(to_batch(indexes), ids=ids))
 
 
 def _find_layout(session: Session, batch: Batch) -> tuple[int, int] | None:
@@ -79,28 +84,29 @@ def _find_layout(session: Session, batch: Batch) -> tuple[int, int] | None:
     return (table.shards, table.routing_shards) if table.partitioned_by and is_routed_by_id else (1, 1)
 
 
-def _count_steps(batch: TableBatch, scope: IdScope) -> float:
+def _count_steps(batch: Batch, scope: IdScope) -> float:
     """Return about how many ids :func:`make_record_ids` tries. Hashing the values of rows can take any time."""
     assert batch.sent is not None
-    return batch.rows.num_rows * scope.layout[0] if batch.sent.ids is None else math.inf
+    return len(batch.rows) * scope.layout[0] if batch.sent.ids is None else math.inf
 
 
-def make_record_ids(batch: TableBatch, scope: IdScope) -> RecordIds | None:
+def make_record_ids(batch: Batch, scope: IdScope) -> RecordIds | None:
     """Return the ids for the rows of a decoder's batch, or None if an equal request could hold new records."""
-    sent, count = batch.sent, batch.rows.num_rows
+    sent, count = batch.sent, len(batch.rows)
     assert sent is not None
     assert len(sent.times_ns) == count
     times = np.stack([one.astype(np.uint64) for one in (sent.times_ns, sent.observed_ns) if one is not None])
     own = np.flatnonzero([bool(one) for one in sent.ids or ()])
-    is_unique = len(own) < count and cannot_recur(times) and not _is_flood(batch.rows)
+    is_unique = len(own) < count and cannot_recur(times) and not _is_flood(batch)
     if not is_unique and not len(own):
         return None
-    positions = np.arange(1, count + 1) if batch.positions is None else batch.positions.astype(np.int64)
+    positions = np.arange(1, count + 1) if batch.positions is None else np.array(batch.positions, np.int64)
     key = blake2b(ascii((scope.user, batch.table.schema, batch.table.name)).encode(), digest_size=32).digest()
     times_s = (times.max(axis=0) // np.uint64(_NS_PER_S)).astype(np.int64)
     source = key + (sent.digest if is_unique else scope.unique.encode())
     ids = _number_rows(source, times_s.max(keepdims=True), positions, (1, 1) if len(own) else scope.layout)
     if len(own):
+        assert isinstance(batch, TableBatch)
         order = np.arange(count)
         order[own] = count + np.arange(len(own))
         digests = _digest_records(key, sent, batch.rows, own)
@@ -117,9 +123,12 @@ def cannot_recur(times_ns: np.ndarray) -> bool:
     return len(np.unique(times_ns[times_ns % np.uint64(_NS_PER_S) != 0])) >= _MILLISECOND_TIMES_MIN
 
 
-def _is_flood(rows: pa.RecordBatch) -> bool:
+def _is_flood(batch: Batch) -> bool:
     """Return True for many equal records. Some senders read the clock once for thousands, and send them in parts."""
-    return rows.num_rows >= _FLOOD_ROWS_MIN and all(one[1:].equals(one[:-1]) for one in rows.columns)
+    if len(batch.rows) < _FLOOD_ROWS_MIN:
+        return False
+    assert isinstance(batch, TableBatch), "tuples are fewer"
+    return all(column[1:].equals(column[:-1]) for column in batch.rows.columns)
 
 
 def _number_rows(source: bytes, time_s: np.ndarray, positions: np.ndarray, layout: tuple[int, int]) -> pa.StringArray:

@@ -809,19 +809,19 @@ class Session:
             self._record_write(compiled.plan)
 
     async def insert_rows(
-        self, statements: Sequence[tuple[CompiledStatement, Sequence[Sequence[Any]]]]
+        self, statements: Sequence[tuple[CompiledStatement, Sequence[Sequence[Any]], pa.StringArray | None]]
     ) -> list[BatchResult | None]:
         """Run INSERTs for a few rows of parameters each. One whose result is None has to be run as a batch instead."""
         if self.settings.is_read_only:
             return [None] * len(statements)
         try:
-            jobs = [RowStatement(compiled, self.make_context(compiled, ()), rows) for compiled, rows in statements]
+            jobs = [RowStatement(one, self.make_context(one, ()), rows, ids) for one, rows, ids in statements]
             return await self.services.execution.row_statements.insert(
                 jobs, timeout_s=self.settings.statement_timeout_s
             )
         finally:
             self.finish()
-            for compiled, _ in statements:
+            for compiled, _, _ in statements:
                 self._record_write(compiled.plan)
 
     def make_context(self, compiled: CompiledStatement, parameters: Sequence[Any]) -> StatementContext:

@@ -77,8 +77,8 @@ class BatchInserter:
         generated ones, and a row whose id exists is skipped.
         """
         assert tuple(batch.schema.names) == plan.targets
-        if ids is None and flat is not None and (rows := list_rows(plan, batch, flat)) is not None:
-            started = run_path(AccessPath.SINGLE_WRITES, context, self.few_rows.start, plan, context, rows)
+        if flat is not None and (rows := list_rows(plan, batch, flat)) is not None:
+            started = run_path(AccessPath.SINGLE_WRITES, context, self.few_rows.start, plan, context, rows, ids)
             if started is not None:
                 outcome = await self.few_rows.finish(started)
                 return BatchResult(outcome.written, outcome.errors, outcome.skipped, ())
