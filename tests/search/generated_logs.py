@@ -122,15 +122,15 @@ def quote(text: str) -> str:
 
 def make_search(chance: random.Random, records: Sequence[Record], depth: int = 2) -> Search:
     """Return a search that may use any form of the syntax."""
-    form = chance.randrange(9 if depth else 5)
-    if form < 5:
+    form = chance.randrange(10 if depth else 4)
+    if form < 4:
         return _make_text_search(chance, records) if form < 3 else _make_field_search(chance)
     one, other = (make_search(chance, records, depth - 1) for _ in range(2))
-    if form == 5:
+    if form < 6:
         return Search(f"{chance.choice(['NOT ', '-'])}({one.text})", lambda record: not one.holds(record))
-    if form == 6:
+    if form < 8:
         return Search(f"({one.text} OR {other.text})", lambda record: one.holds(record) or other.holds(record))
-    if form == 7:
+    if form == 8:
         return Search(f"{one.text} NOT ({other.text})", lambda record: one.holds(record) and not other.holds(record))
     joined = f"{one.text}{chance.choice([' ', ' AND '])}{other.text}"
     return Search(joined, lambda record: one.holds(record) and other.holds(record))

@@ -8,13 +8,18 @@ import re
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import pytest
 
+from cratepy.cluster.state.features import FEATURES
 from cratepy.errors import CrateError, InvalidSearch, UnsupportedFeature
 from cratepy.execution.multi_step import collect_rows
 from cratepy.functions.analysis.tokenizers import split_standard
+from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.sql_text import quote_literal
+from cratepy.protocols.ingest.otlp_tables import LOGS
+from cratepy.server.ingest.tables import create_table
 from cratepy.server.session.session import Session
 from tests import effort
 from tests.search.generated_logs import Record, make_records, make_search
@@ -57,7 +62,10 @@ async def load_lines(node: LocalNode, *tables: str) -> None:
 async def run(node: LocalNode, text: str, *parameters: Any, user: str = "crate") -> list[Any]:
     """Return the first column of a query's rows."""
     session = Session(node.statements.for_sessions, user=user, aborts_transactions=False)
-    return [row[0] for row in await collect_rows(await session.execute(await session.compile(text), parameters))]
+    try:
+        return [row[0] for row in await collect_rows(await session.execute(await session.compile(text), parameters))]
+    finally:
+        await session.aclose()
 
 
 async def find(node: LocalNode, table: str, text: str | None) -> list[int]:
@@ -70,7 +78,7 @@ def test_every_form_finds_what_a_scan_finds(tmp_path: Path, seed: int) -> None:
     records: list[Record] = []
 
     async def compare(node: LocalNode) -> None:
-        for _ in range(effort.choose(short=20, long=100)):
+        for _ in range(effort.choose(short=10, long=100)):
             search = make_search(chance, records)
             expected = [record.id for record in records if search.holds(record)]
             for table in (*_INDEXES, "viewed"):
@@ -123,7 +131,7 @@ def test_match_still_finds_what_it_found_with_the_standard_analyzer(tmp_path: Pa
         for table in ("old", "fine"):
             await create(node, table)
             await insert(node, table, records)
-        for form in forms * effort.choose(short=8, long=40):
+        for form in forms * effort.choose(short=5, long=40):
             words = split_standard(chance.choice([record.body for record in records if record.body]))
             first = chance.randrange(len(words))
             text = " ".join(words[first : first + chance.randint(1, 3)])
@@ -163,6 +171,9 @@ def test_pasted_pieces_and_highlights(tmp_path: Path) -> None:
             for relation in (table, f"(SELECT id, body FROM {table}) AS inner_query"):
                 for condition, expected in marked.items():
                     assert await run(node, f"SELECT highlight(body) FROM {relation} WHERE {condition}") == [expected]
+            outer = f"SELECT t.id, u.body FROM {table} t LEFT JOIN {table} u ON u.id = t.id + 2"
+            for query in (f"{outer} WHERE search(u.body, $1)", f"SELECT id FROM ({outer}) j WHERE search(body, $1)"):
+                assert sorted(await run(node, query, "-Client")) == [0, 2, 3]
             assert await run(node, f"SELECT count(*) FILTER (WHERE search(body, 'failed')) FROM {table}") == [2]
         query = "SELECT highlight(body) FROM fine WHERE MATCH(body, '10.0.0.1 LeaseRenewer Client.java') AND id = $1"
         for at, words in (
@@ -182,6 +193,9 @@ def test_a_search_becomes_ordinary_predicates_whatever_was_compiled_before(tmp_p
         written = "MATCH(body, 'failed') AND service = 'api' AND attributes['http.status'] >= 1"
         plan = await run(node, query.format("search(body, $1)"), "failed service:api http.status>=1")
         assert plan == await run(node, query.format(written))
+        (plan,) = await run(node, query.format("search(body, $1)"), "-lease (conn* OR failed)")
+        assert "USING formula" in plan
+        assert not re.search("_postgres_match|~|DISTINCT| OR |NOT ", plan), plan
         # These texts differ only in literals, so they would share a template.
         for at, (text, expected) in enumerate([("failed", [0, 1]), ("lease", [0]), ("-lease", [1, 2, 3])] * 2):
             assert (
@@ -272,5 +286,92 @@ def test_an_analyzer_of_a_user_keeps_the_name_logs(tmp_path: Path) -> None:
         await node.sql("CREATE ANALYZER logs (TOKENIZER whitespace)")
         await load_lines(node, "fine")
         assert await fetch(node, "SELECT id FROM fine WHERE MATCH(body, 'LeaseRenewer 10.0.0.1:8080')") == [(1,)]
+
+    run_local_script(script, tmp_path)
+
+
+def test_a_function_of_a_user_keeps_the_name_search(tmp_path: Path) -> None:
+    async def script(node: LocalNode) -> None:
+        code = "def search(a, b): return b"
+        await node.sql(f"CREATE FUNCTION search(text, text) RETURNS text LANGUAGE python AS '{code}'")
+        assert await fetch(node, "SELECT search('a', '('), pg_catalog.search('a b', 'B')") == [("(", True)]
+
+    run_local_script(script, tmp_path)
+
+
+def test_the_words_of_logs_wait_for_older_nodes(tmp_path: Path) -> None:
+    async def create_logs(node: LocalNode, schema: str) -> str | None:
+        session = Session(node.statements.for_sessions, user="crate", aborts_transactions=False)
+        body = (await create_table(session, RelationName(schema, "logs"), LOGS.build_template())).column("body")
+        assert body is not None
+        return body.analyzer
+
+    def keeps_older_nodes_out(node: LocalNode) -> bool:
+        return any(one.is_in(node.cluster.state) for one in FEATURES if one.description == "the analyzer logs")
+
+    async def script(node: LocalNode) -> None:
+        with mock.patch.object(node.statements.for_sessions.compiler, "protocol_level", return_value=13):
+            assert await create_logs(node, "early") == "standard"
+            for statement in (
+                _CONVERT.format("early.logs"),
+                f"CREATE TABLE t (body TEXT {_INDEXES['fine']})",
+                "CREATE ANALYZER mine (TOKENIZER logs)",
+                "SELECT 1 FROM early.logs WHERE MATCH(body, 'a') USING phrase WITH (analyzer = 'logs')",
+                "SELECT 1 FROM early.logs WHERE search(body, 'a*')",
+            ):
+                with pytest.raises(UnsupportedFeature, match="upgraded"):
+                    await node.sql(statement)
+        assert not keeps_older_nodes_out(node)
+        assert await create_logs(node, "late") == "logs"
+        assert keeps_older_nodes_out(node)
+
+    run_local_script(script, tmp_path)
+
+
+def test_match_finds_a_split_word_only_as_a_whole(tmp_path: Path) -> None:
+    async def script(node: LocalNode) -> None:
+        await create(node, "fine")
+        # The rare endings are not among the 50 most frequent words with their prefix.
+        lines = [
+            *(f"x q{number}" for number in [*range(60)] * 2),
+            "a.qrare",
+            "qseldom",
+            "10.0.0.1",
+            "10.0.1.0",
+            "10.0.0.2",
+        ]
+        await insert(node, "fine", [Record(at - 120, line, None, {}) for at, line in enumerate(lines)])
+        for condition, expected in {
+            "'10.0.0.1')": [2],
+            "'10.0.0.1 qseldom') USING cross_fields": [1, 2],
+            "'a.qrar') USING best_fields WITH (fuzziness = 1)": [0],
+            "'a.q') USING phrase_prefix": [0],
+            "'q') USING phrase_prefix AND id >= 0": [0, 1],
+        }.items():
+            assert await run(node, f"SELECT id FROM fine WHERE MATCH(body, {condition} ORDER BY id") == expected
+
+    run_local_script(script, tmp_path)
+
+
+def test_any_text_is_refused_with_a_position_or_finds_the_same_with_every_index(tmp_path: Path) -> None:
+    chance = random.Random(effort.seed(3))
+    words = ["ab", "Ab", "7", "é", "ж" * 60, "连", "カタ", "ไทย", "x" * 70, *"  ..:_'-/\\(%\n"]
+    operators = [*'**"()<=', " OR ", " -", "id:", "body:", "service:", "tags:", "duration>", "user:", "1e999"]
+
+    async def script(node: LocalNode) -> None:
+        lines = ["".join(chance.choices(words, k=4)) for _ in range(150)]
+        for table in _INDEXES:
+            await create(node, table)
+            await insert(node, table, [Record(at, line, line, {"tags": [line]}) for at, line in enumerate(lines)])
+        texts = [
+            "".join(chance.choices(words + operators, k=chance.randint(1, 4)))
+            for _ in range(effort.choose(short=25, long=1_000))
+        ]
+        for text in (*texts, "连" * 1_500, f"*{'ж' * 60}*", "ж" * 60):
+            try:
+                expected = await find(node, "bare", text)
+            except InvalidSearch:
+                continue
+            assert [await find(node, table, text) for table in ("fine", "old")] == [expected] * 2, text
 
     run_local_script(script, tmp_path)

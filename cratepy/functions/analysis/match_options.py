@@ -18,9 +18,8 @@ from cratepy.functions.analysis.tokenizers import TOKEN_CHARS_MAX
 from cratepy.records import dataclass
 
 KINDS: Final = ("best_fields", "most_fields", "cross_fields", "phrase", "phrase_prefix")
-#: A match type that only ``search`` uses. Its text has regular expressions between blanks, and each of them must match
-#: a word of the row.
-PATTERNS: Final = "patterns"
+#: A match type that only ``search`` uses. Its text is a ``model.catalog.full_text.Formula``.
+FORMULA: Final = "formula"
 #: Lucene's ``FuzzyQuery.defaultMaxExpansions``, and our limit.
 EXPANSIONS_DEFAULT: Final = 50
 EXPANSIONS_MAX: Final = 1_024
@@ -90,7 +89,7 @@ class MatchOptions:
 
 def match_options(kind: str | None, options: Sequence[tuple[str, str]]) -> MatchOptions:
     """Parse the match type and options of a MATCH. Raise BadRequest for an unknown type, option or value."""
-    return MatchOptions(kind=PATTERNS) if kind == PATTERNS else _match_options(kind, tuple(options))
+    return MatchOptions(kind=FORMULA) if kind == FORMULA else _match_options(kind, tuple(options))
 
 
 def check_option_names(kind: str | None, names: Sequence[str]) -> str:

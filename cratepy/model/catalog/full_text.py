@@ -9,6 +9,8 @@ or of a named index (``INDEX name USING fulltext (a, b)``), which has its own oi
 
 from __future__ import annotations
 
+from typing import Literal
+
 import msgspec
 
 
@@ -27,9 +29,24 @@ class MatchQuery(msgspec.Struct, frozen=True, cache_hash=True, tag_field="$", ta
 
     sources: tuple[IndexedSource, ...]
     text: str
-    #: ``best_fields``, ``most_fields``, ``cross_fields``, ``phrase``, ``phrase_prefix``.
+    #: ``best_fields``, ``most_fields``, ``cross_fields``, ``phrase``, ``phrase_prefix``, ``formula``.
     kind: str = "best_fields"
     options: tuple[tuple[str, str], ...] = ()
+
+
+class Formula(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
+    """A condition on the words of one index. As JSON, it is the text of a :class:`MatchQuery` of the kind ``formula``.
+
+    ``phrase`` finds the words of ``text`` in order, and ``pattern`` a word that matches it as a regular expression.
+    """
+
+    operator: Literal["phrase", "pattern", "and", "or", "not"]
+    text: str = ""
+    operands: tuple[Formula, ...] = ()
+
+    @property
+    def has_pattern(self) -> bool:
+        return self.operator == "pattern" or any(operand.has_pattern for operand in self.operands)
 
 
 class TermsQuery(msgspec.Struct, frozen=True, tag_field="$", tag="terms", kw_only=True):

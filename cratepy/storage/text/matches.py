@@ -18,7 +18,7 @@ from cratepy.model.catalog.full_text import TextQuery
 from cratepy.storage.segment.segment import LiveSegment
 from cratepy.storage.text.failures import translating_errors
 from cratepy.storage.text.hits import hit_count, matching_rows, rows_within
-from cratepy.storage.text.queries import EVERYTHING, NOTHING, BuiltQuery
+from cratepy.storage.text.queries import EVERYTHING, NOTHING, BuiltQuery, has_pattern
 from cratepy.storage.text.view import SearchableGroup
 
 if TYPE_CHECKING:
@@ -45,6 +45,7 @@ class Matches:
         #: The number of matching live rows.
         self.count = 0
         self._key = None if queries is None else msgspec.msgpack.encode(queries)
+        self._has_pattern = any(map(has_pattern, queries or ()))
         self._ordinals = {id(live): ordinal for ordinal, live in enumerate(segments)}
         #: For each segment that may have matches, by ordinal: how to list them, or None if all its rows match.
         self._listers: dict[int, _ListRows | None] = {}
@@ -63,7 +64,7 @@ class Matches:
             return
         blocks = sum(len(self.segments[ordinal].segment.blocks) for ordinal in ordinals)
         count = self._count_hits(group, query)
-        if group.honours_deletes and group.tie_bases and count >= _BLOCK_HITS_MIN * blocks:
+        if group.honours_deletes and group.tie_bases and count >= _BLOCK_HITS_MIN * blocks and not self._has_pattern:
             lister: _ListRows = partial(rows_within, group, query, is_common=2 * count > group.documents)
         else:
             list_all = cache(partial(matching_rows, group, self.segments, query, count))

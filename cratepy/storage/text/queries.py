@@ -27,6 +27,7 @@ import tantivy
 
 from cratepy import limits
 from cratepy.caches import Cache, CacheName
+from cratepy.decoders import make_json_decoder
 from cratepy.errors import BadRequest, StaleRouting
 from cratepy.functions.analysis.analyzers import find_analyzer
 from cratepy.functions.analysis.index_analyzers import TERM_BYTES_MAX, Analyzer, get_analyzer
@@ -34,7 +35,7 @@ from cratepy.functions.analysis.match_options import (
     BOOST_MAX,
     EXPANSIONS_DEFAULT,
     EXPANSIONS_MAX,
-    PATTERNS,
+    FORMULA,
     MatchOptions,
     match_options,
     minimum_count,
@@ -42,6 +43,7 @@ from cratepy.functions.analysis.match_options import (
 from cratepy.functions.analysis.tokenizers import Token
 from cratepy.model.catalog.full_text import (
     AnalyzerDefinition,
+    Formula,
     IndexedSource,
     MatchQuery,
     PrefixQuery,
@@ -56,6 +58,7 @@ _SHOULD: Final = tantivy.Occur.Should
 _PHRASES_MAX: Final = 32
 #: Queries are cached per view. A changed shard gets a new view.
 _new_cache: Final = partial(Cache[TextQuery, Any], CacheName.TEXT_QUERIES, limits.TEXT_QUERIES_CACHED_MAX)
+_decode_formula: Final = make_json_decoder(Formula).decode
 #: A cost higher than that of any short search.
 UNKNOWN_COST: Final = 1 << 62
 #: The cost of a MATCH with a longer text is not estimated.
@@ -140,7 +143,7 @@ class QueryBuilder:
                 options = match_options(query.kind, query.options)
                 if (
                     options.fuzziness is not None
-                    or options.kind in ("phrase_prefix", PATTERNS)
+                    or options.kind in ("phrase_prefix", FORMULA)
                     or options.matches_all_without_terms
                 ):
                     built = self.make(query)
@@ -173,7 +176,7 @@ class QueryBuilder:
         options = match_options(query.kind, query.options)
         if (
             options.fuzziness is not None
-            or options.kind in ("phrase_prefix", PATTERNS)
+            or options.kind in ("phrase_prefix", FORMULA)
             or options.matches_all_without_terms
             or len(query.text) > _SHORT_TEXT_CHARS
             or any(self._analyzer(one.source, options).may_be_costly for one in query.sources)
@@ -236,11 +239,8 @@ class QueryBuilder:
 
     def _one_field(self, source: str, text: str, options: MatchOptions) -> BuiltQuery:
         """Build the query that matches a MATCH text against a single field."""
-        if options.kind == PATTERNS:
-            if not self._is_indexed(source):
-                return NOTHING
-            patterns = [(_MUST, tantivy.Query.regex_query(self.schema, source, one)) for one in text.split(" ")]
-            return tantivy.Query.boolean_query(patterns)
+        if options.kind == FORMULA:
+            return self._formula(source, _decode_formula(text))
         tokens = self._tokens(source, text, options)
         if not tokens:
             return EVERYTHING if options.matches_all_without_terms else NOTHING
@@ -280,6 +280,24 @@ class QueryBuilder:
             ]
             parts.append(_all_or_some(clauses, options) if present else NOTHING)
         return _disjunction_max(parts, 0.0)
+
+    def _formula(self, source: str, formula: Formula) -> BuiltQuery:
+        """Build the query for a formula. Segments without the index have no words, so a negation finds their rows."""
+        if formula.operator == "phrase":
+            return self._one_field(source, formula.text, match_options("phrase", ()))
+        if formula.operator == "pattern":
+            return tantivy.Query.regex_query(self.schema, source, formula.text) if self._is_indexed(source) else NOTHING
+        parts = [self._formula(source, operand) for operand in formula.operands]
+        if formula.operator == "or":
+            return _disjunction_max(parts, 1.0)
+        if formula.operator == "not":
+            if isinstance(parts[0], Always):
+                return EVERYTHING if parts[0] is NOTHING else NOTHING
+            return tantivy.Query.boolean_query([(_MUST, tantivy.Query.all_query()), (tantivy.Occur.MustNot, parts[0])])
+        if any(part is NOTHING for part in parts):
+            return NOTHING
+        required = [(_MUST, part) for part in parts if part is not EVERYTHING]
+        return tantivy.Query.boolean_query(required) if required else EVERYTHING
 
     # --- words and phrases -------------------------------------------------------------------------------------------
 
@@ -371,6 +389,11 @@ def is_self_contained(query: TextQuery) -> bool:
         return True
     options = match_options(query.kind, query.options)
     return options.fuzziness is None and options.kind != "phrase_prefix" and options.analyzer is None
+
+
+def has_pattern(query: TextQuery) -> bool:
+    """Return True if every run of the query walks the index's dictionary, however few rows it is limited to."""
+    return isinstance(query, MatchQuery) and query.kind == FORMULA and _decode_formula(query.text).has_pattern
 
 
 def _is_term(text: str) -> bool:

@@ -18,7 +18,7 @@ import msgspec
 
 from cratepy.errors import BadRequest, ColumnUnknown, SQLParseError, UnsupportedFeature
 from cratepy.functions.analysis.analyzers import DEFAULT_ANALYZER, find_analyzer, has_log_words
-from cratepy.functions.analysis.match_options import PATTERNS, check_option_names, match_options
+from cratepy.functions.analysis.match_options import FORMULA, check_option_names, match_options
 from cratepy.functions.analysis.snippets import DEFAULT_LENGTH, HIGHLIGHT, Search, Searches
 from cratepy.model.catalog.full_text import AnalyzerDefinition, IndexDefinition, IndexedSource, subcolumn_path
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
@@ -40,7 +40,7 @@ from cratepy.model.plan.relations import (
     children,
     with_children,
 )
-from cratepy.model.plan.walk import subexpressions
+from cratepy.model.plan.walk import operators, subexpressions
 from cratepy.model.settings.values import text_value
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.records import dataclass
@@ -226,6 +226,14 @@ def add_index_lookup(a: ExpressionAnalyzer, node: tree.Node, text: str, kind: st
     return _add_fulltext_match(a, [_resolve_target(a, node, None)], Literal(text, TEXT), kind, (), ())
 
 
+def may_lack_row(a: ExpressionAnalyzer, node: tree.Node) -> bool:
+    """Return True if an outer join may fill in the row of an indexed column. A MATCH on it is then NULL."""
+    source = _resolve_target(a, node, None).source
+    inner = operators(source.built) if isinstance(source, DerivedSource) else ()
+    joins = (one for one in inner if isinstance(one, Join))
+    return source.marker.new_id is not None or any(one.kind not in ("inner", "cross") for one in joins)
+
+
 def identify_column(a: ExpressionAnalyzer, node: tree.Node) -> tuple[int, tuple[str, ...]] | None:
     """Return the id that a column has in its scan and the keys of a sub-column, or None for another expression."""
     base = node
@@ -265,7 +273,7 @@ def analyze_highlight(a: ExpressionAnalyzer, node: tree.Function) -> Expression:
             f"highlight needs a column that a MATCH searches through a fulltext index, "
             f"and {format_syntax_node(node.arguments[0])} is not one"
         )
-    found = [(one, name) for one, name in found if one.kind != PATTERNS]
+    found = [(one, name) for one, name in found if one.kind != FORMULA]
     values = [value for one, _ in found for value in (one.text, *(late for _, late in one.late_options))]
     if any(isinstance(part, Column | OuterColumn) for value in values for part in subexpressions(value)):
         raise UnsupportedFeature("highlight cannot be used with a MATCH whose query term is a subquery")

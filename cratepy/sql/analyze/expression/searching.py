@@ -11,12 +11,15 @@ import re
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final, assert_never
 
+import msgspec
+
+from cratepy import limits
 from cratepy.errors import CrateError, InvalidSearch, SQLParseError, UnsupportedFeature
 from cratepy.functions.analysis.analyzers import BUILTIN_ANALYZERS, LOGS_ANALYZER
-from cratepy.functions.analysis.match_options import PATTERNS
-from cratepy.functions.analysis.search_terms import SEARCH, SearchTerm, analyze_term
+from cratepy.functions.analysis.match_options import FORMULA
+from cratepy.functions.analysis.search_terms import SEARCH, analyze_term
 from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
-from cratepy.model.catalog.full_text import AnalyzerDefinition, subcolumn_path
+from cratepy.model.catalog.full_text import AnalyzerDefinition, Formula, subcolumn_path
 from cratepy.model.catalog.inferred_types import types_by_keys
 from cratepy.model.plan.expressions import MIRRORED_COMPARISONS, Call, Expression, Literal, Parameter
 from cratepy.model.plan.plans import NO_STATEMENT
@@ -25,7 +28,7 @@ from cratepy.records import dataclass
 from cratepy.sql.analyze.expression.coercion import cast_to
 from cratepy.sql.analyze.expression.compound import build_balanced_tree
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
-from cratepy.sql.analyze.expression.matching import add_index_lookup, find_index_analyzer, identify_column
+from cratepy.sql.analyze.expression.matching import add_index_lookup, find_index_analyzer, identify_column, may_lack_row
 from cratepy.sql.analyze.expression.subscripts import may_have_undeclared_keys
 from cratepy.sql.analyze.query.scope import Scope, Source, TableSource, matches_qualifier
 from cratepy.sql.parse import tree
@@ -34,7 +37,8 @@ from cratepy.types.data_types import BOOLEAN, TEXT, UNDEFINED, DataType, TypeKin
 from cratepy.work_budget import leave_event_loop, spend_steps
 
 _TRUE: Final = Literal(True, BOOLEAN)
-_STANDARD_ANALYZERS: Final = (BUILTIN_ANALYZERS["standard"], BUILTIN_ANALYZERS["default"])
+#: The analyzers whose indexes can find exactly the words of a search.
+_PLAIN_ANALYZERS: Final = tuple(BUILTIN_ANALYZERS[name] for name in (LOGS_ANALYZER, "standard", "default"))
 #: Comparing this with a network shows whether the network is valid.
 _ANY_ADDRESS: Final = tree.CastNode(tree.StringLiteral("127.0.0.1"), tree.TypeName("ip"))
 _LIKE_SYMBOLS: Final = str.maketrans({"*": "%", "%": r"\%", "_": r"\_", "\\": r"\\"})
@@ -84,7 +88,7 @@ def analyze_search(a: ExpressionAnalyzer, node: tree.Function) -> Expression:
     fields = _Fields(a, _find_sources(a.scope, column))
     is_stored = bool(a.context.open_views) or (a.context.is_ddl and not a.context.stores_rows)
     condition = parse_search(text.value, fields, is_stored=is_stored)
-    return _Translator(a, column, fields).translate(condition, is_wanted=True)
+    return _Translator(a, column, fields).translate(condition)
 
 
 def _record_for_highlight(a: ExpressionAnalyzer, column: tree.Node, regex: str | None) -> None:
@@ -172,18 +176,80 @@ class _Translator:
     def __init__(self, a: ExpressionAnalyzer, column: tree.Node, fields: _Fields) -> None:
         self._a, self._column, self._fields = a, column, fields
 
-    def translate(self, condition: Condition, *, is_wanted: bool) -> Expression:
-        """Return the expression for a condition. ``is_wanted`` is False below an odd number of NOTs."""
+    def translate(self, search: Condition) -> Expression:
+        """Return the expression for a search.
+
+        Each conjunct becomes a MATCH that finds all its rows, if an index can, and a test of the rows unless that finds
+        no others. A MATCH is never put below OR or NOT, where a scan would have to read all rows first.
+        """
+        parts: list[Expression] = []
+        for conjunct in _list_conjuncts(search):
+            test = self._test(conjunct, is_wanted=True)
+            lookup, is_exact = self._look_up(conjunct)
+            parts += [test] if lookup is None else [lookup] if is_exact else [lookup, test]
+        return build_balanced_tree("op_and", parts or [_TRUE])
+
+    # --- lookups in an index ---
+
+    def _look_up(self, conjunct: Condition) -> tuple[Expression | None, bool]:
+        """Return a MATCH that finds all rows of a condition or None, and whether it finds no others."""
+        a, first = self._a, _find_first_term(conjunct)
+        column = self._find_text(first) or self._column
+        analyzer = find_index_analyzer(a, column) if a.clause in ("WHERE", "ON") else None
+        if analyzer not in _PLAIN_ANALYZERS:
+            return None, False
+        formula, is_exact = self._build_formula(conjunct, column, is_for_logs=analyzer == _PLAIN_ANALYZERS[0])
+        if formula is None:
+            return None, False
+        if formula.operator == "phrase":
+            return add_index_lookup(
+                a, column, formula.text, "phrase" if " " in formula.text else "best_fields"
+            ), is_exact
+        return add_index_lookup(a, column, msgspec.json.encode(formula).decode(), FORMULA), is_exact
+
+    def _find_text(self, term: Term) -> tree.Node | None:
+        """Return the one text in which a term looks for words, or None if it does something else."""
+        if term.field is None:
+            return self._column
+        field, *others = self._fields[term.field]
+        if others or term.operator != ":" or field.type.kind != TypeKind.TEXT:
+            return None
+        if self._a.analyze(field.node) == self._a.analyze(self._column):
+            return self._column
+        return None if find_index_analyzer(self._a, field.node) is None else field.node
+
+    def _build_formula(
+        self, condition: Condition, column: tree.Node, *, is_for_logs: bool
+    ) -> tuple[Formula | None, bool]:
+        """Return what the words of a column satisfy if the condition holds, or None, and whether that suffices."""
+        if isinstance(condition, Term):
+            is_here = self._find_text(condition) == column
+            return _build_term_formula(condition, is_for_logs=is_for_logs) if is_here else (None, False)
+        operands = (condition.operand,) if isinstance(condition, Not) else condition.operands
+        parts = [self._build_formula(operand, column, is_for_logs=is_for_logs) for operand in operands]
+        known, is_exact = tuple(part for part, _ in parts if part is not None), all(exact for _, exact in parts)
+        if isinstance(condition, Not):
+            return (
+                (Formula("not", "", known), True) if is_exact and not may_lack_row(self._a, column) else (None, False)
+            )
+        if isinstance(condition, AnyOf):
+            return (Formula("or", "", known), is_exact) if len(known) == len(parts) else (None, False)
+        return (Formula("and", "", known), is_exact) if known else (None, False)
+
+    # --- tests of rows ---
+
+    def _test(self, condition: Condition, *, is_wanted: bool) -> Expression:
+        """Return the test of a row for a condition. ``is_wanted`` is False below an odd number of NOTs."""
         match condition:
             case AllOf(operands) | AnyOf(operands):
-                parts = [self.translate(operand, is_wanted=is_wanted) for operand in operands]
-                return build_balanced_tree("op_or" if isinstance(condition, AnyOf) else "op_and", parts or [_TRUE])
+                parts = [self._test(operand, is_wanted=is_wanted) for operand in operands]
+                return build_balanced_tree("op_or" if isinstance(condition, AnyOf) else "op_and", parts)
             case Not(operand):
                 # Unlike SQL's NOT, this keeps the rows in which a field is NULL.
-                inner = self.translate(operand, is_wanted=not is_wanted)
+                inner = self._test(operand, is_wanted=not is_wanted)
                 return self._a.call("op_is_distinct_from", [inner, _TRUE], self._column)
-            case Term(field=None):
-                if (name := condition.unknown_field) is not None:
+            case Term(field=None, unknown_field=name):
+                if name is not None:
                     self._a.context.notices.append(
                         f"There is no field {name}, so {condition.value} is searched as text"
                     )
@@ -194,39 +260,19 @@ class _Translator:
                 assert_never(condition)
 
     def _find_words(self, column: tree.Node, term: Term, *, is_wanted: bool) -> Expression:
-        """Return the test that a text has a word or a phrase, which uses the text's index as far as it can."""
+        """Return the test that a text has a word or a phrase."""
         a = self._a
-        if not term.value.strip("* " if term.has_wildcards else None):
+        if _is_blank(term):
             return _TRUE if term.has_wildcards else a.analyze(tree.Binary("=", column, tree.StringLiteral(term.value)))
         wanted = analyze_term(term.value, has_wildcards=term.has_wildcards)
         if is_wanted:
             _record_for_highlight(a, column, wanted.repeatable_regex)
-        lookup, is_exact = self._look_up(column, term, wanted)
-        tests = [] if lookup is None else [lookup]
-        if not is_exact:
-            text = cast_to(a.context, a.analyze(column), TEXT)
-            tests.append(a.call("_postgres_match", [text, Literal(wanted.regex, TEXT)], column))
-        return build_balanced_tree("op_and", tests)
-
-    def _look_up(self, column: tree.Node, term: Term, wanted: SearchTerm) -> tuple[Expression | None, bool]:
-        """Return a MATCH that finds all rows with the term, if an index can, and whether it finds no others."""
-        a = self._a
-        if not wanted.words or (analyzer := find_index_analyzer(a, column)) is None:
-            return None, False
-        is_for_logs = analyzer == BUILTIN_ANALYZERS[LOGS_ANALYZER]
-        if not is_for_logs and analyzer not in _STANDARD_ANALYZERS:
-            # The analyzer was chosen to decide which words are alike, for example by their stems.
-            if term.has_wildcards or not _has_tokens(analyzer, term.value):
-                return None, False
-            return a.analyze(tree.MatchNode(((column, None),), tree.StringLiteral(term.value), "phrase")), True
-        if a.clause not in ("WHERE", "ON"):
-            return None, False
-        if is_for_logs and wanted.has_whole_words:
-            words = " ".join(word.text for word in wanted.words)
-            kind = "phrase" if len(wanted.words) > 1 else "best_fields"
-            return add_index_lookup(a, column, words, kind), wanted.has_only_words
-        patterns, is_exact = wanted.make_patterns(are_words_joined=not is_for_logs)
-        return add_index_lookup(a, column, " ".join(patterns), PATTERNS), is_exact
+        analyzer = None if term.has_wildcards else find_index_analyzer(a, column)
+        if analyzer is not None and analyzer not in _PLAIN_ANALYZERS and _has_tokens(analyzer, term.value):
+            # This analyzer was chosen to decide which words are alike, for example by their stems.
+            return a.analyze(tree.MatchNode(((column, None),), tree.StringLiteral(term.value), "phrase"))
+        text = cast_to(a.context, a.analyze(column), TEXT)
+        return a.call("_postgres_match", [text, Literal(wanted.regex, TEXT)], column)
 
     def _test_fields(self, term: Term, *, is_wanted: bool) -> Expression:
         """Return the test that any of the fields with the term's name has its value."""
@@ -299,6 +345,34 @@ class _Translator:
         if depth:
             return a.analyze(tree.Quantified(MIRRORED_COMPARISONS[f"op_{operator}"][3:], constant, "any", node))
         return a.analyze(tree.Binary(operator, node, constant))
+
+
+def _list_conjuncts(condition: Condition) -> list[Condition]:
+    if isinstance(condition, AllOf):
+        return [conjunct for operand in condition.operands for conjunct in _list_conjuncts(operand)]
+    return [condition]
+
+
+def _find_first_term(condition: Condition) -> Term:
+    while not isinstance(condition, Term):
+        condition = condition.operand if isinstance(condition, Not) else condition.operands[0]
+    return condition
+
+
+def _is_blank(term: Term) -> bool:
+    """Return True for a term that has only blanks and wildcards."""
+    return not (term.value.replace("*", "") if term.has_wildcards else term.value).strip()
+
+
+def _build_term_formula(term: Term, *, is_for_logs: bool) -> tuple[Formula | None, bool]:
+    """Return what the indexed words of a text with the term satisfy, or None, and whether that suffices."""
+    if _is_blank(term) or not (wanted := analyze_term(term.value, has_wildcards=term.has_wildcards)).words:
+        return None, False
+    if is_for_logs and wanted.has_whole_words:
+        words = [word.text for word in wanted.words[: limits.MATCH_TOKENS_MAX]]
+        return Formula("phrase", " ".join(words)), wanted.has_only_words and len(words) == len(wanted.words)
+    patterns, is_exact = wanted.make_patterns(are_words_joined=not is_for_logs)
+    return Formula("and", "", tuple(Formula("pattern", pattern) for pattern in patterns)), is_exact
 
 
 def _read_number(term: Term) -> tree.Node:
