@@ -780,8 +780,8 @@ INGEST_STREAM_ROWS_MAX: Final = 10_000_000
 INGEST_STREAM_MESSAGES_MAX: Final = 10_000
 #: The samples, log records, spans or data points of one request. Each takes up to a kilobyte while it is decoded.
 INGEST_RECORDS_MAX: Final = 250_000
-#: The ids of log records that are made and routed on the event loop, at about 0.2 µs each.
-INGEST_INLINE_IDS_MAX: Final = 4_096
+#: The ids of log records that are made and routed on the event loop, at up to 0.2 µs each.
+INGEST_INLINE_IDS_MAX: Final = 8_192
 #: The bytes of protobuf or JSON that are parsed at once without predicting their memory.
 INGEST_PARSE_RUN_BYTES: Final = 64 * KIB
 #: The fields of one protobuf message, such as the records of a scope or the symbols of a remote write.

@@ -48,6 +48,20 @@ def hash_routing_values(texts: pa.StringArray) -> np.ndarray[Any, np.dtype[np.in
     return hashes
 
 
+def hash_routing_tails(head: str, tails: np.ndarray) -> np.ndarray:
+    """Return the hashes of strings that begin with ``head``, which is hashed only once (int64).
+
+    Each row of ``tails`` (uint8) has the rest of a string. Both parts are ASCII, and have an even length.
+    """
+    state: np.ndarray = np.zeros(1, np.uint32)
+    for mixed in _mix_block(np.frombuffer(head.encode("utf-16-le"), "<u4").copy()):
+        _absorb(state, mixed)
+    state = state.repeat(len(tails))
+    for mixed in _mix_block(tails.astype("<u2").view("<u4")).T:
+        _absorb(state, mixed)
+    return _finish(state, np.array([len(head) + tails.shape[1]], np.uint32)).view(np.int32).astype(np.int64)
+
+
 def _murmur3_ascii(
     characters: np.ndarray[Any, np.dtype[np.uint8]], lengths: np.ndarray[Any, np.dtype[np.int32]]
 ) -> np.ndarray[Any, np.dtype[np.uint32]]:
@@ -65,17 +79,28 @@ def _murmur3_ascii(
     #: Entry i is the number of strings that have more than i complete blocks.
     longer: list[int] = np.searchsorted(-(lengths >> 1), -np.arange(len(blocks)), side="left").tolist()  # type: ignore[assignment]
     for i, count in enumerate(longer):
-        part = state[:count]
-        part ^= blocks[i, :count]
-        low = part >> np.uint32(19)
-        part <<= np.uint32(13)
-        part |= low
-        part *= np.uint32(5)
-        part += np.uint32(0xE6546B64)
+        _absorb(state[:count], blocks[i, :count])
     odd = np.flatnonzero(lengths & 1)
     if len(odd):
         state[odd] ^= _mix_block(characters[lengths[odd] - 1, odd].astype(np.uint32))
-    state ^= lengths.astype(np.uint32) * np.uint32(2)
+    return _finish(state, lengths.astype(np.uint32))
+
+
+def _absorb(state: np.ndarray[Any, np.dtype[np.uint32]], mixed: np.ndarray[Any, np.dtype[np.uint32]]) -> None:
+    """Add a mixed block to each state in place."""
+    state ^= mixed
+    low = state >> np.uint32(19)
+    state <<= np.uint32(13)
+    state |= low
+    state *= np.uint32(5)
+    state += np.uint32(0xE6546B64)
+
+
+def _finish(
+    state: np.ndarray[Any, np.dtype[np.uint32]], lengths: np.ndarray[Any, np.dtype[np.uint32]]
+) -> np.ndarray[Any, np.dtype[np.uint32]]:
+    """Turn the states of strings with so many characters into their hashes in place, and return those."""
+    state ^= lengths * np.uint32(2)
     state ^= state >> np.uint32(16)
     state *= np.uint32(0x85EBCA6B)
     state ^= state >> np.uint32(13)

@@ -17,12 +17,17 @@ from typing import Final
 import numpy as np
 import pyarrow as pa
 
+from cratepy.model.cluster.bulk_routing import hash_routing_tails
+
 DIGEST_BYTES: Final = 12
 DIGEST_COUNTER_MIN: Final = 1 << 47
 _ROW_BITS: Final = 21
 _TIME_DIGITS: Final = np.frombuffer(b"-0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZ_abcdefghijklmnopqrstuvwxyz", np.uint8)
 _TIME_SHIFTS: Final = np.array([18, 12, 6, 0])
 _ID_CHARS: Final = 20
+_DIGITS: Final = np.frombuffer(b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_", np.uint8)
+#: The two base64url characters of each number of 12 bits.
+_PAIRS: Final = np.stack([_DIGITS.repeat(64), np.tile(_DIGITS, 64)], axis=1).view(np.uint16).ravel()
 
 
 def make_digest_ids(digests: bytes, times_s: np.ndarray, numbers: np.ndarray | None = None) -> pa.StringArray:
@@ -42,6 +47,16 @@ def make_digest_ids(digests: bytes, times_s: np.ndarray, numbers: np.ndarray | N
     characters[:, 4:12], characters[:, 12:] = _encode(parts[:, :6]), _encode(tails)
     offsets: np.ndarray = np.arange(0, characters.size + 1, _ID_CHARS, dtype=np.int32)
     return pa.StringArray.from_buffers(len(counters), pa.py_buffer(offsets), pa.py_buffer(characters))
+
+
+def hash_digest_ids(digest: bytes, time_s: np.ndarray, count: int) -> np.ndarray:
+    """Return the routing hashes of the ids with the numbers below ``count``, in a tenth of the time of making them."""
+    assert count <= 1 << _ROW_BITS
+    first: str = make_digest_ids(digest, time_s, np.zeros(1, np.int64))[0].as_py()
+    # Only the last four characters differ, and each half of them stands for 12 bits.
+    counters = int.from_bytes(base64.urlsafe_b64decode(first[-4:])) + np.arange(count)
+    tails = np.stack([_PAIRS.take(counters >> 12), _PAIRS.take(counters & 4095)], axis=1)
+    return hash_routing_tails(first[:-4], tails.view(np.uint8))
 
 
 def read_digest_times(characters: np.ndarray) -> np.ndarray:

@@ -22,8 +22,8 @@ import xxhash
 
 from cratepy import limits
 from cratepy.model.catalog.schema import TableDefinition
-from cratepy.model.cluster.digest_ids import DIGEST_BYTES, make_digest_ids
-from cratepy.model.cluster.routing import routing_hashes, routing_shards_of
+from cratepy.model.cluster.digest_ids import DIGEST_BYTES, hash_digest_ids, make_digest_ids
+from cratepy.model.cluster.routing import routing_shards_of
 from cratepy.model.settings.cluster_settings import RECOGNIZE_RETRIES
 from cratepy.protocols.ingest.batches import Batch, RecordIds, SentRecords, TableBatch
 from cratepy.records import dataclass
@@ -96,7 +96,7 @@ def make_record_ids(batch: Batch, scope: IdScope) -> RecordIds | None:
     assert sent is not None
     assert len(sent.times_ns) == count
     times = np.stack([one.astype(np.uint64) for one in (sent.times_ns, sent.observed_ns) if one is not None])
-    own = np.flatnonzero([bool(one) for one in sent.ids or ()])
+    own = np.flatnonzero(list(map(bool, sent.ids or ())))
     is_unique = len(own) < count and cannot_recur(times) and not _is_flood(batch)
     if not is_unique and not len(own):
         return None
@@ -140,13 +140,12 @@ def _number_rows(source: bytes, time_s: np.ndarray, positions: np.ndarray, layou
         return make_digest_ids(_digest(source), time_s, positions)
     # The number of a row depends on these values. With other values, it must not get the id of another row.
     digest = _digest(source + b" %d %d %d" % (shards, routing_shards, parts))
-    first_shard, chosen = int.from_bytes(digest) % shards, list[pa.StringArray]()
-    step = (last + 4 * math.isqrt(last)) * shards // parts
-    while sum(map(len, chosen)) <= last:
-        tried = make_digest_ids(digest, time_s, np.arange(step) + step * len(chosen))
-        routed = routing_hashes(tried) % routing_shards // (routing_shards // shards)
-        chosen.append(tried.filter((routed - first_shard) % shards < parts))
-    return pa.concat_arrays(chosen).take(positions)
+    first_shard, slots = int.from_bytes(digest) % shards, routing_shards // shards
+    is_chosen = ((np.arange(shards) - first_shard) % shards < parts).repeat(slots)
+    tried = (last + 4 * math.isqrt(last)) * shards // parts
+    while len(numbers := np.flatnonzero(is_chosen[hash_digest_ids(digest, time_s, tried) % routing_shards])) <= last:
+        tried *= 2
+    return make_digest_ids(digest, time_s, numbers[positions])
 
 
 def _digest_records(key: bytes, sent: SentRecords, rows: pa.RecordBatch, own: np.ndarray) -> bytes:
@@ -161,12 +160,14 @@ def _digest_records(key: bytes, sent: SentRecords, rows: pa.RecordBatch, own: np
     for name, column in zip(rows.schema.names, rows.columns, strict=True):
         if not pa.types.is_timestamp(column.type):  # Those may have the time of the node's clock.
             contents[:, 2] += _hash_values(column, xxhash.xxh3_64_intdigest(name.encode()))[own]
-    digests, seen = [], Counter[bytes]()
-    for row, content in zip(own.tolist(), contents.view("V24").ravel().tolist(), strict=True):
-        record = b"%b%b%a" % (key, content, sent.ids[row])
-        seen[record] += 1
-        digests.append(_digest(b"%b %d" % (record, seen[record])))
-    return b"".join(digests)
+    pairs = zip(contents.view("V24").ravel().tolist(), filter(None, sent.ids), strict=True)
+    records = [b"%b%b%a 1" % (key, content, own_id) for content, own_id in pairs]
+    if len(set(records)) < len(records):
+        seen = Counter[bytes]()
+        for index, record in enumerate(records):
+            seen[record] += 1
+            records[index] = b"%b%d" % (record[:-1], seen[record])
+    return b"".join(map(_digest, records))
 
 
 def _hash_values(column: pa.Array, seed: int) -> np.ndarray:
@@ -174,6 +175,9 @@ def _hash_values(column: pa.Array, seed: int) -> np.ndarray:
     if pa.types.is_dictionary(column.type):
         hashes = np.append(_hash_values(column.dictionary, seed), np.uint64(0))
         return hashes.take(column.indices.fill_null(-1).to_numpy())
+    if pa.types.is_primitive(column.type):  # These have few distinct values, such as severities.
+        column = column.dictionary_encode()
+        return _hash_values(pa.DictionaryArray.from_arrays(column.indices, column.dictionary.cast(pa.string())), seed)
     values = (column.storage if isinstance(column, pa.ExtensionArray) else column).cast(pa.large_string())
     texts = values.cast(pa.large_binary()).to_pylist()
     return np.array([0 if text is None else xxhash.xxh3_64_intdigest(text, seed) for text in texts], np.uint64)
