@@ -794,6 +794,8 @@ LOG_FLAT_PREFIX_CHARS_MAX: Final = 128
 #: Elasticsearch's ``_bulk``: the line of an action, and the items of a reply that is encoded on the event loop.
 BULK_ACTION_BYTES_MAX: Final = 64 * KIB
 BULK_INLINE_ITEMS_MAX: Final = 10_000
+#: The bytes at the start of a client's connection that are kept, to recognize a protocol that is not served.
+CLIENT_FIRST_BYTES: Final = 16
 #: The protobuf library does not parse messages that are nested more deeply either.
 PROTOBUF_DEPTH_MAX: Final = 100
 #: The chunks of a body in Snappy's framing format. A full chunk holds 64 KiB.

@@ -486,6 +486,7 @@ class _Node:
                 tls=self._make_tls_getter("psql", is_wanted=self._config.ssl_psql_enabled),
             )
             postgres.checks_system_users = self._config.auth_trust_own_user_only
+            postgres.ingest_counts = self._execution.ingest_counts
             self._listeners.append(postgres)
             await nursery.start(postgres.serve, self._ports.psql.listeners)
             _log_address(psql_log, host, self._ports.psql)

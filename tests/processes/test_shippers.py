@@ -1,8 +1,11 @@
 """Tests Loki's push API, Elasticsearch's ``_bulk`` and JSON lines against real nodes."""
 
 import gzip
+import http.client
 import json
 import random
+import socket
+from base64 import b64encode
 
 import pytest
 
@@ -145,3 +148,53 @@ def test_senders_are_told_that_all_is_set_up_and_queries_are_refused_by_name(clu
     for path in ("/system/events", "/app/_doc", "/app/_create/7"):
         assert send(node, "single", f"/elasticsearch{path}", document)[0] == 201
     assert select(node, "single.logs", "time, body") == [{"time": NOW_MS, "body": "alone"}] * 3
+
+
+def test_rsyslog_gets_a_reply_that_it_cannot_take_for_a_delivery(cluster):
+    node, body = cluster.nodes[0], shippers.encode_bulk([{"message": "a"}])
+    node.sql("""CREATE TABLE blocked.logs (body TEXT) WITH ("blocks.write" = true)""")
+    status, reply = send(node, "blocked", "/elasticsearch/_bulk", body)
+    assert (status, reply["status"]) == (503, 503)
+    with pytest.raises(http.client.IncompleteRead):
+        send(node, "blocked", "/elasticsearch/_bulk", body, Accept="*/*", Content_Type="text/json; charset=utf-8")
+
+
+def test_a_token_is_accepted_as_an_api_key_and_grants_no_more(cluster):
+    node, body = cluster.nodes[0], shippers.encode_bulk([{"message": "a"}])
+    node.sql("CREATE USER shipper")
+    node.sql("GRANT INSERT ON SCHEMA keyed TO shipper")
+    token = node.sql("CREATE TOKEN beats FOR shipper")["rows"][0][0]
+    for key in (token, b64encode(f"shipper:{token}".encode()).decode()):
+        assert send(node, "keyed", "/elasticsearch/_bulk", body, Authorization=f"ApiKey {key}")[1]["errors"] is False
+        for path in ("/elasticsearch/_bulk", "/jsonlines", "/loki/api/v1/push"):
+            assert send(node, "other", path, body, Authorization=f"ApiKey {key}")[0] == 403
+    assert send(node, "keyed", "/elasticsearch/_bulk", body, Authorization=f"ApiKey {token}x")[0] == 401
+    assert (
+        send(node, "other", "/loki/api/v1/push", body, Authorization=f"Bearer {token}", User_Agent="promtail/3")[0]
+        == 503
+    )
+
+
+def test_senders_of_other_protocols_are_counted(cluster):
+    node = cluster.nodes[0]
+    assert request(node, "POST", "/services/collector/event", b"{}", Authorization="Splunk 1")[0] == 401
+    assert b"under /elasticsearch" in request(node, "POST", "/_bulk", b"{}")[1]
+    assert request(node, "POST", "/anything", b"{}")[0] == 405
+    streams = {
+        "syslog": b"57 <13>1 2026-01-01T00:00:00Z host app - - - started\n",
+        "beats": b"2W\0\0\0\x012C\0\0\0\0",
+        "fluent_forward": b"\x93\xa3app\x01\x81\xa1a\x01",
+        "tls": b"\x16\x03\x01\x02\0\x01\0\x01\xfc",
+    }
+    for first in streams.values():
+        for port in (node.http_port, node.psql_port):
+            with socket.create_connection((node.host, port), timeout=30) as connection:
+                connection.sendall(first)
+                connection.shutdown(socket.SHUT_WR)
+                while connection.recv(1000):
+                    pass
+    counts = dict(
+        node.sql("SELECT protocol, request_count FROM sys.ingest_counts WHERE reason = 'unsupported'")["rows"]
+    )
+    assert {name: counts.get(name) for name in streams} == dict.fromkeys(streams, 2)
+    assert counts.keys() >= {"splunk", "elasticsearch", "unknown"}

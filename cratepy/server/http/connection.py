@@ -39,6 +39,7 @@ from cratepy.protocols.http.requests import (
 from cratepy.protocols.http.service_info import root_body
 from cratepy.protocols.http.statements import SqlRequest, has_query_flag, parse_body
 from cratepy.protocols.ingest.allowances import Allowance
+from cratepy.protocols.ingest.foreign_senders import recognize_path
 from cratepy.records import dataclass
 from cratepy.server.auth.authentication import Authenticator
 from cratepy.server.console.serving import console_reply, is_for_console
@@ -57,6 +58,7 @@ from cratepy.server.ingest import influx
 from cratepy.server.ingest.calls import IngestLoad
 from cratepy.server.ingest.counting import count_failure
 from cratepy.server.ingest.endpoint import Endpoint, Reply, serve, turn_away
+from cratepy.server.ingest.unsupported import count_unserved
 from cratepy.server.net.failures import drop_tracebacks, explain_failure
 from cratepy.server.net.open_connections import OpenConnections
 from cratepy.server.net.sockets import ClientGone, ClientSocket
@@ -234,6 +236,8 @@ class HttpConnection:
             scheme = "Form" if request.headers.get("x-requested-with") == "cratepy-console" else "Basic"
             extra = f'www-authenticate: {scheme} realm="CrateDB Authenticator"\r\nconnection: close\r\n'
             if (endpoint := find_endpoint(request)) is None:
+                if recognize_path(request.path) is not None:
+                    count_unserved(request, self._settings.ingest_counts, address=self._client.peer_address)
                 reply = Reply(401, error.message.encode() + b"\n")
             else:
                 reply = turn_away(endpoint, request, error, self._settings.ingest_counts)
@@ -377,6 +381,9 @@ class HttpConnection:
         """Render the page that the request asks for and write the response."""
         is_head = request.method == "HEAD"
         status, content_type, body = self._render_page(request)
+        if status in (404, 405) and not request.path.startswith(("/_blobs/", "/health/")):
+            advice = count_unserved(request, self._settings.ingest_counts, address=self._client.peer_address)
+            body += f". {advice}".encode() if advice else b""
         if status == 405:
             extra += "allow: GET, HEAD\r\n"
         extra += state_header(self._services)

@@ -62,6 +62,7 @@ class HttpServer(ClientListener):
             ingest_counts=ingest_counts or IngestCounts(services.clock),
             ingest_load=IngestLoad(services.client_memory),
         )
+        self.ingest_counts = self._settings.ingest_counts
         self._tls = tls
         self._authenticator = authenticator or default_authenticator(services)
 

@@ -89,7 +89,7 @@ class HttpLogin:
         that a browser requested, or "" for other clients. Raises Unauthorized.
         """
         client = self._client
-        header = _from_influx_token(header)
+        header = _from_influx_token(_from_api_key(header))
         scheme, _, token = (header or "").partition(" ")
         if scheme.lower() == "bearer":
             return await self._authenticator.check_token(
@@ -148,6 +148,18 @@ class HttpLogin:
         except (binascii.Error, UnicodeDecodeError) as error:
             raise Unauthorized("Malformed credentials") from error
         return user, password
+
+
+def _from_api_key(header: str | None) -> str | None:
+    """Return the header of Elasticsearch's clients as one with a token, and any other unchanged.
+
+    Their key is ``id:secret`` in Base64, which stands for a user and a password or token here. A client that takes the
+    encoded key can be given a named token instead.
+    """
+    scheme, _, key = (header or "").partition(" ")
+    if scheme.lower() != "apikey":
+        return header
+    return f"Token {key}" if key.strip().startswith(TOKEN_PREFIX) else f"Basic {key}"
 
 
 def _from_influx_token(header: str | None) -> str | None:

@@ -121,8 +121,20 @@ def _strip_prefix(request: Request) -> str:
     return path["rest"] or ""
 
 
-def _describe_error(_request: Request, status: int, error: CrateError) -> Reply:
+def _is_rsyslog(request: Request) -> bool:
+    """Return True if a request has the headers of rsyslog, which names itself in none of them."""
+    headers = request.headers
+    if "user-agent" in headers:
+        return "rsyslog" in headers["user-agent"]
+    is_usual = request.method == "GET" or headers.get("content-type", "").endswith("/json; charset=utf-8")
+    return is_usual and headers.get("accept") == "*/*"
+
+
+def _describe_error(request: Request, status: int, error: CrateError) -> Reply:
     """Return an error in Elasticsearch's form."""
+    if status in (401, 403, 429, 503) and _is_rsyslog(request):
+        # rsyslog ignores the status, and drops its records after every reply that it can receive to its end.
+        return Reply(503, error.message.encode(errors="replace"), is_broken=True)
     cause = {"type": _ERROR_TYPES.get(status, "illegal_argument_exception"), "reason": error.message}
     return _json_reply(status, {"error": {"root_cause": [cause], **cause}, "status": status})
 

@@ -8,6 +8,8 @@ from __future__ import annotations
 import logging
 from collections.abc import Awaitable, Callable
 
+import trio
+
 from cratepy import limits
 from cratepy.errors import BadRequest, BodyTooLarge, CrateError, InternalError, JobKilled, TooManyRequests, first_cause
 from cratepy.execution.ingest_counts import IngestCounts
@@ -32,11 +34,16 @@ class Reply:
     body: bytes = b""
     content_type: str | None = None
     headers: str = ""
+    #: If this is set, the body cannot be read, so a client that ignores the status still sees a failure.
+    is_broken: bool = False
 
     def encode(self, request: Request, extra: str) -> bytes:
         """Return the bytes of the response, with the connection's ``extra`` header lines."""
         extra += self.headers + (f"retry-after: {limits.INGEST_RETRY_AFTER_S}\r\n" if self.status in (429, 503) else "")
         is_head = request.method == "HEAD"
+        if self.is_broken:
+            head = f"HTTP/1.1 {self.status} Try Again\r\ntransfer-encoding: chunked\r\n{extra}\r\n"
+            return head.encode("latin-1") + b"not a chunk: %b\r\n" % self.body
         return replies.reply(self.status, self.body, content_type=self.content_type, extra=extra, is_head=is_head)
 
 
@@ -98,6 +105,8 @@ async def serve(
         raise
     if endpoint.protocol is not None and call.outcome is not None and call.outcome.is_complete:
         count_rows(counts, endpoint.protocol, call.outcome, call)
+    if reply.is_broken:
+        await trio.sleep(limits.INGEST_RETRY_AFTER_S)  # The sender reads no Retry-After, and would not wait.
     return reply
 
 

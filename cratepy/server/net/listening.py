@@ -18,6 +18,8 @@ import trio
 from cratepy import limits, machine
 from cratepy.cluster.transport.acceptor import Acceptor
 from cratepy.cluster.transport.unauthenticated import UnauthenticatedConnections
+from cratepy.execution.ingest_counts import IngestCounts, IngestKey
+from cratepy.protocols.ingest.foreign_senders import recognize_stream
 from cratepy.records import dataclass
 from cratepy.server.auth.host_based import is_local
 from cratepy.server.client_memory import ClientMemory
@@ -45,6 +47,8 @@ class ClientListener(ABC):
         self._unauthenticated = UnauthenticatedConnections()
         #: If this is set, each client is checked for ``auth.trust.own_user_only``.
         self.checks_system_users = False
+        #: If these are set, they count the senders of other protocols.
+        self.ingest_counts: IngestCounts | None = None
         self.counts = ConnectionCounts()
         self._poll = make_poll()
         self._open_connections = OpenConnections()
@@ -132,3 +136,10 @@ class ClientListener(ABC):
         finally:
             self.counts.open -= 1
             client.close()
+            self._count_foreign_sender(client)
+
+    def _count_foreign_sender(self, client: ClientSocket) -> None:
+        """Count and log a connection that has begun with a protocol which no port serves."""
+        if self.ingest_counts is not None and (protocol := recognize_stream(client.first_bytes)) is not None:
+            key = IngestKey(protocol=protocol.name, outcome="refused", reason="unsupported")
+            self.ingest_counts.add(key, 0, error=f"{protocol.advice} The sender is {client.peer_address}.")

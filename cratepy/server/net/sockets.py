@@ -123,6 +123,8 @@ class ClientSocket:
         self.uses_reserved_descriptor = machine.is_reserved_descriptor(client.fileno())
         #: True if :meth:`check_system_user` has found that the client is not run by the user of this process.
         self.is_other_user = False
+        #: What the client has sent first, within TLS once that has begun.
+        self.first_bytes = b""
         self.pending_bytes = 0
         #: True if :meth:`send_nowait` could not send everything, so :meth:`flush` has to be called.
         self.has_unsent_data = False
@@ -263,6 +265,7 @@ class ClientSocket:
         ``received`` holds any bytes of the client's hello that were already read. Raises ClientGone.
         """
         channel = SecureChannel(context, is_server=True)
+        self.first_bytes = b"\0"  # A handshake that fails is not a sign of another protocol.
         try:
             reply, is_done = channel.handshake(received)
             while not is_done:
@@ -278,6 +281,7 @@ class ClientSocket:
             raise ClientGone from error
         self._decrypted = channel.decrypt(b"")
         self._tls = channel
+        self.first_bytes = b""
 
     @property
     def is_encrypted(self) -> bool:
@@ -298,6 +302,7 @@ class ClientSocket:
         while True:
             if self._decrypted:
                 data, self._decrypted = self._decrypted, b""
+                self.first_bytes = self.first_bytes or data[: limits.CLIENT_FIRST_BYTES]
                 return data
             if not portability.IS_LINUX:
                 self._poll.note_read(self._socket.fileno())
@@ -311,6 +316,7 @@ class ClientSocket:
                 raise ClientGone
             self.may_have_more = len(data) == _RECEIVE_BYTES
             if self._tls is None:
+                self.first_bytes = self.first_bytes or data[: limits.CLIENT_FIRST_BYTES]
                 return data
             self._decrypt(self._tls, data)
 
