@@ -15,6 +15,8 @@ class Table:
     """A table, and the SQL expressions with which the checks and the dashboards read it."""
 
     name: str
+    #: Follows the name of the round's schema in that of the table's.
+    schema_suffix: str = ""
     #: The row's number, which is unique.
     number: str = "n"
     #: The object that gains a key with each step.
@@ -42,7 +44,7 @@ class Ledger:
 
     def __init__(self, schema: str, table: Table) -> None:
         self.table = table
-        self.name = f"{schema}.{table.name}"
+        self.name = f"{schema}{table.schema_suffix}.{table.name}"
         #: The node that acknowledged the latest batch, and so knows its columns, and that batch.
         self.latest: tuple[Node, Batch] | None = None
         self._lock = threading.Lock()

@@ -12,7 +12,7 @@ from typing import Any, Final
 import psycopg
 import pyarrow as pa
 
-from harness import prometheus
+from harness import prometheus, shippers
 from harness.grpc_client import METHODS, frame_message
 from harness.prometheus import encode_fields, encode_varint
 from tests.stress.client import Client, Finding
@@ -28,6 +28,9 @@ WORDS: Final = ("timeout", "refused", "served", "retrying", "closed")
 _EVENTS: Final = Table(name="events", gains_columns=True, text="message")
 _KEYED: Final = Table(name="keyed", gains_columns=True, has_key=True)
 _LOGS: Final = Table(name="bulk_logs")
+_LOKI: Final = Table(
+    name="logs", schema_suffix="_loki", number="attributes['n']::bigint", keys="attributes", text="body"
+)
 #: The tables that a round creates itself. The senders create the others.
 DECLARATIONS: Final = {
     _EVENTS: "(time timestamptz, n bigint, message text INDEX USING FULLTEXT, fields object(dynamic)) "
@@ -221,6 +224,39 @@ def _otlp_metrics(batch: Batch) -> Send:
     return _export(batch, "metrics", [encode_fields((1, "load"), (5, gauge))])
 
 
+# --- log shippers ---
+
+
+def _make_documents(batch: Batch) -> list[dict[str, Any]]:
+    return [
+        {"ts": START_MS + n, "msg": _make_message(n), "n": n, "service": {"name": "shop"}, **_make_fields(batch, n)}
+        for n in batch.numbers
+    ]
+
+
+def _json_lines(batch: Batch) -> Send:
+    body = shippers.encode_lines(_make_documents(batch))
+    return lambda client: client.request(f"/jsonlines?schema={batch.schema}", body, {})
+
+
+def _elasticsearch_bulk(batch: Batch) -> Send:
+    body = shippers.encode_bulk(_make_documents(batch))
+
+    def send(client: Client) -> None:
+        if json.loads(reply := client.request(f"/schemas/{batch.schema}/elasticsearch/_bulk", body))["errors"]:
+            raise Finding(f"some documents were refused by {client.node.name}: {reply[:1000]!r}")
+
+    return send
+
+
+def _loki_push(batch: Batch) -> Send:
+    """Send to a schema of its own, because metadata has only strings. The steps take turns with both encodings."""
+    metadata = {n: {"n": str(n), "host": f"h{n % 7}", f"s{batch.step}": str(n)} for n in batch.numbers}
+    entries = [((START_MS + n) * 1_000_000, _make_message(n), metadata[n]) for n in batch.numbers]
+    body = (shippers.encode_loki_json if batch.step % 2 else shippers.encode_loki_protobuf)([({"job": "a"}, entries)])
+    return lambda client: client.request(f"/loki/api/v1/push?schema={batch.schema}{_LOKI.schema_suffix}", body, {})
+
+
 def _describe_otlp_table(name: str, *, has_key: bool, text: str | None = None) -> Table:
     return Table(name=name, number="attributes['n']", keys="attributes", has_key=has_key, text=text)
 
@@ -237,6 +273,9 @@ SENDERS: Final = (
     Sender(_write_lines, Table(name="cpu", keys="tags", gains_columns=True, has_key=True), rows_max=400, threads=2),
     Sender(_remote_write, Table(name="samples", number="value", keys="labels", has_key=True), rows_max=200, threads=2),
     Sender(_otlp_logs, _describe_otlp_table("logs", has_key=False, text="body"), rows_max=80, threads=2),
+    Sender(_json_lines, _describe_otlp_table("logs", has_key=False, text="body"), rows_max=200),
+    Sender(_elasticsearch_bulk, _describe_otlp_table("logs", has_key=False, text="body"), rows_max=200),
+    Sender(_loki_push, _LOKI, rows_max=200, threads=2),
     Sender(_otlp_traces, _describe_otlp_table("spans", has_key=True), rows_max=80),
     Sender(_otlp_metrics, _describe_otlp_table("metrics", has_key=True), rows_max=80),
 )

@@ -23,7 +23,7 @@ _ENABLING_STEPS_MAX: Final = 3
 _ATTEMPTS_MAX: Final = 1_000
 #: Each history opens with a step of each line, with that probability, so that its other steps have something to do.
 _OPENING: Final = (
-    (1.0, (*[tables.CreateTable] * 5, writes.LineProtocol, writes.RemoteWrite, writes.Otlp)),
+    (1.0, (*[tables.CreateTable] * 5, writes.LineProtocol, writes.RemoteWrite, writes.Otlp, writes.ShipLogs)),
     (0.6, (users.CreateUser,)),
     (1.0, (writes.Insert, writes.Bulk, writes.LineProtocol)),
     (0.5, (retention.SetRetention,)),

@@ -40,6 +40,8 @@ class Layout:
     has_value: bool = False
     #: Whether the object keeps a value that does not fit the type of its key.
     keeps_conflicts: bool = False
+    #: Whether the agent chooses the keys of the object for each row, and creates the table without a primary key.
+    is_log: bool = False
 
     def list_key_values(self, key: RowKey) -> dict[str, Any]:
         """Return the columns that a statement gives to identify a row."""
@@ -83,6 +85,14 @@ OTLP: Final = Layout(
     constant_keys={"point_id": 0},
     has_value=True,
     keeps_conflicts=True,
+)
+LOGS: Final = Layout(
+    series_column="service",
+    series_values=_name_series(*SERIES),
+    object_column="attributes",
+    tags={series: {} for series in SERIES},
+    keeps_conflicts=True,
+    is_log=True,
 )
 
 

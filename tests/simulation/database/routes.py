@@ -11,7 +11,7 @@ from typing import Any, Final
 
 import pyarrow as pa
 
-from harness import prometheus
+from harness import prometheus, shippers
 from tests.simulation.database.cluster import Cluster
 from tests.simulation.database.layouts import PARTITION_COLUMN, Layout, RowKey
 from tests.simulation.database.model import is_key
@@ -158,6 +158,24 @@ async def send_otlp(cluster: Cluster, batch: Batch) -> None:
     metrics = [{"name": _METRIC, "gauge": {"dataPoints": points}}]
     body = json.dumps({"resourceMetrics": [{"scopeMetrics": [{"metrics": metrics}]}]}).encode()
     if json.loads(reply := await cluster.post("/v1/metrics?schema=doc", body, _JSON, user=batch.user)):
+        raise Refused(reply.decode())
+
+
+async def send_logs(cluster: Cluster, batch: Batch) -> None:
+    """Send log records by any protocol of shippers. Their text is new, so that the request is not taken for a retry."""
+    line = f"line {cluster.chance.getrandbits(64)}"
+    rows = [(key[0], key[1], {name[1:]: one for name, one in values.items()}) for key, values in batch.rows]
+    documents = [{"service": name, "ts": _format_time(time_ms), "msg": line, **keys} for name, time_ms, keys in rows]
+    streams = [({"service": name}, [(time_ms * 1_000_000, line, keys)]) for name, time_ms, keys in rows]
+    requests = [
+        ("/jsonlines", shippers.encode_lines(documents)),
+        ("/elasticsearch/_bulk", shippers.encode_bulk(documents)),
+        ("/loki/api/v1/push", shippers.encode_loki_json(streams)),
+    ]
+    if all(type(one) is str for *_, keys in rows for one in keys.values()):
+        requests.append(("/loki/api/v1/push", shippers.encode_loki_protobuf(streams)))
+    path, body = cluster.chance.choice(requests)
+    if b'"errors":true' in (reply := await cluster.post(f"/schemas/doc{path}", body, {}, user=batch.user)):
         raise Refused(reply.decode())
 
 

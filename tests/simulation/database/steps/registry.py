@@ -25,7 +25,7 @@ from tests.simulation.database.steps.step import Step
 SUBJECTS: Final[dict[str, tuple[type[Step], ...]]] = {
     "statements": (writes.Insert, writes.InsertSelect, writes.Upsert, writes.Merge, writes.Update, deletes.Increment),
     "loading": (writes.Bulk, writes.Prepared, writes.Copy, writes.Upload, writes.ArrowStream),
-    "agents": (writes.LineProtocol, writes.RemoteWrite, writes.Otlp),
+    "agents": (writes.LineProtocol, writes.RemoteWrite, writes.Otlp, writes.ShipLogs),
     "deletes": (deletes.Delete, deletes.DeleteDay),
     "types": (writes.Widen, writes.Conflict),
     "columns": (columns.AddColumn, columns.DropColumn, columns.RenameColumn, columns.RetypeColumn),
@@ -59,8 +59,8 @@ KINDS: Final = tuple(kind for kinds in SUBJECTS.values() for kind in kinds)
 #: The ordered pairs that can meet on no table, and so on no column, with the reason.
 CANNOT_MEET: Final[dict[tuple[type[Step], type[Step]], str]] = {
     **dict.fromkeys(
-        permutations((writes.LineProtocol, writes.RemoteWrite, writes.Otlp), 2),
-        "Remote write and OTLP each write only to a table of their own.",
+        permutations((writes.LineProtocol, writes.RemoteWrite, writes.Otlp, writes.ShipLogs), 2),
+        "Remote write, OTLP and the shippers each write only to a table of their own.",
     ),
     **{
         pair: "The tables of agents are created by their first write, and have a primary key."
@@ -68,4 +68,5 @@ CANNOT_MEET: Final[dict[tuple[type[Step], type[Step]], str]] = {
         for step in (tables.CreateTable, tables.AddPrimaryKey)
         for pair in permutations((agent, step))
     },
+    **dict.fromkeys(permutations((writes.ShipLogs, tables.CreateTable)), "The first write creates the table of logs."),
 }

@@ -18,8 +18,8 @@ from tests.simulation.database.steps.step import Step, require, require_table
 TABLES_MAX: Final = 2
 
 
-def _format_primary_key(*, is_partitioned: bool) -> str:
-    return f"PRIMARY KEY (sensor, time{f', {PARTITION_COLUMN}' if is_partitioned else ''})"
+def _format_primary_key(series_column: str, *, is_partitioned: bool) -> str:
+    return f"PRIMARY KEY ({series_column}, time{f', {PARTITION_COLUMN}' if is_partitioned else ''})"
 
 
 @dataclass(frozen=True)
@@ -60,7 +60,7 @@ class CreateTable(Step):
     async def run(self, cluster: Cluster, database: Database) -> None:
         elements = ["sensor TEXT", "time TIMESTAMPTZ(6)", "tags OBJECT(DYNAMIC)"]
         elements += [f"{PARTITION_COLUMN} AS date_trunc('day', time)"] * self.is_partitioned
-        elements += [_format_primary_key(is_partitioned=self.is_partitioned)] * self.has_primary_key
+        elements += [_format_primary_key("sensor", is_partitioned=self.is_partitioned)] * self.has_primary_key
         settings = ["column_policy = 'dynamic'"] + ["refresh_interval = 0"] * (not self.refreshes_itself)
         settings += [format_retention(self.retention_days)] if self.retention_days else []
         partitions = f"PARTITIONED BY ({PARTITION_COLUMN}) " if self.is_partitioned else ""
@@ -103,5 +103,6 @@ class AddPrimaryKey(TableStep):
         table.rewrites += 1
 
     async def run(self, cluster: Cluster, database: Database) -> None:
-        key = _format_primary_key(is_partitioned=database.tables[self.table].is_partitioned)
+        table = database.tables[self.table]
+        key = _format_primary_key(table.layout.series_column, is_partitioned=table.is_partitioned)
         await cluster.sql(f"ALTER TABLE {self.table} ADD {key}")

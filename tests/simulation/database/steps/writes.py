@@ -329,11 +329,12 @@ class AgentWrite(Write):
 
     def apply(self, database: Database) -> None:
         require(all(one is not None and not isinstance(one, list) for *_, row in self.points for one in row.values()))
-        require(not any(is_key(name) for *_, row in self.points for name in row))
+        require(all(is_key(name) == self.layout.is_log for *_, row in self.points for name in row))
         if self.table not in database.tables:
             require(self.table == self.own_table and self.user == SUPERUSER and not database.is_disk_full)
             require(len(database.tables) < TABLES_MAX)
             table = database.tables[self.table] = Table(layout=self.layout, id=database.make_id())
+            table.has_primary_key = not self.layout.is_log
             if self.layout.has_value:
                 table.columns["value"] = Column(id=database.make_id(), type=DOUBLE, is_inferred=False)
         super().apply(database)
@@ -350,7 +351,7 @@ class LineProtocol(AgentWrite):
 
     @classmethod
     def pick_table(cls, choices: Choices) -> str:
-        names = [name for name, table in choices.database.tables.items() if not table.layout.has_value]
+        names = [name for name, table in choices.database.tables.items() if cls._can_write(table.layout)]
         return choices.pick_table(names) if names and choices.happens(0.95) else super().pick_table(choices)
 
     @classmethod
@@ -358,8 +359,12 @@ class LineProtocol(AgentWrite):
         return choices.pick_name(COLUMN_NAMES)
 
     def apply(self, database: Database) -> None:
-        require(not self.get_layout(database).has_value)
+        require(self._can_write(self.get_layout(database)))
         super().apply(database)
+
+    @staticmethod
+    def _can_write(layout: Layout) -> bool:
+        return not layout.has_value and not layout.is_log
 
 
 class SampleWrite(AgentWrite):
@@ -400,6 +405,26 @@ class Otlp(SampleWrite):
     send = routes.send_otlp
     layout = layouts.OTLP
     own_table = "metrics"
+
+
+class ShipLogs(AgentWrite):
+    """A request of a log shipper: to Loki's push API, to ``_bulk``, or with JSON lines."""
+
+    weight = 2.5
+    can_name = ("key",)
+    send = routes.send_logs
+    on_existing = "skip"
+    fits = _LITERAL_FITS
+    layout = layouts.LOGS
+    own_table = "logs"
+
+    @classmethod
+    def pick_name(cls, choices: Choices) -> str:
+        return choices.pick_name(KEY_NAMES)
+
+    def apply(self, database: Database) -> None:
+        require(self.get_layout(database) is self.layout)
+        super().apply(database)
 
 
 _TYPED_ROUTES: Final = (Insert, InsertSelect, Bulk, Copy, Upload, ArrowStream, Upsert, Merge, Update, LineProtocol)
