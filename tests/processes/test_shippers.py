@@ -139,13 +139,13 @@ def test_senders_are_told_that_all_is_set_up_and_queries_are_refused_by_name(clu
     for path in ("_index_template/filebeat-8", "_template/logstash", "_data_stream/a", "_ingest/pipeline/a", "app"):
         assert request(node, "HEAD", f"/elasticsearch/{path}") == (200, b"")
         assert request(node, "PUT", f"/elasticsearch/{path}", b"{}") == (200, b'{"acknowledged":true}')
-    for method, path in [("POST", "app/_search"), ("GET", "_search"), ("DELETE", "app"), ("POST", "app/_update/1")]:
+    for method, path in [("POST", "app/_search"), ("GET", "_search"), ("DELETE", "app"), ("POST", "a/b/1/_update")]:
         status, reply = request(node, method, f"/elasticsearch/{path}", b"{}")
         assert (status, f"{method} /{path} is not supported".encode() in reply) == (400, True)
     status, reply = request(node, "GET", "/loki/api/v1/query_range?query=1")
     assert (status, b"LogQL" in reply) == (400, True)
     document = json.dumps({"message": "alone", "time": NOW_MS}, indent=1).encode()
-    for path in ("/system/events", "/app/_doc", "/app/_create/7"):
+    for path in ("/system/events", "/app/_doc", "/app/_create/_a%2Fb"):
         assert send(node, "single", f"/elasticsearch{path}", document)[0] == 201
     assert select(node, "single.logs", "time, body") == [{"time": NOW_MS, "body": "alone"}] * 3
 

@@ -30,7 +30,7 @@ _PATH: Final = re.compile(SCHEMA_PREFIX + r"/elasticsearch(?:/+(?P<rest>.*?))?/?
 _INDEX: Final = r"(?P<index>[^/_][^/]{0,254})"
 _BULK_PATH: Final = re.compile(rf"(?:{_INDEX}/(?:[^/]+/)?)?_bulk")
 #: Before version 8, a type could take the place of ``_doc``. rsyslog still sends one by default.
-_DOCUMENT_PATH: Final = re.compile(rf"{_INDEX}/(?:_doc|_create|[^/_][^/]*)(?:/(?P<id>[^/_][^/]*|(?<=_doc/)[^/]+))?")
+_DOCUMENT_PATH: Final = re.compile(rf"{_INDEX}/(?:_doc|_create|[^/_][^/]*+(?!.*/_))(?:/(?P<id>.+))?", re.DOTALL)
 _SETUP_PATH: Final = re.compile(
     r"(?:_template|_index_template|_component_template|_ilm/policy|_ingest/pipeline|_data_stream|_alias)/(?P<name>[^/]+)"
     rf"|{_INDEX}"
