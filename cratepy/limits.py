@@ -772,6 +772,8 @@ INGEST_FEW_TABLES_MAX: Final = 16
 INGEST_FEW_COLUMNS_MAX: Final = 300
 #: The memory of a decoded request of remote write or OTLP whose few records may be written as tuples.
 INGEST_TUPLES_BYTES_MAX: Final = 512 * KIB
+#: The smallest OTLP request whose log records are decoded as arrays.
+INGEST_COLUMNAR_LOGS_BYTES_MIN: Final = 64 * KIB
 #: The smallest remote write whose series are decoded as arrays, and the bytes of it that are decoded at once.
 INGEST_PLAIN_BODY_BYTES_MIN: Final = 8 * KIB
 INGEST_PLAIN_RUN_BYTES: Final = 2 * MIB

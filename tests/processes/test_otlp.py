@@ -12,6 +12,7 @@ from opentelemetry.proto.collector.metrics.v1.metrics_service_pb2 import (
     ExportMetricsServiceResponse,
 )
 
+from cratepy import limits
 from tests.processes.web import request
 
 NOW_MS = 1_767_225_600_000
@@ -79,6 +80,29 @@ def test_attributes_of_any_name_and_type_are_kept_and_bodies_are_searchable(clus
         {"time": NOW_MS + 0.001, "body": '{"error":"timeout"}', "json": True, **shared},
     ]
     first.sql("DROP TABLE otlp_logs.logs")
+
+
+def test_logs_that_are_decoded_as_arrays_change_a_table_like_others(cluster):
+    """Only the large requests are decoded as arrays. In each, one record brings what the table has not seen yet."""
+    node, usual = cluster.nodes[0], {"text": "a", "number": 1, "ratio": 0.5, "flag": True, "list": [1]}
+    changes = [{}, {}, {"number": 2**53 + 1}, {"ratio": 2}, {"text": 3}, {"flag": "x"}, {"new": "\n"}, {"list": [0.5]}]
+    for schema, padding in (("otlp_arrays", limits.INGEST_COLUMNAR_LOGS_BYTES_MIN), ("otlp_records", 0)):
+        for index, change in enumerate(changes):
+            records = [
+                {"time_unix_nano": NOW + 10_000 * index + 1000 * at, "attributes": to_pairs(usual | own)}
+                for at, own in enumerate(({}, change, {"number": 5}))
+            ]
+            records[0]["event_name"] = "x" * padding
+            assert post(node, "logs", schema, encode_logs(records)) == (200, b"")
+    outputs = "attributes::TEXT AS whole, resource, scope, service, " + ", ".join(
+        f"attributes['{key}']" for key in usual
+    )
+    rows = select(node, "otlp_arrays.logs", outputs)
+    assert (len(rows), rows) == (3 * len(changes), select(node, "otlp_records.logs", outputs))
+    columns = "SELECT column_name, data_type FROM information_schema.columns WHERE table_schema = '{}' ORDER BY 1"
+    assert node.sql(columns.format("otlp_arrays"))["rows"] == node.sql(columns.format("otlp_records"))["rows"]
+    node.sql("DROP TABLE otlp_arrays.logs")
+    node.sql("DROP TABLE otlp_records.logs")
 
 
 def test_spans_in_json_are_stored_once_and_invalid_ones_counted(cluster):

@@ -59,12 +59,17 @@ class TableTemplate:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FlatRows:
-    """What a decoder knows about rows that hold only scalars and objects of strings. It saves examining each row."""
+    """What a decoder knows about rows that hold only scalars and objects. It saves examining each row."""
 
     #: At least the bytes of the strings and JSON texts of all rows, with a shared one counted for each of its rows.
     text_bytes: int
     #: At least the keys that occur in each column of objects. Their JSON texts are spelled as a table stores them.
     keys: Mapping[str, frozenset[str]]
+    #: For each of those columns whose values may be other than strings: objects that stand for all of its objects. A
+    #: column that takes them unchanged takes all, unless it limits the length of a string.
+    examples: Mapping[str, Sequence[Mapping[str, Any]]] = field(default_factory=dict)
+    #: At least the number of elements and members inside the values of all objects.
+    nested_values: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -307,17 +307,22 @@ def _build_batch(rows: _TableRows) -> pa.RecordBatch:
     """Return the rows as a batch, without the columns that are NULL in all of them."""
     is_first = np.diff(np.fromiter(map(id, rows.shared), np.int64, len(rows.shared)), prepend=0) != 0
     shared, indexes = list(compress(rows.shared, is_first.tolist())), np.cumsum(is_first) - 1
-    arrays, sources = {}, {name: part for part in (rows.own, shared) for name in set[str]().union(*part)}
-    assert sources.keys() <= rows.table.columns.keys(), sources.keys()
-    for name, kind in rows.table.columns.items():
-        if name in sources and (values := _list_values(sources[name], name)).count(None) < len(values):
-            of_rows = indexes if sources[name] is shared else None
+    arrays = build_arrays(rows.table, shared, indexes) | build_arrays(rows.table, rows.own, None)
+    return pa.RecordBatch.from_pydict({name: arrays[name] for name in rows.table.columns if name in arrays})
+
+
+def build_arrays(table: FixedTable, rows: Sequence[Row], indexes: np.ndarray | None) -> dict[str, pa.Array]:
+    """Return the columns of the rows at the indexes, or of all rows, without those that are NULL in every row."""
+    arrays, names = {}, set[str]().union(*rows)
+    assert names <= table.columns.keys(), names
+    for name, kind in table.columns.items():
+        if name in names and (values := _list_values(rows, name)).count(None) < len(values):
             if kind.arrow in (None, TEXT.arrow):
-                arrays[name] = _build_texts(values, kind, of_rows)
+                arrays[name] = _build_texts(values, kind, indexes)
             else:
                 array = pa.array(values, kind.arrow)
-                arrays[name] = array if of_rows is None else array.take(of_rows)
-    return pa.RecordBatch.from_pydict(arrays)
+                arrays[name] = array if indexes is None else array.take(indexes)
+    return arrays
 
 
 def _build_texts(values: list[Any], kind: ColumnType, indexes: np.ndarray | None) -> pa.Array:

@@ -26,6 +26,7 @@ from cratepy.protocols.ingest.batches import Batch, Outcome, SentRecords, digest
 from cratepy.protocols.ingest.fixed_tables import (
     ELEMENT_BYTES,
     JSON_FACTOR,
+    ColumnRows,
     InvalidRecord,
     MalformedRecord,
     RecordCollector,
@@ -42,6 +43,7 @@ from cratepy.protocols.ingest.otlp_attributes import (
     describe_resource,
     list_point_attributes,
 )
+from cratepy.protocols.ingest.otlp_log_columns import decode_log_columns
 from cratepy.protocols.ingest.otlp_tables import LOGS, METRICS, SPANS
 from cratepy.protocols.ingest.series import NO_CACHE
 from cratepy.types.canonical_strings import spell_non_finite
@@ -93,6 +95,10 @@ def decode_export_request(
     lacks the memory for it.
     """
     records = RecordCollector(schema, _TABLES[signal], allowance or Allowance())
+    # Only rows are compared for equal keys, which a user's own table of logs may have.
+    is_columnar = signal == "logs" and not is_json and not LOGS.find_key(keys or {})
+    if is_columnar and (found := _add_log_columns(body, records, cache, now_us)) is not None:
+        return [replace(batch, sent=found) for batch in records.build_batches({})], records.outcome
     reader = MessageReader(_SIGNALS[signal][0], body, allowance=records.allowance, is_json=is_json)
     scopes = _walk_scopes(reader, signal, records, cache)
     sent = None
@@ -191,6 +197,26 @@ def _convert_nested_time(time_ns: int) -> datetime | None:
 
 
 # --- logs ------------------------------------------------------------------------------------------------------------
+
+
+def _add_log_columns(body: bytes, records: RecordCollector, cache: BulkCache, now_us: int) -> SentRecords | None:
+    """Add all records of a binary request at once, or return None if they have to be read one by one."""
+
+    def list_origins(request: bytes) -> list[Row] | None:
+        checked = RecordCollector("", LOGS, records.allowance)
+        reader = MessageReader(ExportLogsServiceRequest, request, allowance=records.allowance)
+        scopes = list(_walk_scopes(reader, "logs", checked, cache))
+        # A damaged message gives a part that stands for its records.
+        is_damaged = not checked.is_empty or reader.has_repaired or any(list(parts) for parts, _, _ in scopes)
+        return None if is_damaged else [origin for _, origin, _ in scopes]
+
+    if (columns := decode_log_columns(body, list_origins, records.allowance, now_us=now_us)) is None:
+        return None
+    positions = np.arange(1, records.advance(columns.rows.num_rows) + 1)
+    records.add_columns(
+        LOGS, ColumnRows(rows=columns.rows, positions=positions, conflicts=np.arange(0), flat=columns.flat)
+    )
+    return SentRecords(digest=digest_request(body, "otlp"), times_ns=columns.times_ns, observed_ns=columns.observed_ns)
 
 
 def _add_logs(reader: MessageReader, scopes: Iterable[_Scope], records: RecordCollector, now_us: int) -> np.ndarray:

@@ -6,7 +6,8 @@ as irregular, and its caller leaves it to the protobuf library, which alone deci
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from array import array
+from collections.abc import MutableSequence, Sequence
 from typing import Final
 
 import numpy as np
@@ -18,7 +19,8 @@ from cratepy.records import dataclass
 from cratepy.types import lazy_compute as pc
 from cratepy.types.fixed_width import from_numpy
 
-_VARINT, _FIXED64, _LENGTH_DELIMITED = 0, 1, 2
+_VARINT, _FIXED64, _LENGTH_DELIMITED, _FIXED32 = 0, 1, 2, 5
+_FIXED_SIZES: Final = {_FIXED64: 9, _FIXED32: 5}
 #: The tags of the fields 1 and 2, if they are strings.
 _FIRST_STRING, _SECOND_STRING = 0x0A, 0x12
 #: The size of a field that cannot be read. It leads beyond the end of any message.
@@ -41,10 +43,15 @@ class Fields:
     #: The index of each field's message.
     owners: np.ndarray
 
+    def select(self, indexes: np.ndarray) -> Fields:
+        """Return the fields at some ascending indexes."""
+        tags, starts, ends, owners = (one.take(indexes) for one in (self.tags, self.starts, self.ends, self.owners))
+        return Fields(tags=tags, starts=starts, ends=ends, owners=owners)
 
-def take_items(array: pa.Array, indexes: np.ndarray) -> pa.Array:
+
+def take_items(items: pa.Array, indexes: np.ndarray) -> pa.Array:
     """Return the items at the indexes (int64), which must exist."""
-    return pc.take(array, from_numpy(indexes, pa.int64()), boundscheck=False)
+    return pc.take(items, from_numpy(indexes, pa.int64()), boundscheck=False)
 
 
 def cut_ranges(data: pa.Buffer, starts: np.ndarray, ends: np.ndarray) -> pa.BinaryArray:
@@ -82,8 +89,13 @@ class WireBytes:
         starts = bounds[:-1]
         return Fields(tags=self._bytes[starts], starts=starts, ends=bounds[1:], owners=np.zeros(count, np.int64))
 
-    def split_messages(self, starts: np.ndarray, ends: np.ndarray) -> tuple[Fields, np.ndarray]:
-        """Return the fields of at least one message, and a mask of the regular messages. The others have no fields."""
+    def split_messages(
+        self, starts: np.ndarray, ends: np.ndarray, allowance: Allowance | None = None
+    ) -> tuple[Fields, np.ndarray]:
+        """Return the fields of at least one message, and a mask of the regular messages. The others have no fields.
+
+        The memory for the result is taken from the allowance. Counting the fields takes five times their bytes at most.
+        """
         last, pieces = starts.copy(), []
         active = np.flatnonzero(starts < ends)
         at, end = starts[active], ends[active]
@@ -93,8 +105,10 @@ class WireBytes:
             if not (goes_on := at < end).all():
                 last[active] = at
                 active, at, end = active[goes_on], at[goes_on], end[goes_on]
-        found: list[int] = []
+        found = array("q")
         last[active] = [self._follow(*bounds, found) for bounds in zip(at.tolist(), end.tolist(), strict=True)]
+        if allowance is not None:
+            allowance.take(_FIELD_BYTES * (len(found) + sum(map(len, pieces))))
         positions = np.sort(np.concatenate([*pieces, np.array(found, np.int64)]).astype(np.int32)).astype(np.int64)
         counts, is_regular = np.diff(np.searchsorted(positions, starts), append=len(positions)), last == ends
         if not is_regular.all():
@@ -149,6 +163,22 @@ class WireBytes:
                 break
         return values, last == ends
 
+    def read_tags(self, starts: np.ndarray) -> np.ndarray:
+        """Return the byte at each position."""
+        return self._bytes.take(starts)
+
+    def read_words(self, starts: np.ndarray) -> np.ndarray:
+        """Return the eight bytes at each position (uint64)."""
+        return self._words[starts]
+
+    def find_sole_strings(self, starts: np.ndarray, ends: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+        """Return a mask of the messages that consist of the string 1, and where the contents of those strings start."""
+        is_string = (self._bytes.take(starts) == _FIRST_STRING) & (starts < ends)
+        is_string[is_string] = self._skip_fields(starts[is_string]) == ends[is_string]
+        contents = starts.copy()
+        contents[is_string] = self.find_contents(starts[is_string])
+        return is_string, contents
+
     def read_varints(self, starts: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
         """Return the varints at these positions and their sizes. One that is too long has a huge size."""
         words = self._words[starts]
@@ -183,6 +213,11 @@ class WireBytes:
 
         Return both strings, and a mask of the regular messages. The others have empty strings.
         """
+        ranges, is_regular = self.find_pairs(starts, ends)
+        return self.slice(ranges[0], ranges[1]), self.slice(ranges[2], ranges[3]), is_regular
+
+    def find_pairs(self, starts: np.ndarray, ends: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+        """Do the same as :meth:`read_pairs`, but return the starts and ends of both strings as four rows."""
         first_at = self._read_lengths(starts)[0]
         first_starts, first_ends = self._read_lengths(first_at)
         second_starts, second_ends = self._read_lengths(first_ends)
@@ -194,7 +229,7 @@ class WireBytes:
             ranges[:, is_swapped] = ranges[:, is_swapped][[2, 3, 0, 1]]
             is_regular |= is_swapped
             ranges[:, ~is_regular] = starts[~is_regular]
-        return self.slice(ranges[0], ranges[1]), self.slice(ranges[2], ranges[3]), is_regular
+        return ranges, is_regular
 
     def slice(self, starts: np.ndarray, ends: np.ndarray) -> pa.BinaryArray:
         """Return the bytes of the ranges."""
@@ -218,10 +253,12 @@ class WireBytes:
             (values, varint_sizes), kinds = self.read_varints(starts[rare] + 1), kinds[rare]
             has_length = (kinds == _LENGTH_DELIMITED) & (varint_sizes <= 4)
             sizes = 1 + varint_sizes + np.where(has_length, values, np.where(kinds == _VARINT, 0, _BEYOND))
+            for kind, size in _FIXED_SIZES.items():
+                sizes[kinds == kind] = size
             ends[rare] = starts[rare] + sizes
         return ends
 
-    def _follow(self, at: int, end: int, starts: list[int]) -> int:
+    def _follow(self, at: int, end: int, starts: MutableSequence[int]) -> int:
         """Append the positions of the fields that start from ``at`` up to ``end``. Return where the last one ends."""
         body, append = self.body, starts.append
         while at < end:
@@ -244,4 +281,4 @@ class WireBytes:
             value |= (byte & 0x7F) << 7 * index
             if byte <= 0x7F:
                 return index + 2 + (value if kind == _LENGTH_DELIMITED else 0)
-        return _BEYOND
+        return _FIXED_SIZES.get(kind, _BEYOND)

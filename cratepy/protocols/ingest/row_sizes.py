@@ -55,7 +55,7 @@ def bound_bytes(batch: pa.RecordBatch, flat: FlatRows, weights: Weights = STORED
     count = batch.num_rows
     keys = min(count * sum(map(len, flat.keys.values())), flat.text_bytes // KEY_BYTES_MIN) + count * len(flat.keys)
     values = count * (weights.row + batch.num_columns * max(weights.value, _SCALAR_BYTES_MAX * weights.character))
-    return values + weights.character * flat.text_bytes + weights.json_separator * keys
+    return values + weights.character * flat.text_bytes + weights.json_separator * (keys + flat.nested_values)
 
 
 def sum_stored_bytes(batch: pa.RecordBatch) -> float:

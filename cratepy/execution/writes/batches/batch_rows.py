@@ -12,13 +12,14 @@ from cratepy.model.catalog.schema import ColumnDefinition
 from cratepy.model.plan.expressions import Parameter
 from cratepy.model.plan.plans import InsertPlan
 from cratepy.protocols.ingest.batches import FlatRows
-from cratepy.types.data_types import BIGINT, BOOLEAN, DOUBLE, SMALLINT, TEXT, TIMESTAMPTZ_MICROS, TypeKind
+from cratepy.types.data_types import BIGINT, BOOLEAN, DOUBLE, INTEGER, SMALLINT, TEXT, TIMESTAMPTZ_MICROS, TypeKind
 
 SHARED_TEXTS: Final = pa.dictionary(pa.int32(), pa.string())
 #: The type of column that stores the values of each Arrow type unchanged.
 STORED_AS_GIVEN: Final = {
     pa.float64(): DOUBLE,
     pa.int64(): BIGINT,
+    pa.int32(): INTEGER,
     pa.int16(): SMALLINT,
     pa.bool_(): BOOLEAN,
     pa.string(): TEXT,

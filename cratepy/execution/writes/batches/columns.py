@@ -1,12 +1,13 @@
 """Converts the columns of an Arrow batch into the values of a block.
 
 Objects come as structs, maps or JSON texts (the extension type ``arrow.json``). The tags of a series repeat, so each
-distinct object is checked and encoded once. The decoders for metrics also say which keys occur (`FlatRows`). Their
+distinct object is checked and encoded once. Some decoders also say which keys occur (`FlatRows`). Their
 columns go to the write path unconverted if they have the table's types, and their objects are checked once for a batch.
 """
 
 from __future__ import annotations
 
+import operator
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
@@ -80,24 +81,28 @@ class ColumnReader:
         if (column := self.layout.find(name)) is None:
             return None
         if name in flat.keys:
-            return self._find_stored_objects(name, array, flat.keys[name])
+            return self._find_stored_objects(name, array, flat)
         if STORED_AS_GIVEN.get(array.type) != column.type:
             return None
         if array.type == SHARED_TEXTS:
             return _expand(array.dictionary, array.indices)
         return array.view(stored_type(column.type)) if column.type.is_timestamp else array
 
-    def _find_stored_objects(self, name: str, array: pa.DictionaryArray, keys: frozenset[str]) -> TargetValues | None:
-        """Return objects of strings if their column takes any string for each of their keys, and otherwise None."""
+    def _find_stored_objects(self, name: str, array: pa.DictionaryArray, flat: FlatRows) -> TargetValues | None:
+        """Return a decoder's objects if their column is known to take them all unchanged, and otherwise None."""
         known = self.known.get(name)
         if known is None or known.column.type.kind != TypeKind.OBJECT:
             return None
-        undeclared = find_undeclared_labels(self.layout.definition, known.column, keys)
-        # This string is no time, address or UUID. Only a limit on the length could refuse another one.
-        example = dict.fromkeys(keys - undeclared, "?")
-        if known.convert_all([example]) != ([example], []) or any(
-            field.type.length is not None for field in known.column.type.fields
-        ):
+        undeclared, examples = frozenset[str](), flat.examples.get(name)
+        if examples is None:
+            undeclared = find_undeclared_labels(self.layout.definition, known.column, flat.keys[name])
+            # This string is no time, address or UUID. Only a limit on the length could refuse another one.
+            examples = [dict.fromkeys(flat.keys[name] - undeclared, "?")]
+        converted, others = known.convert_all(examples)
+        is_changed = any(map(operator.is_not, converted, examples))
+        # No example can stand for all strings of a limited length, or for all integers that become dates.
+        kinds = (field.type for field in known.column.type.fields)
+        if others or is_changed or any(kind.length is not None or kind.kind == TypeKind.DATE for kind in kinds):
             return None
         if undeclared:
             self.conflicts[name, (), "field limit"] = list_rows_of_labels(array, undeclared)
