@@ -420,7 +420,6 @@ class ExecutionService:
             cluster=self._cluster,
             blocks=self._writes.blocks,
             objects=self._writes.objects,
-            few_rows=self._writes.few_rows,
             make_converter=make_converter,
             infer_type=infer_column_type,
         )

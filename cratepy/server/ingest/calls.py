@@ -35,6 +35,7 @@ from cratepy.protocols.ingest.slices import is_quick_to_plan, plan_write
 from cratepy.server.client_memory import ClientMemory
 from cratepy.server.ingest.forecast import Forecast
 from cratepy.server.ingest.future_rows import refuse_future_rows
+from cratepy.server.ingest.inserts import InsertPlans
 from cratepy.server.ingest.retries import identify_records
 from cratepy.server.ingest.tables import check_may_write, session_catalog
 from cratepy.server.ingest.tuples import TupleWriter
@@ -67,7 +68,8 @@ class IngestLoad:
         cache_bytes = share_of_memory(limits.INGEST_SERIES_MEMORY_FRACTION, limits.INGEST_SERIES_CACHE_BYTES_MAX)
         #: The identities of the series of line protocol and OTLP (``protocols.ingest.series``), and of remote write.
         self.series, self.written_series = BulkCache(CacheName.SERIES, cache_bytes), SeriesCache(cache_bytes)
-        self.tuples = TupleWriter()
+        self.inserts = InsertPlans()
+        self.tuples = TupleWriter(self.inserts)
         self.forecast = Forecast()
         #: Requests get their memory for work in the order in which they ask, so that a large one is not starved.
         self.work_queue = trio.StrictFIFOLock()
@@ -282,8 +284,8 @@ class Call:
                     with self._limit_wait():
                         await load.wait_reserved(work, plan.work_bytes)
             if is_doubtful:
-                await try_batches(self.session, plan.batches, outcome, load.forecast)
-            await write_batches(self.session, plan.batches, outcome)
+                await try_batches(self.session, load.inserts, plan.batches, outcome, load.forecast)
+            await write_batches(self.session, load.inserts, plan.batches, outcome)
         finally:
             load.release(work)
         return outcome

@@ -26,10 +26,12 @@ from cratepy.model.catalog.schema import SettingValue, TableDefinition
 from cratepy.model.catalog.sql_text import quote_literal
 from cratepy.model.catalog.table_blocks import check_blocks
 from cratepy.model.cluster.state import ClusterState
+from cratepy.model.plan.plans import CompiledStatement
 from cratepy.model.settings.cluster_settings import CLUSTER_SETTINGS
 from cratepy.protocols.ingest.batches import PARTITION_COLUMN, TableTemplate
 from cratepy.protocols.ingest.fixed_tables import LOG_WORDS
 from cratepy.protocols.node.capabilities import Capability
+from cratepy.server.ingest.inserts import Insert, InsertPlans
 from cratepy.server.session.session import Session
 from cratepy.sql.analyze.catalog import CatalogView
 
@@ -61,8 +63,8 @@ def find_table(session: Session, name: RelationName) -> TableDefinition | None:
 class TargetTable:
     """Repeats :func:`find_table` for one name, but looks again only after the cluster state has changed."""
 
-    def __init__(self, session: Session, name: RelationName) -> None:
-        self.name, self._session = name, session
+    def __init__(self, session: Session, name: RelationName, plans: InsertPlans) -> None:
+        self.name, self._session, self._plans = name, session, plans
         self._state: ClusterState | None = None
         self._table: TableDefinition | None = None
 
@@ -72,6 +74,11 @@ class TargetTable:
             self._table = find_table(self._session, self.name)
             self._state = state
         return self._table
+
+    async def compile(self, insert: Insert) -> CompiledStatement:
+        """Return a statement that inserts into the table. Raises like :meth:`find`."""
+        self.find()  # A block may have been set meanwhile, which the compiler would not call temporary.
+        return await self._plans.find(self._session, insert)
 
 
 def may_overwrite(session: Session, name: RelationName) -> bool:

@@ -8,7 +8,7 @@ that have an error or whose key exists, are handed back as batches for ``writer`
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Any, Final
+from typing import Any
 
 import orjson
 import pyarrow as pa
@@ -17,42 +17,16 @@ from cratepy import limits
 from cratepy.caches import Cache, CacheName
 from cratepy.errors import CrateError
 from cratepy.execution.results import BatchResult
-from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
+from cratepy.execution.writes.batches.batch_rows import stores_unchanged
+from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.plan.plans import CompiledStatement
 from cratepy.protocols.ingest.batches import PARTITION_COLUMN, Outcome, TableBatch, TupleBatch
 from cratepy.records import dataclass
+from cratepy.server.ingest.inserts import Insert, InsertPlans
 from cratepy.server.ingest.statuses import is_fault_of_rows
 from cratepy.server.ingest.tables import find_table
-from cratepy.server.ingest.writer import list_fixed_columns, write_insert_text
+from cratepy.server.ingest.writer import list_fixed_columns
 from cratepy.server.session.session import Session
-from cratepy.types.data_types import (
-    BIGINT,
-    BOOLEAN,
-    DOUBLE,
-    INTEGER,
-    SMALLINT,
-    TEXT,
-    TIMESTAMPTZ_MICROS,
-    TypeKind,
-    array_of,
-    bounded_numeric,
-)
-
-#: The type of column that stores the values of each Arrow type unchanged, provided that they are within its range.
-_COLUMN_TYPES: Final = {
-    pa.float64(): DOUBLE,
-    pa.int64(): BIGINT,
-    pa.uint64(): BIGINT,
-    pa.int32(): INTEGER,
-    pa.int16(): SMALLINT,
-    pa.bool_(): BOOLEAN,
-    pa.string(): TEXT,
-    pa.timestamp("us", "UTC"): TIMESTAMPTZ_MICROS,
-    pa.decimal128(20, 0): bounded_numeric(20, 0),
-    pa.list_(pa.float64()): array_of(DOUBLE),
-    pa.list_(pa.int64()): array_of(BIGINT),
-    pa.list_(pa.uint64()): array_of(BIGINT),
-}
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,7 +43,8 @@ class _Prepared:
 class TupleWriter:
     """Writes the tuple batches of all agents of a node. Use it only on the event loop."""
 
-    def __init__(self) -> None:
+    def __init__(self, plans: InsertPlans) -> None:
+        self._plans = plans
         self._prepared: Cache[tuple[Any, ...], _Prepared] = Cache(CacheName.PLAN_DETAILS, limits.PLAN_CACHE_ENTRIES_MAX)
 
     async def write(self, session: Session, batches: Sequence[TupleBatch], outcome: Outcome) -> list[TableBatch]:
@@ -83,7 +58,7 @@ class TupleWriter:
         for batch in batches:
             key = batch.table, batch.shape, view_key
             prepared = self._prepared.get(key, version) or self._prepared.put(
-                key, await _prepare(session, batch), version
+                key, await _prepare(session, self._plans, batch), version
             )
             if prepared.compiled is None:
                 rest.append(batch.to_batch(range(len(batch.rows))))
@@ -103,33 +78,20 @@ class TupleWriter:
         return rest
 
 
-async def _prepare(session: Session, batch: TupleBatch) -> _Prepared:
+async def _prepare(session: Session, plans: InsertPlans, batch: TupleBatch) -> _Prepared:
     """Compile the INSERT for a batch if its table stores the rows as they are."""
     columns = batch.list_columns()
     try:
         table = find_table(session, batch.table)
-        if table is None or not all(_stores_unchanged(table.column(name), kind) for name, kind in columns.items()):
+        if table is None or not all(stores_unchanged(table.column(name), kind) for name, kind in columns.items()):
             return _Prepared()
         if batch.point_columns and not _takes_points_unchanged(table, batch.point_columns):
             return _Prepared()
-        text = write_insert_text(batch.table, [*columns], ()) + (" ON CONFLICT DO NOTHING" if table.primary_key else "")
-        compiled = await session.compile(text, is_ingest=True)
+        compiled = await plans.find(session, Insert(batch.table, tuple(columns), bool(table.primary_key)))
     except CrateError:
         return _Prepared()  # The batch gets the same error.
     objects = tuple(index for index, kind in enumerate(columns.values()) if kind is None)
     return _Prepared(compiled, objects, _may_join_rows(table, columns, batch.point_columns))
-
-
-def _stores_unchanged(column: ColumnDefinition | None, arrow_type: pa.DataType | None) -> bool:
-    """Return True if a column takes the values of an Arrow type as they are, or objects if that is None."""
-    if column is None or column.generated_sql is not None:
-        return False
-    if arrow_type is None:
-        return column.type.kind == TypeKind.OBJECT
-    wanted = _COLUMN_TYPES.get(arrow_type)
-    if column.is_inferred:
-        return not column.type.is_timestamp and (column.type == wanted or (wanted, column.type) == (BIGINT, DOUBLE))
-    return column.type == wanted
 
 
 def _takes_points_unchanged(table: TableDefinition, point_columns: Sequence[str]) -> bool:

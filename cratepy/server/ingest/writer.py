@@ -3,6 +3,8 @@
 The tables of a request are written concurrently, and the batches of one table in order. A row that its table will never
 accept is counted as refused, and the others are written. Any other error fails the request, so that it is sent again.
 
+A few rows are run as rows of parameters, like those of ``tuples``, and all others as a batch.
+
 A merge takes two steps. All rows are inserted with ``ON CONFLICT DO NOTHING``, which also adds new columns. The rows
 that were skipped, usually none, are then sent with ``DO UPDATE``. Rows that senders repeat take only the second
 step, which then writes only those that differ.
@@ -20,9 +22,10 @@ import trio
 
 from cratepy import errors, limits
 from cratepy.errors import BadRequest, BodyTooLarge, CrateError, NotJoined, Obstacle
+from cratepy.execution.writes.batches.batch_rows import list_rows
 from cratepy.model.catalog.inferred_types import may_reference
 from cratepy.model.catalog.kept_conflicts import keeps_conflicts
-from cratepy.model.catalog.names import RelationName, check_relation_name, quoted_name
+from cratepy.model.catalog.names import RelationName, check_relation_name
 from cratepy.model.catalog.schema import (
     TableDefinition,
 )
@@ -31,6 +34,7 @@ from cratepy.protocols.ingest.batches import FlatRows, OnDuplicate, Outcome, Tab
 from cratepy.protocols.ingest.row_sizes import bound_bytes, measure_rows
 from cratepy.records import dataclass
 from cratepy.server.ingest.forecast import Forecast
+from cratepy.server.ingest.inserts import Insert, InsertPlans, Merge
 from cratepy.server.ingest.new_columns import select_columns
 from cratepy.server.ingest.statuses import is_fault_of_rows
 from cratepy.server.ingest.tables import TargetTable, create_table, find_excess_tables, find_table, may_overwrite
@@ -38,7 +42,7 @@ from cratepy.server.session.session import Session
 from cratepy.types.data_types import TEXT
 
 
-async def write_batches(session: Session, batches: Sequence[TableBatch], outcome: Outcome) -> None:
+async def write_batches(session: Session, plans: InsertPlans, batches: Sequence[TableBatch], outcome: Outcome) -> None:
     """Write the batches, creating tables and columns as needed, and count their rows in the outcome.
 
     On return, all rows that were not refused are durable. If this raises CrateError, some rows may have been written.
@@ -59,7 +63,7 @@ async def write_batches(session: Session, batches: Sequence[TableBatch], outcome
             part = Outcome(table=name)
             try:
                 for batch in own:
-                    await _write_batch(session, batch, part)
+                    await _write_batch(session, TargetTable(session, name, plans), batch, part)
             except CrateError as error:
                 failures[name] = error
             outcome.include(part)
@@ -78,7 +82,9 @@ async def write_batches(session: Session, batches: Sequence[TableBatch], outcome
     outcome.is_complete = True
 
 
-async def try_batches(session: Session, batches: Sequence[TableBatch], outcome: Outcome, forecast: Forecast) -> None:
+async def try_batches(
+    session: Session, plans: InsertPlans, batches: Sequence[TableBatch], outcome: Outcome, forecast: Forecast
+) -> None:
     """Raise the error that would defer the batches, if it can be known without writing a row.
 
     This creates their missing tables, and the partitions of the doubtful ones. A limit on tables or columns counts only
@@ -115,12 +121,12 @@ async def try_batches(session: Session, batches: Sequence[TableBatch], outcome: 
     raise_deferral()
     for batch in forecast.find_doubtful(session, present, outcome):
         assert isinstance(batch, TableBatch)
-        for error in await _find_errors(session, batch):
+        for error in await _find_errors(session, plans, batch):
             failures[batch.table] = error
             raise_deferral()
 
 
-async def _find_errors(session: Session, batch: TableBatch) -> list[CrateError]:
+async def _find_errors(session: Session, plans: InsertPlans, batch: TableBatch) -> list[CrateError]:
     """Return the errors that a trial of a batch meets."""
     found: list[CrateError] = []
     try:
@@ -128,7 +134,7 @@ async def _find_errors(session: Session, batch: TableBatch) -> list[CrateError]:
             blocks, refused = await trio.to_thread.run_sync(_prepare_blocks, batch, table)
             found += (error for positions, error in refused if len(positions))
             for rows in blocks:
-                compiled = await session.compile(_build_insert(table, rows, batch.on_duplicate), is_ingest=True)
+                compiled = await plans.find(session, _describe_insert(table, rows, batch.on_duplicate))
                 failed = (await session.insert_batch(compiled, rows.batch, rows.flat, is_trial=True)).errors
                 found += (error for error, _ in (await trio.to_thread.run_sync(_group_results, failed, ()))[0])
     except CrateError as error:
@@ -174,9 +180,8 @@ def _positions(batch: TableBatch) -> np.ndarray:
     return np.arange(1, batch.rows.num_rows + 1) if batch.positions is None else batch.positions
 
 
-async def _write_batch(session: Session, batch: TableBatch, outcome: Outcome) -> None:
+async def _write_batch(session: Session, target: TargetTable, batch: TableBatch, outcome: Outcome) -> None:
     """Write one batch to its table, which is created if it is missing. No rewrite switches between its blocks."""
-    target = TargetTable(session, batch.table)
     try:
         if (table := target.find()) is None:
             table = await _create_table(session, batch)
@@ -317,21 +322,21 @@ async def _insert(
     ids: pa.StringArray | None,
 ) -> np.ndarray:
     """Insert the rows that are new. Return the indexes of those that were skipped because their key exists."""
-    text = _build_insert(table, rows, on_duplicate)
-    failed, skipped = await _execute(session, target, text, rows.batch, rows.flat, outcome, ids)
+    insert = _describe_insert(table, rows, on_duplicate)
+    failed, skipped = await _execute(session, target, insert, rows.batch, rows.flat, outcome, ids)
     for error, indexes in failed:
         _refuse(outcome, rows.positions[indexes], error)
     outcome.written += rows.batch.num_rows - len(skipped) - sum(len(indexes) for _, indexes in failed)
     return skipped
 
 
-def _build_insert(table: TableDefinition, rows: _Rows, on_duplicate: OnDuplicate) -> str:
+def _describe_insert(table: TableDefinition, rows: _Rows, on_duplicate: OnDuplicate) -> Insert:
     """Return the statement that inserts those of the rows that are new."""
-    defaulted = set[str]()
+    defaulted = frozenset[str]()
     if on_duplicate is OnDuplicate.MERGE:
-        defaulted = {column.name for column in table.columns if column.default_sql is not None}
-    text = write_insert_text(table.name, rows.batch.schema.names, defaulted)
-    return f"{text} ON CONFLICT DO NOTHING" if table.primary_key and on_duplicate is not OnDuplicate.FAIL else text
+        defaulted = frozenset(column.name for column in table.columns if column.default_sql is not None)
+    skips = bool(table.primary_key) and on_duplicate is not OnDuplicate.FAIL
+    return Insert(table.name, tuple(rows.batch.schema.names), skips, defaulted)
 
 
 def _may_merge_at_once(rows: pa.RecordBatch, table: TableDefinition) -> bool:
@@ -356,22 +361,13 @@ async def _merge(
     if table is None:
         raise errors.RelationUnknown(f"Relation '{name}' unknown")
     names, fixed = rows.batch.schema.names, list_fixed_columns(table)
-    assigned = [column for column in names if column not in fixed and table.column(column)]
+    assigned = tuple(column for column in names if column not in fixed and table.column(column))
     outcome.written += len(rows.positions)
     if not assigned:
         return
     overwrites = may_overwrite(session, name)
-    assignment = "{0} = coalesce(excluded.{0}, {0})" if overwrites else "{0} = coalesce({0}, excluded.{0})"
-    # Without NULLs there is nothing to choose, which saves evaluating an expression for each row.
-    plain = {column for column in assigned if overwrites and _has_only_texts(rows.batch, table, column)}
-    items = (("{0} = excluded.{0}" if one in plain else assignment).format(quoted_name(one)) for one in assigned)
-    text = (
-        f"{write_insert_text(name, names, ())} ON CONFLICT ({', '.join(map(_quote_path, table.primary_key))})"
-        f" DO UPDATE SET {', '.join(items)}"
-    )
-    if skips_unchanged:
-        change = "{0} IS DISTINCT FROM excluded.{0}" if overwrites else "{0} IS NULL"
-        text += f" WHERE {' OR '.join(change.format(quoted_name(one)) for one in assigned)}"
+    replaced = frozenset(column for column in assigned if overwrites and _has_only_texts(rows.batch, table, column))
+    insert = Insert(name, tuple(names), Merge(table.primary_key, assigned, replaced, overwrites, skips_unchanged))
     pending, retries_left = [rows], limits.INGEST_MERGE_RETRIES_MAX
     while pending:
         rows = pending.pop()
@@ -380,7 +376,7 @@ async def _merge(
         )
         sizes = np.bincount(groups)
         is_retried: np.ndarray = np.zeros(len(groups), bool)
-        for error, indexes in (await _execute(session, target, text, batch, None, outcome))[0]:
+        for error, indexes in (await _execute(session, target, insert, batch, None, outcome))[0]:
             is_failed = np.isin(groups, indexes)
             if retries_left > 0 and is_fault_of_rows(error):
                 # Only one of the rows that were combined may be wrong, so they are tried again in two halves.
@@ -412,17 +408,10 @@ def _halve_groups(rows: _Rows, groups: np.ndarray, is_chosen: np.ndarray) -> lis
     return [rows.take(np.flatnonzero(is_chosen & is_half)) for is_half in (is_early, ~is_early)]
 
 
-def write_insert_text(table: RelationName, names: Sequence[str], defaulted: Collection[str]) -> str:
-    """Return the INSERT for a batch with these columns. The NULLs of the ``defaulted`` ones get their default."""
-    values = ", ".join("DEFAULT" if name in defaulted else "?" for name in names)
-    targets = ", ".join(map(quoted_name, names))
-    return f"INSERT INTO {quoted_name(table.schema, table.name)} ({targets}) VALUES ({values})"
-
-
 async def _execute(
     session: Session,
     target: TargetTable,
-    text: str,
+    insert: Insert,
     batch: pa.RecordBatch,
     flat: FlatRows | None,
     outcome: Outcome,
@@ -430,8 +419,11 @@ async def _execute(
 ) -> tuple[list[tuple[CrateError, np.ndarray]], np.ndarray]:
     """Execute an INSERT for a batch. Return each error with the indexes of its rows, and the skipped rows' indexes."""
     try:
-        target.find()  # A block may have been set meanwhile, which the compiler would not call temporary.
-        result = await session.insert_batch(await session.compile(text, is_ingest=True), batch, flat, ids=ids)
+        compiled, result = await target.compile(insert), None
+        if flat is not None and (rows := list_rows(compiled.plan, batch, flat)) is not None:
+            (result,) = await session.insert_rows([(compiled, rows, ids)])
+        if result is None:
+            result = await session.insert_batch(compiled, batch, flat, ids=ids)
     except CrateError as error:
         return [(error, np.arange(batch.num_rows))], np.arange(0)
     outcome.warnings += [warning for warning in result.warnings if warning not in outcome.warnings]
@@ -459,12 +451,6 @@ def list_fixed_columns(table: TableDefinition) -> set[str]:
     fixed = {name if table.column(name) else split_path(name)[0] for name in table.primary_key}
     sources = [column.generated_sql for column in table.columns if column.name in fixed and column.generated_sql]
     return fixed | {column.name for column in table.columns if any(may_reference(sql, column.name) for sql in sources)}
-
-
-def _quote_path(path: str) -> str:
-    """Return a column or sub-column of a primary key as SQL text."""
-    base = split_path(path)[0]
-    return quoted_name(base) + path[len(base) :]
 
 
 def _combine_equal_keys(

@@ -21,10 +21,8 @@ from cratepy.cluster.service import ClusterService
 from cratepy.errors import CrateError, VersionConflict
 from cratepy.execution.column_values import column_of_values, evaluate_constants
 from cratepy.execution.results import BatchResult
-from cratepy.execution.writes.batches.batch_rows import list_rows
 from cratepy.execution.writes.batches.columns import ColumnReader, Convert
 from cratepy.execution.writes.block_writer import BlockWriter, ReadColumns, SchemaChangeNeeded
-from cratepy.execution.writes.few_rows import FewRowsWriter
 from cratepy.execution.writes.rows.layout import TableLayout
 from cratepy.execution.writes.rows.object_cache import EncodedObjects, ObjectCache
 from cratepy.execution.writes.rows.program import WriteProgram, insert_program
@@ -33,7 +31,6 @@ from cratepy.execution.writes.schema_evolution import definition_of, submit_infe
 from cratepy.model.plan.expressions import Expression, Parameter
 from cratepy.model.plan.plans import InsertPlan, StatementContext
 from cratepy.model.plan.walk import subexpressions
-from cratepy.model.settings.access_paths import AccessPath, run_path
 from cratepy.protocols.ingest.batches import FlatRows
 from cratepy.records import dataclass
 from cratepy.types.data_types import DataType, is_undetermined
@@ -58,7 +55,6 @@ class BatchInserter:
     cluster: ClusterService
     blocks: BlockWriter
     objects: ObjectCache
-    few_rows: FewRowsWriter
     #: The conversion of any Arrow type and the type of a new column, which are shared with the reader of Parquet files.
     make_converter: Callable[[TableLayout, StatementContext, dict[str, str]], Convert]
     infer_type: Callable[[pa.Array], DataType]
@@ -77,32 +73,6 @@ class BatchInserter:
         generated ones, and a row whose id exists is skipped.
         """
         assert tuple(batch.schema.names) == plan.targets
-        if flat is not None and (rows := list_rows(plan, batch, flat)) is not None:
-            started = run_path(AccessPath.SINGLE_WRITES, context, self.few_rows.start, plan, context, rows, ids)
-            if started is not None:
-                outcome = await self.few_rows.finish(started)
-                return BatchResult(outcome.written, outcome.errors, outcome.skipped, ())
-        return await self._insert_block(plan, context, batch, flat, ids)
-
-    async def try_insert(
-        self, plan: InsertPlan, context: StatementContext, batch: pa.RecordBatch, flat: FlatRows | None
-    ) -> BatchResult:
-        """Return or raise the errors that :meth:`insert` is known to meet. This only creates missing partitions."""
-        types = await trio.to_thread.run_sync(self._infer_types, plan, batch) if plan.new_columns else {}
-        trial = await self._drop_invalid_rows(plan, context, batch, flat, types)
-        if trial.block is not None:
-            await self.blocks.prepare_shards(trial.block)
-        return BatchResult(0, trial.errors, set(), ())
-
-    async def _insert_block(
-        self,
-        plan: InsertPlan,
-        context: StatementContext,
-        batch: pa.RecordBatch,
-        flat: FlatRows | None,
-        ids: pa.StringArray | None,
-    ) -> BatchResult:
-        """Do the work of :meth:`insert` on the columnar path."""
         types = await trio.to_thread.run_sync(self._infer_types, plan, batch) if plan.new_columns else {}
         if not types:
             try:
@@ -118,6 +88,16 @@ class BatchInserter:
         result = await self._write(plan, context, trial.batch, flat, ids, may_change_schema=True)
         errors = trial.errors | dict(zip(rows[list(result.errors)].tolist(), result.errors.values(), strict=True))
         return dataclasses.replace(result, errors=errors, skipped=set(rows[list(result.skipped)].tolist()))
+
+    async def try_insert(
+        self, plan: InsertPlan, context: StatementContext, batch: pa.RecordBatch, flat: FlatRows | None
+    ) -> BatchResult:
+        """Return or raise the errors that :meth:`insert` is known to meet. This only creates missing partitions."""
+        types = await trio.to_thread.run_sync(self._infer_types, plan, batch) if plan.new_columns else {}
+        trial = await self._drop_invalid_rows(plan, context, batch, flat, types)
+        if trial.block is not None:
+            await self.blocks.prepare_shards(trial.block)
+        return BatchResult(0, trial.errors, set(), ())
 
     async def _drop_invalid_rows(
         self,
