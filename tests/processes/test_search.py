@@ -391,3 +391,23 @@ def test_a_column_added_later_is_searched(cluster: Cluster) -> None:
     assert node.sql("SELECT id FROM search_added WHERE MATCH(o['t'], 'slow')")["rows"] == [[4]]
     assert sorted(node.sql("SELECT id FROM search_added WHERE NOT MATCH(body, 'run')")["rows"]) == [[1], [2], [4]]
     node.sql("DROP TABLE search_added")
+
+
+def test_the_text_of_a_search_is_a_parameter_over_both_protocols(searched: Cluster) -> None:
+    node, query = searched.node(0), "SELECT id FROM search_five WHERE search(body, {}) ORDER BY id"
+    expected = {
+        "": [text.id for text in TEXTS],
+        f"{WORDS[9]} n>4": [text.id for text in TEXTS if WORDS[9] in text.words("body") and text.n > 4],
+        f"-{WORDS[0]}": [text.id for text in TEXTS if WORDS[0] not in text.words("body")],
+    }
+    with psycopg.connect(node.dsn, autocommit=True) as connection:
+        connection.execute(f"PREPARE found AS {query.format('$1')}")
+        for text, ids in [*expected.items()] * 2:
+            rows = [(number,) for number in ids]
+            assert node.sql(query.format("?"), [text])["rows"] == list(map(list, rows))
+            assert connection.execute(query.format("%s"), [text], prepare=True).fetchall() == rows
+            assert connection.execute(f"EXECUTE found('{text}')").fetchall() == rows
+            with connection.transaction(), connection.cursor("paged") as cursor:
+                assert cursor.execute(query.format("%s"), [text]).fetchall() == rows
+        with pytest.raises(psycopg.errors.SyntaxError, match="at position 3"):
+            connection.execute(query.format("%s"), ["a (b"], prepare=True)

@@ -162,6 +162,7 @@ def test_pasted_pieces_and_highlights(tmp_path: Path) -> None:
         "search(body, 'hdfs.lease* -x')": _LINES[0].replace("hdfs.Lease", "<mark>hdfs.Lease</mark>"),
         "search(body, '10.0.0.1:8080')": "connect to <mark>10.0.0.1:8080</mark> failed &lt;b&gt;",
         "search(body, '') AND id = 3": _LINES[3],
+        "search(body, '10.0.0.1 OR run') AND id = 3": _LINES[3].replace("run", "<mark>run</mark>"),
     }
 
     async def script(node: LocalNode) -> None:
@@ -212,6 +213,12 @@ def test_a_search_becomes_ordinary_predicates_whatever_was_compiled_before(tmp_p
         assert [(one.rowcount, type(one.error)) for one in items] == [
             (2, type(None)), (0, InvalidSearch), (0, type(None)), (1, type(None)),
         ]  # fmt: skip
+        await create(node, "old", "PARTITIONED BY (part)")
+        await insert(node, "old", [Record(at, "line", None, {}) for at in range(3)])
+        delete = await session.compile("DELETE FROM old WHERE search(body, $1)")
+        assert [one.error for one in await session.execute_bulk(delete, [["part:0"]])] == [None]
+        await node.sql("REFRESH TABLE old")
+        assert await find(node, "old", "") == [1]
 
     run_local_script(script, tmp_path)
 

@@ -46,7 +46,10 @@ async def execute_bulk_searches(
         except InvalidSearch as error:
             items.append(BulkItem(0, error.without_frames()))
         else:
-            items += await session.execute_bulk(bound, [row], warnings=warnings)
+            if type(bound.plan) is type(compiled.plan):
+                items += await session.execute_bulk(bound, [row], warnings=warnings)
+            else:  # A DELETE can turn out to drop whole partitions.
+                items.append(BulkItem((await session.execute(bound, row)).rowcount))
         if stops_at_error and items[-1].error is not None:
             break
     return items

@@ -609,7 +609,9 @@ class Session:
             raise InFailedTransaction("current transaction is aborted, commands ignored until end of transaction block")
         self._check_writable(compiled)
         if compiled.search_parameters:
-            compiled = await bind_searches(self, compiled, parameters)
+            return await self.execute(
+                await bind_searches(self, compiled, parameters), parameters, is_refreshed=is_refreshed
+            )
         if self.settings.dump_mode == DUMP and (refresh := plan_refresh(compiled)):
             await self.execute(refresh)
         elif is_refreshed:

@@ -124,6 +124,8 @@ class Context:
         self.search_parameters: set[int] = set()
         #: The regular expressions of the terms that ``search`` looks for, by the id and the keys of their column.
         self.searched_terms: dict[tuple[int, tuple[str, ...]], list[str]] = {}
+        #: The names of the MATCH predicates that ``search`` has made. ``highlight`` marks those terms instead.
+        self.search_lookups: set[str] = set()
         self.notices: list[str] = []
         #: The WITH queries that precede an INSERT, UPDATE or DELETE, by name.
         self.with_names: dict[str, WithBinding] = {}

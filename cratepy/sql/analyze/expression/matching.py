@@ -18,7 +18,7 @@ import msgspec
 
 from cratepy.errors import BadRequest, ColumnUnknown, SQLParseError, UnsupportedFeature
 from cratepy.functions.analysis.analyzers import DEFAULT_ANALYZER, find_analyzer, has_log_words
-from cratepy.functions.analysis.match_options import FORMULA, check_option_names, match_options
+from cratepy.functions.analysis.match_options import check_option_names, match_options
 from cratepy.functions.analysis.snippets import DEFAULT_LENGTH, HIGHLIGHT, Search, Searches
 from cratepy.model.catalog.full_text import AnalyzerDefinition, IndexDefinition, IndexedSource, subcolumn_path
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
@@ -223,7 +223,10 @@ def find_index_analyzer(a: ExpressionAnalyzer, node: tree.Node) -> AnalyzerDefin
 
 def add_index_lookup(a: ExpressionAnalyzer, node: tree.Node, text: str, kind: str) -> Expression:
     """Return a MATCH of this type on a column for which :func:`find_index_analyzer` has found an index."""
-    return _add_fulltext_match(a, [_resolve_target(a, node, None)], Literal(text, TEXT), kind, (), ())
+    found = _add_fulltext_match(a, [_resolve_target(a, node, None)], Literal(text, TEXT), kind, (), ())
+    assert isinstance(found, Column | OuterColumn)
+    a.context.search_lookups.add(found.name)
+    return found
 
 
 def may_lack_row(a: ExpressionAnalyzer, node: tree.Node) -> bool:
@@ -273,7 +276,7 @@ def analyze_highlight(a: ExpressionAnalyzer, node: tree.Function) -> Expression:
             f"highlight needs a column that a MATCH searches through a fulltext index, "
             f"and {format_syntax_node(node.arguments[0])} is not one"
         )
-    found = [(one, name) for one, name in found if one.kind != FORMULA]
+    found = [(one, name) for one, name in found if one.name not in a.context.search_lookups]
     values = [value for one, _ in found for value in (one.text, *(late for _, late in one.late_options))]
     if any(isinstance(part, Column | OuterColumn) for value in values for part in subexpressions(value)):
         raise UnsupportedFeature("highlight cannot be used with a MATCH whose query term is a subquery")

@@ -79,7 +79,8 @@ def analyze_search(a: ExpressionAnalyzer, node: tree.Function) -> Expression:
         _record_for_highlight(a, column, None)
         return placeholder
     text = transform(text, lambda one: Literal(known[one.index], one.type) if isinstance(one, Parameter) else one)
-    if not isinstance(text := text if isinstance(text, Literal) else a.context.fold([text])[0], Literal):
+    (text,) = a.context.fold([text])
+    if not isinstance(text, Literal):
         raise UnsupportedFeature("The text of search must be a constant or a parameter")
     _record_for_highlight(a, column, None)
     if text.value is None:
@@ -202,9 +203,8 @@ class _Translator:
         if formula is None:
             return None, False
         if formula.operator == "phrase":
-            return add_index_lookup(
-                a, column, formula.text, "phrase" if " " in formula.text else "best_fields"
-            ), is_exact
+            kind = "phrase" if " " in formula.text else "best_fields"
+            return add_index_lookup(a, column, formula.text, kind), is_exact
         return add_index_lookup(a, column, msgspec.json.encode(formula).decode(), FORMULA), is_exact
 
     def _find_text(self, term: Term) -> tree.Node | None:
@@ -229,9 +229,8 @@ class _Translator:
         parts = [self._build_formula(operand, column, is_for_logs=is_for_logs) for operand in operands]
         known, is_exact = tuple(part for part, _ in parts if part is not None), all(exact for _, exact in parts)
         if isinstance(condition, Not):
-            return (
-                (Formula("not", "", known), True) if is_exact and not may_lack_row(self._a, column) else (None, False)
-            )
+            can_negate = is_exact and not may_lack_row(self._a, column)
+            return (Formula("not", "", known), True) if can_negate else (None, False)
         if isinstance(condition, AnyOf):
             return (Formula("or", "", known), is_exact) if len(known) == len(parts) else (None, False)
         return (Formula("and", "", known), is_exact) if known else (None, False)
@@ -250,9 +249,8 @@ class _Translator:
                 return self._a.call("op_is_distinct_from", [inner, _TRUE], self._column)
             case Term(field=None, unknown_field=name):
                 if name is not None:
-                    self._a.context.notices.append(
-                        f"There is no field {name}, so {condition.value} is searched as text"
-                    )
+                    notice = f"There is no field {name}, so {condition.value} is searched as text"
+                    self._a.context.notices.append(notice)
                 return self._find_words(self._column, condition, is_wanted=is_wanted)
             case Term():
                 return self._test_fields(condition, is_wanted=is_wanted)
