@@ -145,6 +145,8 @@ INLINE_WORK_NS: Final = 4_000_000
 INLINE_LOOKUP_WORK_NS: Final = 512 * KIB
 #: After this much work of fragments, the event loop serves its other tasks and sockets before the next fragment.
 INLINE_TURN_WORK_NS: Final = 8_000_000
+#: How often the executions that a plan stays on threads may double, while its attempts on the event loop keep failing.
+INLINE_BACKOFF_DOUBLINGS_MAX: Final = 4
 #: The turns of the event loop that a short fragment waits for, before it takes a worker thread instead.
 INLINE_TURNS_AWAITED_MAX: Final = 16
 #: The searches whose number of hits is kept for each searcher of a shard. A long query counts as several.

@@ -46,7 +46,7 @@ _ELEMENT_NS: Final = 500
 _CHARACTER_NS: Final = 50
 
 _TOO_LONG: Final = Declined(
-    "the plan is new, its blocks are not cached, or this or its last execution is too much work"
+    "the plan is new, its blocks are not cached, or this or a recent execution is too much work"
 )
 _UNBOUNDED: Final = Declined(
     "the query may use a text index, reads more than tables, or calls a costly, volatile or user-defined function"
@@ -120,10 +120,13 @@ class ShortFragments:
             if self.is_busy:  # Otherwise the next query would be declined, however much later it came.
                 trio.lowlevel.spawn_system_task(self.wait_for_turn)
         if done is None:
-            program.pace = Pace.LONG
+            # If each execution reads other blocks, most attempts fail late, and their work is done twice.
+            program.pace, program.trips_left = Pace.LONG, 2**program.failures
+            program.failures = min(program.failures + 1, limits.INLINE_BACKOFF_DOUBLINGS_MAX)
             for key in context.path_notes.keys() - notes.keys():
                 context.path_notes.pop(key, None)  # The repetition makes its own notes.
             return _TOO_LONG
+        program.failures = max(program.failures - 1, 0)
         _record_outcome(program, done[1], context)
         return done
 
@@ -144,7 +147,8 @@ class ShortFragments:
         """Run a fragment on a thread, and record whether the event loop could do that once the caches are filled."""
         budget = WorkBudget(math.inf)
         done = budget.run(self._read_and_run, program, read, context)
-        if budget.repeated_ns <= limits.INLINE_WORK_NS and program.may_run_inline:
+        program.trips_left = max(program.trips_left - 1, 0)
+        if budget.repeated_ns <= limits.INLINE_WORK_NS and program.may_run_inline and not program.trips_left:
             _record_outcome(program, done[1], context)
         else:
             program.pace = Pace.LONG

@@ -139,9 +139,13 @@ class FragmentProgram:
         #: The programs of the table scans, by the identity of their plans.
         self.scans = {id(leaf): ScanProgram(leaf, relation) for leaf in self.leaves if type(leaf) is Scan}
         self.has_series = has_series(relation)
-        #: These two only predict where the next execution is best tried. No result depends on them.
+        #: These only predict where the next execution is best tried. No result depends on them.
         self.pace = Pace.LONG
         self.reply_rows = 0.0
+        #: Rises with each attempt on the event loop that fails, and falls with each that succeeds.
+        self.failures = 0
+        #: The executions on a thread before the next attempt.
+        self.trips_left = 0
         self._arrays: dict[int, tuple[ArrayProgram | None, Relation]] = {}
         self._remaining: dict[tuple[int, ...], tuple[Relation, list[Scan | None]]] = {}
 

@@ -8,11 +8,13 @@ from typing import Any
 import pytest
 import trio
 
+from cratepy import limits
 from cratepy.execution.multi_step import collect_rows
 from cratepy.execution.pending_jobs import Unanswered
 from cratepy.execution.promql import stages
 from cratepy.shards.lifecycle.workers import Workers
 from cratepy.types.data_types import TEXT
+from cratepy.work_budget import spend_bytes
 from tests.privileges.node import start_node
 from tests.simulation.nodes.scenarios import find_master, run_scenario, wait_all_started
 from tests.simulation.nodes.world import World
@@ -85,5 +87,34 @@ def test_long_work_leaves_the_event_loop_and_warnings_are_kept(monkeypatch: pyte
                 assert [len(one) for one in warnings] == ["quantile" in query] * 3
                 await ask(query, *large)
                 assert not on_loop[-1], query
+
+    trio.run(run)
+
+
+def test_a_plan_whose_attempts_keep_failing_is_seldom_attempted(monkeypatch: pytest.MonkeyPatch) -> None:
+    on_loop, cold_bytes, run_on_samples = list[bool](), [limits.INLINE_WORK_NS + 1], stages.run_on_samples
+
+    def read_other_blocks(*arguments: Any) -> Any:
+        on_loop.append(trio.lowlevel.in_trio_run())
+        spend_bytes(cold_bytes[0])
+        return run_on_samples(*arguments)
+
+    monkeypatch.setattr(stages, "run_on_samples", read_other_blocks)
+
+    async def run() -> None:
+        async with start_node([_CREATE, _FILL, _REFRESH]) as node:
+            session = node.open_session("crate")
+            compiled = await session.compile("SELECT value FROM promql('a{host=$1}', 9000, label_values => [$1])")
+
+            async def repeat(count: int) -> None:
+                for _ in range(count):
+                    assert await collect_rows(await session.execute(compiled, ("h1",))) == [(9,)]
+                    session.finish()
+
+            await repeat(32)
+            assert 1 <= sum(on_loop) <= 6
+            cold_bytes[0] = 0
+            await repeat(18)
+            assert on_loop[-1]
 
     trio.run(run)
