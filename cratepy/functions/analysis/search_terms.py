@@ -29,8 +29,6 @@ _NO_WORD: Final = rf"[\W_{IDEOGRAPHS}{UNSPACED_LETTERS}]"
 _GAPS: Final = re.compile(r"(\s+)")
 _GAPS_AND_WILDCARDS: Final = re.compile(r"(\s+|\*+)")
 _SPECIAL: Final = re.compile(r"[\\.^$*+?()\[\]{}|]")
-_UNSPACED: Final = re.compile(f"[{UNSPACED_LETTERS}]")
-_IDEOGRAPH: Final = re.compile(f"[{IDEOGRAPHS}]")
 
 
 class _Word(NamedTuple):
@@ -87,7 +85,7 @@ def analyze_term(text: str, *, has_wildcards: bool) -> SearchTerm:
             is_first = number == 0 and piece.startswith(word)
             is_last = number == len(found) - 1 and piece.endswith(word)
             # Katakana and Thai have no blanks between words, so a term may begin or end anywhere in them.
-            is_unspaced = _UNSPACED.match(word) is not None
+            is_unspaced = _starts_with(UNSPACED_LETTERS, word)
             is_open_before = is_first and (follows_wildcard or is_unspaced)
             words.append(_Word(word, is_open_before, is_last and (precedes_wildcard or is_unspaced)))
     pieces = [piece for piece in parts[::2] if piece]
@@ -108,7 +106,12 @@ def analyze_term(text: str, *, has_wildcards: bool) -> SearchTerm:
 
 def _needs_boundary(character: str) -> bool:
     """Return True if a term with this first or last character must not have another part of a word beside it."""
-    return is_word_character(character) and not _UNSPACED.match(character) and not _IDEOGRAPH.match(character)
+    return is_word_character(character) and not _starts_with(IDEOGRAPHS + UNSPACED_LETTERS, character)
+
+
+def _starts_with(script: str, text: str) -> bool:
+    """Return True if the first character is in these ranges. They take milliseconds to compile, so ASCII skips that."""
+    return not text.isascii() and re.match(f"[{script}]", text) is not None
 
 
 def _refuse_unbound(column: str, text: str) -> bool:
