@@ -61,6 +61,7 @@ from cratepy.storage.segment.blocks import Layout
 from cratepy.storage.segment.segment import LiveSegment, Segment, verify_segment
 from cratepy.storage.segment.stored_blocks import SegmentDamaged
 from cratepy.storage.shard_stats import measure_segments, shard_metrics, shard_stats
+from cratepy.storage.text.fields import text_fields
 from cratepy.storage.text.matches import Matches
 from cratepy.storage.text.shard_text import ShardText
 from cratepy.storage.text.top_k import ShortSearch
@@ -752,6 +753,16 @@ class Shard:
         return core.visibility.needs_refresh or (
             not self.was_searched_recently and "refresh_interval" not in core.layout.definition.settings
         )
+
+    def leave_refresh_to_first_search(self) -> None:
+        """Make a copy with a text index search-idle now if it has never been searched.
+
+        Each of its refreshes builds a segment, whose rows every merge then indexes again. Loading old logs creates many
+        partitions that are written for less than ``limits.SEARCH_IDLE_S``.
+        """
+        visibility = self._core.visibility
+        if visibility.is_unsearched and text_fields(self.definition):
+            visibility.forget_opening()
 
     def record_search(self) -> None:
         """Record a search on this or another copy of the shard, so that it keeps refreshing."""

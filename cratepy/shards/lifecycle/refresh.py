@@ -6,7 +6,8 @@ general/refresh, sql/statements/create-table "WITH"):
 
 - ``refresh_interval`` (1,000 ms): refresh this often if something was written; 0 or less means never. If the table does
   not set it, a shard that was not searched for ``limits.SEARCH_IDLE_S`` is left alone, and the next search refreshes it
-  first. Replicas are refreshed when their primary was, so that queries see the same rows on every copy.
+  first. So is one with a text index that has never been searched. Replicas are refreshed when their primary was, so
+  that queries see the same rows on every copy.
 - A shard above its quota of the write buffer builds a segment in any case. The quotas shrink when further shards open,
   so this also happens to shards that are no longer written. With so many shards that their least quotas add up to too
   much, the largest buffers are built.
@@ -216,7 +217,9 @@ class Schedule:
         if now - seen.refreshed_at >= interval_s:
             seen.refreshed_at = now
             if shard.has_unrefreshed_changes:
-                due.refresh.append(shard)
+                shard.leave_refresh_to_first_search()
+                if not shard.is_search_idle:
+                    due.refresh.append(shard)
         return seen.refreshed_at + interval_s - now
 
 

@@ -11,7 +11,7 @@ from cratepy.clock import Clock
 class SearchVisibility:
     """What searches see on one shard copy. A search must not see less than an earlier one saw on any copy."""
 
-    __slots__ = ("_clock", "_searched_at", "refreshed_at", "required_seq_no", "seq_no")
+    __slots__ = ("_clock", "_searched_at", "is_unsearched", "refreshed_at", "required_seq_no", "seq_no")
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
@@ -20,6 +20,8 @@ class SearchVisibility:
         #: The last seq_no that searches on other copies, or before a restart, may have seen.
         self.required_seq_no = -1
         self._searched_at = clock.monotonic()
+        #: True until the first search, while the time of opening stands for that of the last one.
+        self.is_unsearched = True
         #: Searches see all operations that were applied before this time.
         self.refreshed_at = -math.inf
 
@@ -35,4 +37,8 @@ class SearchVisibility:
 
     def record_search(self) -> None:
         """Record the current time as that of the last search."""
-        self._searched_at = self._clock.monotonic()
+        self._searched_at, self.is_unsearched = self._clock.monotonic(), False
+
+    def forget_opening(self) -> None:
+        """Stop counting the opening of the copy as a search."""
+        self._searched_at, self.is_unsearched = -math.inf, False

@@ -22,6 +22,8 @@ from cratepy.storage.operations import WriteBatch
 from cratepy.storage.store import ShardStore
 from tests.execution.fakes import table_definition
 from tests.fake_clock import FakeClock
+from tests.storage.shards import insert
+from tests.storage.text.texts import fulltext
 from tests.supervisors import make_supervisor
 
 
@@ -51,6 +53,9 @@ class Shard:
     synced_position: int = 10
     is_buffer_stuck: bool = False
     newest_ms: int | None = None
+
+    def leave_refresh_to_first_search(self) -> None:
+        """Do nothing, like a shard without a text index."""
 
     @property
     def is_build_deferred(self) -> bool:
@@ -255,6 +260,17 @@ def test_the_loop_refreshes_syncs_and_merges(tmp_path: Path, monkeypatch: pytest
         await trio.to_thread.run_sync(store.close)
 
     trio.run(main)
+
+
+def test_a_text_index_is_not_refreshed_before_its_first_search(tmp_path: Path) -> None:
+    store = ShardStore(tmp_path, clock=FakeClock())
+    shard = store.open_shard(fulltext(), 0, "a", primary_term=1, create=True)
+    shard.write(insert({"one": (1, "a")}))
+    assert rounds("refresh", shard, [0.0, 1.0, 2.0]) == []
+    assert sum(batch.num_rows for batch in shard.scan(["c1"])) == 1
+    shard.write(insert({"two": (2, "a")}))
+    assert rounds("refresh", shard, [0.0, 1.0]) == [1.0]
+    store.close()
 
 
 def test_a_search_refreshes_a_search_idle_shard(tmp_path: Path) -> None:
