@@ -248,7 +248,7 @@ class _RecordFields:
         _require(tag == _ATTRIBUTE or (own.owners[1:] != own.owners[:-1]).all())
         return own
 
-    def read_fixed(self, tag: int, kind: type[np.unsignedinteger]) -> np.ndarray:
+    def read_fixed(self, tag: int, kind: type[np.uint32 | np.uint64]) -> np.ndarray:
         values: np.ndarray = np.zeros(self._count, kind)
         own = self._select(tag)
         values[own.owners] = self._wire.read_words(own.starts + 1).astype(kind)
@@ -355,13 +355,12 @@ def _format_values(wire: WireBytes, starts: np.ndarray, ends: np.ndarray, allowa
         pc.binary_join_element_wise(_QUOTE, strings, _QUOTE, _EMPTY),
         from_numpy(numbers[is_integer], pa.int64()).cast(pa.string()),
     ]
-    texts, codes = (
-        _convert_values(wire.slice(starts[others], ends[others]), encode_json, allowance)
-        if len(others)
-        else ([], others)
-    )
+    texts, codes = list[bytes | str | None](), others
+    if len(others):
+        texts, codes = _convert_values(wire.slice(starts[others], ends[others]), encode_json, allowance)
+        parts.append(_expand(texts, codes, allowance))
     return _Values(
-        texts=pa.concat_arrays([*parts, _expand(texts, codes, allowance)] if texts else parts),
+        texts=pa.concat_arrays(parts),
         strings=np.flatnonzero(is_string),
         integers=rest[is_integer],
         others=others,

@@ -165,11 +165,13 @@ class WireBytes:
 
     def read_tags(self, starts: np.ndarray) -> np.ndarray:
         """Return the byte at each position."""
-        return self._bytes.take(starts)
+        tags: np.ndarray = self._bytes.take(starts)
+        return tags
 
     def read_words(self, starts: np.ndarray) -> np.ndarray:
         """Return the eight bytes at each position (uint64)."""
-        return self._words[starts]
+        words: np.ndarray = self._words[starts]
+        return words
 
     def find_sole_strings(self, starts: np.ndarray, ends: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
         """Return a mask of the messages that consist of the string 1, and where the contents of those strings start."""

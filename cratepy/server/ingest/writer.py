@@ -22,6 +22,7 @@ import trio
 
 from cratepy import errors, limits
 from cratepy.errors import BadRequest, BodyTooLarge, CrateError, NotJoined, Obstacle
+from cratepy.execution.results import BatchResult
 from cratepy.execution.writes.batches.batch_rows import list_rows
 from cratepy.model.catalog.inferred_types import may_reference
 from cratepy.model.catalog.kept_conflicts import keeps_conflicts
@@ -419,7 +420,8 @@ async def _execute(
 ) -> tuple[list[tuple[CrateError, np.ndarray]], np.ndarray]:
     """Execute an INSERT for a batch. Return each error with the indexes of its rows, and the skipped rows' indexes."""
     try:
-        compiled, result = await target.compile(insert), None
+        compiled = await target.compile(insert)
+        result: BatchResult | None = None
         if flat is not None and (rows := list_rows(compiled.plan, batch, flat)) is not None:
             (result,) = await session.insert_rows([(compiled, rows, ids)])
         if result is None:
