@@ -1459,6 +1459,10 @@ FILE_WARNINGS_MAX: Final = 20
 FILE_WARNING_CHARACTERS_MAX: Final = 1_000
 #: Distinct calls of read_csv and similar functions in one statement, and how many of them a node caches.
 FILE_CALLS_MAX: Final = 64
+#: The lines at the start of a file from which the format of a log is recognized.
+LOG_SAMPLE_LINES: Final = 100
+#: The lines that the option ``multiline`` joins to one row. Further lines begin another row.
+LOG_RECORD_LINES_MAX: Final = 10_000
 #: Rows of a Parquet file that a query takes at once.
 FILE_BATCH_ROWS: Final = 65_536
 PARQUET_ROW_GROUP_BYTES: Final = 16 * MIB

@@ -15,7 +15,7 @@ class FileReport:
         self._lock = threading.Lock()
         self._skipped_rows = 0
         self._first_skipped: set[tuple[str, int, str]] = set()
-        self._notes: dict[str, None] = {}
+        self._notes: dict[str, str] = {}
 
     def add_skipped(self, count: int, first_rows: Iterable[tuple[str, int, str]]) -> None:
         """Record ``count`` skipped rows. ``first_rows`` has the file, line and error message of the first few."""
@@ -23,11 +23,15 @@ class FileReport:
             self._skipped_rows += count
             self._first_skipped = set(sorted({*self._first_skipped, *first_rows})[: limits.FILE_WARNINGS_MAX])
 
-    def add_note(self, note: str) -> None:
-        """Add a warning, truncated to the length limit. Duplicates and warnings beyond the count limit are dropped."""
+    def add_note(self, note: str, subject: str | None = None) -> None:
+        """Add a warning, truncated to the length limit.
+
+        Duplicates, further warnings about the same ``subject`` and warnings beyond the count limit are dropped.
+        """
+        note = note[: limits.FILE_WARNING_CHARACTERS_MAX]
         with self._lock:
             if len(self._notes) < limits.FILE_WARNINGS_MAX:
-                self._notes[note[: limits.FILE_WARNING_CHARACTERS_MAX]] = None
+                self._notes.setdefault(subject or note, note)
 
     def list_warnings(self) -> tuple[str, ...]:
         """Return the warnings: the number of skipped rows, the first such rows ordered by file and line, and then the
@@ -40,4 +44,4 @@ class FileReport:
             ]
             count = "1 row was" if self._skipped_rows == 1 else f"{self._skipped_rows} rows were"
             shown = f"; the first {len(rows)} follow" if len(rows) < self._skipped_rows else ""
-            return (*([f"{count} skipped because of errors{shown}"] if rows else []), *rows, *self._notes)
+            return (*([f"{count} skipped because of errors{shown}"] if rows else []), *rows, *self._notes.values())

@@ -260,6 +260,21 @@ def test_a_dropped_file_is_previewed_and_imported(page, node):
     ]
 
 
+def test_a_log_is_imported_with_a_pattern_and_its_stack_traces(page, node):
+    page.goto(f"{node.url}/#import")
+    log = b"09:00:01 ERROR failed\n\tat a.B.c(B.java:1)\n09:00:02 INFO next\n"
+    page.get_by_label("Drop a CSV").set_input_files({"name": "traces.log", "mimeType": "text/plain", "buffer": log})
+    sees(page, "is read as lines")
+    page.get_by_label("Format").select_option("log lines, stack traces joined")
+    page.get_by_label("Pattern").fill(r"^\S+ (?P<level>[A-Z]+) (?P<message>.*)")
+    press(page, "Create table")
+    sees(page, "Imported 2 rows into doc.traces")
+    assert node.sql("SELECT level, message FROM traces ORDER BY line_number")["rows"] == [
+        ["ERROR", "failed\n\tat a.B.c(B.java:1)"],
+        ["INFO", "next"],
+    ]
+
+
 def test_partitions_are_dates_and_the_slowest_statement_is_listed_first(page, node):
     node.sql("CREATE TABLE monthly (a int, month timestamptz) CLUSTERED INTO 1 SHARDS PARTITIONED BY (month)")
     node.sql("INSERT INTO monthly VALUES (1, '2026-02-01'), (2, '1999-12-01')")

@@ -110,6 +110,13 @@ FEATURES: Final = (
         lambda state: has_missing_values(table.definition for table in state.tables.values()),
     ),
     StateFeature(
+        Capability.LOG_FILES,
+        "columns that were made for keys with dots",
+        lambda state: any(
+            "." in (column.source_key or "") for table in state.tables.values() for column in table.definition.columns
+        ),
+    ),
+    StateFeature(
         Capability.AGENT_CREDENTIALS,
         "INSERT privileges, tokens or limits of users",
         lambda state: has_agent_credentials(state.roles.values()),

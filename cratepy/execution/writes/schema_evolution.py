@@ -7,7 +7,7 @@ column or key another type.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 
 import trio
 
@@ -159,7 +159,7 @@ def preview_change(
     large_integers: Collection[tuple[str, Keys]],
 ) -> ClusterState:
     """Return the state that the master would publish for this change of the table. Nothing is submitted."""
-    return add_columns(state, _build_command(definition, grown, _list_widened(definition, grown), large_integers))
+    return add_columns(state, _build_command(definition, grown, _list_widened(definition, grown), large_integers, {}))
 
 
 def _stores_large_integer(copy: Shard, source: str) -> bool:
@@ -177,14 +177,15 @@ async def submit_inferred_columns(
     *,
     widened: Collection[tuple[str, Keys]] = (),
     large_integers: Collection[tuple[str, Keys]] = (),
+    source_keys: Mapping[str, str] | None = None,
 ) -> TableDefinition:
     """Submit new columns and changed types to the master, marked as inferred, and return the resulting definition.
 
     If a concurrent writer chose another type first, its definition is returned. Only `SchemaEvolution` may pass
-    ``widened``.
+    ``widened``. ``source_keys`` has the key that each new column is made for.
     """
     try:
-        state = await cluster.submit(_build_command(definition, grown, widened, large_integers))
+        state = await cluster.submit(_build_command(definition, grown, widened, large_integers, source_keys or {}))
     except (ColumnValidation, SQLParseError):  # The second means that other writers have used up the limit on columns.
         newest = definition_of(cluster, definition.uuid, definition.name)
         if newest.version == definition.version:
@@ -201,8 +202,12 @@ def _build_command(
     grown: dict[str, DataType],
     widened: Collection[tuple[str, Keys]],
     large_integers: Collection[tuple[str, Keys]],
+    source_keys: Mapping[str, str],
 ) -> AddColumns:
-    wanted = [ColumnDefinition(oid=0, name=name, type=kind, is_inferred=True) for name, kind in grown.items()]
+    wanted = [
+        ColumnDefinition(oid=0, name=name, type=kind, is_inferred=True, source_key=source_keys.get(name))
+        for name, kind in grown.items()
+    ]
     known = {column.name for column in definition.columns}
     return AddColumns(
         table_uuid=definition.uuid,

@@ -5,9 +5,10 @@ type, followed by *hints*: comments that PostgreSQL skips and our grammar reads 
 
     body json /* cratepy column: OBJECT(DYNAMIC) AS ("n" BIGINT) */ /* cratepy guessed: [["n"]] */
 
-``column`` replaces the type and adds clauses, and ``guessed`` lists the paths whose types were inferred. ``table``, on
-the first column, has the key, the named indexes, the layout and the settings. A materialized view has it before its
-query, after its time ``zone``. ``aggregate`` marks a function as one.
+``column`` replaces the type and adds clauses, and ``guessed`` lists the paths whose types were inferred. ``source`` has
+the key of a file that the column was made for. ``table``, on the first column, has the key, the named indexes, the
+layout and the settings. A materialized view has it before its query, after its time ``zone``. ``aggregate`` marks a
+function as one.
 """
 
 from __future__ import annotations
@@ -70,7 +71,13 @@ def format_dumped_column(table: TableDefinition, column: ColumnDefinition) -> st
         text += format_hint("column", (text if is_undetermined(column.type) else native) + clauses)
     if inferred := ((),) * column.is_inferred + column.inferred_keys:
         text += format_hint("guessed", msgspec.json.encode(inferred).decode())
+    text += format_source_hint(column.source_key)
     return text + format_hint("table", _format_table_hint(table)) if column == table.columns[0] else text
+
+
+def format_source_hint(source_key: str | None) -> str:
+    """Return the hint for the key that a column was made for, or "" if it has none."""
+    return "" if source_key is None else format_hint("source", msgspec.json.encode(source_key).decode())
 
 
 def format_dumped_type(data_type: DataType) -> str:

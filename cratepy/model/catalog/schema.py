@@ -102,6 +102,9 @@ class ColumnDefinition(
     missing_value: bytes | None = None
     #: For a column that was made from a query, the trailing zeros with which its numerics are written.
     display_scales: tuple[tuple[int, int], ...] = ()
+    #: The key of a file that the column was made for, or "" if that key is the column's own name. See
+    #: :mod:`cratepy.model.catalog.source_keys`.
+    source_key: str | None = None
     #: For a hidden column of a rollup, the places in the view's query whose values it has stored.
     roles: tuple[str, ...] = ()
 

@@ -23,7 +23,13 @@ from cratepy.model.masking import MASK, is_secret_option, mask_address
 from cratepy.records import dataclass
 
 #: The file format of each function that reads files. None means that the format is detected from the files.
-FILE_FUNCTIONS: Final = {"read_csv": "csv", "read_json": "json", "read_parquet": "parquet", "read_file": None}
+FILE_FUNCTIONS: Final = {
+    "read_csv": "csv",
+    "read_json": "json",
+    "read_parquet": "parquet",
+    "read_lines": "lines",
+    "read_file": None,
+}
 
 #: The rules of ``sql.parse.tokenizer``, for text that the parser has accepted.
 _TOKEN: Final = re.compile(

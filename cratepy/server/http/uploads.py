@@ -10,15 +10,21 @@ from typing import Final
 from urllib.parse import parse_qsl
 
 from cratepy import limits
-from cratepy.errors import BadRequest
+from cratepy.errors import BadRequest, ColumnUnknown
 from cratepy.execution.multi_step import collect_rows
 from cratepy.execution.results import Result
+from cratepy.execution.writes.key_columns import assign_columns, has_source_keys
 from cratepy.functions.catalog.pg_functions import split_qualified_name
 from cratepy.model.catalog.inferred_types import declared_type
 from cratepy.model.catalog.names import quoted_name
 from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.catalog.source_keys import match_keys
 from cratepy.model.catalog.sql_text import quote_literal
 from cratepy.model.catalog.table_text import type_text
+from cratepy.model.plan.external import FileTable
+from cratepy.model.plan.plans import QueryPlan
+from cratepy.model.plan.relations import ExternalScan
+from cratepy.model.plan.walk import operators
 from cratepy.protocols.http.requests import Request
 from cratepy.protocols.http.statements import has_query_flag
 from cratepy.server.session.nested_statements import run_text
@@ -31,6 +37,7 @@ _EXTENSIONS: Final = re.compile(
     r"(?<=.)(?:\.(?:csv|tsv|psv|tab|txt|dat|log|json|jsonl|ndjson|geojson|parquet|pq|xlsx?|gz|gzip|zst|zstd))+\Z",
     re.IGNORECASE,
 )
+_CSV_NAME: Final = re.compile(r"\.[ctp]sv(?:\.\w+)?\Z", re.IGNORECASE)
 
 
 async def upload(session: Session, request: Request) -> Result:
@@ -50,6 +57,9 @@ async def upload(session: Session, request: Request) -> Result:
             del options[name]
     options.setdefault("sample_size", "-1")
     types = {name.removeprefix("types."): options.pop(name) for name in list(options) if name.startswith("types.")}
+    if _CSV_NAME.search(request.path):
+        options.setdefault("auto_detect", "true")  # An option of CSV keeps the file from being taken for a log.
+    is_preview = has_query_flag(request.query, "preview")
     services.uploads[uri] = request.body
     try:
         table = None if catalog.find(parts) is None else catalog.table(parts, "INSERT")
@@ -57,10 +67,11 @@ async def upload(session: Session, request: Request) -> Result:
             query = _build_read_query(uri, options, types)
             head, stand_in = f"CREATE TABLE {quoted_name(*parts)} AS", "SELECT 1 AS a"
         else:
-            query, targets = await _match_columns(session, table, uri, options, types)
+            query, targets, doubts = await _match_columns(session, table, uri, options, types, is_preview=is_preview)
+            warnings += tuple(doubts)
             into = f"{quoted_name(table.name.schema, table.name.name)} ({', '.join(map(quoted_name, targets))})"
             head, stand_in = f"INSERT INTO {into}", f"VALUES ({', '.join('?' * len(targets))})"
-        if has_query_flag(request.query, "preview"):
+        if is_preview:
             # This reports a bad table name, unknown columns and missing privileges without reading the file again.
             await session.compile(f"{head} {stand_in}")
             result = await run_text(session, f"{query} LIMIT {limits.UPLOAD_PREVIEW_ROWS}")
@@ -91,20 +102,26 @@ def _resolve_table_name(given: str, catalog: CatalogView) -> tuple[tuple[str, ..
 
 
 async def _match_columns(
-    session: Session, table: TableDefinition, uri: str, options: dict[str, str], types: dict[str, str]
-) -> tuple[str, list[str]]:
-    """Return a query that reads the file's columns as the table's types, and the table's column for each.
+    session: Session,
+    table: TableDefinition,
+    uri: str,
+    options: dict[str, str],
+    types: dict[str, str],
+    *,
+    is_preview: bool,
+) -> tuple[str, list[str], list[str]]:
+    """Return a query that reads the file's columns as the table's types, the table's column for each, and warnings.
 
     Columns are matched by name. ``types`` holds the types that the client chose, which win, and is extended in place. A
     column whose type was inferred from earlier values is read so that no value changes.
     """
-    from cratepy.execution.external.files.formats.csv_header import match_table_columns
-
-    described = await session.compile(_build_read_query(uri, options, {}))
-    names = [column.name for column in described.columns or ()]
-    targets = match_table_columns(names, [column.name for column in table.columns])
+    files = await _describe_file(session, uri, options)
+    if files.options["format"] == "lines":
+        targets, warnings = await _match_lines(session, table, files, uri, options)
+    else:
+        targets, warnings = await _match_keys(session, table, files, is_preview=is_preview)
     inferred: dict[str, str] = {}
-    for name, column in zip(names, map(table.column, targets), strict=True):
+    for name, column in zip(targets, map(table.column, targets.values()), strict=True):
         if column is None or name in types or is_undetermined(column.type):
             continue
         if column.is_inferred:
@@ -113,7 +130,68 @@ async def _match_columns(
             types[name] = "text"
         else:
             types[name] = _type_sql(declared_type(column, column.type))
-    return _build_read_query(uri, options, types, inferred), list(targets)
+    query = _build_read_query(uri, options, types, inferred, selected=", ".join(map(quoted_name, targets)))
+    return query, list(targets.values()), warnings
+
+
+async def _describe_file(session: Session, uri: str, options: dict[str, str]) -> FileTable:
+    """Return the format and the columns of the uploaded file."""
+    # A unit may be meant for the table's timestamps, which are still numbers here.
+    options = {name: value for name, value in options.items() if name != "time_unit" or "time_field" in options}
+    plan = (await session.compile(_build_read_query(uri, options, {}))).plan
+    assert isinstance(plan, QueryPlan)
+    scan = next(one for phase in plan.phases for one in operators(phase.relation) if isinstance(one, ExternalScan))
+    assert isinstance(scan.origin, FileTable)
+    return scan.origin
+
+
+async def _match_keys(
+    session: Session, table: TableDefinition, files: FileTable, *, is_preview: bool
+) -> tuple[dict[str, str], list[str]]:
+    """Return the table's column for each column of the file, and warnings. Only a preview adds none to the table."""
+    from cratepy.execution.external.files.formats.csv_header import match_table_columns
+
+    columns = {column.source: column for column in files.columns if not column.is_hidden}
+    names = match_table_columns([one.name for one in columns.values()], [one.name for one in table.columns])
+    proposed, cluster = dict(zip(columns, names, strict=True)), session.services.cluster
+    separates = files.options["format"] == "json"
+    if is_preview:
+        found = match_keys(table, proposed, has_source_keys=has_source_keys(cluster), separates_names=separates)
+    else:
+        found = await assign_columns(cluster, table, proposed, lambda key: columns[key].type, separates_names=separates)
+    for key in found.new_keys if table.column_policy != "dynamic" else ():
+        if key in found.warnings:
+            raise ColumnUnknown(f"The key {key} has no column: {proposed[key]} belongs to another key")
+    return {column.name: found.columns[key] for key, column in columns.items()}, list(found.warnings.values())
+
+
+async def _match_lines(
+    session: Session, table: TableDefinition, files: FileTable, uri: str, options: dict[str, str]
+) -> tuple[dict[str, str], list[str]]:
+    """Return the table's column for each imported column of a file of lines, and warnings.
+
+    ``options`` is changed in place so that no part of a line is left without a column.
+    """
+    from cratepy.execution.external.files.detection import explain_missing_column
+    from cratepy.execution.external.files.line_rows import choose_line_targets
+    from cratepy.execution.external.files.log_patterns import MESSAGE
+    from cratepy.execution.external.files.options import parse_copy_options
+
+    known, warnings = [column.name for column in table.columns], list[str]()
+    if table.column_policy == "dynamic":
+        known.append(MESSAGE)
+    elif "pattern" not in options and (notice := explain_missing_column(str(files.options["pattern"]), known)):
+        options["pattern"] = ""
+        files, warnings = await _describe_file(session, uri, options), [notice]
+    targets = choose_line_targets(parse_copy_options(files.options, None), known)
+    if MESSAGE not in targets:
+        options["keep_unmatched"] = "false"
+    # Where the names of groups are simplified, the table has the simple ones.
+    return {
+        one.name: targets[one.source] if targets.get(one.source) in known else one.name
+        for one in files.columns
+        if one.source in targets or (not one.is_hidden and one.origin != "content")
+    }, warnings
 
 
 def _type_sql(kind: DataType) -> str:
@@ -122,9 +200,14 @@ def _type_sql(kind: DataType) -> str:
 
 
 def _build_read_query(
-    uri: str, options: dict[str, str], types: dict[str, str], inferred: dict[str, str] | None = None
+    uri: str,
+    options: dict[str, str],
+    types: dict[str, str],
+    inferred: dict[str, str] | None = None,
+    *,
+    selected: str = "*",
 ) -> str:
-    """Return the ``SELECT * FROM read_file(…)`` text for an upload, with its options and column types."""
+    """Return the ``SELECT … FROM read_file(…)`` text for an upload, with its options and column types."""
     given = "".join(
         f", {quoted_name(name)} => {quote_literal(value)}{'::bigint' * (name == 'sample_size')}"
         for name, value in options.items()
@@ -132,4 +215,4 @@ def _build_read_query(
     for option, kinds in (("types", types), ("guessed_types", inferred or {})):
         pairs = ", ".join(f"{quoted_name(name)} = {quote_literal(kind)}" for name, kind in kinds.items())
         given += f", {option} => {{{pairs}}}"
-    return f"SELECT * FROM read_file('{uri}'{given})"
+    return f"SELECT {selected} FROM read_file('{uri}'{given})"

@@ -14,11 +14,13 @@ import msgspec
 import pyarrow as pa
 
 from cratepy.errors import BadRequest, CrateError
+from cratepy.execution.writes.key_columns import assign_columns
 from cratepy.functions.catalog.pg_functions import split_qualified_name
-from cratepy.model.catalog.dump_hints import format_dumped_type, format_hint
+from cratepy.model.catalog.dump_hints import format_dumped_type, format_hint, format_source_hint
 from cratepy.model.catalog.inferred_types import may_reference, types_by_keys
 from cratepy.model.catalog.names import quoted_name
 from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.catalog.source_keys import KeyMatch, choose_source_key, match_keys, propose_name
 from cratepy.protocols.http import replies
 from cratepy.protocols.http.requests import Request
 from cratepy.protocols.http.statements import has_query_flag
@@ -52,8 +54,12 @@ async def _insert(call: Call) -> Reply:
     if (table := find_table(session, name)) is None:
         check_may_write(session, name.schema)
     rows, warnings = await call.decode(partial(_decode, call=call), predict=None)
-    build_template = partial(_build_template, rows, call.query.get("time_column"))
-    times = (call.query.get("time_column", ""),) if table is None else _list_partitioning_columns(table)
+    found, keys = await _match_columns(call, table, rows), rows.schema.names
+    rows = rows.rename_columns([found.columns[key] for key in keys])
+    warnings += found.warnings.values()
+    time_column = found.columns[call.query["time_column"]] if "time_column" in call.query else None
+    build_template = partial(_build_template, rows, keys, time_column)
+    times = (time_column or "",) if table is None else _list_partitioning_columns(table)
     batch = TableBatch(
         table=name, build_template=build_template, rows=rows, on_duplicate=OnDuplicate(policy), time_columns=times
     )
@@ -72,6 +78,17 @@ async def _insert(call: Call) -> Reply:
     count, duration_ms = outcome.written - outcome.skipped, (clock.monotonic() - started) * 1000
     body = replies.count_body(count, duration_ms, with_types=False, warnings=(*warnings, *outcome.warnings))
     return Reply(200, body, _JSON)
+
+
+async def _match_columns(call: Call, table: TableDefinition | None, rows: pa.RecordBatch) -> KeyMatch:
+    """Return the table's column for each column of the stream, whose name may have dots."""
+    from cratepy.execution.external.arrow_columns import infer_column_type
+
+    proposed = {key: propose_name(key) for key in rows.schema.names}
+    if table is None:
+        return match_keys(None, proposed)
+    cluster = call.session.services.cluster
+    return await assign_columns(cluster, table, proposed, lambda key: infer_column_type(rows.column(key)))
 
 
 def _name_column(error: CrateError) -> CrateError:
@@ -96,17 +113,21 @@ def _list_partitioning_columns(table: TableDefinition) -> tuple[str, ...]:
     return (*table.partitioned_by, *sources)
 
 
-def _build_template(rows: pa.RecordBatch, time_column: str | None) -> TableTemplate:
-    """Return the layout of a table for the rows. A column that can only be NULL is left for a later stream to add."""
+def _build_template(rows: pa.RecordBatch, keys: list[str], time_column: str | None) -> TableTemplate:
+    """Return the layout of a table for the rows, whose columns had the names ``keys`` in the stream.
+
+    A column that can only be NULL is left for a later stream to add.
+    """
     from cratepy.execution.external.arrow_columns import infer_column_type
 
     definitions = []
-    for name, array in zip(rows.schema.names, rows.columns, strict=True):
+    for key, name, array in zip(keys, rows.schema.names, rows.columns, strict=True):
+        source = format_source_hint(choose_source_key(key, name))
         if name == time_column:
-            definitions.append(f"{quoted_name(name)} TIMESTAMPTZ(6)")
+            definitions.append(f"{quoted_name(name)} TIMESTAMPTZ(6){source}")
         elif not is_undetermined(kind := infer_column_type(array)):
             paths = msgspec.json.encode([keys for keys, _ in types_by_keys(kind)]).decode()
-            definitions.append(f"{quoted_name(name)} {format_dumped_type(kind)}{format_hint('guessed', paths)}")
+            definitions.append(f"{quoted_name(name)} {format_dumped_type(kind)}{format_hint('guessed', paths)}{source}")
     if not definitions:
         names = shorten(", ".join(map(quoted_name, rows.schema.names)))
         raise BadRequest(

@@ -27,6 +27,7 @@ from cratepy.server.net.slices import admit_rows, count_result_bytes, inline_row
 from cratepy.server.net.sockets import ClientSocket
 from cratepy.server.postgres.portals import PreparedStatement, decode_parameters
 from cratepy.server.session.session import Session
+from cratepy.types.data_types import DataType
 
 #: Waits for the client's next message and returns it. It is given the bytes that the caller holds and could write, and
 #: those of an unfinished row. If memory is short, it returns a Flush to have the former written.
@@ -137,6 +138,8 @@ class _CopyWriter:
         #: The number of rows received, and of rows written.
         self._count = self._written = 0
         self._first_error = ""
+        #: For each column whose times are implausible, a warning.
+        self._doubted_columns: dict[str, str] = {}
         #: The memory for the row whose end has not arrived, which is copied whenever more of it does.
         self.unfinished_bytes = 0
 
@@ -154,11 +157,12 @@ class _CopyWriter:
         """
         await self.add(data)
         await self._write(self._reader.end)
+        warnings = (*self._insert.warnings, *self._doubted_columns.values())
         left_out = self._count - self._written
         if not left_out:
-            return Result(rowcount=self._written, warnings=tuple(self._insert.warnings))
+            return Result(rowcount=self._written, warnings=warnings)
         warning = f"{left_out} of {self._count} rows were left out; the first: {self._first_error}"
-        return Result(rowcount=self._written, warnings=(warning, *self._insert.warnings))
+        return Result(rowcount=self._written, warnings=(warning, *warnings))
 
     def _describe_position(self, row: int) -> str:
         """Describe the position of a row (counted from 1) in the input, for error messages."""
@@ -198,6 +202,7 @@ class _CopyWriter:
         """
         compiled = await self._insert.prepare(self._session)
         values, refused = await trio.to_thread.run_sync(self._decode, rows)
+        self._warn_about_times(rows, compiled.parameter_types)
         indexes = [index for index in range(len(rows)) if index not in refused]
         stops = not self._plan.format.skips_errors
         if stops and refused:
@@ -220,6 +225,18 @@ class _CopyWriter:
         if stops:
             raise type(refused[first])(message)
         self._first_error = self._first_error or message
+
+    def _warn_about_times(self, rows: list[Row], types: Sequence[DataType]) -> None:
+        """Add a warning for each timestamp column whose first value is a number that gives an implausible time."""
+        for index, name in enumerate(self._plan.columns if self._plan.format.name != "binary" else ()):
+            if not types[index].is_timestamp or name in self._doubted_columns:
+                continue
+            first = next((value for row in rows if (value := row[index])), b"")
+            if first.isdigit():
+                from cratepy.execution.external.files.formats.implausible_times import describe_implausible_times
+
+                if warning := describe_implausible_times(name, [first.decode()], suggests_options=False):
+                    self._doubted_columns[name] = warning
 
     def _decode(self, rows: list[Row]) -> tuple[Sequence[Sequence[Any]], dict[int, CrateError]]:
         """Decode rows into parameter values.

@@ -39,6 +39,8 @@ class ColumnDef(msgspec.Struct, frozen=True, kw_only=True):
     checks: tuple[tuple[str | None, Node, str], ...] = ()
     #: From the hints of a dump: the paths whose types were inferred, and the text about the whole table.
     inferred: tuple[tuple[str, ...], ...] = ()
+    #: From a dump's hint, the key of a file that the column was made for.
+    source_key: str | None = None
     table_hint: str = ""
     collation: str = "default"
     index: str | None = None

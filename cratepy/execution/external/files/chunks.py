@@ -40,6 +40,7 @@ from cratepy.execution.external.files.formats.csv_records import (
 )
 from cratepy.execution.external.files.formats.csv_rewriting import CsvRewriter
 from cratepy.execution.external.files.formats.json_splitting import JsonSplitter
+from cratepy.execution.external.files.formats.line_records import LineFormat, detect_line_format, find_records_end
 from cratepy.execution.external.files.formats.parquet_rows import may_match
 from cratepy.execution.external.files.formats.parquet_sizes import choose_batch_rows, dictionary_columns
 from cratepy.execution.external.files.formats.parsed_block import Chunk
@@ -169,7 +170,7 @@ def _parquet_chunks(
 
 
 def _text_chunks(file: SourceFile, options: CopyOptions, raw: IO[bytes]) -> Iterator[Chunk]:
-    """Yield a CSV or JSON file as chunks of whole records, decompressed and converted to UTF-8."""
+    """Yield a text file as chunks of whole records, decompressed and converted to UTF-8."""
     packed = _decompress(raw, options)
     first = next(packed, b"")
     encoding = detect_encoding(first, options.encoding)
@@ -178,9 +179,9 @@ def _text_chunks(file: SourceFile, options: CopyOptions, raw: IO[bytes]) -> Iter
         encoding=encoding,
         delimiter=file.delimiter,
         options=options,
-        skip_lines=options.skip_lines if file.format == "csv" else 0,
+        skip_lines=options.skip_lines if file.format != "json" else 0,
     )
-    cut = text.csv_chunks if file.format == "csv" else text.json_chunks
+    cut = {"csv": text.csv_chunks, "lines": text.line_chunks}.get(file.format, text.json_chunks)
     try:
         for piece in _coalesce_pieces(transcode_to_utf8(chain((first,), packed), encoding)):
             text.append(piece)
@@ -216,6 +217,7 @@ class _TextChunker:
     header: Header | None = None
     dialect: CsvDialect | None = None
     rewriter: CsvRewriter | None = None
+    line_format: LineFormat | None = None
     splitter: JsonSplitter = field(default_factory=JsonSplitter)
     #: The size of ``rest`` when it last held no complete JSON row.
     incomplete_bytes: int = 0
@@ -241,7 +243,28 @@ class _TextChunker:
         if is_too_long and not last_line_end(self.rest):
             raise BadCopyFileFormat(f"a line is longer than {limits.COPY_LINE_BYTES_MAX} bytes")
         delimiter = self.header.delimiter if self.header is not None else self.delimiter or ","
-        reserve_for_parsing(f"line {self.line} of the file", self.rest, f'{delimiter},[{{"'.encode())
+        separators = "\n" if self.options.format == "lines" else f'{delimiter},[{{"'
+        reserve_for_parsing(f"line {self.line} of the file", self.rest, separators.encode())
+
+    def line_chunks(self) -> Iterator[Chunk]:
+        """Consume the complete records of a file of plain lines, and yield them as a chunk whose lines end in LF."""
+        is_final = self.is_eof or self.is_truncated
+        if self.line_format is None:
+            if len(self.rest) < HEADER_BYTES and not is_final:
+                return
+            self.line_format = detect_line_format(self.rest[:HEADER_BYTES], self.options)
+        if self.line_format.ends_in_returns:
+            self.ends_line |= self.rest.endswith(b"\r")
+            self.rest = self.rest.replace(b"\r\n", b"\n").replace(b"\r", b"\n")
+        if self.skip_lines:
+            *skipped, self.rest = self.rest.split(b"\n", min(self.skip_lines, len(self.rest)))
+            self.skip_lines, self.line = self.skip_lines - len(skipped), self.line + len(skipped)
+        if end := find_records_end(self.rest, self.line_format, is_last=is_final):
+            data, self.rest = self.rest[:end], self.rest[end:]
+            yield Chunk(data, self.line, self.raw.tell(), self.encoding, line_format=self.line_format)
+            self.line += data.count(b"\n")
+        if len(self.rest) > limits.COPY_LINE_BYTES_MAX and b"\n" not in self.rest:
+            raise BadCopyFileFormat(f"line {self.line} is longer than {limits.COPY_LINE_BYTES_MAX} bytes")
 
     def json_chunks(self) -> Iterator[Chunk]:
         """Consume the complete JSON rows in the buffer and yield them as chunks of JSON Lines.

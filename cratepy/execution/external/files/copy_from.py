@@ -11,41 +11,54 @@ nodes read the files.
 
 from __future__ import annotations
 
+import re
 import zlib
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import replace
 from functools import partial
-from typing import Any, Final
+from itertools import chain
+from typing import Any, Final, TypeVar
 
 import pyarrow as pa
 import trio
 
 from cratepy import limits
 from cratepy.cluster.service import ClusterService
-from cratepy.errors import BadRequest, CrateError, JobKilled
+from cratepy.errors import BadRequest, ColumnUnknown, CrateError, JobKilled
 from cratepy.execution.column_values import evaluate_constants
-from cratepy.execution.external.files.chunks import read_chunks
+from cratepy.execution.external.files.chunks import read_beginning, read_chunks
+from cratepy.execution.external.files.detection import choose_line_options, is_log_for_copy
 from cratepy.execution.external.files.formats.csv_header import match_table_columns
 from cratepy.execution.external.files.formats.csv_rows import CsvParseState, parse_csv
 from cratepy.execution.external.files.formats.json_rows import JsonParseState, make_json_parse_state, parse_json
+from cratepy.execution.external.files.formats.long_numbers import Digits
 from cratepy.execution.external.files.formats.parquet_rows import column_type, parse_parquet
 from cratepy.execution.external.files.formats.parquet_values import ParquetValueStats
 from cratepy.execution.external.files.formats.parsed_block import Chunk, ParsedBlock, UnknownNames, check_new_columns
+from cratepy.execution.external.files.line_rows import choose_line_targets, parse_lines
+from cratepy.execution.external.files.log_patterns import MESSAGE, TIME_TYPE, list_columns
 from cratepy.execution.external.files.options import CopyOptions, parse_copy_options
 from cratepy.execution.external.files.path_columns import add_path_columns, read_path_values
 from cratepy.execution.external.files.progress import CopyProgress, FileSummary
 from cratepy.execution.external.files.sources import SourceFile, find_files
 from cratepy.execution.external.files.values.cells import convert_strings
+from cratepy.execution.external.files.values.json_types import finalize_type, infer_type
+from cratepy.execution.external.files.values.log_times import check_time_options, read_time_fields, spell_time_numbers
 from cratepy.execution.external.files.values.rounded_times import choose_parsed_layout, round_times
 from cratepy.execution.results import Result
 from cratepy.execution.writes.block_writer import BlockOutcome, BlockWriter
+from cratepy.execution.writes.key_columns import assign_columns
 from cratepy.execution.writes.rows.layout import TableLayout, make_layout
 from cratepy.execution.writes.rows.program import insert_program
 from cratepy.execution.writes.schema_evolution import definition_of, submit_inferred_columns
-from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.catalog.schema import Keys, TableDefinition
+from cratepy.model.catalog.source_keys import match_keys, propose_name
 from cratepy.model.plan.plans import CopyFromPlan, StatementContext
 from cratepy.model.plan.relations import OutputColumn
 from cratepy.outbound.access_policy import ExternalAccessPolicy
-from cratepy.types.data_types import BIGINT, OBJECT, TEXT, is_undetermined
+from cratepy.types.data_types import BIGINT, OBJECT, TEXT, UNDEFINED, DataType, is_undetermined
+
+_T = TypeVar("_T")
 
 #: RETURN SUMMARY's columns, as in CrateDB.
 SUMMARY_COLUMNS: Final = (
@@ -127,7 +140,10 @@ class _CopyFromState:
         self._cluster = cluster
         self._blocks = blocks
         self._plan = plan
-        self._options = options
+        #: The options for the current file, which may complete those of the statement.
+        self._options = self._given_options = replace(options, now_ms=context.now_ms)
+        #: For a file of lines, the table's column for each of its columns that is imported.
+        self._line_targets: dict[str, str] = {}
         self._context = context
         self._progress = progress
         self._threads = threads
@@ -159,7 +175,9 @@ class _CopyFromState:
         computed = self._generated | self._defaults.keys() | self._path_values.keys()
         needs_absent = not computed.isdisjoint(self._wanted)
         self._parsed_layout = choose_parsed_layout(layout, self._context)
-        self._json = make_json_parse_state(self._wanted, self._parsed_layout, needs_absent=needs_absent)
+        self._json = make_json_parse_state(
+            self._wanted, self._parsed_layout, needs_absent=needs_absent, rename=self._rename_keys
+        )
 
     async def copy_file(self, file: SourceFile) -> None:
         """Import all chunks of one file, and record its summary in the statement's progress.
@@ -175,6 +193,7 @@ class _CopyFromState:
             return
         try:
             self._path_values = self._choose_path_values(file)
+            file = await self._prepare_file(file)
         except CrateError as error:
             summary.record_read_error(error)
             return
@@ -191,6 +210,7 @@ class _CopyFromState:
                     chunk = await trio.to_thread.run_sync(
                         next, chunks, None, limiter=self._threads, abandon_on_cancel=True
                     )
+                    chunk = None if chunk is None else await self._rename_columns(chunk)
                     if chunk is not None and isinstance(chunk.data, pa.RecordBatch) and self._unknown == "added":
                         await self._add_columns(chunk.data)
                 except CrateError as error:
@@ -198,12 +218,111 @@ class _CopyFromState:
                     break
                 if chunk is None:
                     break
-                for notice in chunk.header.notices if chunk.header else ():
-                    self._progress.report.add_note(f"COPY FROM {file.uri}: {notice.replace(' => ', ' = ')}")
+                self._add_notices(file, chunk.header.notices if chunk.header else ())
                 self._progress.bytes_done = start_bytes + chunk.bytes_done
                 nursery.start_soon(self._copy_chunk, chunk, summary, gate, failures)
         if failures:
             raise failures[0]
+
+    def _add_notices(self, file: SourceFile, notices: Sequence[str]) -> None:
+        for notice in notices:
+            self._progress.report.add_note(f"COPY FROM {file.uri}: {notice.replace(' => ', ' = ')}")
+
+    async def _prepare_file(self, file: SourceFile) -> SourceFile:
+        """Choose the options for a file, and return it with its final format.
+
+        A log is recognized among the files that are JSON only by default. A remote one has to be named like a log,
+        because it takes another request.
+        """
+        options = self._options = self._given_options
+        is_open = options.format is None and file.format == "json" and not re.search(r"\.(nd)?json", file.uri)
+        if file.format == "lines" or (is_open and (file.path or ".log" in file.uri)):
+            beginning = await self._run_in_thread(partial(read_beginning, file, options))
+            if file.format == "json" and await self._run_in_thread(partial(is_log_for_copy, beginning, options)):
+                self._add_notices(file, ["the file looks like a log and is read as lines"])
+                file = replace(file, format="lines")
+            if file.format == "lines":
+                columns = None if self._unknown == "added" else self._wanted
+                chosen, notices = await self._run_in_thread(partial(choose_line_options, beginning, options, columns))
+                self._add_notices(file, notices)
+                await self._prepare_lines(replace(options, format="lines", **chosen))
+                return file
+        name = options.time_field
+        if name is not None:
+            (name,) = match_table_columns([(await self._find_columns([name], lambda _: TIME_TYPE))[name]], self._wanted)
+            await self._require_columns({name: TIME_TYPE})
+        check_time_options(options, {column.name: column.type for column in self._layout.columns}, name)
+        self._options = replace(options, time_field=name)
+        return file
+
+    async def _run_in_thread(self, work: Callable[[], _T]) -> _T:
+        return await trio.to_thread.run_sync(work, limiter=self._threads, abandon_on_cancel=True)
+
+    async def _prepare_lines(self, options: CopyOptions) -> None:
+        """Choose the table's columns for those of a file of lines. Raises ColumnUnknown if text would have no place."""
+        known = self._wanted if self._unknown != "added" else (*self._wanted, MESSAGE)
+        targets = choose_line_targets(options, known, is_listed=self._unknown == "ignored")
+        types = list_columns(options.pattern, keeps_unmatched=True)
+        if options.time_field in types:
+            types[options.time_field] = TIME_TYPE
+        await self._require_columns({column: types[name] or TEXT for name, column in targets.items()})
+        keeps_unmatched = options.keeps_unmatched and MESSAGE in targets
+        self._options, self._line_targets = replace(options, keeps_unmatched=keeps_unmatched), targets
+
+    async def _require_columns(self, types: Mapping[str, DataType]) -> None:
+        """Add those of the columns that a dynamic table lacks. Raises ColumnUnknown for any other table."""
+        definition = self._latest_definition()
+        if missing := {name: kind for name, kind in types.items() if definition.column(name) is None}:
+            if self._unknown != "added":
+                raise ColumnUnknown(f"Column {next(iter(missing))} unknown")
+            check_new_columns(tuple(missing), unknown="added")
+            definition = await submit_inferred_columns(self._cluster, definition, missing)
+        if self._unknown == "added":
+            self._use_layout(make_layout(definition))
+
+    async def _find_columns(self, keys: Sequence[str], infer: Callable[[str], DataType]) -> dict[str, str]:
+        """Return the column of each key of a file. A key for which the table has no place keeps its name.
+
+        A key with dots does not go to a listed column unless the column was made for it.
+        """
+        definition = self._latest_definition()
+        proposed = {key: key if self._unknown == "ignored" else propose_name(key) for key in keys if key}
+        if self._unknown == "added":
+            found = await assign_columns(self._cluster, definition, proposed, infer)
+        else:
+            found = match_keys(definition, proposed)
+            for key in found.new_keys:
+                found.columns[key] = key if definition.column(key) is None else found.columns[key]
+                found.warnings.pop(key, None)
+        self._progress.column_warnings |= {f".key {key}": warning for key, warning in found.warnings.items()}
+        return {key: found.columns.get(key, key) for key in keys}
+
+    def _may_rename(self, keys: Sequence[str]) -> bool:
+        return any("." in key for key in keys) or any(column.source_key for column in self._layout.columns)
+
+    async def _rename_columns(self, chunk: Chunk) -> Chunk:
+        """Return a chunk of CSV or Parquet with the names of the table's columns."""
+        if chunk.header is not None and self._may_rename(chunk.header.names):
+            names = await self._find_columns(chunk.header.names, lambda _: TEXT)
+            return replace(chunk, header=replace(chunk.header, names=tuple(map(names.__getitem__, chunk.header.names))))
+        if isinstance(batch := chunk.data, pa.RecordBatch) and self._may_rename(batch.schema.names):
+            names = await self._find_columns(batch.schema.names, lambda key: _infer_parquet_type(batch.column(key)))
+            return replace(chunk, data=batch.rename_columns([names[key] for key in batch.schema.names]))
+        return chunk
+
+    def _rename_keys(self, rows: list[dict[str, Any]]) -> list[dict[str, Any]]:
+        """Return rows of JSON with the names of the table's columns. Runs on a worker thread."""
+        keys = list(dict.fromkeys(chain.from_iterable(rows)))
+        if not self._may_rename(keys):
+            return rows
+
+        def infer(key: str) -> DataType:
+            digits: dict[Keys, Digits] = {}
+            kind = infer_type([row[key] for row in rows if row.get(key) is not None], (key,), digits)
+            return kind if kind == UNDEFINED else finalize_type(kind, (key,), digits)
+
+        names = trio.from_thread.run(self._find_columns, keys, infer)
+        return [{names[key]: value for key, value in row.items()} for row in rows]
 
     def _choose_path_values(self, file: SourceFile) -> dict[str, str | None]:
         """Return the values of the file's path that go into columns. Raises ColumnUnknown, InvalidColumnName.
@@ -232,9 +351,7 @@ class _CopyFromState:
         added = {}
         for name, array in zip(batch.schema.names, batch.columns, strict=True):
             if name not in known:
-                seen = ParquetValueStats(narrows_decimals=True)
-                await trio.to_thread.run_sync(seen.observe, array, limiter=self._threads)
-                added[name] = column_type(array.type, seen)
+                added[name] = await trio.to_thread.run_sync(_infer_parquet_type, array, limiter=self._threads)
         added = {name: data_type for name, data_type in added.items() if not is_undetermined(data_type)}
         try:
             check_new_columns(tuple(added), unknown="added")
@@ -270,8 +387,14 @@ class _CopyFromState:
 
         Runs on a worker thread.
         """
-        if not isinstance(chunk.data, bytes):
-            parsed = parse_parquet(chunk.data, wanted, layout, chunk.first_line, unknown=self._unknown)
+        if chunk.line_format is not None:
+            parsed = parse_lines(chunk, self._options)
+            found = dict(zip(parsed.targets, parsed.columns, strict=True))
+            parsed.targets = tuple(self._line_targets.values())
+            parsed.columns = [found[name] for name in self._line_targets]
+        elif not isinstance(chunk.data, bytes):
+            batch = spell_time_numbers(chunk.data, layout, self._options)
+            parsed = parse_parquet(batch, wanted, layout, chunk.first_line, unknown=self._unknown)
         elif chunk.header is not None:
             names = match_table_columns(chunk.header.names, layout.position_by_name) or [
                 name for name in self._positional if name not in self._path_values or not self._has_path_options
@@ -281,7 +404,8 @@ class _CopyFromState:
             parsed = parse_csv(chunk, names, wanted, layout, self._options, self._csv, unknown=self._unknown)
         else:
             parsed = parse_json(chunk, wanted, layout, memory, unknown=self._unknown)
-        convert_strings(parsed, layout, self._options, is_csv=chunk.header is not None, may_widen=True)
+        read_time_fields(parsed, layout, self._options)
+        convert_strings(parsed, layout, self._options, is_csv=chunk.has_cells, may_widen=True, suggests_options=True)
         add_path_columns(parsed, self._path_values, layout, self._options)
         round_times(parsed, layout, stored)
         return parsed
@@ -349,6 +473,13 @@ class _CopyFromState:
             row = min(outcome.errors)
             error = outcome.errors[row]
             raise JobKilled(f"{error.message} [URI: {summary.uri}, {parsed.error_location(row)}]")
+
+
+def _infer_parquet_type(array: pa.Array) -> DataType:
+    """Return the type of a new column for a batch's values."""
+    seen = ParquetValueStats(narrows_decimals=True)
+    seen.observe(array)
+    return column_type(array.type, seen)
 
 
 def _split_block(parsed: ParsedBlock, rows_max: int) -> Iterator[ParsedBlock]:

@@ -6,14 +6,17 @@ import contextlib
 import re
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from itertools import islice
+from typing import Final
 
 import pyarrow as pa
 import trio
+from msgspec.structs import replace
 
 from cratepy import limits
 from cratepy.errors import BadCopyFileFormat, ColumnUnknown, CrateError, SQLParseError
 from cratepy.execution.external.files.chunks import open_parquet, open_source_file, read_beginning, read_chunks
-from cratepy.execution.external.files.encodings import decode_leniently
+from cratepy.execution.external.files.detection import LINES_NOTICE, choose_line_options, detect_format, may_be_lines
+from cratepy.execution.external.files.formats.csv_dialect import DOUBTFUL_HEADER
 from cratepy.execution.external.files.formats.csv_header import number_repeated_names
 from cratepy.execution.external.files.formats.csv_rows import CsvParseState, parse_csv
 from cratepy.execution.external.files.formats.json_rows import decode_json_lines
@@ -21,6 +24,8 @@ from cratepy.execution.external.files.formats.long_numbers import Digits, has_lo
 from cratepy.execution.external.files.formats.parquet_rows import column_type
 from cratepy.execution.external.files.formats.parquet_values import ParquetValueStats
 from cratepy.execution.external.files.formats.parsed_block import Chunk
+from cratepy.execution.external.files.line_rows import parse_lines
+from cratepy.execution.external.files.log_patterns import TIME_TYPE, list_columns
 from cratepy.execution.external.files.options import CopyOptions, parse_copy_options
 from cratepy.execution.external.files.path_columns import infer_folder_types
 from cratepy.execution.external.files.scans import (
@@ -39,9 +44,11 @@ from cratepy.execution.external.files.values.json_types import (
     needs_digits,
     widen_for,
 )
+from cratepy.execution.external.files.values.log_times import check_time_options
 from cratepy.execution.external.files.values.text_types import InferredType, StringColumnInference
 from cratepy.model.catalog.inferred_types import types_by_keys
 from cratepy.model.catalog.schema import SYSTEM_COLUMNS, Keys, SettingValue
+from cratepy.model.catalog.source_keys import replace_dots
 from cratepy.model.plan.external import FileCall, FileColumn, FileTable
 from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.types.data_types import (
@@ -53,26 +60,40 @@ from cratepy.types.data_types import (
     innermost,
 )
 
+_LINES_HINT: Final = " (say format => 'lines' if the file is not CSV)"
+
 
 def infer_file_table(call: FileCall, outside: ExternalAccessPolicy) -> FileTable:
     """Sample the files of a table function call and return their format, columns and types.
 
-    Raises CrateErrors that name the file and the line.
+    A file that was only guessed to be CSV is read as lines if it is malformed and its header is doubtful. Raises
+    CrateErrors that name the file and the line.
     """
-    options: dict[str, SettingValue] = {"empty_string_as_null": True, "auto_detect": True, **dict(call.options)}
-    checked = parse_copy_options(options, None)
-    survey = _SchemaSurvey(options, call.sample_rows)
-    if checked.format in (None, "csv"):
-        files = existing_files(call.uris, checked, outside)
-        first = next((file for file in files if file.size_bytes), files[0])
-        if re.search(r"\.(nd)?jsonl?(\.gz|\.zst)?$", first.uri):
-            options.setdefault("format", "json")
-        with prefix_errors_with_uri(first):
-            options.setdefault("format", _detect_format(decode_leniently(read_beginning(first, checked))))
+    given = dict(call.options)
+    options: dict[str, SettingValue] = {"empty_string_as_null": True, "auto_detect": True, **given}
+    notices = _choose_format(call, options, outside)
+    survey = _SchemaSurvey(options, call.sample_rows, notices=notices)
     files = existing_files(call.uris, parse_copy_options(options, None), outside)
-    for file in files:
-        with prefix_errors_with_uri(file):
-            survey.sample_file(file)
+    try:
+        for file in files:
+            with prefix_errors_with_uri(file):
+                survey.sample_file(file)
+    except BadCopyFileFormat as error:
+        if options["format"] != "csv" or "format" in given or not may_be_lines(file, given) or file is not files[0]:
+            raise
+        if not any(notice.endswith(DOUBTFUL_HEADER) for notice in survey.notices):
+            is_of_row = error.message.startswith(f"{file.uri}: line ")
+            raise error.with_message(error.message + _LINES_HINT * is_of_row) from error
+        table = infer_file_table(replace(call, options=(*call.options, ("format", "lines"))), outside)
+        return replace(table, notices=(LINES_NOTICE, *table.notices))
+    return _make_table(call, options, files, survey)
+
+
+def _make_table(
+    call: FileCall, options: dict[str, SettingValue], files: Sequence[SourceFile], survey: _SchemaSurvey
+) -> FileTable:
+    """Return the columns and types of files that have been sampled."""
+    checked, file = parse_copy_options(options, None), files[-1]
     if survey.needs_digits():
         # Counting the digits of every number in JSON is slow, and few files have a number that needs it.
         survey = _SchemaSurvey(options, call.sample_rows, notices=survey.notices, counts_digits=True)
@@ -87,10 +108,15 @@ def infer_file_table(call: FileCall, outside: ExternalAccessPolicy) -> FileTable
     if unknown := {one.name for one in call.types + call.inferred_types} - {*names, *(c.name for c in of_paths)}:
         raise ColumnUnknown(f"Column {min(unknown)} of types is unknown; {file.uri} has {', '.join(names)}")
     given, earlier = ({one.name: one.type for one in types} for types in (call.types, call.inferred_types))
+    sql_names, fixed = dict(zip(decisions, names, strict=True)), dict(survey.fixed_types)
+    if (time_field := _find_time_field(checked, sql_names)) is not None:
+        options["time_field"], fixed[time_field] = time_field, TIME_TYPE
+    given = {sql_names[source]: kind for source, kind in fixed.items() if sql_names[source] not in earlier} | given
     columns = tuple(
         survey.make_column(name, source, decision, given=given.get(name), earlier=earlier.get(name))
         for name, (source, decision) in zip(names, decisions.items(), strict=True)
     )
+    check_time_options(checked, {column.source: column.type for column in columns}, time_field)
     # The warning is irrelevant if the statement has itself chosen between text and another type.
     doubts = (
         f"column {column.name} {decision.warning}"
@@ -99,9 +125,7 @@ def infer_file_table(call: FileCall, outside: ExternalAccessPolicy) -> FileTable
         if column.name not in given or decision.type != TEXT
     )
     # JSON has its own null, so no string is treated as NULL in a column of an inferred type.
-    nullable = (
-        c for c in columns if c.type.kind != TypeKind.TEXT and (options["format"] == "csv" or not c.is_inferred)
-    )
+    nullable = (c for c in columns if c.type.kind != TypeKind.TEXT and (survey.has_cells or not c.is_inferred))
     typed = (survey.texts[c.source] for c in nullable if c.source in survey.texts)
     return FileTable(
         uris=call.uris,
@@ -140,6 +164,15 @@ class _SchemaSurvey:
         self.notices = list(notices)
         self.rows = 0
         self.is_partial = False
+        self.has_cells = options["format"] in ("csv", "lines")
+        #: The types that the format gives to columns, whatever their values are.
+        self.fixed_types: dict[str, DataType] = {}
+        if options["format"] == "lines":
+            checked = parse_copy_options(options, None)
+            for name, kind in list_columns(checked.pattern, keeps_unmatched=checked.needs_message).items():
+                self._merge_type(name, TEXT)
+                if kind is not None or name == checked.time_field:
+                    self.fixed_types[name] = kind or TIME_TYPE
 
     def sample_file(self, file: SourceFile) -> None:
         """Add the schema and a sample of the rows of one file to the survey.
@@ -157,15 +190,20 @@ class _SchemaSurvey:
                 self._arrow_types.setdefault(name, {})[arrow_type] = None
                 self._seen.setdefault(name, ParquetValueStats(narrows_decimals=self._rows_max is None))
             self._sample_parquet_values(file, fields)
+        elif self.fixed_types and len(self.fixed_types) == len(self._types):
+            self.is_partial = True  # No type depends on the rows, so they are not even counted.
         elif not self.is_partial:
             with contextlib.closing(read_chunks(file, parse_copy_options(self._options, None))) as chunks:
                 for chunk in chunks:
                     trio.from_thread.check_cancelled()
                     self._collect_notices(file, chunk)
                     wanted = None if self._rows_max is None else self._rows_max - self.rows
-                    self.rows += (
-                        self._sample_json(chunk, wanted) if chunk.header is None else self._sample_csv(chunk, wanted)
-                    )
+                    if chunk.line_format is not None:
+                        self.rows += self._sample_lines(chunk, wanted)
+                    elif chunk.header is not None:
+                        self.rows += self._sample_csv(chunk, wanted)
+                    else:
+                        self.rows += self._sample_json(chunk, wanted)
                     self.is_partial = self._rows_max is not None and self.rows >= self._rows_max
                     if self.is_partial:
                         break
@@ -217,6 +255,14 @@ class _SchemaSurvey:
             column = self.texts.setdefault(name, StringColumnInference(self._options))
             column.is_comma_separated |= chunk.header.delimiter == ","
             column.observe(pa.array(values[:wanted], pa.string()))
+        return parsed.count
+
+    def _sample_lines(self, chunk: Chunk, wanted: int | None) -> int:
+        """Sample up to ``wanted`` rows of a chunk of lines, and return the number of rows in the chunk."""
+        parsed = parse_lines(chunk, parse_copy_options(self._options, None))
+        for name, values in zip(parsed.targets, parsed.columns, strict=True):
+            if name not in self.fixed_types:
+                self.texts.setdefault(name, StringColumnInference(self._options)).observe(values[:wanted])
         return parsed.count
 
     def _sample_json(self, chunk: Chunk, wanted: int | None) -> int:
@@ -283,17 +329,46 @@ class _SchemaSurvey:
             kind,
             is_inferred=given is None,
             is_verified=not (self.is_partial or self._has_long_fractions) and kind in (decision.type, given, TEXT),
-            takes_strings_only=given is None
-            and self._options["format"] != "csv"
-            and _has_non_strings_at_text_path(kind, decision),
+            takes_strings_only=given is None and not self.has_cells and _has_non_strings_at_text_path(kind, decision),
             decimal_separator=decision.decimal_separator,
             date_order=decision.date_order,
         )
 
 
-def _detect_format(beginning: str) -> str:
-    """Return "parquet", "json" or "csv", judging by the first characters of a file."""
-    return "parquet" if beginning == "PAR1" else "json" if re.match(r"[\s\x1e\[]*[{\]]", beginning) else "csv"
+def _choose_format(call: FileCall, options: dict[str, SettingValue], outside: ExternalAccessPolicy) -> list[str]:
+    """Add the format of the files to ``options``, with what lines need besides. Return notices about the guesses."""
+    checked, notices = parse_copy_options(options, None), list[str]()
+    if checked.format is not None:
+        options["format"] = checked.format
+    if checked.format not in (None, "csv", "lines"):
+        return []
+    files = existing_files(call.uris, checked, outside)
+    first = next((file for file in files if file.size_bytes), files[0])
+    if re.search(r"\.(nd)?jsonl?(\.gz|\.zst)?$", first.uri):
+        options.setdefault("format", "json")
+    with prefix_errors_with_uri(first):
+        beginning = read_beginning(first, checked)
+        if "format" not in options:
+            options["format"] = detect_format(first, beginning, dict(call.options), checked)
+            notices += [LINES_NOTICE] * (options["format"] == "lines")
+        if options["format"] == "lines":
+            chosen, guesses = choose_line_options(beginning, checked)
+            options |= chosen
+            notices += guesses
+    return notices
+
+
+def _find_time_field(options: CopyOptions, names: Mapping[str, str]) -> str | None:
+    """Return the name in the files of the column that ``time_field`` names. ``names`` maps such names to those of SQL.
+
+    Raises ColumnUnknown if there is no such column.
+    """
+    if (wanted := options.time_field) is None or wanted in names:
+        return wanted
+    found = next((source for source, name in names.items() if name == wanted), None)
+    if found is None:
+        raise ColumnUnknown(f"Column {wanted} of time_field is unknown; the file has {', '.join(names)}")
+    return found
 
 
 def _path_columns(
@@ -332,9 +407,7 @@ def _sql_names(sources: list[str], *, normalizes: bool) -> list[str]:
     """
     names: dict[str, None] = {}
     for number, source in enumerate(sources, 1):
-        name = (
-            re.sub(r"\W+", "_", source.lower()).strip("_") if normalizes else re.sub(r"[.\[\]\x00-\x1f]+", "_", source)
-        )
+        name = re.sub(r"\W+", "_", source.lower()).strip("_") if normalizes else replace_dots(source)
         name = name.lstrip("_") if name in SYSTEM_COLUMNS else name or f"column{number}"
         while name in names or (name != source and name in sources):
             name += f"_{number}"

@@ -12,12 +12,16 @@ from collections.abc import Mapping
 from dataclasses import field
 from typing import Final
 
+import pyarrow as pa
+
 from cratepy import limits
 from cratepy.errors import SQLParseError
 from cratepy.execution.external.files.encodings import codec_name
+from cratepy.execution.external.files.log_patterns import KNOWN_PATTERNS, expand_pattern, list_groups
 from cratepy.model.catalog.schema import SettingValue
 from cratepy.model.plan.external import BUCKET_OPTIONS
 from cratepy.records import dataclass
+from cratepy.types import lazy_compute as pc
 from cratepy.types.time_zones import TimeZone, parse_zone_setting
 
 _OPTIONS: Final = frozenset(
@@ -25,10 +29,16 @@ _OPTIONS: Final = frozenset(
         "bulk_size", "fail_fast", "wait_for_completion", "shared", "num_readers", "compression", "overwrite_duplicates",
         "empty_string_as_null", "delimiter", "format", "header", "skip", "encoding", "decimal_separator", "date_order",
         "null_string", "comment", "escape", "auto_detect", "ignore_errors", "filename", "hive_partitioning",
-        "unquoted_empty_as_null", "validation", "timezone", *BUCKET_OPTIONS,
+        "unquoted_empty_as_null", "validation", "timezone", "pattern", "multiline", "keep_unmatched", "time_field",
+        "time_unit", "year", *BUCKET_OPTIONS,
     }
 )  # fmt: skip
-_FORMATS: Final = ("json", "csv", "parquet")
+#: The options that show that a file is CSV, and those that only lines have.
+CSV_OPTIONS: Final = frozenset(
+    {"delimiter", "header", "comment", "escape", "auto_detect", "null_string", "unquoted_empty_as_null"}
+)
+_LINE_OPTIONS: Final = frozenset({"pattern", "multiline", "keep_unmatched"})
+_FORMATS: Final = ("json", "csv", "parquet", "lines")
 _NO_DELIMITERS: Final = frozenset('"\r\n')
 
 
@@ -74,6 +84,18 @@ class CopyOptions:
     unquoted_empty_as_null: bool = False
     #: Further strings that mean NULL, but only in non-text columns.
     missing_words: tuple[str, ...] = ()
+    #: For lines: a regular expression with named groups, the name of a well-known log, or "" to keep them whole.
+    pattern: str | None = None
+    #: Whether the lines of stack traces are joined, or a regular expression for the lines that begin a record.
+    multiline: bool | str = False
+    #: Whether a line that does not match the pattern is a row. Otherwise it is an error.
+    keeps_unmatched: bool = True
+    #: The column that holds the time, and the unit of its numbers: ``s``, ``ms``, ``us`` or ``ns``.
+    time_field: str | None = None
+    time_unit: str | None = None
+    #: For times without a year: the year of the first line, or else the time of the statement, which they precede.
+    year: int | None = None
+    now_ms: int = 0
     bucket: Mapping[str, str] = field(default_factory=dict)
     #: Whether all nodes see the same files.
     is_shared: bool | None = None
@@ -81,6 +103,11 @@ class CopyOptions:
     overwrite_duplicates: bool = False
     fail_fast: bool = False
     bulk_rows: int = limits.COPY_BULK_ROWS
+
+    @property
+    def needs_message(self) -> bool:
+        """Return True if a file of lines may have text that no group of its pattern takes."""
+        return self.keeps_unmatched or bool(self.multiline)
 
     def separator_of(self, column: str) -> str | None:
         """Return the decimal separator for a column, given its name in the file, or None if it is unknown."""
@@ -102,6 +129,13 @@ def parse_copy_options(options: Mapping[str, SettingValue], format: str | None) 
     named = options.get("format", format)
     if named is not None and str(named).lower() not in _FORMATS:
         raise SQLParseError(f"Unsupported input format {named}; supported are {', '.join(_FORMATS)}")
+    if line_options := _LINE_OPTIONS.intersection(options):
+        if named is not None and str(named).lower() != "lines":
+            raise SQLParseError(f"The option {min(line_options)} needs format = 'lines'")
+        named = "lines"
+    year = _non_negative_option(options, "year", 0) if "year" in options else None
+    if year is not None and not 1000 <= year < 9999:
+        raise SQLParseError(f"Invalid value for argument 'year': {year}; it is a year with four digits")
     encoding = options.get("encoding")
     ignore_errors = _boolean_option(options, "ignore_errors", default=False)
     fail_fast = _boolean_option(options, "fail_fast", default="ignore_errors" in options and not ignore_errors)
@@ -128,6 +162,12 @@ def parse_copy_options(options: Mapping[str, SettingValue], format: str | None) 
         date_order=_choice_option(options, "date_order", "ymd", "dmy", "mdy"),
         null_strings=_null_strings(options),
         unquoted_empty_as_null=_boolean_option(options, "unquoted_empty_as_null", default=False),
+        pattern=_parse_pattern(options.get("pattern")),
+        multiline=_parse_multiline(options),
+        keeps_unmatched=_boolean_option(options, "keep_unmatched", default=True),
+        time_field=None if options.get("time_field") is None else str(options["time_field"]),
+        time_unit=_choice_option(options, "time_unit", "s", "ms", "us", "ns"),
+        year=year,
         bucket={name: str(options[name]) for name in BUCKET_OPTIONS if name in options},
         is_shared=_boolean_option(options, "shared", default=False) if "shared" in options else None,
         readers_max=_non_negative_option(options, "num_readers", 0) or None,
@@ -170,6 +210,38 @@ def _parse_escape(options: Mapping[str, SettingValue]) -> str | None:
             f"Invalid value for argument 'escape': '{value}' is not one punctuation mark other than the delimiter"
         )
     return str(value)
+
+
+def _parse_pattern(value: SettingValue) -> str | None:
+    """Validate and return the ``pattern`` option. None means not set."""
+    if value is None:
+        return None
+    if (pattern := str(value)) and pattern not in KNOWN_PATTERNS:
+        _check_expression("pattern", expand_pattern(pattern)[0])
+        groups = list_groups(pattern)
+        if not groups or len(set(groups)) < len(groups):
+            raise SQLParseError(
+                f"Invalid value for argument 'pattern': {pattern}; it is {', '.join(map(repr, KNOWN_PATTERNS))}, or a "
+                "regular expression with groups of different names, like '(?P<level>\\w+): (?P<message>.*)'"
+            )
+    return pattern
+
+
+def _parse_multiline(options: Mapping[str, SettingValue]) -> bool | str:
+    """Validate and return the ``multiline`` option, which is a boolean or a regular expression."""
+    value = options.get("multiline")
+    if isinstance(value, str) and value and value.lower() not in ("true", "t", "false", "f"):
+        _check_expression("multiline", value)
+        return value
+    return _boolean_option(options, "multiline", default=False)
+
+
+def _check_expression(name: str, expression: str) -> None:
+    """Raise SQLParseError unless the value of an option is a regular expression of RE2."""
+    try:
+        pc.match_substring_regex(pa.array([""]), expression)
+    except (pa.ArrowInvalid, UnicodeError) as error:
+        raise SQLParseError(f"Invalid value for argument '{name}': {error}") from error
 
 
 def _filename_column(options: Mapping[str, SettingValue]) -> str | None:

@@ -28,11 +28,13 @@ from cratepy.execution.external.files.formats.csv_rows import CsvParseState, par
 from cratepy.execution.external.files.formats.json_rows import make_json_parse_state, parse_json
 from cratepy.execution.external.files.formats.parquet_rows import parse_parquet
 from cratepy.execution.external.files.formats.parsed_block import Chunk, ParsedBlock
+from cratepy.execution.external.files.line_rows import parse_lines
 from cratepy.execution.external.files.options import CopyOptions, parse_copy_options
 from cratepy.execution.external.files.path_columns import display_path, may_have_matches, read_folder_values
 from cratepy.execution.external.files.sources import SourceFile, find_files
 from cratepy.execution.external.files.values.cells import convert_strings
 from cratepy.execution.external.files.values.inferred_columns import fit_to_inferred_type
+from cratepy.execution.external.files.values.log_times import read_time_fields, spell_time_numbers
 from cratepy.execution.file_reports import FileReport
 from cratepy.execution.scan.pruning import column_ranges
 from cratepy.execution.writes.rows.layout import TableLayout, make_layout
@@ -77,6 +79,7 @@ class FileScan:
             parse_copy_options(table.options, None),
             missing_words=table.missing_words,
             bulk_rows=limits.FILE_BATCH_ROWS,
+            now_ms=context.now_ms,
             inferred_separators={c.source: c.decimal_separator for c in table.columns if c.decimal_separator},
             inferred_orders={c.source: c.date_order for c in table.columns if c.date_order},
         )
@@ -174,6 +177,7 @@ class FileScan:
             parsed.columns = [
                 self._replace_null_words(name, values[name], is_csv=file.format == "csv") for name in parsed.targets
             ]
+            read_time_fields(parsed, self._layout, self._options)
             for index, column in enumerate(map(self._layout.column, parsed.targets)):
                 if column.is_inferred:
                     fit_to_inferred_type(
@@ -181,10 +185,12 @@ class FileScan:
                         index,
                         column,
                         self._report.add_note,
-                        is_csv=file.format == "csv",
+                        is_csv=chunk.has_cells,
                         stringifies=column.name not in self._strings,
                     )
-            convert_strings(parsed, self._layout, self._options, is_csv=file.format == "csv")
+            convert_strings(parsed, self._layout, self._options, is_csv=chunk.has_cells, suggests_options=True)
+            for subject, warning in parsed.warnings.items():
+                self._report.add_note(warning.replace(" = ", " => "), subject)
             read = self._all if self._options.ignore_errors else [column.source for column in self._scan.columns]
             types = {c.source: c.type for c in self._table.columns} | {c.source: c.type for c in self._scan.columns}
             arrays = {name: _build_array(parsed, name, types[name]) for name in read if name not in self._path_columns}
@@ -220,10 +226,13 @@ class FileScan:
         return _TYPES_HINT.format(name=quoted_name(column.name))
 
     def _parse_raw(self, chunk: Chunk) -> ParsedBlock:
-        """Parse a chunk with the Parquet, JSON or CSV parser of COPY FROM."""
+        """Parse a chunk with the parser of its format."""
         layout = self._layout
+        if chunk.line_format is not None:
+            return parse_lines(chunk, self._options)
         if not isinstance(chunk.data, bytes):
-            return parse_parquet(chunk.data, self._wanted, layout, chunk.first_line, unknown="ignored")
+            batch = spell_time_numbers(chunk.data, layout, self._options)
+            return parse_parquet(batch, self._wanted, layout, chunk.first_line, unknown="ignored")
         if chunk.header is None:
             memory = make_json_parse_state(self._all, layout, needs_absent=False)
             memory.keeps_digits = not all(c.is_verified for c in self._table.columns if c.origin == "content")
@@ -303,7 +312,7 @@ def _find_checked_columns(table: FileTable, format: str | None) -> set[str]:
     columns = [column for column in table.columns if column.is_inferred or column.type == TEXT]
     if format == "parquet":
         return {column.source for column in columns if column.source in table.converted}
-    return {column.source for column in columns if format != "csv" or not column.is_verified}
+    return {column.source for column in columns if format == "json" or not column.is_verified}
 
 
 def make_file_layout(columns: Sequence[FileColumn], checked: Collection[str] = ()) -> TableLayout:

@@ -27,15 +27,17 @@ from cratepy.model.catalog.schema import (
     check_total_columns,
 )
 from cratepy.model.catalog.sort_keys import SORT_KEY, parse_sort_key
+from cratepy.model.catalog.source_keys import choose_source_key
 from cratepy.model.catalog.subcolumns import find_key_column, split_path
 from cratepy.model.catalog.temporary_schemas import is_temporary
 from cratepy.model.cluster.commands import CreateTable
 from cratepy.model.cluster.machines import count_machines, is_surplus
 from cratepy.model.cluster.routing import routing_shards_of
 from cratepy.model.plan.expressions import Column
+from cratepy.model.plan.external import FileTable
 from cratepy.model.plan.plans import CommandPlan, InsertPlan
 from cratepy.model.plan.relations import ExternalScan, OutputColumn, Project, Relation, Scan, children, output_columns
-from cratepy.model.plan.walk import subexpressions
+from cratepy.model.plan.walk import operators, subexpressions
 from cratepy.model.settings.values import boolean_value
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.admin.settings import table_settings
@@ -173,6 +175,7 @@ def column_definition(context: Context, written: statement_tree.ColumnDef, oid: 
         is_inferred=() in written.inferred,
         inferred_keys=tuple(keys for keys, _ in types_by_keys(kind) if keys and keys in written.inferred),
         is_varchar=is_declared_varchar(context, written.type, kind),
+        source_key=written.source_key if context.all_nodes_have(Capability.LOG_FILES) else None,
     )
 
 
@@ -448,6 +451,8 @@ def create_table_as(context: Context, node: statement_tree.CreateTableNode, quer
         raise RelationAlreadyExists(f"Relation '{name}' already exists.")
     result = analyze_query(context, query, parent=None, with_names={})
     definition = define_query_table(context, node, name, result.relation, result.columns)
+    if context.all_nodes_have(Capability.LOG_FILES):
+        definition = _with_source_keys(definition, result.relation)
     plan = InsertPlan(
         table_uuid=definition.uuid, table=name, targets=tuple(column.name for column in definition.columns)
     )
@@ -456,6 +461,22 @@ def create_table_as(context: Context, node: statement_tree.CreateTableNode, quer
     return AnalyzedCreateTableAs(
         command=CreateTable(definition=definition, if_not_exists=node.if_not_exists),
         insert=AnalyzedInsert(plan=plan, query=source, columns=None),
+    )
+
+
+def _with_source_keys(definition: TableDefinition, relation: Relation) -> TableDefinition:
+    """Return the table of a query over one set of files, with the key of each column that has kept its name.
+
+    The table of an upload of JSON is also made dynamic, because later records tend to have more keys.
+    """
+    origins = [one.origin for one in operators(relation) if isinstance(one, ExternalScan)]
+    if len(origins) != 1 or not isinstance(files := origins[0], FileTable):
+        return definition
+    keys = {column.name: choose_source_key(column.source, column.name) for column in files.columns}
+    columns = tuple(msgspec.structs.replace(one, source_key=keys.get(one.name)) for one in definition.columns)
+    is_dynamic = files.options.get("format") == "json" and files.uris[0].startswith("upload://")
+    return msgspec.structs.replace(
+        definition, columns=columns, column_policy="dynamic" if is_dynamic else definition.column_policy
     )
 
 

@@ -1,4 +1,4 @@
-"""Analyzes ``read_csv``, ``read_json``, ``read_parquet`` and ``read_file`` in FROM into scans of files."""
+"""Analyzes ``read_csv``, ``read_json``, ``read_file`` and the like in FROM into scans of files."""
 
 from __future__ import annotations
 
@@ -25,28 +25,45 @@ from cratepy.sql.parse.tokens import END, tokenize_statements
 from cratepy.types.data_types import TEXT, Field, with_millis
 
 
+def calls_file_function(context: Context, node: tree.Function) -> bool:
+    """Return True if a function in FROM reads files. ``read_lines`` yields to a user's function, which may be older."""
+    name = node.name[-1]
+    return name in FILE_FUNCTIONS and (name != "read_lines" or not context.catalog.functions(node.name))
+
+
 def file_scan(context: Context, node: tree.Function) -> ExternalScan:
     """Return the scan for a call of a file function.
 
     Raise FilesWanted if the session has not inspected the files yet to find their columns.
     """
     call = _parse_file_call(context, node)
+    if context.is_ddl and not context.stores_rows and _reads_logs(call):
+        context.require(Capability.LOG_FILES, "Reading log files in a definition")
     # A client needs no privilege to read what it has just uploaded.
     if not all(uri.startswith("upload://") for uri in call.uris):
         context.catalog.access.require("FILES")
-    table = context.session.files.get(call)
-    if table is None:
+    found = context.session.files.get(call)
+    if found is None:
         wanted = FilesWanted(f"{node.name[-1]} cannot be used here")
         wanted.call = call
         raise wanted
-    if not context.all_nodes_have(Capability.MICROSECONDS):
-        table = _without_micros(table)
+    table = found if context.all_nodes_have(Capability.MICROSECONDS) else _without_micros(found)
     context.is_cacheable = False
     context.notices += table.notices
     columns = tuple(ScanColumn(context.next_id(), c.name, c.type, c.source) for c in table.columns)
-    given = {field.name for field in call.types}
+    given = {field.name for field in call.types} | {
+        column.name for column in found.columns if column.origin == "content" and not column.is_inferred
+    }
     context.inferred_ids.update(column.id for column in columns if column.name not in given)
     return ExternalScan(table=RelationName("", node.name[-1]), columns=columns, origin=table)
+
+
+def _reads_logs(call: FileCall) -> bool:
+    """Return True if the call has the format or one of the options that are meant for logs."""
+    options = dict(call.options)
+    return options.get("format") == "lines" or not options.keys().isdisjoint(
+        ("pattern", "multiline", "keep_unmatched", "time_field", "time_unit", "year")
+    )
 
 
 def _without_micros(table: FileTable) -> FileTable:

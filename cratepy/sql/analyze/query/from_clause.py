@@ -23,7 +23,6 @@ from cratepy.model.catalog.names import BLOB_SCHEMA, SUPERUSER, RelationName, qu
 from cratepy.model.catalog.roles import Access, require_owner
 from cratepy.model.catalog.schema import TableDefinition, ViewDefinition
 from cratepy.model.catalog.stored_compatibility import is_postgres_sql
-from cratepy.model.catalog.stored_sql import FILE_FUNCTIONS
 from cratepy.model.catalog.table_blocks import check_blocks
 from cratepy.model.plan.expressions import TRUE, Column, Expression, Literal
 from cratepy.model.plan.external import ForeignQuery
@@ -56,7 +55,7 @@ from cratepy.sql.analyze.expression.naming import format_syntax_node, output_nam
 from cratepy.sql.analyze.expression.scales import note_scales
 from cratepy.sql.analyze.query.applies import empty_row, filter_with_applies, read_ids, with_applies
 from cratepy.sql.analyze.query.asof_joins import build_asof_join
-from cratepy.sql.analyze.query.file_functions import file_scan, split_hidden_columns
+from cratepy.sql.analyze.query.file_functions import calls_file_function, file_scan, split_hidden_columns
 from cratepy.sql.analyze.query.lateral import (
     analyze_function_with_subqueries,
     analyze_lateral_function,
@@ -440,7 +439,7 @@ def _analyze_derived_table(context: Context, table: tree.DerivedTable, scope: Sc
 def _analyze_function_table(context: Context, table: tree.FunctionTable, scope: Scope) -> DerivedSource:
     """Analyze a function in FROM. A scalar function becomes a table with one row and one column."""
     call = table.call
-    if isinstance(call, tree.Function) and call.name[-1] in FILE_FUNCTIONS and not table.with_ordinality:
+    if isinstance(call, tree.Function) and calls_file_function(context, call) and not table.with_ordinality:
         scan = file_scan(context, call)
         shown, hidden = split_hidden_columns(scan)
         source = _make_derived_source(scan, shown, table.alias or call.name[-1], None, table.columns)

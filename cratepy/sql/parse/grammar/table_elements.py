@@ -100,6 +100,10 @@ def _parse_column_hints(
         fields["inferred"] = make_json_decoder(tuple[tuple[str, ...], ...]).decode(hints.get("guessed", "[]"))
     except msgspec.DecodeError as error:
         raise ParsingError(f"The hint about inferred types is invalid: {error}") from error
+    try:
+        fields["source_key"] = make_json_decoder(str).decode(hints["source"]) if "source" in hints else None
+    except msgspec.DecodeError as error:
+        raise ParsingError(f"The hint about the key of a column is invalid: {error}") from error
     if "column" not in hints:
         return None
     with open_hint(hints["column"]) as cursor:

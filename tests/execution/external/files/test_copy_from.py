@@ -358,7 +358,7 @@ def test_unknown_names_become_columns_of_a_dynamic_table_and_invalid_ones_fail_t
     lines = [
         {"id": 1, "new": 5},
         {"id": 2, "new": "7", "o": {"k": [1]}},
-        {"id": 3, "bad.name": 1},
+        {"id": 3, "bad[0]": 1},
         {"id": 4, "_id": "x"},
     ]
 

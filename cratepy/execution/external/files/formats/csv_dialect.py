@@ -16,6 +16,7 @@ from cratepy.errors import Fault
 from cratepy.execution.external.files.encodings import count_line_ends
 from cratepy.execution.external.files.formats.csv_records import Record, parse_records
 from cratepy.execution.external.files.formats.csv_rewriting import CsvRewriter
+from cratepy.execution.external.files.log_patterns import LOG_LINE
 from cratepy.execution.external.files.options import CopyOptions
 from cratepy.records import dataclass
 
@@ -27,6 +28,14 @@ _SPACED_COMMENT: Final = r"# [^\r\n]*+"
 _NUMBER: Final = re.compile(r"[\d.,:/ -]*\d")
 _FENCE: Final = r"```[a-z]*(?=[\r\n])"
 _TOTAL: Final = re.compile(r'(?i)\n"?(?:grand )?(?:totals?|sum|summe|gesamt):?"?[,;\t|][^\n]*+\s*+\Z')
+#: The end of the notice about a header that may be a line of another kind of text.
+DOUBTFUL_HEADER: Final = (
+    "does not look like the names of columns, and is taken for the header; say header => false if it is a row, or "
+    "format => 'lines' if the file is not CSV"
+)
+_LOG_LINE: Final = re.compile(LOG_LINE)
+#: Parts of records that are rare in the name of a column: a time of day, a date, an address, a key with its value.
+_RECORD_PART: Final = re.compile(r"\d:\d\d:\d\d|\d{4}[-/.]\d\d[-/.]\d\d|\d+(?:\.\d+){3}|\w=\w")
 #: The delimiter and the header are found from this many records.
 _FIRST_RECORDS: Final = 50
 
@@ -85,14 +94,20 @@ def detect_dialect(
     if options.escape is None and _needs_backslashes(text, delimiter, is_whole_file=is_whole_file):
         escape = "\\"
         notices.append("the backslash is taken for an escape character; say escape => '' if it is ordinary text")
+    header_line = first_line
     if options.auto_detect and options.has_header:
         if escape is not None:
             text = _rewrite(text, CsvRewriter(delimiter, comment=None, escape=escape))
         title_lines, header_notices = _find_titles(_first_rows(text, delimiter, first_line), first_line, options)
         lines_above, notices = max(lines_above, title_lines), notices + header_notices
+        header_line += title_lines
         if is_whole_file and (total := _TOTAL.search(text)):
             line = first_line + text.count("\n", 0, total.start()) + 1
             notices.append(f"line {line} looks like a row of totals, and is read as an ordinary row")
+    if options.has_header and "header" not in options.given and not any("header =>" in one for one in notices):
+        rows = [row for row in _first_rows(text, delimiter, first_line) if row.line >= header_line]
+        if rows and _may_be_record(rows, delimiter, is_strict=options.auto_detect):
+            notices.append(f"line {rows[0].line} {DOUBTFUL_HEADER}")
     return CsvDialect(
         delimiter=delimiter, lines_above=lines_above, comment=comment, escape=escape, notices=tuple(notices)
     )
@@ -107,6 +122,61 @@ def _first_rows(text: str, delimiter: str, first_line: int = 1) -> list[Record]:
     """Parse and return the first few non-blank records of the text."""
     rows = (row for row in parse_records(text, delimiter, first_line, is_regular=False) if not row.is_blank)
     return list(islice(rows, _FIRST_RECORDS))
+
+
+# --- files that are not CSV ------------------------------------------------------------------------------------------
+
+
+def is_log(text: str) -> bool:
+    """Return True if a file that begins with ``text`` is clearly a log, and not CSV.
+
+    That is so if its header would be a line of a log. It is also so if the file is no regular table, and either begins
+    with such a line, or would be refused as CSV and has the times or addresses of records in most lines.
+    """
+    text = re.sub(r"\r\n?", "\n", text).lstrip("\0")
+    lines = text.split("\n")
+    delimiter = _choose_delimiter(_HASH_LINE.sub("", text), None)
+    rows = _first_rows(_HASH_LINE.sub("", text), delimiter)
+    if not rows:
+        return False
+    header = _first_full_row(rows) or rows[0]
+    below, width = rows[rows.index(header) + 1 :], len(header.cells)
+    logged = sum(_LOG_LINE.match(lines[row.line - 1]) is not None for row in rows)
+    is_regular = width > 1 and {len(row.cells) for row in below} == {width} and len(below) >= rows.index(header)
+    if _LOG_LINE.match(lines[header.line - 1]) and (logged > 1 or not is_regular):
+        return True
+    if is_regular:
+        return False
+    if _LOG_LINE.match(lines[rows[0].line - 1]) and (width == 1 or not _has_names(header)):
+        return True
+    is_refused = any(row.error is not None or len(row.cells) > width for row in below)
+    if header is not rows[0] or not _has_names(header):
+        records = sum(_RECORD_PART.search(lines[row.line - 1]) is not None for row in rows)
+        return 2 * logged > len(rows) or (is_refused and not _has_names(header) and 2 * records > len(rows))
+    return is_refused and width == 1 and 2 * logged > len(rows)
+
+
+def _has_names(row: Record) -> bool:
+    """Return True if each cell of a row is a plausible name of a column."""
+    return row.error is None and not any(
+        _RECORD_PART.search(cell) or len(cell.split()) > 4 or re.search(r'[:"]\s|^\s', cell) for cell in row.cells
+    )
+
+
+def _may_be_record(rows: Sequence[Record], delimiter: str, *, is_strict: bool) -> bool:
+    """Return True if the first of the rows, which is the header, may be a line of a log or of another text.
+
+    With ``is_strict``, a header that is merely unusual counts too.
+    """
+    cells = rows[0].cells
+    line = delimiter.join(cells)
+    if _LOG_LINE.match(line) or not is_strict:
+        return _LOG_LINE.match(line) is not None
+    if len(cells) > 1:
+        return _RECORD_PART.search(line) is not None and not re.fullmatch(r"[^\d=]*", cells[0])
+    has_sentences = 2 * sum(len(" ".join(row.cells).split()) > 2 for row in rows[1:]) >= len(rows)
+    words = len(line.split())
+    return _RECORD_PART.search(line) is not None or words > 2 or ": " in line or (words == 2 and has_sentences)
 
 
 # --- the delimiter ---------------------------------------------------------------------------------------------------

@@ -8,7 +8,7 @@ has already put each row on its own line.
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from decimal import Decimal
 from operator import attrgetter
 from typing import Any, Final
@@ -46,6 +46,8 @@ from cratepy.types.arrow import stored_type
 from cratepy.types.data_types import DOUBLE, UNDEFINED, DataType, TypeKind, innermost
 
 _DECODER: Final = msgspec.json.Decoder()
+#: Returns the rows with the names of columns in place of their keys.
+RenameKeys = Callable[[list[dict[str, Any]]], list[dict[str, Any]]]
 
 
 def make_row_decoder(wanted: Sequence[str]) -> msgspec.json.Decoder[Any]:
@@ -70,20 +72,28 @@ class JsonParseState:
     schemas: list[pa.Schema]
     #: True if chunks must be checked for fractions with more digits than double precision holds.
     keeps_digits: bool
+    #: The key that the schemas and the decoder expect for each wanted column. Rows with other keys go to ``rename``.
+    keys: Sequence[str]
+    rename: RenameKeys | None = None
 
 
-def make_json_parse_state(wanted: Sequence[str], layout: TableLayout, *, needs_absent: bool) -> JsonParseState:
+def make_json_parse_state(
+    wanted: Sequence[str], layout: TableLayout, *, needs_absent: bool, rename: RenameKeys | None = None
+) -> JsonParseState:
     """Create the parser state for a JSON file with the ``wanted`` columns.
 
     Set ``needs_absent`` if some of them have defaults or are generated, so that omitted keys are tracked.
     """
     types = [column.type for name in wanted if (column := layout.find(name)) is not None]
+    keys = [layout.column(name).source_key or name if layout.find(name) else name for name in wanted]
+    if len(set(keys)) < len(keys):
+        keys = list(wanted)
     schemas = []
     if not needs_absent and len(types) == len(wanted) and all(data_type.kind in PARSED_KINDS for data_type in types):
         for stamps in (pa.int64(), pa.string()):
             fields = [stamps if data_type.is_timestamp else stored_type(data_type) for data_type in types]
-            schemas.append(pa.schema(list(zip(wanted, fields, strict=True))))
-    return JsonParseState(make_row_decoder(wanted), schemas, any(map(_keeps_digits, layout.columns)))
+            schemas.append(pa.schema(list(zip(keys, fields, strict=True))))
+    return JsonParseState(make_row_decoder(keys), schemas, any(map(_keeps_digits, layout.columns)), keys, rename)
 
 
 def _keeps_digits(column: ColumnDefinition) -> bool:
@@ -115,20 +125,21 @@ def parse_json(
     data = chunk.data
     assert isinstance(data, bytes)
     if not is_utf8(data):
-        return _parse_line_by_line(data, wanted, layout, chunk, unknown=unknown)
+        return _parse_line_by_line(data, wanted, layout, chunk, state, unknown=unknown)
     if state.keeps_digits and has_long_fractions(data):
-        return _parse_line_by_line(data, wanted, layout, chunk, unknown=unknown)
+        return _parse_line_by_line(data, wanted, layout, chunk, state, unknown=unknown)
     lines = count_line_ends(data)
     # Each line must begin an object: Arrow treats a null as a row, and crashes the process if it is the first one. A
     # chunk that needed no splitting has already been checked for this.
     begin_objects = chunk.row_lines is None or (data.startswith(b"{") and count_pairs(data, b"\n{") == lines - 1)
     for schema in state.schemas if begin_objects else ():
         table = _parse_with_arrow(data, schema)
+        table = None if table is None else table.rename_columns(list(wanted))
         if table is not None and table.num_rows == lines and not _may_have_rounded(table, layout):
             state.schemas = [schema]
             columns = [table.column(name).combine_chunks() for name in wanted]
             return ParsedBlock(lines, tuple(wanted), columns, chunk.line_of)
-    return _parse_objects(data, lines, wanted, layout, chunk, state.decoder, unknown=unknown)
+    return _parse_objects(data, lines, wanted, layout, chunk, state, unknown=unknown)
 
 
 def _may_have_rounded(table: pa.Table, layout: TableLayout) -> bool:
@@ -143,7 +154,7 @@ def _parse_objects(
     wanted: Sequence[str],
     layout: TableLayout,
     chunk: Chunk,
-    decoder: msgspec.json.Decoder[Any],
+    state: JsonParseState,
     *,
     unknown: UnknownNames,
 ) -> ParsedBlock:
@@ -152,12 +163,12 @@ def _parse_objects(
     Any other chunk falls back to line-by-line parsing.
     """
     try:
-        rows = decoder.decode_lines(data)
+        rows = state.decoder.decode_lines(data)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
-        return _parse_line_by_line(data, wanted, layout, chunk, unknown=unknown)
+        return _parse_line_by_line(data, wanted, layout, chunk, state, unknown=unknown)
     if len(rows) != lines:
         # There are blank lines, so rows do not correspond to lines.
-        return _parse_line_by_line(data, wanted, layout, chunk, unknown=unknown)
+        return _parse_line_by_line(data, wanted, layout, chunk, state, unknown=unknown)
     # One column at a time: thirty thousand tuples would keep the garbage collector busier than the parser.
     columns: list[list[Any] | pa.Array] = [list(map(attrgetter(f"f{i}"), rows)) for i in range(len(wanted))]
     absent: dict[str, list[int]] = {}
@@ -172,25 +183,32 @@ def _parse_objects(
 
 
 def _parse_line_by_line(
-    data: bytes, wanted: Sequence[str], layout: TableLayout, chunk: Chunk, *, unknown: UnknownNames
+    data: bytes,
+    wanted: Sequence[str],
+    layout: TableLayout,
+    chunk: Chunk,
+    state: JsonParseState,
+    *,
+    unknown: UnknownNames,
 ) -> ParsedBlock:
     """Parse a JSON chunk line by line. This slow path handles blank lines, malformed rows and unknown keys."""
     errors: dict[int, CrateError] = {}
     rows: list[dict[str, Any]] = []
     lines: list[int] = []
     keeps_digits = has_long_fractions(data)
-    for line, record in decode_json_lines(data, chunk, keeps_digits=keeps_digits):
-        if isinstance(record, CrateError):
-            errors[len(rows)] = record
-        elif keeps_digits:
-            try:
-                for name, value in record.items():
-                    if type(value) in (Decimal, list, dict) and (column := layout.find(name)) is not None:
-                        record[name] = _cast_decimals(value, column, column.type, ())
-            except RecursionError:
-                errors[len(rows)] = BadCopyFileFormat("JSON parser error: the values are nested too deeply")
+    for line, found in decode_json_lines(data, chunk, keeps_digits=keeps_digits):
+        if isinstance(found, CrateError):
+            errors[len(rows)] = found
         lines.append(line)
-        rows.append(record if isinstance(record, dict) else {})
+        rows.append(found if isinstance(found, dict) else {})
+    rows = rows if state.rename is None else state.rename(rows)
+    for row, record in enumerate(rows if keeps_digits else ()):
+        try:
+            for name, value in record.items():
+                if type(value) in (Decimal, list, dict) and (column := layout.find(name)) is not None:
+                    record[name] = _cast_decimals(value, column, column.type, ())
+        except RecursionError:
+            errors[row] = BadCopyFileFormat("JSON parser error: the values are nested too deeply")
     known = {*layout.position_by_name, *wanted}
     added: dict[str, None] = {}
     for row, record in enumerate(rows):

@@ -19,6 +19,7 @@ import pyarrow as pa
 
 from cratepy.errors import ConversionError, CrateError, InvalidColumnName
 from cratepy.execution.column_values import to_storage_array
+from cratepy.execution.external.files.formats.implausible_times import describe_implausible_times
 from cratepy.execution.external.files.formats.inferred_times import refuse_changed_times
 from cratepy.execution.external.files.formats.parquet_values import CONTROL_CHARACTER, ParquetValueStats, is_binary
 from cratepy.execution.external.files.formats.parsed_block import ParsedBlock, UnknownNames, check_new_columns
@@ -168,6 +169,12 @@ def parse_parquet(
         name for name in targets if cuts_digits(layout.definition, name) and _is_finer(batch.column(names.index(name)))
     )
     warnings: dict[str, str] = {name: cut_key_warning(name) for name in cut}
+    for name in targets:
+        array = batch.column(names.index(name))
+        is_cast = not pa.types.is_string(array.type)  # `convert_strings` examines the strings.
+        is_time = is_cast and (column := layout.find(name)) is not None and column.type.is_timestamp
+        if is_time and (warning := describe_implausible_times(name, array, suggests_options=False)):
+            warnings[name] = warning
     return ParsedBlock(
         batch.num_rows, targets, columns, lambda row: first_row + row, errors, warnings=warnings, failed_columns=failed
     )

@@ -20,6 +20,7 @@ from cratepy.execution.external.files.encodings import (
     Encoding,
 )
 from cratepy.execution.external.files.formats.csv_header import Header
+from cratepy.execution.external.files.formats.line_records import LineFormat
 from cratepy.model.catalog.names import check_column_name
 from cratepy.model.catalog.schema import SYSTEM_COLUMNS
 from cratepy.records import dataclass
@@ -50,6 +51,13 @@ class Chunk:
     row_lines: Sequence[int] | None = None
     #: For such JSON, the error message of each malformed row, keyed by row index.
     faults: Mapping[int, str] = field(default_factory=dict)
+    #: Set for files of plain lines only.
+    line_format: LineFormat | None = None
+
+    @property
+    def has_cells(self) -> bool:
+        """Return True if the values of the file are strings that have no types of their own, as in CSV."""
+        return self.header is not None or self.line_format is not None
 
     def line_of(self, index: int) -> int:
         """Return the line number in the file for the zero-based line ``index`` of a JSON chunk."""
@@ -70,7 +78,7 @@ class ParsedBlock:
     errors: dict[int, CrateError] = field(default_factory=dict)
     #: For each target column, the JSON rows that omit it and therefore get its default.
     absent: dict[str, list[int]] = field(default_factory=dict)
-    #: For each column, a warning that its values may have been misinterpreted.
+    #: Warnings that values may have been misinterpreted, by column, or by a subject that begins with a dot.
     warnings: dict[str, str] = field(default_factory=dict)
     #: For each failed row, the first column whose value could not be read.
     failed_columns: dict[int, str] = field(default_factory=dict)

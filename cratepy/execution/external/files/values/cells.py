@@ -17,13 +17,12 @@ from typing import Any, Final
 import pyarrow as pa
 
 from cratepy.errors import ConversionError, CrateError
+from cratepy.execution.external.files.formats.implausible_times import describe_implausible_times
 from cratepy.execution.external.files.formats.parsed_block import ParsedBlock
 from cratepy.execution.external.files.options import CopyOptions
 from cratepy.execution.external.files.values.dates import (
     WEEK,
     date_order_hint,
-    first_is_integer,
-    january_1970_example,
     make_date_normalizer,
     may_have_digit_dates,
 )
@@ -65,19 +64,28 @@ _FULL_WIDTH_TO_ASCII: Final = {wide: wide - 0xFEE0 for wide in range(0xFF01, 0xF
 
 
 def convert_strings(
-    parsed: ParsedBlock, layout: TableLayout, options: CopyOptions, *, is_csv: bool = True, may_widen: bool = False
+    parsed: ParsedBlock,
+    layout: TableLayout,
+    options: CopyOptions,
+    *,
+    is_csv: bool = True,
+    may_widen: bool = False,
+    suggests_options: bool = False,
 ) -> None:
     """Convert the strings in a parsed block's non-text columns to the column types, in place. Unreadable values fail
     their rows.
 
     A column whose type was inferred accepts only strings whose value the conversion preserves, and outside CSV only
     timestamps and dates: ``"5"`` in JSON is not a number. With ``may_widen``, fractions in an inferred integer column
-    are left for the writer, which widens the column.
+    are left for the writer, which widens the column. With ``suggests_options``, warnings name the options of files.
     """
     for index, name in enumerate(parsed.targets):
         column, values = layout.find(name), parsed.columns[index]
         if column is None or column.type.kind == TypeKind.TEXT:
             continue
+        is_time = column.type.kind in DATETIME_KINDS
+        if is_time and (warning := describe_implausible_times(name, values, suggests_options=suggests_options)):
+            parsed.warnings[name] = warning
         if options.zone is not None and holds_moments(column.type):
             parsed.columns[index] = values = _attach_offsets(values, column, options, options.zone)
         if column.is_inferred and not is_csv and column.type.kind not in DATETIME_KINDS:
@@ -85,7 +93,6 @@ def convert_strings(
                 parsed.columns[index] = values.to_pylist()
             continue
         if column.type.is_timestamp and (numbers := _as_array(values, pa.int64())) is not None:
-            _warn_if_january_1970(parsed, name, numbers)
             if name not in parsed.absent and (stored := try_cast_column(numbers, BIGINT, column.type)) is not None:
                 parsed.columns[index] = stored
                 continue
@@ -98,8 +105,6 @@ def convert_strings(
             parsed.warnings[name] = cut_key_warning(name)
         if array is not None and _is_direct_cast_safe(array, column, options):
             if (stored := _cast_all(array, column)) is not None:
-                if column.type.is_timestamp and first_is_integer(array):
-                    _warn_if_january_1970(parsed, name, try_cast_column(stored, column.type, BIGINT))
                 # Rows that omit the column get its default later, one by one.
                 parsed.columns[index] = values if name in parsed.absent else stored
                 continue
@@ -169,18 +174,6 @@ def _as_array(values: list[Any] | pa.Array, kind: pa.DataType) -> pa.Array | Non
         with contextlib.suppress(*ARROW_ERRORS):
             return pa.array(values, kind)
     return None
-
-
-def _warn_if_january_1970(parsed: ParsedBlock, name: str, numbers: pa.Array) -> None:
-    """Add a warning to the block if a timestamp column's numbers all fall in January 1970.
-
-    Casts read numbers as milliseconds, but such small numbers are probably years, seconds or spreadsheet day numbers.
-    """
-    if (number := january_1970_example(numbers)) is not None:
-        parsed.warnings[name] = (
-            f"the times of column {name} are numbers like {number}, read as milliseconds since 1970: "
-            "all in January 1970"
-        )
 
 
 def _convert_column(

@@ -15,9 +15,6 @@ from typing import Final
 import pyarrow as pa
 
 from cratepy.types import lazy_compute as pc
-from cratepy.types.temporal import (
-    TICKS_PER_DAY,
-)
 
 _MONTHS: Final = ("jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec")
 _MONTH: Final = (
@@ -49,7 +46,6 @@ _MONTH_DAY_YEAR: Final = re.compile(r"(?:0[1-9]|1[0-2])(?:0[1-9]|[12]\d|3[01])(?
 #: The maximum length of a digit-only date with some surrounding spaces. Most columns have only longer strings and are
 #: skipped.
 _DIGITS_MAX: Final = 18
-_JANUARY_END: Final = 31 * TICKS_PER_DAY
 #: Eight-digit placeholders that mean "no date".
 _PLACEHOLDER_DATES: Final = frozenset({"00000000", "99999999", "99991231"})
 
@@ -75,25 +71,6 @@ def may_have_digit_dates(texts: pa.Array) -> bool:
     if shortest is None or shortest > _DIGITS_MAX:
         return False
     return pc.any(pc.match_substring_regex(texts, r"^\s*[0-9]{8}(?:[0-9]{6})?\s*$")).as_py() is True
-
-
-def first_is_integer(texts: pa.Array) -> bool:
-    """Return True if the first non-null string consists of digits.
-
-    For strings that were cast to timestamps together, this implies that all of them do.
-    """
-    some = texts.drop_null()
-    return len(some) > 0 and some[0].as_py().isdigit()
-
-
-def january_1970_example(numbers: pa.Array) -> int | None:
-    """Return the smallest number if all numbers, read as milliseconds since the epoch, fall in January 1970.
-
-    Otherwise return None, as also if one of them is 0 or all are NULL.
-    """
-    ends = pc.min_max(numbers).as_py()
-    least, most = ends["min"], ends["max"]
-    return least if least is not None and least > 0 and most < _JANUARY_END else None
 
 
 def date_order_hint(text: str) -> str:

@@ -219,7 +219,8 @@ class StringColumnInference:
         if "nanoseconds" in self._samples:
             warning = (
                 f"has values like `{self._samples['nanoseconds']}`, finer than microseconds, and is read as text; name "
-                f"the type {'timestamp' if types[choice] == TIMESTAMP else 'timestamptz'}(6) in types to round them"
+                f"the type {'timestamp' if types[choice] == TIMESTAMP else 'timestamptz'}(6) in types to round them, "
+                "or name the column in time_field"
             )
             return InferredType(date_order=order, warning=warning)
         kind = with_micros(types[choice]) if "microseconds" in self._samples else types[choice]

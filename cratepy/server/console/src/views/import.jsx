@@ -9,6 +9,16 @@ import { tableLink } from "./tables.jsx";
 const PREVIEW_DELAY_MS = 400;
 const TYPES = ["text", "bigint", "double precision", "boolean", "date", "timestamp", "timestamptz"];
 
+/** The formats that can be chosen, each with its options. */
+const FORMATS = {
+  automatic: {},
+  CSV: { format: "csv" },
+  JSON: { format: "json" },
+  Parquet: { format: "parquet" },
+  "log lines": { format: "lines" },
+  "log lines, stack traces joined": { format: "lines", multiline: true },
+};
+
 const suggestTableName = (file) =>
   file.name
     .replace(/(?<=.)\..*/, "")
@@ -80,11 +90,16 @@ function FileImport({ file, onDone }) {
   const [name, setName] = useState(suggestTableName(file));
   const [normalizes, setNormalizes] = useState(true);
   const [types, setTypes] = useState({});
+  const [format, setFormat] = useState("automatic");
+  const [pattern, setPattern] = useState("");
   const [optionsText, setOptionsText] = useState("");
   const [{ isRunning, error }, setProgress] = useState({});
   const table = quoteName(schema, name);
+  const isLines = FORMATS[format].format == "lines";
   const options = {
     normalize_names: normalizes,
+    ...FORMATS[format],
+    ...(isLines && pattern && { pattern }),
     ...parseOptions(optionsText),
     ...Object.fromEntries(Object.entries(types).map(([column, type]) => [`types.${column}`, type])),
   };
@@ -101,8 +116,8 @@ function FileImport({ file, onDone }) {
       (error) => setProgress({ error }),
     );
   }
-  function toggleNormalizing() {
-    setNormalizes(!normalizes);
+  function changeColumns(set, value) {
+    set(value);
     setTypes({}); // The chosen types refer to the old column names.
   }
   return (
@@ -118,6 +133,25 @@ function FileImport({ file, onDone }) {
           Table <input value={name} onInput={(event) => setName(event.target.value)} />
         </label>
         <label>
+          Format{" "}
+          <select value={format} onChange={(event) => changeColumns(setFormat, event.target.value)}>
+            {Object.keys(FORMATS).map((option) => (
+              <option>{option}</option>
+            ))}
+          </select>
+        </label>
+        {isLines && (
+          <label>
+            Pattern{" "}
+            <input
+              size="40"
+              placeholder="(?P<level>\w+): (?P<message>.*)"
+              value={pattern}
+              onInput={(event) => changeColumns(setPattern, event.target.value)}
+            />
+          </label>
+        )}
+        <label>
           Options{" "}
           <input
             placeholder="delimiter => ';'"
@@ -126,7 +160,8 @@ function FileImport({ file, onDone }) {
           />
         </label>
         <label>
-          <input type="checkbox" checked={normalizes} onChange={toggleNormalizing} /> Simplify column names
+          <input type="checkbox" checked={normalizes} onChange={() => changeColumns(setNormalizes, !normalizes)} />{" "}
+          Simplify column names
         </label>
         <button
           class="primary"
@@ -179,7 +214,7 @@ export function Import({ isShown }) {
   return (
     <div hidden={!isShown}>
       <label class="dropzone">
-        Drop a CSV, JSON or Parquet file here, or choose one.
+        Drop a CSV, JSON, Parquet or log file here, or choose one.
         <input type="file" onChange={choose} />
       </label>
       {file ? (

@@ -1,0 +1,73 @@
+"""Warns about numbers that become implausible times, because they count another unit than a cast expects.
+
+A cast reads an integer as milliseconds since 1970, and a fraction as seconds.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+import numpy as np
+import pyarrow as pa
+
+from cratepy.types import lazy_compute as pc
+from cratepy.types.temporal import MILLIS
+
+_JANUARY_END_MS: Final = 31 * MILLIS.per_day
+#: The seconds of 1973. A smaller number is more likely a year or a spreadsheet's day.
+_RECENT_SECONDS: Final = 10**8
+#: The year 11476. The end of 9999 is a common placeholder, and the microseconds of 1980 are beyond this.
+_FAR_MS: Final = 3 * 10**14
+#: The smallest number of each unit that is a time after 1973. Each is a thousand times the one before.
+UNIT_THRESHOLDS: Final = {"ms": 10**11, "us": 10**14, "ns": 10**17}
+#: Strings of these many digits are read as dates, such as 20240131.
+DATE_LENGTHS: Final = (8, 14)
+
+
+def describe_implausible_times(name: str, values: list[Any] | pa.Array, *, suggests_options: bool) -> str | None:
+    """Return a warning if the raw values of a time column have numbers that are unlikely to be what a cast reads.
+
+    They are if one lies beyond the year 9999, or if all except zeros lie in January 1970.
+    """
+    # The least and the greatest number of each kind, with the milliseconds that they are read as.
+    ends = [
+        (end * (MILLIS.per_second if unit == "seconds" else 1), end, unit)
+        for numbers, unit in _collect_numbers(values)
+        if len(kept := numbers[(numbers != 0) & np.isfinite(numbers)])
+        for end in (kept.min().item(), kept.max().item())
+    ]
+    if ends and max(ends)[0] >= _FAR_MS:
+        (_, number, unit), fault = max(ends), "beyond the year 9999"
+    elif ends and min(ends)[0] > 0 and max(ends)[0] < _JANUARY_END_MS:
+        (_, number, unit), fault = min(ends), "all in January 1970"
+    else:
+        return None
+    warning = f"the times of column {name} are numbers like {number}, read as {unit} since 1970: {fault}"
+    if not suggests_options or number < _RECENT_SECONDS:
+        return warning
+    likely = next((one for one, first in reversed(UNIT_THRESHOLDS.items()) if number >= first), "s")
+    return f"{warning}; say time_field = '{name}', time_unit = '{likely}' if that is their unit"
+
+
+def _collect_numbers(values: list[Any] | pa.Array) -> list[tuple[np.ndarray, str]]:
+    """Return the integers and the fractions among the values, each with the unit in which a cast reads them."""
+    if isinstance(values, list):
+        kinds = set(map(type, values))
+        found: list[tuple[np.ndarray, str]] = []
+        if str in kinds:
+            strings = [one for one in values if type(one) is str and one.isdigit()]
+            found += _collect_numbers(pa.array(strings, pa.string()))
+        if int in kinds:
+            integers = [one for one in values if type(one) is int and abs(one) < 2**63]
+            found.append((np.array(integers, np.int64), "milliseconds"))
+        if float in kinds:
+            found.append((np.array([one for one in values if type(one) is float]), "seconds"))
+        return found
+    if pa.types.is_string(values.type):
+        digits = values.filter(pc.ascii_is_decimal(values))
+        lengths = pc.binary_length(digits).to_numpy()
+        digits = digits.filter(~np.isin(lengths, DATE_LENGTHS) & (lengths < 20))
+        return [(digits.cast(pa.uint64()).to_numpy(), "milliseconds")]
+    if pa.types.is_integer(values.type) or pa.types.is_floating(values.type):
+        return [(values.drop_null().to_numpy(), "milliseconds" if pa.types.is_integer(values.type) else "seconds")]
+    return []

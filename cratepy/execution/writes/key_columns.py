@@ -1,0 +1,60 @@
+"""Adds the columns of keys that cannot be the names of columns, before their rows are written."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+
+import trio
+
+from cratepy import limits
+from cratepy.cluster.service import ClusterService, lowest_protocol_level
+from cratepy.errors import ColumnValidation, InvalidColumnName, SQLParseError, VersionConflict
+from cratepy.execution.writes.schema_evolution import definition_of, submit_inferred_columns
+from cratepy.model.catalog.names import check_column_name
+from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.catalog.source_keys import KeyMatch, match_keys
+from cratepy.protocols.node.capabilities import Capability
+from cratepy.types.data_types import UNDEFINED, DataType
+
+
+def has_source_keys(cluster: ClusterService) -> bool:
+    """Return True if all nodes keep the keys that columns were made for."""
+    return lowest_protocol_level(cluster) >= Capability.LOG_FILES
+
+
+async def assign_columns(
+    cluster: ClusterService,
+    table: TableDefinition,
+    proposed: Mapping[str, str],
+    infer_type: Callable[[str], DataType],
+    *,
+    separates_names: bool = False,
+) -> KeyMatch:
+    """Return the columns of the keys as `match_keys` does, after adding to a dynamic table those with other names.
+
+    The master decides between writers that want one name for different keys, and the loser chooses again.
+    ``infer_type`` returns the type of a key's values, and is called on a worker thread.
+    """
+    definition, is_recorded = definition_of(cluster, table.uuid, table.name), has_source_keys(cluster)
+    warnings: dict[str, str] = {}
+    for _ in range(limits.DYNAMIC_ROUNDS_MAX):
+        found = match_keys(definition, proposed, has_source_keys=is_recorded, separates_names=separates_names)
+        found.warnings = warnings = warnings | found.warnings
+        if not (found.new_keys and is_recorded and definition.column_policy == "dynamic"):
+            return found
+        types = await trio.to_thread.run_sync(_infer_new_types, found, infer_type)
+        if not types:
+            return found
+        try:
+            for name in types:
+                check_column_name(name)
+            keys = {name: key for key, name in found.columns.items()}
+            definition = await submit_inferred_columns(cluster, definition, types, source_keys=keys)
+        except (ColumnValidation, InvalidColumnName, SQLParseError):
+            return found  # The writer meets the same limit, and refuses only the rows that have these keys.
+    raise VersionConflict(f"Other writers changed the columns of {table.name} again and again")
+
+
+def _infer_new_types(found: KeyMatch, infer_type: Callable[[str], DataType]) -> dict[str, DataType]:
+    """Return the type of each new column, leaving out those whose keys have no values."""
+    return {found.columns[key]: kind for key in found.new_keys if (kind := infer_type(key)) != UNDEFINED}

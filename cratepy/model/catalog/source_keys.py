@@ -1,0 +1,99 @@
+"""Decides which column of a table each key of a file or of a data frame goes to.
+
+The name of a column cannot hold a dot, so the key ``user.id`` gets the column ``user_id``. That is also the name of
+another key. A column therefore remembers the key that it was made for (``ColumnDefinition.source_key``), and a key
+that finds its name taken gets a numbered one. See decision 0112.
+"""
+
+from __future__ import annotations
+
+import itertools
+import re
+from collections.abc import Mapping
+from dataclasses import field
+from typing import Final
+
+from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
+from cratepy.records import dataclass
+
+_NOT_IN_NAMES: Final = re.compile(r"[.\[\]\x00-\x1f]+")
+
+
+@dataclass(slots=True)
+class KeyMatch:
+    """The columns of some keys."""
+
+    #: The name of the column of each key.
+    columns: dict[str, str] = field(default_factory=dict)
+    #: The keys whose columns do not exist yet, and will have another name than the key.
+    new_keys: list[str] = field(default_factory=list)
+    #: For each key whose column may be unexpected, a warning.
+    warnings: dict[str, str] = field(default_factory=dict)
+
+
+def replace_dots(key: str) -> str:
+    """Return the key with underscores for its dots, square brackets and control characters."""
+    return _NOT_IN_NAMES.sub("_", key)
+
+
+def propose_name(key: str) -> str:
+    """Return the name that a key's column has unless it is taken."""
+    return replace_dots(key) if "." in key else key
+
+
+def choose_source_key(key: str, name: str) -> str | None:
+    """Return ``ColumnDefinition.source_key`` for a new column. Only a name with an underscore needs protection."""
+    return key if key != name else "" if "_" in name else None
+
+
+def match_keys(
+    table: TableDefinition | None,
+    proposed: Mapping[str, str],
+    *,
+    has_source_keys: bool = True,
+    separates_names: bool = False,
+) -> KeyMatch:
+    """Return a different column for each key. ``proposed`` has the name that each key would like to have.
+
+    A key that is the name of a column goes to that column, as the keys of an export have to. With ``separates_names``
+    it does not if the column was made for a key with dots. ``has_source_keys`` is False while the cluster has nodes
+    that do not record the keys of new columns.
+    """
+    columns = {column.name: column for column in (table.columns if table else ())}
+    owners = {column.source_key: column for column in columns.values() if column.source_key}
+    is_dynamic = table is not None and table.column_policy == "dynamic" and has_source_keys
+    borrowed = [key for key in proposed if key in columns and "." in (columns[key].source_key or "")]
+    is_export = len(borrowed) > 1 and not any("." in key for key in proposed)
+    found, taken = KeyMatch(), set[str]()
+    for key in proposed:
+        if (owner := owners.get(key)) is None or owner.name in taken:
+            continue
+        if key not in columns or (key in borrowed and owner.name not in proposed):
+            found.columns[key] = owner.name
+            taken.add(owner.name)
+    # A key has the first claim on its own name, and a key with dots the last claim on any.
+    for key in sorted(proposed.keys() - found.columns.keys(), key=lambda key: (proposed[key] != key, "." in key, key)):
+        name = wanted = proposed[key]
+        column = columns.get(name)
+        separates = separates_names and is_dynamic and not is_export
+        if name in taken or (column is not None and not _may_fill(column, key, is_dynamic, separates=separates)):
+            numbered = (f"{wanted}_{number}" for number in itertools.count(2))
+            name = next(one for one in numbered if one not in columns and one not in taken and one not in proposed)
+            found.warnings[key] = f"the key {key} gets the column {name}, because {wanted} belongs to another key"
+        elif column is not None and ("." in key) != ("." in (column.source_key or "")):
+            origin = f"was made for the key {column.source_key}" if column.source_key else "was not made for it"
+            found.warnings[key] = f"the key {key} goes to the column {name}, which {origin}"
+        found.columns[key] = name
+        taken.add(name)
+    found.new_keys = [key for key in proposed if found.columns[key] != key and found.columns[key] not in columns]
+    return found
+
+
+def _may_fill(column: ColumnDefinition, key: str, is_dynamic: bool, /, *, separates: bool) -> bool:
+    """Return True if a key may go to the column that has its proposed name, although it was not made for the key."""
+    if "." not in key:
+        return not (separates and "." in (column.source_key or ""))
+    if column.source_key is None:
+        # Any write adds a column to a dynamic table. The other columns were declared, or made by an earlier version.
+        return not (column.is_inferred and is_dynamic)
+    return column.source_key.lower() == key.lower()
