@@ -386,3 +386,17 @@ def test_a_script_is_split_with_the_comments_that_the_parser_sees(connect):
     session = connect()
     assert session.execute("SELECT 1 /* logs/*.txt */, 'a */; SELECT 2 --'").fetchall() == [(1, "a */; SELECT 2 --")]
     assert session.execute("SELECT 1 /* a /* b */; SELECT 2 */ + 2").fetchall() == [(3,)]
+
+
+def test_column_keeps_the_key_that_it_was_made_for(cluster, connect, tmp_path):
+    session, dsn, path = connect(dbname="keyed"), cluster.nodes[0].dsn, tmp_path / "a.json"
+    path.write_text('{"a.*/": "dotted", "a_*/": "plain"}\n')
+    session.execute(f"CREATE TABLE t AS SELECT * FROM read_json('{path}')")
+    dumped = run("pg_dump", "-n", "keyed", dsn).stdout
+    session.execute("DROP SCHEMA keyed CASCADE")
+    restore(dsn, dumped)
+    path.write_text('{"a.*/": "later"}\n')
+    session.execute(f"COPY t FROM '{path}'")
+    session.execute("REFRESH TABLE t")
+    assert session.execute("SELECT * FROM t ORDER BY 1").fetchall() == [("dotted", "plain"), ("later", None)]
+    session.execute("DROP SCHEMA keyed CASCADE")
