@@ -9,7 +9,7 @@ from typing import Final
 
 from tests.simulation.database.choices import Choices, NoChoice
 from tests.simulation.database.model import Database
-from tests.simulation.database.steps import retention, rollups, tables, users, writes
+from tests.simulation.database.steps import retention, retries, rollups, tables, users, writes
 from tests.simulation.database.steps.registry import SUBJECTS
 from tests.simulation.database.steps.step import Inapplicable, MustRefuse, Step
 
@@ -23,7 +23,17 @@ _ENABLING_STEPS_MAX: Final = 3
 _ATTEMPTS_MAX: Final = 1_000
 #: Each history opens with a step of each line, with that probability, so that its other steps have something to do.
 _OPENING: Final = (
-    (1.0, (*[tables.CreateTable] * 5, writes.LineProtocol, writes.RemoteWrite, writes.Otlp, writes.ShipLogs)),
+    (
+        1.0,
+        (
+            *[tables.CreateTable] * 5,
+            writes.LineProtocol,
+            writes.RemoteWrite,
+            writes.Otlp,
+            writes.ShipLogs,
+            retries.RepeatLogs,
+        ),
+    ),
     (0.6, (users.CreateUser,)),
     (1.0, (writes.Insert, writes.Bulk, writes.LineProtocol)),
     (0.5, (retention.SetRetention,)),

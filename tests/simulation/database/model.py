@@ -21,6 +21,8 @@ HOST_KEY: Final = ".host"
 
 #: Rows are never changed, so copies of the model share them.
 Row = Mapping[int, Any]
+#: Under this id, which no column has, a row names the request from which it has its ``_id``.
+SENT_BY: Final = -1
 
 
 def is_key(name: str) -> bool:
@@ -149,6 +151,8 @@ class Database:
     rollups: dict[str, Rollup] = field(default_factory=dict)
     users: dict[str, User] = field(default_factory=dict)
     snapshots: dict[str, Database] = field(default_factory=dict)
+    #: The steps whose requests may be repeated.
+    log_requests: tuple[Any, ...] = ()
     today: int = 0
     is_disk_full: bool = False
     last_id: int = 0

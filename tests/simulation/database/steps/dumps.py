@@ -14,7 +14,7 @@ from typing import Final
 from tests.simulation.database.checks import compute_groups
 from tests.simulation.database.choices import Choices
 from tests.simulation.database.cluster import Cluster
-from tests.simulation.database.model import Database
+from tests.simulation.database.model import SENT_BY, Database
 from tests.simulation.database.steps.step import Step, require
 from tests.simulation.nodes.ledger import Violation
 from tests.simulation.nodes.postgres_tools import run_tool
@@ -51,6 +51,7 @@ class Dump(Step):
             require(all(database.owner_may(one, need) for one in database.rollups.values() for need in ("DQL", "DDL")))
             for table in database.tables.values():
                 table.id, table.unrefreshed = database.make_id(), dict.fromkeys(table.rows, (None,))
+                table.change_rows(lambda row: {column: one for column, one in row.items() if column != SENT_BY})
 
     def may_be_refused(self, database: Database) -> bool:
         return False

@@ -13,6 +13,7 @@ from tests.simulation.database.steps import (
     maintenance,
     overlaps,
     retention,
+    retries,
     rollups,
     snapshots,
     tables,
@@ -26,6 +27,7 @@ SUBJECTS: Final[dict[str, tuple[type[Step], ...]]] = {
     "statements": (writes.Insert, writes.InsertSelect, writes.Upsert, writes.Merge, writes.Update, deletes.Increment),
     "loading": (writes.Bulk, writes.Prepared, writes.Copy, writes.Upload, writes.ArrowStream),
     "agents": (writes.LineProtocol, writes.RemoteWrite, writes.Otlp, writes.ShipLogs),
+    "retries": (retries.RepeatLogs,),
     "deletes": (deletes.Delete, deletes.DeleteDay),
     "types": (writes.Widen, writes.Conflict),
     "columns": (columns.AddColumn, columns.DropColumn, columns.RenameColumn, columns.RetypeColumn),
@@ -67,6 +69,11 @@ CANNOT_MEET: Final[dict[tuple[type[Step], type[Step]], str]] = {
         for agent in (writes.RemoteWrite, writes.Otlp)
         for step in (tables.CreateTable, tables.AddPrimaryKey)
         for pair in permutations((agent, step))
+    },
+    **{
+        pair: "Log records go only to the table of logs, which their first request creates."
+        for step in (writes.LineProtocol, writes.RemoteWrite, writes.Otlp, tables.CreateTable)
+        for pair in permutations((retries.RepeatLogs, step))
     },
     **dict.fromkeys(permutations((writes.ShipLogs, tables.CreateTable)), "The first write creates the table of logs."),
 }
