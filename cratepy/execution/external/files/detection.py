@@ -10,6 +10,7 @@ import pyarrow as pa
 
 from cratepy.errors import BadCopyFileFormat, SQLParseError
 from cratepy.execution.external.files.formats.csv_dialect import is_log
+from cratepy.execution.external.files.formats.csv_header import Header
 from cratepy.execution.external.files.formats.line_records import sample_lines
 from cratepy.execution.external.files.log_patterns import (
     KNOWN_PATTERNS,
@@ -39,6 +40,19 @@ def detect_format(file: SourceFile, beginning: bytes, given: Collection[str], op
 def may_be_lines(file: SourceFile, given: Collection[str]) -> bool:
     """Return True unless the name of a file or one of the names of the statement's options shows that it is CSV."""
     return not re.search(r"(?i)\.[ctp]sv(\.\w+)?(\?|$)", file.uri) and CSV_OPTIONS.isdisjoint(given)
+
+
+def doubt_header(header: Header) -> str | None:
+    """Return a notice if a file that was guessed to be CSV may as well be prose, whose first line is no header."""
+    words = [len(name.split()) for name in header.names]
+    if len(words) == 1:
+        below = [len(" ".join(row.cells).split()) for row in header.below]
+        is_prose = sum(below) > 2.5 * len(below) or (words[0] > 1 and max(below, default=0) > 1)
+    else:
+        is_prose = min(words, default=0) > 2
+    if header.notices or not is_prose:
+        return None
+    return f"line {header.line} is taken for a header; say format => 'lines' if the file is not CSV, or 'csv' if it is"
 
 
 def is_log_for_copy(beginning: bytes, options: CopyOptions) -> bool:

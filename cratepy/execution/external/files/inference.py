@@ -15,9 +15,15 @@ from msgspec.structs import replace
 from cratepy import limits
 from cratepy.errors import BadCopyFileFormat, ColumnUnknown, CrateError, SQLParseError
 from cratepy.execution.external.files.chunks import open_parquet, open_source_file, read_beginning, read_chunks
-from cratepy.execution.external.files.detection import LINES_NOTICE, choose_line_options, detect_format, may_be_lines
+from cratepy.execution.external.files.detection import (
+    LINES_NOTICE,
+    choose_line_options,
+    detect_format,
+    doubt_header,
+    may_be_lines,
+)
 from cratepy.execution.external.files.formats.csv_dialect import DOUBTFUL_HEADER
-from cratepy.execution.external.files.formats.csv_header import number_repeated_names
+from cratepy.execution.external.files.formats.csv_header import Header, number_repeated_names
 from cratepy.execution.external.files.formats.csv_rows import CsvParseState, parse_csv
 from cratepy.execution.external.files.formats.json_rows import decode_json_lines
 from cratepy.execution.external.files.formats.long_numbers import Digits, has_long_fractions
@@ -74,18 +80,21 @@ def infer_file_table(call: FileCall, outside: ExternalAccessPolicy) -> FileTable
     notices = _choose_format(call, options, outside)
     survey = _SchemaSurvey(options, call.sample_rows, notices=notices)
     files = existing_files(call.uris, parse_copy_options(options, None), outside)
+    is_guessed_csv = options["format"] == "csv" and "format" not in given and may_be_lines(files[0], given)
     try:
         for file in files:
             with prefix_errors_with_uri(file):
                 survey.sample_file(file)
     except BadCopyFileFormat as error:
-        if options["format"] != "csv" or "format" in given or not may_be_lines(file, given) or file is not files[0]:
+        if not is_guessed_csv or file is not files[0]:
             raise
         if not any(notice.endswith(DOUBTFUL_HEADER) for notice in survey.notices):
             is_of_row = error.message.startswith(f"{file.uri}: line ")
             raise error.with_message(error.message + _LINES_HINT * is_of_row) from error
         table = infer_file_table(replace(call, options=(*call.options, ("format", "lines"))), outside)
         return replace(table, notices=(LINES_NOTICE, *table.notices))
+    if is_guessed_csv and survey.first_header is not None and (doubt := doubt_header(survey.first_header)):
+        survey.notices.append(doubt)
     return _make_table(call, options, files, survey)
 
 
@@ -159,6 +168,7 @@ class _SchemaSurvey:
         self._arrow_types: dict[str, dict[pa.DataType, None]] = {}
         self._seen: dict[str, ParquetValueStats] = {}
         self._first_uri = ""
+        self.first_header: Header | None = None
         self.texts: dict[str, StringColumnInference] = {}
         self.stored_types: dict[str, set[DataType]] = {}
         self.notices = list(notices)
@@ -237,6 +247,7 @@ class _SchemaSurvey:
         """
         self._first_uri = self._first_uri or file.uri
         if chunk.header is not None and file.uri == self._first_uri:
+            self.first_header = chunk.header
             self.notices += (notice for notice in chunk.header.notices if notice not in self.notices)
 
     def _sample_csv(self, chunk: Chunk, wanted: int | None) -> int:

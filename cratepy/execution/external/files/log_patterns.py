@@ -33,7 +33,8 @@ LOG_LINE: Final = "^(?:{})".format(
             rf'[^,;|\t"]{{0,60}}?\d(?:Z|,\d{{3}})?\t? ?\[?{_LEVEL}\b[^,;|]',
             rf"\[?{_LEVEL}(?:\]|:| +[^\s,;|]*[\d:\[])",
             r"\[ *\d+\.\d+\] ",  # The kernel's seconds since the boot.
-            r"\d{10}(?:\.\d+)? +\S+ ",
+            r"(?:[\w.-]+ ){0,5}1\d{9}(?:\.\d+)? +\S+ ",  # Seconds since 1970.
+            rf"[\d :.T-]+(?: \| {_LEVEL} |:\d+:\d+:\d+\|)",
             r"[\w.]+=(?:\"[^\"]*\"|[^\s,;|]*) [\w.]+=",  # logfmt
         )
     )

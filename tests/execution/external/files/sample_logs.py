@@ -59,14 +59,14 @@ LOGS: Final = {
         '  File "a.py", line 9, in g\nKeyError: 1\nINFO:root:next\n'
     ),
     "iso_and_level": "2026-03-03T09:00:01Z INFO server: started\n2026-03-03T09:00:02Z WARN server: slow\n",
+    "seconds": "- 1772528401 R02-M1 RAS KERNEL corrected\n- 1772528402 R02-M1 RAS KERNEL 1 error, symbol 2, bit 3\n",
+    "loguru": "2026-03-03 09:00:01.123 | INFO     | a:1 - up\n2026-03-03 09:00:02.123 | ERROR    | a:f:2 - no\n",
     "banner": "Starting\n09:00:01 INFO a, b\n09:00:02 INFO c\n09:00:03 INFO d\n",
 }
 
 #: Each has a header, and loads without a warning.
 TABLES: Final = {
-    "one_column": "name\nAnn Lee\nBob van Dam\n",
-    "one_column_of_lines": "message\n2026-03-03 09:00:01 INFO started up\n2026-03-03 09:00:02 INFO slowed down\n",
-    "one_column_of_syslog": "line\nMar  3 09:00:01 gate cron[1]: started\nMar  3 09:00:02 gate cron[1]: ended\n",
+    "one_column": "name\nAnn Lee\nBob van Dam\nCy\n",
     "two_words": "First name\nAnn\nBob\n",
     "times": "time,level,text\n2026-03-03 09:00:01,INFO,started up now\n2026-03-03 09:00:02,WARN,slowed down\n",
     "lines_in_cells": "line,n\nMar  3 09:00:01 gate cron[1]: started,1\nMar  3 09:00:02 gate cron[1]: ended,2\n",
@@ -81,5 +81,9 @@ DOUBTFUL_TABLES: Final = {
     "no_header_spaces": "2026-03-03 09:00:01,123,a b\n2026-03-03 09:00:02,456,c d\n",
     "twelve_hours": "3/3/2026 9:00:01 AM,a\n3/3/2026 9:00:02 AM,b\n",
     "title": "Exported 2026-03-03 09:00:01 by the shop\nid,name\n1,a\n2,b\n",
+    "one_column_of_lines": "message\n2026-03-03 09:00:01 INFO started up\n2026-03-03 09:00:02 INFO slowed down\n",
+    "one_column_of_syslog": "line\nMar  3 09:00:01 gate cron[1]: started\nMar  3 09:00:02 gate cron[1]: ended\n",
+    "word_above_prose": "started\nlistening on port 80\n",
+    "prose_with_commas": "Connection from ann,accepted with key\nConnection from bob,refused for now\n",
     "prose": "The server has started\nIt listens on port 80\n",
 }
