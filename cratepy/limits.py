@@ -795,6 +795,8 @@ INGEST_OVERSIZED_RECORDS_MAX: Final = 3
 #: The nesting of a log record that a shipper sends as JSON, and the dotted name of an object that is still flattened.
 LOG_RECORD_DEPTH_MAX: Final = 64
 LOG_FLAT_PREFIX_CHARS_MAX: Final = 128
+#: The bytes of such records that are parsed and converted together, if the node has the memory.
+LOG_PARSE_RUN_BYTES: Final = 256 * KIB
 #: Elasticsearch's ``_bulk``: the line of an action, and the items of a reply that is encoded on the event loop.
 BULK_ACTION_BYTES_MAX: Final = 64 * KIB
 BULK_INLINE_ITEMS_MAX: Final = 10_000

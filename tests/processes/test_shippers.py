@@ -104,6 +104,18 @@ def test_no_document_is_refused_for_its_keys_or_values(cluster, seed):
         assert_kept(row["attributes"], decoded[row["body"]]["attributes"])
 
 
+def test_one_odd_value_among_many_of_the_known_types_is_noticed(cluster):
+    node, usual = cluster.nodes[0], {"n": 1, "t": "a", "host": "a"}
+    odd = [{}, {"n": "x"}, {"t": 5}, {"host": 5}, {"n": 2**64}, {"new": [1]}, {"n": 0.5}]
+    for number, fields in enumerate(odd):
+        documents = [usual] * 40 + [usual | fields | {"msg": f"odd {number}"}] + [usual] * 40
+        assert send(node, "one_odd", "/jsonlines", shippers.encode_lines(documents))[0] == 200
+    outputs = "attributes['n'] AS n, attributes['t'] AS t, resource['host'] AS host, attributes['new'] AS new"
+    rows = select(node, "one_odd.logs", outputs, "WHERE NOT is_body_json ORDER BY body")
+    without = {name: {key: value for key, value in usual.items() if key != name} for name in usual}
+    assert rows == [usual, *map(without.get, ("n", "t", "host", "n")), usual | {"new": [1]}, usual | {"n": 0.5}]
+
+
 def test_each_item_of_a_bulk_reply_says_what_became_of_its_action(cluster):
     node = cluster.nodes[0]
     node.sql("CREATE TABLE items.logs (body TEXT CHECK (body <> 'bad')) WITH (column_policy = 'dynamic')")

@@ -10,6 +10,7 @@ from typing import Final
 
 import msgspec
 
+from cratepy import limits
 from cratepy.errors import UnsupportedFeature
 from cratepy.protocols.http.requests import BodyRefused, Refusal, Request
 from cratepy.protocols.ingest.batches import Batch, Outcome, shorten
@@ -48,6 +49,7 @@ def find_target(call: Call) -> Target:
         now_us=call.arrival_us,
         allowance=call.allowance,
         keys=call.find_keys(schema, ["logs"]),
+        tuples_max=limits.FEW_ROWS_MAX,
         context=(request.path, request.query, request.headers.get("x-scope-orgid", "")),
     )
 

@@ -172,9 +172,10 @@ def test_a_damaged_body_gives_valid_rows_or_a_bad_request(protocol, seed):
         ("2026-01-01T00:00:00.123456789Z", 1_767_225_600_123_456),
         ("2026-01-01 01:00:00,123+01:00", 1_767_225_600_123_000),
         ("2026-01-01T00:00:00", 1_767_225_600_000_000),
+        *((one, 1_767_225_600_000_000) for one in ("01/Jan/2026:01:00:00 +0100", "2026-01-01 01:00:00 +0100 CET")),
         ("2026-01-01 00:00:00 UTC", 1_767_225_600_000_000),
         *((one, None) for one in (0, -5, 0.023, True, "", "soon", "0001-01-01T00:00:00Z", "9999-01-01T00:00:00Z")),
-        *((one, None) for one in (10**30, 1e300, [1], "2026-13-01T00:00:00Z", "2026-01-01", "12:00:00", "²")),
+        *((one, None) for one in (9 * 10**10, 1e300, [1], "2026-13-01T00:00:00Z", "2026-01-01", "12:00:00", "²")),
     ],
 )
 def test_a_time_is_read_in_any_unit_or_else_kept_as_an_attribute(value, time_us):
@@ -201,6 +202,27 @@ def test_a_time_is_read_in_any_unit_or_else_kept_as_an_attribute(value, time_us)
 def test_the_usual_fields_fill_their_columns(document, expected):
     row = decode_one(document)
     assert {name: row.get(name) for name in expected} == expected
+
+
+@pytest.mark.parametrize("seed", effort.seeds(short=10, long=600))
+def test_a_record_gets_the_same_row_among_many_as_alone(seed):
+    """The fields of similar records are converted together, unless one of them is unusual."""
+    chance = random.Random(seed)
+    pools = {
+        "time": [
+            *("2026-01-01T00:00:00.123456789Z", "2026-01-01 00:00:01+01:00", "2026-01-01T00:00:00", "2026-01-01T00Z"),
+            *("0001-01-01T00:00:00Z", "1969-01-01T00:00:00Z", "2263-01-01T00:00:00Z", "2026-01-01T23:59:60Z", "0x10"),
+            *(NOW_NS, NOW_NS // 10**6, NOW_NS // 10**9, str(NOW_NS), str(NOW_NS // 1000), 2**63, 9 * 10**10, 5, 0, ""),
+        ],
+        "trace_id": ["ab" * 16, "AB" * 16, "0" * 32, "ab" * 8, "xy" * 16, "é" * 32, "", None, 5],
+        "level": ["info", "WARN", 3, True, 3.0, "3", None, ["info"]],
+        "host": ["a", "", None, 1, True, 1.0, {"ip": [1]}],
+    }
+    chosen = {name: chance.choices(pool, k=chance.choice([1, 1, 2])) for name, pool in pools.items()}
+    documents = [{name: chance.choice(values) for name, values in chosen.items()} for _ in range(20)]
+    for number, document in enumerate(documents if seed % 3 == 0 else ()):
+        document |= {f"k8s.{number}.{key}": key for key in range(9)}
+    assert decode("lines", shippers.encode_lines(documents))[0] == list(map(decode_one, documents))
 
 
 def test_bad_lines_are_stored_as_text_and_only_deep_ones_are_refused():

@@ -6,8 +6,9 @@ action, in their order. Records are only ever added, so ``index`` and ``create``
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from dataclasses import replace
+from itertools import compress, count
+from operator import not_
 from typing import Final
 
 import msgspec
@@ -71,26 +72,18 @@ def decode_bulk(
     ``index`` is that of the URL. Raises CrateError if the body is bad as a whole, or if the allowance lacks the memory.
     """
     records = LogRecords(target)
-    reader, actions = DocumentReader(records, names), list[_Action | None]()
-    texts: list[bytes] = []
-
-    def add_pending() -> None:
-        own = actions[len(actions) - len(texts) :]
-        indexes, ids = [one.index if one else index for one in own], [one.id if one else None for one in own]
-        reader.add(texts, indexes=indexes, ids=ids if any(ids) else None)
-        texts.clear()
-
-    for action, text in _pair_lines(split_lines(prepare_text(body, records), records), index, records):
-        if action is None and not actions:
-            raise BadRequest(f"The body does not begin with an action, which is one of {', '.join(_ACTIONS)}")
-        if action is None or (text and action.name != "update"):
-            texts.append(text)
-        else:
-            if texts:
-                add_pending()
-            records.refuse(_explain_refusal(action.name))
-        actions.append(action)
-    add_pending()
+    actions, texts = _pair_lines(split_lines(prepare_text(body, records), records), index, records)
+    if actions and actions[0] is None:
+        raise BadRequest(f"The body does not begin with an action, which is one of {', '.join(_ACTIONS)}")
+    reader, start = DocumentReader(records, names), 0
+    for end in [*compress(count(), map(not_, texts)), len(texts)]:
+        if own := actions[start:end]:
+            ids = [None if one is None else one.id for one in own]
+            indexes = [index if one is None else one.index for one in own]
+            reader.add(texts[start:end], indexes=indexes, ids=ids if any(ids) else None)
+        if end < len(texts) and (refused := actions[end]) is not None:
+            records.refuse(_explain_refusal(refused.name))
+        start = end + 1
     return *records.build_batches(body), BulkItems(actions)
 
 
@@ -113,21 +106,24 @@ def describe_cause(error: CrateError) -> dict[str, str]:
     return {"type": kind, "reason": shorten(error.message)}
 
 
-def _pair_lines(lines: list[bytes], index: str | None, records: LogRecords) -> Iterator[tuple[_Action | None, bytes]]:
-    """Yield each action with its document, which may be empty. A line that should be an action but is not has none.
+def _pair_lines(lines: list[bytes], index: str | None, records: LogRecords) -> tuple[list[_Action | None], list[bytes]]:
+    """Return the actions, and the document of each, which is empty if there is none to store.
 
-    Such a line is usually the rest of a document in which the sender has not escaped a line break.
+    A line that should be an action but is not is a document without one. It is usually the rest of a document in which
+    the sender has not escaped a line break.
     """
-    known: dict[bytes, _Action | None] = {}
+    actions, texts, known = list[_Action | None](), list[bytes](), dict[bytes, _Action | None]()
     remaining = iter(lines)
     for line in filter(bytes.strip, remaining):
         if (action := known.get(line)) is None:
             records.allowance.take(_ACTION_BYTES + 3 * len(line) + len(index or ""))
             action = known[line] = _read_action(line, index)
-        if action is None:
-            yield None, line
-        else:
-            yield action, b"" if action.name == "delete" else next(remaining, b"").strip()
+        if action is not None:
+            document = b"" if action.name == "delete" else next(remaining, b"").strip()
+            line = b"" if action.name == "update" else document
+        actions.append(action)
+        texts.append(line)
+    return actions, texts
 
 
 def _read_action(line: bytes, index: str | None) -> _Action | None:

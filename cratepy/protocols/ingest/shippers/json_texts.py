@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from typing import Any, Final
 
 import msgspec
@@ -25,6 +26,8 @@ _VALUE_BYTES, _SCRATCH_FACTOR = 400, 8
 #: What remains of a byte of the body until the batch is built: its line, and its message in Python and in Arrow.
 _KEPT_FACTOR: Final = 3
 _COMPRESSED: Final = (b"\x1f\x8b", b"\x28\xb5\x2f\xfd", b"\xff\x06\x00\x00sNaPpY", b"\x04\x22\x4d\x18")
+#: All bytes but those that begin a value of JSON, and the zero that joins texts.
+_NO_SEPARATORS: Final = bytes(range(1, 256)).translate(None, b"{[,")
 _decode: Final = msgspec.json.Decoder().decode
 
 
@@ -54,22 +57,34 @@ def parse_runs(texts: Sequence[bytes], records: LogRecords) -> Iterator[tuple[in
     is in no run, and is counted as refused.
     """
     ends = np.cumsum(np.fromiter(map(len, texts), np.int64, len(texts)) + 1)
-    start, allowance = 0, records.allowance
+    start, allowance, run_bytes = 0, records.allowance, limits.LOG_PARSE_RUN_BYTES
     while start < len(texts):
         before = ends[start - 1] if start else 0
-        end = max(int(np.searchsorted(ends, before + limits.INGEST_PARSE_RUN_BYTES, side="right")), start + 1)
-        joined = b"".join(run := texts[start:end])
-        size_bytes = _SCRATCH_FACTOR * len(joined) + _VALUE_BYTES * sum(map(joined.count, b"{[,"))
-        if len(run) == 1 and size_bytes > allowance.bytes_max // 2:
+        end = max(int(np.searchsorted(ends, before + run_bytes, side="right")), start + 1)
+        run = texts[start:end]
+        separators = b"\0".join(run).translate(None, _NO_SEPARATORS)
+        size_bytes = _SCRATCH_FACTOR * int(ends[end - 1] - before) + _VALUE_BYTES * len(separators)
+        if len(run) > 1 and size_bytes > allowance.bytes_max // limits.INGEST_LARGE_REQUEST_FRACTION:
+            run_bytes //= 2
+            continue
+        if size_bytes > allowance.bytes_max // 2:
             records.refuse(OversizedRecord(too_large_for_memory(allowance.bytes_max // 2, "The record").message))
         else:
             with allowance.borrow(size_bytes):
-                yield from _parse_run(run, start, records)
+                yield from _parse_run(run, start, separators, records)
         start = end
 
 
-def _parse_run(run: Sequence[bytes], first: int, records: LogRecords) -> Iterator[tuple[int, list[Any]]]:
+def _parse_run(
+    run: Sequence[bytes], first: int, separators: bytes, records: LogRecords
+) -> Iterator[tuple[int, list[Any]]]:
     values: list[Any] = []
+    if max(map(len, separators.replace(b",", b"").split(b"\0"))) <= limits.LOG_RECORD_DEPTH_MAX:
+        with suppress(msgspec.DecodeError):
+            values = list(map(_decode, run))
+    if values:
+        yield first, values
+        return
     for text in run:
         try:
             value = _decode(text)

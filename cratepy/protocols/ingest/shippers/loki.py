@@ -20,11 +20,11 @@ from cratepy.protocols.ingest.fixed_tables import InvalidRecord, MalformedRecord
 from cratepy.protocols.ingest.invalid_text import REPAIR_WARNING, repair_utf8
 from cratepy.protocols.ingest.message_classes import declare_messages
 from cratepy.protocols.ingest.message_reader import MessageReader, check_kind
-from cratepy.protocols.ingest.shippers.documents import flatten
+from cratepy.protocols.ingest.shippers.documents import flatten_all
 from cratepy.protocols.ingest.shippers.json_texts import PIECE_BYTES, parse_runs, prepare_text
 from cratepy.protocols.ingest.shippers.parameters import Target
 from cratepy.protocols.ingest.shippers.records import ERROR_ATTRIBUTE, Fields, LogRecords, put_field
-from cratepy.protocols.ingest.shippers.times import read_time_ns
+from cratepy.protocols.ingest.shippers.times import read_times_ns
 
 TENANT_FIELD: Final = "loki.tenant"
 #: The fields that keep labels and a time that cannot be read.
@@ -184,17 +184,17 @@ def _add_json_entries(entries: list[Any], texts: list[bytes], origins: list[int]
     times, lines, attributes = list[Any](), list[str](), list[Fields]()
     for entry, text in zip(entries, texts, strict=True):
         match entry:
-            case [time, str(line)] | [time, str(line), None | []]:
+            case [time, line, metadata] if type(line) is str and (type(metadata) is dict or metadata in (None, [])):
+                metadata = metadata or {}
+            case [time, line] if type(line) is str:
                 metadata = {}
-            case [time, str(line), dict(metadata)]:
-                metadata = flatten(metadata) if dict in map(type, metadata.values()) else metadata
             case _:
                 time = entry[0] if type(entry) is list and entry else None
                 line, metadata = text.decode(), {ERROR_ATTRIBUTE: "not an entry of Loki"}
         times.append(time)
         lines.append(line)
         attributes.append(metadata)
-    _add_entries(times, lines, attributes, origins, records)
+    _add_entries(times, lines, flatten_all(attributes), origins, records)
 
 
 def _add_protobuf_entries(entries: list[Any], origins: list[int], records: LogRecords) -> None:
@@ -222,7 +222,7 @@ def _add_entries(
     *,
     unit_ns: int | None = None,
 ) -> None:
-    times_ns = list(map(read_time_ns, repeat(unit_ns), times))
+    times_ns = read_times_ns(unit_ns, times)
     for time, time_ns, fields in zip(times, times_ns, attributes, strict=True) if None in times_ns else ():
         if time and time_ns is None:
             put_field(fields, TIME_ATTRIBUTE, str(time))

@@ -24,6 +24,8 @@ class Target:
     allowance: Allowance
     #: The primary key of the table, by the table's name, if it exists.
     keys: Mapping[str, tuple[str, ...]]
+    #: Up to this many records may be returned as tuples.
+    tuples_max: int = 0
     #: The parameters and headers that have an effect on the rows.
     context: tuple[str, ...] = ()
 

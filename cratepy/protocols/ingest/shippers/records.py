@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import replace
+from functools import partial
 from itertools import repeat
 from typing import Any, Final, TypeVar
 
@@ -14,9 +15,9 @@ import pyarrow as pa
 from cratepy.errors import CrateError
 from cratepy.protocols.ingest.batches import (
     Batch,
+    FlatRows,
     Outcome,
     SentRecords,
-    TableBatch,
     digest_request,
     json_column,
     table_name,
@@ -30,6 +31,7 @@ from cratepy.protocols.ingest.fixed_tables import (
 )
 from cratepy.protocols.ingest.otlp_tables import LOGS
 from cratepy.protocols.ingest.shippers import usual_fields as usual
+from cratepy.protocols.ingest.shippers.object_examples import ObjectExamples, count_nested_values
 from cratepy.protocols.ingest.shippers.parameters import Target
 
 #: The fields of a record or of a resource by name.
@@ -44,6 +46,11 @@ _RESOURCE_BYTES: Final = 300
 _DIGITS_TO_ZERO: Final = bytes.maketrans(b"123456789", b"0" * 9)
 _LONG_NUMBER: Final = b"0" * len(str(2**63))
 _COLUMNS: Final = ("severity_number", "severity_text", "body", "is_body_json", "attributes", "trace_id", "span_id")
+
+_read_severities: Final = partial(usual.read_repeated, usual.read_severity)
+_read_known_severities: Final = partial(usual.read_repeated, usual.read_known_severity)
+_name_levels: Final = partial(usual.read_repeated, usual.name_level)
+_read_severity_numbers: Final = partial(usual.read_repeated, usual.read_severity_number)
 
 _Value = TypeVar("_Value")
 
@@ -66,12 +73,14 @@ class LogRecords:
         self._resources: list[bytes] = []
         self._services: list[str | None] = []
         self._severities: list[str | None] = []
+        self._attribute_examples, self._resource_examples = (ObjectExamples(self.allowance) for _ in range(2))
 
     def add_resource(self, fields: Fields) -> int:
         """Add a resource, and return its number. As in OTLP, it gets the name of its service as ``service.name``."""
         if (service := usual.find_service(fields)) is not None:
             fields.setdefault("service.name", service)
-        (text,) = _encode_objects([fields])
+        (text,) = _encode_objects(objects := [fields])
+        self._resource_examples.add(objects)
         self.allowance.take(_RESOURCE_BYTES + (JSON_FACTOR + 1) * len(text))
         self._resources.append(text)
         self._services.append(service)
@@ -93,22 +102,23 @@ class LogRecords:
         """Add the next records. Their severities, trace ids and span ids are taken out of their attributes."""
         count, present = len(attributes), set[str]().union(*attributes)
         last = self._collector.advance(count)
-        texts = take_field(attributes, present, usual.SEVERITY_FIELDS, usual.read_severity)
+        texts = take_field(attributes, present, usual.SEVERITY_FIELDS, _read_severities)
         if None in texts:
-            take_field(attributes, present, usual.DOUBTFUL_SEVERITY_FIELDS, usual.read_known_severity, found=texts)
-            take_field(attributes, present, usual.SEVERITY_FIELDS, usual.name_level, found=texts, is_kept=True)
+            take_field(attributes, present, usual.DOUBTFUL_SEVERITY_FIELDS, _read_known_severities, found=texts)
+            take_field(attributes, present, usual.SEVERITY_FIELDS, _name_levels, found=texts, is_kept=True)
             texts = [text or self._severities[origin] for text, origin in zip(texts, origins, strict=True)]
-        numbers = list(map({text: usual.number_severity(text) for text in set(texts)}.get, texts))
+        numbers = usual.read_repeated(usual.number_severity, texts)
         if "severity_number" in present:
-            given = take_field(attributes, present, ("severity_number",), usual.read_severity_number)
+            given = take_field(attributes, present, ("severity_number",), _read_severity_numbers)
             numbers = [own or named for own, named in zip(given, numbers, strict=True)]
         columns = self._columns
         columns["severity_text"] += texts
         columns["severity_number"] += numbers
-        columns["trace_id"] += take_field(attributes, present, usual.TRACE_FIELDS, usual.read_trace_id)
-        columns["span_id"] += take_field(attributes, present, usual.SPAN_FIELDS, usual.read_span_id)
+        columns["trace_id"] += take_field(attributes, present, usual.TRACE_FIELDS, partial(usual.read_ids, 32))
+        columns["span_id"] += take_field(attributes, present, usual.SPAN_FIELDS, partial(usual.read_ids, 16))
         encoded = _encode_objects(attributes)
         self.allowance.take(_RECORD_BYTES * count + JSON_FACTOR * sum(map(len, encoded)))
+        self._attribute_examples.add(attributes)
         columns["attributes"] += encoded
         columns["body"] += bodies
         columns["is_body_json"] += is_body_json or repeat(False, count)
@@ -135,15 +145,18 @@ class LogRecords:
         target, collector = self._target, self._collector
         times_ns, positions = np.array(self._times_ns, np.int64), np.array(self._positions)
         times_us = np.where(times_ns > 0, times_ns // 1000, target.now_us)
-        if self._positions and LOGS.find_key(target.keys):
-            # Only rows can be compared by the key that a user has given the table.
+        # A retry of records with ids is recognized by their columns.
+        tuples_max = 0 if any(self._ids) else target.tuples_max
+        if self._positions and (len(positions) <= tuples_max or LOGS.find_key(target.keys)):
+            # Only rows can be written as tuples, or be compared by the key that a user has given the table.
             collector.add_rows(LOGS, self._list_rows(times_us), self._positions)
         elif self._positions:
             rows = self._build_columns(times_us)
-            collector.add_columns(LOGS, ColumnRows(rows=rows, positions=positions, conflicts=np.arange(0)))
+            collector.add_columns(
+                LOGS, ColumnRows(rows=rows, positions=positions, conflicts=np.arange(0), flat=self._describe(rows))
+            )
         batches: list[Batch] = []
-        for batch in collector.build_batches(target.keys):
-            assert isinstance(batch, TableBatch)
+        for batch in collector.build_batches(target.keys, tuples_max=tuples_max):
             assert batch.positions is not None
             kept = np.searchsorted(positions, batch.positions)
             ids = list(map(self._ids.__getitem__, kept.tolist())) if any(self._ids) else None
@@ -169,7 +182,7 @@ class LogRecords:
             "service": services.take(origins),
             "resource": json_column(self._resources, origins),
             "scope": json_column([b"{}"], np.zeros_like(origins)),
-            "attributes": json_column(self._columns["attributes"]),
+            "attributes": json_column(self._columns["attributes"], np.arange(len(origins), dtype=np.int32)),
         }
         for name, values in self._columns.items():
             if name not in arrays:
@@ -177,14 +190,28 @@ class LogRecords:
         used = (name for name in LOGS.columns if name in arrays and arrays[name].null_count < len(origins))
         return pa.RecordBatch.from_pydict({name: arrays[name] for name in used})
 
+    def _describe(self, rows: pa.RecordBatch) -> FlatRows:
+        counts = np.bincount(self._origins, minlength=len(self._resources))
+        # The service is in the resource's text too.
+        shared_bytes = 2 * int(counts @ list(map(len, self._resources)))
+        shared_values = int(counts @ list(map(count_nested_values, self._resources)))
+        objects = {"attributes": self._attribute_examples, "resource": self._resource_examples}
+        return FlatRows(
+            text_bytes=rows.nbytes + shared_bytes,
+            keys={name: frozenset(one.keys) for name, one in objects.items()} | {"scope": frozenset[str]()},
+            examples={name: one.list_examples() for name, one in objects.items()} | {"scope": [{}]},
+            nested_values=self._attribute_examples.nested_values + shared_values,
+        )
+
 
 def _encode_objects(objects: list[Fields]) -> list[bytes]:
-    """Return the JSON texts of objects. An integer beyond 64 bits becomes a string, which keeps its digits."""
+    """Return the JSON texts of objects. An integer beyond 64 bits becomes a string, also in the list."""
     texts = list(map(encode_json, objects))
     if _LONG_NUMBER in b"".join(texts).translate(_DIGITS_TO_ZERO):
         for index, text in enumerate(texts):
             if _LONG_NUMBER in text.translate(_DIGITS_TO_ZERO):
-                texts[index] = encode_json(_spell_long_integers(objects[index]))
+                objects[index] = _spell_long_integers(objects[index])
+                texts[index] = encode_json(objects[index])
     return texts
 
 
@@ -201,20 +228,21 @@ def take_field(
     records: list[Fields],
     present: set[str],
     names: Sequence[str],
-    read: Callable[[Any], _Value | None],
+    read: Callable[[list[Any]], list[_Value | None]],
     *,
     found: list[_Value | None] | None = None,
     is_kept: bool = False,
 ) -> list[_Value | None]:
     """Return for each record the first of the named fields that ``read`` accepts, and remove that field from it.
 
-    ``present`` has at least the names that occur. With ``found``, only its gaps are filled, in place.
+    ``read`` converts the values of one field, and gives None for those that do not fit. ``present`` has at least the
+    names that occur. With ``found``, only its gaps are filled, in place.
     """
     found = [None] * len(records) if found is None else found
     for name in filter(present.__contains__, names):
         if not (gaps := found.count(None)):
             break
-        values = list(map(read, map(dict.get, records, repeat(name))))
+        values = read(list(map(dict.get, records, repeat(name))))
         if gaps == len(found) and None not in values and not is_kept:
             deque(map(dict.pop, records, repeat(name)), maxlen=0)
             found[:] = values
@@ -229,7 +257,6 @@ def take_field(
 
 def put_field(fields: Fields, name: str, value: Any) -> None:
     """Add a field without replacing another value. If the name is in use, a number is appended to it."""
-    number, free = len(fields), name
-    while fields.get(free, value) != value:
-        free, number = f"{name}_{number}", number + 1
-    fields[free] = value
+    while fields.get(name, value) != value:
+        name = f"{name}_{len(fields)}"
+    fields[name] = value

@@ -6,8 +6,8 @@ Of several names in one record, the first in its list counts. Nested objects hav
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
-from typing import Any, Final
+from collections.abc import Callable, Mapping
+from typing import Any, Final, TypeVar
 
 TIME_FIELDS: Final = (
     *("@timestamp", "timestamp", "time", "ts", "_time", "@t", "timereported", "ISODATE", "__REALTIME_TIMESTAMP"),
@@ -62,8 +62,10 @@ _NUMBERED_LEVELS: Final = {
 }
 _SEVERITY_CHARS_MAX: Final = 32
 #: Zipkin and Jaeger also have trace ids of 64 bits.
-_TRACE_ID: Final = re.compile(r"(?!0+\Z)(?:[0-9a-fA-F]{16}){1,2}")
-_SPAN_ID: Final = re.compile(r"(?!0+\Z)[0-9a-fA-F]{16}")
+_ID: Final = re.compile(r"(?!0+\Z)(?:[0-9a-fA-F]{16}){1,2}")
+_TEXT_TYPES: Final = frozenset({str, type(None)})
+
+_Value = TypeVar("_Value")
 
 
 def is_resource_field(name: str) -> bool:
@@ -76,9 +78,18 @@ def find_service(resource: Mapping[str, Any]) -> str | None:
     return next((value for name in SERVICE_FIELDS if (value := resource.get(name)) and type(value) is str), None)
 
 
-def read_text(value: Any) -> str | None:
-    """Return a value if it is a string."""
-    return value if type(value) is str else None
+def read_texts(values: list[Any]) -> list[str | None]:
+    """Return the values, with None for each that is not a string."""
+    return values if _are_texts(values) else [value if type(value) is str else None for value in values]
+
+
+def read_repeated(read: Callable[[Any], _Value], values: list[Any]) -> list[_Value]:
+    """Return what ``read`` makes of each value. It is called only once for equal strings."""
+    return list(map({one: read(one) for one in set(values)}.__getitem__ if _are_texts(values) else read, values))
+
+
+def _are_texts(values: list[Any]) -> bool:
+    return _TEXT_TYPES.issuperset(map(type, values))
 
 
 def read_severity(value: Any) -> str | None:
@@ -107,11 +118,13 @@ def read_severity_number(value: Any) -> int | None:
     return number if type(number) is int and 1 <= number <= 24 else None
 
 
-def read_trace_id(value: Any) -> str | None:
-    """Return a trace id as OTLP would have it, or None if the value is not one."""
-    return value.lower().zfill(32) if type(value) is str and _TRACE_ID.fullmatch(value) else None
-
-
-def read_span_id(value: Any) -> str | None:
-    """Return a span id as OTLP would have it, or None if the value is not one."""
-    return value.lower() if type(value) is str and _SPAN_ID.fullmatch(value) else None
+def read_ids(digits: int, values: list[Any]) -> list[str | None]:
+    """Return trace ids or span ids as OTLP would have them, with None for each value that is not one."""
+    if _are_texts(values) and "" not in values and "0" * digits not in values:
+        given = list(filter(None, values))
+        if set(map(len, given)) == {digits} and not "".join(given).encode().translate(None, b"0123456789abcdef"):
+            return values
+    return [
+        value.lower().zfill(digits) if type(value) is str and len(value) <= digits and _ID.fullmatch(value) else None
+        for value in values
+    ]

@@ -1,0 +1,66 @@
+"""Sums up the attributes of many records in a few examples, so that the writer need not check each record's."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Sequence
+from itertools import chain, compress, repeat
+from operator import is_, not_
+from typing import Any, Final
+
+from cratepy.protocols.ingest.allowances import Allowance
+from cratepy.protocols.ingest.fixed_tables import encode_json
+
+#: The memory for a key or an example, and for a value inside an example.
+_EXAMPLE_BYTES, _NESTED_BYTES = 500, 100
+#: This string is no time, address or UUID.
+_ANY_STRING: Final = "?"
+
+
+class ObjectExamples:
+    """What ``FlatRows`` says about a column of objects."""
+
+    def __init__(self, allowance: Allowance) -> None:
+        self.keys: set[str] = set()
+        self.nested_values = 0
+        self._allowance = allowance
+        self._string_keys: set[str] = set()
+        #: The least and the greatest integer of each key, and each other value by its key and its text.
+        self._extremes: dict[str, tuple[int, int]] = {}
+        self._others: dict[tuple[str, bytes], Any] = {}
+
+    def add(self, objects: Sequence[dict[str, Any]]) -> None:
+        """Add objects, which must not change afterwards. Raises like ``Allowance.take``."""
+        names, values = list(chain.from_iterable(objects)), list(chain.from_iterable(map(dict.values, objects)))
+        new = set(names).difference(self.keys)
+        size_bytes = _EXAMPLE_BYTES * len(new) + sum(map(len, new))
+        self.keys |= new
+        is_string = list(map(is_, map(type, values), repeat(str)))
+        self._string_keys.update(compress(names, is_string))
+        integers = defaultdict[str, list[int]](list)
+        for name, value in compress(zip(names, values, strict=True), map(not_, is_string)):
+            if type(value) is int:
+                integers[name].append(value)
+                continue
+            text = encode_json(value)
+            self.nested_values += (nested := count_nested_values(text) if type(value) in (list, dict) else 0)
+            if (name, text) not in self._others:
+                self._others[name, text] = value
+                size_bytes += _EXAMPLE_BYTES + 2 * len(text) + _NESTED_BYTES * nested
+        for name, numbers in integers.items():
+            numbers += self._extremes.get(name, ())
+            self._extremes[name] = min(numbers), max(numbers)
+        self._allowance.take(size_bytes)
+
+    def list_examples(self) -> list[dict[str, Any]]:
+        """Return objects of one key each: with a string, with the key's extreme integers, and with each other value."""
+        return [
+            *({name: _ANY_STRING} for name in sorted(self._string_keys)),
+            *({name: number} for name, numbers in self._extremes.items() for number in numbers),
+            *({name: value} for (name, _), value in self._others.items()),
+        ]
+
+
+def count_nested_values(text: bytes) -> int:
+    """Return at least the number of values inside a JSON text."""
+    return text.count(b",") + text.count(b"[") + text.count(b"{")
