@@ -22,6 +22,7 @@ from cratepy.model.catalog.schema import SettingValue
 from cratepy.model.plan.external import BUCKET_OPTIONS
 from cratepy.records import dataclass
 from cratepy.types import lazy_compute as pc
+from cratepy.types.epoch_units import NANOS_PER_UNIT
 from cratepy.types.time_zones import TimeZone, parse_zone_setting
 
 _OPTIONS: Final = frozenset(
@@ -166,7 +167,7 @@ def parse_copy_options(options: Mapping[str, SettingValue], format: str | None) 
         multiline=_parse_multiline(options),
         keeps_unmatched=_boolean_option(options, "keep_unmatched", default=True),
         time_field=None if options.get("time_field") is None else str(options["time_field"]),
-        time_unit=_choice_option(options, "time_unit", "s", "ms", "us", "ns"),
+        time_unit=_choice_option(options, "time_unit", *NANOS_PER_UNIT),
         year=year,
         bucket={name: str(options[name]) for name in BUCKET_OPTIONS if name in options},
         is_shared=_boolean_option(options, "shared", default=False) if "shared" in options else None,

@@ -3,15 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Final
 
 from cratepy.errors import BadRequest
 from cratepy.protocols.ingest.allowances import Allowance
 from cratepy.protocols.ingest.batches import shorten
 from cratepy.records import dataclass
-
-#: The nanoseconds in each unit that a sender can name.
-_UNITS_NS: Final = {"s": 10**9, "ms": 10**6, "us": 10**3, "ns": 1}
+from cratepy.types.epoch_units import NANOS_PER_UNIT
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -44,15 +41,15 @@ class FieldNames:
 
 def read_field_names(parameters: Mapping[str, str]) -> FieldNames:
     """Return the fields that the parameters of a URL name. Raises BadRequest for an unknown unit."""
-    if (unit := parameters.get("time_unit")) and unit not in _UNITS_NS:
-        raise BadRequest(f"time_unit has to be one of {', '.join(_UNITS_NS)}, not {shorten(unit)}")
+    if (unit := parameters.get("time_unit")) and unit not in NANOS_PER_UNIT:
+        raise BadRequest(f"time_unit has to be one of {', '.join(NANOS_PER_UNIT)}, not {shorten(unit)}")
 
     def split(name: str) -> tuple[str, ...]:
         return tuple(dict.fromkeys(filter(None, parameters.get(name, "").split(","))))
 
     return FieldNames(
         time=split("time_field"),
-        time_unit_ns=_UNITS_NS[unit] if unit else None,
+        time_unit_ns=NANOS_PER_UNIT[unit] if unit else None,
         message=split("message_field"),
         resource=frozenset(split("resource_fields")),
     )

@@ -12,6 +12,7 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy.errors import CrateError
+from cratepy.types.epoch_units import NANOS_PER_UNIT, guess_unit
 from cratepy.types.parsing import parse_timestamp
 from cratepy.types.temporal import MICROS
 
@@ -26,8 +27,6 @@ _ZONE_NAME: Final = re.compile(r"(?<=[+-]\d{4}) [A-Z]{3,5}\Z")
 _SHORTEST_CHARS, _TEXT_CHARS_MAX = len("2026-01-01T00:00:00Z"), 64
 #: With fewer values, setting up an array costs more than it saves.
 _ARRAY_VALUES_MIN: Final = 16
-#: Without a unit, a number counts from this many seconds on, which is in 1973. The units then do not overlap.
-_GUESSED_S_MIN: Final = 10**8
 
 
 def read_times_ns(unit_ns: int | None, values: list[Any]) -> list[int | None]:
@@ -76,10 +75,7 @@ def read_time_ns(unit_ns: int | None, value: Any) -> int | None:
 def _scale(number: int | Decimal, unit_ns: int | None) -> int | None:
     if unit_ns is not None:
         return int(number * unit_ns)
-    for guess_ns in (1, 10**3, 10**6, 10**9):
-        if (time_ns := number * guess_ns) >= _GUESSED_S_MIN * 10**9:
-            return int(time_ns)
-    return None
+    return None if (unit := guess_unit(number)) is None else int(number * NANOS_PER_UNIT[unit])
 
 
 def _parse_text(text: str) -> int | None:

@@ -11,15 +11,12 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy.types import lazy_compute as pc
+from cratepy.types.epoch_units import guess_unit
 from cratepy.types.temporal import MILLIS
 
 _JANUARY_END_MS: Final = 31 * MILLIS.per_day
-#: The seconds of 1973. A smaller number is more likely a year or a spreadsheet's day.
-_RECENT_SECONDS: Final = 10**8
 #: The year 11476. The end of 9999 is a common placeholder, and the microseconds of 1980 are beyond this.
 _FAR_MS: Final = 3 * 10**14
-#: The smallest number of each unit that is a time after 1973. Each is a thousand times the one before.
-UNIT_THRESHOLDS: Final = {"ms": 10**11, "us": 10**14, "ns": 10**17}
 #: Strings of these many digits are read as dates, such as 20240131.
 DATE_LENGTHS: Final = (8, 14)
 
@@ -43,9 +40,8 @@ def describe_implausible_times(name: str, values: list[Any] | pa.Array, *, sugge
     else:
         return None
     warning = f"the times of column {name} are numbers like {number}, read as {unit} since 1970: {fault}"
-    if not suggests_options or number < _RECENT_SECONDS:
+    if not suggests_options or (likely := guess_unit(number)) is None:
         return warning
-    likely = next((one for one, first in reversed(UNIT_THRESHOLDS.items()) if number >= first), "s")
     return f"{warning}; say time_field = '{name}', time_unit = '{likely}' if that is their unit"
 
 

@@ -16,7 +16,6 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy.errors import SQLParseError
-from cratepy.execution.external.files.formats.implausible_times import UNIT_THRESHOLDS
 from cratepy.execution.external.files.formats.parsed_block import ParsedBlock
 from cratepy.execution.external.files.log_patterns import MONTHS
 from cratepy.execution.external.files.options import CopyOptions
@@ -24,6 +23,7 @@ from cratepy.execution.external.files.values.dates import make_date_normalizer
 from cratepy.execution.writes.rows.layout import TableLayout
 from cratepy.types import lazy_compute as pc
 from cratepy.types.data_types import DataType, TypeKind
+from cratepy.types.epoch_units import NANOS_PER_UNIT, UNIT_THRESHOLDS
 from cratepy.types.temporal import MICROS, MILLIS
 
 _ISO: Final = (
@@ -48,7 +48,6 @@ _SHORT_YEAR_NOTATIONS: Final = (
 )
 _NUMBER: Final = r"^\s*(?P<sign>-?)(?P<whole>[0-8]?\d{1,18})(?:\.(?P<fraction>\d{0,6})\d*)?\s*$"
 _DIGIT_DATE: Final = r"^(?:19|20)\d\d[01]\d[0-3]\d(?:[0-2]\d[0-5]\d[0-5]\d)?$"
-_NANOS_PER_UNIT: Final = {"s": 10**9, "ms": 10**6, "us": 10**3, "ns": 1}
 #: The microseconds of the years 1 to 9999.
 _FIRST_MICROS: Final = -62_135_596_800 * MICROS.per_second
 _END_MICROS: Final = 253_402_300_800 * MICROS.per_second
@@ -142,9 +141,9 @@ def _format_numbers(parts: dict[str, pa.Array], unit: str | None, zone: str) -> 
     """
     whole = parts["whole"].cast(pa.int64()).to_numpy()
     millionths = pc.ascii_rpad(parts["fraction"], 6, "0").cast(pa.int64()).to_numpy()
-    nanos = np.full(len(whole), _NANOS_PER_UNIT[unit or "s"])
+    nanos = np.full(len(whole), NANOS_PER_UNIT[unit or "s"])
     for name, least in UNIT_THRESHOLDS.items() if unit is None else ():
-        nanos[whole >= least] = _NANOS_PER_UNIT[name]
+        nanos[whole >= least] = NANOS_PER_UNIT[name]
     is_valid = whole * (nanos / 1000) < 2.0 * _END_MICROS
     whole = np.where(is_valid, whole, 0)
     micros = np.where(nanos == 1, whole // 1000, whole * (nanos // 1000)) + millionths * nanos // 10**9
