@@ -10,7 +10,7 @@ Modelled on CrateDB's ``PartitionResolver`` and ``GeneratedColumnExpander``.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from typing import Any, assert_never
 
 from cratepy.errors import CrateError
@@ -23,13 +23,15 @@ from cratepy.model.catalog.schema import ColumnDefinition
 from cratepy.model.catalog.table_blocks import check_blocks
 from cratepy.model.cluster.partitions import parse_key_string, partitions_of
 from cratepy.model.cluster.state import ClusterState
-from cratepy.model.plan.expressions import Expression
+from cratepy.model.plan.expressions import Expression, SortKey
 from cratepy.model.plan.plans import NO_STATEMENT, StatementContext
 from cratepy.model.plan.relations import PartitionColumn, Scan
 from cratepy.model.plan.rollup_reads import as_placeholder
 from cratepy.model.plan.walk import column_ids, subexpressions
 from cratepy.types.data_types import (
+    DATETIME_KINDS,
     IDENTICAL_KINDS,
+    INTEGER_KINDS,
 )
 
 #: A partition: its SQL values in the order of the PARTITIONED BY columns, followed by its uuid.
@@ -97,6 +99,39 @@ def partitions_before(
         for entry in _partition_entries(state, table_uuid, columns)
         if any(None not in (entry[index], bound) and entry[index] < bound for index, bound in bounds.items())
     ]
+
+
+def order_partitions(
+    state: ClusterState, scan: Scan, uuids: Collection[str], source: str, key: SortKey
+) -> list[list[str]] | None:
+    """Group some partitions so that all rows of a group sort before those of the next, by the column ``source``.
+
+    Return None if no partition column follows the order of that column, or if a uuid is not that of a partition.
+    """
+    indexes = (index for index, column in enumerate(scan.partition_columns) if _follows_order(column, source))
+    if (index := next(indexes, None)) is None or scan.table_uuid not in state.tables:
+        return None
+    groups: dict[Any, list[str]] = {}
+    for entry in _partition_entries(state, scan.table_uuid, scan.partition_columns):
+        if entry[-1] in uuids:
+            groups.setdefault(entry[index], []).append(entry[-1])
+    if sum(map(len, groups.values())) < len(uuids):
+        return None
+    nulls = [groups.pop(None)] if None in groups else []
+    ordered = [groups[value] for value in sorted(groups, reverse=key.is_descending)]
+    return [*nulls, *ordered] if key.nulls_first else [*ordered, *nulls]
+
+
+def _follows_order(column: PartitionColumn, source: str) -> bool:
+    """Return True if a partition column never decreases as the column ``source`` grows, and is NULL where that is."""
+    if column.type.kind not in INTEGER_KINDS | DATETIME_KINDS:
+        return False
+    if column.source == source:
+        return True
+    derived = describe_generated(column)
+    if derived is None or f"c{derived.column.id}" != source or derived.column.type.kind not in IDENTICAL_KINDS:
+        return False
+    return derived.is_stable and derived.is_monotone and not derived.zones
 
 
 def _partition_column_indexes(scan: Scan) -> dict[int, int]:

@@ -8,7 +8,7 @@ handler node once the parameters are known.
 from __future__ import annotations
 
 import operator
-from collections.abc import Iterable, Sequence
+from collections.abc import Container, Iterable, Sequence
 from typing import Final
 
 import msgspec
@@ -71,6 +71,13 @@ def prune_phases(
     if len(pruned) == 1 and len(pruned[0].nodes) == 1:
         return pruned
     return _merge_local_phases(_drop_idle_nodes(pruned, analyses), analyses)
+
+
+def keep_partitions(phases: tuple[Phase, ...], uuids: Container[str]) -> tuple[Phase, ...]:
+    """Return the phases with the shards of only these partitions, and without the nodes that are then idle."""
+    kept = [replace(one, shards=tuple([own for own in one.shards if own.table_uuid in uuids])) for one in phases]
+    analyses = [_find_analysis(phase.relation) for phase in phases]
+    return _merge_local_phases(_drop_idle_nodes(kept, analyses), analyses)
 
 
 def _may_rule_out_shards(scan: Scan) -> bool:

@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from cratepy.errors import CrateError, StaleRouting
+from cratepy.execution.distributed.partition_rounds import plan_rounds
 from cratepy.execution.distributed.phases import NodeServices, read_local_inputs
 from cratepy.execution.engine.inputs import FragmentInput
 from cratepy.execution.local_operators import OperatorResult
@@ -56,10 +57,14 @@ class InlinePhases:
             return None
         try:
             phases = prune_phases(plan.phases, self._cluster.state, context)
+            rounds = plan_rounds(phases, self._cluster.state, context)
         except CrateError:
             return None
+        phases = phases if rounds is None else next(iter(rounds), phases)
         shards, missing = resolve_shards(self._copies, phases, self._services.node_id, plan.snapshots)
-        return None if missing else self.run_phase(phases[0], shards, context, rows_max=rows_max)
+        result = None if missing else self.run_phase(phases[0], shards, context, rows_max=rows_max)
+        # Further rounds need a task.
+        return result if rounds is None or (result is not None and result.count_rows() == rounds.count) else None
 
     def run_phase(
         self,

@@ -26,6 +26,7 @@ from cratepy.execution.distributed.fragment_host import FragmentHost
 from cratepy.execution.distributed.inline_phases import InlinePhases
 from cratepy.execution.distributed.kept_fragments import KeptFragments
 from cratepy.execution.distributed.messages import RunPlan
+from cratepy.execution.distributed.partition_rounds import PartitionRounds, plan_rounds
 from cratepy.execution.distributed.pg_sleep import Sleeps
 from cratepy.execution.distributed.phases import NodeServices, run_phases, to_client_error
 from cratepy.execution.distributed.query_context import QueryContext, QueryRegistry
@@ -46,7 +47,7 @@ from cratepy.execution.scan.materialized_rows import MaterializedRows
 from cratepy.execution.scan.sources import resolve_shards
 from cratepy.execution.scan.table_counts import TableCounts
 from cratepy.functions.shard_pruning import prune_phases
-from cratepy.model.plan.plans import MATERIALIZED_FOR_STEPS, QueryPlan, StatementContext, direct_leaf
+from cratepy.model.plan.plans import MATERIALIZED_FOR_STEPS, Phase, QueryPlan, StatementContext, direct_leaf
 from cratepy.model.plan.relations import KeyRead, RowCount
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.shards.lifecycle.searchable_copies import SearchableCopies
@@ -134,9 +135,13 @@ class QueryRunner:
                     try:
                         if plan.rollups:
                             plan = await self.rollup_reads.bind(plan, context, state_version)
-                        run = self._new_run(job, plan, context, materialized)
-                        await self._copies.wait_until_replicated(run.shards.values())
-                        result = await self._short_queries.try_run(job, run, state_version) or result
+                        state = self._cluster.state
+                        phases = plan.phases if plan.snapshots else prune_phases(plan.phases, state, context)
+                        if (rounds := plan_rounds(phases, state, context)) is not None:
+                            result = await self._run_rounds(job, plan, rounds, context, state_version)
+                        else:
+                            run = self._new_run(job, plan, phases, context, materialized)
+                            result = await self._try_short(job, run, state_version) or result
                     except (ShardFailed, ShardUnavailable) as failure:
                         raise shard_failure_error(failure, plan.phases, self._cluster.state) from failure
         except Exception as raised:
@@ -153,16 +158,41 @@ class QueryRunner:
             if allow_tuple_rows and result.rows is not None:
                 return Result(columns=plan.columns, rows=result.rows)
             return Result(columns=plan.columns, batches=result.as_batches(plan.columns) or [])
+        stream = self._start_stream(job, run, state_version, on_end)
+        first = await stream.receive()
+        if first is None:
+            return Result(columns=plan.columns)
+        return Result(columns=plan.columns, batches=[first], source=stream)
+
+    async def _try_short(self, job: Job, run: QueryContext, state_version: int) -> OperatorResult | None:
+        """Return the complete result of an execution, or None if it must run with streams."""
+        await self._copies.wait_until_replicated(run.shards.values())
+        return await self._short_queries.try_run(job, run, state_version)
+
+    def _start_stream(self, job: Job, run: QueryContext, state_version: int, on_end: OnEnd) -> QueryStream:
+        """Start the task of an execution, and return its stream. ``on_end`` is called even if this raises."""
         if self._nursery is None:
             error = JobKilled("Job killed. The node is shutting down")
             on_end(error, 0)
             raise error
         stream = QueryStream(on_end)
         self._nursery.start_soon(self._run_query_task, job, run, state_version, stream)
-        first = await stream.receive()
-        if first is None:
-            return Result(columns=plan.columns)
-        return Result(columns=plan.columns, batches=[first], source=stream)
+        return stream
+
+    async def _run_rounds(
+        self, job: Job, plan: QueryPlan, rounds: PartitionRounds, context: StatementContext, state_version: int
+    ) -> OperatorResult:
+        """Run a query over more and more of its partitions until it has enough rows, and return those."""
+        for phases in rounds:
+            run = self._new_run(job, plan, phases, context, {})
+            if (result := await self._try_short(job, run, state_version)) is not None:
+                for batch in result.as_batches(plan.columns) or ():
+                    rounds.add(batch)
+                continue
+            stream = self._start_stream(job, run, state_version, lambda _error, _rows: None)
+            while (received := await stream.receive()) is not None:
+                rounds.add(received)
+        return OperatorResult(batches=rounds.batches)
 
     async def _run_subplans(
         self,
@@ -219,12 +249,16 @@ class QueryRunner:
         return to_client_error(raised, job_id=job.context.job_id, name_of=self._services.name_of)
 
     def _new_run(
-        self, job: Job, plan: QueryPlan, context: StatementContext, materialized: dict[int, MaterializedRows]
+        self,
+        job: Job,
+        plan: QueryPlan,
+        phases: tuple[Phase, ...],
+        context: StatementContext,
+        materialized: dict[int, MaterializedRows],
     ) -> QueryContext:
-        """Create the state for one execution: prune shards, look up the local ones, and adapt the plan to the oldest
-        node.
+        """Create the state for one execution of the pruned phases: look up the local shards, and adapt the plan to the
+        oldest node.
         """
-        phases = plan.phases if plan.snapshots else prune_phases(plan.phases, self._cluster.state, context)
         shards, missing = resolve_shards(self._copies, phases, self._services.node_id, plan.snapshots)
         if missing:
             raise missing_shards_error(self._services.name_of(self._services.node_id), missing, self._cluster.state)
