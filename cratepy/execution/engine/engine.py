@@ -183,9 +183,11 @@ class Engine:
                 self._loop = None
 
     def prepare(self) -> None:
-        """Load DataFusion and create a session on this thread, so that the first fragment does not have to wait for
-        that.
+        """Load DataFusion and asyncio and create a session on this thread, so that the first fragment does not have to
+        wait for that.
         """
+        import cratepy.loop_thread  # noqa: F401
+
         kind = SessionOptions(1, BATCH_ROWS, ExecutionMode.SPILLING, False)
         self._sessions.put_back(self._sessions.take(kind), kind)
 

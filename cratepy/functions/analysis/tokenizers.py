@@ -149,7 +149,9 @@ def _keyword_tokenizer(settings: Settings) -> Tokenizer:
 
 def _standard_tokenizer(settings: Settings) -> Tokenizer:
     chars_max = integer_setting(settings, "max_token_length", TOKEN_CHARS_MAX, low=1, high=1 << 20)
-    return lambda text: split_long_tokens(_compile_cached(_STANDARD).findall(text), chars_max)
+    return lambda text: split_long_tokens(
+        (_STANDARD_ASCII if text.isascii() else _compile_cached(_STANDARD)).findall(text), chars_max
+    )
 
 
 def _lowercase_tokenizer(settings: Settings) -> Tokenizer:
