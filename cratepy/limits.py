@@ -1016,6 +1016,16 @@ DIRECTORY_ROWS_MIN: Final = 16
 DIRECTORY_LABELED_ROWS_MIN: Final = 2
 #: A segment with more stretches gets no directory. Building one takes 200 to 400 bytes of memory for each.
 DIRECTORY_STRETCHES_MAX: Final = 2_500_000
+#: A segment with fewer rows gets no filters of blocks, because reading it costs as little as probing them.
+FILTER_ROWS_MIN: Final = 512
+#: In a segment that no merge has written, a chunk with fewer distinct values gets no filter.
+FILTER_UNMERGED_VALUES_MIN: Final = 4_096
+#: The blocks that share one filter. Building it takes 12 bytes of memory for each of their values.
+FILTER_BLOCKS_MAX: Final = 64
+#: A filter is asked about this many values of an IN list, and one more for each so many rows that it could rule out.
+#: For a longer list, comparing the rows is faster.
+FILTER_PROBES_MIN: Final = 32
+FILTER_ROWS_PER_PROBE: Final = 256
 #: The merge policy counts a row as at least this many bytes, however well it is compressed.
 MERGE_ROW_BYTES_MIN: Final = 64
 #: Neighbouring segments of like size that are merged into one.

@@ -1,8 +1,9 @@
 """Corrupts a small shard's files in one byte, block or length at a time, and checks how the shard responds.
 
-The shard contains every feature (two codecs, objects, deletes, text indexes, a directory of series, a translog).
-Each corruption must be either *refused* (ShardFailed naming the file) or harmless (*right*: all answers are unchanged).
-The files are real, on a RAM disk, and are read in separate processes because a library may crash on bad bytes.
+The shard contains every feature (two codecs, objects, deletes, text indexes, a directory of series, filters, a
+translog). Each corruption must be either *refused* (ShardFailed naming the file) or harmless (*right*: all answers are
+unchanged). The files are real, on a RAM disk, and are read in separate processes because a library may crash on bad
+bytes.
 
 Only the newest translog may come back *shorter*, if its end is truncated or zeroed. That looks like a torn tail, so
 acknowledged records cannot be distinguished from unacknowledged ones. A changed byte in it is always detected after a
@@ -118,6 +119,7 @@ def make_specimen(root: Path) -> Specimen:
     assert any(chunk.raw_size for chunk in session.shard.segments()[0].blocks[0].chunks)
     assert {segment.id_file is None for segment in session.shard.segments()} == {False, True}
     assert session.shard.segments()[0].has_directory
+    assert any(segment.filters is not None for segment in session.shard.segments())
     flushed = ledger.count
     for step in (write(9, 2), write(10, 1), write(11, 1, "delete"), "sync", write(12, 2), "sync"):
         session.perform(step)

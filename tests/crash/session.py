@@ -25,7 +25,7 @@ from cratepy.model.catalog.schema import NEWEST_SEGMENT_FORMAT, ColumnDefinition
 from cratepy.model.cluster.routing import composite_id
 from cratepy.storage.buffer.buffered_segment import SearchableSegment
 from cratepy.storage.io.filesystem import FileSystem
-from cratepy.storage.operations import SearchRequest, WriteBatch
+from cratepy.storage.operations import ColumnRange, SearchRequest, WriteBatch
 from cratepy.storage.rows.tuple_rows import TupleRow
 from cratepy.storage.segment import segment_writing
 from cratepy.storage.segment.blocks import Layout
@@ -55,8 +55,10 @@ _OBJECT: Final = object_of((Field("a", INTEGER), Field("b", TEXT)))
 
 
 def always_write_directories() -> Any:
-    """Return a patch under which every sorted segment gets a directory of series, however few rows those have."""
-    return mock.patch.multiple(limits, DIRECTORY_ROWS_MIN=1, DIRECTORY_LABELED_ROWS_MIN=1)
+    """Return a patch under which segments get directories of series and filters, however few rows they have."""
+    return mock.patch.multiple(
+        limits, DIRECTORY_ROWS_MIN=1, DIRECTORY_LABELED_ROWS_MIN=1, FILTER_ROWS_MIN=1, FILTER_UNMERGED_VALUES_MIN=2
+    )
 
 
 @dataclass(frozen=True, slots=True)
@@ -417,8 +419,9 @@ class Session:
             self._check_search(state)
 
     def _check_directories(self) -> None:
-        """Check that each directory of series has the values of its segment's rows, reading all its pages."""
+        """Check that each directory of series has the values of its segment's rows, and that no filter hides one."""
         self.shard.blocks((), _compare_directories)
+        self.shard.blocks((), _probe_filters)
 
     def _check_search(self, state: dict[str, Row]) -> None:
         """Check a search with one query that every row with words matches and a second, optional query."""
@@ -518,4 +521,21 @@ def _compare_directories(segments: Sequence[SearchableSegment], layout: Layout) 
                 stored = (one.column(source) for one in live.segment.blocks if one.has(source))
                 values = [value for one in stored if one is not None for value in one.to_pylist()]
                 assert not values or listed == values, difference(f"directory of {source}", listed, values)
+    return {live.segment.key: () for live in segments}
+
+
+def _probe_filters(segments: Sequence[SearchableSegment], layout: Layout) -> dict[object, Sequence[int]]:
+    """Look up each stored string and integer of the segments that have filters, and choose no block."""
+    for segment in (live.segment for live in segments):
+        if segment.filters is None:
+            continue
+        for source in segment.filters.by_source.keys() & layout.types.keys():
+            for index, block in enumerate(segment.blocks):
+                stored = block.column(source)
+                for value in () if stored is None else stored.drop_null().to_pylist():
+                    # The members of an object are looked up as those of a key that has no chunk.
+                    is_object = layout.types[source] == _OBJECT
+                    key, wanted = (f"{source}['b']::text", json.loads(value).get("b")) if is_object else (source, value)
+                    listed = ColumnRange(key, values=frozenset([wanted]))
+                    assert wanted is None or segment.filters.narrow([index], listed, layout), (key, wanted)
     return {live.segment.key: () for live in segments}

@@ -114,5 +114,5 @@ def _to_range(column: ScanColumn, domain: Domain) -> ColumnRange:
         alternatives = tuple([_to_range(column, part) for part in domain.alternatives])
         found = ColumnRange(source, domain.low, domain.high, False, domain.values or frozenset(), alternatives)
     else:
-        found = ColumnRange(source, is_null=False)
+        found = ColumnRange(source, is_null=False, values=domain.values or frozenset())
     return ColumnRange(source, alternatives=(found, ColumnRange(source, is_null=True))) if domain.allows_null else found

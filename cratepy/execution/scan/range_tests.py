@@ -131,6 +131,8 @@ def _test_strings(block: LiveBlock, positions: np.ndarray | None, wanted: Column
         return _is_among(numbers if positions is None else numbers[positions], found)
     rows = block.row_count if positions is None else len(positions)
     spend_work(4 * _TEST_NS + _STRING_NS * rows + _VALUE_NS * len(wanted.values))
+    if positions is None and (mask := block.match_strings(wanted.source, wanted.values)) is not None:
+        return mask
     strings = block.column(wanted.source, positions).cast(pa.large_string())
     flags: np.ndarray = pc.is_in(strings, pa.array(wanted.values, strings.type)).to_numpy(zero_copy_only=False)
     return flags

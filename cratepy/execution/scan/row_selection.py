@@ -189,7 +189,7 @@ def plan_row_selection(scan: BlockScan, blocks: Sequence[BlockRows]) -> RowSelec
             rank = _Rank.CODES
         elif not lists_texts(wanted):
             rank = _Rank.NUMBERS
-        elif row_count(blocks) <= limits.EAGER_SCAN_ROWS_MAX:
+        elif row_count(blocks) <= limits.EAGER_SCAN_ROWS_MAX or _is_filtered(blocks, wanted):
             rank = _Rank.STRINGS
         else:
             continue
@@ -211,6 +211,11 @@ def _is_listed(blocks: Sequence[BlockRows], wanted: ColumnRange) -> bool:
         if not has_postings(block.block, wanted.source) and (unlisted := unlisted + block.row_count) > _UNLISTED_ROWS:
             return False
     return 2 * unlisted < row_count(blocks)
+
+
+def _is_filtered(blocks: Sequence[BlockRows], wanted: ColumnRange) -> bool:
+    """Return True if filters of values have chosen most of the blocks, which then are few or have many matches."""
+    return 2 * row_count([one for one in blocks if one.block.has_value_filter(wanted.source)]) > row_count(blocks)
 
 
 def _undecided(block: BlockRows, wanted: ColumnRange) -> ColumnRange | None:

@@ -119,8 +119,8 @@ class AccessPath(StrEnum):
         "They are extracted from the whole objects. A primary key inside an object is read as without `key_reads`.",
     )
     BLOCK_STATISTICS = (
-        "block_statistics", _READS, "execution.scan.pruning",
-        "Skipping blocks that cannot pass the filter",
+        "block_statistics", _READS, "execution.scan.pruning, storage.segment.block_filters",
+        "Skipping blocks that cannot pass the filter, by their bounds and by their filters of values",
         "All blocks are read.",
     )
     ROW_SELECTION = (
@@ -134,7 +134,7 @@ class AccessPath(StrEnum):
     LEADING_ROWS = (
         "leading_rows", _READS,
         "execution.scan.leading_rows, execution.scan.series_groups, execution.scan.late_materialization, "
-        "execution.scan.top_k",
+        "execution.scan.top_k, execution.distributed.partition_rounds",
         "The first rows in an order, overall or in each group: ORDER BY with LIMIT, also by `_score` or by time "
         "bucket, `min`, `max`, `min_by`, `max_by` and DISTINCT ON. Also any one row of each group of series, for "
         "DISTINCT.",

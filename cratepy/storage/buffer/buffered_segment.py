@@ -236,6 +236,7 @@ class BufferedSegment:
     runs: Final = locate_runs((), 1)
     has_directory: Final = False
     directory: Final = None
+    filters: Final = None
     vector_files: Final[Mapping[str, object]] = {}
 
     def __init__(self, block: BufferedBlock) -> None:

@@ -31,7 +31,7 @@ from cratepy.work_budget import spend_bytes
 _ENTRY_BYTES: Final = 2_048
 #: Strings are unpacked as a whole once single reads have cost one part in this many of that work.
 _WHOLE_PARTS: Final = 4
-#: Numbers are unpacked in part for a range of at most this share of the rows, and only so often before the whole is.
+#: A chunk is unpacked in part for a range of at most this share of the rows, and only so often before the whole is.
 _RANGE_SHARE_MAX: Final = 1 / 4
 _RANGE_READS_MAX: Final = 2
 #: Unpacking any chunk takes at least as long as unpacking this many bytes.
@@ -85,7 +85,7 @@ class UnpackedChunks:
         return None if is_cached else open_string_ranges(chunk, self._stored(chunk), rows)
 
     def read_range(self, chunk: ColumnChunk, wanted: range, *, rows: int, storage_type: pa.DataType) -> pa.Array | None:
-        """Return a few adjacent numbers of a chunk without caching them, or None if the whole chunk is better used.
+        """Return a few adjacent values of a chunk without caching them, or None if the whole chunk is better used.
 
         That is so if it is cached, or if reading ranges of it has cost about as much as unpacking it.
         """
@@ -94,6 +94,13 @@ class UnpackedChunks:
         reads: list[int] = self._cache.get((self._key, chunk.offset, "ranges"), lambda: ([0], _ENTRY_BYTES))
         if reads[0] >= _RANGE_READS_MAX or (sections := read_sections(self._stored(chunk))) is None:
             return None
+        if storage_type == pa.string():
+            if not isinstance(characters := sections[-1], Pages) or len(characters.pages) <= _WHOLE_PARTS:
+                return None
+            spend_bytes(chunk.raw_size - characters.size * (rows - len(wanted)) // rows + 2 * characters.page_bytes)
+            reads[0] += 1
+            read = open_string_ranges(chunk, self._stored(chunk), rows)
+            return None if read is None else read(wanted.start, wanted.stop)
         spend_bytes(chunk.size + len(wanted) * storage_type.byte_width + _FIXED_COST_BYTES)
         reads[0] += 1
         return unpack_range(chunk, sections, wanted, storage_type=storage_type)

@@ -7,6 +7,9 @@ lives in the node's cache, so it costs nothing on writes or on disk (Idreos, Ker
 
 A column whose strings or integers repeat, such as the names of series, gets *posting lists* in the same way: the
 positions of each value's rows, which a lookup finds without reading a cell.
+
+Where a stored filter leads a lookup to its blocks, most blocks are compared once or never. They get an index only when
+lookups have cost about as much as building it.
 """
 
 from __future__ import annotations
@@ -44,6 +47,8 @@ _LOOKUP_NS: Final = 3_000
 _POSITION_NS: Final = 20
 #: In a block with fewer rows, comparing all codes or numbers is as fast as a posting list.
 POSTINGS_ROWS_MIN: Final = 4_096
+#: Building the index of a column without a small dictionary takes as long as comparing all its rows this often.
+_COMPARISONS_PER_BUILD: Final = 24
 _NO_ROWS: Final[np.ndarray] = np.empty(0, np.uint16)
 assert limits.SEGMENT_BLOCK_ROWS <= 2**16
 
@@ -136,6 +141,8 @@ class IndexSearch:
             spend_work(_SEARCH_NS * len(spans))
             read = stored.reader(source, block.layout.type_of(source))
             runs = [run for low, high in spans if len(run := _binary_search(index, read, low, high))]
+        elif is_list and _is_left_to_filter(block, source):
+            return None
         else:
             if source not in self._selective:
                 spend_work(_SEARCH_NS * (3 + len(spans)))
@@ -192,8 +199,21 @@ def request_postings(block: LiveBlock, source: str, *, matches: int) -> None:
     if (build := _choose_postings(block, source, at_once=False)) is None:
         return
     is_worth = matches * _SELECTIVE <= block.row_count or (build is _build_string_postings and _is_coded(block, source))
-    if is_worth and _find_index(block, source, build, at_once=False) is None:
+    if is_worth and _find_index(block, source, build, at_once=False) is None and not _is_left_to_filter(block, source):
         _request_index(block, source, build, object())
+
+
+def _is_left_to_filter(block: LiveBlock, source: str) -> bool:
+    """Count a request for an index of values, and return True if a filter has led too few lookups to the block."""
+    chunk = block.stored.chunk_metadata(source)
+    if chunk is not None and 0 < chunk.count <= limits.ROW_SELECTION_DICTIONARY_VALUES_MAX:
+        return False
+    if not block.has_value_filter(source):
+        return False
+    key = block.live.segment.key, source, block.index, "lookups"
+    lookups: list[int] = block.cache.indexes.get(key, lambda: ([0], _ENTRY_OVERHEAD_BYTES))
+    lookups[0] += 1
+    return lookups[0] < _COMPARISONS_PER_BUILD
 
 
 def _is_coded(block: LiveBlock, source: str) -> bool:

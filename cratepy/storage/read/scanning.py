@@ -12,7 +12,7 @@ loop.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Hashable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import islice
 from typing import Any, Final, Literal, TypeVar
@@ -249,6 +249,27 @@ class LiveBlock:
         chunk = self.stored.chunk_metadata(source)
         return chunk is not None and chunk.encoding is Encoding.DICTIONARY
 
+    def has_value_filter(self, source: str) -> bool:
+        """Return True if a filter of the segment knows the block's values of a column."""
+        filters = self.live.segment.filters
+        try:
+            return filters is not None and self.time_slice is None and filters.covers(self.index, source, self.layout)
+        except SegmentDamaged as error:
+            raise self.fail_as_corrupt(error) from error
+
+    def match_strings(self, source: str, wanted: Collection[str]) -> np.ndarray | None:
+        """Return a mask of the live rows that have a wanted string, or None unless a segment stores those strings."""
+        stored = self.stored
+        if not isinstance(stored, StoredBlock) or not stored.has(source):
+            return None
+        if stored.schema.field(source).type != pa.string():
+            return None
+        try:
+            mask = stored.match_strings(source, wanted)
+        except SegmentDamaged as error:
+            raise self.fail_as_corrupt(error) from error
+        return mask if self.selection is None else mask[self.selection]
+
     def read_codes(self, source: str, stored_rows: np.ndarray | None) -> tuple[Codes | None, int]:
         """Return the codes of the stored rows at some positions (all if None), uncached, and their size in bytes."""
         if self.stored.has(source):
@@ -410,8 +431,8 @@ def live_blocks(
     on_corrupt: Callable[[SegmentDamaged], ShardFailed],
     choose: ChooseBlocks | None = None,
 ) -> list[LiveBlock]:
-    """Return the non-empty blocks of the segments, oldest first, skipping those whose statistics rule
-    out ``ranges``.
+    """Return the non-empty blocks of the segments, oldest first, skipping those whose statistics or filters
+    rule out ``ranges``.
     """
     try:
         chosen = {} if choose is None else choose(segments, layout)
@@ -423,7 +444,11 @@ def live_blocks(
         starts, deletes = live.segment.starts, live.deletes
         indexes = chosen.get(live.segment.key)
         spend_work(_SEGMENT_NS + _BOUNDS_NS * len(starts if indexes is None else indexes))
-        for index in live.segment.matching_blocks(ranges, layout) if indexes is None else indexes:
+        try:
+            indexes = live.segment.matching_blocks(ranges, layout) if indexes is None else indexes
+        except SegmentDamaged as error:
+            raise on_corrupt(error) from error
+        for index in indexes:
             selection, start = _selection(live, index, cache), starts[index]
             count = starts[index + 1] - start if selection is None else len(selection)
             if count:

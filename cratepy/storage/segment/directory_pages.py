@@ -1,4 +1,4 @@
-"""Writes and reads the ``directory`` file of a segment as pages, each of which has a checksum of its own.
+"""Writes and reads the ``directory`` and ``filters`` files of a segment as pages, each with a checksum of its own.
 
   magic (8) | format (u32) | size of the contents (u32) | their crc32c (u32) | contents | pages
 
@@ -80,6 +80,11 @@ class PageWriter:
         self._pages: list[bytes] = []
         self._size = 0
 
+    @property
+    def size(self) -> int:
+        """The bytes of the pages so far."""
+        return self._size
+
     def add(self, content: object) -> Page:
         """Append a page that holds a value as msgpack."""
         self._pages.append(data := msgspec.msgpack.encode(content))
@@ -112,7 +117,7 @@ class PageWriter:
 
 
 class PageFile:
-    """A mapped ``directory`` file. Its methods raise SegmentDamaged. Thread-safe."""
+    """A mapped file of pages. Its methods raise SegmentDamaged. Thread-safe."""
 
     __slots__ = ("_cache", "_check_size", "_data", "_key", "_path", "_start")
 
@@ -139,12 +144,12 @@ class PageFile:
 
     def read(self, page: Page, unpack: Callable[[memoryview], tuple[_T, int]]) -> _T:
         """Return what ``unpack`` makes of a page, through the cache. It also returns the size of that."""
-        found: _T = self._cache.get((self._key, "directory", page.offset), partial(self._unpack, page, unpack))
+        found: _T = self._cache.get((self._key, self._path, page.offset), partial(self._unpack, page, unpack))
         return found
 
     def cached(self, name: Hashable, make: Callable[[], tuple[_T, int]]) -> _T:
         """Return what ``make`` computes from this file, through the cache. It also returns the size of that."""
-        found: _T = self._cache.get((self._key, "directory", name), partial(_make_entry, make))
+        found: _T = self._cache.get((self._key, self._path, name), partial(_make_entry, make))
         return found
 
     def _unpack(self, page: Page, unpack: Callable[[memoryview], tuple[_T, int]]) -> tuple[_T, int]:
@@ -198,6 +203,16 @@ class NumberList:
     def bisect(self, value: int) -> tuple[int, bool]:
         """Return the index of the first item of an ascending list that is not below a value, and if it equals that."""
         return _bisect(self._list, self._read_items, value)
+
+    def between(self, low: int, high: int) -> list[int]:
+        """Return the items of an ascending list from ``low`` to below ``high``."""
+        firsts: Sequence[Any] = self._list.firsts
+        found: list[int] = []
+        for number in range(max(bisect_left(firsts, low) - 1, 0), bisect_left(firsts, high)):
+            items = self._read_items(number)
+            start = bisect_left(items, low)
+            found += items[start : bisect_left(items, high, start)]
+        return found
 
     def narrow(self, start: int, end: int, wanted: np.ndarray) -> np.ndarray:
         """Return the items of the ascending range ``start`` to ``end`` that are in pages with a wanted number."""

@@ -7,6 +7,7 @@
   ids            magic (8) | rows (u64) | sorted 32-bit hashes of ``_id`` | the row of each hash (u32); in format 3,
                  only if the bounds of the key columns cannot find rows
   directory      from format 4 on, the series of a sorted segment and where their rows are, if its rows form series
+  filters        from format 4 on, the blocks in which each value of a column may be, if a column has such a filter
   vectors-<col>  the usearch index of a vector column, if there is one
   deletes-<gen>  roaring bitmap of deleted rows; written by a flush, and only the newest is valid
 
@@ -14,7 +15,7 @@ Other components, such as the text index, are further files in the manifest entr
 are deleted; that changes, and each reader holds its own version.
 
 Opening checks the sizes of all files and the checksums of ``meta``, ``ids`` and the deletes. The checksum of a column
-chunk, or of a page of the directory, is checked when it is first read.
+chunk, or of a page of the directory or the filters, is checked when it is first read.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ import bisect
 import operator
 import re
 import struct
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -46,6 +47,7 @@ from cratepy.storage.io.filesystem import FileSystem
 from cratepy.storage.io.hashing import checksum_of
 from cratepy.storage.manifest import FileEntry, Manifest, SegmentEntry
 from cratepy.storage.operations import Bounds, ColumnRange
+from cratepy.storage.segment.block_filters import BlockFilters
 from cratepy.storage.segment.blocks import ID, Layout
 from cratepy.storage.segment.directory_pages import PageFile
 from cratepy.storage.segment.id_file import IdFile, is_id_file
@@ -62,6 +64,7 @@ COLUMNS: Final = "columns"
 META: Final = "meta"
 IDS: Final = "ids"
 DIRECTORY: Final = "directory"
+FILTERS: Final = "filters"
 DELETES_PREFIX: Final = "deletes-"
 VECTORS_PREFIX: Final = "vectors-"
 
@@ -132,6 +135,7 @@ class Segment:
         "blocks",
         "codec",
         "entry",
+        "filters",
         "id_file",
         "key",
         "key_search",
@@ -154,6 +158,7 @@ class Segment:
         path: Path,
         files: FileSystem,
         cache: ColumnCache,
+        filters: pa.Buffer | None = None,
     ) -> None:
         self.entry = entry
         self.number = entry.number
@@ -161,8 +166,8 @@ class Segment:
         self.rows = entry.rows
         #: The codec that the segment was written with.
         self.codec = meta.codec
-        #: The path and size of each mapped file, precomputed because building paths is expensive. The directory is
-        #: checked only when a page of it is read.
+        #: The path and size of each mapped file, precomputed because building paths is expensive. The directory and
+        #: the filters are checked only when a page of them is read.
         self._sizes = [(path / one.name, one.size) for one in entry.files if one.name in (COLUMNS, IDS)]
         #: The mapped vector index files and the opened vector indexes, by source.
         self.vector_files: dict[str, tuple[FileEntry, pa.Buffer]] = {}
@@ -201,11 +206,13 @@ class Segment:
             raise ShardFailed(f"{path} is damaged: its files disagree about the number of rows")
         #: The stored index of the ids. Without one, rows are found through ``key_search``.
         self.id_file = None if ids is None else IdFile(ids, self.rows)
-        self._directory = None
-        if directory is not None:
-            check = partial(_check_size, files, path / DIRECTORY, directory.size)
-            pages = PageFile(directory, path=str(path / DIRECTORY), check_size=check, cache=cache.indexes, key=self.key)
-            self._directory = SeriesDirectory(pages)
+
+        def open_pages(name: str, data: pa.Buffer) -> PageFile:
+            check = partial(_check_size, files, path / name, data.size)
+            return PageFile(data, path=str(path / name), check_size=check, cache=cache.indexes, key=self.key)
+
+        self._directory = None if directory is None else SeriesDirectory(open_pages(DIRECTORY, directory))
+        self.filters = None if filters is None else BlockFilters(open_pages(FILTERS, filters), self.blocks)
         recipe = find_common_recipe(self.blocks)
         #: None if some ids are stored, or blocks derive them in different ways.
         self.key_search = None if recipe is None else KeySearch(self.blocks, self.runs, recipe, cache, self.key)
@@ -302,18 +309,32 @@ class Segment:
         return self._bounds[source]
 
     def matching_blocks(
-        self, ranges: Iterable[ColumnRange], layout: Layout, among: Sequence[int] | None = None
+        self, ranges: Sequence[ColumnRange], layout: Layout, among: Sequence[int] | None = None
     ) -> Sequence[int]:
-        """Return the indexes of the blocks, all or those in ``among``, whose statistics do not rule out the ranges."""
+        """Return the indexes of the blocks, all or those in ``among``, whose statistics and filters do not rule out the
+        ranges. Raises SegmentDamaged.
+        """
         found = range(len(self.blocks)) if among is None else among
-        # The statistics of a key without a chunk cost a read, so the other ranges are tested first.
-        for wanted in sorted(ranges, key=lambda one: one.source not in self._columns.column_indexes):
-            if found and (blocks := self.statistics(wanted.source, layout)) is not None:
-                found = [index for index in found if may_match(blocks[index], wanted)]
+        stored = self._columns.column_indexes
+        for wanted in ranges:
+            if found and wanted.source in stored:
+                found = self._test_statistics(found, wanted, layout)
+        if self.filters is not None:
+            for wanted in ranges:
+                if found and wanted.values:
+                    found = self.filters.narrow(found, wanted, layout)
+        # The statistics of a key without a chunk cost a read, so they come last.
+        for wanted in ranges:
+            if found and wanted.source not in stored:
+                found = self._test_statistics(found, wanted, layout)
         return found
 
-    def may_match(self, index: int, ranges: Iterable[ColumnRange], layout: Layout) -> bool:
-        """Return False if the statistics prove that no row of block ``index`` is in all the ranges, otherwise True."""
+    def _test_statistics(self, among: Sequence[int], wanted: ColumnRange, layout: Layout) -> Sequence[int]:
+        blocks = self.statistics(wanted.source, layout)
+        return among if blocks is None else [index for index in among if may_match(blocks[index], wanted)]
+
+    def may_match(self, index: int, ranges: Sequence[ColumnRange], layout: Layout) -> bool:
+        """Return False if statistics or filters prove that no row of block ``index`` is in all the ranges."""
         return bool(self.matching_blocks(ranges, layout, (index,)))
 
     # --- rows by id --------------------------------------------------------------------------------------------------
@@ -455,6 +476,7 @@ def open_segment(files: FileSystem, directory: Path, entry: SegmentEntry, cache:
     columns = files.map(target / COLUMNS)
     ids = _map_checked(files, target, by_name[IDS]) if IDS in by_name else None
     series = files.map(target / DIRECTORY) if DIRECTORY in by_name else None
+    filters = files.map(target / FILTERS) if FILTERS in by_name else None
     encoded = _map_checked(files, target, by_name[META])
     meta_size = HEADER.unpack_from(encoded)[2] if encoded.size >= HEADER.size else 0
     for name, data, magic, size in ((COLUMNS, columns, COLUMNS_MAGIC, 0), (META, encoded, META_MAGIC, meta_size)):
@@ -464,7 +486,15 @@ def open_segment(files: FileSystem, directory: Path, entry: SegmentEntry, cache:
         stored = memoryview(encoded).cast("B")[HEADER.size :]
         meta = decode_meta(decompress(stored, meta_size or len(stored)))
         segment = Segment(
-            entry, meta, columns=columns, ids=ids, directory=series, path=target, files=files, cache=cache
+            entry,
+            meta,
+            columns=columns,
+            ids=ids,
+            directory=series,
+            filters=filters,
+            path=target,
+            files=files,
+            cache=cache,
         )
         if segment.id_file is None and segment.key_search is None:
             raise ShardFailed(f"{target / IDS} is missing")

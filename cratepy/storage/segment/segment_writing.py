@@ -7,6 +7,7 @@ Nothing is durable before :func:`sync_segment`, except the deletes files.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -30,6 +31,7 @@ from cratepy.storage.manifest import FileEntry, SegmentEntry
 from cratepy.storage.segment.blocks import BEST_COMPRESSION, DEFAULT_CODEC, ID, SYSTEM_TYPES, Layout
 from cratepy.storage.segment.derived_chunks import find_derived_chunks
 from cratepy.storage.segment.directory_writing import build_directory
+from cratepy.storage.segment.filter_writing import build_filters
 from cratepy.storage.segment.id_file import encode_id_file
 from cratepy.storage.segment.key_scatter import hash_stored_ids, needs_id_file
 from cratepy.storage.segment.object_storage import arrange_objects
@@ -39,6 +41,7 @@ from cratepy.storage.segment.segment import (
     COLUMNS_MAGIC,
     DELETES_PREFIX,
     DIRECTORY,
+    FILTERS,
     HEADER,
     IDS,
     META,
@@ -146,11 +149,14 @@ def write_segment(
     entries = [column_file.entry(COLUMNS), meta_file]
     entry = SegmentEntry(number=number, rows=rows, files=tuple(entries), format=layout.segment_format)
     columns = files.map(target / COLUMNS)
-    written = Segment(
-        entry, meta, columns=columns, ids=None, directory=None, path=target, files=files, cache=ColumnCache(0)
-    )
-    if entry.format >= DIRECTORY_SEGMENT_FORMAT and (parts := build_directory(written.blocks, written.runs, layout)):
-        entries.append(write_file(files, target, DIRECTORY, parts))
+    reopen = partial(Segment, entry, meta, columns=columns, ids=None, path=target, files=files, cache=ColumnCache(0))
+    written = reopen(directory=None)
+    if entry.format >= DIRECTORY_SEGMENT_FORMAT:
+        if parts := build_directory(written.blocks, written.runs, layout):
+            entries.append(write_file(files, target, DIRECTORY, parts))
+            written = reopen(directory=files.map(target / DIRECTORY))
+        if parts := build_filters(written, layout, is_merged=is_merged):
+            entries.append(write_file(files, target, FILTERS, parts))
     if needs_id_file(written):
         ids = encode_id_file(hash_stored_ids(written) if hashes is None else hashes())
         entries.append(write_file(files, target, IDS, ids))

@@ -8,7 +8,7 @@ place is not cached.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Final, TypeVar
 
 import numpy as np
@@ -27,9 +27,11 @@ from cratepy.storage.chunks.unpacked_chunks import UnpackedChunks
 from cratepy.storage.io.hashing import checksum_of
 from cratepy.storage.rows.cells import CellReader, cast_stored_column, cell_reader, read_null
 from cratepy.storage.segment.derived_chunks import DERIVATIONS
+from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import arrow_type, stored_type
 from cratepy.types.data_types import DataType
 from cratepy.types.fixed_width import from_numpy, is_fixed_width, to_numpy
+from cratepy.types.string_arrays import take_strings
 from cratepy.types.utf8 import escape_invalid_utf8, holds_text, is_utf8
 
 #: If fewer than one row in this many is selected, strings are copied, because building views would read all of them.
@@ -202,6 +204,18 @@ class StoredBlock:
         own: np.ndarray = positions - wanted.start
         return from_numpy(values[own], kind, None if is_valid is None else is_valid[own])
 
+    def match_strings(self, source: str, wanted: Collection[str]) -> np.ndarray:
+        """Return a mask of the rows whose string in a stored column is a wanted one. It is compared where it lies."""
+        column_index = self._columns.column_indexes[source]
+        chunk = self._verified_chunk(column_index)
+        if chunk.encoding is Encoding.DICTIONARY and self._is_valid_utf8(column_index):
+            listed = read_dictionary_array(chunk, self._bytes(chunk), self.row_count, pa.string())
+            flags = _match_strings(listed.dictionary, wanted).take(listed.indices)
+        else:
+            flags = _match_strings(self._decode_column(column_index), wanted)
+        mask: np.ndarray = (flags.fill_null(False) if flags.null_count else flags).to_numpy(zero_copy_only=False)
+        return mask
+
     def column(self, source: str) -> pa.Array | None:
         """Decode a column in storage representation, or return None if it was added later."""
         column_index = self._columns.column_indexes.get(source)
@@ -240,6 +254,8 @@ class StoredBlock:
             if live is not None:
                 views = take_string_views(views, live)
             return views, made + self._columns.unpacked.share(chunk, cache_key) + _ENTRY_BYTES
+        if is_text and live is not None and (few := self._unpack_few_strings(column_index, live)) is not None:
+            return cast_stored_column(few, target), few.get_total_buffer_size() + VIEW_BYTES * len(few) + _ENTRY_BYTES
         array = self._decode_column(column_index)
         is_map = chunk.encoding in (Encoding.PLAIN, Encoding.ARROW) and self._is_valid_utf8(column_index)
         if live is not None:
@@ -248,6 +264,15 @@ class StoredBlock:
             array, is_map = cast_stored_column(array, target), False
         size = self._columns.unpacked.share(chunk, cache_key) if is_map else array.get_total_buffer_size()
         return array, size + _ENTRY_BYTES
+
+    def _unpack_few_strings(self, column_index: int, positions: np.ndarray) -> pa.Array | None:
+        """Return some packed strings from their pages alone, or None if they are far apart or worth caching."""
+        chunk = self.chunks[column_index]
+        if not chunk.raw_size or not len(positions) or not self._is_valid_utf8(column_index):
+            return None
+        wanted = range(int(positions.min()), int(positions.max()) + 1)
+        found = self._columns.unpacked.read_range(chunk, wanted, rows=self.row_count, storage_type=pa.string())
+        return None if found is None else take_strings(found, positions - wanted.start)
 
     def _derived_execution_column(
         self, source: str, data_type: DataType, live: np.ndarray | None
@@ -432,3 +457,9 @@ class StoredBlock:
         """
         found: _T = self._columns.cache.get((self._columns.key, name[0], self.index, name[1]), make)
         return found
+
+
+def _match_strings(strings: pa.Array, wanted: Collection[str]) -> pa.Array:
+    """Return whether each string is a wanted one. Comparing takes a third of the time of hashing."""
+    listed = pa.array(wanted, strings.type)
+    return pc.equal(strings, listed[0]) if len(listed) == 1 else pc.is_in(strings, listed)

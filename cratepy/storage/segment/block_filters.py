@@ -1,0 +1,147 @@
+"""Reads a segment's ``filters`` file, which says in which blocks a value may be.
+
+Each value of a block is reduced to a *fingerprint*: its hash, scaled to a range that is some hundred times the number
+of the block's values. The filter of a column is one ascending list for up to 64 blocks::
+
+    fingerprint · number of blocks + position of the block
+
+The entries of one value are therefore adjacent, and a probe reads one page for all the blocks. The list is stored as
+compressed differences, like a Golomb-coded set. That takes about 2 + log2(1 / p) bits for a value, where p is the share
+of the other blocks that a probe fails to rule out. Deleted rows are included. See decision 0113.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Sequence
+from functools import cached_property
+from typing import Any, Final
+
+import msgspec
+import numpy as np
+import xxhash
+
+from cratepy import limits
+from cratepy.decoders import make_msgpack_decoder
+from cratepy.model.catalog.full_text import subcolumn_path
+from cratepy.storage.io.hashing import splitmix64
+from cratepy.storage.operations import ColumnRange
+from cratepy.storage.segment.blocks import Layout
+from cratepy.storage.segment.directory_pages import NumberList, Page, PagedList, PageFile
+from cratepy.storage.segment.stored_blocks import StoredBlock
+from cratepy.types.data_types import TEXT, TypeKind
+from cratepy.work_budget import spend_work
+
+#: What a filter has hashed: the strings or the integers of a column, or the scalars in the texts of an object column.
+STRINGS: Final = "strings"
+INTEGERS: Final = "integers"
+MEMBERS: Final = "members"
+#: The kinds whose values are equal only if their stored strings are.
+STRING_KINDS: Final = frozenset({TypeKind.TEXT, TypeKind.UUID, TypeKind.IP})
+#: The bits of a hash that its fingerprint is made from.
+HASH_BITS: Final = 32
+_INTEGER_LIMIT: Final = 2**63
+#: A decoded list of pages takes about this many times its bytes.
+_DECODED_BYTES: Final = 12
+#: The rough time in nanoseconds for looking up one value in a cached page.
+_PROBE_NS: Final = 4_000
+
+
+class Filter(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The filter of one column in some blocks. ``page`` has its list."""
+
+    kind: str
+    #: The ascending indexes of the blocks.
+    blocks: list[int]
+    #: Fingerprints are below this number, which is at most 2³².
+    fingerprints: int
+    page: Page
+
+
+class FilterContents(msgspec.Struct, frozen=True):
+    """The contents of a ``filters`` file. Readers ignore other keys, and filters of other kinds."""
+
+    #: The filters of each column, sub-column and object column, by source. A block is in at most one of a source's.
+    filters: dict[str, list[Filter]]
+
+
+#: Created at import, because msgspec crashes if two threads first inspect a type concurrently.
+_decode_contents: Final = make_msgpack_decoder(FilterContents).decode
+_decode_list: Final = make_msgpack_decoder(PagedList).decode
+
+
+class BlockFilters:
+    """The filters of one segment. Its methods raise SegmentDamaged. Thread-safe."""
+
+    def __init__(self, file: PageFile, blocks: Sequence[StoredBlock]) -> None:
+        self._file, self._blocks = file, blocks
+
+    @cached_property
+    def by_source(self) -> dict[str, list[Filter]]:
+        """The filters in the contents of the file."""
+        filters: dict[str, list[Filter]] = _decode_contents(self._file.read_contents()).filters
+        return filters
+
+    def narrow(self, among: Sequence[int], wanted: ColumnRange, layout: Layout) -> Sequence[int]:
+        """Return the indexes in ``among`` without those of the blocks that have none of a range's listed values."""
+        absent: set[int] = set()
+        for one, covered in self._find_filters(wanted.source, layout):
+            asked = covered.intersection(among)
+            rows = sum([self._blocks[index].row_count for index in asked])
+            probes_max = limits.FILTER_PROBES_MIN + rows // limits.FILTER_ROWS_PER_PROBE
+            if asked and len(wanted.values) <= probes_max and (hashes := _hash_values(wanted.values, one.kind)):
+                absent |= self._find_absent(one, asked, hashes)
+        return [index for index in among if index not in absent] if absent else among
+
+    def covers(self, index: int, source: str, layout: Layout) -> bool:
+        """Return True if a filter can rule out values of a column in a block."""
+        return any(index in covered for _, covered in self._find_filters(source, layout))
+
+    def _find_filters(self, source: str, layout: Layout) -> Iterator[tuple[Filter, set[int]]]:
+        """Yield the filters that hold a column's values as a scan reads them now, each with its blocks."""
+        leaf = layout.subcolumns.get(source)
+        if (kind := layout.types.get(source) if leaf is None else leaf.type) is None:
+            return
+        # After a widening, the column has other values than those that were hashed.
+        stored_kind = INTEGERS if kind.is_integer else STRINGS if kind.kind in STRING_KINDS else None
+        for one in self.by_source.get(source, ()):
+            if one.kind == stored_kind:
+                yield one, set(one.blocks)
+        if leaf is not None and (kind == TEXT or kind.is_integer):
+            # The values of a key that has a chunk are missing from the texts.
+            chunk = subcolumn_path(leaf.base, *leaf.path)
+            for one in self.by_source.get(leaf.base, ()):
+                if one.kind == MEMBERS:
+                    yield one, {index for index in one.blocks if not self._blocks[index].has(chunk)}
+
+    def _find_absent(self, one: Filter, asked: set[int], hashes: Sequence[int]) -> set[int]:
+        """Remove from the ``asked`` blocks those that have the fingerprint of a hash, and return the rest."""
+        entries, count = self._file.read(one.page, self._unpack_list), len(one.blocks)
+        for value in hashes:
+            spend_work(_PROBE_NS)
+            first = ((value >> HASH_BITS) * one.fingerprints >> HASH_BITS) * count
+            asked.difference_update([one.blocks[entry - first] for entry in entries.between(first, first + count)])
+            if not asked:
+                break
+        return asked
+
+    def _unpack_list(self, data: memoryview) -> tuple[NumberList, int]:
+        return NumberList(self._file, _decode_list(data)), _DECODED_BYTES * len(data)
+
+
+def hash_integers(values: np.ndarray) -> np.ndarray:
+    """Return the hash of each signed integer (uint64), which does not depend on its width."""
+    return splitmix64(values.astype(np.int64, copy=False).view(np.uint64))
+
+
+def _hash_values(values: Collection[Any], kind: str) -> list[int] | None:
+    """Return the hashes that a filter of this kind has for SQL values, or None if it cannot tell."""
+    types = set(map(type, values))
+    if types == {int} and kind == INTEGERS:
+        numbers = np.array([value for value in values if -_INTEGER_LIMIT <= value < _INTEGER_LIMIT], np.int64)
+        hashes: list[int] = hash_integers(numbers).tolist()
+        return hashes
+    if types == {int} and kind == MEMBERS:
+        values = [*map(str, values), *(["-0"] if 0 in values else [])]
+    elif types != {str} or kind == INTEGERS:
+        return None
+    return [xxhash.xxh3_64_intdigest(value.encode(errors="surrogatepass")) for value in values]
