@@ -75,7 +75,7 @@ def plan_rounds(phases: tuple[Phase, ...], state: ClusterState, context: Stateme
         return None
     sources = [column.source for column in scan.columns if column.id == key.expression.id]
     offset = _evaluate_offset(caps[-1], context)
-    if not sources or end is None or not 0 <= offset < end <= limits.TOP_ROWS_MAX:
+    if not sources or end is None or not 0 <= offset < end <= limits.LEADING_ROWS_MAX:
         return None
     uuids = {source.table_uuid for source in phases[0].shards}
     ordered = order_partitions(state, scan, uuids, sources[0], key)
@@ -120,5 +120,5 @@ def _is_one_top_k(
 
 
 def _evaluate_offset(limit: Limit, context: StatementContext) -> int:
-    offset: int | None = limit.offset and evaluate_expression(limit.offset, NO_COLUMNS, context)
+    offset: int | None = None if limit.offset is None else evaluate_expression(limit.offset, NO_COLUMNS, context)
     return offset or 0

@@ -257,7 +257,7 @@ class LiveBlock:
         except SegmentDamaged as error:
             raise self.fail_as_corrupt(error) from error
 
-    def match_strings(self, source: str, wanted: Collection[str]) -> np.ndarray | None:
+    def match_strings(self, source: str, wanted: Collection[Any]) -> np.ndarray | None:
         """Return a mask of the live rows that have a wanted string, or None unless a segment stores those strings."""
         stored = self.stored
         if not isinstance(stored, StoredBlock) or not stored.has(source):

@@ -112,8 +112,13 @@ def make_events(count: int) -> list[tuple[Any, ...]]:
 def test_a_probe_after_a_restart_reads_few_pages_and_no_chunk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "FILTER_BLOCKS_MAX", 64)
     write(tmp_path, _EVENTS, events := make_events(128 * 40)).close()
-    shard, pages, verify = open_shard(tmp_path, definition=table(_EVENTS), create=False), [], PageFile._verify
-    monkeypatch.setattr(PageFile, "_verify", lambda *arguments: pages.append(1) or verify(*arguments))
+    shard, pages, verify = open_shard(tmp_path, definition=table(_EVENTS), create=False), list[Any](), PageFile._verify
+
+    def count_page(*arguments: Any) -> memoryview:
+        pages.append(arguments)
+        return verify(*arguments)
+
+    monkeypatch.setattr(PageFile, "_verify", count_page)
     monkeypatch.setattr(StoredBlock, "_verified_chunk", None)
     assert find_blocks(shard, "c1", events[1000][0]) == [1000 // 128]
     assert len(pages) == 3  # The contents, the list of pages, and one of them.
