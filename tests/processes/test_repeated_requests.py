@@ -7,13 +7,15 @@ import json
 from collections import Counter
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import closing, suppress
 from http.client import HTTPException
 from pathlib import Path
 
 import pytest
 
+from cratepy.protocols.ingest.grpc import Code
 from harness import shippers
+from harness.grpc_client import METHODS, GrpcClient, frame_message
 from harness.processes import Cluster, Node, polls
 from tests.processes.test_otlp import PROTOBUF, encode_logs
 from tests.processes.waiting import wait_until_green
@@ -74,6 +76,16 @@ def test_concurrent_and_later_attempts_on_all_nodes_store_a_request_once(cluster
         assert send(cluster.nodes[1], protocol, schema, lines, is_zipped=True)[0] < 300
     stored = {line: count for line, count in count_lines(first, schema).items() if line.startswith(f"{protocol} ")}
     assert stored == Counter(line for _, line in many + few + coarse * 3)
+
+
+def test_a_request_over_grpc_is_recognized_there_and_over_http(cluster: Cluster) -> None:
+    lines = [(FINE_NS, "over grpc")]
+    for node in cluster.nodes[:2]:
+        with closing(GrpcClient(node.host, node.http_port)) as client:
+            answer = client.call(METHODS["logs"], frame_message(encode_otlp(lines)), {"default-schema": "retried"})
+            assert answer.code == Code.OK
+    assert send(cluster.nodes[2], "otlp", "retried", lines)[0] == 200
+    assert count_lines(cluster.nodes[0], "retried")["over grpc"] == 1
 
 
 def test_ids_of_bulk_identify_records_in_other_requests_but_never_hide_other_values(cluster: Cluster) -> None:

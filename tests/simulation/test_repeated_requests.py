@@ -132,7 +132,7 @@ def test_only_requests_that_cannot_be_new_are_recognized() -> None:
     run(script)
 
 
-@pytest.mark.parametrize("is_partitioned", [True, False])
+@pytest.mark.parametrize("is_partitioned", [True, pytest.param(False, marks=pytest.mark.long)])
 def test_a_retry_stores_exactly_the_rows_that_the_table_lacks(is_partitioned: bool) -> None:
     async def script(cluster: Cluster) -> None:
         lines = [f"line {number}" for number in range(43)]
