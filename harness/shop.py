@@ -157,6 +157,12 @@ def _encode_attributes(attributes: dict[str, str | int]) -> list[dict[str, Any]]
 
 
 def _encode_span(span: Span) -> dict[str, Any]:
+    attributes: dict[str, str | int] = {} if span.parent_id else {"http.route": span.name.removeprefix("GET ")}
+    events = []
+    if span.has_failed and span.parent_id:
+        attributes = {"db.host": TROUBLED_HOST, "db.pool.size": 20}
+        error = _encode_attributes({"exception.type": "PoolTimeout", "exception.message": "No connection is free"})
+        events.append({"timeUnixNano": f"{span.end_us}000", "name": "exception", "attributes": error})
     return {
         "traceId": span.trace_id,
         "spanId": span.span_id,
@@ -165,6 +171,8 @@ def _encode_span(span: Span) -> dict[str, Any]:
         "startTimeUnixNano": f"{span.start_us}000",
         "endTimeUnixNano": f"{span.end_us}000",
         "status": {"code": 2 if span.has_failed else 1},
+        "attributes": _encode_attributes(attributes),
+        "events": events,
     }
 
 

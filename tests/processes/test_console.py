@@ -2,18 +2,22 @@
 
 import csv
 import hashlib
+import io
 import itertools
 import json
 import re
 import shutil
+from datetime import datetime
 from pathlib import Path
-from urllib.parse import urlencode
+from urllib.parse import parse_qs, urlencode
 
 import pytest
 from axe_playwright_python.base import AXE_SCRIPT, AxeResults
 from playwright.sync_api import expect, sync_playwright
 
 import cratepy
+from cratepy.functions.promql.instant import INSTANT_FUNCTIONS
+from cratepy.functions.promql.ranges import RANGE_FUNCTIONS
 from harness.processes import Cluster, SqlError, polls
 from harness.shop import HOSTS, TROUBLED_HOST, encode_requests, observe
 from tests import effort
@@ -23,7 +27,7 @@ CONSOLE = Path(__file__).parents[2] / "cratepy/server/console"
 ENDLESS = "SELECT pg_sleep(200)"
 SHOP_START_MS = 1_767_225_630_000
 MARKUP = """<img src=x onerror="alert('&amp;')"> <mark>"""
-DESKTOP, PHONE = {"width": 1280, "height": 720}, {"width": 390, "height": 720}
+DESKTOP, PHONE = {"width": 1366, "height": 768}, {"width": 390, "height": 720}
 #: The checks that passed are left out, because they are expensive to describe and to transfer.
 FIND_VIOLATIONS = "axe.run({reporter: 'no-passes', resultTypes: ['violations']})"
 expect.set_options(timeout=30_000)
@@ -34,7 +38,7 @@ def tab():
     """One browser tab for all tests, because opening one costs seconds."""
     program = shutil.which("chromium") or pytest.skip("needs apt-get install -y chromium")
     with sync_playwright() as playwright:
-        yield playwright.chromium.launch(executable_path=program).new_page()
+        yield playwright.chromium.launch(executable_path=program).new_page(viewport=DESKTOP, timezone_id="UTC")
 
 
 @pytest.fixture
@@ -441,16 +445,74 @@ def shop(node):
 
 def explore(page, node, **state):
     times = {"from": "2026-01-01T00:00:00Z", "to": "2026-01-01T00:06:00Z"}
-    page.goto(f"{node.url}/#explore?{urlencode(times | state)}")
+    page.goto(f"{node.url}/#explore?{urlencode(times | state, doseq=True)}")
 
 
-def test_logs_are_searched_filtered_zoomed_and_traced(page, node, shop):
+def drag_across_chart(page, start, end):
+    """Drag between two fractions of the chart's width."""
+    box = page.locator(".u-over").bounding_box()
+    page.mouse.move(box["x"] + box["width"] * start, box["y"] + 20)
+    page.mouse.down()
+    page.mouse.move(box["x"] + box["width"] * end, box["y"] + 20, steps=3)
+    page.mouse.up()
+
+
+def read_export(page, button):
+    with page.expect_download() as download:
+        press(page, button)
+    return download.value.path().read_bytes().decode("utf-8-sig")
+
+
+def test_a_spike_of_errors_leads_to_a_record_its_context_its_trace_and_the_slow_span(page, node, shop):
+    logs = sorted((log for tick in shop for log in tick.logs), key=lambda log: log.span.end_us)
+    explore(page, node, schema="otel", table="logs")
+    sees(page, f"{sum(log.severity == 'ERROR' for log in logs)} errors")
+    drag_across_chart(page, 0.8, 0.99)
+    expect(page.get_by_label("From, in UTC")).to_have_value(re.compile("T00:04:4"))
+    start_us = datetime.fromisoformat(parse_qs(page.url.partition("?")[2])["from"][0]).timestamp() * 1e6
+    errors = [log for log in logs if log.severity == "ERROR" and log.span.end_us >= start_us]
+    press(page, "severity_text")
+    expect(page.get_by_role("group", name="Top values of severity_text")).to_contain_text(f"ERROR{len(errors)}−")
+    press(page, "Only severity_text = ERROR")
+    expect(page.locator(".record")).to_have_count(len(errors))
+
+    chosen = errors[-3]
+    page.locator(".record summary").nth(2).click()
+    press(page, "Show context")
+    context = page.get_by_role("dialog", name="Context")
+    lines = context.locator(".record summary > span")
+    expect(lines).to_have_text([log.body for log in logs if log.span.service == "payments"])
+    press(page, "service = payments")
+    place = logs.index(chosen)
+    expect(lines).to_have_text([log.body for log in logs[place - 50 : place + 51]])
+    expect(context.locator(".record").nth(50)).to_have_attribute("aria-current", "true")
+    expect(context.locator("[aria-current]")).to_be_in_viewport()
+    context.locator("[aria-current] summary").click()
+    sees(page, chosen.span.span_id, "explore-context")
+
+    context.get_by_role("button", name="Show trace").click()
+    expect(page.get_by_role("dialog", name=f"Trace {chosen.span.trace_id}")).to_be_visible()
+    page.reload()  # The address alone has to bring all of it back.
+    spans = page.locator(".waterfall li > button")
+    expect(spans).to_contain_text(["GET /checkout failed", "load cart", "charge card failed slowest 1 log800 ms"])
+    expect(page.locator(".axis span span")).to_contain_text(["0 ms", "200 ms", "400 ms", "600 ms"])
+    details = page.get_by_role("group", name="Details of charge card")
+    for text in ("db.pool.size20", "exception after 800 ms", "exception.typePoolTimeout", chosen.body):
+        expect(details).to_contain_text(text)
+    sees(page, "3 spans in", "explore-trace")
+    page.keyboard.press("Escape")
+    expect(page.get_by_role("dialog")).to_have_count(1)
+    press(page, "Close context")
+    expect(page.locator(".record")).to_have_count(len(errors))
+
+
+def test_logs_are_searched_filtered_and_zoomed(page, node, shop):
     logs = [log for tick in shop for log in tick.logs]
     explore(page, node)
     sees(page, f"{len(logs):,} records", "explore-logs")
     expect(page.locator(".record")).to_have_count(100)
     assert page.locator(".record").nth(11).bounding_box()["y"] < DESKTOP["height"]
-    page.get_by_role("searchbox").fill("CHECKOUT returned")
+    page.get_by_role("searchbox", name="Search").fill("CHECKOUT returned")
     page.keyboard.press("Enter")
     checkouts = [log for log in logs if log.attributes.get("http.route") == "/checkout"]
     sees(page, f"{len(checkouts)} records")
@@ -459,18 +521,7 @@ def test_logs_are_searched_filtered_zoomed_and_traced(page, node, shop):
     press(page, "Only attributes.http.status = 504")
     failed = [log for log in checkouts if log.span.has_failed]
     sees(page, f"{len(failed)} records")
-    page.reload()
-    sees(page, f"{len(failed)} records")
-    page.locator(".record summary").first.click()
-    press(page, "Show trace")
-    expect(page.locator(".trace li")).to_contain_text(["GET /checkout failed", "load cart", "charge card failed"])
-    sees(page, max(failed, key=lambda log: log.span.end_us).span.trace_id, "explore-trace")
-    press(page, "Close trace")
-    box = page.locator(".u-over").bounding_box()
-    page.mouse.move(box["x"] + box["width"] / 2, box["y"] + 20)
-    page.mouse.down()
-    page.mouse.move(box["x"] + box["width"] * 0.9, box["y"] + 20, steps=3)
-    page.mouse.up()
+    drag_across_chart(page, 0.5, 0.9)
     expect(page.get_by_label("From, in UTC")).to_have_value(re.compile("T00:0(3|2:5)"))
     page.get_by_text("SQL", exact=True).last.click()
     shown = page.locator(".shown-sql pre").first.inner_text()
@@ -578,14 +629,167 @@ def test_a_record_without_a_message_shows_its_values(page, node, create_events):
     assert page.locator(".record b").evaluate("level => level.scrollWidth <= level.clientWidth")
 
 
-def test_a_range_is_in_utc_and_may_begin_before_1970(page, node, create_events):
+def test_a_link_is_in_utc_and_times_are_shown_in_the_zone_of_the_browser(page, node, create_events):
     create_events("n INTEGER")
     node.sql("INSERT INTO events VALUES ('1969-07-20T20:17:40', 11)")
     with page.context.browser.new_context(timezone_id="Asia/Kolkata") as context:
         abroad = context.new_page()
         explore(abroad, node, schema="doc", table="events", **{"from": "1969-07-20T20:00", "to": "1969-07-20 21:00"})
         sees(abroad, "1 record ")
+        sees(abroad, "1969-07-21 01:47:40")
+        abroad.get_by_label("From, in Asia").fill("1969-07-21T01:45")
+        abroad.keyboard.press("Enter")
+        expect(abroad).to_have_url(re.compile("from=1969-07-20T20%3A15%3A00"))
+        abroad.get_by_label("Time zone").select_option("UTC")
         sees(abroad, "1969-07-20 20:17:40")
+
+
+def test_a_mistake_in_a_search_is_marked(page, node, create_events):
+    create_events("message TEXT", ["failed to renew"], ["failed to start"])
+    explore(page, node, schema="doc", table="events", search="failed -renew")
+    expect(page.locator(".record summary > span")).to_have_text(["failed to start"])
+    page.get_by_role("searchbox", name="Search").fill("😀 failed (to")
+    page.keyboard.press("Enter")
+    expect(page.get_by_role("alert").locator("mark")).to_have_text("(")
+    expect(page.locator(".record")).to_have_count(0)
+
+
+def test_control_characters_do_not_garble_a_line_and_exports_keep_the_text(page, node, create_events):
+    texts = ["=1+1", "\x1b[1;31m failed\x1b[0m \x1b]8;;http://a\x07to open \u202egpj.exe\x08"]
+    create_events("message TEXT, o OBJECT", *([text, {"n": -number}] for number, text in enumerate(texts, 1)))
+    for search in ("failed", ""):
+        explore(page, node, schema="doc", table="events", search=search)
+        expect(page.locator(".record mark")).to_have_text(search.split())
+        expect(page.locator(".record summary > span").first).to_have_text("failed to open ‹U+202E›gpj.exe‹U+0008›")
+    page.get_by_label("Show o.n as a column").click()
+    expect(page.locator(".record summary > i")).to_have_text(["-2", "-1"])
+    assert list(csv.reader(io.StringIO(read_export(page, "Export CSV")))) == [
+        ["ts", "o.n", "message"],
+        ["2026-01-01T00:00:31.000Z", "-2", texts[1]],
+        ["2026-01-01T00:00:30.000Z", "-1", "'=1+1"],
+    ]
+    assert [json.loads(line) for line in read_export(page, "Export JSON lines").splitlines()] == [
+        {"ts": "2026-01-01T00:00:31.000Z", "message": texts[1], "o": {"n": -2}},
+        {"ts": "2026-01-01T00:00:30.000Z", "message": texts[0], "o": {"n": -1}},
+    ]
+
+
+@pytest.mark.parametrize(
+    ("column", "levels"),
+    [
+        ("severity_number", (9, 13, 21)),
+        pytest.param("level", (30, 40, 50), marks=pytest.mark.long),
+        pytest.param("severity", (6, 4, 3), marks=pytest.mark.long),
+        pytest.param("status", (200, 404, 503), marks=pytest.mark.long),
+    ],
+)
+def test_a_severity_is_colored_by_its_number(page, node, create_events, column, levels):
+    create_events(f"message TEXT, {column} INTEGER", *(["text", level] for level in levels))
+    explore(page, node, schema="doc", table="events")
+    expect(page.locator(".record")).to_have_class(["record error", "record warning", "record other"])
+    expect(page.locator("figcaption")).to_contain_text(re.compile(r"3 records\s+1 error\s+1 warning"))
+
+
+@pytest.mark.long
+def test_explore_opens_on_recent_rows_and_an_empty_range_says_where_the_times_lie(page, node, create_events):
+    create_events("message TEXT", ["old"], ["less old"])
+    node.sql("CREATE TABLE recent (ts TIMESTAMPTZ, message TEXT)")
+    node.sql("INSERT INTO recent VALUES (now() - INTERVAL '1 minute', 'a minute ago')")
+    page.goto(f"{node.url}/#explore")
+    sees(page, "a minute ago")
+    page.get_by_label("Table", exact=True).select_option(label="doc.events")
+    sees(page, "times lie between 2026-01-01 00:00:30 and 2026-01-01 00:00:31", "explore-empty")
+    press(page, "Go to the newest rows")
+    expect(page.locator(".record summary > span")).to_have_text(["less old", "old"])
+    node.sql("DROP TABLE recent")
+
+
+@pytest.mark.long
+def test_top_values_filter_by_missing_and_untyped_values(page, node, create_events):
+    create_events("host TEXT, loose OBJECT(IGNORED)", ["a", {"k": 1}], ["a", {"k": "1"}], [None, {"k": 1}], ["b", {}])
+    explore(page, node, schema="doc", table="events", field=['["host"]', '["loose","k"]'])
+    expect(page.locator(".values").first.locator("div")).to_have_text(["a2−", "b1−", "(no value)1−"])
+    sees(page, "Counted in 4 records", "explore-fields")
+    for button, count in {
+        "Only host = (no value)": 1,
+        "Exclude host = (no value)": 3,
+        "Exclude host = a": 2,
+        "Only loose.k = 1": 2,
+        'Only loose.k = "1"': 1,
+        "Exclude loose.k = (no value)": 3,
+    }.items():
+        expect(page.get_by_text("Counted in 4 records")).to_have_count(2)
+        press(page, button)
+        expect(page.locator(".record")).to_have_count(count)
+        expect(page.get_by_text("Counted in 4 records")).to_have_count(0)
+        page.locator(".chip").click()
+
+
+@pytest.mark.long
+def test_a_large_result_is_counted_and_exported_in_part_and_equal_times_keep_their_order(page, node, create_events):
+    create_events("message TEXT, n INTEGER")
+    rows = f"SELECT {SHOP_START_MS} + n / 200 * 200::bigint, 'line ' || n, n % 2 FROM generate_series(0, 299999) g(n)"
+    node.sql(f"INSERT INTO events {rows}")
+    explore(page, node, schema="doc", table="events", field='["n"]')
+    sees(page, "Counted in the newest 250,000 records")
+    assert len(read_export(page, "Export JSON lines").splitlines()) == 10_000
+    sees(page, "Only the newest 10,000 records were exported")
+    explore(page, node, schema="doc", table="events", search="1210")
+    expect(page.locator(".record")).to_have_count(1)
+    page.locator(".record summary").click()
+    press(page, "Show context")
+    expect(page.locator("dialog .record summary > span")).to_have_text([f"line {n}" for n in range(1160, 1261)])
+
+
+@pytest.mark.long
+def test_traces_are_listed_by_service_duration_and_status(page, node, shop):
+    spans = [span for tick in shop for span in tick.spans if span.service == "payments"]
+    explore(page, node, mode="traces", min=150)
+    page.get_by_label("Service").select_option("payments")
+    links = page.get_by_role("group", name="Traces").get_by_role("link")
+    slow = [span for span in spans if span.end_us - span.start_us >= 150_000]
+    expect(links).to_have_text(["frontend: GET /checkout"] * len(slow))
+    page.get_by_label("Status").select_option("ok")
+    press(page, "Slowest")
+    passed = sorted((span for span in slow if not span.has_failed), key=lambda span: span.start_us - span.end_us)
+    expect(links).to_have_count(len(passed))
+    expect(links.first).to_have_attribute("href", re.compile(passed[0].trace_id))
+    sees(page, f"{len(passed)} spans", "explore-traces")
+    links.first.click()
+    press(page, "Show the trace's logs")
+    logs = [log.body for tick in shop for log in tick.logs if log.span.trace_id == passed[0].trace_id]
+    expect(page.locator(".record summary > span")).to_have_text(logs[::-1])
+
+
+@pytest.mark.long
+def test_promql_lists_metrics_and_completes_names_and_labels(page, node, shop):
+    explore(page, node, mode="promql")
+    metrics = page.get_by_role("region", name="Metrics").get_by_role("button")
+    expect(metrics).to_have_text(["cpu_usage", "http_requests_total"])
+    editor = page.get_by_role("textbox", name="PromQL expression")
+    for typed, offered in (
+        ("sum(irat", ["iratefunction"]),
+        ("(http_r", ["http_requests_total"]),
+        ("{", ["job", "route", "status"]),
+        ('="', ["frontend"]),
+        (', route=~"/ch', ["/checkout"]),
+        ("}[1m])) by (st", ["status"]),
+    ):
+        editor.press_sequentially(typed)
+        expect(page.get_by_role("listbox").get_by_role("option").first).to_have_text(offered[0])
+        expect(page.get_by_role("listbox").get_by_role("option")).to_contain_text(offered)
+        page.get_by_role("listbox").get_by_role("option").first.click()
+    editor.press_sequentially(")")
+    editor.press("Enter")
+    expect(editor).to_have_text('sum(irate(http_requests_total{job="frontend", route=~"/checkout"}[1m])) by (status)')
+    expect(page.locator(".u-label")).to_have_text(["time", '{status="200"}', '{status="504"}'])
+    metrics.last.click()
+    sees(page, "rate(http_requests_total[5m])", "explore-promql")
+
+
+def test_every_function_of_promql_is_completed():
+    listed = re.search(r"FUNCTIONS =\s+`(.*?)`", (CONSOLE / "src/explore/completion.js").read_text(), re.DOTALL)[1]
+    assert set(listed.split()) >= INSTANT_FUNCTIONS | RANGE_FUNCTIONS
 
 
 def test_the_suggested_query_draws_integers_of_each_series_in_any_zone(page, node, create_events):

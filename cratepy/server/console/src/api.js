@@ -33,6 +33,8 @@ const keepDigits = (_, value, context) =>
     ? new ExactNumber(context.source)
     : value;
 
+export const parseJson = (text) => JSON.parse(text, keepDigits);
+
 /** Reads a reply up to the row and size limits. Closing the connection there cancels the statement. */
 async function readBounded(response, rowsMax) {
   const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
@@ -74,12 +76,16 @@ async function post(url, type, body, signal) {
   if (response.ok) return response;
   const text = await response.text();
   const error = text.startsWith("{") ? JSON.parse(text).error : { message: text };
-  throw Object.assign(new Error(error.message), { status: response.status, code: error.code });
+  throw Object.assign(new Error(error.message), {
+    status: response.status,
+    code: error.code,
+    position: error.position,
+  });
 }
 
 const postStatement = (stmt, args, signal, flags) =>
   post(`_sql?${flags}`, "application/json", JSON.stringify({ stmt, args }), signal);
-const readResult = async (response, rowsMax = ROWS_MAX) => JSON.parse(await readBounded(response, rowsMax), keepDigits);
+const readResult = async (response, rowsMax = ROWS_MAX) => parseJson(await readBounded(response, rowsMax));
 
 /** Runs a statement that the user has entered. */
 export const run = (stmt, args, signal, rowsMax) =>

@@ -110,7 +110,7 @@ function Console({ user, onLogout }) {
         <button onClick={onLogout}>Log out {user.name}</button>
       </header>
       <main>
-        <h1>{title}</h1>
+        <h1 class={View == Explore ? "unseen" : null}>{title}</h1>
         {View != Editor && View != Import && <View user={user} query={new URLSearchParams(query)} />}
         {/* These views stay mounted, so that their work continues while another view is open. */}
         <Editor isShown={View == Editor} />

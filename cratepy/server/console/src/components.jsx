@@ -1,8 +1,9 @@
 // Components that several views share.
-import { useEffect, useRef, useState } from "preact/hooks";
+import { useContext, useEffect, useRef, useState } from "preact/hooks";
 import uPlot from "uplot";
 import "uplot/dist/uPlot.min.css";
 import { formatNumber, formatValue, isNumber, typeName } from "./format.js";
+import { formatClock, Zone } from "./time.js";
 
 const PAGE_ROWS = 50;
 const CELL_CHARS_MAX = 2000;
@@ -26,6 +27,13 @@ export const ErrorMessage = ({ error }) =>
       {error.message}
     </p>
   );
+
+/** Saves a text as a file. */
+export function download(name, text) {
+  const href = URL.createObjectURL(new Blob([text]));
+  Object.assign(document.createElement("a"), { href, download: name }).click();
+  URL.revokeObjectURL(href);
+}
 
 export const Warnings = ({ warnings = [] }) =>
   warnings.map((warning) => <p class="box YELLOW">{formatValue(warning)}</p>);
@@ -58,7 +66,7 @@ export function ResultTable({ name, result: { cols, col_types, rows } }) {
  * Shows rows in pages, with a filter. `columns` maps each title to a function that renders a row's cell. It is an
  * object, or an array of pairs.
  */
-export function Table({ name, rows, error, columns, empty = "None." }) {
+export function Table({ name, rows, error, columns, empty = "None.", pageRows = PAGE_ROWS }) {
   const [requestedPage, setPage] = useState(0);
   const [word, setWord] = useState("");
   if (!rows?.length) return error ? <ErrorMessage error={error} /> : <p class="quiet">{rows ? empty : "Loading…"}</p>;
@@ -66,11 +74,11 @@ export function Table({ name, rows, error, columns, empty = "None." }) {
   const found = word
     ? rows.filter((row) => JSON.stringify(Object.values(row)).toLowerCase().includes(word.toLowerCase()))
     : rows;
-  const last = Math.max(0, Math.ceil(found.length / PAGE_ROWS) - 1),
+  const last = Math.max(0, Math.ceil(found.length / pageRows) - 1),
     page = Math.min(requestedPage, last);
   return (
     <>
-      {(rows.length > PAGE_ROWS || word) && (
+      {(rows.length > pageRows || word) && (
         <div class="bar">
           <input
             type="search"
@@ -102,7 +110,7 @@ export function Table({ name, rows, error, columns, empty = "None." }) {
             </tr>
           </thead>
           <tbody>
-            {found.slice(page * PAGE_ROWS, (page + 1) * PAGE_ROWS).map((row) => (
+            {found.slice(page * pageRows, (page + 1) * pageRows).map((row) => (
               <tr>
                 {pairs.map(([, render]) => (
                   <td class={render.align}>
@@ -129,14 +137,16 @@ export const colorOf = (index) => COLORS[index % COLORS.length];
 
 /**
  * Draws a line chart, or bars with `barColors`. `data` holds the ascending x values, followed by the y values for each
- * of `names`. A line is interrupted at null and continues across undefined. Times are in UTC. Dragging calls `onZoom`,
- * if that is given. With `onPoint` there is no legend, and it gets the indexes of the series and x value at the pointer.
+ * of `names`. A line is interrupted at null and continues across undefined. Times are in the view's zone. Dragging
+ * calls `onZoom`, if that is given. With `onPoint` there is no legend, and it gets the indexes of the series and x value
+ * at the pointer.
  */
 export function LineChart(props) {
   const { label, names, data, x = "Time", isTime = true, height = 200, colors, barColors, onZoom, onPoint } = props;
   const container = useRef(),
     plot = useRef(),
     latest = useRef();
+  const zone = useContext(Zone);
   latest.current = props;
   useEffect(() => {
     const size = () => ({ width: container.current.clientWidth, height });
@@ -151,7 +161,7 @@ export function LineChart(props) {
             points: { filter: findLonePoints },
           };
     const series = [{ label: x }, ...names.map((label, index) => ({ label, ...style(index) }))];
-    const tzDate = (ms) => uPlot.tzDate(new Date(ms), "Etc/UTC");
+    const tzDate = (ms) => uPlot.tzDate(new Date(ms), zone == "UTC" ? "Etc/UTC" : zone);
     const range = (_, min, max) => latest.current.xRange ?? (isTime && min == max ? [min - 60_000, max] : [min, max]);
     const scales = {
       x: { time: isTime, range },
@@ -173,8 +183,12 @@ export function LineChart(props) {
         series,
         scales,
         axes: [
-          { ...axis, space: 120, ...(onZoom && { size: 30, values: formatShortTimes }) },
-          { ...axis, size: 70, values: (_, ticks) => ticks.map(formatTick) },
+          { ...axis, space: 120, ...(onZoom && { size: 30, values: formatShortTimes(zone) }) },
+          {
+            ...axis,
+            size: 70,
+            values: (_, ticks) => ticks.map((tick) => (barColors && tick % 1 ? "" : formatTick(tick))),
+          },
         ],
         legend: { show: !barColors && !onPoint },
         cursor: {
@@ -193,7 +207,7 @@ export function LineChart(props) {
       observer.disconnect();
       plot.current.destroy();
     };
-  }, [JSON.stringify([names, colors])]);
+  }, [JSON.stringify([names, colors, zone])]);
   useEffect(() => plot.current.setData(data), [data]);
   return (
     <figure>
@@ -217,12 +231,11 @@ const formatTick = (value) =>
   value.toLocaleString("en", { maximumSignificantDigits: 4, notation: Math.abs(value) < 1e5 ? "standard" : "compact" });
 
 /** Formats the times of an axis in one line, with as much as tells them apart. */
-const formatShortTimes = (_chart, ticks, _axis, _space, step) =>
+const formatShortTimes = (zone) => (_chart, ticks, _axis, _space, step) =>
   ticks.map((ms) =>
-    new Date(ms)
-      .toISOString()
-      .replace("T", " ")
-      .slice(...(step >= 864e5 ? [0, 10] : step >= 36e5 ? [5, 16] : [11, step >= 6e4 ? 16 : step >= 1e3 ? 19 : 23])),
+    formatClock(ms, zone).slice(
+      ...(step >= 864e5 ? [0, 10] : step >= 36e5 ? [5, 16] : [11, step >= 6e4 ? 16 : step >= 1e3 ? 19 : 23]),
+    ),
   );
 
 export const Bar = ({ fraction }) => (

@@ -66,7 +66,7 @@ function formatTimestamp(value) {
 }
 
 /** Replaces a time, or the times in an array, by text. Other values are returned unchanged. */
-function formatTimes(value, type) {
+export function formatTimes(value, type) {
   if (Array.isArray(type) && Array.isArray(value)) return value.map((element) => formatTimes(element, type[1]));
   if (value == null || !isTime(type) || !(Math.abs(value) <= 8.64e15)) return value;
   return formatTimestamp(value).replace(type == 24 ? /T.*/ : "", "");
@@ -80,7 +80,9 @@ export function formatValue(given, type) {
 /** Returns a result as CSV. A string that a spreadsheet would run as a formula is prefixed with an apostrophe. */
 export function toCsv({ cols, col_types, rows }) {
   function cell(value, type) {
-    if (value == null || isNumber(type)) return value;
+    // A key of an object has no type of its own.
+    const isUntypedNumber = type == null && (typeof value == "number" || value instanceof ExactNumber);
+    if (value == null || isNumber(type) || isUntypedNumber) return value;
     return `"${formatValue(value, type)
       .replace(/^(?=\s*[=+\-@]|[\t\r\n])/, "'")
       .replaceAll('"', '""')}"`;

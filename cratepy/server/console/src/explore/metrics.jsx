@@ -3,8 +3,12 @@ import { useMemo, useState } from "preact/hooks";
 import { ErrorMessage, ResultTable, Warnings } from "../components.jsx";
 import { isTime, plural, TIMESTAMPTZ } from "../format.js";
 import { chooseAxes, Lines } from "../views/chart.jsx";
+import { suggestExpression, useLabels } from "./completion.js";
+import { EmptyRange } from "./empty-range.jsx";
+import { MetricList, PromqlEditor } from "./promql.jsx";
 import { chooseStep, fillRange, promqlQuery, suggestQuery } from "./queries.js";
 import { ShownSql, useResult } from "./results.jsx";
+import { showControls } from "./text.js";
 
 const POINTS_MAX = 300;
 const APPROVED_MAX = 50;
@@ -59,25 +63,24 @@ function Answer({ result: given, details: { isPromql, range, step }, onZoom }) {
   );
 }
 
-export function Metrics({ isPromql, table, time, query, range, round, change, onZoom, onLoading }) {
+export function SqlMetrics({ table, time, query, range, round, change, onZoom, onLoading }) {
   const [, setRuns] = useState(0);
-  const parameter = isPromql ? "promql" : "sql";
-  const suggested = isPromql || !table ? "" : suggestQuery(table, time);
-  const text = query.get(parameter) ?? suggested;
-  const mayRun = isPromql || text == suggested || approved.has(text);
+  const suggested = table ? suggestQuery(table, time) : "";
+  const text = query.get("sql") ?? suggested;
+  const mayRun = text == suggested || approved.has(text);
   const step = chooseStep(range, POINTS_MAX);
-  const statement = text.trim() && (isPromql ? promqlQuery(text, range, step) : fillRange(text, range, step));
-  const answer = useResult(mayRun && statement, round, { isPromql, range, step });
+  const statement = text.trim() && fillRange(text, range, step);
+  const answer = useResult(mayRun && statement, round, { range, step });
   onLoading(answer.isLoading);
   function submit(event) {
     event.preventDefault();
     const entered = event.target.text.value;
-    if (!isPromql) approve(entered);
+    approve(entered);
     setRuns((runs) => runs + 1);
-    change({ [parameter]: entered });
+    change({ sql: entered });
   }
   function onKeyDown(event) {
-    if (event.key != "Enter" || !(event.ctrlKey || event.metaKey || (isPromql && !event.shiftKey))) return;
+    if (event.key != "Enter" || !(event.ctrlKey || event.metaKey)) return;
     event.preventDefault();
     event.target.form.requestSubmit();
   }
@@ -88,9 +91,9 @@ export function Metrics({ isPromql, table, time, query, range, round, change, on
           key={text}
           name="text"
           class="wide"
-          aria-label={isPromql ? "PromQL expression" : "SQL query"}
-          placeholder={isPromql ? "sum by (job) (rate(http_requests_total[5m]))" : "A query with $from, $to and $step"}
-          rows={Math.min(20, Math.max(isPromql ? 1 : 3, text.split("\n").length))}
+          aria-label="SQL query"
+          placeholder="A query with $from, $to and $step"
+          rows={Math.min(20, Math.max(3, text.split("\n").length))}
           spellcheck={false}
           defaultValue={text}
           onKeyDown={onKeyDown}
@@ -102,12 +105,43 @@ export function Metrics({ isPromql, table, time, query, range, round, change, on
           <p class="box YELLOW">
             This statement comes from a link, and would run with your privileges. Read it, then press Draw.
           </p>
-          <pre class="box">{text}</pre>
+          <pre class="box">{showControls(text)}</pre>
         </>
       )}
       <ErrorMessage error={answer.error} />
-      {answer.result && <Answer {...answer} onZoom={onZoom} />}
+      {text == suggested && answer.result?.rows.length == 0 ? (
+        <EmptyRange {...{ table, time, range, round, onZoom }}>No data in this range.</EmptyRange>
+      ) : (
+        answer.result && <Answer {...answer} onZoom={onZoom} />
+      )}
       {mayRun && statement && <ShownSql statements={[statement]} />}
+    </>
+  );
+}
+
+export function Promql({ query, range, round, change, onZoom, onLoading }) {
+  const text = query.get("promql") ?? "";
+  const step = chooseStep(range, POINTS_MAX);
+  const statement = text.trim() && promqlQuery(text, range, step);
+  const answer = useResult(statement, round, { isPromql: true, range, step });
+  onLoading(answer.isLoading);
+  const listLabels = useLabels(range);
+  const draw = (promql) => change({ promql });
+  return (
+    <>
+      <PromqlEditor text={text} listLabels={listLabels} onDraw={draw} />
+      <ErrorMessage error={answer.error} />
+      <div class="beside">
+        <MetricList listLabels={listLabels} onChoose={(name) => draw(suggestExpression(name, step))} />
+        <div>
+          {answer.result && <Answer {...answer} onZoom={onZoom} />}
+          {statement ? (
+            <ShownSql statements={[statement]} />
+          ) : (
+            <p class="quiet">Choose a metric, or type an expression. Ctrl+Space completes names and labels.</p>
+          )}
+        </div>
+      </div>
     </>
   );
 }

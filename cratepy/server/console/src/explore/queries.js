@@ -1,39 +1,22 @@
-// Builds the SQL of the Explore view. Its state comes from a URL that anyone can write, so every name and value is
-// quoted here.
+// Builds the SQL of logs and metrics. Its parts come from a URL that anyone can write, so every name and value is quoted
+// here. A source is a table with a time column, a range, filters and perhaps a search.
 import { quoteName, replaceWords } from "../format.js";
+import { clampTime, parseTime } from "./address.js";
+import { LINE_CHARS_MAX } from "./text.js";
 
-export const RANGES = {
-  "5m": 300,
-  "15m": 900,
-  "1h": 3600,
-  "6h": 21_600,
-  "24h": 86_400,
-  "7d": 604_800,
-  "30d": 2_592_000,
-};
 const STEPS_S = [1, 2, 5, 10, 15, 30, 60, 120, 300, 600, 900, 1800, 3600, 7200, 10_800, 21_600, 43_200, 86_400];
-export const TIME_MIN_MS = -62_135_596_800_000;
-const TIME_MAX_MS = 253_402_300_799_999;
-export const SPANS_MAX = 2000;
-const LINE_CHARS = 400;
+export const JSON_SAMPLE_ROWS = 10_000;
 const DAY_MS = 86_400_000;
 
-const quoteText = (text) => `'${String(text).replaceAll("'", "''")}'`;
-const quoteTime = (ms) => quoteText(new Date(ms).toISOString());
+export const quoteText = (text) => `'${String(text).replaceAll("'", "''")}'`;
+export const quoteTime = (ms) => quoteText(new Date(clampTime(ms)).toISOString());
 const quoteValue = (value) => (typeof value == "boolean" || Number.isFinite(value) ? String(value) : quoteText(value));
 export const quotePath = ([column, ...keys]) => quoteName(column) + keys.map((key) => `[${quoteText(key)}]`).join("");
+export const quoteTable = ({ schema, name }) => quoteName(schema, name);
+const quoteJsonPath = ([column, ...keys]) => [`${quoteName(column)}::jsonb`, ...keys.map(quoteText)].join(" -> ");
 
-/** Reads a time in ISO 8601. One without an offset is in UTC, and not in the browser's zone. */
-const parseTime = (text) => Date.parse(text?.replace(/^([\d-]+)[T ]([\d:.]+)$/, "$1T$2Z"));
-
-/** Returns the times that a URL asks for: fixed ones, or a range that ends now. */
-export function readRange(query) {
-  const [from, to] = ["from", "to"].map((name) => parseTime(query.get(name)));
-  if (from >= TIME_MIN_MS && from < to && to <= TIME_MAX_MS) return { from, to };
-  const name = Object.hasOwn(RANGES, query.get("range")) ? query.get("range") : "15m";
-  const now = Math.ceil(Date.now() / 1000) * 1000;
-  return { name, from: now - RANGES[name] * 1000, to: now };
-}
+/** Returns a statement's text with its argument in place of the parameter, so that the user can copy and run it. */
+export const fillArguments = ({ stmt, args }) => replaceWords(stmt, { "?": quoteText(args[0]) });
 
 /** Returns a round width in milliseconds that divides a range into at most `count` parts. */
 export function chooseStep({ from, to }, count) {
@@ -41,83 +24,95 @@ export function chooseStep({ from, to }, count) {
   return (STEPS_S.find((seconds) => seconds * 1000 >= least) ?? Math.ceil(least / DAY_MS) * 86_400) * 1000;
 }
 
-/** Returns the filters of a URL, each as {path, value, isExcluded, isJson}, except those that cannot be read. */
-export function readFilters(query) {
-  return query.getAll("filter").flatMap((text) => {
-    try {
-      const { path, value, isExcluded, isJson } = JSON.parse(text);
-      const isValid = path.length > 0 && path.every((key) => typeof key == "string") && typeof value != "object";
-      return isValid ? [{ path, value, isExcluded: Boolean(isExcluded), isJson, text }] : [];
-    } catch {
-      return [];
-    }
-  });
-}
+/** Returns a field's value. With `isJson` that is JSON text, which also reads the keys that no sub-column holds. */
+const fieldValue = ({ path, isJson }) => (isJson ? `nullif((${quoteJsonPath(path)})::text, 'null')` : quotePath(path));
 
-/** Returns what has to be in a text: each phrase between quotation marks, and each other word. */
-export function readSearch(search) {
-  const found = [...search.matchAll(/"(\s*[^"\s][^"]*)"(?!\S)|\S+/g)];
-  const phrases = found.map(([, phrase]) => phrase).filter(Boolean);
-  const words = found.filter(([, phrase]) => !phrase).map(([word]) => word);
-  return { phrases, words, terms: [...phrases, ...words] };
-}
-
-/** Returns true if a term is looked up in the index, which does not hold bare punctuation. */
-const usesIndex = ({ isIndexed }, term) => isIndexed && /[\p{L}\p{N}]/u.test(term);
-
-function searchConditions(source) {
-  if (!source.text) return [];
-  const { phrases, words, terms } = readSearch(source.search);
-  const column = quoteName(source.text);
-  const isLookedUp = (term) => usesIndex(source, term);
-  const match = (text, method) => text && `MATCH(${column}, ${quoteText(text)}) USING ${method}`;
-  return [
-    ...phrases.filter(isLookedUp).map((phrase) => match(phrase, "phrase")),
-    match(words.filter(isLookedUp).join(" "), "best_fields WITH (operator = 'and')"),
-    ...terms
-      .filter((term) => !isLookedUp(term))
-      .map((term) => `strpos(lower(${column}), lower(${quoteText(term)})) > 0`),
-  ].filter(Boolean);
-}
-
-/** With `isJson`, the value is JSON text. That finds the values of an object that no sub-column holds. */
 function filterCondition({ path, value, isExcluded, isJson }) {
+  if (value === null) return `${fieldValue({ path, isJson })} IS ${isExcluded ? "NOT NULL" : "NULL"}`;
   const operator = isExcluded ? "IS DISTINCT FROM" : "=";
-  if (!isJson) return `${quotePath(path)} ${operator} ${quoteValue(value)}`;
-  const steps = [`${quoteName(path[0])}::jsonb`, ...path.slice(1).map(quoteText)];
-  return `${steps.join(" -> ")} ${operator} ${quoteText(value)}::jsonb`;
+  return isJson
+    ? `${quoteJsonPath(path)} ${operator} ${quoteText(value)}::jsonb`
+    : `${quotePath(path)} ${operator} ${quoteValue(value)}`;
 }
 
-function fromAndWhere(source) {
-  const { table, time, range, filters } = source;
-  const conditions = [
+const isSearched = ({ text, search }) => Boolean(text && search?.trim());
+
+/** Returns the clauses that find a source's rows, between two other parts of a statement, as {stmt, args}. */
+export function withRows(source, before, after) {
+  const { table, time, range, filters, conditions = [] } = source;
+  const all = [
     `${quoteName(time)} >= ${quoteTime(range.from)} AND ${quoteName(time)} < ${quoteTime(range.to)}`,
-    ...searchConditions(source),
+    ...(isSearched(source) ? [`search(${quoteName(source.text)}, ?)`] : []),
     ...filters.map(filterCondition),
+    ...conditions,
   ];
-  return `FROM ${quoteName(table.schema, table.name)}\nWHERE ${conditions.join("\n  AND ")}`;
+  return {
+    stmt: `${before}\nFROM ${quoteTable(table)}\nWHERE ${all.join("\n  AND ")}\n${after}`,
+    args: isSearched(source) ? [source.search] : [],
+  };
 }
 
-/** Returns the query of the newest records. After the columns comes the marked text, if an index is searched. */
-export function recordsQuery(source, columns, limit) {
-  const isMarked = readSearch(source.search).terms.some((term) => usesIndex(source, term));
-  const items = columns.map((name) => quoteName(name));
-  if (isMarked) items.push(`highlight(${quoteName(source.text)}, ${LINE_CHARS})`);
-  return `SELECT ${items.join(", ")}\n${fromAndWhere(source)}\nORDER BY ${quoteName(source.time)} DESC LIMIT ${limit}`;
+/** Returns the query of the newest records. With `isMarked` and a search, the marked message follows the columns. */
+export function recordsQuery(source, limit, { isMarked } = {}) {
+  const items = source.columns.map((name) => quoteName(name));
+  if (isMarked && isSearched(source)) items.push(`highlight(${quoteName(source.text)}, ${LINE_CHARS_MAX})`);
+  // A name could also mean the column that highlight returns.
+  const time = source.columns.indexOf(source.time) + 1;
+  return withRows(source, `SELECT ${items.join(", ")}`, `ORDER BY ${time} DESC LIMIT ${limit}`);
 }
 
-/** Returns the query of the number of records for each step, and for each level if there is such a column. */
-export function countsQuery(source, step) {
-  const bucket = `date_bin('${step / 1000} seconds'::interval, ${quoteName(source.time)}, 0)`;
-  const level = source.level ? `, ${quoteName(source.level)}` : "";
-  return `SELECT ${bucket}, count(*)${level}\n${fromAndWhere(source)}\nGROUP BY 1${level && ", 3"}`;
+/** Returns the query of the number of records for each step, and for each level and its number if there are any. */
+export function countsQuery(source, step, origin) {
+  const bucket = `date_bin('${step / 1000} seconds'::interval, ${quoteName(source.time)}, ${origin})`;
+  const levels = [source.level, source.levelNumber].filter(Boolean).map((name) => quoteName(name));
+  const keys = [1, ...levels.map((_, index) => index + 3)];
+  return withRows(source, `SELECT ${[bucket, "count(*)", ...levels].join(", ")}`, `GROUP BY ${keys.join(", ")}`);
 }
 
-/** Returns the query of a trace's spans. It looks a day beyond the range, so that it reads few partitions. */
-export const spansQuery = (schema, trace, { from, to }) =>
-  `SELECT span_id, parent_span_id, service, name, time, duration_ns, status\nFROM ${quoteName(schema, "spans")}\n` +
-  `WHERE trace_id = ${quoteText(trace)}\n  AND time BETWEEN ${quoteTime(from - DAY_MS)} AND ${quoteTime(to + DAY_MS)}\n` +
-  `ORDER BY time LIMIT ${SPANS_MAX}`;
+/**
+ * Returns the query of a field's most frequent values and their counts, with the numbers of records and of values.
+ * JSON has to be decoded for each record, so only a sample of it is counted.
+ */
+export function topValuesQuery(source, field, limit) {
+  const counts = "count(*), sum(count(*)) OVER (), count(*) OVER ()";
+  const grouping = `GROUP BY 1 ORDER BY 2 DESC, 1 LIMIT ${limit}`;
+  if (!field.isJson) return withRows(source, `SELECT ${fieldValue(field)}, ${counts}`, grouping);
+  return withRows(
+    source,
+    `SELECT ${fieldValue(field)}, ${counts}\nFROM (SELECT ${quoteName(field.path[0])}`,
+    `LIMIT ${JSON_SAMPLE_ROWS}) AS sample\n${grouping}`,
+  );
+}
+
+/**
+ * Returns the queries of the records before a time, at it and after it, within a day. `moment` is ISO 8601, and may have
+ * microseconds. In a table that `isStored`, records with equal times are in the order of their arrival at a shard.
+ */
+export function contextQueries({ table, time, columns, filters }, moment, around, tiesMax, isStored) {
+  const [column, at, ms] = [quoteName(time), quoteText(moment), parseTime(moment)];
+  const build = (condition, order, limit) =>
+    `SELECT ${columns.map((name) => quoteName(name)).join(", ")}\nFROM ${quoteTable(table)}\n` +
+    `WHERE ${[condition, ...filters.map(filterCondition)].join("\n  AND ")}\n` +
+    `ORDER BY ${column} ${order}${isStored ? `, _seq_no ${order}` : ""} LIMIT ${limit}`;
+  return [
+    build(`${column} >= ${quoteTime(ms - DAY_MS)} AND ${column} < ${at}`, "DESC", around),
+    build(`${column} = ${at}`, "ASC", tiesMax),
+    build(`${column} > ${at} AND ${column} <= ${quoteTime(ms + DAY_MS)}`, "ASC", around),
+  ];
+}
+
+/** Returns the query of a table's newest time before the end of a range. */
+export const newestTimeQuery = (table, time, { to }) =>
+  `SELECT max(${quoteName(time)}) FROM ${quoteTable(table)} WHERE ${quoteName(time)} < ${quoteTime(to)}`;
+
+/** Returns the query of a table's first and last time. */
+export const timeBoundsQuery = (table, time) =>
+  `SELECT ${["min", "max"].map((end) => `(SELECT ${end}(${quoteName(time)}) FROM ${quoteTable(table)})`).join(", ")}`;
+
+/** Returns the query of the values of a label in the series of a selector, or of their labels' names without one. */
+export const labelsQuery = (selector, label, { from, to }, limit) =>
+  `SELECT labels FROM promql_series(${quoteText(selector)}, ${quoteTime(from)}::timestamptz, ` +
+  `${quoteTime(to)}::timestamptz, ${label ? `values_of => ${quoteText(label)}` : "names_only => true"}) LIMIT ${limit}`;
 
 /** Returns the query of a PromQL expression. Its steps are multiples of their width, so they stay as time passes. */
 export function promqlQuery(expression, { from, to }, step) {

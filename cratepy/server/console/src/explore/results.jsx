@@ -1,6 +1,7 @@
-// Runs the queries of the Explore view, and shows their text.
+// Runs the queries of the Explore view, and shows their text. A statement is a text, or {stmt, args}.
 import { useEffect, useState } from "preact/hooks";
 import { run } from "../api.js";
+import { fillArguments } from "./queries.js";
 
 const ROWS_MAX = 300_000;
 
@@ -8,26 +9,27 @@ const ROWS_MAX = 300_000;
  * Runs a statement whenever it or `round` changes, and cancels the one before. The last result stays until the next
  * arrives, together with the `details` that it was asked with.
  */
-export function useResult(stmt, round, details) {
+export function useResult(statement, round, details) {
   const [state, setState] = useState({});
+  const { stmt, args } = statement?.stmt ? statement : { stmt: statement, args: [] };
+  const asked = JSON.stringify([stmt, args, round]);
   useEffect(() => {
     if (!stmt) return setState({});
     const asking = new AbortController();
-    setState((last) => ({ ...last, isLoading: true }));
-    run(stmt, [], asking.signal, ROWS_MAX).then(
-      (result) => asking.signal.aborted || setState({ result, details }),
-      (error) => asking.signal.aborted || setState({ error }),
+    run(stmt, args, asking.signal, ROWS_MAX).then(
+      (result) => asking.signal.aborted || setState({ asked, result, details }),
+      (error) => asking.signal.aborted || setState({ asked, error, details }),
     );
     return () => asking.abort();
-  }, [stmt, round]);
-  return state;
+  }, [asked]);
+  return { ...state, isLoading: Boolean(stmt) && state.asked != asked };
 }
 
 export const ShownSql = ({ statements, title = "SQL" }) => (
   <details class="shown-sql">
     <summary>{title}</summary>
-    {statements.filter(Boolean).map((text) => (
-      <pre class="box">{text}</pre>
+    {statements.filter(Boolean).map((statement) => (
+      <pre class="box">{statement.stmt ? fillArguments(statement) : statement}</pre>
     ))}
   </details>
 );

@@ -1,7 +1,8 @@
 // Draws a query result as a line chart or a bar chart.
-import { useMemo, useState } from "preact/hooks";
+import { useContext, useMemo, useState } from "preact/hooks";
 import { Bar, Cell, colorOf, COLORS, LineChart, Table } from "../components.jsx";
 import { formatNumber, formatValue, isNumber, isTime } from "../format.js";
+import { formatClock, Zone } from "../time.js";
 
 /** The most series, and series times x values, that are drawn. Those with the largest values come first. */
 const SERIES_MAX = 2000;
@@ -94,6 +95,9 @@ const SeriesList = ({ ranked, chosen, onChoose }) => (
 export function Lines({ result, axes, xRange, onZoom }) {
   const { cols, col_types } = result,
     { x, values } = axes;
+  const zone = useContext(Zone);
+  const formatX = (value) =>
+    zone != "UTC" && isTime(col_types[x]) ? formatClock(value, zone) : formatValue(value, col_types[x]);
   const [chosen, setChosen] = useState(null);
   const [[pointed, position], setPointed] = useState([]);
   const { xs, series, ranked, count, hasDuplicates } = useMemo(() => collectSeries(result, axes), [result, axes]);
@@ -134,8 +138,8 @@ export function Lines({ result, axes, xRange, onZoom }) {
           <p class="pointed">
             {y != null && (
               <>
-                <Swatch color={drawn[pointed].color} /> <b>{formatY(y)}</b> at {formatValue(xs[position], col_types[x])}
-                : {drawn[pointed].name}
+                <Swatch color={drawn[pointed].color} /> <b>{formatY(y)}</b> at {formatX(xs[position])}:{" "}
+                {drawn[pointed].name}
               </>
             )}
           </p>

@@ -1,198 +1,186 @@
-// The Explore view: logs and metrics over a time range. All of its state is in the URL.
-import { useEffect, useMemo, useRef, useState } from "preact/hooks";
-import { select, SYSTEM_SCHEMAS } from "../api.js";
+// The Explore view: logs, traces and metrics over a time range. All of its state is in the URL.
+import { useContext, useEffect, useMemo, useRef, useState } from "preact/hooks";
 import { ErrorMessage } from "../components.jsx";
+import { NO_CONTEXT, NO_TABLE, NO_TRACE, RANGES, readRange, writeRange } from "../explore/address.js";
+import { isSpans, listTimes, useCatalog, useTable } from "../explore/catalog.js";
 import { Logs } from "../explore/logs.jsx";
-import { Metrics } from "../explore/metrics.jsx";
-import { RANGES, readRange, TIME_MIN_MS } from "../explore/queries.js";
+import { Promql, SqlMetrics } from "../explore/metrics.jsx";
+import { Traces } from "../explore/traces.jsx";
+import { BROWSER_ZONE, chooseZone, findInstant, findOffset, formatClock, Zone } from "../time.js";
 
 const LIVE_MS = 3000;
-const CATALOG_MS = 10_000;
-const MODES = { logs: "Logs", sql: "Metrics in SQL", promql: "PromQL" };
-/** The parts of the state that belong to one table. */
-const OF_TABLE = { time: null, text: null, filter: null, trace: null, limit: null, sql: null };
+const MODES = { logs: "Logs", traces: "Traces", sql: "Metrics in SQL", promql: "PromQL" };
+/** The parameters that change how the rows are shown. A range that ends now stays as it is when only they change. */
+const PRESENTATION = ["field", "column", "limit", "zone", ...Object.keys({ ...NO_TRACE, ...NO_CONTEXT })];
 
-const isTimestamp = ({ type }) => /^timestamp with(out)? time zone$/.test(type);
-
-/** Returns the tables and views that have a column of timestamps, each with its top-level columns in order. */
-async function fetchTables() {
-  const rows = await select(
-    `SELECT table_schema AS schema, table_name AS name, array_agg({name = column_name, type = data_type,
-    position = ordinal_position, generated = is_generated}) AS columns FROM information_schema.columns
-    WHERE column_name = column_details['name'] AND table_schema <> ALL(?) GROUP BY 1, 2 ORDER BY 1, 2`,
-    [SYSTEM_SCHEMAS],
-  );
-  for (const { columns } of rows) {
-    columns.sort((a, b) => a.position - b.position);
-    for (const column of columns) column.isDerivedTime = isTimestamp(column) && column.generated == "ALWAYS";
-  }
-  return rows.filter((table) => table.columns.some(isTimestamp));
-}
-
-/** Returns the tables, which agents and users change meanwhile. They are also read when a link names another one. */
-function useCatalog(query) {
-  const [catalog, setCatalog] = useState({});
-  useEffect(() => {
-    let timer, isStopped;
-    async function poll(isFirst) {
-      const next =
-        (isFirst || !document.hidden) &&
-        (await fetchTables().then(
-          (tables) => ({ tables }),
-          (error) => ({ error }),
-        ));
-      if (isStopped) return;
-      if (next) setCatalog((last) => ({ ...last, ...next }));
-      timer = setTimeout(poll, CATALOG_MS);
-    }
-    poll(true);
-    return () => {
-      isStopped = true;
-      clearTimeout(timer);
-    };
-  }, [query.get("schema"), query.get("table")]);
-  return catalog;
-}
-
-function chooseTable(tables, query, mode) {
-  const has = (table, pattern) => table.columns.some(({ name, type }) => pattern.test(`${name} ${type}`));
+/** Shows a time in the chosen zone, and lets the user type another. */
+function TimeInput({ label, ms, onChange }) {
+  const zone = useContext(Zone);
+  const clock = ms + findOffset(ms, zone);
   return (
-    tables.find(({ schema, name }) => schema == query.get("schema") && name == query.get("table")) ??
-    tables.find((table) => has(table, mode == "logs" ? /^(body|message) text$/ : /^(tags|labels) object$/)) ??
-    tables[0]
+    <input
+      type="datetime-local"
+      step="1"
+      aria-label={`${label}, in ${zone}`}
+      key={clock}
+      defaultValue={formatClock(ms, zone).replace(" ", "T").slice(0, 19)}
+      onBlur={({ target }) =>
+        Math.abs(target.valueAsNumber - clock) >= 1000 && onChange(findInstant(target.valueAsNumber, zone))
+      }
+      onKeyDown={(event) => event.key == "Enter" && event.target.blur()}
+    />
   );
 }
 
-/** Shows a time in UTC, and lets the user type another. */
-const TimeInput = ({ label, ms, onChange }) => (
-  <input
-    type="datetime-local"
-    step="1"
-    aria-label={label}
-    key={ms}
-    defaultValue={new Date(ms).toISOString().slice(0, 19)}
-    onBlur={({ target }) => Math.abs(target.valueAsNumber - ms) >= 1000 && onChange(target.valueAsNumber)}
-    onKeyDown={(event) => event.key == "Enter" && event.target.blur()}
-  />
-);
+function RangeControls({ range, isLive, change, onZoom }) {
+  const zone = useContext(Zone);
+  const own = chooseZone(BROWSER_ZONE);
+  const half = (range.to - range.from) / 2;
+  return (
+    <div class="range">
+      <select
+        aria-label="Time range"
+        value={range.name ?? ""}
+        onChange={({ target }) =>
+          target.value ? change({ range: target.value, from: null, to: null }) : onZoom(range.from, range.to)
+        }
+      >
+        {Object.keys(RANGES).map((name) => (
+          <option value={name}>Last {name}</option>
+        ))}
+        <option value="">Between…</option>
+      </select>
+      {range.name ? (
+        <button aria-pressed={isLive} onClick={() => change({ live: isLive ? null : 1 })}>
+          Live
+        </button>
+      ) : (
+        <>
+          <TimeInput label="From" ms={range.from} onChange={(from) => onZoom(from, Math.max(range.to, from + 1000))} />
+          <TimeInput label="To" ms={range.to} onChange={(to) => onZoom(Math.min(range.from, to - 1000), to)} />
+          <button onClick={() => onZoom(range.from - half, range.to + half)}>Zoom out</button>
+        </>
+      )}
+      <select
+        aria-label="Time zone"
+        value={zone}
+        onChange={({ target }) => change({ zone: target.value == own ? null : target.value }, { isDetail: true })}
+      >
+        {[...new Set([own, "UTC", zone])].map((name) => (
+          <option>{name}</option>
+        ))}
+      </select>
+    </div>
+  );
+}
 
 export function Explore({ query }) {
   const { tables, error } = useCatalog(query);
   const [round, setRound] = useState(0);
   const isLoading = useRef(false);
   const refresh = () => setRound((last) => last + 1);
-  const range = useMemo(() => readRange(query), [String(query), round]);
+  // The table is left out because the first change adds it to the URL.
+  const asked = [...query].filter(([name]) => ![...PRESENTATION, "schema", "table"].includes(name));
+  const range = useMemo(() => readRange(query), [JSON.stringify(asked.sort()), round]);
   const isLive = query.has("live") && Boolean(range.name);
+  const isPaused = query.has("trace") || query.has("context");
   useEffect(() => {
     // A slow query is left to finish.
-    const timer = isLive && setInterval(() => document.hidden || isLoading.current || refresh(), LIVE_MS);
+    const timer = isLive && !isPaused && setInterval(() => document.hidden || isLoading.current || refresh(), LIVE_MS);
     return () => clearInterval(timer);
-  }, [isLive]);
+  }, [isLive, isPaused]);
+  const mode = Object.hasOwn(MODES, query.get("mode")) ? query.get("mode") : "logs";
+  const offered = mode == "promql" ? [] : mode == "traces" ? tables?.filter(isSpans) : tables;
+  const table = useTable(offered, query, mode, range);
   if (!tables) return error ? <ErrorMessage error={error} /> : <p class="quiet">Loading…</p>;
 
-  const mode = Object.hasOwn(MODES, query.get("mode")) ? query.get("mode") : "logs";
-  const table = chooseTable(tables, query, mode);
-  const isMissing = query.has("table") && (table?.name != query.get("table") || table.schema != query.get("schema"));
-  const times = table?.columns
-    .filter(isTimestamp)
-    .sort((a, b) => a.isDerivedTime - b.isDerivedTime)
-    .map(({ name }) => name);
-  const time = times?.find((name) => name == query.get("time")) ?? times?.[0];
-  function change(changes) {
-    const next = new URLSearchParams(query);
+  const isChoosing = !table && offered.length > 0;
+  const isNamed = table?.name == query.get("table") && table?.schema == query.get("schema");
+  const times = table && mode != "traces" ? listTimes(table) : [];
+  const time = times.find((name) => name == query.get("time")) ?? times[0];
+  function linkTo(changes) {
+    // `query` lacks a change that was made since the last rendering, as by leaving an input for a button.
+    const next = new URLSearchParams(location.hash.replace(/^[^?]*/, ""));
     // A link has to name its table, because other users may see other tables.
-    const ofTable = table && mode != "promql" && !changes.mode ? { schema: table.schema, table: table.name } : {};
+    const ofTable = table && !changes.mode ? { schema: table.schema, table: table.name } : {};
     for (const [name, value] of Object.entries({ ...ofTable, ...changes })) {
       next.delete(name);
       for (const one of [value].flat()) if (one != null && one !== "") next.append(name, one);
     }
     next.sort();
-    if (String(next) == String(query)) refresh();
-    else location.hash = `explore?${next}`;
+    return `#explore?${next}`;
   }
-  const toText = (ms) => new Date(ms).toISOString();
-  const onZoom = (from, to) =>
-    from < to && change({ from: toText(from), to: toText(to), range: null, live: null, limit: null });
+  /** Changes parameters of the URL. A detail gets no entry of its own in the browser's history. */
+  function change(changes, { isDetail } = {}) {
+    const link = linkTo(changes);
+    // Asking the same again, as by pressing Search twice, reads the newest rows.
+    if (link == linkTo({})) refresh();
+    if (isDetail) location.replace(link);
+    else location.hash = link;
+  }
+  const onZoom = (from, to) => from < to && change(writeRange(from, to));
+  function changeMode(next) {
+    // Spans and logs are in different tables, usually of one schema.
+    const leavesTable = next != mode && [mode, next].includes("traces");
+    change({ mode: next, ...(leavesTable && { ...NO_TABLE, search: null, table: null, schema: table?.schema }) });
+  }
   function changeTable(event) {
-    const { schema, name } = tables[event.target.value];
-    change({ ...OF_TABLE, schema, table: name });
+    const { schema, name } = offered[event.target.value];
+    change({ ...NO_TABLE, schema, table: name });
+    refresh();
   }
-  const half = (range.to - range.from) / 2;
-  const shared = {
-    table,
-    time,
-    tables,
-    query,
-    range,
-    round,
-    change,
-    onZoom,
-    onLoading: (is) => (isLoading.current = is),
-  };
+  const onLoading = (is) => (isLoading.current = is);
+  const shared = { table, time, tables, query, range, round, change, linkTo, onZoom, onLoading };
   return (
-    <>
-      <div class="bar explore">
-        {Object.entries(MODES).map(([name, title]) => (
-          <button aria-pressed={name == mode} onClick={() => change({ mode: name })}>
-            {title}
-          </button>
-        ))}
-        {mode != "promql" && table && (
-          <select aria-label="Table" value={tables.indexOf(table)} onChange={changeTable}>
-            {tables.map(({ schema, name }, index) => (
-              <option value={index}>{`${schema}.${name}`}</option>
+    <Zone.Provider value={chooseZone(query.get("zone"), BROWSER_ZONE)}>
+      <div class="explored">
+        <div class="bar">
+          <div class="modes">
+            {Object.entries(MODES).map(([name, title]) => (
+              <button aria-pressed={name == mode} onClick={() => changeMode(name)}>
+                {title}
+              </button>
             ))}
-          </select>
+          </div>
+          {table && (
+            <select aria-label="Table" value={offered.indexOf(table)} onChange={changeTable}>
+              {offered.map(({ schema, name }, index) => (
+                <option value={index}>{`${schema}.${name}`}</option>
+              ))}
+            </select>
+          )}
+          {times.length > 1 && (
+            <select aria-label="Time column" value={time} onChange={(event) => change({ time: event.target.value })}>
+              {times.map((name) => (
+                <option>{name}</option>
+              ))}
+            </select>
+          )}
+          <RangeControls {...{ range, isLive, change, onZoom }} />
+        </div>
+        {query.has("table") && !isNamed && mode != "promql" && (
+          <p class="box YELLOW">
+            You cannot read the table that the link names, or it has no {mode == "traces" ? "spans" : "timestamps"}.
+          </p>
         )}
-        {mode != "promql" && times?.length > 1 && (
-          <select aria-label="Time column" value={time} onChange={(event) => change({ time: event.target.value })}>
-            {times.map((name) => (
-              <option>{name}</option>
-            ))}
-          </select>
-        )}
-        <select
-          aria-label="Time range"
-          value={range.name ?? ""}
-          onChange={({ target }) =>
-            target.value ? change({ range: target.value, from: null, to: null }) : onZoom(range.from, range.to)
-          }
-        >
-          {Object.keys(RANGES).map((name) => (
-            <option value={name}>Last {name}</option>
-          ))}
-          <option value="">Between…</option>
-        </select>
-        {range.name ? (
-          <button aria-pressed={isLive} onClick={() => change({ live: isLive ? null : 1 })}>
-            Live
-          </button>
+        {isChoosing ? (
+          <p class="quiet">Looking for a table with recent rows…</p>
+        ) : mode == "promql" ? (
+          <Promql {...shared} />
+        ) : mode == "sql" ? (
+          <SqlMetrics {...shared} />
+        ) : !table ? (
+          <p class="quiet">
+            {mode == "traces"
+              ? "No table has spans yet. Send traces with OpenTelemetry."
+              : "No table has a column of timestamps yet. Send logs from an agent, or import a file."}
+          </p>
+        ) : mode == "traces" ? (
+          <Traces key={JSON.stringify(table)} {...shared} />
         ) : (
-          <>
-            <TimeInput
-              label="From, in UTC"
-              ms={range.from}
-              onChange={(from) => onZoom(from, Math.max(range.to, from + 1000))}
-            />
-            <TimeInput
-              label="To, in UTC"
-              ms={range.to}
-              onChange={(to) => onZoom(Math.min(range.from, to - 1000), to)}
-            />
-            <button onClick={() => onZoom(Math.max(TIME_MIN_MS, range.from - half), range.to + half)}>Zoom out</button>
-          </>
+          <Logs key={JSON.stringify(table)} {...shared} />
         )}
       </div>
-      {isMissing && mode != "promql" && (
-        <p class="box YELLOW">You cannot read the table that the link names, or it has no timestamps.</p>
-      )}
-      {mode != "logs" ? (
-        <Metrics key={mode} isPromql={mode == "promql"} {...shared} />
-      ) : table ? (
-        <Logs key={JSON.stringify(table)} {...shared} />
-      ) : (
-        <p class="quiet">No table has a column of timestamps yet. Send logs from an agent, or import a file.</p>
-      )}
-    </>
+    </Zone.Provider>
   );
 }

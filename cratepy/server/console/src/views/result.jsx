@@ -1,14 +1,8 @@
 // Shows the result of one statement: its rows, a chart of them, or a query plan.
 import { useMemo, useState } from "preact/hooks";
-import { Bar, ErrorMessage, ResultTable, Warnings } from "../components.jsx";
+import { Bar, download, ErrorMessage, ResultTable, Warnings } from "../components.jsx";
 import { formatNumber, plural, toCsv } from "../format.js";
 import { Chart, chooseAxes } from "./chart.jsx";
-
-function download(name, text) {
-  const href = URL.createObjectURL(new Blob([text]));
-  Object.assign(document.createElement("a"), { href, download: name }).click();
-  URL.revokeObjectURL(href);
-}
 
 /** Shows the indented lines of EXPLAIN as a tree. */
 function Plan({ text }) {
