@@ -25,7 +25,7 @@ PREFIX_BYTES: Final = 5
 _TIMEOUT: Final = re.compile(r"([0-9]{1,18})([HMSmun])")
 _UNIT_SECONDS: Final = {"H": 3600.0, "M": 60.0, "S": 1.0, "m": 1e-3, "u": 1e-6, "n": 1e-9}
 #: The characters that a status message keeps as they are, apart from letters and digits.
-_UNESCAPED: Final = " !\"#$&'()*+,/:;<=>?@[\\]^`{|}"
+_UNESCAPED: Final = " !\"#$&'()+*,/:;<=>?@[\\]^`{|}"
 
 
 class Code(IntEnum):

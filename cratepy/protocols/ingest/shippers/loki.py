@@ -44,7 +44,7 @@ PushRequest: Final = declare_messages(
 
 #: The entries that are converted at once, and the memory for a field of one or for a label.
 _RUN_ENTRIES, _FIELD_BYTES = 512, 250
-_QUOTED: Final = r'"((?:[^"\\]++|\\.)*+)"'
+_QUOTED: Final = r'"((?>[^"\\]++|\\.)*+)"'
 _LABEL: Final = re.compile(rf'\s*+(?:([^\s=",]++)|{_QUOTED})\s*+=\s*+{_QUOTED}\s*+(?:,|\Z)', re.DOTALL)
 #: The escapes of a string literal in Go, in which the values of labels are written.
 _ESCAPE: Final = re.compile(
