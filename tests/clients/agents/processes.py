@@ -6,6 +6,7 @@ has to return without asking the agent or the cluster what was sent. ``make clie
 
 import contextlib
 import json
+import os
 import re
 import subprocess
 import threading
@@ -51,12 +52,15 @@ class Agent(contextlib.ExitStack):
         #: The rows that each query has to return, in the order of their numbers.
         self.expected = {}
 
-    def start(self, program, *arguments):
+    def start(self, program, *arguments, variables=None):
         path = INSTALLED.parent / program
         if not path.exists():
             pytest.skip(f"{program} is not installed: make clients")
         with (self.directory / "log").open("wb") as log:
-            self.process = subprocess.Popen([path, *arguments], cwd=self.directory, stdout=log, stderr=log)
+            environment = os.environ | (variables or {})
+            self.process = subprocess.Popen(
+                [path, *arguments], cwd=self.directory, env=environment, stdout=log, stderr=log
+            )
         self.callback(self.process.wait)
         self.callback(self.process.kill)
 
