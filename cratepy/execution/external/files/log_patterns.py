@@ -72,7 +72,7 @@ _FACILITIES: Final = (
 _SEVERITIES: Final = ("emerg", "alert", "crit", "err", "warning", "notice", "info", "debug")
 #: The tokens of a regular expression in which a parenthesis can occur: a quotation, an escape, a class or a group.
 _TOKEN: Final = re.compile(
-    r"\\Q.*?(?:\\E|\Z)|\\.|\[\^?\]?(?:\[:\^?\w+:\]|\\.|[^\]])*+\]|\(\?P?<(?P<name>\w+)>|\((?!\?)", re.DOTALL
+    r"\\Q.*?(?:\\E|\Z)|\\.|\[\^?\]?(?>\[:\^?\w+:\]|\\.|[^\]])*+\]|\(\?P?<(?P<name>\w+)>|\((?!\?)", re.DOTALL
 )
 
 
