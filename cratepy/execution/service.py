@@ -207,6 +207,10 @@ class ExecutionService:
         self._plans.views, self._plans.history = views, history
 
     @property
+    def cluster(self) -> ClusterService:
+        return self._cluster
+
+    @property
     def jobs(self) -> JobRegistry:
         return self._jobs
 

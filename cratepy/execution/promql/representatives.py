@@ -183,12 +183,12 @@ def _read_states(sources: tuple[str, ...], one: SegmentSeries, stretches: Stretc
     segment, numbers = one.live.segment, dict[bytes, int]()
     codes: np.ndarray = np.zeros(len(stretches), np.int64)
     is_uniform: np.ndarray = np.ones(len(stretches), bool)
-    cuts = stretches.first_rows.searchsorted(segment.starts)
+    cuts = np.asarray(stretches.first_rows.searchsorted(segment.starts))
     for index in (cuts[1:] > cuts[:-1]).nonzero()[0].tolist():
         spend_work(_BLOCK_NS * 4)
         own, make = slice(cuts[index], cuts[index + 1]), partial(_split_block, segment.blocks[index], sources)
         starts, pieces, states = one.directory.file.cached(("states", index, sources), make)
-        firsts = stretches.first_rows[own] - segment.starts[index]
+        firsts: np.ndarray = stretches.first_rows[own] - segment.starts[index]
         places = starts.searchsorted(firsts, side="right")
         is_uniform[own] = places == starts.searchsorted(firsts + stretches.lengths[own])
         codes[own] = np.array([numbers.setdefault(state, len(numbers)) for state in states])[pieces[places - 1]]

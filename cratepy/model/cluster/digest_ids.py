@@ -38,10 +38,10 @@ def make_digest_ids(digests: bytes, times_s: np.ndarray, numbers: np.ndarray | N
     parts = np.frombuffer(digests, np.uint8).reshape(len(times_s), DIGEST_BYTES)
     words: np.ndarray = np.zeros((len(parts), 8), np.uint8)
     words[:, 2:] = parts[:, 6:]
-    counters = words.view(">i8").ravel().astype(np.int64) % DIGEST_COUNTER_MIN
+    counters: np.ndarray = words.view(">i8").ravel().astype(np.int64) % DIGEST_COUNTER_MIN
     if numbers is not None:
         counters = (counters >> _ROW_BITS << _ROW_BITS) + numbers & DIGEST_COUNTER_MIN - 1
-    tails = (counters + DIGEST_COUNTER_MIN).astype(">i8").view(np.uint8).reshape(-1, 8)[:, 2:]
+    tails: np.ndarray = (counters + DIGEST_COUNTER_MIN).astype(">i8").view(np.uint8).reshape(-1, 8)[:, 2:]
     characters: np.ndarray = np.empty((len(counters), _ID_CHARS), np.uint8)
     characters[:, :4] = _TIME_DIGITS[times_s[:, np.newaxis] >> _TIME_SHIFTS & 63]
     characters[:, 4:12], characters[:, 12:] = _encode(parts[:, :6]), _encode(tails)
@@ -54,7 +54,7 @@ def hash_digest_ids(digest: bytes, time_s: np.ndarray, count: int) -> np.ndarray
     assert count <= 1 << _ROW_BITS
     first: str = make_digest_ids(digest, time_s, np.zeros(1, np.int64))[0].as_py()
     # Only the last four characters differ, and each half of them stands for 12 bits.
-    counters = int.from_bytes(base64.urlsafe_b64decode(first[-4:])) + np.arange(count)
+    counters: np.ndarray = int.from_bytes(base64.urlsafe_b64decode(first[-4:])) + np.arange(count)
     tails = np.stack([_PAIRS.take(counters >> 12), _PAIRS.take(counters & 4095)], axis=1)
     return hash_routing_tails(first[:-4], tails.view(np.uint8))
 

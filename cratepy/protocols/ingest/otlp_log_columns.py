@@ -290,7 +290,8 @@ class _RecordFields:
         starts = wire.find_contents(own.starts)
         is_string, contents = wire.find_sole_strings(starts, own.ends)
         texts = _as_text(wire.slice(contents[is_string], own.ends[is_string]))
-        rows, is_json = own.owners[is_string], np.zeros(self._count, bool)
+        rows = own.owners[is_string]
+        is_json: np.ndarray = np.zeros(self._count, bool)
         if not is_string.all():
             others, indexes = _convert_values(
                 wire.slice(starts[~is_string], own.ends[~is_string]), _format_body, allowance

@@ -153,7 +153,7 @@ async def _match_keys(
 
     columns = {column.source: column for column in files.columns if not column.is_hidden}
     names = match_table_columns([one.name for one in columns.values()], [one.name for one in table.columns])
-    proposed, cluster = dict(zip(columns, names, strict=True)), session.services.cluster
+    proposed, cluster = dict(zip(columns, names, strict=True)), session.services.execution.cluster
     separates = files.options["format"] == "json"
     if is_preview:
         found = match_keys(table, proposed, has_source_keys=has_source_keys(cluster), separates_names=separates)

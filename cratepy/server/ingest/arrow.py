@@ -54,10 +54,10 @@ async def _insert(call: Call) -> Reply:
     if (table := find_table(session, name)) is None:
         check_may_write(session, name.schema)
     rows, warnings = await call.decode(partial(_decode, call=call), predict=None)
-    found, keys = await _match_columns(call, table, rows), rows.schema.names
-    rows = rows.rename_columns([found.columns[key] for key in keys])
-    warnings += found.warnings.values()
-    time_column = found.columns[call.query["time_column"]] if "time_column" in call.query else None
+    matched, keys = await _match_columns(call, table, rows), rows.schema.names
+    rows = rows.rename_columns([matched.columns[key] for key in keys])
+    warnings += matched.warnings.values()
+    time_column = matched.columns[call.query["time_column"]] if "time_column" in call.query else None
     build_template = partial(_build_template, rows, keys, time_column)
     times = (time_column or "",) if table is None else _list_partitioning_columns(table)
     batch = TableBatch(
@@ -87,7 +87,7 @@ async def _match_columns(call: Call, table: TableDefinition | None, rows: pa.Rec
     proposed = {key: propose_name(key) for key in rows.schema.names}
     if table is None:
         return match_keys(None, proposed)
-    cluster = call.session.services.cluster
+    cluster = call.session.services.execution.cluster
     return await assign_columns(cluster, table, proposed, lambda key: infer_column_type(rows.column(key)))
 
 

@@ -160,7 +160,8 @@ def _digest_records(key: bytes, sent: SentRecords, rows: pa.RecordBatch, own: np
     for name, column in zip(rows.schema.names, rows.columns, strict=True):
         if not pa.types.is_timestamp(column.type):  # Those may have the time of the node's clock.
             contents[:, 2] += _hash_values(column, xxhash.xxh3_64_intdigest(name.encode()))[own]
-    pairs = zip(contents.view("V24").ravel().tolist(), filter(None, sent.ids), strict=True)
+    digests: list[bytes] = contents.view("V24").ravel().tolist()
+    pairs = zip(digests, filter(None, sent.ids), strict=True)
     records = [b"%b%b%a 1" % (key, content, own_id) for content, own_id in pairs]
     if len(set(records)) < len(records):
         seen = Counter[bytes]()
@@ -173,7 +174,7 @@ def _digest_records(key: bytes, sent: SentRecords, rows: pa.RecordBatch, own: np
 def _hash_values(column: pa.Array, seed: int) -> np.ndarray:
     """Return a hash of each value of a column of scalars or JSON texts, and 0 for NULL as for a missing column."""
     if pa.types.is_dictionary(column.type):
-        hashes = np.append(_hash_values(column.dictionary, seed), np.uint64(0))
+        hashes: np.ndarray = np.append(_hash_values(column.dictionary, seed), np.uint64(0))
         return hashes.take(column.indices.fill_null(-1).to_numpy())
     if pa.types.is_primitive(column.type):  # These have few distinct values, such as severities.
         column = column.dictionary_encode()

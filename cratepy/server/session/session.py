@@ -22,6 +22,7 @@ from msgspec.structs import replace
 
 from cratepy import limits
 from cratepy.clock import Clock
+from cratepy.cluster.service import ClusterService
 from cratepy.errors import (
     CLIENT_DISCONNECTED,
     CrateError,
@@ -187,6 +188,10 @@ class Execution(Protocol):
     rollup_reads: RollupReads
     row_statements: RowStatements
     verifications: Verifications
+
+    @property
+    def cluster(self) -> ClusterService:
+        """The service that takes commands, for the uploads that add columns."""
 
     def start(
         self,

@@ -145,7 +145,8 @@ def _describe_digests(chunk: ColumnChunk, characters: np.ndarray, lows: np.ndarr
     The digests are cut into ranges where their times are furthest apart, so that a sender that lags, or whose clock is
     wrong, does not make the block seem to hold all times in between.
     """
-    prefixes, is_digest = characters.view(f"S{_PREFIX_CHARS}").ravel(), lows >= DIGEST_COUNTER_MIN
+    prefixes: np.ndarray = characters.view(f"S{_PREFIX_CHARS}").ravel()
+    is_digest = lows >= DIGEST_COUNTER_MIN
     digests = np.flatnonzero(is_digest)
     digests = digests[np.argsort(prefixes[digests])]
     times = read_digest_times(characters[digests])
@@ -238,7 +239,7 @@ def _decode_counters(block: SourceBlock) -> Counters:
     parts = SectionReader(block.chunk_bytes(ID))
     if chunk.encoding is Encoding.DIGESTS:
         prefixes = _decode_prefixes(parts, chunk.count).to_pylist()
-        lows = _from_planes(parts, chunk.count, _COUNTER_BYTES).view(np.int64)
+        lows: np.ndarray = _from_planes(parts, chunk.count, _COUNTER_BYTES).view(np.int64)
         listed = np.cumsum(_from_zigzag(_from_planes(parts, rows, _CODE_BYTES)))
         listed = listed.astype(np.min_scalar_type(chunk.count - 1))
     else:

@@ -36,7 +36,7 @@ def parse_lines(chunk: Chunk, options: CopyOptions) -> ParsedBlock:
     assert chunk.line_format is not None
     lines = split_lines(chunk.data)
     starts = find_record_starts(lines, chunk.line_format)
-    numbers = starts + chunk.first_line
+    numbers: np.ndarray = starts + chunk.first_line
     parsed = ParsedBlock(len(starts), (), [], lambda row: int(numbers[row]))
     if not is_utf8(chunk.data):
         parsed.warnings[".encoding"] = (
@@ -48,7 +48,7 @@ def parse_lines(chunk: Chunk, options: CopyOptions) -> ParsedBlock:
     if options.pattern:
         columns |= _match_pattern(heads, options, parsed, first_month=chunk.line_format.first_month)
     if len(starts) < len(lines):
-        is_start = np.zeros(len(lines), bool)
+        is_start: np.ndarray = np.zeros(len(lines), bool)
         is_start[starts] = True
         parts = pc.replace_with_mask(lines, is_start, columns[MESSAGE])
         records = pa.ListArray.from_arrays(pa.array(np.append(starts, len(lines)), pa.int32()), parts)

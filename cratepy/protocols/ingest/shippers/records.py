@@ -158,7 +158,7 @@ class LogRecords:
         batches: list[Batch] = []
         for batch in collector.build_batches(target.keys, tuples_max=tuples_max):
             assert batch.positions is not None
-            kept = np.searchsorted(positions, batch.positions)
+            kept = np.asarray(np.searchsorted(positions, batch.positions))
             ids = list(map(self._ids.__getitem__, kept.tolist())) if any(self._ids) else None
             sent = SentRecords(digest=digest_request(body, *target.context), times_ns=times_ns[kept], ids=ids)
             batches.append(replace(batch, sent=sent))
