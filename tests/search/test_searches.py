@@ -187,6 +187,23 @@ def test_pasted_pieces_and_highlights(tmp_path: Path) -> None:
     run_local_script(script, tmp_path)
 
 
+def test_the_colors_of_a_terminal_hide_no_word(tmp_path: Path) -> None:
+    lines = ("\x1b[1;31mERROR\x1b[0m disk \x1b[36mpath=\x1b[0m\x1b[1m/var", "took 5min, 31merror", "\x1b[mdone")
+    found = {"error": [0], '"error disk"': [0], "path=/var": [0], "err*": [0], "-error": [1, 2], "done": [2]}
+    found |= {"in": [], "0m": [], "1": [], "*merror": [1]}
+
+    async def script(node: LocalNode) -> None:
+        for table in _INDEXES:
+            await create(node, table)
+            await insert(node, table, [Record(at, line, None, {}) for at, line in enumerate(lines)])
+            await node.sql(f"REFRESH TABLE {table}")
+            assert {text: await find(node, table, text) for text in found} == found, table
+            (marked,) = await run(node, f"SELECT highlight(body) FROM {table} WHERE search(body, 'error')")
+            assert "<mark>ERROR</mark>" in marked
+
+    run_local_script(script, tmp_path)
+
+
 def test_a_search_becomes_ordinary_predicates_whatever_was_compiled_before(tmp_path: Path) -> None:
     async def script(node: LocalNode) -> None:
         await load_lines(node, "fine")

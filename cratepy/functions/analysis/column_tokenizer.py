@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 import numpy as np
 import pyarrow as pa
 
-from cratepy.functions.analysis.tokenizers import TOKEN_CHARS_MAX, split_logs, split_standard
+from cratepy.functions.analysis.tokenizers import ESCAPE, TOKEN_CHARS_MAX, split_logs, split_standard
 
 _SEPARATOR, _LETTER, _DIGIT, _MID_LETTER, _MID_NUMBER, _MID_BOTH, _JOINER, _HARD = range(8)
 _BLANK: Final = 32
@@ -40,6 +40,8 @@ def _build_tokenizer(split: Callable[[str], list[str]], *, has_inner_marks: bool
     for chars, kind in ((":", _MID_LETTER), (",;", _MID_NUMBER), (".'", _MID_BOTH), ("_", _JOINER)):
         for char in chars:
             classes[ord(char)] = kind if has_inner_marks else _SEPARATOR
+    if not has_inner_marks:
+        classes[ord(ESCAPE)] = _HARD  # It may begin a change of color.
     # Continuation bytes, and the lead bytes of U+00C0-U+017F and U+0400-U+047F. All are letters except U+00D7 and
     # U+00F7.
     classes[0x80:0xC0] = _LETTER

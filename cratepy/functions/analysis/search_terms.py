@@ -1,19 +1,24 @@
 """Defines what a word or a phrase of ``search`` finds in a text, and which words of an index such a text has.
 
 A regular expression is the definition: the term occurs as written, in any case, and does not begin or end inside a word
-of the ``logs`` analyzer. An index only finds the same rows sooner (decision 0114).
+of the ``logs`` analyzer. A terminal's changes of color are no part of a word, and may stand beside any punctuation. An
+index only finds the same rows sooner (decision 0114).
 """
 
 from __future__ import annotations
 
 import re
+from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from cratepy.errors import UnsupportedFeature
 from cratepy.functions.analysis.tokenizers import (
+    COLORS,
+    ESCAPE,
     IDEOGRAPHS,
     INNER_MARKS,
     UNSPACED_LETTERS,
+    blank_colors,
     is_word_character,
     split_logs,
 )
@@ -28,6 +33,7 @@ _PATTERN_CHARS_MAX: Final = 48
 _NO_WORD: Final = rf"[\W_{IDEOGRAPHS}{UNSPACED_LETTERS}]"
 _GAPS: Final = re.compile(r"(\s+)")
 _GAPS_AND_WILDCARDS: Final = re.compile(r"(\s+|\*+)")
+_PUNCTUATION: Final = re.compile(r"([^\w\x80-\U0010ffff]|_)")
 _SPECIAL: Final = re.compile(r"[\\.^$*+?()\[\]{}|]")
 
 
@@ -43,9 +49,10 @@ class _Word(NamedTuple):
 class SearchTerm:
     """A word or a phrase of a search, taken apart for the lookups that can find it."""
 
-    #: The regular expression that a text must contain. Its first group is the term itself.
+    #: The regular expression that a text must contain, once its changes of color are each one escape character. Its
+    #: first group is the term itself.
     regex: str
-    #: The same for finding all occurrences. It does not consume the character after one, but RE2 cannot run it.
+    #: The same for finding all occurrences in the text as it is. RE2 cannot run it.
     repeatable_regex: str
     words: tuple[_Word, ...]
     #: True if the term has no punctuation, and no wildcards within it, so that its words say everything about it.
@@ -58,9 +65,10 @@ class SearchTerm:
     def make_patterns(self, *, are_words_joined: bool) -> tuple[list[str], bool]:
         """Return expressions that each match an indexed word of a text with the term, and whether they suffice.
 
-        ``are_words_joined`` is for the ``standard`` analyzer, whose words may consist of several of ours.
+        ``are_words_joined`` is for the ``standard`` analyzer, whose words may consist of several of ours, and may
+        begin with the end of a change of color.
         """
-        before, after = (f"(.*[{INNER_MARKS}])?", f"([{INNER_MARKS}].*)?") if are_words_joined else ("", "")
+        before, after = (f"(.*[{INNER_MARKS}]|[0-9;]*m)?", f"([{INNER_MARKS}].*)?") if are_words_joined else ("", "")
         # A pattern with a fixed start is compared with few indexed words, and a long one matches few.
         best = sorted(self.words, key=lambda word: (word.is_open_before, -len(word.text)))[:_PATTERNS_MAX]
         patterns = [
@@ -69,13 +77,14 @@ class SearchTerm:
             + (".*" if word.is_open_after or len(word.text) > _PATTERN_CHARS_MAX else after)
             for word in best
         ]
-        return patterns, self.has_only_words and len(self.words) == 1 and len(best[0].text) <= _PATTERN_CHARS_MAX
+        is_one_word = self.has_only_words and len(self.words) == 1 and len(best[0].text) <= _PATTERN_CHARS_MAX
+        return patterns, is_one_word and not are_words_joined
 
 
 def analyze_term(text: str, *, has_wildcards: bool) -> SearchTerm:
     """Take a term apart. Blanks stand for anything but words, and a wildcard for any characters but blanks."""
     # The literal pieces are at the even indexes.
-    parts = (_GAPS_AND_WILDCARDS if has_wildcards else _GAPS).split(text.strip())
+    parts = (_GAPS_AND_WILDCARDS if has_wildcards else _GAPS).split(blank_colors(text).strip())
     words: list[_Word] = []
     for at in range(0, len(parts), 2):
         piece, found = parts[at], split_logs(parts[at])
@@ -90,17 +99,28 @@ def analyze_term(text: str, *, has_wildcards: bool) -> SearchTerm:
             words.append(_Word(word, is_open_before, is_last and (precedes_wildcard or is_unspaced)))
     pieces = [piece for piece in parts[::2] if piece]
     inner = parts[2 * (not parts[0]) : len(parts) - 2 * (not parts[-1])]
-    body = "".join(
-        _SPECIAL.sub(r"\\\g<0>", part) if at % 2 == 0 else r"\S*" if part.startswith("*") else r"[\W_]+"
-        for at, part in enumerate(inner)
-    )
     start = rf"(?:\A|{_NO_WORD})" if _needs_boundary(parts[0][:1]) else ""
     end = rf"(?:\Z|{_NO_WORD})" if _needs_boundary(parts[-1][-1:]) else ""
     return SearchTerm(
-        regex=f"(?i){start}({body}){end}",
-        repeatable_regex=f"(?i){start}({body})(?={end})",
+        regex=f"(?i){start}({_spell(inner, ESCAPE)}){end}",
+        repeatable_regex=f"(?i){start and f'(?:{COLORS}|{start})'}({_spell(inner, COLORS)})(?={end})",
         words=tuple(words),
         has_only_words=pieces == [word.text for word in words] and all(gap.isspace() for gap in inner[1::2]),
+    )
+
+
+def _spell(parts: Sequence[str], colors: str) -> str:
+    """Return the expression for literal pieces and the gaps between them. ``colors`` matches changes of color."""
+
+    def spell_piece(piece: str) -> str:
+        marks = _PUNCTUATION.split(piece)
+        return (f"{ESCAPE}*" if colors == ESCAPE else f"(?:{colors})*").join(
+            _SPECIAL.sub(r"\\\g<0>", one) for one in marks if one
+        )
+
+    gap = r"[\W_]+" if colors == ESCAPE else rf"(?>{colors}|[\W_])+"
+    return "".join(
+        spell_piece(part) if at % 2 == 0 else r"\S*" if part.startswith("*") else gap for at, part in enumerate(parts)
     )
 
 

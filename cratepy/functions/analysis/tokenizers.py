@@ -83,6 +83,9 @@ _STANDARD: Final = (
 #: The same pattern for ASCII-only strings, which is six times as fast.
 _STANDARD_ASCII: Final = re.compile(r"(?>_*+(?:[A-Za-z]++(?>['.:][A-Za-z]++)*+|[0-9]++(?>['.,;][0-9]++)*+))++_*+")
 _LOGS_ASCII: Final = re.compile("[A-Za-z0-9]+")
+ESCAPE: Final = "\x1b"
+#: The sequences with which a terminal changes its colors. Their last letter would otherwise begin the next word.
+COLORS: Final = rf"{ESCAPE}\[[0-9;]*m"
 _WORD_CHARACTER: Final = rf"[^\W_]|[{_EXTEND}]"
 _LETTERS: Final = re.compile(r"[^\W\d_]+")
 _NOT_BLANK: Final = re.compile(r"\S+")
@@ -100,15 +103,21 @@ def split_standard(text: str) -> list[str]:
 
 def split_logs(text: str) -> list[str]:
     """Split the text as the ``logs`` tokenizer does: like ``standard``, and also at the punctuation within words."""
+    text = blank_colors(text)
     if text.isascii():
         return split_long_tokens(_LOGS_ASCII.findall(text), LOG_TOKEN_CHARS_MAX)
     leave_event_loop()  # The pattern may have to be compiled.
     return split_long_tokens(_compile_cached(_STANDARD).findall(text.translate(_BLANKED_MARKS)), LOG_TOKEN_CHARS_MAX)
 
 
+def blank_colors(text: str) -> str:
+    """Replace a terminal's changes of color with blanks."""
+    return re.sub(COLORS, " ", text) if ESCAPE in text else text
+
+
 def count_log_tokens(text: str) -> list[int]:
     """Return the number of tokens that ``logs`` makes of each word of the ``standard`` tokenizer."""
-    words = (_STANDARD_ASCII if text.isascii() else _compile_cached(_STANDARD)).findall(text)
+    words = (_STANDARD_ASCII if text.isascii() else _compile_cached(_STANDARD)).findall(blank_colors(text))
     return [len(split_logs(word)) for word in words]
 
 

@@ -18,6 +18,7 @@ from cratepy.errors import CrateError, InvalidSearch, SQLParseError, Unsupported
 from cratepy.functions.analysis.analyzers import BUILTIN_ANALYZERS, LOGS_ANALYZER
 from cratepy.functions.analysis.match_options import FORMULA
 from cratepy.functions.analysis.search_terms import SEARCH, analyze_term
+from cratepy.functions.analysis.tokenizers import COLORS, ESCAPE
 from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
 from cratepy.model.catalog.full_text import AnalyzerDefinition, Formula, subcolumn_path
 from cratepy.model.catalog.inferred_types import types_by_keys
@@ -270,6 +271,7 @@ class _Translator:
             # This analyzer was chosen to decide which words are alike, for example by their stems.
             return a.analyze(tree.MatchNode(((column, None),), tree.StringLiteral(term.value), "phrase"))
         text = cast_to(a.context, a.analyze(column), TEXT)
+        text = a.call("regexp_replace", [text, *(Literal(one, TEXT) for one in (COLORS, ESCAPE, "g"))], column)
         return a.call("_postgres_match", [text, Literal(wanted.regex, TEXT)], column)
 
     def _test_fields(self, term: Term, *, is_wanted: bool) -> Expression:
