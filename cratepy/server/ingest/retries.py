@@ -34,7 +34,7 @@ _NS_PER_US, _NS_PER_MS, _NS_PER_S = 10**3, 10**6, 10**9
 #: A request with this many different times in milliseconds spans a stretch of time that does not come again.
 _MILLISECOND_TIMES_MIN: Final = 8
 #: The smallest batches into which senders usually cut a backlog have this many records.
-_FLOOD_ROWS_MIN: Final = 128
+_FLOOD_ROWS_MIN: Final = 100
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -87,7 +87,8 @@ def _find_layout(session: Session, batch: Batch) -> tuple[int, int] | None:
 def _count_steps(batch: Batch, scope: IdScope) -> float:
     """Return about how many ids :func:`make_record_ids` tries. Hashing the values of rows can take any time."""
     assert batch.sent is not None
-    return len(batch.rows) * scope.layout[0] if batch.sent.ids is None else math.inf
+    hashes_values = batch.sent.ids is not None or _may_be_flood(batch.sent)
+    return math.inf if hashes_values else len(batch.rows) * scope.layout[0]
 
 
 def make_record_ids(batch: Batch, scope: IdScope) -> RecordIds | None:
@@ -123,12 +124,24 @@ def cannot_recur(times_ns: np.ndarray) -> bool:
     return len(np.unique(times_ns[times_ns % np.uint64(_NS_PER_S) != 0])) >= _MILLISECOND_TIMES_MIN
 
 
+def _may_be_flood(sent: SentRecords) -> bool:
+    """Return True for many records of one time. Some senders read the clock once for thousands, and send parts."""
+    if len(sent.times_ns) < _FLOOD_ROWS_MIN:
+        return False
+    return all((times == times[0]).all() for times in (sent.times_ns, sent.observed_ns) if times is not None)
+
+
 def _is_flood(batch: Batch) -> bool:
-    """Return True for many equal records. Some senders read the clock once for thousands, and send them in parts."""
-    if len(batch.rows) < _FLOOD_ROWS_MIN:
+    """Return True if many records of one time only repeat a line or a group of lines, such as a stack trace."""
+    assert batch.sent is not None
+    if not _may_be_flood(batch.sent):
         return False
     assert isinstance(batch, TableBatch), "tuples are fewer"
-    return all(column[1:].equals(column[:-1]) for column in batch.rows.columns)
+    hashes = _hash_rows(batch.rows)
+    # If a sequence repeats a group at least twice, its first half occurs next where the second group begins.
+    whole, half = hashes.tobytes(), hashes[: len(hashes) // 2].tobytes()
+    period = whole.find(half, hashes.itemsize)
+    return period > 0 and whole.startswith(whole[period:])
 
 
 def _number_rows(source: bytes, time_s: np.ndarray, positions: np.ndarray, layout: tuple[int, int]) -> pa.StringArray:
@@ -157,9 +170,7 @@ def _digest_records(key: bytes, sent: SentRecords, rows: pa.RecordBatch, own: np
     contents: np.ndarray = np.zeros((len(own), 3), np.uint64)
     contents[:, 0] = sent.times_ns[own]
     contents[:, 1] = 0 if sent.observed_ns is None else sent.observed_ns[own]
-    for name, column in zip(rows.schema.names, rows.columns, strict=True):
-        if not pa.types.is_timestamp(column.type):  # Those may have the time of the node's clock.
-            contents[:, 2] += _hash_values(column, xxhash.xxh3_64_intdigest(name.encode()))[own]
+    contents[:, 2] = _hash_rows(rows)[own]
     digests: list[bytes] = contents.view("V24").ravel().tolist()
     pairs = zip(digests, filter(None, sent.ids), strict=True)
     records = [b"%b%b%a 1" % (key, content, own_id) for content, own_id in pairs]
@@ -169,6 +180,15 @@ def _digest_records(key: bytes, sent: SentRecords, rows: pa.RecordBatch, own: np
             seen[record] += 1
             records[index] = b"%b%d" % (record[:-1], seen[record])
     return b"".join(map(_digest, records))
+
+
+def _hash_rows(rows: pa.RecordBatch) -> np.ndarray:
+    """Return a hash of each row (uint64) without its timestamps, which may come from the node's clock."""
+    hashes: np.ndarray = np.zeros(rows.num_rows, np.uint64)
+    for name, column in zip(rows.schema.names, rows.columns, strict=True):
+        if not pa.types.is_timestamp(column.type):
+            hashes += _hash_values(column, xxhash.xxh3_64_intdigest(name.encode()))
+    return hashes
 
 
 def _hash_values(column: pa.Array, seed: int) -> np.ndarray:

@@ -79,10 +79,27 @@ def test_an_id_never_belongs_to_two_rows_whichever_rows_and_shards_an_attempt_ha
             assert owners.setdefault(row_id, owner := (position, *request.values())) == owner
 
 
-@pytest.mark.parametrize(("lines", "is_recognized"), [("a" * 127, True), ("a" * 128, False), ("a" * 128 + "b", True)])
+@pytest.mark.parametrize(
+    ("lines", "is_recognized"),
+    [("a" * 99, True), ("a" * 100, False), ("a" * 128 + "b", True), ("ab" * 50, False), ("b" + "a" * 128, True)],
+    ids=lambda value: str(value)[:6],
+)
 def test_a_flood_of_equal_lines_may_go_on_in_an_equal_request(lines: str, is_recognized: bool) -> None:
     labels = json_column(["{}"], [0] * len(lines))
     assert bool(make_ids(range(1, len(lines) + 1), line=list(lines), labels=labels)) == is_recognized
+
+
+@pytest.mark.parametrize("seed", effort.seeds(short=10, long=500))
+def test_no_part_of_a_flood_of_stack_traces_hides_another(seed: int) -> None:
+    chance = random.Random(seed)
+    size = chance.choice([100, 128, 501])
+    trace = chance.choices("abc", k=chance.randint(1, size // 2))
+    flood, ids = trace * 2 * size, list[str]()
+    for start in (0, size, size * len(trace)):
+        lines = flood[start : start + size]
+        ids += make_ids(range(1, size + 1), body="".join(lines).encode(), line=lines)
+    assert len(set(ids)) == len(ids)
+    assert make_ids(range(1, size + 1), line=[*flood[: size - 1], "the end"])
 
 
 def test_stored_ids_do_not_change_between_versions() -> None:
