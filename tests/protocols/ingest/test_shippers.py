@@ -256,6 +256,15 @@ def test_a_bulk_request_keeps_ids_and_the_halves_of_a_broken_document():
         decode("bulk", b'{"msg":"x"}\n')
 
 
+def test_an_action_whose_index_or_id_is_a_number_has_its_item_and_is_no_record():
+    actions = [{"index": {}}, {"index": {"_index": 2026}}, {"create": {"_id": 1.5}}, {"delete": {}}]
+    body = shippers.encode_lines([actions[0], {}, actions[1], {}, actions[2], {}, actions[3]])
+    (batch,), outcome, items = decode_bulk(body, make_target(), USUAL, index=None)
+    reply = json.loads(items.encode_reply(outcome, took_ms=0))["items"]
+    assert batch.sent.ids == [None, None, "1.5"]
+    assert [one["_index"] for item in reply for one in item.values()] == ["", "2026", "", ""]
+
+
 def test_a_line_that_the_key_of_a_users_table_would_hide_is_reported():
     body = shippers.encode_lines({"ts": NOW_NS, "msg": text} for text in "ab")
     (batch,), outcome = decode_json_lines(body, make_target(keys={"logs": ("time",)}), USUAL)

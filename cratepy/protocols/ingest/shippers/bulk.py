@@ -6,6 +6,7 @@ action, in their order. Records are only ever added, so ``index`` and ``create``
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import replace
 from itertools import compress, count
 from operator import not_
@@ -29,8 +30,8 @@ _ACTION_BYTES: Final = 500
 
 
 class _Metadata(msgspec.Struct, gc=False):
-    index: str | None = msgspec.field(default=None, name="_index")
-    id: str | int | None = msgspec.field(default=None, name="_id")
+    index: str | int | float | None = msgspec.field(default=None, name="_index")
+    id: str | int | float | None = msgspec.field(default=None, name="_id")
 
 
 class _Action(msgspec.Struct, gc=False):
@@ -55,7 +56,7 @@ class BulkItems:
             result = {"status": 400, "error": describe_cause(error)}
             for position in positions:
                 if (action := self.actions[position - 1]) is not None:
-                    items[position - 1] = _encode({action.name: {"_index": action.index, "_id": action.id, **result}})
+                    items[position - 1] = _encode_item(action.name, action.index, action.id, result)
         has_errors = b"true" if outcome.refused else b"false"
         return b'{"took":%d,"errors":%b,"items":[%b]}' % (took_ms, has_errors, b",".join(filter(None, items)))
 
@@ -135,9 +136,14 @@ def _read_action(line: bytes, index: str | None) -> _Action | None:
         return None
     if name not in _ACTIONS:
         return None
-    index, own_id = metadata.index or index, None if metadata.id in (None, "") else str(metadata.id)
-    result = {"_index": index or "", "status": 201, "result": "created"}
-    return _Action(name, index, own_id, _encode({name: result if own_id is None else {"_id": own_id, **result}}))
+    own_index, own_id = (None if value in (None, "") else str(value) for value in (metadata.index, metadata.id))
+    index = own_index or index
+    return _Action(name, index, own_id, _encode_item(name, index, own_id, {"status": 201, "result": "created"}))
+
+
+def _encode_item(name: str, index: str | None, own_id: str | None, result: Mapping[str, object]) -> bytes:
+    item = {"_index": index or "", **result}
+    return _encode({name: item if own_id is None else {"_id": own_id, **item}})
 
 
 def _explain_refusal(name: str) -> CrateError:
