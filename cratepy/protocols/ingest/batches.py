@@ -22,6 +22,8 @@ from cratepy.records import dataclass
 PARTITION_COLUMN: Final = "time_partition"
 #: The column in which every decoder of an agent's protocol puts the time of a row.
 TIME_COLUMN: Final = "time"
+#: Stands for all strings in the examples of `FlatRows`. It is no time, address or UUID.
+ANY_STRING: Final = "?"
 #: A percent sign is encoded only where it would be mistaken for an encoded character.
 AMBIGUOUS_PERCENT: Final = r"%(?=[0-9A-F]{2})"
 _NOT_IN_TABLE_NAMES: Final = re.compile(rf'[\\/*?"<>| ,#.\x00]|{AMBIGUOUS_PERCENT}')
@@ -242,6 +244,11 @@ def json_column(texts: Sequence[bytes | str | None] | pa.Array, indices: Any = N
     strings = texts if isinstance(texts, pa.Array) else pa.array(texts, pa.string())
     values = pa.ExtensionArray.from_storage(pa.json_(), strings)
     return values if indices is None else pa.DictionaryArray.from_arrays(pa.array(indices, pa.int32()), values)
+
+
+def count_nested_values(text: bytes) -> int:
+    """Return at least the number of values inside a JSON text."""
+    return text.count(b",") + text.count(b"[") + text.count(b"{")
 
 
 def digest_request(body: bytes, *context: str) -> bytes:

@@ -26,7 +26,7 @@ from cratepy.execution.writes.rows.row_block import TargetValues, encode_json
 from cratepy.model.catalog.schema import Keys
 from cratepy.model.plan.parameter_columns import ObjectTexts
 from cratepy.protocols.http import json_numbers
-from cratepy.protocols.ingest.batches import FlatRows
+from cratepy.protocols.ingest.batches import ANY_STRING, FlatRows
 from cratepy.records import dataclass
 from cratepy.types.arrow import stored_type
 from cratepy.types.data_types import DataType, TypeKind
@@ -96,8 +96,7 @@ class ColumnReader:
         undeclared, examples = frozenset[str](), flat.examples.get(name)
         if examples is None:
             undeclared = find_undeclared_labels(self.layout.definition, known.column, flat.keys[name])
-            # This string is no time, address or UUID. Only a limit on the length could refuse another one.
-            examples = [dict.fromkeys(flat.keys[name] - undeclared, "?")]
+            examples = [dict.fromkeys(flat.keys[name] - undeclared, ANY_STRING)]
         converted, others = known.convert_all(examples)
         is_changed = any(map(operator.is_not, converted, examples))
         # No example can stand for all strings of a limited length, or for all integers that become dates.
@@ -121,9 +120,11 @@ class ColumnReader:
         distinct = array.dictionary.cast(pa.large_binary()).take(pa.array(used, mask=used < 0))
         texts: list[bytes] = distinct.fill_null(b"null").to_pylist()
         kind = self.layout.column(name).type
+        # Finding numeric keys takes a step for each key of the column, which is too much for each row.
+        decode = partial(_decode_all, name, kind if has_numeric_keys(kind) else None)
         if name in self.known and kind.kind == TypeKind.OBJECT:
             try:
-                encoded = self.cache.encode(ObjectTexts(texts, partial(_decode_all, name, kind)), self.known[name])
+                encoded = self.cache.encode(ObjectTexts(texts, decode), self.known[name])
             except ConversionError:
                 encoded = None
             if encoded is not None:
@@ -132,7 +133,7 @@ class ColumnReader:
         values: list[Any] = []
         for row, index in enumerate(indices.tolist()):
             try:
-                values += _decode_all(name, kind, texts[index : index + 1])
+                values += decode(texts[index : index + 1])
             except ConversionError as error:
                 errors.setdefault(row, error.without_frames())
                 values.append(None)
@@ -156,11 +157,14 @@ class ColumnReader:
         return encoded
 
 
-def _decode_all(name: str, data_type: DataType, texts: Sequence[bytes]) -> list[Any]:
-    """Decode the JSON texts of a column, keeping the digits of long numbers. Raises ConversionError."""
+def _decode_all(name: str, numeric_type: DataType | None, texts: Sequence[bytes]) -> list[Any]:
+    """Decode the JSON texts of a column, keeping the digits of long numbers. Raises ConversionError.
+
+    ``numeric_type`` is the column's type if that has numeric keys.
+    """
     try:
-        if has_numeric_keys(data_type):
-            return [restore_from_text(json_numbers.loads(text), text, data_type) for text in texts]
+        if numeric_type is not None:
+            return [restore_from_text(json_numbers.loads(text), text, numeric_type) for text in texts]
         return list(map(json_numbers.loads, texts))
     except (orjson.JSONDecodeError, RecursionError) as error:
         raise ConversionError(f"A value of column {name} is not JSON: {error}") from None
