@@ -18,7 +18,7 @@ from opentelemetry.proto.common.v1.common_pb2 import AnyValue
 from cratepy import limits
 from cratepy.errors import BodyTooLarge
 from cratepy.protocols.ingest.allowances import Allowance
-from cratepy.protocols.ingest.batches import FlatRows, json_column
+from cratepy.protocols.ingest.batches import ANY_STRING, FlatRows, count_nested_values, json_column
 from cratepy.protocols.ingest.fixed_tables import Row, build_arrays, encode_json
 from cratepy.protocols.ingest.otlp_attributes import convert_value
 from cratepy.protocols.ingest.otlp_tables import LOGS
@@ -161,16 +161,11 @@ def _describe_rows(rows: pa.RecordBatch, attributes: _Attributes, origins: list[
         # The service is in the resource's text too, and a character of the URL has up to four bytes.
         sizes = 2 * len(origin["resource"]), len(origin["scope"]), 4 * len(origin["resource_schema_url"] or "")
         text_bytes += count * sum(sizes)
-        nested_values += count * _count_separators(origin["resource"] + origin["scope"])
+        nested_values += count * count_nested_values(origin["resource"] + origin["scope"])
     for name in ("resource", "scope"):
         examples[name] = list(map(msgspec.json.decode, {origin[name] for origin in origins}))
         keys[name] = frozenset[str]().union(*examples[name])
     return FlatRows(text_bytes=text_bytes, keys=keys, examples=examples, nested_values=nested_values)
-
-
-def _count_separators(text: bytes) -> int:
-    """Return at least the number of values inside a JSON text."""
-    return text.count(b",") + text.count(b"[") + text.count(b"{")
 
 
 def _wrap(name: str, values: np.ndarray, given: np.ndarray | None = None) -> pa.Array:
@@ -323,7 +318,7 @@ class _RecordFields:
         firsts = from_numpy(own.owners.searchsorted(np.arange(self._count + 1)).astype(np.int32), pa.int32())
         joined = pc.binary_join(pa.ListArray.from_arrays(firsts, members), _COMMA)
         texts = pc.binary_join_element_wise(_OPENING, joined, _CLOSING, _EMPTY)
-        nested = np.array(list(map(_count_separators, values.other_texts)), np.int64)[values.other_codes].sum()
+        nested = np.array(list(map(count_nested_values, values.other_texts)), np.int64)[values.other_codes].sum()
         allowance.take(_PARSED_FACTOR * int(nested))
         return _Attributes(texts, frozenset(names), _list_examples(names, codes, values), int(nested))
 
@@ -331,8 +326,7 @@ class _RecordFields:
 def _list_examples(names: list[str], codes: np.ndarray, values: _Values) -> list[Row]:
     """Return objects of one key each: with a string, with the key's extreme integers, and with each other value."""
     has_string = np.bincount(codes[values.strings], minlength=len(names))
-    # This string is no time, address or UUID.
-    examples: list[Row] = [{names[code]: "?"} for code in np.flatnonzero(has_string).tolist()]
+    examples: list[Row] = [{names[code]: ANY_STRING} for code in np.flatnonzero(has_string).tolist()]
     own = codes[values.integers]
     for choose, start in ((np.minimum, 2**63 - 1), (np.maximum, 0)):
         choose.at(extremes := np.full(len(names), start), own, values.numbers)

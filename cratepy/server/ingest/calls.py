@@ -150,6 +150,10 @@ class Call:
         """The parameters in the URL of a write. Those of a GET can be too long to parse on the event loop."""
         return dict(parse_qsl(self.request.query, keep_blank_values=True))
 
+    def read_header(self, name: str) -> str:
+        """Return the text of a header, whose bytes are UTF-8, or an empty one."""
+        return self.request.headers.get(name, "").encode("latin-1").decode(errors="replace")
+
     def check_may_write(self, schema: str) -> None:
         """Raise CrateError if the user can insert into no table of the schema. Call this before decoding the body."""
         encoded = table_name(schema, "").schema

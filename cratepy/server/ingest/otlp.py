@@ -22,14 +22,18 @@ _PROTOBUF: Final = "application/x-protobuf"
 _JSON: Final = "application/json"
 
 
+def choose_schema(call: Call) -> str:
+    """Return the schema that a request names for OTLP's tables, or the default."""
+    # An exporter may drop the query string of its URL, but every exporter can send a header.
+    return call.query.get("schema") or call.read_header("default-schema") or _DEFAULT_SCHEMA
+
+
 async def _export(call: Call, *, signal: str, table: str, noun: str, rejected_field: str) -> Reply:
     """Write the records of one request, and report those that were refused."""
     media_type = _read_media_type(call.request)
     if media_type not in (_PROTOBUF, _JSON):
         raise BodyRefused(Refusal(415, f"Content-Type must be {_PROTOBUF} or {_JSON}"))
-    # An exporter may drop the query string of its URL, but every exporter can send a header.
-    named = call.request.headers.get("default-schema", "").encode("latin-1").decode(errors="replace")
-    is_json, schema = media_type == _JSON, call.query.get("schema") or named or _DEFAULT_SCHEMA
+    is_json, schema = media_type == _JSON, choose_schema(call)
     call.check_may_write(schema)
     keys = call.find_keys(schema, [table])
     may_lose_deltas = signal == "metrics" and "point_id" not in keys.get(table, ("point_id",))

@@ -18,6 +18,7 @@ from cratepy.protocols.ingest.compression import decompress
 from cratepy.protocols.ingest.shippers.parameters import Target, read_field_names
 from cratepy.server.ingest.calls import Call
 from cratepy.server.ingest.endpoint import Endpoint, Reply
+from cratepy.server.ingest.otlp import choose_schema
 
 #: The optional beginning of every path of a shipper.
 SCHEMA_PREFIX: Final = r"(?:/schemas/(?P<schema>[^/,]+))?"
@@ -26,7 +27,6 @@ _PATH: Final = re.compile(
     SCHEMA_PREFIX + r"/(?:(?P<push>loki/api/v1/push|api/prom/push)|(?P<lines>jsonlines)|loki/api/v1/.*)/?", re.DOTALL
 )
 _JSON_START: Final = re.compile(rb'\s*\{\s*"')
-_DEFAULT_SCHEMA: Final = "otel"
 _BINARY_TYPES: Final = ("msgpack", "protobuf")
 
 
@@ -42,7 +42,7 @@ def find_target(call: Call) -> Target:
     request = call.request
     prefix = _SCHEMA_PREFIX.match(request.path)
     assert prefix is not None
-    schema = prefix["schema"] or call.query.get("schema") or _read_header(request, "default-schema") or _DEFAULT_SCHEMA
+    schema = prefix["schema"] or choose_schema(call)
     call.check_may_write(schema)
     return Target(
         schema=schema,
@@ -57,7 +57,7 @@ def find_target(call: Call) -> Target:
 async def _push(call: Call) -> Reply:
     """Write the entries of Loki's push request. The status is 400 if some of them were refused."""
     target, headers = find_target(call), call.request.headers
-    tenant, media_type = _read_header(call.request, "x-scope-orgid"), headers.get("content-type", "").lower()
+    tenant, media_type = call.read_header("x-scope-orgid"), headers.get("content-type", "").lower()
 
     def decode(body: bytes) -> tuple[list[Batch], Outcome]:
         from cratepy.protocols.ingest.shippers.loki import decode_json_push, decode_protobuf_push
@@ -102,10 +102,6 @@ async def _write_lines(call: Call) -> Reply:
     if outcome.warnings:
         reply["warnings"] = outcome.warnings
     return Reply(400 if outcome.refused else 200, msgspec.json.encode(reply), "application/json")
-
-
-def _read_header(request: Request, name: str) -> str:
-    return request.headers.get(name, "").encode("latin-1").decode(errors="replace")
 
 
 _PUSH: Final = Endpoint(handle=_push, protocol="loki")

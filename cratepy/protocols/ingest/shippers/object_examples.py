@@ -6,15 +6,14 @@ from collections import defaultdict
 from collections.abc import Sequence
 from itertools import chain, compress, repeat
 from operator import is_, not_
-from typing import Any, Final
+from typing import Any
 
 from cratepy.protocols.ingest.allowances import Allowance
+from cratepy.protocols.ingest.batches import ANY_STRING, count_nested_values
 from cratepy.protocols.ingest.fixed_tables import encode_json
 
 #: The memory for a key or an example, and for a value inside an example.
 _EXAMPLE_BYTES, _NESTED_BYTES = 500, 100
-#: This string is no time, address or UUID.
-_ANY_STRING: Final = "?"
 
 
 class ObjectExamples:
@@ -55,12 +54,7 @@ class ObjectExamples:
     def list_examples(self) -> list[dict[str, Any]]:
         """Return objects of one key each: with a string, with the key's extreme integers, and with each other value."""
         return [
-            *({name: _ANY_STRING} for name in sorted(self._string_keys)),
+            *({name: ANY_STRING} for name in sorted(self._string_keys)),
             *({name: number} for name, numbers in self._extremes.items() for number in numbers),
             *({name: value} for (name, _), value in self._others.items()),
         ]
-
-
-def count_nested_values(text: bytes) -> int:
-    """Return at least the number of values inside a JSON text."""
-    return text.count(b",") + text.count(b"[") + text.count(b"{")

@@ -18,6 +18,7 @@ from cratepy.protocols.ingest.batches import (
     FlatRows,
     Outcome,
     SentRecords,
+    count_nested_values,
     digest_request,
     json_column,
     table_name,
@@ -31,7 +32,7 @@ from cratepy.protocols.ingest.fixed_tables import (
 )
 from cratepy.protocols.ingest.otlp_tables import LOGS
 from cratepy.protocols.ingest.shippers import usual_fields as usual
-from cratepy.protocols.ingest.shippers.object_examples import ObjectExamples, count_nested_values
+from cratepy.protocols.ingest.shippers.object_examples import ObjectExamples
 from cratepy.protocols.ingest.shippers.parameters import Target
 
 #: The fields of a record or of a resource by name.
