@@ -107,6 +107,23 @@ def test_ids_of_bulk_identify_records_in_other_requests_but_never_hide_other_val
     assert count_lines(cluster.nodes[0], "retried").items() >= (once | twice).items()
 
 
+@pytest.mark.parametrize(
+    ("protocol", "headers"),
+    [
+        ("bulk", {"Accept": "*/*", "Content_Type": "text/json; charset=utf-8"}),
+        ("json_lines", {"User_Agent": "syslog-ng 3.38.1/libcurl 7.88.1"}),
+    ],
+)
+def test_one_time_proves_no_retry_for_rsyslog_and_syslog_ng(
+    cluster: Cluster, protocol: str, headers: dict[str, str]
+) -> None:
+    path, _, encode = PROTOCOLS[protocol]
+    one, two = f"one time, {protocol}", f"two times, {protocol}"
+    for lines in [[(FINE_NS, one)] * 3, [(FINE_NS, two), (FINE_NS + 1000, two)]] * 2:
+        assert request(cluster.nodes[0], "POST", f"/schemas/retried{path}", encode(lines), **headers)[0] == 200
+    assert count_lines(cluster.nodes[0], "retried").items() >= {one: 6, two: 2}.items()
+
+
 def test_an_equal_body_of_another_tenant_is_no_retry(cluster: Cluster) -> None:
     body = shippers.encode_loki_json(list_streams([(FINE_NS, "two tenants")]))
     for tenant in "aba":

@@ -20,7 +20,7 @@ from cratepy.protocols.ingest.batches import Batch, Outcome, shorten
 from cratepy.protocols.ingest.shippers.parameters import read_field_names
 from cratepy.server.ingest.calls import Call
 from cratepy.server.ingest.endpoint import Endpoint, Reply
-from cratepy.server.ingest.shippers import SCHEMA_PREFIX, find_target
+from cratepy.server.ingest.shippers import SCHEMA_PREFIX, find_target, is_rsyslog
 
 #: Senders choose their dialect by this version, and Beats refuse a server that is older than they are.
 _VERSION: Final = "8.19.0"
@@ -121,18 +121,9 @@ def _strip_prefix(request: Request) -> str:
     return path["rest"] or ""
 
 
-def _is_rsyslog(request: Request) -> bool:
-    """Return True if a request has the headers of rsyslog, which names itself in none of them."""
-    headers = request.headers
-    if "user-agent" in headers:
-        return "rsyslog" in headers["user-agent"]
-    is_usual = request.method == "GET" or headers.get("content-type", "").endswith("/json; charset=utf-8")
-    return is_usual and headers.get("accept") == "*/*"
-
-
 def _describe_error(request: Request, status: int, error: CrateError) -> Reply:
     """Return an error in Elasticsearch's form."""
-    if status in (401, 403, 429, 503) and _is_rsyslog(request):
+    if status in (401, 403, 429, 503) and is_rsyslog(request):
         # rsyslog ignores the status, and drops its records after every reply that it can receive to its end.
         return Reply(503, error.message.encode(errors="replace"), is_broken=True)
     cause = {"type": _ERROR_TYPES.get(status, "illegal_argument_exception"), "reason": error.message}

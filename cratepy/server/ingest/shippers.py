@@ -51,7 +51,17 @@ def find_target(call: Call) -> Target:
         keys=call.find_keys(schema, ["logs"]),
         tuples_max=limits.FEW_ROWS_MAX,
         context=(request.path, request.query, request.headers.get("x-scope-orgid", "")),
+        shares_times=is_rsyslog(request) or "syslog-ng" in request.headers.get("user-agent", ""),
     )
+
+
+def is_rsyslog(request: Request) -> bool:
+    """Return True if a request has the headers of rsyslog, which names itself in none of them."""
+    headers = request.headers
+    if "user-agent" in headers:
+        return "rsyslog" in headers["user-agent"]
+    is_usual = request.method == "GET" or headers.get("content-type", "").endswith("/json; charset=utf-8")
+    return is_usual and headers.get("accept") == "*/*"
 
 
 async def _push(call: Call) -> Reply:

@@ -92,13 +92,11 @@ def decode_document(
     body: bytes, target: Target, names: FieldNames, *, index: str, id: str | None
 ) -> tuple[list[Batch], Outcome]:
     """Return the batch for a body that is one document. Raises like :func:`decode_bulk`."""
-    records = LogRecords(target)
+    records = LogRecords(replace(target, shares_times=True))  # Only an id shows that a document is a retry.
     if not (text := prepare_text(body, records).strip()):
         raise BadRequest("The request has no document")
     DocumentReader(records, names).add([text], indexes=[index], ids=[id] if id else None)
-    batches, outcome = records.build_batches(body)
-    # rsyslog gives one time to all lines that it reads at once, so only an id shows that a document is a retry.
-    return batches if id else [replace(batch, sent=None) for batch in batches], outcome
+    return records.build_batches(body)
 
 
 def describe_cause(error: CrateError) -> dict[str, str]:

@@ -25,6 +25,8 @@ class Target:
     tuples_max: int = 0
     #: The parameters and headers that have an effect on the rows.
     context: tuple[str, ...] = ()
+    #: True if the sender may give one time to all lines that it reads at once, and send them in parts of any size.
+    shares_times: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

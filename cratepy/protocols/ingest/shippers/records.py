@@ -156,8 +156,11 @@ class LogRecords:
             collector.add_columns(
                 LOGS, ColumnRows(rows=rows, positions=positions, conflicts=np.arange(0), flat=self._describe(rows))
             )
+        built = collector.build_batches(target.keys, tuples_max=tuples_max)
+        if target.shares_times and not any(self._ids) and (times_ns == times_ns[:1]).all():
+            return built, self.outcome  # An equal request can have the next lines.
         batches: list[Batch] = []
-        for batch in collector.build_batches(target.keys, tuples_max=tuples_max):
+        for batch in built:
             assert batch.positions is not None
             kept = np.asarray(np.searchsorted(positions, batch.positions))
             ids = list(map(self._ids.__getitem__, kept.tolist())) if any(self._ids) else None
