@@ -25,6 +25,8 @@ All fixtures were made by killing the nodes.
   from before the drops with the ids of its owners.
 - ``nodes_17``: segments of format 4 with directories of series and deleted rows, and a snapshot of them in format 7.
 - ``nodes_18``: log records with the ids of their requests in segments of format 5, and a snapshot of them in format 8.
+- ``nodes_19``: columns that remember their keys, one of them renamed; a dynamic table to which release 0.2.0 added the
+  column of a key with dots; and a snapshot of them.
 - ``red_tables``: three nodes of release 0.2.0, on which every copy of three tables has used up its allocation retries,
   because a column was widened and dropped before a flush.
 """
@@ -478,6 +480,31 @@ def make_log_requests() -> list[tuple[str, Lines]]:
         for protocol in PROTOCOLS
         for size in (1, 40)
     ]
+
+
+def test_keys_keep_their_columns_after_an_upgrade(tmp_path: Path) -> None:
+    cluster, _ = _cluster_of(FIXTURES / "nodes_19.tar.gz", tmp_path)
+    del cluster.nodes[1:]
+    (node,) = cluster.nodes
+    node.settings = (*node.settings, f"path.repo={tmp_path / 'node-1/repos'}")
+
+    def check() -> None:
+        wait_until_green(node)
+        assert request(node, "POST", "/_upload/keyed", b'{"n": 3, "user.id": "dotted", "log.level": "warn"}')[0] == 200
+        assert request(node, "POST", "/_upload/earlier", b'{"n": 2, "log.level": "warn"}')[0] == 200
+        assert node.sql("SELECT * FROM keyed ORDER BY n")["rows"] == [
+            [1, "plain", "info", None],
+            [2, None, None, "dotted"],
+            [3, None, "warn", "dotted"],
+        ]
+        assert node.sql("SELECT * FROM earlier ORDER BY n")["rows"] == [[1, "info"], [2, "warn"]]
+
+    with cluster:
+        check()
+        node.sql("DROP TABLE keyed")
+        node.sql("DROP TABLE earlier")
+        node.sql("RESTORE SNAPSHOT store.everything ALL WITH (wait_for_completion = true)")
+        check()
 
 
 def test_tables_that_a_dropped_column_turned_red_open_with_all_rows(tmp_path: Path) -> None:

@@ -7,19 +7,13 @@ from collections.abc import Callable, Mapping
 import trio
 
 from cratepy import limits
-from cratepy.cluster.service import ClusterService, lowest_protocol_level
+from cratepy.cluster.service import ClusterService
 from cratepy.errors import ColumnValidation, InvalidColumnName, SQLParseError, VersionConflict
-from cratepy.execution.writes.schema_evolution import definition_of, submit_inferred_columns
+from cratepy.execution.writes.schema_evolution import definition_of, has_source_keys, submit_inferred_columns
 from cratepy.model.catalog.names import check_column_name
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.source_keys import KeyMatch, match_keys
-from cratepy.protocols.node.capabilities import Capability
 from cratepy.types.data_types import UNDEFINED, DataType
-
-
-def has_source_keys(cluster: ClusterService) -> bool:
-    """Return True if all nodes keep the keys that columns were made for."""
-    return lowest_protocol_level(cluster) >= Capability.LOG_FILES
 
 
 async def assign_columns(

@@ -29,6 +29,7 @@ from cratepy.errors import (
 from cratepy.model.catalog.full_text import subcolumn_path
 from cratepy.model.catalog.inferred_types import find_widened
 from cratepy.model.catalog.schema import ColumnDefinition, Keys, TableDefinition
+from cratepy.model.catalog.source_keys import choose_source_key
 from cratepy.model.cluster.commands import AddColumns, CreatePartitions, NewPartition
 from cratepy.model.cluster.partitions import PartitionValues, tables_with_shards
 from cratepy.model.cluster.state import ClusterState
@@ -170,6 +171,11 @@ def _stores_large_integer(copy: Shard, source: str) -> bool:
         return False  # The copy has failed or moved away. The other copies of its shard answer.
 
 
+def has_source_keys(cluster: ClusterService) -> bool:
+    """Return True if all nodes keep the keys that columns were made for."""
+    return lowest_protocol_level(cluster) >= Capability.LOG_FILES
+
+
 async def submit_inferred_columns(
     cluster: ClusterService,
     definition: TableDefinition,
@@ -182,10 +188,12 @@ async def submit_inferred_columns(
     """Submit new columns and changed types to the master, marked as inferred, and return the resulting definition.
 
     If a concurrent writer chose another type first, its definition is returned. Only `SchemaEvolution` may pass
-    ``widened``. ``source_keys`` has the key that each new column is made for.
+    ``widened``. ``source_keys`` has the key that each new column is made for, if that is not its name.
     """
+    keys = {name: choose_source_key((source_keys or {}).get(name, name), name) for name in grown}
+    command = _build_command(definition, grown, widened, large_integers, keys if has_source_keys(cluster) else {})
     try:
-        state = await cluster.submit(_build_command(definition, grown, widened, large_integers, source_keys or {}))
+        state = await cluster.submit(command)
     except (ColumnValidation, SQLParseError):  # The second means that other writers have used up the limit on columns.
         newest = definition_of(cluster, definition.uuid, definition.name)
         if newest.version == definition.version:
@@ -202,7 +210,7 @@ def _build_command(
     grown: dict[str, DataType],
     widened: Collection[tuple[str, Keys]],
     large_integers: Collection[tuple[str, Keys]],
-    source_keys: Mapping[str, str],
+    source_keys: Mapping[str, str | None],
 ) -> AddColumns:
     wanted = [
         ColumnDefinition(oid=0, name=name, type=kind, is_inferred=True, source_key=source_keys.get(name))

@@ -13,10 +13,11 @@ from collections.abc import Mapping
 from dataclasses import field
 from typing import Final
 
-from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
+from cratepy.model.catalog.schema import SYSTEM_COLUMNS, ColumnDefinition, TableDefinition
 from cratepy.records import dataclass
 
 _NOT_IN_NAMES: Final = re.compile(r"[.\[\]\x00-\x1f]+")
+_INNER_DOT: Final = re.compile(r"\S\.\S")
 
 
 @dataclass(slots=True)
@@ -62,8 +63,9 @@ def match_keys(
     columns = {column.name: column for column in (table.columns if table else ())}
     owners = {column.source_key: column for column in columns.values() if column.source_key}
     is_dynamic = table is not None and table.column_policy == "dynamic" and has_source_keys
-    borrowed = [key for key in proposed if key in columns and "." in (columns[key].source_key or "")]
-    is_export = len(borrowed) > 1 and not any("." in key for key in proposed)
+    borrowed = [key for key in proposed if key in columns and _borrows_name(columns[key].source_key)]
+    is_export = len(borrowed) > 1 and not any(map(_borrows_name, proposed))
+    separates = separates_names and is_dynamic and not is_export
     found, taken = KeyMatch(), set[str]()
     for key in proposed:
         if (owner := owners.get(key)) is None or owner.name in taken:
@@ -75,12 +77,14 @@ def match_keys(
     for key in sorted(proposed.keys() - found.columns.keys(), key=lambda key: (proposed[key] != key, "." in key, key)):
         name = wanted = proposed[key]
         column = columns.get(name)
-        separates = separates_names and is_dynamic and not is_export
-        if name in taken or (column is not None and not _may_fill(column, key, is_dynamic, separates=separates)):
+        is_refused = name in taken or (column is not None and not _may_fill(column, key, separates=separates))
+        if is_refused and key in owners and owners[key].name not in taken:
+            name = owners[key].name
+        elif is_refused:
             numbered = (f"{wanted}_{number}" for number in itertools.count(2))
             name = next(one for one in numbered if one not in columns and one not in taken and one not in proposed)
             found.warnings[key] = f"the key {key} gets the column {name}, because {wanted} belongs to another key"
-        elif column is not None and ("." in key) != ("." in (column.source_key or "")):
+        elif column is not None and _borrows_name(key) != _borrows_name(column.source_key):
             origin = f"was made for the key {column.source_key}" if column.source_key else "was not made for it"
             found.warnings[key] = f"the key {key} goes to the column {name}, which {origin}"
         found.columns[key] = name
@@ -89,11 +93,17 @@ def match_keys(
     return found
 
 
-def _may_fill(column: ColumnDefinition, key: str, is_dynamic: bool, /, *, separates: bool) -> bool:
+def _borrows_name(key: str | None) -> bool:
+    """Return True for a key like ``user.id`` or ``_id``, whose column has what may be the name of another key.
+
+    The dot of a heading like ``Order No.`` is only a matter of spelling.
+    """
+    return key is not None and (key in SYSTEM_COLUMNS or _INNER_DOT.search(key) is not None)
+
+
+def _may_fill(column: ColumnDefinition, key: str, *, separates: bool) -> bool:
     """Return True if a key may go to the column that has its proposed name, although it was not made for the key."""
-    if "." not in key:
-        return not (separates and "." in (column.source_key or ""))
-    if column.source_key is None:
-        # Any write adds a column to a dynamic table. The other columns were declared, or made by an earlier version.
-        return not (column.is_inferred and is_dynamic)
-    return column.source_key.lower() == key.lower()
+    if not _borrows_name(key):
+        return not (separates and _borrows_name(column.source_key))
+    # A column without a key was declared, or an earlier version made it, perhaps for this very key.
+    return column.source_key is None or column.source_key.lower() == key.lower()

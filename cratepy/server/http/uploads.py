@@ -13,7 +13,8 @@ from cratepy import limits
 from cratepy.errors import BadRequest, ColumnUnknown
 from cratepy.execution.multi_step import collect_rows
 from cratepy.execution.results import Result
-from cratepy.execution.writes.key_columns import assign_columns, has_source_keys
+from cratepy.execution.writes.key_columns import assign_columns
+from cratepy.execution.writes.schema_evolution import has_source_keys
 from cratepy.functions.catalog.pg_functions import split_qualified_name
 from cratepy.model.catalog.inferred_types import declared_type
 from cratepy.model.catalog.names import quoted_name
