@@ -227,6 +227,20 @@ def test_every_route_warns_about_implausible_times(node, table, tmp_path, number
     assert fault in notices[0]
 
 
+def test_seconds_among_other_times_and_in_objects_cause_a_warning_too(node, table, tmp_path):
+    node.sql(f"CREATE TABLE {table} (ts TIMESTAMPTZ, day DATE, o OBJECT AS (at TIMESTAMPTZ)) {ONE_SHARD}")
+    for rows, warning in (
+        ([{"ts": 1_772_528_400.5}, {"ts": 1_772_528_401}], "some in January 1970"),
+        ([{"ts": 1_772_528_400_000}, {"ts": 1_772_528_401}], "some in January 1970"),
+        ([{"o": {"at": NINE_US}}, {"o": None}], "o['at'] are numbers like"),
+    ):
+        assert has_warning(upload(node, table, to_json(*rows)), warning)
+        assert has_warning(copy(node, table, tmp_path / "a.json", to_json(*rows)), warning)
+    assert "warnings" not in upload(node, table, to_json(*({"ts": 2 * 10**digits} for digits in range(9, 13))))
+    (warning,) = upload(node, table, to_json({"day": 1_772_528_401}))["warnings"]
+    assert warning.endswith("all in January 1970")  # A date cannot be a time field.
+
+
 # --- keys ------------------------------------------------------------------------------------------------------------
 
 
@@ -274,6 +288,39 @@ def test_concurrent_uploads_agree_about_the_columns_of_new_keys(node, table):
         list(pool.map(lambda key: upload(node, table, to_json({key: key})), keys))
     columns = [list(filter(None, column)) for column in zip(*stored(node, table), strict=True)]
     assert sorted(columns[1:]) == sorted([key, key] for key in keys[:3])
+
+
+def test_a_key_keeps_its_column_beside_a_key_that_has_taken_its_name(node, table):
+    upload(node, table, to_json({"n": 1, "_id": "system", "a.b": "dotted"}))
+    upload(node, table, to_json({"n": 2, "id": "plain", "a.b": "dotted", "a_b": "plain"}))
+    for number in (3, 4):
+        row = {"n": number, "_id": "system", "id": "plain", "a.b": "dotted", "a_b": "plain", "a_b_2": "numbered"}
+        upload(node, table, to_json(row))
+    rows = stored(node, table, "id, id_2, a_b, a_b_2, a_b_2_2", "n")
+    assert rows[1:] == [
+        [None, "plain", "dotted", "plain", None],
+        *2 * [["system", "plain", "dotted", "plain", "numbered"]],
+    ]
+    assert len(stored(node, table)[0]) == 6
+
+
+def test_a_column_that_any_write_has_added_belongs_to_its_name(node, table):
+    upload(node, table, to_json({"n": 1}))
+    node.sql(f"INSERT INTO {table} (n, user_id) VALUES (2, 'plain')")
+    upload(node, table, to_json({"n": 3, "user.id": "dotted"}))
+    assert stored(node, table) == [[1, None, None], [2, "plain", None], [3, None, "dotted"]]
+
+
+def test_simplified_names_match_however_a_heading_is_punctuated(node, table):
+    for number, heading in enumerate(("Order No", "Order No.", "Order. No")):
+        assert "warnings" not in upload(node, table, f"{heading},n\n{number},1\n", normalize_names="true")
+    assert stored(node, table, "order_no") == [[0], [1], [2]]
+
+
+def test_one_column_of_text_is_doubted_unless_its_name_or_the_table_shows_that_it_is_csv(node, table):
+    assert has_warning(upload(node, table, "name\nAnn\n"), "format => 'lines'")
+    assert "warnings" not in upload(node, table, "name\nBob\n")
+    assert not has_warning(upload(node, f"{table}_named.csv", "name\nAnn\n"), "format => 'lines'")
 
 
 def test_an_export_goes_back_into_the_columns_that_it_names(node, table, tmp_path):

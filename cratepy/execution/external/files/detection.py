@@ -9,7 +9,7 @@ from typing import Any, Final
 import pyarrow as pa
 
 from cratepy.errors import BadCopyFileFormat, SQLParseError
-from cratepy.execution.external.files.formats.csv_dialect import is_log
+from cratepy.execution.external.files.formats.csv_dialect import DOUBTFUL_HEADER, is_log
 from cratepy.execution.external.files.formats.csv_header import Header
 from cratepy.execution.external.files.formats.line_records import sample_lines
 from cratepy.execution.external.files.log_patterns import (
@@ -42,15 +42,17 @@ def may_be_lines(file: SourceFile, given: Collection[str]) -> bool:
     return not re.search(r"(?i)\.[ctp]sv(\.\w+)?(\?|$)", file.uri) and CSV_OPTIONS.isdisjoint(given)
 
 
-def doubt_header(header: Header) -> str | None:
-    """Return a notice if a file that was guessed to be CSV may as well be prose, whose first line is no header."""
+def doubt_header(header: Header, *, has_only_text: bool) -> str | None:
+    """Return a notice if a file that was guessed to be CSV may as well be prose, whose first line is no header.
+
+    Any text without a delimiter is CSV of one column, so only values of another type show that it is a table.
+    """
     words = [len(name.split()) for name in header.names]
     if len(words) == 1:
-        below = [len(" ".join(row.cells).split()) for row in header.below]
-        is_prose = sum(below) > 2.5 * len(below) or (words[0] > 1 and max(below, default=0) > 1)
+        is_prose = has_only_text and not any(notice.endswith(DOUBTFUL_HEADER) for notice in header.notices)
     else:
-        is_prose = min(words, default=0) > 2
-    if header.notices or not is_prose:
+        is_prose = min(words, default=0) > 2 and not header.notices
+    if not is_prose:
         return None
     return f"line {header.line} is taken for a header; say format => 'lines' if the file is not CSV, or 'csv' if it is"
 

@@ -93,9 +93,13 @@ def infer_file_table(call: FileCall, outside: ExternalAccessPolicy) -> FileTable
             raise error.with_message(error.message + _LINES_HINT * is_of_row) from error
         table = infer_file_table(replace(call, options=(*call.options, ("format", "lines"))), outside)
         return replace(table, notices=(LINES_NOTICE, *table.notices))
-    if is_guessed_csv and survey.first_header is not None and (doubt := doubt_header(survey.first_header)):
-        survey.notices.append(doubt)
-    return _make_table(call, options, files, survey)
+    table = _make_table(call, options, files, survey)
+    # A header is certain if the statement, or the table of an upload, has its names.
+    if is_guessed_csv and survey.first_header is not None and not (call.types or call.inferred_types):
+        has_only_text = all(column.type == TEXT for column in table.columns if column.origin == "content")
+        if doubt := doubt_header(survey.first_header, has_only_text=has_only_text):
+            return replace(table, notices=(doubt, *table.notices))
+    return table
 
 
 def _make_table(

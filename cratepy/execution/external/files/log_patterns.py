@@ -32,6 +32,7 @@ LOG_LINE: Final = "^(?:{})".format(
             rf'[^,;|\t"]{{0,60}}?{_CLOCK}(?:[.,:]\d+)?(?:Z| ?[+-]\d\d:?\d\d)?(?:\]|:? +[^\s,;|]+ +[^\s,;|]|, \w+  )',
             rf'[^,;|\t"]{{0,60}}?\d(?:Z|,\d{{3}})?\t? ?\[?{_LEVEL}\b[^,;|]',
             rf"\[?{_LEVEL}(?:\]|:| +[^\s,;|]*[\d:\[])",
+            r"\x1b\[[\d;]*m",  # The colors of a terminal.
             r"\[ *\d+\.\d+\] ",  # The kernel's seconds since the boot.
             r"(?:[\w.-]+ ){0,5}1\d{9}(?:\.\d+)? +\S+ ",  # Seconds since 1970.
             rf"[\d :.T-]+(?: \| {_LEVEL} |:\d+:\d+:\d+\|)",
@@ -41,11 +42,11 @@ LOG_LINE: Final = "^(?:{})".format(
 )
 
 _QUOTED: Final = r'(?:[^"\\]|\\.)*'
-_WORD: Final = r'(?:[^"\\ ]|\\.)+'
+#: A line may begin with the name of a virtual host.
 _ACCESS_LOG: Final = (
-    r"^(?:\S+:\d+ )?(?P<remote_addr>\S+) \S+ (?P<remote_user>[^\[]+) \[(?P<time>\d\d/\w{3}/\d{4}:[^\]]+)\] "
-    rf'"(?:(?P<method>[A-Z]+) (?P<path>{_WORD})(?: (?P<protocol>HTTP/[\d.]+))?|{_QUOTED})" '
-    rf'(?P<status>[1-9]\d\d|-) (?P<bytes>\d{{1,18}}|-)(?: "(?P<referer>{_QUOTED})" "(?P<user_agent>{_QUOTED})"| |$)'
+    r"^(?:\S+ )?(?P<remote_addr>[^\s-]\S*) \S+ (?P<remote_user>[^\[]+) \[(?P<time>\d\d/\w{3}/\d{4}:[^\]]+)\] "
+    rf'"(?:(?P<method>[A-Z-]+) (?P<path>{_QUOTED}?)(?: (?P<protocol>HTTP/[\d.]+))?|{_QUOTED})" '
+    rf'(?P<status>\d\d\d|-) (?P<bytes>\d{{1,18}}|-)(?: "(?P<referer>{_QUOTED})" "(?P<user_agent>{_QUOTED})"| |$)'
 )
 _PRIORITY: Final = r"<(?P<priority>19[01]|1[0-8]\d|\d\d?)>"
 _RFC_3164: Final = (

@@ -61,13 +61,13 @@ LOGS: Final = {
     "iso_and_level": "2026-03-03T09:00:01Z INFO server: started\n2026-03-03T09:00:02Z WARN server: slow\n",
     "seconds": "- 1772528401 R02-M1 RAS KERNEL corrected\n- 1772528402 R02-M1 RAS KERNEL 1 error, symbol 2, bit 3\n",
     "loguru": "2026-03-03 09:00:01.123 | INFO     | a:1 - up\n2026-03-03 09:00:02.123 | ERROR    | a:f:2 - no\n",
+    "colors": "\x1b[32mINFO\x1b[0m started\n\x1b[1;31mERROR\x1b[0m refused, again\n",
     "banner": "Starting\n09:00:01 INFO a, b\n09:00:02 INFO c\n09:00:03 INFO d\n",
 }
 
 #: Each has a header, and loads without a warning.
 TABLES: Final = {
-    "one_column": "name\nAnn Lee\nBob van Dam\nCy\n",
-    "two_words": "First name\nAnn\nBob\n",
+    "one_column_of_dates": "birthday\n2026-03-03\n",
     "times": "time,level,text\n2026-03-03 09:00:01,INFO,started up now\n2026-03-03 09:00:02,WARN,slowed down\n",
     "lines_in_cells": "line,n\nMar  3 09:00:01 gate cron[1]: started,1\nMar  3 09:00:02 gate cron[1]: ended,2\n",
     "capitals": "ERROR CODE,INFO TEXT\n1,a\n2,b\n",
@@ -83,6 +83,11 @@ DOUBTFUL_TABLES: Final = {
     "title": "Exported 2026-03-03 09:00:01 by the shop\nid,name\n1,a\n2,b\n",
     "one_column_of_lines": "message\n2026-03-03 09:00:01 INFO started up\n2026-03-03 09:00:02 INFO slowed down\n",
     "one_column_of_syslog": "line\nMar  3 09:00:01 gate cron[1]: started\nMar  3 09:00:02 gate cron[1]: ended\n",
+    "one_column": "name\nAnn Lee\nBob van Dam\nCy\n",
+    "two_words": "server started\nready\n",
+    "single_words": "starting\nready\nstopped\n",
+    "one_line": "starting\n",
+    "comment_above_words": "# a run\nstarting\nready\n",
     "word_above_prose": "started\nlistening on port 80\n",
     "prose_with_commas": "Connection from ann,accepted with key\nConnection from bob,refused for now\n",
     "prose": "The server has started\nIt listens on port 80\n",

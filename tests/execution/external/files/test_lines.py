@@ -121,6 +121,20 @@ def test_stack_traces_are_joined_without_an_expression(tmp_path: Path, start: st
     assert [row["message"] for row in read(write(tmp_path, "a", "\n".join(records)), multiline=True)] == records
 
 
+@pytest.mark.parametrize("host", ["", "www.example.com ", "www.example.com:443 "])
+@pytest.mark.parametrize(
+    ("user", "method", "path", "status"),
+    [("ann lee", "GET", "/a b", "400"), (None, "M-SEARCH", "*", "000"), ("ann", "GET", "/", "200")],
+)
+def test_an_access_log_may_have_virtual_hosts_and_odd_requests(
+    tmp_path: Path, host: str, user: str | None, method: str, path: str, status: str
+) -> None:
+    line = f'{host}192.0.2.1 - {user or "-"} [03/Mar/2026:09:00:01 +0000] "{method} {path} HTTP/1.1" {status} 0'
+    (row,) = read(write(tmp_path, "a", line), pattern="access_log")
+    names = ("remote_addr", "remote_user", "method", "path", "protocol", "status")
+    assert [row[name] for name in names] == ["192.0.2.1", user, method, path, "HTTP/1.1", status]
+
+
 def test_a_record_ends_at_the_size_limit_of_a_row_and_a_longer_line_is_an_error(tmp_path: Path) -> None:
     lines = ["E 1", *["x" * 999] * 300]
     with patch.object(limits, "COPY_CHUNK_BYTES", 10_000), patch.object(limits, "COPY_LINE_BYTES_MAX", 100_000):

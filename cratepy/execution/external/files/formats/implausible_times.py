@@ -10,13 +10,17 @@ from typing import Any, Final
 import numpy as np
 import pyarrow as pa
 
+from cratepy.model.catalog.inferred_types import types_by_keys
 from cratepy.types import lazy_compute as pc
+from cratepy.types.data_types import DATETIME_KINDS, DataType
 from cratepy.types.epoch_units import guess_unit
 from cratepy.types.temporal import MILLIS
 
 _JANUARY_END_MS: Final = 31 * MILLIS.per_day
 #: The year 11476. The end of 9999 is a common placeholder, and the microseconds of 1980 are beyond this.
 _FAR_MS: Final = 3 * 10**14
+#: In the year 2001, seconds since 1970 reached this number, and milliseconds a thousand times as much.
+_RECENT_SECONDS: Final = 10**9
 #: Strings of these many digits are read as dates, such as 20240131.
 DATE_LENGTHS: Final = (8, 14)
 
@@ -24,25 +28,45 @@ DATE_LENGTHS: Final = (8, 14)
 def describe_implausible_times(name: str, values: list[Any] | pa.Array, *, suggests_options: bool) -> str | None:
     """Return a warning if the raw values of a time column have numbers that are unlikely to be what a cast reads.
 
-    They are if one lies beyond the year 9999, or if all except zeros lie in January 1970.
+    They are if one lies beyond the year 9999, or if all except zeros lie in January 1970, or if some look like recent
+    seconds and no other lies between them and the year 2001.
     """
     # The least and the greatest number of each kind, with the milliseconds that they are read as.
+    # Numbers on either side of the end of January count as different kinds.
     ends = [
         (end * (MILLIS.per_second if unit == "seconds" else 1), end, unit)
         for numbers, unit in _collect_numbers(values)
-        if len(kept := numbers[(numbers != 0) & np.isfinite(numbers)])
+        for part in (numbers < _JANUARY_END_MS, numbers >= _JANUARY_END_MS)
+        if len(kept := numbers[part & (numbers != 0) & np.isfinite(numbers)])
         for end in (kept.min().item(), kept.max().item())
     ]
+    early = [millis for millis, _, _ in ends if millis < _RECENT_SECONDS * MILLIS.per_second]
     if ends and max(ends)[0] >= _FAR_MS:
         (_, number, unit), fault = max(ends), "beyond the year 9999"
     elif ends and min(ends)[0] > 0 and max(ends)[0] < _JANUARY_END_MS:
         (_, number, unit), fault = min(ends), "all in January 1970"
+    elif early and min(early) >= _RECENT_SECONDS and max(early) < _JANUARY_END_MS:
+        (_, number, unit), fault = min(ends), "some in January 1970"
     else:
         return None
     warning = f"the times of column {name} are numbers like {number}, read as {unit} since 1970: {fault}"
     if not suggests_options or (likely := guess_unit(number)) is None:
         return warning
     return f"{warning}; say time_field = '{name}', time_unit = '{likely}' if that is their unit"
+
+
+def describe_implausible_keys(name: str, kind: DataType, values: list[Any]) -> str | None:
+    """Return such a warning for the first key of an object column that has a time type and implausible numbers."""
+    for keys, part in types_by_keys(kind):
+        if part.kind not in DATETIME_KINDS:
+            continue
+        found = values
+        for key in keys:
+            found = [one.get(key) for one in found if type(one) is dict]
+        path = name + "".join(f"['{key}']" for key in keys)
+        if warning := describe_implausible_times(path, found, suggests_options=False):
+            return warning
+    return None
 
 
 def _collect_numbers(values: list[Any] | pa.Array) -> list[tuple[np.ndarray, str]]:

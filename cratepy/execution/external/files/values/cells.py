@@ -17,7 +17,10 @@ from typing import Any, Final
 import pyarrow as pa
 
 from cratepy.errors import ConversionError, CrateError
-from cratepy.execution.external.files.formats.implausible_times import describe_implausible_times
+from cratepy.execution.external.files.formats.implausible_times import (
+    describe_implausible_keys,
+    describe_implausible_times,
+)
 from cratepy.execution.external.files.formats.parsed_block import ParsedBlock
 from cratepy.execution.external.files.options import CopyOptions
 from cratepy.execution.external.files.values.dates import (
@@ -83,8 +86,7 @@ def convert_strings(
         column, values = layout.find(name), parsed.columns[index]
         if column is None or column.type.kind == TypeKind.TEXT:
             continue
-        is_time = column.type.kind in DATETIME_KINDS
-        if is_time and (warning := describe_implausible_times(name, values, suggests_options=suggests_options)):
+        if warning := _doubt_times(column, values, suggests_options=suggests_options):
             parsed.warnings[name] = warning
         if options.zone is not None and holds_moments(column.type):
             parsed.columns[index] = values = _attach_offsets(values, column, options, options.zone)
@@ -118,6 +120,16 @@ def _has_finer_digits(values: list[Any] | pa.Array) -> bool:
     if isinstance(values, list):
         return has_finer_digits(values)
     return bool(pc.match_substring_regex(values, MILLIS.finer_pattern).true_count)
+
+
+def _doubt_times(column: ColumnDefinition, values: list[Any] | pa.Array, *, suggests_options: bool) -> str | None:
+    """Return a warning if numbers become implausible times. The options of files apply only to timestamp columns."""
+    if column.type.kind in DATETIME_KINDS:
+        has_options = suggests_options and column.type.is_timestamp
+        return describe_implausible_times(column.name, values, suggests_options=has_options)
+    if column.type.kind == TypeKind.OBJECT and isinstance(values, list):
+        return describe_implausible_keys(column.name, column.type, values)
+    return None
 
 
 def _attach_offsets(values: Any, column: ColumnDefinition, options: CopyOptions, zone: TimeZone) -> Any:
