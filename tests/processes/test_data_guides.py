@@ -12,6 +12,7 @@ import pyarrow.parquet as pq
 import pytest
 
 from harness.processes import Cluster, SqlError
+from tests.execution.external.files.sample_logs import LOGS
 from tests.processes.guides import blocks, run_shell, sql_blocks
 
 needs_curl = pytest.mark.skipif(not shutil.which("curl"), reason="curl is not installed")
@@ -44,7 +45,7 @@ def run(node, statements, directory):
 def test_a_file_is_queried_and_uploaded(node, tmp_path):
     (tmp_path / "export.csv").write_text("Day,Power (kWh),zip\n2024-01-30,1.5,01067\n2024-01-31,2.5,10115\n")
     assert run(node, sql_blocks("files.md")[0], tmp_path)[-1]["rows"] == [[1704067200000, 4.0]]
-    run_shell(*blocks("files.md", "sh"), node, tmp_path)
+    run_shell(blocks("files.md", "sh")[0], node, tmp_path)
     node.sql("REFRESH TABLE meters")
     assert node.sql("SELECT count(*) FROM meters WHERE zip = '01067'")["rows"] == [[2]]
 
@@ -59,6 +60,20 @@ def test_files_are_loaded_into_a_table(node, readings, tmp_path):
     assert node.sql("SELECT * FROM readings ORDER BY 1")["rows"] == [["a", 1], ["b", 2], ["c", 3], ["d", 4.5]]
 
 
+@needs_curl
+def test_logs_are_uploaded_queried_and_loaded(node, tmp_path):
+    log = "2026-03-03 09:00:01,500 ERROR [main] failed\n\tat a.B.c(B.java:1)\n"
+    for name, text in {"app/a.log": log, "nginx/access.log": LOGS["access"]}.items():
+        (tmp_path / name).parent.mkdir()
+        (tmp_path / name).write_text(text)
+    (tmp_path / "app.log.gz").write_bytes(gzip.compress(log.encode()))
+    run_shell(blocks("files.md", "sh")[1].replace("/var/log/", ""), node, tmp_path)
+    query, _ = run(node, [one.replace("/var/log/", "/data/") for one in sql_blocks("files.md")[2]], tmp_path)
+    assert query["rows"] == [["ERROR", 1]]
+    assert node.sql("SELECT message FROM app")["rows"] == [[log.strip()]] * 2
+    assert node.sql("SELECT status FROM requests ORDER BY 1")["rows"] == [[200], [204], [400]]
+
+
 def test_the_features_of_geojson_are_read(node, tmp_path):
     feature = {
         "type": "Feature",
@@ -66,13 +81,13 @@ def test_the_features_of_geojson_are_read(node, tmp_path):
         "geometry": {"type": "Point", "coordinates": [15, 47]},
     }
     (tmp_path / "places.geojson").write_text(json.dumps({"type": "FeatureCollection", "features": [feature]}))
-    assert run(node, sql_blocks("files.md")[2], tmp_path)[0]["rows"] == [["Graz"]]
+    assert run(node, sql_blocks("files.md")[3], tmp_path)[0]["rows"] == [["Graz"]]
 
 
 def test_skipped_rows_give_the_warnings_that_the_page_shows(node, tmp_path):
     (tmp_path / "export.csv").write_text("id,power\n" + "1,1.5\n" * 5 + "2,off\n3,2.5\n4,2.5,extra\n")
-    (reply,) = run(node, sql_blocks("files.md")[3], tmp_path)
-    _, *shown = blocks("files.md", "sql")[3].replace("/data/", f"{tmp_path}/").strip().split("\n-- WARNING: ")
+    (reply,) = run(node, sql_blocks("files.md")[4], tmp_path)
+    _, *shown = blocks("files.md", "sql")[4].replace("/data/", f"{tmp_path}/").strip().split("\n-- WARNING: ")
     assert reply["rows"] == [[6]]
     assert reply["warnings"] == shown
 
@@ -83,7 +98,7 @@ def test_partition_folders_become_columns(node, tmp_path):
         folder.mkdir(parents=True)
         pq.write_table(pa.table({"amount": [1, 2]}), folder / "part-0.parquet")
     node.sql("CREATE TABLE sales (amount BIGINT, year BIGINT, month TEXT, source TEXT)")
-    query, _ = run(node, sql_blocks("files.md")[4], tmp_path)
+    query, _ = run(node, sql_blocks("files.md")[5], tmp_path)
     assert [row[1:] for row in query["rows"]] == [["01", 3]]
     assert node.sql("SELECT count(DISTINCT year), count(DISTINCT source) FROM sales")["rows"] == [[2, 2]]
 
