@@ -271,6 +271,9 @@ def test_values_and_keys_that_have_no_sub_column(tmp_path: Path) -> None:
         await node.sql("REFRESH TABLE t")
         for text in ("status:timeout", "o.late.key:5", "o.late.key>4", "-id=x", "-level:warn"):
             assert await find(node, "t", text) == [1], text
+        await node.sql("INSERT INTO t VALUES (2, '', {status = '200'})")
+        await node.sql("REFRESH TABLE t")
+        assert [await find(node, "t", text) for text in ('status:"200"', '-status:"200"')] == [[0, 2], [1]]
         session = Session(node.statements.for_sessions, user="crate", aborts_transactions=False)
         compiled = await session.compile("SELECT id FROM t WHERE search(body, 'level:warn')")
         assert compiled.notices == ("There is no field level, so level:warn is searched as text",)
@@ -341,10 +344,14 @@ def test_the_words_of_logs_wait_for_older_nodes(tmp_path: Path) -> None:
                 f"CREATE TABLE t (body TEXT {_INDEXES['fine']})",
                 "CREATE ANALYZER mine (TOKENIZER logs)",
                 "SELECT 1 FROM early.logs WHERE MATCH(body, 'a') USING phrase WITH (analyzer = 'logs')",
-                "SELECT 1 FROM early.logs WHERE search(body, 'a*')",
+                "CREATE VIEW v AS SELECT 1 FROM early.logs WHERE search(body, 'a*')",
             ):
                 with pytest.raises(UnsupportedFeature, match="upgraded"):
                     await node.sql(statement)
+            await load_lines(node, "old")
+            assert await find(node, "old", "Lease* OR (connect -lease)") == [0, 1]
+            (plan,) = await run(node, "EXPLAIN SELECT id FROM old WHERE search(body, 'a*')")
+            assert not re.search(r"formula|search\(", plan), plan
         assert not keeps_older_nodes_out(node)
         assert await create_logs(node, "late") == "logs"
         assert keeps_older_nodes_out(node)
@@ -369,6 +376,11 @@ def test_match_finds_a_split_word_only_as_a_whole(tmp_path: Path) -> None:
             "'10.0.0.1')": [2],
             "'10.0.0.1 qseldom') USING cross_fields": [1, 2],
             "'a.qrar') USING best_fields WITH (fuzziness = 1)": [0],
+            "'aqrare') USING best_fields WITH (fuzziness = 1)": [0],
+            "'axqrare') USING best_fields WITH (fuzziness = 1)": [0],
+            "'aqrare') USING best_fields WITH (fuzziness = 1, prefix_length = 2)": [],
+            "'qsel.dom') USING best_fields WITH (fuzziness = 1)": [1],
+            "'qse.dom') USING best_fields WITH (fuzziness = 1)": [1],
             "'a.q') USING phrase_prefix": [0],
             "'q') USING phrase_prefix AND id >= 0": [0, 1],
         }.items():

@@ -67,6 +67,7 @@ class Capability(IntEnum):
     SEGMENT_FORMAT_4 = 13  # Reads segments with a directory of series.
     LEVEL_13_FUNCTIONS = 13  # Has the built-in functions that ``functions/level_13.txt`` lists.
     LOG_WORDS = 14  # Has the analyzer and the tokenizer ``logs``.
+    MATCH_FORMULAS = 14  # Runs the type of MATCH by which ``search`` asks an index.
     SEGMENT_FORMAT_5 = 14  # Reads segments whose ids are made from the digests of requests.
     LOG_FILES = 14  # Reads files of lines, and keeps ``ColumnDefinition.source_key`` in the cluster state.
     LEVEL_14_FUNCTIONS = 14  # Has the built-in functions that are in none of the lists in ``functions/``.

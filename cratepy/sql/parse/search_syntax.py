@@ -6,8 +6,10 @@
     any        = all { "OR" all }
     all        = negation { [ "AND" ] negation }
     negation   = { "NOT" | "-" } ( [ field ":" ] "(" any ")" | field operator value | value )
-    operator   = ":" | "=" | "!=" | [ ":" ] ( "<" | "<=" | ">" | ">=" )
+    operator   = ":" | "=" | "==" | "!=" | "<>" | [ ":" ] ( "<" | "<=" | ">" | ">=" )
     value      = word | '"' phrase '"'
+
+Within ``field:(…)``, a value may follow a comparison, as in ``status:(>=500 <600)``.
 
 People paste pieces of log lines, which are full of colons, brackets and quotes. A character is therefore an operator
 only at the start of a word or after the name of a field, and the parser has to know these names. Decision 0114 has the
@@ -32,8 +34,12 @@ _MINUS: Final = re.compile(r"-[^\s)>-]")
 _QUOTED: Final = re.compile(r'"((?>[^"\\]|\\.)*+)"', re.DOTALL)
 _ESCAPE: Final = re.compile(r'\\(["\\])')
 _NAME: Final = re.compile(r"(?:[^\W\d]|@)[\w.@/-]*+(?>\['(?>[^']|'')*+'\])*+")
-_OPERATOR: Final = re.compile(r":?[<>]=?|!=|:(?![:=]|//)|=(?![=>])")
-_SPACED_OPERATOR: Final = re.compile(r"\s+([<>]=?|!=|=)(?![<>=])\s*")
+_OPERATOR: Final = re.compile(r"<>|:?[<>]=?|!=|:(?![:=]|//)|==?(?![=>])")
+_SPACED_OPERATOR: Final = re.compile(r"\s+(<>|[<>]=?|!=|==?)(?![<>=])\s*")
+_ORDERING: Final = re.compile(r"[<>]=?")
+_REGEX_OPERATOR: Final = re.compile(r"\s*[=!]~")
+#: Other search boxes write AND and OR so.
+_FOREIGN_KEYWORD: Final = re.compile(r"(?:&&|\|\|)(?!\S)")
 _RANGE: Final = re.compile(r"[\[{]\S+ TO ")
 NUMBER: Final = re.compile(r"[-+]?(?:[0-9]+(?:\.[0-9]+)?|\.[0-9]+)(?:[eE][-+]?[0-9]{1,3})?")
 ORDERINGS: Final = frozenset({"<", "<=", ">", ">="})
@@ -49,6 +55,7 @@ class Term:
     #: ``:``, or one of ``ORDERINGS``.
     operator: str
     value: str
+    is_quoted: bool
     #: True if each ``*`` in the value is a wildcard, as it is outside quotes.
     has_wildcards: bool
     #: The position of the value in the text, from 1.
@@ -125,10 +132,18 @@ class _Parser:
             self._at, is_negated = self._at + 1, not is_negated
         if (found := self._peek()) in ("", ")", "AND", "OR", "NOT"):
             raise self._error(f'a term is missing before "{found}"' if found else "a term is missing at the end")
+        if foreign := _FOREIGN_KEYWORD.match(self._text, self._at):
+            keyword = "AND" if found == "&" else "OR"
+            raise self._error(f'write {keyword} instead of "{foreign[0]}", or put it in double quotes to search for it')
         if found == "(":
             operand = self._parse_group(field)
+        elif field is None:
+            operand = self._parse_field_test() or self._parse_term(None, ":")
+        elif ordering := _ORDERING.match(self._text, self._at):
+            self._at = ordering.end()
+            operand = self._parse_operand(field, ordering[0])
         else:
-            operand = (self._parse_field_test() if field is None else None) or self._parse_term(field, ":")
+            operand = self._parse_term(field, ":")
         return Not(operand) if is_negated else operand
 
     def _parse_group(self, field: str | None) -> Condition:
@@ -149,6 +164,8 @@ class _Parser:
             return None
         is_quoted = text[start] == '"'
         name = _ESCAPE.sub(r"\1", written[1]) if is_quoted else written[0]
+        if name in self._fields and _REGEX_OPERATOR.match(text, written.end()):
+            raise self._error(f"regular expressions are not supported. Use wildcards, as in {name}:a*", written.end())
         found = _OPERATOR.match(text, written.end()) or _SPACED_OPERATOR.match(text, written.end())
         if found is None:
             return None
@@ -161,7 +178,7 @@ class _Parser:
             pasted = self._parse_term(None, ":")
             return replace(pasted, unknown_field=name) if found[0] == ":" and self._at > found.end() else pasted
         operator = found[0].strip().removeprefix(":") or ":"
-        if found[0] == "=" or (found[0] == ":" and is_quoted):
+        if found[0] in ("=", "==") or (found[0] == ":" and is_quoted):
             # This is how logfmt and JSON write a key, so the piece may be in the line as well as in the field.
             pasted = self._parse_term(None, ":")
             end, self._at = self._at, found.end()
@@ -170,6 +187,11 @@ class _Parser:
                 return pasted
             return AnyOf((replace(self._parse_term(name, ":"), is_tentative=True), pasted))
         self._at = found.end()
+        return self._parse_operand(name, operator)
+
+    def _parse_operand(self, name: str, operator: str) -> Condition:
+        """Parse the value or the group that follows the operator of a field, and return the whole test."""
+        text = self._text
         if operator != ":":
             self._peek()
         if not self._is_at_value():
@@ -182,12 +204,12 @@ class _Parser:
             test = self._parse_group(name)
         else:
             test = self._parse_term(name, operator if operator in ORDERINGS else ":")
-        return Not(test) if operator == "!=" else test
+        return Not(test) if operator in ("!=", "<>") else test
 
     def _refuse_unknown_field(self, name: str, operator: re.Match[str]) -> None:
         """Raise InvalidSearch if what looks like a field was evidently not pasted from a line."""
         symbol, value = operator[0], self._text[operator.end() : self._find_word_end(operator.end())]
-        if not value or symbol == "=":
+        if not value or symbol in ("=", "=="):
             return
         similar = _find_misspelled(name, self._fields)
         if symbol == ":":
@@ -210,8 +232,14 @@ class _Parser:
         if field is None and not value.strip():
             raise self._error("the phrase is empty")
         self._at = end
-        has_wildcards = self._text[start] != '"' and "*" in value
-        return Term(field=field, operator=operator, value=value, has_wildcards=has_wildcards, position=start + 1)
+        return Term(
+            field=field,
+            operator=operator,
+            value=value,
+            is_quoted=quoted is not None,
+            has_wildcards=self._text[start] != '"' and "*" in value,
+            position=start + 1,
+        )
 
     def _is_at_value(self) -> bool:
         return self._text[self._at : self._at + 1].strip() not in ("", ")")

@@ -56,6 +56,8 @@ _MUST: Final = tantivy.Occur.Must
 _SHOULD: Final = tantivy.Occur.Should
 #: The maximum number of variants of a phrase that has several tokens at one position.
 _PHRASES_MAX: Final = 32
+#: A fuzzy word of up to this length is also looked for with a mark at each place, by two phrases for each.
+_CUT_WORD_CHARS_MAX: Final = 64
 #: Queries are cached per view. A changed shard gets a new view.
 _new_cache: Final = partial(Cache[TextQuery, Any], CacheName.TEXT_QUERIES, limits.TEXT_QUERIES_CACHED_MAX)
 _decode_formula: Final = make_json_decoder(Formula).decode
@@ -306,7 +308,22 @@ class QueryBuilder:
         return tantivy.Query.term_query(self.schema, source, text, index_option="freq")
 
     def _whole_word(self, source: str, tokens: Sequence[Token], options: MatchOptions) -> Any:
-        """Build the query for the tokens of one word. If the analyzer has split it, its parts are a phrase."""
+        """Build the query for the tokens of one word, which the analyzer may have split."""
+        found = self._word_parts(source, tokens, options)
+        if options.fuzziness is None or not self._analyzer(source, options).splits_words:
+            return found
+        parts = [same[0].text for same in _group_by_position(tokens)]
+        others = [
+            self._phrase(source, [Token(text, at) for at, text in enumerate(cut)], 0)
+            for cut in _list_other_cuts(parts, options)
+        ]
+        if len(parts) == 2 and options.edits(text := " ".join(parts)) and len(parts[0]) >= options.prefix_length:
+            # The mark may be a surplus character, or stand for a letter.
+            others.append(self._word(source, text, options))
+        return _disjunction_max([found, tantivy.Query.const_score_query(_any(others), 1.0)], 0.0) if others else found
+
+    def _word_parts(self, source: str, tokens: Sequence[Token], options: MatchOptions) -> Any:
+        """Build the query for a word that is split in the index as it is here. Several parts are a phrase."""
         if tokens[0].position == tokens[-1].position:
             return _any([self._word(source, token.text, options) for token in tokens])
         phrase = self._phrase(source, tokens, 0)
@@ -394,6 +411,16 @@ def is_self_contained(query: TextQuery) -> bool:
 def has_pattern(query: TextQuery) -> bool:
     """Return True if every run of the query walks the index's dictionary, however few rows it is limited to."""
     return isinstance(query, MatchQuery) and query.kind == FORMULA and _decode_formula(query.text).has_pattern
+
+
+def _list_other_cuts(parts: Sequence[str], options: MatchOptions) -> list[list[str]]:
+    """Return the parts of the words that have one more mark than a fuzzy word, beside a character or in its place."""
+    word = " ".join(parts)
+    if not options.edits(word) or len(word) > _CUT_WORD_CHARS_MAX:
+        return []
+    places = range(max(options.prefix_length, 1), len(word))
+    cuts = (f"{word[:at]} {word[at + lost :]}".split() for at in places for lost in (0, 1))
+    return [cut for cut in cuts if len(cut) > len(parts)]
 
 
 def _is_term(text: str) -> bool:

@@ -137,7 +137,9 @@ def analyze_call(a: ExpressionAnalyzer, node: tree.Function) -> Expression:
     if reason := left_out.REASONS.get(name.removeprefix("pg_catalog.")):
         shown = a.format_node(node)
         raise FunctionLeftOut(f"Unknown function: {shown}. PostgreSQL's {node.name[-1]} is not supported. {reason}")
-    a.context.require_function(name)
+    # Earlier nodes never see a search, which becomes other calls, unless a definition stores it.
+    if name.removeprefix("pg_catalog.") != SEARCH or a.context.is_ddl:
+        a.context.require_function(name)
     node = order_json_options(order_named_arguments(node))
     match name.removeprefix("pg_catalog."), node.arguments:
         case "date_part", (_, _):

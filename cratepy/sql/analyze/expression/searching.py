@@ -25,6 +25,7 @@ from cratepy.model.catalog.inferred_types import types_by_keys
 from cratepy.model.plan.expressions import MIRRORED_COMPARISONS, Call, Expression, Literal, Parameter
 from cratepy.model.plan.plans import NO_STATEMENT
 from cratepy.model.plan.walk import has_columns, subexpressions, transform
+from cratepy.protocols.node.capabilities import Capability
 from cratepy.records import dataclass
 from cratepy.sql.analyze.expression.coercion import cast_to
 from cratepy.sql.analyze.expression.compound import build_balanced_tree
@@ -34,7 +35,7 @@ from cratepy.sql.analyze.expression.subscripts import may_have_undeclared_keys
 from cratepy.sql.analyze.query.scope import Scope, Source, TableSource, matches_qualifier
 from cratepy.sql.parse import tree
 from cratepy.sql.parse.search_syntax import NUMBER, ORDERINGS, AllOf, AnyOf, Condition, Not, Term, parse_search
-from cratepy.types.data_types import BOOLEAN, TEXT, UNDEFINED, DataType, TypeKind, innermost
+from cratepy.types.data_types import BOOLEAN, NUMERIC_KINDS, TEXT, UNDEFINED, DataType, TypeKind, innermost
 from cratepy.work_budget import leave_event_loop, spend_steps
 
 _TRUE: Final = Literal(True, BOOLEAN)
@@ -42,6 +43,8 @@ _TRUE: Final = Literal(True, BOOLEAN)
 _PLAIN_ANALYZERS: Final = tuple(BUILTIN_ANALYZERS[name] for name in (LOGS_ANALYZER, "standard", "default"))
 #: Comparing this with a network shows whether the network is valid.
 _ANY_ADDRESS: Final = tree.CastNode(tree.StringLiteral("127.0.0.1"), tree.TypeName("ip"))
+#: The kinds whose values have no quotes in JSON.
+_UNQUOTED_KINDS: Final = NUMERIC_KINDS | {TypeKind.BOOLEAN}
 _LIKE_SYMBOLS: Final = str.maketrans({"*": "%", "%": r"\%", "_": r"\_", "\\": r"\\"})
 
 
@@ -198,7 +201,7 @@ class _Translator:
         a, first = self._a, _find_first_term(conjunct)
         column = self._find_text(first) or self._column
         analyzer = find_index_analyzer(a, column) if a.clause in ("WHERE", "ON") else None
-        if analyzer not in _PLAIN_ANALYZERS:
+        if analyzer not in _PLAIN_ANALYZERS or not a.context.all_nodes_have(Capability.MATCH_FORMULAS):
             return None, False
         formula, is_exact = self._build_formula(conjunct, column, is_for_logs=analyzer == _PLAIN_ANALYZERS[0])
         if formula is None:
@@ -279,8 +282,10 @@ class _Translator:
         assert term.field is not None
         fields = self._fields[term.field]
         tests = [test for field in fields if (test := self._test_field(field, term, is_wanted=is_wanted)) is not None]
-        if not tests and term.operator == ":" and not term.has_wildcards and self._a.context.tables_with_conflicts:
-            tests = [self._test_kept_value(field, term) for field in fields if field.keys]
+        if term.operator == ":" and not term.has_wildcards and self._a.context.tables_with_conflicts:
+            # This decodes every object, so a value that fits its key is looked for only if quotes say it is a string.
+            others = [one for one in fields if term.is_quoted and one.type.kind in _UNQUOTED_KINDS] if tests else fields
+            tests += [self._test_kept_value(field, term) for field in others if field.keys]
         if not tests and not term.is_tentative:
             problem = f'the field {term.field} has the type {fields[0].type.name}, so it cannot be compared with "'
             raise InvalidSearch.at(term.position, f'{problem}{term.value}"')
