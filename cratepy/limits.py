@@ -1668,6 +1668,8 @@ BLOCK_GROUPS_MAX: Final = 65_536
 BLOCK_GROUPS_BYTES_MAX: Final = 8 * MIB
 #: The generated partition columns whose analysis a node keeps for pruning.
 PARTITION_EXPRESSIONS_CACHED_MAX: Final = 256
+#: The starts of partitions for which it is remembered whether their time zone's clocks change then.
+PARTITION_STARTS_CACHED_MAX: Final = 8_192
 #: Strings are looked up in a block's dictionary if it has at most this many values.
 ROW_SELECTION_DICTIONARY_VALUES_MAX: Final = 4_096
 #: Rows of a pre-execution step. The step is abandoned if it returns more.

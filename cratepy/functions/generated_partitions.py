@@ -6,6 +6,7 @@ see from the least and the greatest value that all its rows belong to one partit
 
 from __future__ import annotations
 
+import functools
 from typing import Any, Final
 
 from cratepy import limits
@@ -42,6 +43,19 @@ class GeneratedPartition:
     def evaluate(self, value: Any) -> tuple[Any] | None:
         """Return the partition value for this value of the column, in a tuple, or None if computing it fails."""
         return _try_evaluate(self.expression, {self.column.id: value})
+
+    @property
+    def is_one_truncation(self) -> bool:
+        """True if the expression is one call that makes a timestamp of a timestamp, apart from casts between those."""
+        parts = [part for part in subexpressions(self.expression) if has_columns(part)]
+        return all(part.type.is_timestamp for part in parts) and sum(isinstance(part, Call) for part in parts) == 1
+
+    def may_overlap_earlier(self, start: int) -> bool:
+        """Return True if clocks change near the start of a partition, so that its times may mix with earlier ones.
+
+        An expression with time zones must be ``is_one_truncation``.
+        """
+        return any(_changes_offset(zone, start // self.expression.type.unit.per_millisecond) for zone in self.zones)
 
     def bound(self, value: Any, *, is_lower: bool) -> Any:
         """Return the least partition value of the rows from ``value`` on, or the greatest of those up to it.
@@ -91,6 +105,11 @@ def _describe(generated: Expression) -> GeneratedPartition | None:
         is_monotone=is_monotone,
         zones=tuple(zone[0] for zone in zones if zone is not None and zone[0] is not None),
     )
+
+
+@functools.lru_cache(maxsize=limits.PARTITION_STARTS_CACHED_MAX)
+def _changes_offset(zone: str, time_ms: int) -> bool:
+    return offset_change_ms(zone, time_ms) > 0
 
 
 def _try_evaluate(expression: Expression, row: dict[int, Any]) -> tuple[Any] | None:

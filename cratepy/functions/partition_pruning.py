@@ -118,12 +118,24 @@ def order_partitions(
     if sum(map(len, groups.values())) < len(uuids):
         return None
     nulls = [groups.pop(None)] if None in groups else []
-    ordered = [groups[value] for value in sorted(groups, reverse=key.is_descending)]
+    column = scan.partition_columns[index]
+    derived = None if column.source == source else describe_generated(column)
+    ordered: list[list[str]] = []
+    for value in sorted(groups):
+        if ordered and derived is not None and derived.may_overlap_earlier(value):
+            ordered[-1] += groups[value]
+        else:
+            ordered.append(groups[value])
+    if key.is_descending:
+        ordered.reverse()
     return [*nulls, *ordered] if key.nulls_first else [*ordered, *nulls]
 
 
 def _follows_order(column: PartitionColumn, source: str) -> bool:
-    """Return True if a partition column never decreases as the column ``source`` grows, and is NULL where that is."""
+    """Return True if a partition column never decreases as the column ``source`` grows, and is NULL where that is.
+
+    The exception is a time zone's change of offset, which ``GeneratedPartition.may_overlap_earlier`` tells.
+    """
     if column.type.kind not in INTEGER_KINDS | DATETIME_KINDS:
         return False
     if column.source == source:
@@ -131,7 +143,7 @@ def _follows_order(column: PartitionColumn, source: str) -> bool:
     derived = describe_generated(column)
     if derived is None or f"c{derived.column.id}" != source or derived.column.type.kind not in IDENTICAL_KINDS:
         return False
-    return derived.is_stable and derived.is_monotone and not derived.zones
+    return derived.is_stable and derived.is_monotone and (not derived.zones or derived.is_one_truncation)
 
 
 def _partition_column_indexes(scan: Scan) -> dict[int, int]:

@@ -68,8 +68,25 @@ def test_rounds_keep_the_results_of_sql(tmp_path: Path, seed: int) -> None:
     run_local_script(script, tmp_path)
 
 
+def test_days_of_a_time_zone_are_read_together_where_clocks_go_back_over_midnight(tmp_path: Path) -> None:
+    async def script(node: LocalNode) -> None:
+        run, unit = connect(node), "'day', 'America/St_Johns'"
+        await run(CREATE.format(table="logs", index="", unit=unit, partitions="day", shards=1))
+        # At 02:31 UTC, clocks went from 00:01 back to 23:01.
+        times = ["10-31 02:30:30", "10-31 02:45:00", *(f"10-{day} 12:00:00" for day in range(10, 15))]
+        rows = ", ".join(f"('2004-{time}Z', {n})" for n, time in enumerate(times))
+        await run(f"INSERT INTO logs (time, n) VALUES {rows}")
+        await run("REFRESH TABLE logs")
+        assert await run("SELECT count(DISTINCT day) FROM logs") == [(7,)]
+        query = "SELECT n FROM logs ORDER BY time DESC LIMIT {}"
+        assert [await run(query.format(count)) for count in (1, 3)] == [[(1,)], [(1,), (0,), (6,)]]
+
+    run_local_script(script, tmp_path)
+
+
+@pytest.mark.parametrize("unit", ["'day'", "'day', 'Atlantic/Reykjavik'"])
 def test_the_newest_rows_touch_as_many_shards_in_a_year_as_in_a_day(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, unit: str
 ) -> None:
     touched: Counter[Shard] = Counter()
     prepare = Shard.prepare_for_search
@@ -81,7 +98,7 @@ def test_the_newest_rows_touch_as_many_shards_in_a_year_as_in_a_day(
     async def script(node: LocalNode) -> None:
         run, index = connect(node), "INDEX USING fulltext"
         for table, days in (("short", 1), ("long", effort.choose(short=8, long=365))):
-            await run(CREATE.format(table=table, index=index, unit="'day'", partitions="day", shards=1))
+            await run(CREATE.format(table=table, index=index, unit=unit, partitions="day", shards=1))
             await run(INSERT.format(table=table, days=days, rows=300))
             await run(f"REFRESH TABLE {table}")
         monkeypatch.setattr(Shard, "prepare_for_search", count)
