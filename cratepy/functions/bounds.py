@@ -167,7 +167,7 @@ def _bound_term(term: Term, column: Column, context: StatementContext | None) ->
     """Return the bounds that a term puts on its column."""
     if term.operator == "op_isnull":
         return Bounds({column.id: _NOT_NULL if term.is_negated else _ONLY_NULL}, is_exact=True)
-    if column.type.kind not in _BOUNDED_KINDS or (given := _evaluate_values(term, context)) is None:
+    if column.type.kind not in _BOUNDED_KINDS or (given := evaluate_values(term, context)) is None:
         return _UNKNOWN
     values = [value for value in given if value is not None]
     if not given:
@@ -188,7 +188,7 @@ def _bound_term(term: Term, column: Column, context: StatementContext | None) ->
     return Bounds({column.id: domain}, is_exact) if domain.has_values else _NO_ROWS
 
 
-def _evaluate_values(term: Term, context: StatementContext | None) -> list[Any] | None:
+def evaluate_values(term: Term, context: StatementContext | None) -> list[Any] | None:
     """Return a term's values or the elements of its array, or None if they are unknown. A NULL array gives one NULL."""
     found: list[Any] = []
     try:

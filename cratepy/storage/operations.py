@@ -149,6 +149,9 @@ class ColumnRange:
     values: frozenset[Scalar] = frozenset()
     #: If there are any, a matching value is also in one of these ranges.
     alternatives: tuple[ColumnRange, ...] = ()
+    #: For an object column: pairs of a key, named like a sub-column, and a string. If there are any, a matching object
+    #: has one of these strings under its key.
+    members: tuple[tuple[str, str], ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

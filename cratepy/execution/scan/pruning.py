@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
+from cratepy.execution.scan.member_ranges import MemberTest, build_member_ranges, find_member_tests
 from cratepy.execution.scan.programs import ScanProgram
 from cratepy.functions.bounds import ORDERED_KINDS, Bounds, Domain, compute_bounds, intersect_bounds
 from cratepy.functions.restrictions import restrictions_of
@@ -36,6 +37,8 @@ class FilterBounds:
         is_pruned = self._parts and may_try(AccessPath.BLOCK_STATISTICS, context)
         #: The same as :func:`column_ranges`.
         self.ranges = _to_ranges(intersect_bounds(self._parts), columns) if is_pruned else ()
+        if is_pruned and (tests := program.analyze(_find_member_tests)):
+            self.ranges += build_member_ranges(tests, context)
 
     def find_range(self, index: int, column: ScanColumn) -> ColumnRange:
         """Return a range that has the column's value in every row for which the condition with this index is true."""
@@ -75,7 +78,8 @@ def column_ranges(scan: Scan | ExternalScan, context: StatementContext) -> tuple
     if scan.filter is None or not may_try(AccessPath.BLOCK_STATISTICS, context):
         return ()
     columns = _columns_with_statistics(scan)
-    return _to_ranges(compute_bounds(restrictions_of(scan), columns, context), columns)
+    ranges = _to_ranges(compute_bounds(restrictions_of(scan), columns, context), columns)
+    return ranges + build_member_ranges(find_member_tests(scan), context) if isinstance(scan, Scan) else ranges
 
 
 def _to_ranges(bounds: Bounds, columns: Mapping[int, ScanColumn]) -> tuple[ColumnRange, ...]:
@@ -88,6 +92,10 @@ def _to_ranges(bounds: Bounds, columns: Mapping[int, ScanColumn]) -> tuple[Colum
 
 def _find_columns(program: ScanProgram) -> dict[int, ScanColumn]:
     return _columns_with_statistics(program.plan)
+
+
+def _find_member_tests(program: ScanProgram) -> list[list[MemberTest]]:
+    return find_member_tests(program.plan)
 
 
 def _columns_with_statistics(scan: Scan | ExternalScan) -> dict[int, ScanColumn]:

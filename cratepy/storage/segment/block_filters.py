@@ -31,10 +31,13 @@ from cratepy.storage.segment.stored_blocks import StoredBlock
 from cratepy.types.data_types import TEXT, TypeKind
 from cratepy.work_budget import spend_work
 
-#: What a filter has hashed: the strings or the integers of a column, or the scalars in the texts of an object column.
+#: What a filter has hashed: the strings or the integers of a column, or the scalars in the texts of an object column,
+#: or only the strings among those.
 STRINGS: Final = "strings"
 INTEGERS: Final = "integers"
 MEMBERS: Final = "members"
+MEMBER_STRINGS: Final = "member_strings"
+OBJECT_FILTERS: Final = (MEMBERS, MEMBER_STRINGS)
 #: The kinds whose values are equal only if their stored strings are.
 STRING_KINDS: Final = frozenset({TypeKind.TEXT, TypeKind.UUID, TypeKind.IP})
 #: The bits of a hash that its fingerprint is made from.
@@ -84,11 +87,13 @@ class BlockFilters:
     def narrow(self, among: Sequence[int], wanted: ColumnRange, layout: Layout) -> Sequence[int]:
         """Return the indexes in ``among`` without those of the blocks that have none of a range's listed values."""
         absent: set[int] = set()
-        for one, covered in self._find_filters(wanted.source, layout):
+        values = {value for _, value in wanted.members} or wanted.values
+        found = self._find_member_filters(wanted) if wanted.members else self._find_filters(wanted.source, layout)
+        for one, covered in found:
             asked = covered.intersection(among)
             rows = sum([self._blocks[index].row_count for index in asked])
             probes_max = limits.FILTER_PROBES_MIN + rows // limits.FILTER_ROWS_PER_PROBE
-            if asked and len(wanted.values) <= probes_max and (hashes := _hash_values(wanted.values, one.kind)):
+            if asked and len(values) <= probes_max and (hashes := _hash_values(values, one.kind)):
                 absent |= self._find_absent(one, asked, hashes)
         return [index for index in among if index not in absent] if absent else among
 
@@ -112,6 +117,13 @@ class BlockFilters:
             for one in self.by_source.get(leaf.base, ()):
                 if one.kind == MEMBERS:
                     yield one, {index for index in one.blocks if not self._blocks[index].has(chunk)}
+
+    def _find_member_filters(self, wanted: ColumnRange) -> Iterator[tuple[Filter, set[int]]]:
+        """Yield the filters of an object column, each with its blocks in which none of the wanted keys has a chunk."""
+        keys = {key for key, _ in wanted.members}
+        for one in self.by_source.get(wanted.source, ()):
+            if one.kind in OBJECT_FILTERS:
+                yield one, {index for index in one.blocks if not any(map(self._blocks[index].has, keys))}
 
     def _find_absent(self, one: Filter, asked: set[int], hashes: Sequence[int]) -> set[int]:
         """Remove from the ``asked`` blocks those that have the fingerprint of a hash, and return the rest."""

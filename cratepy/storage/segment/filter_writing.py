@@ -24,7 +24,9 @@ from cratepy.storage.io.hashing import hash_array
 from cratepy.storage.segment.block_filters import (
     HASH_BITS,
     INTEGERS,
+    MEMBER_STRINGS,
     MEMBERS,
+    OBJECT_FILTERS,
     STRING_KINDS,
     STRINGS,
     Filter,
@@ -119,7 +121,7 @@ def _list_candidates(segment: Segment, layout: Layout, *, is_merged: bool) -> It
 def _choose_kind(source: str, layout: Layout) -> str | None:
     data_type = layout.types[source]
     if data_type.kind is TypeKind.OBJECT:
-        return None if data_type.policy == "ignored" else MEMBERS
+        return MEMBER_STRINGS if data_type.policy == "ignored" else MEMBERS
     return INTEGERS if data_type.is_integer else STRINGS if data_type.kind in STRING_KINDS else None
 
 
@@ -127,16 +129,16 @@ def _find_chunk(
     block: StoredBlock, source: str, kind: str, *, is_merged: bool
 ) -> tuple[StoredBlock, str, ColumnChunk] | None:
     """Return the chunk that has a column's values in a block, or None if its statistics are as good as a filter."""
-    if kind == MEMBERS and block.has(source + SHAPES_SUFFIX):
+    if kind in OBJECT_FILTERS and block.has(source + SHAPES_SUFFIX):
         source += SHAPES_SUFFIX
-    elif kind == MEMBERS and not is_merged:
+    elif kind in OBJECT_FILTERS and not is_merged:
         return None  # The writer has chosen not to parse these objects.
     if (chunk := block.chunk_metadata(source)) is None or chunk.null_count == block.row_count:
         return None
     stored = block.schema.field(source).type
     if not (pa.types.is_signed_integer(stored) if kind == INTEGERS else stored == pa.string()):
         return None
-    is_decided = chunk.encoding is Encoding.SEQUENCE or (kind != MEMBERS and chunk.minimum == chunk.maximum)
+    is_decided = chunk.encoding is Encoding.SEQUENCE or (kind not in OBJECT_FILTERS and chunk.minimum == chunk.maximum)
     return None if is_decided else (block, source, chunk)
 
 
@@ -187,7 +189,7 @@ def _hash_chunk(block: StoredBlock, name: str, kind: str) -> np.ndarray | None:
         is_dense = len(distinct) * _INTEGERS_PER_VALUE_MIN > int(numbers.max()) - int(numbers.min()) + 1
         return None if is_dense else distinct
     try:
-        return _list_distinct(hash_array(_list_scalars(values) if kind == MEMBERS else values))
+        return _list_distinct(hash_array(_list_scalars(values, kind) if kind in OBJECT_FILTERS else values))
     except msgspec.DecodeError:
         return None
 
@@ -198,10 +200,10 @@ def _list_distinct(hashes: np.ndarray) -> np.ndarray:
     return distinct
 
 
-def _list_scalars(texts: pa.Array) -> pa.Array:
+def _list_scalars(texts: pa.Array, kind: str) -> pa.Array:
     """Return the distinct values of JSON objects' keys outside arrays: strings as they are, others as their JSON.
 
-    Raises DecodeError for a string that is not valid.
+    The kind ``MEMBER_STRINGS`` has only the strings. Raises DecodeError for a string that is not valid.
     """
     members = find_members(texts)
     tokens = pc.ascii_trim_whitespace(members.values(np.arange(len(members.rows))).unique())
@@ -209,7 +211,8 @@ def _list_scalars(texts: pa.Array) -> pa.Array:
         return tokens
     data, offsets = string_buffers(tokens)
     characters, starts, ends = np.frombuffer(data, np.uint8), offsets[:-1], offsets[1:]
-    is_string, is_kept = characters[starts] == _QUOTE, characters[starts] != _OPEN_ARRAY
+    is_string = characters[starts] == _QUOTE
+    is_kept = is_string if kind == MEMBER_STRINGS else characters[starts] != _OPEN_ARRAY
     is_escaped: np.ndarray = np.zeros(len(tokens), bool)
     is_escaped[offsets.searchsorted(np.flatnonzero(characters == _BACKSLASH), side="right") - 1] = True
     is_plain = is_kept & ~is_escaped

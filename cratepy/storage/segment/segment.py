@@ -321,11 +321,11 @@ class Segment:
                 found = self._test_statistics(found, wanted, layout)
         if self.filters is not None:
             for wanted in ranges:
-                if found and wanted.values:
+                if found and (wanted.values or wanted.members):
                     found = self.filters.narrow(found, wanted, layout)
         # The statistics of a key without a chunk cost a read, so they come last.
         for wanted in ranges:
-            if found and wanted.source not in stored:
+            if found and wanted.source not in stored and not wanted.members:
                 found = self._test_statistics(found, wanted, layout)
         return found
 

@@ -16,12 +16,14 @@ from tests.simulation.nodes.scripts import LocalNode, run_local_script
 
 _CREATE: Final = """CREATE TABLE events (
     n int, trace text, short varchar(8), padded character(12), device uuid, address ip, user_id int,
-    body text INDEX USING fulltext, o object
+    body text INDEX USING fulltext, o object AS (free object(ignored)), free object(ignored)
 ) CLUSTERED INTO 1 SHARDS WITH (column_policy = 'dynamic', refresh_interval = 0)"""
-_INSERT: Final = """INSERT INTO events (n, trace, short, padded, device, address, user_id, body, o)
+_INSERT: Final = """INSERT INTO events (n, trace, short, padded, device, address, user_id, body, free, o)
 SELECT n, md5((n / 2)::text), left(md5(n::text), 8), left(md5(n::text), 8), md5(n::text)::uuid,
     ('10.0.' || n * 37 % 251 || '.' || n % 241)::ip, nullif(n * 7919 % 100003, 0), 'word ' || n % 3,
-    {{"user.id" = 'u' || n * 7919 % 100003, order_id = n * 104729::bigint % 1000003}}
+    {{a = {{b = 'é"' || n}}, user_id = n * 7919 % 100003, odd = n % 2 = 0, half = n + 0.5, list = ['x' || n],
+      objects = [{{b = 'y' || n}}], json = '{{"b":"z' || n || '"}}'}},
+    {{"user.id" = 'u' || n * 7919 % 100003, order_id = n * 104729::bigint % 1000003, free = {{k = 'k' || n}}}}
 FROM generate_series({}, {}) AS numbers (n)"""
 #: Each is true in a few rows. ``{n}`` is a row's number, and the others are its values.
 _SELECTIVE: Final = (
@@ -36,10 +38,26 @@ _SELECTIVE: Final = (
     "user_id = {user_id}.0",
     "user_id = ANY([{user_id}, 5000000000])",
     "o['user.id'] = 'u{user_id}'",
+    "free['a']['b'] = 'é\"{n}'",
+    "free['a']['b'] IN ('é\"{n}', 'none')",
+    "search(body, 'free.a.b:é\"{n}')",
+    "o['free']['k'] = 'k{n}'",
     "o['order_id'] = {n} * 104729::bigint % 1000003",
 )
 _OTHERS: Final = (
     "trace <> '{trace}'",
+    "free['user_id'] = '{user_id}'",
+    "free['user_id'] = {user_id}",
+    "free['odd'] = 'true'",
+    "free['half'] = '{n}.5'",
+    "free['list']::text = '[\"x{n}\"]'",
+    "try_cast(free['list'][1] AS text) = 'x{n}'",
+    "try_cast(free['objects']['b'] AS text) = 'y{n}'",
+    "try_cast(free['json']['b'] AS text) = 'z{n}'",
+    "o['free']['k']::varchar(2) = 'k1'",
+    "o['free']['k'] <> 'k{n}'",
+    "(o['free']['k'] = 'k{n}' OR free['a']['b'] = 'é\"9')",
+    "(o['free']['k'] = 'k{n}' OR n = 7)",
     "NOT trace IN ('{trace}', NULL)",
     "upper(trace) = upper('{trace}')",
     "trace::varchar(8) = left('{trace}', 8)",
@@ -49,6 +67,7 @@ _OTHERS: Final = (
     "user_id::text = '{user_id}'",
     "(user_id = {user_id} OR user_id IS NULL)",
     "(user_id = {user_id} OR n = 7)",
+    "match(body, 'word') AND o['free']['k'] = 'k{n}'",
     "match(body, 'word') AND trace = '{trace}'",
 )
 _CHANGES: Final = (

@@ -19,6 +19,7 @@ from cratepy.storage.segment.stored_blocks import StoredBlock
 from cratepy.storage.shard import Shard
 from cratepy.types.data_types import BIGINT, DOUBLE, INTEGER, TEXT, TIMESTAMPTZ, DataType, Field, object_of
 from tests import effort
+from tests.archives import unpack
 from tests.storage.shards import open_shard, rows, table
 
 Columns = Sequence[tuple[str, DataType]]
@@ -128,6 +129,20 @@ def test_a_probe_after_a_restart_reads_few_pages_and_no_chunk(tmp_path: Path, mo
     assert find_blocks(shard, "c2", 2**70, 2**29) in ([], *([index] for index in range(40)))
 
 
+def test_the_filters_of_an_earlier_version_find_every_value(tmp_path: Path) -> None:
+    """The fixture has ``make_events(600)`` in five blocks, with the objects again in an IGNORED column."""
+    unpack(Path(__file__).parents[1] / "fixtures/filters.tar.gz", tmp_path)
+    shard = open_shard(tmp_path, definition=table((*_EVENTS, ("free", object_of((), policy="ignored")))), create=False)
+    found = 0
+    for row, (trace, user, text) in enumerate(make_events(600)):
+        name = json.loads(text)["user"]
+        lists = [find_blocks(shard, *one) for one in (("c1", trace), ("c2", user), ("c3['user']", name))]
+        lists.append([block.index for block in shard.blocks([ColumnRange("c4", members=(("c4['user']", name),))])])
+        assert all(row // 120 in blocks for blocks in lists)
+        found += sum(map(len, lists))
+    assert found < 1.1 * 4 * 600
+
+
 def test_a_widened_column_is_not_looked_up_by_its_integers(tmp_path: Path) -> None:
     columns = (("user_id", BIGINT),)
     shard = write(tmp_path, columns, values := [(row[1],) for row in make_events(600)])
@@ -171,7 +186,7 @@ def test_a_flipped_bit_fails_the_copy_and_hides_no_row(tmp_path: Path) -> None:
         def probe_all(shard: Shard = shard) -> None:
             for row, (trace, user, text) in enumerate(events):
                 for source, value in (("c1", trace), ("c2", user), ("c3['user']", json.loads(text)["user"])):
-                    assert row // 128 in find_blocks(shard, source, value)
+                    assert row // 120 in find_blocks(shard, source, value)
             shard.verify()
 
         with pytest.raises(ShardFailed, match=f"{FILTERS} is damaged"):
