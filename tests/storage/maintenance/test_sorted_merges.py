@@ -8,6 +8,7 @@ from __future__ import annotations
 import math
 import random
 from collections.abc import Iterable, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -274,21 +275,21 @@ def test_a_default_key_without_a_time_keeps_the_bounds_of_another_time_sharp(tmp
     assert run_lengths(optimized(tmp_path / "c", scrapes(128, 8), declared)) == [1024]
 
 
-def test_full_runs_are_copied_and_read_only_for_the_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_full_runs_are_copied_and_read_only_for_their_indexes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     shard = optimized(tmp_path, scrapes(32, 16))
     load(shard, scrapes(32, 8, first=16))
     shard.optimize(max_num_segments=2)
     with monkeypatch.context() as patch:
-        build = segment_writing.build_directory
 
-        def build_with_reading(*given: Any) -> Any:
+        def build_with_reading(build: Any, *given: Any, **named: Any) -> Any:
             with monkeypatch.context() as inner:
                 inner.setattr(StoredBlock, "batch_with_dictionaries", decode, raising=False)
-                return build(*given)
+                return build(*given, **named)
 
         decode = StoredBlock.batch_with_dictionaries
         patch.delattr(StoredBlock, "batch_with_dictionaries")
-        patch.setattr(segment_writing, "build_directory", build_with_reading)
+        for name in ("build_directory", "build_filters"):
+            patch.setattr(segment_writing, name, partial(build_with_reading, getattr(segment_writing, name)))
         shard.optimize(max_num_segments=1)
     assert run_lengths(shard) == [256] * 3
     assert len(shard.stats().segments) == 1
