@@ -94,6 +94,12 @@ class Task(Enum):
     SNAPSHOT_SCHEDULE = "Starts and stops the work for running snapshots"
     SNAPSHOT_UPLOAD = "Uploads shards to repositories"
 
+    # Cold partitions
+    COLD_CACHE = "Removes the partitions that are no longer cold from the cache on disk"
+    COLD_MOVES = "Advances the moves of partitions to their next phase"
+    COLD_RELEASES = "Tells repositories which cold files are no longer used"
+    COLD_SCHEDULE = "Starts and stops the uploads and downloads of cold partitions"
+    COLD_TRANSFER = "Uploads shards that become cold, and downloads those that are brought back"
     # Retention and materialized views
     RETENTION = "Removes expired rows and partitions"
     VIEW_CLAIMS = "Cleans up after interrupted refreshes of materialized views"
@@ -110,6 +116,8 @@ class Task(Enum):
 MASTER_TASKS: Final = frozenset(
     {
         Task.BALANCER,
+        Task.COLD_MOVES,
+        Task.COLD_RELEASES,
         Task.POLICY_SNAPSHOTS,
         Task.POLICY_UPKEEP,
         Task.REPOSITORY_SURVEY,

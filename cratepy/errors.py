@@ -537,6 +537,12 @@ class StoreUnavailable(RepositoryFailed):
     """A repository is unreachable, overloaded or has broken off its reply, so the same request may succeed later."""
 
 
+class ColdUnavailable(CrateError):
+    """The repository of a cold partition did not deliver what a statement needs. The statement may be repeated."""
+
+    code, sqlstate, label = 5030, "58030", "ColdPartitionUnavailableException"
+
+
 class RepositoryUnverified(CrateError):
     """Some nodes cannot access a repository."""
 

@@ -1346,6 +1346,34 @@ PUBLISHER_WATCH_S: Final = 1.0
 PUBLISHER_CONNECT_S: Final = 10.0
 PUBLISHER_REQUEST_S: Final = 60.0
 
+#: The default of ``cluster.cold.cache_size``. The cache also takes at most one part in this many of its disk.
+COLD_CACHE_BYTES: Final = 10 * 1024 * MIB
+COLD_CACHE_DISK_PARTS: Final = 10
+#: The files in the cache of cold partitions. Each takes about 300 bytes of memory.
+COLD_CACHE_FILES_MAX: Final = 250_000
+#: A node's concurrent range requests to one repository, and the largest size of one that joins several chunks.
+COLD_REQUESTS_MAX: Final = 32
+COLD_REQUEST_BYTES_MAX: Final = 2 * MIB
+#: Two chunks share a request if the bytes between them are at most one part in this many of their own.
+COLD_GAP_PARTS: Final = 4
+#: What a scan fetches ahead of the chunk that it needs. It is also at most a quarter of the cache.
+COLD_READ_AHEAD_BYTES_MAX: Final = 32 * MIB
+#: The threads of a node that fetch the metadata of the cold shards which scans have not reached yet.
+COLD_LISTING_THREADS_MAX: Final = 16
+#: How often a range is requested while its bytes do not match their checksum.
+COLD_READ_ATTEMPTS: Final = 3
+#: A read fails when its repository has answered nothing for this long. Later ones wait briefly, until it answers.
+COLD_SILENCE_S: Final = 20.0
+COLD_STALLED_WAIT_S: Final = 0.5
+#: The compute threads that may be added in place of those that wait for a repository.
+COLD_WAITING_THREADS_MAX: Final = 64
+#: The shards that a node moves at a time, the failures in a row before it reports one, and the pauses between them.
+COLD_MOVES_MAX: Final = 2
+COLD_MOVE_ATTEMPTS: Final = 3
+COLD_MOVE_RETRY_S: Final = 0.5
+COLD_MOVE_RETRY_MAX_S: Final = 30.0
+#: How long DROP REPOSITORY waits for the files of dropped cold partitions to be deleted.
+COLD_RELEASE_WAIT_S: Final = 10.0
 #: The default of ``cluster.retention.interval``, and how often a node checks whether the interval has passed.
 RETENTION_INTERVAL_MS: Final = 60_000
 RETENTION_WATCH_S: Final = 1.0

@@ -13,6 +13,7 @@ from cratepy.clock import Clock
 from cratepy.cluster.service import lowest_protocol_level
 from cratepy.errors import CrateError, StaleRouting, VersionConflict
 from cratepy.execution.commands.alter_cluster import AlterClusterExecutor
+from cratepy.execution.commands.cold_moves import run_move, wait_for_releases
 from cratepy.execution.commands.key_updates import run_key_update
 from cratepy.execution.commands.passwords import run_role_command
 from cratepy.execution.commands.resizes import run_resize, run_rewrite
@@ -27,7 +28,15 @@ from cratepy.execution.writes.write_service import WriteService
 from cratepy.model.catalog.catalog_objects import UserFunction
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.roles import Access
-from cratepy.model.cluster.commands import AddColumns, CreateTable, EnableSubscription, PutObjects, SwapTables
+from cratepy.model.cluster.commands import (
+    AddColumns,
+    CreateTable,
+    DropRepository,
+    EnableSubscription,
+    MovePartition,
+    PutObjects,
+    SwapTables,
+)
 from cratepy.model.cluster.partitions import check_all_blocks
 from cratepy.model.cluster.retention_losses import warn_of_new_losses
 from cratepy.model.cluster.rollup_sources import is_older_copy
@@ -224,6 +233,11 @@ class PlanExecutor:
             case CommandPlan(command=EnableSubscription(name=name, is_enabled=is_enabled)):
                 command = EnableSubscription(name=name, is_enabled=is_enabled, now_ms=context.now_ms)
                 return await run_command(command, self._cluster)
+            case CommandPlan(command=MovePartition() as move):
+                return await run_move(move, self._cluster, self._clock)
+            case CommandPlan(command=DropRepository(name=name)):
+                await wait_for_releases(name, self._cluster)
+                return await self._run_command(plan)
             case CommandPlan():
                 if isinstance(plan.command, AddColumns) and (error := find_error_if_rows(plan)) is not None:
                     await self._check_empty(plan.command.table_uuid, error)

@@ -1,5 +1,5 @@
 """Applies the tables' retention settings (:mod:`cratepy.model.catalog.retention`) on the master: removes old rows and
-makes old partitions read-only.
+makes old partitions read-only or cold.
 
 If the partition values determine the time, a whole partition is dropped once its newest possible row is too old.
 Otherwise a DELETE is run, which appears in ``sys.jobs`` like any other. Either way, rollups keep what is removed
@@ -26,16 +26,17 @@ from msgspec.structs import replace
 
 from cratepy import limits
 from cratepy.background import Pause, Task, describe_error
+from cratepy.cluster.metadata.cold_moves import find_obstacle
 from cratepy.cluster.service import ClusterService, lowest_protocol_level
-from cratepy.errors import CrateError, UnsupportedFeature, VersionConflict
+from cratepy.errors import CrateError, SQLParseError, UnsupportedFeature, VersionConflict
 from cratepy.execution.engine.constants import fold
 from cratepy.functions.partition_pruning import partitions_before
 from cratepy.model.catalog.expiry import Boundary, Removal
 from cratepy.model.catalog.names import SUPERUSER, RelationName, quoted_name
-from cratepy.model.catalog.retention import PERIOD, READ_ONLY_AFTER, RetentionPolicy, retention_policy
+from cratepy.model.catalog.retention import COLD_AFTER, PERIOD, READ_ONLY_AFTER, RetentionPolicy, retention_policy
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 from cratepy.model.catalog.table_blocks import check_blocks
-from cratepy.model.cluster.commands import AlterTableSettings, RecordRetention
+from cratepy.model.cluster.commands import AlterTableSettings, MovePartition, RecordRetention
 from cratepy.model.cluster.dump_holds import is_held_by_dump
 from cratepy.model.cluster.partitions import tables_with_shards, typed_values
 from cratepy.model.cluster.retention_progress import RetentionCause, RetentionDelay, RetentionProgress
@@ -199,7 +200,9 @@ class RetentionSchedule:
         """Start to apply the retention policy of every table, and record the progress."""
         state = self._cluster.state
         tables = [table.definition for table in state.tables.values() if table.definition.is_relation]
-        retained = [table for table in tables if PERIOD in table.settings or READ_ONLY_AFTER in table.settings]
+        retained = [
+            table for table in tables if not table.settings.keys().isdisjoint((PERIOD, READ_ONLY_AFTER, COLD_AFTER))
+        ]
         oids = {str(table.oid) for table in retained}
         self._load_progress()
         self._progress = {oid: progress for oid, progress in self._progress.items() if oid in oids}
@@ -250,7 +253,31 @@ class RetentionSchedule:
                     raise
         if policy.read_only_after_ms is not None and table.rollup is None:
             await self._block_old_partitions(table, policy, self._clock.wall_ms() - policy.read_only_after_ms)
+        if policy.cold_after_ms is not None:
+            await self._move_old_partitions(table, policy, self._clock.wall_ms() - policy.cold_after_ms)
         return delay
+
+    async def _move_old_partitions(self, table: TableDefinition, policy: RetentionPolicy, bound_ms: int) -> None:
+        """Start moving the partitions older than ``bound_ms`` to the policy's repository."""
+        partitions = self._find_old_partitions(table, policy.column, bound_ms)
+        if partitions is None:
+            raise SQLParseError(
+                f"No partition can become cold: the partition values do not determine the time in {policy.column.name}"
+            )
+        for partition in partitions:
+            state = self._cluster.state
+            is_local = partition.cold is None and not partition.stays_local and partition.uuid in state.tables
+            if is_local and _find_exemption(partition) is None and not find_obstacle(state, partition):
+                await self._cluster.submit(
+                    MovePartition(
+                        table_uuid=partition.uuid,
+                        repository=policy.cold_repository,
+                        id=self._clock.new_id(),
+                        now_ms=self._clock.wall_ms(),
+                        is_policy=True,
+                    )
+                )
+                logger.info("partition %s of %s is becoming cold", dict(typed_values(table, partition)), table.name)
 
     async def _report_if_slow(self, table: TableDefinition) -> None:
         """Show the table as being worked on after a while, unless it has an earlier error or wait to show."""

@@ -7,6 +7,7 @@ import trio
 from cratepy.clock import Clock
 from cratepy.cluster.service import ClusterService
 from cratepy.outbound.access_policy import ExternalAccessPolicy
+from cratepy.shards.cold.cold_service import ColdService
 from cratepy.shards.lifecycle.build_problems import BuildProblems
 from cratepy.shards.lifecycle.indexing import build_requested_indexes
 from cratepy.shards.lifecycle.lifecycle import ShardLifecycle
@@ -59,6 +60,7 @@ class ShardServices:
             wait_visible_on_replicas=self.replicator.wait_visible_on_replicas,
             convert_rows=convert_rows,
         )
+        self._cold = ColdService(cluster=cluster, store=store, workers=workers, snapshots=self.snapshots)
         self.build_problems = BuildProblems(cluster, clock)
         self._refresher = Refresher(
             tasks=cluster.tasks,
@@ -76,6 +78,7 @@ class ShardServices:
         nursery.start_soon(self.replicator.run)
         nursery.start_soon(self.lifecycle.run)
         nursery.start_soon(self.snapshots.run)
+        nursery.start_soon(self._cold.run)
         nursery.start_soon(self.mirrors.run)
         nursery.start_soon(self._refresher.run)
         nursery.start_soon(self._scrubber.run)

@@ -87,6 +87,8 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True):
     #: The first seq_no of each primary term; see :mod:`cratepy.storage.term_history`. Empty if written by an
     #: earlier version.
     terms: Terms = ()
+    #: Set if the files are not in the copy's directory, but in this folder below ``cold`` in a repository.
+    cold_id: str = ""
 
 
 #: Created once at import: shards open on several threads, and msgspec crashes if two threads first inspect a type

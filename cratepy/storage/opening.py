@@ -10,17 +10,23 @@ import threading
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 
+import msgspec
+
 from cratepy.errors import ShardFailed
 from cratepy.storage import recovery
 from cratepy.storage.buffer.write_buffer import WriteBuffer
+from cratepy.storage.cold.reader import ColdReader
 from cratepy.storage.core.change_tracking import ChangeTracker
 from cratepy.storage.core.health import DEFERRABLE_ERRORS
 from cratepy.storage.core.history import OperationHistory
+from cratepy.storage.core.idle_state import IdleState, describe_entry
 from cratepy.storage.core.shard_core import ShardCore
 from cratepy.storage.maintenance.maintainer import ShardMaintainer
-from cratepy.storage.manifest import Manifest
+from cratepy.storage.manifest import Manifest, decode_payload
 from cratepy.storage.read.lookup import ShardState
 from cratepy.storage.replica.follower import PrimaryHistory, ShardFollower
+from cratepy.storage.repository.layout import data_names
+from cratepy.storage.segment.cold_segments import ColdSegments
 from cratepy.storage.segment.segment import COLUMNS, segment_name
 from cratepy.storage.tombstones import Tombstones, read_tombstones
 from cratepy.storage.translog.replay import Replay
@@ -36,23 +42,31 @@ def open_copy(
     primary_term: int,
     create: bool,
     following: PrimaryHistory | None,
+    cold_reader: ColdReader | None,
 ) -> ShardFollower | None:
     """Load a shard copy from its directory into ``core``. Return its follower if ``following`` is given (a replica),
     otherwise None.
 
+    The new primary of a cold partition starts idle, and has not contacted the repository.
     With ``create``, a missing copy is created. Raises ShardFailed if the copy is corrupt or missing, OSError, and for a
     replica Diverged.
     """
     files, directory = core.files, core.directory
     started = core.clock.monotonic()
     core.counters.was_created = create and recovery.create_if_missing(
-        files, directory, _first_manifest(core, primary_term), file_id=core.new_file_id()
+        files, directory, _first_manifest(core, primary_term, is_primary=following is None), file_id=core.new_file_id()
     )
     core.manifest = manifest = recovery.read_current_manifest(files, directory)
     named = (manifest.table_uuid, manifest.shard, manifest.allocation_id)
     if named != (core.layout.definition.uuid, core.shard, core.allocation_id):
         raise ShardFailed(f"{directory} belongs to another shard copy: {named}")
-    if not core.counters.was_created:
+    if manifest.cold_id:
+        tier = core.layout.definition.cold
+        if cold_reader is None or tier is None or tier.id != manifest.cold_id:
+            raise ShardFailed(f"{directory} is the copy of a cold partition, and the table does not have its files")
+        core.cold = ColdSegments(cold_reader, manifest, tier.repository, data_names(manifest))
+        core.text.read_from(core.cold)
+    elif not core.counters.was_created:
         # A killed process may have left unsynced names. Sync them, so that the removals below are final.
         files.sync_directory(directory)
         recovery.remove_orphans(files, directory, manifest)
@@ -67,8 +81,10 @@ def open_copy(
         read_tombstones(files, directory, manifest.tombstones), known_from=manifest.deletes_known_from
     )
     core.update_tombstone_retention()
-    core.state = ShardState(WriteBuffer(), None, recovery.open_segments(files, directory, manifest, core.cache))
-    core.change_tracker = ChangeTracker(core.clock, manifest.max_seq_no, core.state.segments)
+    segments = () if manifest.cold_id else recovery.open_segments(files, directory, manifest, core.cache)
+    core.state = ShardState(WriteBuffer(), None, segments)
+    rows = sum(entry.rows - entry.deleted for entry in manifest.segments)
+    core.change_tracker = ChangeTracker(core.clock, manifest.max_seq_no, rows)
     # A copy opened as primary does not yet know what the other copies have, and its replay ends with a flush.
     core.role.is_fully_replicated = core.counters.was_created or following is not None
     follower = _replay(core, writer, maintainer, following)
@@ -76,6 +92,9 @@ def open_copy(
     core.role.seq_no_at_open = core.history.max_seq_no
     if following is None:
         core.history.begin_term(core.history.primary_term)
+    if manifest.cold_id:
+        core.log.release_file()
+        core.held = IdleState(tuple(map(describe_entry, manifest.segments)))
     core.counters.opening_s = core.clock.monotonic() - started
     return follower
 
@@ -175,8 +194,18 @@ class _BackgroundBuilder:
             is_frozen.set()
 
 
-def _first_manifest(core: ShardCore, primary_term: int) -> Manifest:
-    """Return the manifest of a new, empty shard copy."""
+def _first_manifest(core: ShardCore, primary_term: int, *, is_primary: bool) -> Manifest:
+    """Return the manifest of a new shard copy, which is empty unless it is the primary of a cold partition."""
+    definition = core.layout.definition
+    if is_primary and definition.cold is not None and definition.cold.is_remote:
+        return msgspec.structs.replace(
+            decode_payload(definition.cold.manifests[core.shard]),
+            table_uuid=definition.uuid,
+            allocation_id=core.allocation_id,
+            revision=1,
+            primary_term=primary_term,
+            translog_generation=1,
+        )
     return Manifest(
         table_uuid=core.layout.definition.uuid,
         shard=core.shard,

@@ -33,12 +33,14 @@ from cratepy.model.catalog.schema import TableDefinition
 from cratepy.storage.buffer.buffered_segment import BufferedSegment, SearchableSegment
 from cratepy.storage.chunks.column_cache import ColumnCache
 from cratepy.storage.chunks.statistics import combine_bounds
+from cratepy.storage.cold.reader import ColdReader
 from cratepy.storage.core.build_attempts import BuildProblem
 from cratepy.storage.core.change_tracking import Snapshot, cover_added_rows, cover_bounds, newer_than
 from cratepy.storage.core.global_checkpoint import GlobalCheckpoint
 from cratepy.storage.core.health import DEFERRABLE_ERRORS
 from cratepy.storage.core.shard_core import ShardCore
 from cratepy.storage.io.filesystem import FileSystem
+from cratepy.storage.maintenance.downloading import ReadFile, download_segments
 from cratepy.storage.maintenance.maintainer import ShardMaintainer
 from cratepy.storage.maintenance.merger import Pause, ShardMerger, no_pause
 from cratepy.storage.maintenance.scrub import scrub
@@ -58,6 +60,7 @@ from cratepy.storage.replica.follower import PrimaryHistory
 from cratepy.storage.replica.replication import ShardReplication
 from cratepy.storage.rows.tuple_rows import TupleRow
 from cratepy.storage.segment.blocks import Layout
+from cratepy.storage.segment.cold_segments import ColdSegments
 from cratepy.storage.segment.segment import LiveSegment, Segment, verify_segment
 from cratepy.storage.segment.stored_blocks import SegmentDamaged
 from cratepy.storage.shard_stats import measure_segments, shard_metrics, shard_stats
@@ -92,6 +95,7 @@ class Shard:
         primary_term: int,
         create: bool,
         following: PrimaryHistory | None = None,
+        cold_reader: ColdReader | None = None,
     ) -> None:
         self.table_uuid = definition.uuid
         self.shard = shard
@@ -111,6 +115,7 @@ class Shard:
             primary_term=primary_term,
             create=create,
             following=following,
+            cold_reader=cold_reader,
         )
         self.replication = ShardReplication(self._core, self._maintainer, follower)
         self.changes = ChangeFeed(self._core, self._maintainer)
@@ -141,7 +146,7 @@ class Shard:
         """
         core = self._core
         with core.maintenance_lock, core.write_lock:
-            if not core.health.is_usable or core.is_idle:
+            if not core.health.is_usable or core.is_idle or (core.cold is not None and core.text.is_opening):
                 return False
             is_replicated = core.manifest.local_checkpoint >= core.manifest.max_seq_no
             if not is_replicated or self.needs_refresh or self.is_unflushed or not self._merger.check_settled():
@@ -340,7 +345,7 @@ class Shard:
         idle shard.
         """
         core = self._core
-        if not core.health.is_usable or core.is_idle:
+        if not core.health.is_usable or core.is_idle or core.cold is not None:
             return False
         try:
             return are_all_new_ids(core.state, ids, rows=rows, recipe=core.layout.key_recipe)
@@ -434,7 +439,7 @@ class Shard:
         Otherwise return None; the caller then uses :meth:`search_top_k`.
         """
         core = self._core
-        if not core.health.is_usable or core.is_idle or self.in_doubt_seq_no is not None:
+        if not core.health.is_usable or core.is_idle or core.cold is not None or self.in_doubt_seq_no is not None:
             return None
         if core.state.ranges or (core.has_unrefreshed_changes and self.is_search_idle):
             return None
@@ -898,10 +903,32 @@ class Shard:
         Builds a segment first, and flushes afterwards if ``flush`` is True. Raises DiskFull. Call on a worker thread;
         it can take as long as rewriting the shard.
         """
+        if self._core.cold is not None:
+            return
         self._maintainer.build_segment()
         self._merger.optimize(segments_max=max_num_segments, only_expunge_deletes=only_expunge_deletes)
         if flush:
             self._maintainer.flush()
+
+    # --- cold partitions ---
+
+    @property
+    def cold(self) -> ColdSegments | None:
+        """Return the copy's files in a repository, or None if it has them on this node's disk."""
+        return self._core.cold
+
+    def compact(self, *, pause: Pause = no_pause) -> None:
+        """Merge a copy that takes no writes into few segments without deleted rows, as far as the disk has space.
+
+        Then flush it. Raises DiskFull if that is impossible. Call on a worker thread.
+        """
+        self._maintainer.flush()
+        self._merger.compact(pause)
+        self._maintainer.flush()
+
+    def download(self, read_file: ReadFile) -> None:
+        """Turn a cold copy into a local one. Raises DiskFull and the errors of ``read_file``, and then stays cold."""
+        download_segments(self._core, read_file)
 
     # --- verification and statistics ---
 
@@ -910,7 +937,7 @@ class Shard:
         core = self._core
         with core.maintenance_lock:
             core.raise_if_unusable()
-            for entry in core.manifest.segments:
+            for entry in core.manifest.segments if core.cold is None else ():
                 verify_segment(core.files, core.directory, entry)
             read_tombstones(core.files, core.directory, core.manifest.tombstones)
 

@@ -76,7 +76,7 @@ def _describe_buffer(core: ShardCore, ranges: Sequence[LiveRange]) -> SegmentSta
 SHARD_METRICS: Final = {
     "rows": "Rows in all copies, as of their last refresh",
     "segments": "Segments in all copies",
-    "segment_bytes": "Size of the segments in all copies",
+    "segment_bytes": "Size of the segments in all copies, except the cold ones",
     "translog_bytes": "Size of the translogs",
     "write_buffer_bytes": "Memory of rows that are not in a segment yet",
     "merges_running": "Merges that are running",
@@ -89,7 +89,17 @@ SHARD_METRICS: Final = {
 def shard_metrics(core: ShardCore) -> tuple[int, ...]:
     """Return the values of ``SHARD_METRICS`` for one copy. They are summed over the node at every scrape."""
     merges = len(core.merges), core.counters.merges
-    return *measure_segments(core), core.log.size_bytes, core.buffered_bytes, *merges, core.is_idle, core.counters.wakes
+    rows, segments, size = measure_segments(core)
+    return (
+        rows,
+        segments,
+        size if core.cold is None else 0,
+        core.log.size_bytes,
+        core.buffered_bytes,
+        *merges,
+        core.is_idle,
+        core.counters.wakes,
+    )
 
 
 def measure_segments(core: ShardCore) -> tuple[int, int, int]:

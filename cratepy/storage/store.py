@@ -21,6 +21,8 @@ from cratepy.clock import Clock
 from cratepy.errors import CrateError, StaleRouting
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.storage.chunks.column_cache import ColumnCache
+from cratepy.storage.cold.cache import DiskCache
+from cratepy.storage.cold.reader import ColdReader
 from cratepy.storage.io.filesystem import FileSystem, RealFileSystem
 from cratepy.storage.manifest import Manifest
 from cratepy.storage.recovery import read_last_seq_no
@@ -30,6 +32,7 @@ from cratepy.storage.shard import Shard
 from cratepy.storage.translog.committer import Committer
 
 _DIRECTORY: Final = "indices"
+_COLD_CACHE: Final = "cold-cache"
 
 
 class ShardStore:
@@ -46,6 +49,8 @@ class ShardStore:
         self._clock = clock
         self._files = RealFileSystem() if files is None else files
         self._cache = ColumnCache(self._cap_to_memory_quota(limits.COLUMN_CACHE_BYTES_MAX))
+        #: Reads the files of cold partitions. On a simulated disk it uses no threads, whose order would vary.
+        self.cold = ColdReader(DiskCache(self._files, path / _COLD_CACHE), has_threads=files is None)
         self._committer = Committer()
         self._shards: dict[tuple[str, int], Shard] = {}
         #: The copies that need attention. Periodic work looks only at these, however many idle copies there are.
@@ -128,6 +133,7 @@ class ShardStore:
                 files=self._files,
                 clock=self._clock,
                 cache=self._cache,
+                cold_reader=self.cold,
                 primary_term=primary_term,
                 create=create,
                 following=following,

@@ -284,6 +284,7 @@ def build_placement(
         deciders=deciders.for_table(table.definition, in_table),
         retries_max=read_max_retries(table.definition),
         has_replica_range="-" in table.definition.replicas,
+        is_remote=table.definition.is_remote,
     )
 
 

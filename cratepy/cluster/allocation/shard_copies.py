@@ -66,6 +66,8 @@ class Placement:
     retries_max: int = limits.ALLOCATION_RETRIES_MAX
     #: True if the number of replicas follows the number of data nodes, as with ``0-1``.
     has_replica_range: bool = False
+    #: True if the rows are in a repository, so that a new primary has them all.
+    is_remote: bool = False
 
     def has_data_node(self, node_id: str | None) -> bool:
         """Return True if the node is a data node of the cluster."""
@@ -119,8 +121,41 @@ def allocate_copies(routing: ShardRouting, replicas: int, place: Placement) -> S
     """Return the shard's routing with a primary if one is available, ``replicas`` replicas, and nodes for the replicas
     that can start.
     """
+    if place.is_remote:
+        return _allocate_remote(routing, place)
     routing = _drop_orphaned_relocations(_assign_primary(_adjust_replica_count(routing, replicas, place), place))
     return _assign_replicas(routing, place) if routing.copies[0].state == "started" else routing
+
+
+def _allocate_remote(routing: ShardRouting, place: Placement) -> ShardRouting:
+    """Return the routing of a cold shard with only a primary, which is a new copy if it had none.
+
+    It needs no space and no recovery, so it goes to any data node rather than stay unassigned.
+    """
+    primary = routing.copies[0]
+    if primary.node_id is None and primary.failed_attempts < place.retries_max:
+        is_back = not primary.failed_attempts and place.has_data_node(primary.last_node_id)
+        others = (node_id for node_id in place.sort_nodes(place.data_nodes) if place.has_data_node(node_id))
+        node_id = primary.last_node_id if is_back else place.choose_node((primary,), primary) or next(others, None)
+        if node_id is not None:
+            return assign_remote_copy(routing, node_id, place, failed_attempts=primary.failed_attempts)
+    in_sync = () if primary.node_id is None else _filter_existing_ids(routing.in_sync, (primary,))
+    is_settled = len(routing.copies) == 1 and in_sync == routing.in_sync
+    return routing if is_settled else replace(routing, copies=(primary,), in_sync=in_sync)
+
+
+def assign_remote_copy(
+    routing: ShardRouting, node_id: str, place: Placement, *, failed_attempts: int = 0
+) -> ShardRouting:
+    """Replace all copies of a cold shard with a new primary on the node."""
+    copy = ShardCopy(
+        allocation_id=place.new_allocation_id(routing),
+        node_id=node_id,
+        is_primary=True,
+        state="initializing",
+        failed_attempts=failed_attempts,
+    )
+    return replace(routing, primary_term=routing.primary_term + 1, in_sync=(), copies=(copy,))
 
 
 def _adjust_replica_count(routing: ShardRouting, replicas: int, place: Placement) -> ShardRouting:
@@ -348,8 +383,13 @@ def hand_over_primary(routing: ShardRouting, successor: ShardCopy) -> ShardRouti
 
 
 def start_relocation(routing: ShardRouting, copy: ShardCopy, node_id: str, place: Placement) -> ShardRouting:
-    """Start a relocation: add an initializing copy on the node, which replaces ``copy`` once it is in sync."""
+    """Start a relocation: add an initializing copy on the node, which replaces ``copy`` once it is in sync.
+
+    A cold shard has nothing to copy, and changes its node at once.
+    """
     assert copy.state == "started"
+    if place.is_remote:
+        return assign_remote_copy(routing, node_id, place)
     new = ShardCopy(
         allocation_id=place.new_allocation_id(routing),
         node_id=node_id,

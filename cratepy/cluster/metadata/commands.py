@@ -14,6 +14,7 @@ import msgspec
 
 from cratepy.cluster.allocation import allocation, full_disks, rerouting
 from cratepy.cluster.metadata import (
+    cold_moves,
     expiry,
     materialized_views,
     resizes,
@@ -45,6 +46,7 @@ from cratepy.model.catalog.table_blocks import check_replication
 from cratepy.model.cluster.commands import (
     AbortSnapshot,
     AddColumns,
+    AdvanceMoves,
     AdvanceResize,
     AllocateDelayed,
     AlterPublication,
@@ -97,6 +99,7 @@ from cratepy.model.cluster.commands import (
     ExpireRows,
     GrantRoles,
     MoveCopies,
+    MovePartition,
     PutObjects,
     PutRepository,
     RecordRetention,
@@ -104,6 +107,7 @@ from cratepy.model.cluster.commands import (
     RenameTable,
     ReportMirrors,
     ReportRepositoryWait,
+    ReportShardMove,
     RerouteShard,
     ReserveNumbers,
     RestoreHistory,
@@ -150,6 +154,7 @@ def apply(state: ClusterState, command: Command, avoided: Collection[str] = ()) 
         changed = materialized_views.notify_broken_views(state, changed)
     if isinstance(command, _DROPS_OF_RELATIONS):
         changed = role_identities.remember_denials(state, changed)
+    changed = cold_moves.record_releases(state, changed)
     changed = allocation.reroute_after_change(state, changed, avoided)
     return full_disks.unblock_relocated_tables(state, changed)
 
@@ -264,6 +269,12 @@ def _dispatch(state: ClusterState, command: Command, avoided: Collection[str]) -
             return resizes.begin_rewrite(state, command, avoided)
         case AdvanceResize():
             return resizes.advance_resize(state, command)
+        case MovePartition():
+            return cold_moves.move_partition(state, command)
+        case ReportShardMove():
+            return cold_moves.record_shard_move(state, command)
+        case AdvanceMoves():
+            return cold_moves.advance_moves(state, command)
         case ReportMirrors(reports):
             return resizes.record_mirror_checkpoints(state, reports)
         case CreatePublication() | AlterPublication() | DropPublication():

@@ -29,7 +29,7 @@ from cratepy.model.catalog.mirrors import FormerIdentity, MirrorSource, Resize
 from cratepy.model.catalog.retention import retention_policy
 from cratepy.model.catalog.rewrites import apply_rewrite, find_disturbed_column
 from cratepy.model.catalog.schema import Partition, TableDefinition
-from cratepy.model.catalog.table_blocks import is_write_protected
+from cratepy.model.catalog.table_blocks import check_not_cold, is_write_protected
 from cratepy.model.cluster.commands import AdvanceResize, BeginResize, BeginRewrite, MirrorReport
 from cratepy.model.cluster.partitions import partitions_of
 from cratepy.model.cluster.routing import routing_shards_of
@@ -51,6 +51,8 @@ def begin_resize(state: ClusterState, command: BeginResize, avoided: Collection[
     source, running = table.definition, table.definition.running_resize
     subject = f'The number of shards of "{source.name}" cannot be changed'
     _check_replaceable(source, subject)
+    if source.partition is not None and command.shards != source.shards:
+        check_not_cold(source, state.tables[source.partition.table_uuid].definition)
     if (leader := find_leader(state, source)).rewrite is not None:
         if command.shards != source.shards:
             raise OperationOnInaccessibleRelation(f"{subject}: it is being rewritten")
@@ -79,6 +81,7 @@ def begin_rewrite(state: ClusterState, command: BeginRewrite, avoided: Collectio
     entries = _with_partitions(state, table.definition)
     for entry in entries:
         _check_replaceable(entry, f'The table "{target.name}" cannot be rewritten')
+        check_not_cold(entry, table.definition)
     check_shard_limit(state, sum(entry.shards for entry in entries if not entry.partitioned_by), are_hidden=True)
     retention_policy(target)
     refuse_broken_views(state, table.definition, target)

@@ -6,7 +6,7 @@ node that submits the command has already done that.
 
 from __future__ import annotations
 
-from typing import TypeVar, assert_never
+from typing import Final, TypeVar, assert_never
 
 import msgspec
 
@@ -33,6 +33,7 @@ from cratepy.model.cluster.snapshots import RunningRestore, RunningSnapshot
 from cratepy.model.cluster.state import ClusterState
 
 replace = msgspec.structs.replace
+_LOCATION_SETTINGS: Final = ("location", "bucket", "base_path", "container", "account")
 SnapshotOperation = TypeVar("SnapshotOperation", RunningSnapshot, RunningRestore)
 
 
@@ -47,7 +48,12 @@ def change_snapshots(
         case DropRepository(name):
             get_repository(state, name)
             _check_unused(state, name)
-            return replace(state, repositories={key: r for key, r in state.repositories.items() if key != name})
+            _check_no_cold_partitions(state, name, "dropped")
+            return replace(
+                state,
+                repositories={key: r for key, r in state.repositories.items() if key != name},
+                cold_releases={key: one for key, one in state.cold_releases.items() if one.repository != name},
+            )
         case BeginSnapshot(snapshot, whole_tables):
             return _begin_snapshot(state, snapshot, whole_tables)
         case AbortSnapshot(snapshot_id):
@@ -84,6 +90,9 @@ def _put_repository(state: ClusterState, command: PutRepository) -> ClusterState
         if get_repository(state, name) != command.replaced:
             raise VersionConflict(f"Repository '{name}' was changed by another statement at the same time")
         _check_unused(state, name)
+        old, new = command.replaced, command.repository
+        if new.is_read_only or any(old.settings.get(key) != new.settings.get(key) for key in _LOCATION_SETTINGS):
+            _check_no_cold_partitions(state, name, "given another location or made read-only")
     return replace(state, repositories={**state.repositories, name: command.repository})
 
 
@@ -100,6 +109,16 @@ def _check_unused(state: ClusterState, name: str) -> None:
     if used:
         raise RepositoryInUse(
             f"trying to modify or unregister repository [{name}] that is currently used ({', '.join(used)})"
+        )
+
+
+def _check_no_cold_partitions(state: ClusterState, name: str, change: str) -> None:
+    """Raise RepositoryInUse if the repository has the rows of a partition, or is receiving them."""
+    tiers = (table.definition.cold for table in state.tables.values())
+    if count := sum(cold is not None and cold.repository == name for cold in tiers):
+        raise RepositoryInUse(
+            f"Repository [{name}] cannot be {change} while it has {count} cold partitions. Drop them, or bring them "
+            "back with MOVE TO LOCAL; see sys.partition_tiers"
         )
 
 

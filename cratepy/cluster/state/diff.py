@@ -15,6 +15,7 @@ from typing import Any, TypeVar
 import msgspec
 
 from cratepy.model.catalog.catalog_objects import CatalogObject
+from cratepy.model.catalog.cold_tier import ColdRelease
 from cratepy.model.catalog.full_text import AnalyzerDefinition
 from cratepy.model.catalog.roles import Role
 from cratepy.model.catalog.schema import SettingValue, TableDefinition, ViewDefinition
@@ -82,6 +83,7 @@ class StateDiff(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     removed_backups: tuple[str, ...] = ()
     retention: dict[str, RetentionProgress] = {}
     removed_retention: tuple[str, ...] = ()
+    cold_releases: dict[str, ColdRelease] | None = None
     dump_holds: dict[str, tuple[DumpHold, ...]] | None = None
     publications: dict[str, Publication] = {}
     removed_publications: tuple[str, ...] = ()
@@ -149,6 +151,7 @@ def diff(old: ClusterState, new: ClusterState) -> StateDiff:
         backups=_changed_entries(old.backups, new.backups),
         removed_backups=_removed_keys(old.backups, new.backups),
         retention=_changed_entries(old.retention, new.retention),
+        cold_releases=_if_changed(old.cold_releases, new.cold_releases),
         dump_holds=_if_changed(old.dump_holds, new.dump_holds),
         removed_retention=_removed_keys(old.retention, new.retention),
         publications=_changed_entries(old.publications, new.publications),
@@ -198,6 +201,7 @@ def patch(old: ClusterState, change: StateDiff) -> ClusterState:
             old.snapshot_policies, change.snapshot_policies, change.removed_snapshot_policies
         ),
         backups=_patch_dict(old.backups, change.backups, change.removed_backups),
+        cold_releases=old.cold_releases if change.cold_releases is None else change.cold_releases,
         dump_holds=old.dump_holds if change.dump_holds is None else change.dump_holds,
         retention=_patch_dict(old.retention, change.retention, change.removed_retention),
         publications=_patch_dict(old.publications, change.publications, change.removed_publications),

@@ -131,6 +131,11 @@ FEATURES: Final = (
     StateFeature(Capability.SEGMENT_FORMAT_4, "segments of format 4", lambda state: has_format(state, 4)),
     StateFeature(Capability.LOG_WORDS, "the analyzer logs", _uses_log_words),
     StateFeature(Capability.SEGMENT_FORMAT_5, "segments of format 5", lambda state: has_format(state, 5)),
+    StateFeature(
+        Capability.COLD_PARTITIONS,
+        "cold partitions",
+        lambda state: bool(state.cold_releases) or any(one.definition.cold for one in state.tables.values()),
+    ),
     StateFeature(Capability.SCHEMA_ISOLATION, "limits on the shards of schemas", has_shard_limits, marks_log=False),
     StateFeature(
         Capability.PROMOTED_ATTRIBUTES,

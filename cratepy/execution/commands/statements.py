@@ -10,12 +10,14 @@ from __future__ import annotations
 import logging
 import math
 import re
+from collections.abc import Mapping
 from typing import TYPE_CHECKING, Final, assert_never
 
 import trio
 
 from cratepy import limits
 from cratepy.cluster.metadata.resizes import is_being_replaced
+from cratepy.cluster.service import lowest_protocol_level
 from cratepy.errors import (
     CrateError,
     Obstacle,
@@ -27,6 +29,7 @@ from cratepy.errors import (
     UnsupportedFeature,
     VersionConflict,
     error_from_wire,
+    upgrade_needed,
 )
 from cratepy.execution.distributed import messages
 from cratepy.execution.distributed.messages import Killed, KillJobs
@@ -35,10 +38,12 @@ from cratepy.execution.jobs import REPLICATION, JobRegistry
 from cratepy.execution.results import UNKNOWN_ROWS, Result
 from cratepy.execution.writes.schema_evolution import has_older_nodes
 from cratepy.model.catalog.kept_conflicts import KEEP_CONFLICTS
+from cratepy.model.catalog.retention import COLD_AFTER, COLD_REPOSITORY
 from cratepy.model.catalog.roles import Role
 from cratepy.model.cluster.commands import (
     AbortSnapshot,
     AddColumns,
+    AdvanceMoves,
     AdvanceResize,
     AllocateDelayed,
     AlterPublication,
@@ -91,6 +96,7 @@ from cratepy.model.cluster.commands import (
     ExpireRows,
     GrantRoles,
     MoveCopies,
+    MovePartition,
     PutObjects,
     PutRepository,
     RecordRetention,
@@ -98,6 +104,7 @@ from cratepy.model.cluster.commands import (
     RenameTable,
     ReportMirrors,
     ReportRepositoryWait,
+    ReportShardMove,
     RerouteShard,
     ReserveNumbers,
     RestoreHistory,
@@ -145,12 +152,14 @@ from cratepy.model.plan.plans import (
     UpdatePlan,
 )
 from cratepy.model.settings.no_effect import find_no_effect_warnings
+from cratepy.protocols.node.capabilities import Capability
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
 
 logger = logging.getLogger(__name__)
 
+_COLD_SETTINGS: Final = (COLD_AFTER, COLD_REPOSITORY, "ingest.cold_after", "ingest.cold_repository")
 _UUID: Final = re.compile(r"[0-9a-fA-F]{8}-(?:[0-9a-fA-F]{4}-){3}[0-9a-fA-F]{12}")
 
 
@@ -174,7 +183,11 @@ async def run_command(command: Command, cluster: ClusterService) -> Result:
         raise
     if isinstance(command, CreateTable) and command.definition.uuid in after.tables:
         await _wait_started(command.definition.uuid, cluster)
-    return Result(rowcount=command_rowcount(command, before, after), warnings=_warnings(command, after))
+    warnings = _warnings(command, after)
+    for name in (COLD_REPOSITORY, "ingest.cold_repository"):
+        if (repository := _list_settings(command).get(name)) and repository not in after.repositories:
+            warnings = (*warnings, f"Repository [{repository}] does not exist, so no partition can become cold yet")
+    return Result(rowcount=command_rowcount(command, before, after), warnings=warnings)
 
 
 async def _wait_for_rewrite(command: ChangeTable | AddColumns | BeginRewrite, cluster: ClusterService) -> None:
@@ -192,10 +205,13 @@ async def _wait_for_rewrite(command: ChangeTable | AddColumns | BeginRewrite, cl
 
 
 def _check_supported_by_all_nodes(command: Command, cluster: ClusterService) -> None:
-    """Raise UnsupportedFeature if the command sets the table option for keeping type conflicts while older nodes exist.
+    """Raise UnsupportedFeature if the command sets an option of a table that older nodes of the cluster lack.
 
     An older node would cast the conflicting values to the types of their keys.
     """
+    if any(_list_settings(command).get(name) is not None for name in _COLD_SETTINGS):
+        if lowest_protocol_level(cluster) < Capability.COLD_PARTITIONS:
+            raise upgrade_needed("Cold partitions")
     if isinstance(command, CreateTable):
         is_set = KEEP_CONFLICTS in command.definition.settings
     else:
@@ -205,6 +221,12 @@ def _check_supported_by_all_nodes(command: Command, cluster: ClusterService) -> 
             f'"{KEEP_CONFLICTS}" cannot be set while the cluster has nodes of an older version',
             obstacle=Obstacle.UPGRADE,
         )
+
+
+def _list_settings(command: Command) -> Mapping[str, object]:
+    if isinstance(command, CreateTable):
+        return command.definition.settings
+    return command.settings if isinstance(command, AlterTableSettings | SetClusterSettings) else {}
 
 
 async def _wait_active(command: SwapTables, cluster: ClusterService) -> None:
@@ -374,6 +396,9 @@ def command_rowcount(command: Command, before: ClusterState, after: ClusterState
             | BeginRewrite()
             | AdvanceResize()
             | EndVerification()
+            | MovePartition()
+            | ReportShardMove()
+            | AdvanceMoves()
             | ReportMirrors()
         ):
             return UNKNOWN_ROWS

@@ -16,6 +16,7 @@ from cratepy.errors import CrateError, PeerUnavailable, RequestTimeout
 from cratepy.execution.engine.operator_metrics import PROFILED_DATA_FRAMES, profile_lines
 from cratepy.execution.jobs import Operation
 from cratepy.model.plan.plans import QueryPlan
+from cratepy.storage.cold.reader import PROFILED_FETCHES, FetchCounts
 
 PROFILE: Final = "jobs/profile"
 
@@ -45,9 +46,12 @@ class Profiles:
         """
         frames: list[Any] = []
         began, before = clock.monotonic(), PROFILED_DATA_FRAMES.set(frames)
+        fetches = FetchCounts()
+        earlier_fetches = PROFILED_FETCHES.set(fetches)
         try:
             yield
         finally:
+            PROFILED_FETCHES.reset(earlier_fetches)
             PROFILED_DATA_FRAMES.reset(before)
             lines = self._lines.setdefault(operation.entry.job_id, [])
             time = f"time={(clock.monotonic() - began) * 1000:.3f} ms"
@@ -58,6 +62,11 @@ class Profiles:
                 f"read={operation.rows_read} rows, sent={operation.bytes_sent} bytes"
                 + (f", spilled={operation.bytes_spilled} bytes" if operation.bytes_spilled else "")
             )
+            if fetches.requests or fetches.cache_hits:
+                lines.append(
+                    f"Cold partitions: requests={fetches.requests}, fetched={fetches.fetched_bytes} bytes, "
+                    f"cache hits={fetches.cache_hits}"
+                )
             # A failed phase has no execution plan to read metrics from.
             if not isinstance(sys.exception(), Exception):
                 lines += [line for frame in frames for line in profile_lines(*frame)]

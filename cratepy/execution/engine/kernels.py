@@ -7,6 +7,7 @@ job was cancelled, which is one of the mechanisms that stop a running fragment.
 
 from __future__ import annotations
 
+from cratepy.storage.cold.reader import PROFILED_FETCHES
 import decimal
 import threading
 from collections import Counter
@@ -37,11 +38,13 @@ _ROUNDING: Final = decimal.Context(prec=76, rounding=decimal.ROUND_HALF_UP)
 class FragmentStatus:
     """The state shared between a running fragment's kernels and its owner: the first error, and whether to stop."""
 
-    __slots__ = ("_stop", "batch_rows", "error", "result_bytes", "rows_in_python")
+    __slots__ = ("_fetches", "_stop", "batch_rows", "error", "result_bytes", "rows_in_python")
 
     def __init__(self) -> None:
         self.error: CrateError | None = None
         self._stop = threading.Event()
+        #: Where EXPLAIN ANALYZE counts requests to repositories. The engine's threads do not inherit that.
+        self._fetches = PROFILED_FETCHES.get()
         #: The number of rows per batch in the current attempt to run the fragment.
         self.batch_rows = 0
         #: The size of the batches that the fragment has returned, if it streams a wide result. Otherwise None.
@@ -64,12 +67,16 @@ class FragmentStatus:
         """
         if self.is_stopped:
             raise Stopped
+        token = None if self._fetches is None else PROFILED_FETCHES.set(self._fetches)
         try:
             return function(*arguments)
         except CrateError as error:
             if self.error is None:
                 self.error = error
             raise
+        finally:
+            if token is not None:
+                PROFILED_FETCHES.reset(token)
 
     def wait(self, seconds: float) -> None:
         """Sleep on a worker thread. Raise Stopped as soon as the fragment is stopped."""

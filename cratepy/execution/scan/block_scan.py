@@ -2,21 +2,26 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from dataclasses import replace as replace_fields
+from functools import partial
 from typing import TYPE_CHECKING
 
 import pyarrow as pa
 from msgspec.structs import replace
 
-from cratepy.execution.scan.block_rows import BlockRows, list_block_rows, select_unsearched_rows
+from cratepy import limits
+from cratepy.execution.scan.block_rows import BlockRows, list_block_rows, row_count, select_unsearched_rows
 from cratepy.execution.scan.programs import ScanProgram
 from cratepy.execution.scan.pruning import FilterBounds
 from cratepy.execution.scan.series_filters import SeriesFilter
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import (
+    Limit,
     Scan,
 )
 from cratepy.model.settings.access_paths import AccessPath, is_forced, may_try
+from cratepy.storage.read.scanning import expect_reads
 from cratepy.storage.read.time_slices import TimeSlicer
 
 if TYPE_CHECKING:
@@ -59,6 +64,8 @@ class BlockScan:
         if may_try(AccessPath.ROW_SELECTION, context):
             self.series = SeriesFilter(program, self.bounds, context)
         self._schema = program.whole.schema
+        #: The shards whose files are in a repository.
+        self.cold_shards = [shard for shard in shards if shard.cold is not None]
 
     @property
     def is_filtered(self) -> bool:
@@ -69,7 +76,37 @@ class BlockScan:
         """Return the rows that the steps so far have kept, in scan order."""
         if self.kept is None:
             self.kept = [block for index in range(len(self.shards)) for block in self.list_shard(index)]
+            if self.cold_shards:
+                expect_reads([one.block for one in self.kept], (), is_certain=not self._may_stop_early)
         return self.kept
+
+    @property
+    def _may_stop_early(self) -> bool:
+        is_limited = self.plan.limit is not None or any(isinstance(one, Limit) for one in self.program.parents)
+        return is_limited and not self.program.is_aggregated
+
+    def expect_kept_rows(self) -> None:
+        """Say which cold blocks and columns are left to read, so that they are fetched together."""
+        blocks = self.list_blocks()
+        is_small = row_count(blocks) <= limits.EAGER_SCAN_ROWS_MAX
+        is_certain = is_small or not self._may_stop_early
+        sources = [column.source for column in self.program.narrow(self.applied).plan.columns] if is_certain else []
+        expected = expect_reads([one.block for one in blocks], sources, is_certain=is_certain)
+        if expected is not None and sources and not is_small:
+            expected.begin()
+
+    def list_cold_reads(self) -> list[Callable[[], object]]:
+        """Return a call for each cold shard that fetches what listing its blocks needs. Any thread may run them."""
+        return [partial(self._list_for_nothing, shard) for shard in self.cold_shards[1:]]
+
+    def _list_for_nothing(self, shard: Shard) -> None:
+        if (series := self.series) is None or not series.has_work:
+            shard.blocks(self.ranges)
+            return
+        context = replace_fields(self.context, path_notes={})
+        own = SeriesFilter(self.program, FilterBounds(self.program, context), context)
+        own.matchers, own.constant_sources = series.matchers, series.constant_sources
+        own.list_rows(shard, self._schema)
 
     def list_shard(self, index: int) -> list[BlockRows]:
         """Return the blocks of one shard that the ranges do not rule out. Raise StaleRouting after a widening."""
@@ -101,8 +138,12 @@ class BlockScan:
         slicer = TimeSlicer(
             [column.source for column in columns], self.ranges, self.searched_source, at_once=is_forced(context)
         )
-        if (blocks := slicer.replace_runs([one.block for one in listed])) is None:
+        whole = [one.block for one in listed]
+        expected = expect_reads(whole, [column.source for column in columns], is_certain=True)
+        if (blocks := slicer.replace_runs(whole)) is None:
             return listed
+        for block in blocks if expected is not None else ():
+            block.read_ahead = expected
         return [BlockRows(block, columns, self._schema, number) for number, block in enumerate(blocks)]
 
 

@@ -124,6 +124,15 @@ _FRAGMENT_STEPS: Final[Sequence[_FragmentStep]] = (
 
 def choose_blocks(scan: BlockScan) -> Sequence[BlockRows]:
     """Run the steps that need only the shards, and return the rows that they keep. Call it on a worker thread."""
+    if not scan.cold_shards or (cold := scan.cold_shards[0].cold) is None:
+        return _run_scan_steps(scan)
+    with cold.reader.reading_ahead(scan.list_cold_reads):
+        blocks = _run_scan_steps(scan)
+    scan.expect_kept_rows()
+    return blocks
+
+
+def _run_scan_steps(scan: BlockScan) -> Sequence[BlockRows]:
     for path, step in _SCAN_STEPS:
         _run_scan_step(path, step, scan)
     return scan.list_blocks()

@@ -15,6 +15,7 @@ from cratepy import limits
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import (
     NO_MASTER,
+    ColdUnavailable,
     NoMaster,
     PartitionUnknown,
     PeerUnavailable,
@@ -233,7 +234,7 @@ class RowReader:
         """
         try:
             rows = await self._read_shard(wanted)
-        except (ShardUnavailable, RelationUnknown, NoMaster) as error:
+        except (ShardUnavailable, RelationUnknown, NoMaster, ColdUnavailable) as error:
             failures.append(error)
             siblings.cancel()
             return

@@ -1,4 +1,4 @@
-"""Parses the table settings ``retention.*``, which say when rows are deleted and when partitions become read-only."""
+"""Parses the table settings ``retention.*``, which say when rows are deleted and partitions become read-only or cold."""
 
 from __future__ import annotations
 
@@ -13,6 +13,8 @@ from cratepy.types.data_types import DATE
 COLUMN: Final = "retention.column"
 PERIOD: Final = "retention.period"
 READ_ONLY_AFTER: Final = "retention.read_only_after"
+COLD_AFTER: Final = "retention.cold_after"
+COLD_REPOSITORY: Final = "retention.cold_repository"
 
 _DAY_S: Final = 86_400
 #: Months and years have their maximum length, so that nothing is deleted early.
@@ -31,7 +33,7 @@ _AGE: Final = re.compile(rf"\s*([1-9][0-9]{{0,4}})\s*({'|'.join(_UNIT_S)})s?\s*"
 
 @dataclass(frozen=True, slots=True)
 class RetentionPolicy:
-    """The ages, measured by the timestamp in ``column``, at which rows expire and become read-only.
+    """The ages, measured by the timestamp in ``column``, at which rows expire, become read-only and move to a repository.
 
     None means never.
     """
@@ -39,6 +41,8 @@ class RetentionPolicy:
     column: ColumnDefinition
     period_ms: int | None
     read_only_after_ms: int | None
+    cold_after_ms: int | None = None
+    cold_repository: str = ""
 
 
 def retention_policy(table: TableDefinition) -> RetentionPolicy | None:
@@ -47,7 +51,8 @@ def retention_policy(table: TableDefinition) -> RetentionPolicy | None:
     Raises SQLParseError if the settings are invalid or do not fit the table's columns.
     """
     period_ms, read_only_after_ms = parse_period_ms(table, PERIOD), parse_period_ms(table, READ_ONLY_AFTER)
-    if (period_ms is None and read_only_after_ms is None) or not table.is_relation:
+    cold_after_ms = parse_period_ms(table, COLD_AFTER)
+    if (period_ms is None and read_only_after_ms is None and cold_after_ms is None) or not table.is_relation:
         return None
     name = table.settings.get(COLUMN)
     if name is None:
@@ -59,7 +64,12 @@ def retention_policy(table: TableDefinition) -> RetentionPolicy | None:
         raise SQLParseError(f'"{READ_ONLY_AFTER}" is for tables that are partitioned by time')
     if table.subscription:
         raise SQLParseError(f"Table '{table.name}' is subscribed: its publisher decides how long rows are kept")
-    return RetentionPolicy(column, period_ms, read_only_after_ms)
+    repository = str(table.settings.get(COLD_REPOSITORY) or "")
+    if cold_after_ms is not None and (not table.partitioned_by or table.materialized is not None):
+        raise SQLParseError(f'"{COLD_AFTER}" is for tables that are partitioned by time')
+    if cold_after_ms is not None and not repository:
+        raise SQLParseError(f'"{COLD_AFTER}" needs "{COLD_REPOSITORY}": the repository that old partitions move to')
+    return RetentionPolicy(column, period_ms, read_only_after_ms, cold_after_ms, repository)
 
 
 def parse_period_ms(table: TableDefinition, name: str) -> int | None:

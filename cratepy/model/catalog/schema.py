@@ -13,6 +13,7 @@ import msgspec
 
 from cratepy.errors import Obstacle, SQLParseError
 from cratepy.limits import TABLE_COLUMNS_MAX
+from cratepy.model.catalog.cold_tier import ColdTier
 from cratepy.model.catalog.expiry import Seal, TableExpiry
 from cratepy.model.catalog.full_text import AnalyzerDefinition, IndexDefinition, subcolumn_path
 from cratepy.model.catalog.materialized_views import MaterializedView, ViewSource
@@ -243,6 +244,10 @@ class TableDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_
     sort_key: tuple[str, ...] | None = None
     #: The format of new segments. The master raises it once every node reads the newer one.
     segment_format: int = OLDEST_SEGMENT_FORMAT
+    #: Set for a partition whose rows are in a repository, or are being moved there or back.
+    cold: ColdTier | None = None
+    #: True for a partition that a statement has brought back, and that the table's policy therefore leaves local.
+    stays_local: bool = False
 
     @property
     def is_hidden(self) -> bool:
@@ -287,6 +292,11 @@ class TableDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_
         return self.resize is not None and self.resize.is_sealed
 
     @property
+    def is_remote(self) -> bool:
+        """True for a partition that is served from a repository, and so has no replicas."""
+        return self.cold is not None and self.cold.is_remote
+
+    @property
     def subscription(self) -> str:
         """The name of the subscription that writes to this table, or empty if users do."""
         return "" if self.mirror_of is None else self.mirror_of.subscription
@@ -319,6 +329,8 @@ class TableDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_
             rewritten_from=(),
             is_published=False,
             restored_from=None,
+            cold=None,
+            stays_local=False,
             settings=settings,
             materialized=view,
             expiry=self.expiry and self.expiry.for_copy(),

@@ -12,6 +12,7 @@ from typing import Final
 
 from cratepy.errors import OperationOnInaccessibleRelation, PartitionBlocked
 from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.catalog.sql_text import quote_literal, quoted_name
 
 _READS: Final = frozenset({"READ", "COPY TO", "REFRESH", "OPTIMIZE"})
 _WRITES: Final = frozenset({"INSERT", "UPDATE", "DELETE"})
@@ -48,6 +49,8 @@ def check_blocks(definition: TableDefinition, operation: str) -> None:
             f'The relation "{definition.name}" doesn\'t support or allow {operation} operations, '
             "as it is currently closed."
         )
+    if definition.cold is not None and operation in _WRITES:
+        check_not_cold(definition)
     settings = definition.settings
     if not settings:
         return
@@ -62,6 +65,32 @@ def check_blocks(definition: TableDefinition, operation: str) -> None:
             raise OperationOnInaccessibleRelation(
                 f'The relation "{definition.name}" doesn\'t support or allow {operation} operations'
             )
+
+
+def check_not_cold(partition: TableDefinition, table: TableDefinition | None = None) -> None:
+    """Raise PartitionBlocked, with the statement that brings the partition back, if it is cold or being moved.
+
+    Pass the ``table`` unless the partition's definition has its columns.
+    """
+    if (cold := partition.cold) is None:
+        return
+    assert partition.partition is not None
+    pairs = zip((table or partition).partitioned_by, partition.partition.values, strict=False)
+    values = ", ".join(
+        f"{_quote_path(name)} = {'NULL' if text is None else quote_literal(text)}" for name, text in pairs
+    )
+    subject = f'A partition of the relation "{partition.name}" is read-only'
+    if cold.phase in ("downloading", "replicating"):
+        raise PartitionBlocked(f"{subject} until it is back from repository [{cold.repository}]; try again later")
+    raise PartitionBlocked(
+        f"{subject}, because it is cold. To change its rows, bring it back first: ALTER TABLE "
+        f"{quoted_name(partition.name.schema, partition.name.name)} PARTITION ({values or '…'}) MOVE TO LOCAL"
+    )
+
+
+def _quote_path(path: str) -> str:
+    name, bracket, keys = path.partition("[")
+    return quoted_name(name) + bracket + keys
 
 
 def is_write_protected(definition: TableDefinition) -> bool:

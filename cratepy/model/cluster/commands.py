@@ -619,6 +619,40 @@ class AdvanceResize(msgspec.Struct, frozen=True, tag_field="$", tag="advance_res
     holds_writes: bool | None = None
 
 
+class MovePartition(msgspec.Struct, frozen=True, tag_field="$", tag="move_partition", kw_only=True):
+    """Starts moving a partition to a repository, or back to local disks if ``repository`` is None.
+
+    A move in the other direction is cancelled. The node that submits the command gives it an ``id`` and the time.
+    """
+
+    table_uuid: str
+    repository: str | None
+    id: str = ""
+    now_ms: int = 0
+    #: True if the table's policy asks for it. It is then ignored for a partition that is not plainly local.
+    is_policy: bool = False
+
+
+class ReportShardMove(msgspec.Struct, frozen=True, tag_field="$", tag="report_shard_move", kw_only=True):
+    """Reports that a primary has uploaded or downloaded its shard, or the ``problem`` that keeps it from doing so."""
+
+    table_uuid: str
+    cold_id: str
+    shard: int
+    allocation_id: str
+    #: After an upload, the encoded manifest and the size of its files.
+    manifest: bytes = b""
+    size_bytes: int = 0
+    problem: str = ""
+
+
+class AdvanceMoves(msgspec.Struct, frozen=True, tag_field="$", tag="advance_moves", kw_only=True):
+    """Takes the moves of these partitions to their next phase if it is due, and forgets the finished releases."""
+
+    table_uuids: tuple[str, ...] = ()
+    released: tuple[str, ...] = ()
+
+
 class MirrorReport(msgspec.Struct, frozen=True, array_like=True):
     """A report of the checkpoint that one shard of a mirror has reached in copying its source."""
 
@@ -791,6 +825,9 @@ Command = (
     | BeginResize
     | BeginRewrite
     | AdvanceResize
+    | MovePartition
+    | ReportShardMove
+    | AdvanceMoves
     | ReportMirrors
     | PublicationCommand
     | SubscriptionCommand

@@ -130,7 +130,7 @@ def check_all_blocks(state: ClusterState, table: TableDefinition, operation: str
                 f'The partition {ident_of(partition)} of the relation "{table.name}" doesn\'t allow {operation} '
                 "operations, as it is currently closed. Open it first"
             )
-        check_blocks(partition, operation)
+        check_blocks(partition if partition.cold is None else merge_definitions(table, partition), operation)
 
 
 # --- definitions -----------------------------------------------------------------------------------------------------
@@ -175,6 +175,7 @@ def merge_definitions(table: TableDefinition, own: TableDefinition) -> TableDefi
         restored_from=own.restored_from,
         mirror_of=own.mirror_of,
         resize=own.resize,
+        cold=own.cold,
         version=table.version + own.version,
     )
     return _MERGED_DEFINITIONS.put(own.uuid, full, (table, own))

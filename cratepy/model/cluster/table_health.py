@@ -52,7 +52,7 @@ def tolerated_node_failures(state: ClusterState) -> int:
     spare_copies = (
         sum(copy.state == "started" for copy in shard.copies) - 1
         for table in state.tables.values()
-        if not table.definition.is_hidden
+        if not table.definition.is_hidden and not table.definition.is_remote
         for shard in table.routing
     )
     return max(0, min((spare_voters, *spare_copies)))
@@ -64,6 +64,8 @@ def wanted_replicas(definition: TableDefinition, machines: int) -> int:
     A range such as ``0-1`` is limited by the number of machines that hold shards, but never falls below its lower end.
     A fixed number is returned as it is. An invalid setting counts as ``0-all``, under which no copy is deleted.
     """
+    if definition.is_remote:
+        return 0
     low, separator, high = str(read_table_value("number_of_replicas", definition.replicas) or "0-all").partition("-")
     if not separator:
         return int(low)

@@ -10,7 +10,7 @@ privileges. An error names an object only if the statement named it or the user 
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Mapping
 from typing import Final, assert_never
 
 from cratepy.errors import DependentObjects, MissingPrivilege, ObjectInUse
@@ -22,7 +22,9 @@ from cratepy.model.catalog.catalog_objects import (
     UserMapping,
     UserType,
 )
+from cratepy.model.catalog.cold_tier import INGEST_COLD_REPOSITORY
 from cratepy.model.catalog.names import SUPERUSER, RelationName
+from cratepy.model.catalog.retention import COLD_REPOSITORY
 from cratepy.model.catalog.roles import Access, Permission
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.sequences import SequenceDefinition
@@ -96,6 +98,8 @@ def authorize_plan(plan: plans.Plan, state: ClusterState, access: Access) -> Non
             _require_on_tables(access, "DDL", state, plan.tables)
         case plans.ResizePlan():
             _require_on_tables(access, "DDL", state, (plan.table_uuid,))
+            if plan.settings is not None:
+                _authorize_cold_repository(plan.settings.settings, state, access)
         case plans.RewritePlan():
             _require(access, "DDL", plan.target.name)
             if not plan.conversion.new_values:
@@ -145,8 +149,17 @@ def authorize_command(command: commands.Command, state: ClusterState, access: Ac
         case commands.DropTable():
             _require(access, "DDL", command.name)
             _authorize_dependent_views((command.name,), state, access, cascade=command.cascade)
-        case commands.AlterTableSettings() | commands.RenameTable():
+        case commands.AlterTableSettings():
             _require(access, "DDL", command.name)
+            _authorize_cold_repository(command.settings, state, access)
+        case commands.RenameTable():
+            _require(access, "DDL", command.name)
+        case commands.MovePartition():
+            _require_on_tables(access, "DDL", state, (command.table_uuid,))
+            if (entry := state.current(command.table_uuid)) is not None and entry.definition.partition is not None:
+                own = state.tables[entry.definition.partition.table_uuid].definition.settings.get(COLD_REPOSITORY)
+                if command.repository != own:
+                    _authorize_cold_repository({COLD_REPOSITORY: command.repository}, state, access)
         case commands.AddColumns() | commands.RerouteShard():
             _require_on_tables(access, "DDL", state, (command.table_uuid,))
         case commands.ChangeTable():
@@ -238,6 +251,8 @@ def authorize_command(command: commands.Command, state: ClusterState, access: Ac
             | commands.BeginResize()
             | commands.BeginRewrite()
             | commands.AdvanceResize()
+            | commands.ReportShardMove()
+            | commands.AdvanceMoves()
             | commands.ReportMirrors()
             | commands.CreateSubscription()
             | commands.SyncSubscription()
@@ -295,10 +310,17 @@ def _authorize_insert(plan: plans.InsertPlan, access: Access) -> None:
 def _authorize_new_table(table: TableDefinition, state: ClusterState, access: Access) -> None:
     """Require the privilege to create the table, and DML on the sequences that its defaults use."""
     access.require_to_create_table(table.name)
+    _authorize_cold_repository(table.settings, state, access)
     # LIKE copies defaults, and each insert into the new table would advance their sequences.
     defaults = {column.default_sql for column in table.columns if column.default_sql}
     used = [sequence for sequence in state.all_sequences() if sequence.default_sql in defaults] if defaults else []
     _require_on_all(access, "DML", (RelationName(*sequence.privilege_target) for sequence in used))
+
+
+def _authorize_cold_repository(settings: Mapping[str, object], state: ClusterState, access: Access) -> None:
+    """Require DDL on the cluster to send rows to a repository, as for a snapshot, unless it is the one for agents."""
+    if (name := settings.get(COLD_REPOSITORY)) is not None and name != state.setting(INGEST_COLD_REPOSITORY):
+        access.require("DDL")
 
 
 def _owns_view(access: Access, state: ClusterState, table_uuid: str) -> bool:

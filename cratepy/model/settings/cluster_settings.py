@@ -68,6 +68,10 @@ _DECLARATIONS: Final = (
         "How long a refresh of a materialized view may take if a schedule or retention has started it. 0 is no limit.",
     ),
     _declare(
+        "cluster.cold.cache_size", "size", "10gb",
+        "The disk space on each node for what it has read of cold partitions. It is at most a tenth of the disk.",
+    ),
+    _declare(
         "cluster.retention.interval", "time", "1m",
         "How often the master applies the retention policies of tables.",
     ),
@@ -183,6 +187,15 @@ _DECLARATIONS: Final = (
     _declare(
         "indices.recovery.max_bytes_per_sec", "size", "400mb",
         "The bytes per second at which a node sends shard copies to other nodes. 0 means no limit.",
+    ),
+    _declare(
+        "ingest.cold_after", "age", None,
+        "The retention.cold_after, such as '7 days', of the tables that data from agents creates. It needs "
+        "ingest.cold_repository.",
+    ),
+    _declare(
+        "ingest.cold_repository", "text", None,
+        "The retention.cold_repository of the tables that data from agents creates.",
     ),
     _declare(
         "ingest.max_tables_per_schema", "integer", "1000",

@@ -90,6 +90,14 @@ _DECLARATIONS: Final = (
         "off.",
     ),
     _declare(
+        "retention.cold_after", "text", None,
+        "The age, such as '7 days', after which partitions move to retention.cold_repository and become read-only.",
+    ),
+    _declare(
+        "retention.cold_repository", "text", None,
+        "The name of the repository that keeps the table's cold partitions.",
+    ),
+    _declare(
         "retention.column", "text", None,
         "The timestamp column that gives a row's age for the retention policy.",
     ),

@@ -70,6 +70,7 @@ class Capability(IntEnum):
     MATCH_FORMULAS = 14  # Runs the type of MATCH by which ``search`` asks an index.
     SEGMENT_FORMAT_5 = 14  # Reads segments whose ids are made from the digests of requests.
     LOG_FILES = 14  # Reads files of lines, and keeps ``ColumnDefinition.source_key`` in the cluster state.
+    COLD_PARTITIONS = 14  # Serves partitions from repositories, and moves them there and back.
     LEVEL_14_FUNCTIONS = 14  # Has the built-in functions that are in none of the lists in ``functions/``.
 
 

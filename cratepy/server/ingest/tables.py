@@ -20,7 +20,7 @@ from cratepy.errors import (
 )
 from cratepy.functions.analysis.analyzers import LOGS_ANALYZER
 from cratepy.model.catalog.names import RelationName, check_relation_name, quoted_name
-from cratepy.model.catalog.retention import COLUMN, PERIOD
+from cratepy.model.catalog.retention import COLD_AFTER, COLD_REPOSITORY, COLUMN, PERIOD
 from cratepy.model.catalog.roles import Access
 from cratepy.model.catalog.schema import SettingValue, TableDefinition
 from cratepy.model.catalog.sql_text import quote_literal
@@ -131,6 +131,9 @@ def create_statement(name: RelationName, template: TableTemplate, state: Cluster
         key, partitioning = key and (*key, PARTITION_COLUMN), f" PARTITIONED BY ({PARTITION_COLUMN})"
         if period := _setting(state, "retention_period"):
             settings |= {COLUMN: template.time_column, PERIOD: period}
+        age, repository = _setting(state, "cold_after"), _setting(state, "cold_repository")
+        if age and repository:
+            settings |= {COLUMN: template.time_column, COLD_AFTER: age, COLD_REPOSITORY: repository}
     if template.sort_key:
         settings["sort_key"] = ", ".join(template.sort_key)
     if key:

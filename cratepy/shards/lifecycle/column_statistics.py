@@ -40,11 +40,11 @@ def estimate_column_statistics(
     """Estimate a column's min/max, null fraction, distinct count and stored bytes per row from sampled blocks.
 
     ``source`` is the name under which the column is stored. ``table_rows`` is the table's row count across all nodes,
-    if known. If only idle shards have rows, one of them is opened, unless ``may_wake`` is False. Return None if no
+    if known. If only idle shards have rows, a local one is opened, unless ``may_wake`` is False. Return None if no
     sampled block has the column.
     """
     sampled = list(filter(has_rows, _sample([shard for shard in shards if not shard.is_idle])))
-    if not sampled and may_wake and (other := next(filter(has_rows, shards), None)):
+    if not sampled and may_wake and (other := next((one for one in shards if not one.cold and has_rows(one)), None)):
         leave_event_loop()
         sampled = [other]
     all_segments = [segment for shard in sampled for segment in shard.searchable_segments()]
@@ -81,6 +81,8 @@ def estimate_column_statistics(
 
 
 def _read_metadata(block: StoredBlock | BufferedBlock, source: str, leaf: Subcolumn | None) -> ColumnChunk | None:
+    if isinstance(block, StoredBlock) and block.is_cold:
+        return block.chunk_metadata(source)  # Planning never waits for a repository.
     try:
         return block.chunk_metadata(source) if leaf is None else key_metadata(block, leaf)
     except SegmentDamaged:

@@ -10,7 +10,7 @@ import logging
 import trio
 
 from cratepy.background import Pause, Task, TaskSupervisor
-from cratepy.errors import ShardFailed
+from cratepy.errors import ColdUnavailable, ShardFailed
 from cratepy.storage.chunks.column_cache import ColumnCache
 
 logger = logging.getLogger(__name__)
@@ -32,8 +32,8 @@ async def build_requested_indexes(tasks: TaskSupervisor, indexes: ColumnCache) -
         try:
             if not await trio.to_thread.run_sync(indexes.build_next, limiter=own_thread):
                 return Pause(until=requested.wait)
-        except ShardFailed as error:
-            logger.debug("skipped building an index for a block of a failed shard copy: %s", error)
+        except (ShardFailed, ColdUnavailable) as error:
+            logger.debug("skipped building an index for a block that cannot be read: %s", error)
         return Pause(0)
 
     indexes.on_build_scheduled = wake

@@ -388,7 +388,7 @@ class ShardLifecycle:
             assignment.shard,
             assignment.allocation_id,
             primary_term=assignment.primary_term,
-            create=not assignment.must_exist and definition.restored_from is None,
+            create=not assignment.must_exist and (definition.restored_from is None or definition.is_remote),
             is_wanted=lambda: self._is_wanted(assignment),
         )
 

@@ -8,7 +8,8 @@ because a half-finished file operation would have no owner.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+import contextlib
+from collections.abc import Callable, Iterator, Sequence
 from contextvars import ContextVar
 from typing import Final, TypeVar, TypeVarTuple
 
@@ -36,6 +37,9 @@ class Workers:
         #: Those of the callers that are not background tasks.
         self._urgent = 0
         self._files = trio.CapacityLimiter(file_threads)
+        #: The threads that wait for a repository, and the event loop, which is known from the first computation on.
+        self._waiting_threads = 0
+        self._loop: trio.lowlevel.TrioToken | None = None
         self._openers = trio.CapacityLimiter(limits.SHARD_OPENERS_MAX)
 
     async def compute(self, function: Callable[[*_Args], _R], *args: *_Args) -> _R:
@@ -44,6 +48,7 @@ class Workers:
         If the caller is cancelled, it continues immediately and the result is dropped. A background task first pauses
         if other tasks are computing.
         """
+        self._loop = self._loop or trio.lowlevel.current_trio_token()
         is_urgent = not IS_BACKGROUND.get()
         if self._urgent and not is_urgent:
             await trio.sleep(limits.BACKGROUND_PAUSE_S)
@@ -54,6 +59,27 @@ class Workers:
         finally:
             self._computing -= 1
             self._urgent -= is_urgent
+
+    @contextlib.contextmanager
+    def replace_waiting_thread(self) -> Iterator[None]:
+        """Allow one more compute thread while the current thread waits for a repository, so that others go on."""
+
+        def add(count: int) -> None:
+            self._waiting_threads += count
+            extra = min(self._waiting_threads, limits.COLD_WAITING_THREADS_MAX)
+            self._compute.total_tokens = self.compute_threads + extra
+
+        def post(count: int) -> None:
+            if loop is not None:
+                with contextlib.suppress(trio.RunFinishedError):
+                    loop.run_sync_soon(add, count)
+
+        loop = self._loop
+        post(1)
+        try:
+            yield
+        finally:
+            post(-1)
 
     async def compute_each(self, function: Callable[[_T], _R], items: Sequence[_T]) -> list[_R]:
         """Apply a function to each item on a single compute thread, and return the results in order.

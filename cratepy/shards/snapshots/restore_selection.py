@@ -6,13 +6,14 @@ The restored tables get new uuids and, if requested, new names. The master check
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 
 import msgspec
 
 from cratepy.cluster.metadata.role_identities import list_restorable_tokens
 from cratepy.errors import PartitionUnknown, ResourceUnknown, RestoreFailed, SQLParseError
 from cratepy.functions.scalar.text.patterns import regexp_replace
+from cratepy.model.catalog.cold_tier import ColdTier
 from cratepy.model.catalog.expiry import TableExpiry
 from cratepy.model.catalog.names import RelationName, check_relation_name
 from cratepy.model.catalog.roles import Access, Role
@@ -24,9 +25,12 @@ from cratepy.model.cluster.snapshots import RunningRestore
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.authorization import authorize_command, authorize_restored_table
 from cratepy.model.plan.plans import ChosenTable, Renaming, RestoreSnapshotPlan
+from cratepy.protocols.node.capabilities import Capability
 from cratepy.records import dataclass
 from cratepy.shards.snapshots.restored_owners import identify_owner, limit_owner, limit_view
+from cratepy.storage.manifest import Manifest, encode_payload
 from cratepy.storage.repository.layout import SnapshotContents
+from cratepy.storage.repository.transfer import shard_files
 from cratepy.types.casts import convert
 
 replace = msgspec.structs.replace
@@ -74,6 +78,13 @@ def build_restore_command(
     chosen = _select_tables(plan, contents) if has_tables else []
     restore_id = new_id()
     terms = _index_primary_terms(contents)
+    repository = state.repositories.get(plan.repository)
+    is_upgraded = all(node.protocol_level >= Capability.COLD_PARTITIONS for node in state.nodes.values())
+    # A read-only repository cannot record a further user of cold files, so they are downloaded like the others.
+    cold_shards: dict[str, list[Manifest]] = {}
+    for manifest in contents.shards if is_upgraded and repository is not None and not repository.is_read_only else ():
+        if manifest.cold_id:
+            cold_shards.setdefault(manifest.table_uuid, []).append(manifest)
     tables: list[RestoredTable] = []
     entries: list[str] = []
     for one in chosen:
@@ -113,6 +124,9 @@ def build_restore_command(
                 partition=Partition(uuid, partition.partition.values),
                 restored_from=RestoreSource(restore_id, partition.uuid),
             )
+            saved = cold_shards.get(partition.uuid, [])
+            if len(saved) == partition.shards and len({manifest.cold_id for manifest in saved}) == 1:
+                part = replace(part, cold=_describe_cold_files(saved, plan.repository, new_id(), started_ms))
             tables.append(RestoredTable(definition=part, primary_terms=_get_shard_terms(plan, partition, terms)))
             entries.append(part.uuid)
     restore = RunningRestore(
@@ -137,6 +151,19 @@ def build_restore_command(
     )
     authorize_command(command, state, access)
     return command
+
+
+def _describe_cold_files(shards: Sequence[Manifest], repository: str, holder: str, now_ms: int) -> ColdTier:
+    """Return the record of a partition that is restored as a cold one, from the files that the snapshot lists."""
+    return ColdTier(
+        repository=repository,
+        id=shards[0].cold_id,
+        holder=holder,
+        phase="cold",
+        manifests=tuple(map(encode_payload, sorted(shards, key=lambda manifest: manifest.shard))),
+        size_bytes=sum(file.entry.size for manifest in shards for file in shard_files(manifest)),
+        since_ms=now_ms,
+    )
 
 
 def _without_dropped_tokens(state: ClusterState, saved: Role, *, is_of_this_cluster: bool) -> Role:

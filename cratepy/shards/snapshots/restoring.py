@@ -31,6 +31,7 @@ from cratepy.shards.snapshots.creation import other_than
 from cratepy.shards.snapshots.outages import Outages
 from cratepy.shards.snapshots.repositories import Repositories
 from cratepy.storage.manifest import Manifest
+from cratepy.storage.repository import cold_files
 from cratepy.storage.repository.layout import SnapshotContents, SnapshotLibrary
 from cratepy.storage.repository.object_store import ObjectDamaged, ObjectMissing
 from cratepy.storage.repository.transfer import FileReader, ShardFile, open_file, restored_manifest, shard_files
@@ -79,6 +80,13 @@ class ShardFetcher:
             if restore is None or not restore.is_running:
                 raise StaleRouting(f"restore {source.restore_id} has ended")
             library = await self._repositories.run_in_thread(self._repositories.get_library, restore.repository)
+            if (cold := definition.cold) is not None:
+                # The partition stays cold, so its files only have to outlive the snapshot.
+                hold = partial(
+                    cold_files.add_holder, library.store, cold.id, cold.holder, snapshot_key=restore.snapshot_key
+                )
+                await self._outages.retries_of(restore.id).run(self._repositories.run_in_thread, hold)
+                return
             manifest = await self._find_manifest(library, restore, source.table_uuid, assignment.shard)
             await self._download(library, restore, manifest, assignment)
 

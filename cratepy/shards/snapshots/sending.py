@@ -9,6 +9,7 @@ are not sent again.
 from __future__ import annotations
 
 import logging
+from collections.abc import Iterator
 from dataclasses import field
 from typing import TYPE_CHECKING
 
@@ -24,7 +25,7 @@ from cratepy.shards.lifecycle.workers import Workers
 from cratepy.shards.snapshots.outages import Outages
 from cratepy.shards.snapshots.repositories import Repositories
 from cratepy.storage.manifest import Manifest
-from cratepy.storage.repository.transfer import ShardFile, missing_files, send_file
+from cratepy.storage.repository.transfer import ShardFile, missing_files, open_file, send_file, shard_files
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
@@ -151,12 +152,20 @@ class ShardSender:
         manifest = await self._workers.run_file_io(shard.replication.pin_files)
         try:
             missing = await retries.run(self._repositories.run_read, missing_files, library.store, manifest)
+            # The snapshot lists cold files that its repository has. Another repository gets a copy of its own.
+            originals = {file.name: file for file in shard_files(manifest) if manifest.cold_id}
+            if originals and missing:
+                manifest = msgspec.structs.replace(manifest, cold_id="")
+                missing = await retries.run(self._repositories.run_read, missing_files, library.store, manifest)
             size = sum(file.entry.size for file in missing)
             logger.info("sending %d files (%d bytes) of %s to repository [%s]", len(missing), size, shard, name)
             pace = self._repositories.make_rate_limiter(name, "max_snapshot_bytes_per_sec")
 
             def send(file: ShardFile) -> None:
-                pieces = shard.replication.file_chunks(file.name, limits.REPOSITORY_PIECE_BYTES)
+                if originals:
+                    pieces = self._read_cold_file(shard, originals[file.name])
+                else:
+                    pieces = shard.replication.file_chunks(file.name, limits.REPOSITORY_PIECE_BYTES)
                 send_file(library.store, file, pieces, pace=pace)
 
             async def send_with_retries(file: ShardFile) -> None:
@@ -167,6 +176,14 @@ class ShardSender:
             with trio.CancelScope(shield=True):
                 await self._workers.run_file_io(_release, shard)
         return manifest
+
+    def _read_cold_file(self, shard: Shard, file: ShardFile) -> Iterator[bytes]:
+        """Yield a file of a cold copy from its repository. Call on a worker thread. Raises CrateError."""
+        if (cold := shard.definition.cold) is None:
+            raise CrateError("the partition was brought back from its repository meanwhile")
+        reader = open_file(self._repositories.get_library(cold.repository).store, file)
+        while not reader.is_done:
+            yield reader.read()
 
 
 def _release(shard: Shard) -> None:

@@ -150,9 +150,9 @@ class AlterTableNode(msgspec.Struct, frozen=True, kw_only=True):
     """An ALTER TABLE statement with one action.
 
     ``action`` is add, set, reset, rename, rename_column, drop, drop_constraint, set_default, drop_default, open, close,
-    add_check, add_primary_key, set_not_null, drop_not_null, set_type, set_index, owner, unenforced or reroute. For
-    reroute, ``names`` holds the command, and ``settings`` holds the shard, node, target and options. For owner,
-    ``names`` is empty for CURRENT_USER.
+    add_check, add_primary_key, set_not_null, drop_not_null, set_type, set_index, owner, unenforced, move or reroute.
+    For reroute, ``names`` holds the command, and ``settings`` holds the shard, node, target and options. For owner,
+    ``names`` is empty for CURRENT_USER. For move, it holds the repository, or is empty for LOCAL.
     """
 
     name: tuple[str, ...]

@@ -237,6 +237,7 @@ class BufferedSegment:
     has_directory: Final = False
     directory: Final = None
     filters: Final = None
+    cold: Final = None
     vector_files: Final[Mapping[str, object]] = {}
 
     def __init__(self, block: BufferedBlock) -> None:

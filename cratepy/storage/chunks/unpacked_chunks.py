@@ -8,7 +8,7 @@ chunk leaves the column cache with it, so that its memory need not be counted tw
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from contextlib import suppress
 from typing import Final
 
@@ -20,7 +20,7 @@ from cratepy import limits
 from cratepy.storage.chunks.column_cache import ColumnCache
 from cratepy.storage.chunks.decoding import chunk_reader, is_read_in_place
 from cratepy.storage.chunks.encoding import ColumnChunk, Encoding, SectionReader
-from cratepy.storage.chunks.packing import Pages, read_sections, unpack_chunk, unpack_range, unpack_sections
+from cratepy.storage.chunks.packing import Pages, Section, read_sections, unpack_chunk, unpack_range, unpack_sections
 from cratepy.storage.chunks.string_ranges import ReadStrings, open_string_ranges
 from cratepy.storage.rows.cells import CellReader, bit_reader
 from cratepy.types.arrow import JSON_KINDS
@@ -63,12 +63,18 @@ class _Unpacked:
 class UnpackedChunks:
     """The packed chunks of one segment, whose checksums the caller must have verified. Thread-safe."""
 
-    __slots__ = ("_cache", "_columns", "_file", "_key", "_locks")
+    __slots__ = ("_cache", "_columns", "_fetch", "_file", "_key", "_locks", "_plain_offsets")
 
     def __init__(self, file: pa.Buffer, cache: ColumnCache, key: object) -> None:
         self._file, self._columns, self._cache, self._key = file, cache, cache.unpacked, key
         #: A lock for each large chunk that has been unpacked, by its offset.
         self._locks: dict[int, threading.Lock] = {}
+        self._fetch: Callable[[ColumnChunk], pa.Buffer] | None = None
+        self._plain_offsets: Collection[int] = ()
+
+    def read_through(self, fetch: Callable[[ColumnChunk], pa.Buffer], plain_offsets: Collection[int]) -> None:
+        """Get the chunks from ``fetch`` instead of the file. Those at ``plain_offsets`` are cached as they come."""
+        self._fetch, self._plain_offsets = fetch, plain_offsets
 
     def get(self, chunk: ColumnChunk) -> pa.Buffer:
         """Return the unpacked bytes of a chunk, and keep them in the cache."""
@@ -82,7 +88,8 @@ class UnpackedChunks:
     def open_ranges(self, chunk: ColumnChunk, rows: int) -> ReadStrings | None:
         """Return a reader of a chunk's strings that bypasses the cache, or None if the chunk is cached or has none."""
         is_cached = self._cache.peek((self._key, chunk.offset)) is not None
-        return None if is_cached else open_string_ranges(chunk, self._stored(chunk), rows)
+        is_whole = is_cached or chunk.offset in self._plain_offsets
+        return None if is_whole else open_string_ranges(chunk, self._stored(chunk), rows)
 
     def read_range(self, chunk: ColumnChunk, wanted: range, *, rows: int, storage_type: pa.DataType) -> pa.Array | None:
         """Return a few adjacent values of a chunk without caching them, or None if the whole chunk is better used.
@@ -92,7 +99,7 @@ class UnpackedChunks:
         if len(wanted) > rows * _RANGE_SHARE_MAX or self._cache.peek((self._key, chunk.offset)) is not None:
             return None
         reads: list[int] = self._cache.get((self._key, chunk.offset, "ranges"), lambda: ([0], _ENTRY_BYTES))
-        if reads[0] >= _RANGE_READS_MAX or (sections := read_sections(self._stored(chunk))) is None:
+        if reads[0] >= _RANGE_READS_MAX or (sections := self._read_sections(chunk)) is None:
             return None
         if storage_type == pa.string():
             if not isinstance(characters := sections[-1], Pages) or len(characters.pages) <= _WHOLE_PARTS:
@@ -181,10 +188,14 @@ class UnpackedChunks:
 
     def _unpack(self, chunk: ColumnChunk) -> pa.Buffer:
         spend_bytes(chunk.raw_size + _FIXED_COST_BYTES)
-        return unpack_chunk(chunk, self._stored(chunk))
+        stored = self._stored(chunk)
+        return stored if chunk.offset in self._plain_offsets else unpack_chunk(chunk, stored)
+
+    def _read_sections(self, chunk: ColumnChunk) -> list[Section] | None:
+        return None if chunk.offset in self._plain_offsets else read_sections(self._stored(chunk))
 
     def _stored(self, chunk: ColumnChunk) -> pa.Buffer:
-        return self._file.slice(chunk.offset, chunk.size)
+        return self._file.slice(chunk.offset, chunk.size) if self._fetch is None else self._fetch(chunk)
 
     def _page_reader(
         self, chunk: ColumnChunk, rows: int, read_whole: Callable[[], CellReader], *, is_json: bool
@@ -193,7 +204,7 @@ class UnpackedChunks:
 
         The reader turns to ``read_whole`` when it is used often. It is None if the chunk has few pages.
         """
-        sections = read_sections(self._stored(chunk)) or []
+        sections = self._read_sections(chunk) or []
         characters = sections[-1] if sections else None
         if not isinstance(characters, Pages) or len(characters.pages) <= _WHOLE_PARTS:
             return None, _ENTRY_BYTES
@@ -214,7 +225,7 @@ class UnpackedChunks:
             text = characters.read(*span)
             return msgspec.json.decode(text) if is_json else text.decode()
 
-        return read, data.size + _ENTRY_BYTES
+        return read, data.size + _ENTRY_BYTES + (0 if self._fetch is None else chunk.size)
 
 
 def _string_locator(chunk: ColumnChunk, head: pa.Buffer, rows: int) -> Callable[[int], tuple[int, int] | None]:

@@ -78,11 +78,11 @@ class ChangeTracker:
 
     __slots__ = ("_clock", "_current", "_logs", "_pinned", "lock")
 
-    def __init__(self, clock: Clock, seq_no: int, segments: Sequence[LiveSegment]) -> None:
+    def __init__(self, clock: Clock, seq_no: int, rows: int) -> None:
         self._clock = clock
         #: Held while the shard's segments and the current snapshot are replaced. No other lock is taken under it.
         self.lock = threading.Lock()
-        self._current = Snapshot(seq_no, _count_rows(segments))
+        self._current = Snapshot(seq_no, rows)
         self._pinned: Sequence[Snapshot] = ()
         self._logs: dict[str, _RemovalLog] = {}
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection
 
 from cratepy.records import dataclass
+from cratepy.storage.manifest import SegmentEntry
 from cratepy.storage.operations import SegmentStats
 from cratepy.storage.segment.blocks import BEST_COMPRESSION
 from cratepy.storage.segment.segment import LiveSegment
@@ -32,4 +33,18 @@ def describe_segment(live: LiveSegment, *, is_committed: bool, merging: Collecti
         is_merging=segment.number in merging,
         is_compressed=segment.codec == BEST_COMPRESSION
         and any(piece.raw_size for block in segment.blocks for piece in block.chunks),
+    )
+
+
+def describe_entry(entry: SegmentEntry) -> SegmentStats:
+    """Return the statistics of a segment that has not been opened."""
+    return SegmentStats(
+        name=f"_{entry.number}",
+        rows=entry.rows,
+        deleted=entry.deleted,
+        size_bytes=sum(file.size for file in entry.files),
+        is_committed=True,
+        generation=entry.number,
+        format=entry.format,
+        files=len(entry.files),
     )

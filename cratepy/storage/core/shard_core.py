@@ -39,6 +39,7 @@ from cratepy.storage.io.filesystem import FileSystem, is_disk_full
 from cratepy.storage.manifest import Manifest
 from cratepy.storage.read.lookup import ShardState
 from cratepy.storage.segment.blocks import Layout
+from cratepy.storage.segment.cold_segments import ColdSegments
 from cratepy.storage.segment.segment import LiveSegment, Segment
 from cratepy.storage.segment.stored_blocks import SegmentDamaged
 from cratepy.storage.text.shard_text import ShardText
@@ -75,6 +76,7 @@ class ShardCore:
         "cache",
         "change_tracker",
         "clock",
+        "cold",
         "counters",
         "deduplicator",
         "directory",
@@ -131,6 +133,8 @@ class ShardCore:
         self.clock = clock
         self.cache = cache
         self.layout = Layout(definition)
+        #: Set while the segments are in a repository. Such a copy is never written, merged or flushed.
+        self.cold: ColdSegments | None = None
         self.maintenance_lock = threading.Lock()
         self.write_lock = threading.Lock()
         #: Held while a small segment is built, and shared by all shards of a node. See :meth:`build_lock_for`.
@@ -192,12 +196,20 @@ class ShardCore:
         Raises ShardFailed or StaleRouting if the copy is damaged or closed. Raises DiskFull, and leaves the copy idle,
         if the process cannot open or map more files.
         """
+        cold, fetched = self.cold, None
+        if cold is not None and self.is_idle:
+            # This may wait for the repository, so it holds no lock. Two threads share their requests.
+            self.raise_if_failed_or_closed()
+            fetched = cold.open_all(self.cache)
         with self._wake_lock:
             if isinstance(self.held, ShardState):
                 return self.held
             self.raise_if_failed_or_closed()
             try:
-                segments = recovery.open_segments(self.files, self.directory, self.manifest, self.cache)
+                if self.cold is None:
+                    segments = recovery.open_segments(self.files, self.directory, self.manifest, self.cache)
+                else:
+                    segments = self.cold.open_all(self.cache) if fetched is None else fetched
             except (ShardFailed, OSError) as error:
                 self.raise_if_failed_or_closed()  # The files of a copy that was closed meanwhile may be gone.
                 if isinstance(error, OSError) and (is_disk_full(error) or error.errno in (None, errno.ENOMEM)):
@@ -208,6 +220,16 @@ class ShardCore:
             self.counters.wakes += 1
         self.health.on_change()
         return state
+
+    def become_local(self, manifest: Manifest, segments: tuple[LiveSegment, ...]) -> None:
+        """Replace the cold segments with the same ones from the copy's directory. Call under the maintenance lock."""
+        with self.write_lock, self._wake_lock:
+            before = self.open_segments
+            self.manifest, self.cold = manifest, None
+            self.held = ShardState(WriteBuffer(), None, segments)
+            self.used_at = self.clock.monotonic()
+        self.health.on_change()
+        self.release_caches(before)
 
     def release_caches(self, segments: Iterable[LiveSegment]) -> None:
         """Close the text searchers, and evict the cached columns of the copy's segments."""
@@ -253,7 +275,7 @@ class ShardCore:
                 before, self.layout = self.layout, Layout(definition)
                 self.health.name = str(self)
                 self.update_tombstone_retention()
-                if self.is_idle and self.layout.is_compacted and not before.is_compacted:
+                if self.is_idle and self.layout.is_compacted and not before.is_compacted and self.cold is None:
                     self.is_wake_due = True
                     self.health.on_change()
 

@@ -308,6 +308,8 @@ class ShardMaintainer:
     def is_unflushed(self) -> bool:
         """Return True if a flush would change what is on disk."""
         core = self._core
+        if core.cold is not None:
+            return False
         committed = [(entry.number, entry.deleted) for entry in core.manifest.segments]
         state = core.held
         now = committed if isinstance(state, IdleState) else [(s.segment.number, s.deleted) for s in state.segments]
@@ -409,7 +411,7 @@ class ShardMaintainer:
         """
         core = self._core
         with self._pins_lock:
-            if not self._file_pins:
+            if not self._file_pins and core.cold is None:
                 spared = {live.segment.number for live in core.open_segments} | core.merges.outputs()
                 recovery.remove_orphans(core.files, core.directory, core.manifest, spared=spared)
 

@@ -22,7 +22,7 @@ import pyarrow as pa
 from pyroaring import BitMap
 
 from cratepy import limits
-from cratepy.errors import SegmentBuildFailed
+from cratepy.errors import DiskFull, SegmentBuildFailed
 from cratepy.records import dataclass
 from cratepy.storage.core.health import DEFERRABLE_ERRORS
 from cratepy.storage.core.shard_core import ShardCore
@@ -103,7 +103,7 @@ class ShardMerger:
     def is_wanted(self) -> bool:
         """Return True if :meth:`merge` may find work. Cheap while the segments and the definition are unchanged."""
         core = self._core
-        if core.health.is_stopping or self._is_deferred or core.is_idle:
+        if core.health.is_stopping or self._is_deferred or core.is_idle or core.cold is not None:
             return False
         if core.merge_builds.problem is not None:
             return True
@@ -112,6 +112,8 @@ class ShardMerger:
     def check_settled(self) -> bool:
         """Return True if no merge runs or is wanted, and remember that. Call under the maintenance lock."""
         core = self._core
+        if core.cold is not None:
+            return True
         segments, layout = core.state.segments, core.layout
         sizes = self._sizes(segments)
         if (
@@ -151,7 +153,7 @@ class ShardMerger:
             core.raise_if_unusable()
             if is_quiet:
                 self._quiet_seq_no, self._checked_segments = core.history.max_seq_no, None
-            if len(core.merges) >= self.merges_max:
+            if len(core.merges) >= self.merges_max or core.cold is not None:
                 return False
             segments = core.state.segments
             sizes = self._sizes(segments)
@@ -262,6 +264,30 @@ class ShardMerger:
             while self.merge(bytes_min=0, bytes_max=limits.MERGE_BYTES_MAX, pause=no_pause):
                 pass
 
+    def compact(self, pause: Pause) -> None:
+        """Merge into as few converted segments as possible, with long runs and without deleted rows.
+
+        The codec stays the table's, so that queries are as fast as before. A lack of space ends the work early.
+        """
+        core, ranges = self._core, list[tuple[int, int]]()
+
+        def choose(sizes: Sequence[SegmentSize]) -> list[tuple[int, int]]:
+            choice = choose_compaction([replace(one, is_compressed=True) for one in sizes], bytes_max=self._bytes_max)
+            ranges[:] = [choice] if choice and not self._missing_bytes([choice], core.state.segments) else []
+            return ranges
+
+        with suppress(DiskFull, SegmentBuildFailed):
+            for _ in core.state.segments:
+                self._merge_ranges(choose, pause)
+                if not ranges:
+                    break
+            self._optimized_seq_no, self.table_newest_ms = core.history.max_seq_no, sys.maxsize
+            try:
+                while self.merge(bytes_min=0, bytes_max=limits.MERGE_BYTES_MAX, pause=pause):
+                    pass
+            finally:
+                self.table_newest_ms = None
+
     def _choose_conversions(self, sizes: Sequence[SegmentSize]) -> list[tuple[int, int]]:
         """Return the ranges that convert the segments, without those for which the disk has no space."""
         ranges: list[tuple[int, int]] = []
@@ -270,7 +296,9 @@ class ShardMerger:
                 ranges.append(choice)
         return ranges
 
-    def _merge_ranges(self, choose: Callable[[Sequence[SegmentSize]], Sequence[tuple[int, int]]]) -> None:
+    def _merge_ranges(
+        self, choose: Callable[[Sequence[SegmentSize]], Sequence[tuple[int, int]]], pause: Pause = no_pause
+    ) -> None:
         """Wait for the running merges, and then merge each of the ranges of segments that ``choose`` returns."""
         core = self._core
         with core.maintenance_lock:
@@ -286,7 +314,7 @@ class ShardMerger:
             tasks = [self._reserve(segments[first:end]) for first, end in ranges]
         for index, task in enumerate(tasks):
             try:
-                self._run(task, no_pause)
+                self._run(task, pause)
             except BaseException:
                 for rest in tasks[index + 1 :]:
                     core.merges.end(rest.number)

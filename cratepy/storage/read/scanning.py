@@ -28,6 +28,7 @@ from cratepy.storage.buffer.buffered_segment import BufferedBlock, SearchableSeg
 from cratepy.storage.chunks.column_cache import VIEW_BYTES, ColumnCache, live_rows, take_rows
 from cratepy.storage.chunks.dictionary_codes import Codes
 from cratepy.storage.chunks.encoding import ColumnChunk, Encoding
+from cratepy.storage.cold.read_ahead import ReadAhead
 from cratepy.storage.operations import ColumnRange
 from cratepy.storage.read.lookup import ShardState
 from cratepy.storage.rows.missing_values import repeat_value
@@ -112,6 +113,8 @@ class LiveBlock:
     fail_as_corrupt: Callable[[SegmentDamaged], Exception]
     #: Set if the rows are not a block of the segment. ``index`` then only names them, and ``first`` has no meaning.
     time_slice: TimeSlice | None = None
+    #: Keeps alive what the scan has said about the cold blocks that it will read.
+    read_ahead: ReadAhead | None = None
 
     @property
     def stored(self) -> StoredBlock | BufferedBlock | TimeSlice:
@@ -456,6 +459,17 @@ def live_blocks(
                 blocks.append(LiveBlock(live, index, selection, count, preceding, layout, cache, on_corrupt))
         first += starts[-1] - (0 if deletes is None else len(deletes))
     return blocks
+
+
+def expect_reads(blocks: Sequence[LiveBlock], sources: Sequence[str], *, is_certain: bool) -> ReadAhead | None:
+    """Say that a scan will read these blocks, so that the cold ones are fetched together. Return None if none is."""
+    cold = [(columns, one) for one in blocks if (columns := one.live.segment.cold) is not None and not one.time_slice]
+    if not cold:
+        return None
+    expected = ReadAhead([(columns, block.index) for columns, block in cold], sources, is_certain=is_certain)
+    for _, block in cold:
+        block.read_ahead = expected
+    return expected
 
 
 def _selection(live: SearchableSegment, index: int, cache: ColumnCache) -> np.ndarray | None:

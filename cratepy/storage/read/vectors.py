@@ -164,14 +164,15 @@ def _open_index(block: LiveBlock, source: str, length: int) -> Any:
     segment = block.live.segment
     assert isinstance(segment, Segment), "buffered rows have no index"
     if source not in segment.vector_indexes:
-        file, data = segment.vector_files[source]
+        file, load = segment.vector_files[source]
+        data = load()
         if checksum_of(data) != file.checksum:
             name = f"{segment_name(segment.number)}/{file.name}"
             raise block.fail_as_corrupt(SegmentDamaged(f"{name} is damaged: its checksum does not match"))
         index = _empty_index(length)
         index.view(memoryview(data).cast("B"))
-        segment.vector_indexes[source] = index
-    return segment.vector_indexes[source]
+        segment.vector_indexes.setdefault(source, (index, data))
+    return segment.vector_indexes[source][0]
 
 
 def _empty_index(length: int) -> Any:

@@ -83,6 +83,7 @@ class ChangeFeed:
         deletes.
         """
         core = self._core
+        core.wake()  # A cold copy may wait for its repository, which must not happen under the lock.
         with core.write_lock:
             core.raise_if_unusable()
             definition, last = core.layout.definition, core.history.max_seq_no

@@ -9,6 +9,8 @@ snapshots are those of the listing and those of the index, so neither has to be 
 counts as dropped only if a mark in ``dropped`` says so. Any doubt postpones the whole cleanup.
 
 Those marks are deleted last, so they tell any node of any cluster that a cleanup is due.
+
+The files of cold partitions need a further proof, which ``cold_files.py`` describes.
 """
 
 from __future__ import annotations
@@ -20,8 +22,10 @@ from typing import Final
 
 from cratepy import limits
 from cratepy.records import dataclass
+from cratepy.storage.repository import cold_files
 from cratepy.storage.repository.claims import CLAIMS, Claim
 from cratepy.storage.repository.layout import (
+    COLD,
     CONTENTS,
     DAMAGED,
     DATA,
@@ -68,8 +72,9 @@ class _Doubt(Exception):
 
 
 def is_cleanup_due(library: SnapshotLibrary) -> bool:
-    """Return True if a snapshot was dropped and no cleanup has finished since. Raises RepositoryFailed."""
-    return bool(_list_drop_marks(library))
+    """Return True if a snapshot or a cold partition was dropped and no cleanup has finished since."""
+    names = (found for found in library.store.names(DROPPED) if found.size == len(MARK))
+    return any(_DROP_MARK.fullmatch(one.name) or cold_files.CLEANUP_MARK.fullmatch(one.name) for one in names)
 
 
 def clean(library: SnapshotLibrary, claim: Claim) -> CleanupResult:
@@ -120,6 +125,7 @@ class _Cleanup:
 
         self._delete(found for found in self._store.names(DATA) if self._is_unused_data(found))
         self._delete(unused)
+        self._delete_cold_files()
         self._delete(self._list_leftovers())
         self._library.write_index(removed=marks.keys() - self._live)
         # A recent mark of an existing snapshot belongs to a drop that is under way. That drop may write an index that
@@ -127,6 +133,15 @@ class _Cleanup:
         if all(one not in self._live or self._is_old(mark) for one, mark in marks.items()):
             self._delete(marks.values())
         return CleanupResult(self._objects, self._bytes)
+
+    def _delete_cold_files(self) -> None:
+        """Delete the cold files that all holders have released, and then the marks that have asked for it."""
+        marks = [found for found in self._store.names(DROPPED) if cold_files.CLEANUP_MARK.fullmatch(found.name)]
+        in_snapshots = {name.split("/")[1] for name in self._needed if name.startswith(f"{COLD}/")}
+        for group in cold_files.list_unused(self._store, in_snapshots):
+            self._keep_claim()
+            self._delete(group)
+        self._delete(marks)
 
     def _read_snapshot(self, key: str) -> bool:
         """Note the objects that a snapshot needs. Return False if its head is missing."""

@@ -102,6 +102,20 @@ class DirectoryStore:
         except OSError as error:
             raise _repository_error(path, error) from error
 
+    def read_range(self, name: str, start: int, size: int) -> bytes:
+        """Return a part of an object. Raise ObjectMissing if it does not exist."""
+        path = self._path / name
+        try:
+            if (real := self._files.real_path(path)) is None:
+                return self._files.read(path)[start : start + size]
+            with open(real, "rb") as file:
+                file.seek(start)
+                return file.read(size)
+        except FileNotFoundError:
+            raise ObjectMissing(str(path)) from None
+        except OSError as error:
+            raise _repository_error(path, error) from error
+
     def names(self, folder: str) -> Iterator[StoredObject]:
         """Yield the name, size and modification time of every object below a folder, recursively.
 

@@ -30,8 +30,10 @@ FORMAT_WITH_MISSING_VALUES: Final = 4
 FORMAT_WITH_HISTORY: Final = 5
 #: They cannot read the segments. The keys are the formats of those.
 FORMATS_WITH_SEGMENTS: Final = {3: 6, 4: 7, 5: 8}
+#: They would look for the files of cold partitions in ``data``.
+FORMAT_WITH_COLD_FILES: Final = 9
 #: The newest format.
-FORMAT: Final = max(FORMATS_WITH_SEGMENTS.values())
+FORMAT: Final = max(FORMAT_WITH_COLD_FILES, *FORMATS_WITH_SEGMENTS.values())
 _HEADER: Final = struct.Struct("<8sIIQ")
 _CHECKSUM: Final = struct.Struct("<I")
 

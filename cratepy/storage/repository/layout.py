@@ -4,6 +4,7 @@
   contents/<id>-<attempt>  the table definitions and the file list of each shard
   data/<table uuid>/<shard>/<segment>/<file>-<size>-<checksum>
                            unchanged segment files, shared by all snapshots that contain them
+  cold/, holds/, released/ the files of cold partitions, and who uses them; see ``cold_files.py``
   claims/…                 running snapshots and cleanups; see ``claims.py``
   dropped/snapshot-<id>    says that a snapshot was dropped on purpose, and that its cleanup has not finished
   damaged/<table uuid>/…   says that the data file of the same path was found damaged, and must be uploaded again
@@ -39,6 +40,7 @@ from cratepy.model.catalog.schema import (
 from cratepy.model.cluster.rollup_sources import has_new_history
 from cratepy.storage.manifest import FileEntry, Manifest
 from cratepy.storage.repository.envelope import (
+    FORMAT_WITH_COLD_FILES,
     FORMAT_WITH_CREDENTIALS,
     FORMAT_WITH_HISTORY,
     FORMAT_WITH_MISSING_VALUES,
@@ -53,6 +55,7 @@ from cratepy.storage.segment.segment import COLUMNS, IDS, META, segment_name
 HEADS: Final = "snapshots"
 CONTENTS: Final = "contents"
 DATA: Final = "data"
+COLD: Final = "cold"
 DROPPED: Final = "dropped"
 DAMAGED: Final = "damaged"
 VERIFIED: Final = "verified"
@@ -278,6 +281,8 @@ class SnapshotLibrary:
         if any(map(has_new_history, contents.tables)):
             number = FORMAT_WITH_HISTORY
         number = FORMATS_WITH_SEGMENTS.get(contents.segment_format, number)
+        if any(manifest.cold_id for manifest in contents.shards):
+            number = max(number, FORMAT_WITH_COLD_FILES)
         data = encode_envelope(_CONTENTS, contents, is_compressed=self._is_compressed, format_number=number)
         name = f"{CONTENTS}/{snapshot_id}-{attempt}"
         self.store.put(name, [data], len(data))
@@ -345,7 +350,8 @@ class SnapshotLibrary:
 
     def mark_damaged(self, name: str) -> None:
         """Record that a data file is damaged or missing, so that the next snapshot that needs it uploads it again."""
-        self.store.put(damage_mark(name), [MARK], len(MARK))
+        if name.startswith(DATA):  # No snapshot can upload a cold file again.
+            self.store.put(damage_mark(name), [MARK], len(MARK))
 
     def unmark_damaged(self, name: str) -> None:
         """Record that a data file which was marked as damaged is intact again."""
@@ -384,8 +390,16 @@ def _decode_index(data: bytes) -> list[str]:
     return [key for key in keys if HEAD_KEY.fullmatch(key)]
 
 
+def encode_cold_contents(table: TableDefinition, manifest: Manifest) -> bytes:
+    """Return the object that says what the files of a cold shard are, in the format of a snapshot's contents."""
+    contents = SnapshotContents(tables=(table,), shards=(manifest,))
+    return encode_envelope(_CONTENTS, contents, is_compressed=True, format_number=FORMAT_WITH_COLD_FILES)
+
+
 def shard_folder(manifest: Manifest) -> str:
     """Return the repository folder that holds the data files of the manifest's shard."""
+    if manifest.cold_id:
+        return f"{COLD}/{manifest.cold_id}/{manifest.shard}"
     return f"{DATA}/{manifest.table_uuid}/{manifest.shard}"
 
 

@@ -57,6 +57,9 @@ class ObjectStore(Protocol):
         An object that is too short ends early. Raises ObjectMissing.
         """
 
+    def read_range(self, name: str, start: int, size: int) -> bytes:
+        """Return ``size`` bytes of an object from the offset ``start``, or fewer if it ends. Raises ObjectMissing."""
+
     def names(self, folder: str) -> Iterator[StoredObject]:
         """Yield all objects below a folder in any order, or none if the folder does not exist."""
 

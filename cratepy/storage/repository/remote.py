@@ -39,6 +39,8 @@ _BROKEN_REPLY: Final = re.compile(r"HTTP error: |Got invalid \w+ response|Reques
 _WHOLE_REPLY: Final = "non-partial response"
 _RANGE_NOT_SATISFIABLE: Final = 416
 _NOT_IMPLEMENTED: Final = 501
+#: What servers answer to a kind of request that they do not have.
+_UNKNOWN_REQUEST_STATUSES: Final = frozenset({400, 405, _NOT_IMPLEMENTED})
 
 
 class RemoteStore:
@@ -63,9 +65,14 @@ class RemoteStore:
         self._part_bytes = max(int(settings.get("buffer_size") or 0), _PART_BYTES_MIN)
         storage_class = settings.get("storage_class")
         self._attributes: dict[Any, str] = {} if storage_class is None else {_STORAGE_CLASS: str(storage_class).upper()}
+        #: For S3, the same store without ``DeleteObjects``, which not every server has, and whether it is needed.
+        self._single_deletes: Library | None = None
+        self._lacks_bulk_deletes = False
         try:
             with convert_panics():
                 self._library = _create_store(repository, proxy_url)
+                if repository.type == "s3":
+                    self._single_deletes = _create_store(repository, proxy_url, has_bulk_deletes=False)
         except Exception as error:  # the library's errors for bad settings have no common base class
             raise self._repository_error(error) from None
 
@@ -142,6 +149,14 @@ class RemoteStore:
             start += len(piece)
             yield piece
 
+    def read_range(self, name: str, start: int, size: int) -> bytes:
+        """Return a part of an object. Raise ObjectMissing if it is absent."""
+        found = b""
+        for piece in self.pieces(name, start + size, start=start):
+            if len(found := found + piece) >= size:
+                break
+        return found[:size]
+
     def _download(self, name: str, *, start: int) -> Iterator[bytes]:
         """Request a whole object, and yield its bytes from ``start`` on in chunks."""
         import obstore
@@ -176,14 +191,32 @@ class RemoteStore:
         """Delete the objects, ignoring missing ones."""
         import obstore
 
+        if self._single_deletes is not None and self._lacks_bulk_deletes:
+            self._delete_each(self._single_deletes, names)
+            return
         try:
             with convert_panics():
                 obstore.delete(self._library, list(names))
         except FileNotFoundError:
-            for name in names if len(names) > 1 else ():
-                self.delete([name])
+            if self._single_deletes is not None or len(names) > 1:
+                self._delete_each(self._single_deletes or self._library, names)
         except Exception as error:
-            raise self._repository_error(error) from None
+            if self._single_deletes is None or _status_of(error) not in _UNKNOWN_REQUEST_STATUSES:
+                raise self._repository_error(error) from None
+            self._delete_each(self._single_deletes, names)
+            self._lacks_bulk_deletes = True
+
+    def _delete_each(self, library: Library, names: Sequence[str]) -> None:
+        import obstore
+
+        for name in names:
+            try:
+                with convert_panics():
+                    obstore.delete(library, [name])
+            except FileNotFoundError:
+                continue
+            except Exception as error:
+                raise self._repository_error(error) from None
 
     def _repository_error(self, error: Exception) -> RepositoryFailed:
         """Convert a library error to RepositoryFailed or StoreUnavailable, masking the repository's secrets."""
@@ -211,7 +244,7 @@ def _is_temporary(error: Exception) -> bool:
     return _BROKEN_REPLY.search(text) is not None and "InvalidCertificate" not in text
 
 
-def _create_store(repository: Repository, proxy_url: str) -> Library:
+def _create_store(repository: Repository, proxy_url: str, *, has_bulk_deletes: bool = True) -> Library:
     """Create the obstore store for a repository, with all requests going through the proxy."""
     hide_cloud_variables()
     settings = repository.settings
@@ -227,7 +260,7 @@ def _create_store(repository: Repository, proxy_url: str) -> Library:
     }
     match repository.type:
         case "s3":
-            return _create_s3_store(repository, prefix, options)
+            return _create_s3_store(repository, prefix, options, has_bulk_deletes=has_bulk_deletes)
         case "azure":
             return _create_azure_store(repository, prefix, options)
         case "gcs":
@@ -254,7 +287,9 @@ def _client_options(repository: Repository, proxy_url: str) -> dict[str, Any]:
     return options
 
 
-def _create_s3_store(repository: Repository, prefix: str | None, options: dict[str, Any]) -> Library:
+def _create_s3_store(
+    repository: Repository, prefix: str | None, options: dict[str, Any], *, has_bulk_deletes: bool
+) -> Library:
     from obstore.store import S3Store
 
     settings = repository.settings
@@ -264,6 +299,8 @@ def _create_s3_store(repository: Repository, prefix: str | None, options: dict[s
         "region": settings.get("region") or "us-east-1",
         "virtual_hosted_style_request": settings.get("use_path_style_access") is False,
     }
+    if not has_bulk_deletes:
+        config["disable_bulk_delete"] = True
     endpoint = settings.get("endpoint")
     if endpoint:
         has_scheme = "://" in str(endpoint)

@@ -124,4 +124,4 @@ def restored_manifest(manifest: Manifest, *, table_uuid: str) -> Manifest:
 
     All its operations count as replicated, as there is no other copy.
     """
-    return msgspec.structs.replace(manifest, table_uuid=table_uuid, local_checkpoint=manifest.max_seq_no)
+    return msgspec.structs.replace(manifest, table_uuid=table_uuid, local_checkpoint=manifest.max_seq_no, cold_id="")

@@ -13,7 +13,6 @@ of the other blocks that a probe fails to rule out. Deleted rows are included. S
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
-from functools import cached_property
 from typing import Any, Final
 
 import msgspec
@@ -24,6 +23,7 @@ from cratepy import limits
 from cratepy.decoders import make_msgpack_decoder
 from cratepy.model.catalog.full_text import subcolumn_path
 from cratepy.storage.io.hashing import splitmix64
+from cratepy.storage.io.lazy import LazyAttribute
 from cratepy.storage.operations import ColumnRange
 from cratepy.storage.segment.blocks import Layout
 from cratepy.storage.segment.directory_pages import NumberList, Page, PagedList, PageFile
@@ -78,7 +78,7 @@ class BlockFilters:
     def __init__(self, file: PageFile, blocks: Sequence[StoredBlock]) -> None:
         self._file, self._blocks = file, blocks
 
-    @cached_property
+    @LazyAttribute
     def by_source(self) -> dict[str, list[Filter]]:
         """The filters in the contents of the file."""
         filters: dict[str, list[Filter]] = _decode_contents(self._file.read_contents()).filters

@@ -137,6 +137,7 @@ class Layout:
         "is_synchronous",
         "key_recipe",
         "missing",
+        "refuses_writes",
         "subcolumns",
         "types",
         "widenings",
@@ -145,6 +146,7 @@ class Layout:
     def __init__(self, definition: TableDefinition) -> None:
         self.definition = definition
         self.is_sealed = definition.is_sealed
+        self.refuses_writes = self.is_sealed or definition.cold is not None
         #: The key columns that the ids of new rows are made from, or nothing if ids are generated.
         self.key_recipe = find_key_recipe(definition)
         #: The target of a resize only copies what the table has accepted.

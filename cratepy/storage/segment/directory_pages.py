@@ -24,6 +24,7 @@ from cratepy.decoders import make_msgpack_decoder
 from cratepy.storage.chunks.column_cache import ColumnCache
 from cratepy.storage.chunks.packed_numbers import Planes, compress, decompress, pack_integers, unpack_numbers
 from cratepy.storage.chunks.packing import BALANCED
+from cratepy.storage.cold.reader import ColdFile, ColdReader, Extent
 from cratepy.storage.io.hashing import checksum_of
 from cratepy.storage.segment.json_members import string_buffers
 from cratepy.storage.segment.stored_blocks import SegmentDamaged
@@ -163,6 +164,35 @@ class PageFile:
         if checksum_of(data) != checksum:
             raise SegmentDamaged(f"{self._path} is damaged: the checksum of its page at {offset} does not match")
         return memoryview(data).cast("B")
+
+
+class ColdPageFile(PageFile):
+    """A file of pages in a repository. Its methods raise ColdUnavailable."""
+
+    __slots__ = ("_file", "_reader")
+
+    def __init__(self, reader: ColdReader, file: ColdFile, *, cache: ColumnCache, key: object) -> None:
+        super().__init__(pa.py_buffer(b""), path=file.object_name, check_size=lambda: None, cache=cache, key=key)
+        self._reader, self._file = reader, file
+
+    def read_contents(self) -> memoryview:
+        """Return the verified contents. Call this before reading any page."""
+        head = self._reader.read_head(self._file, _measure_head)
+        self._start = head.size
+        return memoryview(head).cast("B")[_HEADER.size :]
+
+    def _verify(self, offset: int, size: int, checksum: int) -> memoryview:
+        spend_bytes(_PAGE_COST_BYTES + _BYTE_COST * size)
+        return memoryview(self._reader.read(Extent(self._file, offset, size, checksum))).cast("B")
+
+
+def _measure_head(head: pa.Buffer) -> tuple[int, bool]:
+    """Return the size of a file's header and contents, and whether these bytes are exactly those and intact."""
+    if head.size < _HEADER.size:
+        return _HEADER.size, False
+    magic, number, size, checksum = _HEADER.unpack_from(head)
+    is_whole = (magic, number, _HEADER.size + size) == (_MAGIC, _FORMAT, head.size)
+    return _HEADER.size + size, is_whole and size > 0 and checksum_of(head.slice(_HEADER.size)) == checksum
 
 
 class NumberList:

@@ -10,7 +10,7 @@ from __future__ import annotations
 import bisect
 import math
 import struct
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Final
 
 import numpy as np
@@ -90,6 +90,27 @@ class IdFile:
         rows = np.frombuffer(self._row_of_hash, dtype=np.uint32)[np.concatenate(entries)].astype(np.int64)
         by_row = np.argsort(rows)
         return np.concatenate(found)[by_row], rows[by_row]
+
+
+class LazyIdFile:
+    """The ``ids`` file of a cold segment, which is fetched when the first id is looked up."""
+
+    __slots__ = ("_file", "_load", "_rows")
+
+    def __init__(self, load: Callable[[], pa.Buffer], rows: int) -> None:
+        self._load, self._rows = load, rows
+        self._file: IdFile | None = None
+
+    def find(self, id_hash: int) -> Sequence[int]:
+        return self._open().find(id_hash)
+
+    def find_many(self, sorted_hashes: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+        return self._open().find_many(sorted_hashes)
+
+    def _open(self) -> IdFile:
+        if self._file is None:
+            self._file = IdFile(self._load(), self._rows)
+        return self._file
 
 
 def _hash_filter(hashes: np.ndarray) -> tuple[int, bytes]:

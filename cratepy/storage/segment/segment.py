@@ -24,7 +24,7 @@ import bisect
 import operator
 import re
 import struct
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -43,6 +43,7 @@ from cratepy.storage.chunks.encoding import ColumnChunk
 from cratepy.storage.chunks.numeric_take import BlockPositions, NumberColumn
 from cratepy.storage.chunks.packed_numbers import decompress
 from cratepy.storage.chunks.statistics import BlockStatistics, combine_bounds, may_match, value_bounds
+from cratepy.storage.cold.read_ahead import ColdColumns
 from cratepy.storage.io.filesystem import FileSystem
 from cratepy.storage.io.hashing import checksum_of
 from cratepy.storage.manifest import FileEntry, Manifest, SegmentEntry
@@ -50,7 +51,7 @@ from cratepy.storage.operations import Bounds, ColumnRange
 from cratepy.storage.segment.block_filters import BlockFilters
 from cratepy.storage.segment.blocks import ID, Layout
 from cratepy.storage.segment.directory_pages import PageFile
-from cratepy.storage.segment.id_file import IdFile, is_id_file
+from cratepy.storage.segment.id_file import IdFile, LazyIdFile, is_id_file
 from cratepy.storage.segment.key_search import KeySearch, find_common_recipe
 from cratepy.storage.segment.object_keys import KeyStatistics
 from cratepy.storage.segment.runs import RunMeta, locate_runs
@@ -134,6 +135,7 @@ class Segment:
         "_statistics",
         "blocks",
         "codec",
+        "cold",
         "entry",
         "filters",
         "id_file",
@@ -159,6 +161,7 @@ class Segment:
         files: FileSystem,
         cache: ColumnCache,
         filters: pa.Buffer | None = None,
+        cold: ColdColumns | None = None,
     ) -> None:
         self.entry = entry
         self.number = entry.number
@@ -169,9 +172,11 @@ class Segment:
         #: The path and size of each mapped file, precomputed because building paths is expensive. The directory and
         #: the filters are checked only when a page of them is read.
         self._sizes = [(path / one.name, one.size) for one in entry.files if one.name in (COLUMNS, IDS)]
-        #: The mapped vector index files and the opened vector indexes, by source.
-        self.vector_files: dict[str, tuple[FileEntry, pa.Buffer]] = {}
-        self.vector_indexes: dict[str, object] = {}
+        #: Set if the files are in a repository (:mod:`cratepy.storage.segment.cold_segments`).
+        self.cold = cold
+        #: By source: each vector index file with a function that returns its map, and each opened index with that map.
+        self.vector_files: dict[str, tuple[FileEntry, Callable[[], pa.Buffer]]] = {}
+        self.vector_indexes: dict[str, tuple[object, pa.Buffer]] = {}
         #: The cache key of this segment. Unlike the segment number, it is never reused after a crash.
         self.key = object()
         schema = pa.ipc.read_schema(pa.py_buffer(meta.schema))
@@ -182,12 +187,16 @@ class Segment:
             cache=cache,
             key=self.key,
             has_sound_texts=meta.has_sound_texts,
+            cold=cold,
         )
         extended = {own: self._columns.extend(own) for own in {block.own_schema for block in meta.blocks}}
         self.blocks = tuple(
             StoredBlock(extended[block.own_schema], index, block.rows, block.pieces)
             for index, block in enumerate(meta.blocks)
         )
+        if cold is not None:
+            cold.blocks = [(extended[block.own_schema].column_indexes, block.pieces) for block in meta.blocks]
+            self._sizes = []
         #: The runs of blocks, oldest rows first, each with the order of its rows.
         self.runs = locate_runs(meta.runs, len(self.blocks))
         starts = [0]
@@ -205,7 +214,7 @@ class Segment:
         if starts[-1] != self.rows or not (ids is None or is_id_file(ids, self.rows)):
             raise ShardFailed(f"{path} is damaged: its files disagree about the number of rows")
         #: The stored index of the ids. Without one, rows are found through ``key_search``.
-        self.id_file = None if ids is None else IdFile(ids, self.rows)
+        self.id_file: IdFile | LazyIdFile | None = None if ids is None else IdFile(ids, self.rows)
 
         def open_pages(name: str, data: pa.Buffer) -> PageFile:
             check = partial(_check_size, files, path / name, data.size)
@@ -238,6 +247,13 @@ class Segment:
         """Return the directory of series, if the segment has one. Raises SegmentDamaged."""
         return None if self._directory is None or self._directory.entry is None else self._directory
 
+    def attach_pages(self, name: str, pages: PageFile) -> None:
+        """Give an unpublished segment its ``directory`` or its ``filters`` file."""
+        if name == DIRECTORY:
+            self._directory = SeriesDirectory(pages)
+        else:
+            self.filters = BlockFilters(pages, self.blocks)
+
     def map_vector_files(self, files: FileSystem, path: Path) -> None:
         """Memory-map the vector index files.
 
@@ -245,7 +261,8 @@ class Segment:
         """
         for file in self.entry.files:
             if file.name.startswith(VECTORS_PREFIX):
-                self.vector_files[file.name.removeprefix(VECTORS_PREFIX)] = (file, files.map(path / file.name))
+                data = files.map(path / file.name)
+                self.vector_files[file.name.removeprefix(VECTORS_PREFIX)] = (file, partial(data.slice, 0))
                 self._sizes.append((path / file.name, file.size))
 
     def check_sizes(self, files: FileSystem) -> None:
@@ -465,9 +482,7 @@ class LiveSegment:
 def open_segment(files: FileSystem, directory: Path, entry: SegmentEntry, cache: ColumnCache) -> Segment:
     """Open the segment of a manifest entry. Raises ShardFailed if it is corrupt or has an unsupported format."""
     target = directory / segment_name(entry.number)
-    if not OLDEST_SEGMENT_FORMAT <= entry.format <= NEWEST_SEGMENT_FORMAT:
-        known = f"formats {OLDEST_SEGMENT_FORMAT} to {NEWEST_SEGMENT_FORMAT}"
-        raise ShardFailed(f"{target} has format {entry.format}; this version reads {known}")
+    check_format(entry, target)
     for file in entry.files:
         path = target / file.name
         if not files.exists(path) or files.size(path) != file.size:
@@ -502,6 +517,13 @@ def open_segment(files: FileSystem, directory: Path, entry: SegmentEntry, cache:
         return segment
     except (pa.ArrowException, msgspec.MsgspecError) as error:
         raise ShardFailed(f"{target} is damaged: {error}") from error
+
+
+def check_format(entry: SegmentEntry, target: Path) -> None:
+    """Raise ShardFailed if this version cannot read the segment."""
+    if not OLDEST_SEGMENT_FORMAT <= entry.format <= NEWEST_SEGMENT_FORMAT:
+        known = f"formats {OLDEST_SEGMENT_FORMAT} to {NEWEST_SEGMENT_FORMAT}"
+        raise ShardFailed(f"{target} has format {entry.format}; this version reads {known}")
 
 
 def read_deletes(files: FileSystem, directory: Path, entry: SegmentEntry) -> BitMap | None:

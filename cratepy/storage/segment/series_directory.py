@@ -14,7 +14,6 @@ The directory includes deleted rows. See decision 0108.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from functools import cached_property
 from typing import Any, Final
 
 import msgspec
@@ -22,6 +21,7 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy.decoders import make_msgpack_decoder
+from cratepy.storage.io.lazy import LazyAttribute
 from cratepy.storage.segment.blocks import Layout
 from cratepy.storage.segment.directory_pages import NumberList, Page, PagedList, PageFile, StringList
 from cratepy.types.arrow import stored_type
@@ -216,13 +216,13 @@ class SeriesDirectory:
         #: By source, the latest type of a layout that was found to be the stored one.
         self._checked_types: dict[str, DataType] = {}
 
-    @cached_property
+    @LazyAttribute
     def entry(self) -> SeriesEntry | None:
         """The series in the contents, or None if the file has only other things."""
         entry: SeriesEntry | None = _decode_contents(self.file.read_contents()).series
         return entry
 
-    @cached_property
+    @LazyAttribute
     def _series(self) -> SeriesEntry:
         assert self.entry is not None
         return self.entry

@@ -24,6 +24,7 @@ from cratepy.storage.chunks.dictionary_codes import Codes, has_codes, read_codes
 from cratepy.storage.chunks.encoding import ColumnChunk, Encoding
 from cratepy.storage.chunks.string_ranges import ReadStrings
 from cratepy.storage.chunks.unpacked_chunks import UnpackedChunks
+from cratepy.storage.cold.read_ahead import ColdColumns
 from cratepy.storage.io.hashing import checksum_of
 from cratepy.storage.rows.cells import CellReader, cast_stored_column, cell_reader, read_null
 from cratepy.storage.segment.derived_chunks import DERIVATIONS
@@ -50,7 +51,18 @@ class SegmentDamaged(ShardFailed):
 class StoredColumns:
     """The mapped ``columns`` file of a segment and its schema, shared by all its blocks."""
 
-    __slots__ = ("cache", "column_indexes", "data", "has_valid_utf8", "key", "own_schema", "path", "schema", "unpacked")
+    __slots__ = (
+        "cache",
+        "cold",
+        "column_indexes",
+        "data",
+        "has_valid_utf8",
+        "key",
+        "own_schema",
+        "path",
+        "schema",
+        "unpacked",
+    )
 
     def __init__(
         self,
@@ -61,6 +73,7 @@ class StoredColumns:
         cache: ColumnCache,
         key: object,
         has_sound_texts: bool,
+        cold: ColdColumns | None = None,
     ) -> None:
         self.data = data
         self.schema = schema
@@ -68,6 +81,10 @@ class StoredColumns:
         self.cache = cache
         self.key = key
         self.unpacked = UnpackedChunks(data, cache, key)
+        #: Set if the file is in a repository. ``data`` is then empty, and all chunks come through ``unpacked``.
+        self.cold = cold
+        if cold is not None:
+            self.unpacked.read_through(cold.read, cold.plain_offsets)
         self.has_valid_utf8 = has_sound_texts
         #: The index of each source among a block's column chunks.
         self.column_indexes: Mapping[str, int] = {name: column_index for column_index, name in enumerate(schema.names)}
@@ -80,7 +97,13 @@ class StoredColumns:
             return self
         schema = pa.schema([*self.schema, *pa.ipc.read_schema(pa.py_buffer(own_schema))])
         extended = StoredColumns(
-            self.data, schema, path=self.path, cache=self.cache, key=self.key, has_sound_texts=self.has_valid_utf8
+            self.data,
+            schema,
+            path=self.path,
+            cache=self.cache,
+            key=self.key,
+            has_sound_texts=self.has_valid_utf8,
+            cold=self.cold,
         )
         extended.own_schema = own_schema
         return extended
@@ -118,14 +141,19 @@ class StoredBlock:
         #: The cell readers that read in place, by source. Beyond ``BLOCK_READERS_MAX``, readers go into the node's
         #: cache. The reader of a packed chunk is here only while the chunk is cached.
         self.readers: dict[str, CellReader] = {}
-        #: 1 for each column chunk whose checksum has been verified.
-        self._checked = bytearray(len(chunks))
+        #: 1 for each column chunk whose checksum has been verified. A cold one is verified whenever it is fetched.
+        self._checked = bytearray([columns.cold is not None]) * len(chunks)
         #: Cached UTF-8 validity by column index. Used only for segments that do not guarantee it.
         self._valid_utf8: dict[int, bool] = {}
 
     @property
     def schema(self) -> pa.Schema:
         return self._columns.schema
+
+    @property
+    def is_cold(self) -> bool:
+        """Return True if reading a chunk may have to wait for a repository."""
+        return self._columns.cold is not None
 
     @property
     def raw_bytes(self) -> int:

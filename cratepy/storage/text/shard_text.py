@@ -23,6 +23,7 @@ from cratepy.model.catalog.full_text import TextQuery
 from cratepy.storage.io.filesystem import FileSystem
 from cratepy.storage.operations import SearchRequest
 from cratepy.storage.segment.blocks import BEST_COMPRESSION, Layout
+from cratepy.storage.segment.cold_segments import ColdSegments
 from cratepy.storage.segment.segment import LiveSegment, Segment, segment_name
 from cratepy.storage.segment.stored_blocks import SegmentDamaged
 from cratepy.storage.text.building import build_text_index
@@ -69,7 +70,32 @@ class ShardText:
         self._view: TextView | None = None
         #: The cached query builders, with the view and the layout that they were made for.
         self._cached_builders: tuple[TextView, Layout, QueryBuilders] | None = None
+        #: True if the view links a cold file that the cache no longer counts.
+        self._has_evicted_files = False
         remove_left_overs(files, directory)
+
+    def read_from(self, cold: ColdSegments) -> None:
+        """Take the text indexes of cold segments from the cache. A view is closed when one of its files is evicted."""
+        self._maker.cold = cold, self._on_evicted
+
+    @property
+    def is_opening(self) -> bool:
+        """Return True while a view is being made, which for a cold copy may wait for the repository."""
+        return self._lock.locked()
+
+    def _on_evicted(self) -> None:
+        # The evicting thread may be making the view of another shard, so it must not wait for this one.
+        self._has_evicted_files = True
+        if self._lock.acquire(blocking=False):
+            try:
+                self._drop_view()
+            finally:
+                self._lock.release()
+
+    def _drop_view(self) -> None:
+        self._view = self._cached_builders = None
+        self._has_evicted_files = False
+        self._maker.close()
 
     def add_index(
         self, segment: Segment, layout: Layout, other_segments: Sequence[LiveSegment], *, check: Callable[[], None]
@@ -213,6 +239,8 @@ class ShardText:
                     raise
                 except OSError as error:
                     raise TextIndexFailed(f"the view of {self._directory} cannot be made: {error}") from error
+                if self._has_evicted_files:
+                    self._drop_view()  # This search keeps its searcher.
         return view
 
     def forget(self, numbers: set[int]) -> None:
@@ -240,5 +268,4 @@ class ShardText:
         with _open_lock:
             _open_views.discard(self)
         with self._lock:
-            self._view = self._cached_builders = None
-            self._maker.close()
+            self._drop_view()

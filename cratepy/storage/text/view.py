@@ -20,7 +20,8 @@ import dataclasses
 import itertools
 import os
 import shutil
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -32,7 +33,8 @@ from cratepy.caches import Cache, CacheName
 from cratepy.functions.analysis.index_analyzers import get_analyzer
 from cratepy.records import dataclass
 from cratepy.storage.io.filesystem import FileSystem
-from cratepy.storage.segment.segment import LiveSegment, segment_name
+from cratepy.storage.segment.cold_segments import ColdSegments
+from cratepy.storage.segment.segment import LiveSegment, Segment, segment_name
 from cratepy.storage.segment.stored_blocks import SegmentDamaged
 from cratepy.storage.text.failures import TextIndexFailed, translating_errors
 from cratepy.storage.text.formats import (
@@ -97,6 +99,8 @@ class ViewMaker:
         #: The index metadata of each segment whose files have been verified, by segment number.
         self._checked: dict[int, TextMeta] = {}
         self._view_directory: _ViewDirectory | None = None
+        #: For a cold copy, its files, and what to call when the cache evicts one that a view has linked.
+        self.cold: tuple[ColdSegments, Callable[[], None]] | None = None
         #: The reason why the last call fell back to per-segment searchers, or None.
         self.view_failure: str | None = None
 
@@ -141,6 +145,10 @@ class ViewMaker:
         """Return a segment's index metadata, verifying the checksums of its text files on first use."""
         segment = live.segment
         meta = self._checked.get(segment.number)
+        if meta is None and segment.cold is not None and self.cold is not None:
+            meta = self._checked[segment.number] = decode_meta(
+                self.cold[0].read_file(segment.entry, META).to_pybytes(), META
+            )
         if meta is None:
             target = self._directory / segment_name(segment.number)
             for entry in segment.entry.files:
@@ -155,13 +163,23 @@ class ViewMaker:
             self._checked[segment.number] = meta
         return meta
 
+    def _link(self, segment: Segment, name: str, target: Path) -> None:
+        """Make a file of a segment available at the operating system's path ``target``."""
+        if segment.cold is None or self.cold is None:
+            link_or_copy(self._files, self._directory / segment_name(segment.number) / name, target)
+            return
+        files, on_evicted = self.cold
+        file = files.find_file(segment.entry, name)
+        files.reader.use_file(file, partial(link_or_copy, self._files, target=target))
+        files.reader.cache.watch(file.cache_key, on_evicted)
+
     def _open_combined(self, segments: Sequence[LiveSegment], metas: dict[int, TextMeta]) -> SearchableGroup:
         """Open all indexed segments with a single searcher that skips deleted rows."""
         widest = max(metas.values(), key=lambda meta: len(meta.fields))
         if self._view_directory is not None and self._view_directory.fields != widest.fields:
             self.close()
         if self._view_directory is None:
-            self._view_directory = _ViewDirectory(self._files, self._directory, widest)
+            self._view_directory = _ViewDirectory(self._files, self._directory, widest, self._link)
         try:
             searcher = self._view_directory.update([segments[ordinal] for ordinal in metas])
         except BaseException:
@@ -172,7 +190,7 @@ class ViewMaker:
 
     def _open_single_segment(self, live: LiveSegment, ordinal: int, meta: TextMeta) -> SearchableGroup:
         """Open one segment with its own searcher, which does not skip deleted rows."""
-        view_files = _ViewDirectory(self._files, self._directory, meta)
+        view_files = _ViewDirectory(self._files, self._directory, meta, self._link)
         try:
             searcher = view_files.update([LiveSegment(live.segment, None, 0)])
         finally:
@@ -239,9 +257,11 @@ def _are_distinct(bases: Sequence[int], rows: Sequence[int]) -> bool:
 class _ViewDirectory:
     """The directory of a view and the tantivy index opened on it."""
 
-    def __init__(self, files: FileSystem, directory: Path, widest: TextMeta) -> None:
+    def __init__(
+        self, files: FileSystem, directory: Path, widest: TextMeta, link: Callable[[Segment, str, Path], None]
+    ) -> None:
         self.fields = widest.fields
-        self._files = files
+        self._link = link
         self._directory = directory
         self._widest = widest
         self._path = view_directory(files, directory)
@@ -280,9 +300,8 @@ class _ViewDirectory:
             segment = live.segment
             one = ViewSegment(segment.number, segment.rows, live.deleted, 0)
             if segment.number not in self._linked:
-                source = self._directory / segment_name(segment.number)
                 for extension in EXTENSIONS:
-                    link_or_copy(self._files, source / f"{PREFIX}{extension}", self._path / f"{one.stem}.{extension}")
+                    self._link(segment, f"{PREFIX}{extension}", self._path / f"{one.stem}.{extension}")
             generation, opstamp = self._linked.get(segment.number, (-1, 0))
             if live.deletes is not None and live.deleted and generation != live.generation:
                 # Never reuse a file name, because tantivy caches memory maps by path.

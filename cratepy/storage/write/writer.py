@@ -25,6 +25,7 @@ from cratepy.errors import (
     ShardFailed,
     StaleRouting,
 )
+from cratepy.model.catalog.table_blocks import check_not_cold
 from cratepy.storage.buffer.write_buffer import WriteBuffer
 from cratepy.storage.core.shard_core import ShardCore
 from cratepy.storage.io.filesystem import is_disk_full
@@ -224,7 +225,7 @@ class ShardWriter:
             primary_term != core.history.primary_term
             or not role.is_primary
             or role.writes_blocked_until
-            or core.layout.is_sealed
+            or core.layout.refuses_writes
         ):
             self._begin_term(primary_term)
 
@@ -252,6 +253,7 @@ class ShardWriter:
             raise StaleRouting(f"primary term {primary_term} is over: {core} is at {core.history.primary_term}")
         if core.layout.is_sealed:
             raise StaleRouting(f"{core} is being replaced by shards of another number")
+        check_not_cold(core.layout.definition)
         if core.role.writes_blocked_until:
             if core.clock.monotonic() < core.role.writes_blocked_until:
                 raise StaleRouting(f"{core} is being handed over to another node")

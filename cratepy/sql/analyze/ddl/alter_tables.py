@@ -29,6 +29,7 @@ from cratepy.model.cluster.commands import (
     AlterTableSettings,
     ChangeTable,
     Command,
+    MovePartition,
     RenameTable,
     RerouteShard,
     SwapTables,
@@ -67,7 +68,7 @@ def alter_table(
         node.name, _table_block_operation(node.action, names), is_local=node.action in ("set", "reset", "reroute")
     )
     partition = partition_uuid(context, table, node.partition) if node.partition else ""
-    if partition and node.action not in ("set", "reset", "open", "close", "reroute"):
+    if partition and node.action not in ("set", "reset", "open", "close", "reroute", "move"):
         raise UnsupportedFeature("PARTITION cannot be used here: columns and constraints belong to the whole table")
     match node.action:
         case "add":
@@ -100,6 +101,10 @@ def alter_table(
             return rewrites.change_index(context, node, table)
         case "set" | "reset":
             return _change_settings(context, node, table, partition)
+        case "move":
+            if not partition:
+                raise SQLParseError("MOVE TO needs a PARTITION clause: only partitions can be cold")
+            return MovePartition(table_uuid=partition, repository=node.names[0] if node.names else None)
         case "reroute":
             return _reroute(context, node, table, partition)
         case "open" | "close" if partition:
@@ -179,7 +184,7 @@ def _reroute(
 def _table_block_operation(action: str, settings: Sequence[str]) -> str:
     """Return the operation name under which this ALTER TABLE action is checked against table blocks."""
     if action not in ("set", "reset"):
-        return "ALTER SPACE" if action == "reroute" else "ALTER"
+        return "ALTER SPACE" if action in ("reroute", "move") else "ALTER"
     if all(name.startswith("blocks.") for name in settings):
         return "ALTER BLOCKS"
     freeing = ("number_of_replicas", "routing.", "retention.", "refresh.every")

@@ -92,6 +92,11 @@ def _parse_action(cursor: Cursor, name: tuple[str, ...]) -> AlterTableNode:
     if cursor.take_words("owner", "to"):
         is_own = any(map(cursor.take, ("current_user", "current_role", "session_user")))
         return AlterTableNode(name=name, action="owner", names=() if is_own else (cursor.any_word(),))
+    if cursor.take_words("move", "to"):
+        if cursor.take("local"):
+            return AlterTableNode(name=name, action="move")
+        cursor.expect("repository")
+        return AlterTableNode(name=name, action="move", names=(cursor.identifier(),))
     if cursor.take("reroute"):
         return _parse_reroute(cursor, name)
     raise cursor.error()

@@ -1,0 +1,52 @@
+"""Defines what a partition records while its rows are in a repository, or on their way there or back.
+
+::
+
+    local ─► uploading ─► cold ─► downloading ─► replicating ─► local
+                                        ▲───────────────┘ a shard is lost before it has replicas
+
+The partition refuses writes in all four phases. Decision 0117 has the protocol.
+"""
+
+from __future__ import annotations
+
+from typing import Final, Literal
+
+import msgspec
+
+ColdPhase = Literal["uploading", "cold", "downloading", "replicating"]
+
+CACHE_SIZE: Final = "cluster.cold.cache_size"
+INGEST_COLD_REPOSITORY: Final = "ingest.cold_repository"
+
+
+class ColdTier(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=True):
+    """The files of a partition in a repository, and the progress of its move."""
+
+    repository: str
+    #: Names the folder of the files. Every move to a repository has a new one.
+    id: str
+    #: The name under which this partition uses them. It is ``id`` unless the partition was restored from a snapshot.
+    holder: str
+    phase: ColdPhase
+    #: The encoded manifest of each shard, or nothing while it is not uploaded. Once set, it never changes.
+    manifests: tuple[bytes, ...]
+    #: The size of the uploaded files.
+    size_bytes: int = 0
+    #: While downloading, the allocation id of the copy that has each shard's files on its disk.
+    downloaded: tuple[str, ...] = ()
+    #: When the latest move began, and why it does not get on.
+    since_ms: int = 0
+    problem: str = ""
+
+    @property
+    def is_remote(self) -> bool:
+        """True if each shard has a single copy, which any node can make from the manifest."""
+        return self.phase in ("cold", "downloading")
+
+
+class ColdRelease(msgspec.Struct, frozen=True, gc=False):
+    """Cold files that a partition no longer uses, which the master still has to tell their repository."""
+
+    repository: str
+    id: str

@@ -1,0 +1,124 @@
+"""Wires together what a node does for cold partitions. This is the package's entry point.
+
+::
+
+    MOVE TO, or a policy ─► cluster state ─► transfers (the nodes of the primaries) ◄─► repository
+    a cold partition is dropped or local again ─► cluster state ─► releases (the master) ─► repository
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING
+
+import trio
+
+from cratepy import limits
+from cratepy.background import Pause, Task
+from cratepy.cluster.metadata.cold_moves import find_next_phase
+from cratepy.cluster.service import until_state
+from cratepy.errors import StoreUnavailable
+from cratepy.model.catalog.cold_tier import CACHE_SIZE
+from cratepy.model.cluster.commands import AdvanceMoves
+from cratepy.model.cluster.state import ClusterState, TableState
+from cratepy.model.cluster.table_changes import TableFindings
+from cratepy.shards.cold.transfers import ShardTransfers
+from cratepy.shards.lifecycle.workers import Workers
+from cratepy.shards.snapshots.creation import other_than
+from cratepy.shards.snapshots.snapshot_service import SnapshotService
+from cratepy.storage.repository import cold_files
+from cratepy.storage.repository.object_store import ObjectMissing
+
+if TYPE_CHECKING:
+    from cratepy.cluster.service import ClusterService
+    from cratepy.storage.store import ShardStore
+
+
+class ColdService:
+    """Gives the node's cold copies their repositories, and runs the background tasks of moves and of the cache."""
+
+    def __init__(
+        self, *, cluster: ClusterService, store: ShardStore, workers: Workers, snapshots: SnapshotService
+    ) -> None:
+        self._cluster = cluster
+        self._reader = store.cold
+        self._workers = workers
+        self._repositories, self._cleaner = snapshots.repositories, snapshots.cleaner
+        self._transfers = ShardTransfers(cluster=cluster, store=store, workers=workers, snapshots=snapshots)
+        self._moving = TableFindings(_is_moving)
+        self._cold_ids = TableFindings(_find_cold_id)
+        #: The ids and the size of the cache that it was last tidied for.
+        self._tidied: tuple[frozenset[str], int] | None = None
+        self._reader.read_range = self._read_range
+        self._reader.while_waiting = workers.replace_waiting_thread
+
+    async def run(self) -> None:
+        """Run the background tasks until cancelled."""
+        tasks = self._cluster.tasks
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._transfers.run)
+            nursery.start_soon(tasks.repeat, Task.COLD_MOVES, self._advance_moves)
+            nursery.start_soon(tasks.repeat, Task.COLD_RELEASES, self._release_files)
+            await tasks.repeat(Task.COLD_CACHE, self._tidy_cache)
+
+    def _read_range(self, repository: str, name: str, start: int, size: int) -> bytes:
+        try:
+            return self._repositories.get_library(repository).store.read_range(name, start, size)
+        except ObjectMissing:
+            raise StoreUnavailable(f"[{repository}] does not find {name}") from None
+
+    async def _advance_moves(self) -> Pause:
+        """Take the steps that no report brings about: they wait for replicas, a snapshot or a lost node."""
+        state = self._cluster.state
+        tables = (state.tables[uuid] for uuid in self._moving.update(state.tables))
+        due = tuple(
+            table.definition.uuid
+            for table in tables
+            if table.definition.cold is not None and find_next_phase(state, table) != table.definition.cold.phase
+        )
+        if due:
+            await self._cluster.submit(AdvanceMoves(table_uuids=due))
+        return until_state(self._cluster, other_than(state))
+
+    async def _release_files(self) -> Pause:
+        releases, tasks = self._cluster.state.cold_releases, self._cluster.tasks
+        subjects = {f"repository [{one.repository}]": one.repository for one in releases.values()}
+        tasks.forget_other_subjects(Task.COLD_RELEASES, subjects)
+        errors = [
+            await tasks.try_once(Task.COLD_RELEASES, partial(self._release_in, name), subject)
+            for subject, name in subjects.items()
+        ]
+        if any(error is not None for error in errors):
+            return Pause(limits.REPOSITORY_OUTAGE_PAUSE_MAX_S)
+        return until_state(self._cluster, lambda state: bool(state.cold_releases))
+
+    async def _release_in(self, repository: str) -> None:
+        """Record the releases in a repository and clean it up. A postponed cleanup finds them there later."""
+        own = {holder: one for holder, one in self._cluster.state.cold_releases.items() if one.repository == repository}
+        library = await self._repositories.run_read(self._repositories.get_library, repository)
+        for holder, one in own.items():
+            await self._repositories.run_in_thread(cold_files.release, library.store, one.id, holder)
+        await self._cleaner.clean(repository)
+        await self._cluster.submit(AdvanceMoves(released=tuple(own)))
+
+    async def _tidy_cache(self) -> Pause:
+        state, cache = self._cluster.state, self._reader.cache
+        size = state.setting(CACHE_SIZE)
+        cache.configured_bytes = limits.COLD_CACHE_BYTES if size is None else max(int(size), 0)
+        wanted = frozenset(self._cold_ids.update(state.tables).values()), cache.configured_bytes
+        if state.version and wanted != self._tidied:
+            await self._workers.run_file_io(cache.keep_only, lambda: _list_cold_ids(self._cluster.state))
+            self._tidied = wanted
+        return until_state(self._cluster, other_than(state))
+
+
+def _is_moving(table: TableState) -> bool:
+    return table.definition.cold is not None and table.definition.cold.phase != "cold"
+
+
+def _find_cold_id(table: TableState) -> str:
+    return "" if table.definition.cold is None else table.definition.cold.id
+
+
+def _list_cold_ids(state: ClusterState) -> set[str]:
+    return set(map(_find_cold_id, state.tables.values()))

@@ -1,0 +1,335 @@
+"""Fetches ranges and whole files of cold partitions, checks them against their checksums, and caches them.
+
+No byte reaches a caller unchecked, whether it comes from the repository or from the cache. Whatever goes wrong, the
+error is ColdUnavailable, which says nothing about the data: the next attempt asks the repository again.
+
+A read that has to wait for the repository ends an attempt on the event loop (:mod:`cratepy.work_budget`).
+"""
+
+from __future__ import annotations
+
+import contextlib
+import threading
+from collections import deque
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import Future, wait
+from contextlib import AbstractContextManager
+from contextvars import ContextVar
+from functools import partial
+from pathlib import Path
+from typing import Final, NamedTuple, TypeVar
+
+import google_crc32c
+import pyarrow as pa
+
+from cratepy import limits
+from cratepy.errors import ColdUnavailable, CrateError
+from cratepy.records import dataclass
+from cratepy.storage.cold.cache import CacheKey, DiskCache
+from cratepy.storage.cold.request_pool import RequestPool
+from cratepy.storage.io.hashing import checksum_of
+from cratepy.work_budget import TOO_SLOW, spend_bytes
+
+_T = TypeVar("_T")
+
+#: Returns ``size`` bytes from ``start`` of an object, given (repository, object, start, size). Raises CrateError.
+ReadRange = Callable[[str, str, int, int], bytes]
+
+#: Opening a file of the cache takes about as long as unpacking this many bytes.
+_OPENING_COST_BYTES: Final = 64 * limits.KIB
+#: The first request for the head of a file, whose length only the head itself says.
+_HEAD_BYTES: Final = 4 * limits.KIB
+#: A request's own headers are about this large, so a smaller gap is always worth reading.
+_FREE_GAP_BYTES: Final = 512
+
+
+@dataclass(slots=True)
+class FetchCounts:
+    """What a node, or one phase of a query, has requested from repositories and found in the cache."""
+
+    requests: int = 0
+    fetched_bytes: int = 0
+    cache_hits: int = 0
+    failures: int = 0
+
+
+#: The counts of the phase that EXPLAIN ANALYZE is measuring.
+PROFILED_FETCHES: Final = ContextVar[FetchCounts | None]("profiled_fetches", default=None)
+#: Called before a read first waits for the repository, so that a scan can start the reads of its other shards.
+_ON_MISS: Final = ContextVar[Callable[[], None] | None]("on_cold_miss", default=None)
+_IS_AHEAD: Final = ContextVar("is_reading_ahead", default=False)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ColdFile:
+    """A file of a segment in a repository."""
+
+    repository: str
+    object_name: str
+    size: int
+    checksum: int
+    cache_key: CacheKey
+
+
+class Extent(NamedTuple):
+    """A range of a cold file that has a checksum of its own."""
+
+    file: ColdFile
+    offset: int
+    size: int
+    checksum: int
+
+    @property
+    def cache_key(self) -> CacheKey:
+        folder, name = self.file.cache_key
+        return folder, f"{name}-at-{self.offset}"
+
+
+def _read_nothing(repository: str, _name: str, _start: int, _size: int) -> bytes:
+    raise CrateError(f"this node cannot open repository [{repository}]")
+
+
+class ColdReader:
+    """Reads cold files for all shard copies of a node. Thread-safe. Every read raises ColdUnavailable."""
+
+    def __init__(self, cache: DiskCache, *, has_threads: bool) -> None:
+        self.cache = cache
+        self.counts = FetchCounts()
+        #: The node replaces these two. The second is entered while a thread waits for a repository.
+        self.read_range: ReadRange = _read_nothing
+        self.while_waiting: Callable[[], AbstractContextManager[object]] = contextlib.nullcontext
+        self._has_threads = has_threads
+        self._lock = threading.Lock()
+        self._pools: dict[str, RequestPool] = {}
+        self._listers = RequestPool(limits.COLD_LISTING_THREADS_MAX)
+        #: The requests under way, by the cache key of each extent that they bring.
+        self._running: dict[CacheKey, Future[dict[CacheKey, pa.Buffer]]] = {}
+
+    # --- ranges ---
+
+    def read(self, wanted: Extent, list_ahead: Callable[[], Sequence[Extent]] = tuple) -> pa.Buffer:
+        """Return an extent. If the cache lacks it, the extents of ``list_ahead`` are requested together with it."""
+        key = wanted.cache_key
+        is_intact = partial(_has_checksum, size=wanted.size, checksum=wanted.checksum)
+        if (data := self._read_cached(key, wanted.size, is_intact)) is not None:
+            return data
+        self._announce_miss()
+        future = self._request(wanted, list_ahead())
+        if (data := self._wait(wanted.file, future).get(key)) is None:
+            raise self._unavailable(wanted.file, f"its bytes at {wanted.offset} do not match their checksum")
+        return data
+
+    def read_head(self, file: ColdFile, measure: Callable[[pa.Buffer], tuple[int, bool]]) -> pa.Buffer:
+        """Return the start of a file. ``measure`` tells from some of it how long it is, and whether it is intact."""
+        key = file.cache_key[0], f"{file.cache_key[1]}-head"
+        if (data := self._read_cached(key, _HEAD_BYTES, lambda head: measure(head)[1])) is not None:
+            return data
+        self._announce_miss()
+        for _ in range(limits.COLD_READ_ATTEMPTS):
+            head = self._wait(file, self._request_piece(file, 0, min(_HEAD_BYTES, file.size)))
+            if len(head) < (size := measure(pa.py_buffer(head))[0]) <= file.size:
+                head += self._wait(file, self._request_piece(file, len(head), size - len(head)))
+            if measure(data := pa.py_buffer(head[:size]))[1]:
+                self.cache.put(key, head[:size])
+                return data
+        raise self._unavailable(file, "its first bytes do not match their checksum")
+
+    def _read_cached(self, key: CacheKey, size: int, is_intact: Callable[[pa.Buffer], bool]) -> pa.Buffer | None:
+        self._load_cache()
+        if (path := self.cache.find(key)) is None:
+            return None
+        spend_bytes(_OPENING_COST_BYTES + size)
+        with contextlib.suppress(OSError):
+            if is_intact(data := pa.py_buffer(self.cache.files.read(path))):
+                self._count_hit()
+                return data
+        self.cache.discard(key)
+        return None
+
+    def _request(self, wanted: Extent, ahead: Sequence[Extent]) -> Future[dict[CacheKey, pa.Buffer]]:
+        """Request the extents that are not under way yet, and return the request that brings the wanted one."""
+        started = []
+        with self._lock:
+            by_key = {one.cache_key: one for one in (wanted, *ahead)}
+            for run in _join_extents([one for key, one in by_key.items() if key not in self._running]):
+                future = Future[dict[CacheKey, pa.Buffer]]()
+                self._running.update(dict.fromkeys((one.cache_key for one in run), future))
+                started.append((future, run))
+            awaited = self._running[wanted.cache_key]
+        for future, run in sorted(started, key=lambda one: one[0] is not awaited):
+            future.add_done_callback(partial(self._forget, run))
+            self._count_request(run[-1].offset + run[-1].size - run[0].offset)
+            self._get_pool(run[0].file).submit(future, partial(self._fetch_run, run))
+        return awaited
+
+    def _forget(self, run: Sequence[Extent], _future: object) -> None:
+        with self._lock:
+            for extent in run:
+                del self._running[extent.cache_key]
+
+    def _fetch_run(self, run: Sequence[Extent]) -> dict[CacheKey, pa.Buffer]:
+        """Fetch neighbouring extents with one request, and cache and return those that are intact."""
+        found: dict[CacheKey, pa.Buffer] = {}
+        for attempt in range(limits.COLD_READ_ATTEMPTS):
+            start, size = run[0].offset, run[-1].offset + run[-1].size - run[0].offset
+            if attempt:
+                self._count_request(size)
+            reply = self._fetch(run[0].file, start, size)
+            for one in run:
+                data = reply[one.offset - start : one.offset - start + one.size]
+                if _has_checksum(buffer := pa.py_buffer(data), size=one.size, checksum=one.checksum):
+                    self.cache.put(one.cache_key, data)
+                    found[one.cache_key] = buffer
+            if not (run := [one for one in run if one.cache_key not in found]):
+                break
+        return found
+
+    # --- whole files ---
+
+    def map(self, file: ColdFile) -> pa.Buffer:
+        """Return a whole file as a memory map of its copy in the cache."""
+        return self.use_file(file, self.cache.files.map)
+
+    def use_file(self, file: ColdFile, use: Callable[[Path], _T]) -> _T:
+        """Return what ``use`` makes of the path of a verified copy of a file. The path may be gone afterwards."""
+        spend_bytes(TOO_SLOW)
+        self._load_cache()
+        if (path := self.cache.find(file.cache_key)) is not None:
+            with contextlib.suppress(OSError):
+                if _has_checksum(self.cache.files.map(path), size=file.size, checksum=file.checksum):
+                    self._count_hit()
+                    return use(path)
+            self.cache.discard(file.cache_key)
+        self._announce_miss()
+        temporary = None
+        try:
+            temporary = self.cache.make_temporary(file.cache_key)
+            if not any(self._download(file, temporary) for _ in range(limits.COLD_READ_ATTEMPTS)):
+                raise self._unavailable(file, "it does not match its checksum")
+            result = use(temporary)
+            self.cache.adopt(file.cache_key, temporary, file.size)
+        except OSError as error:
+            raise self._unavailable(file, f"the cache on this node's disk cannot take it: {error}") from error
+        finally:
+            if temporary is not None:
+                self.cache.remove_file(temporary)
+        return result
+
+    def _download(self, file: ColdFile, target: Path) -> bool:
+        """Fetch a file with several requests at a time, write it, and return True if it is intact."""
+        step, checksum = limits.COLD_REQUEST_BYTES_MAX, 0
+        starts, running = deque(range(0, file.size, step)), deque[Future[bytes]]()
+        with contextlib.closing(self.cache.files.create(target)) as written:
+            while starts or running:
+                while starts and len(running) * step < limits.COLD_READ_AHEAD_BYTES_MAX:
+                    start = starts.popleft()
+                    running.append(self._request_piece(file, start, min(step, file.size - start)))
+                written.write(piece := self._wait(file, running.popleft()))
+                checksum = google_crc32c.extend(checksum, piece)
+        return (self.cache.files.size(target), checksum) == (file.size, file.checksum)
+
+    def _request_piece(self, file: ColdFile, start: int, size: int) -> Future[bytes]:
+        self._count_request(size)
+        return self._get_pool(file).submit(Future[bytes](), partial(self._fetch, file, start, size))
+
+    # --- several shards ---
+
+    @contextlib.contextmanager
+    def reading_ahead(self, list_reads: Callable[[], Sequence[Callable[[], object]]]) -> Iterator[None]:
+        """Start some reads on other threads as soon as the ``with`` block has to wait for the repository.
+
+        They only fill the caches, so their results and errors are dropped, as are those that have not begun by the
+        end of the block.
+        """
+        futures: list[Future[object]] = []
+
+        def run(read: Callable[[], object], counts: FetchCounts | None) -> object:
+            _IS_AHEAD.set(True)
+            PROFILED_FETCHES.set(counts)
+            return read()
+
+        def start() -> None:
+            for read in list_reads() if self._has_threads and not futures else ():
+                futures.append(self._listers.submit(Future[object](), partial(run, read, PROFILED_FETCHES.get())))
+
+        token = _ON_MISS.set(start)
+        try:
+            yield
+        finally:
+            _ON_MISS.reset(token)
+            for future in futures:
+                future.cancel()
+
+    # --- requests ---
+
+    def _load_cache(self) -> None:
+        if not self.cache.is_loaded:
+            spend_bytes(TOO_SLOW)
+            self.cache.load()
+
+    def _announce_miss(self) -> None:
+        spend_bytes(TOO_SLOW)
+        if (on_miss := _ON_MISS.get()) is not None:
+            on_miss()
+
+    def _get_pool(self, file: ColdFile) -> RequestPool:
+        threads = limits.COLD_REQUESTS_MAX if self._has_threads else 0
+        return self._pools.get(file.repository) or self._pools.setdefault(file.repository, RequestPool(threads))
+
+    def _fetch(self, file: ColdFile, start: int, size: int) -> bytes:
+        return self.read_range(file.repository, file.object_name, start, size)
+
+    def _wait(self, file: ColdFile, future: Future[_T]) -> _T:
+        """Return the result of a request, for which it waits as long as the repository answers any."""
+        pool = self._get_pool(file)
+        with contextlib.nullcontext() if future.done() or _IS_AHEAD.get() else self.while_waiting():
+            while not future.done():
+                successes = pool.successes
+                wait([future], limits.COLD_STALLED_WAIT_S if pool.stalled_at == successes else limits.COLD_SILENCE_S)
+                if not future.done() and pool.successes == successes:
+                    pool.stalled_at = successes
+                    pool.fail_waiting(CrateError("the repository does not answer"))
+                    raise self._unavailable(file, "the repository does not answer")
+        try:
+            return future.result()
+        except CrateError as error:
+            raise self._unavailable(file, error.message) from None
+
+    def _unavailable(self, file: ColdFile, reason: str) -> ColdUnavailable:
+        self.counts.failures += 1
+        return ColdUnavailable(
+            f"A cold partition cannot be read from repository [{file.repository}] at the moment; try again later. "
+            f"{file.object_name}: {reason}"
+        )
+
+    def _count_request(self, size: int) -> None:
+        for counts in filter(None, (self.counts, PROFILED_FETCHES.get())):
+            counts.requests += 1
+            counts.fetched_bytes += size
+
+    def _count_hit(self) -> None:
+        for counts in filter(None, (self.counts, PROFILED_FETCHES.get())):
+            counts.cache_hits += 1
+
+
+def _has_checksum(data: pa.Buffer, *, size: int, checksum: int) -> bool:
+    return bool(data.size == size and checksum_of(data) == checksum)
+
+
+def _join_extents(extents: Sequence[Extent]) -> list[list[Extent]]:
+    """Group extents into runs of neighbours, each of which is worth one request. Files keep their order."""
+    by_file: dict[CacheKey, list[Extent]] = {}
+    for extent in extents:
+        by_file.setdefault(extent.file.cache_key, []).append(extent)
+    runs: list[list[Extent]] = []
+    for own in by_file.values():
+        start = end = wanted = 0
+        for extent in sorted(own, key=lambda one: one.offset):
+            size, gaps = extent.offset + extent.size - start, extent.offset - start - wanted
+            is_near = extent.offset - end <= _FREE_GAP_BYTES or gaps * limits.COLD_GAP_PARTS <= wanted + extent.size
+            if not wanted or not is_near or size > limits.COLD_REQUEST_BYTES_MAX:
+                runs.append([])
+                start, wanted = extent.offset, 0
+            runs[-1].append(extent)
+            end, wanted = extent.offset + extent.size, wanted + extent.size
+    return runs

@@ -1,0 +1,186 @@
+"""Uploads the files of cold partitions, and records in the repository who uses them.
+
+  cold/<id>/<shard>/<segment>/<file>-<size>-<checksum>   the unchanged segment files of one move
+  cold/<id>/<shard>/contents-<checksum>                  the table's definition and the shard's manifest
+  holds/<id>/<holder>, holds/<id>/index                  the partitions that were restored from those files
+  released/<id>.<holder>                                 says that a holder will never read them again
+  dropped/cold-<holder>                                  says that a cleanup is due
+
+The partition that was moved is a holder too, under the ``<id>`` itself. Files are deleted only if *every* holder has
+released them and no snapshot lists them. A listing that omits something therefore keeps files, and never frees them.
+Holders are taken from both the listing and the index, so neither has to be complete. Earlier versions do not look
+into these folders.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Collection, Iterable, Iterator
+from typing import Final
+
+import google_crc32c
+import msgspec
+
+from cratepy import limits
+from cratepy.decoders import make_msgpack_decoder
+from cratepy.errors import RepositoryFailed, StoreUnavailable
+from cratepy.model.catalog.schema import TableDefinition
+from cratepy.storage.manifest import Manifest, encode_payload
+from cratepy.storage.repository.envelope import decode_envelope, encode_envelope
+from cratepy.storage.repository.layout import (
+    COLD,
+    DROPPED,
+    ID,
+    MARK,
+    data_names,
+    encode_cold_contents,
+    note_name,
+    shard_folder,
+    snapshot_id_of,
+)
+from cratepy.storage.repository.object_store import ObjectDamaged, ObjectMissing, ObjectStore, StoredObject
+from cratepy.storage.repository.transfer import Pace, ShardFile, open_file, send_file
+
+HOLDS: Final = "holds"
+RELEASED: Final = "released"
+#: The name of a mark that asks for a cleanup.
+CLEANUP_MARK: Final = re.compile(f"{DROPPED}/cold-{ID}")
+
+_RELEASE: Final = re.compile(rf"{RELEASED}/(?P<id>{ID})\.(?P<holder>{ID})")
+_FILE: Final = re.compile(
+    rf"{COLD}/{ID}/\d+/(?:contents|[0-9a-f]{{8}}(?:-[0-9a-f]{{8}})*/[^/]+-\d+)-[0-9a-f]{{8}}(?:\.tmp-{ID}-\d+)?"
+)
+_HOLD: Final = re.compile(rf"{HOLDS}/{ID}/(?:(?P<holder>{ID})|index)(?P<unfinished>\.tmp-{ID}-\d+)?")
+_HOLDERS: Final = b"CRPYHOLD"
+_decode_holders: Final = make_msgpack_decoder(tuple[str, ...])
+
+
+def to_cold_manifest(manifest: Manifest, cold_id: str) -> Manifest:
+    """Return the manifest of a flushed shard as a cold copy has it.
+
+    Tombstones stay behind, so a subscriber that has not seen all deletes by then copies the partition again.
+    """
+    return msgspec.structs.replace(
+        manifest, cold_id=cold_id, local_checkpoint=manifest.max_seq_no, tombstones=None, deletes_known_from=None
+    )
+
+
+def upload_file(
+    store: ObjectStore, file: ShardFile, read: Callable[[], Iterable[bytes]], *, may_exist: bool, pace: Pace
+) -> None:
+    """Make sure that the repository has a file intact, by reading it back. Raises RepositoryFailed and ShardFailed."""
+    if may_exist and _is_intact(store, file, pace):
+        return
+    for _ in range(limits.COLD_READ_ATTEMPTS):
+        send_file(store, file, read(), pace=pace)
+        if _is_intact(store, file, pace):
+            return
+    raise StoreUnavailable(f"{file.object} was uploaded, but the repository does not return it intact")
+
+
+def _is_intact(store: ObjectStore, file: ShardFile, pace: Pace) -> bool:
+    reader = open_file(store, file)
+    try:
+        while not reader.is_done:
+            pace(len(reader.read()))
+    except ObjectDamaged:
+        return False
+    return True
+
+
+def describe_shard(store: ObjectStore, table: TableDefinition, manifest: Manifest) -> None:
+    """Store a cold shard's manifest and columns beside its files, so that the repository alone explains them."""
+    data = encode_cold_contents(table.make_standalone(), manifest)
+    store.put(_contents_name(manifest), [data], len(data))
+
+
+def _contents_name(manifest: Manifest) -> str:
+    return f"{shard_folder(manifest)}/contents-{google_crc32c.value(encode_payload(manifest)):08x}"
+
+
+def remove_other_uploads(store: ObjectStore, manifest: Manifest) -> None:
+    """Delete what other attempts have uploaded for a shard. The cluster state must have this manifest for good."""
+    needed = {_contents_name(manifest), *data_names(manifest).values()}
+    listed = store.names(shard_folder(manifest))
+    if names := [
+        one.name for one in listed if one.name not in needed and not one.is_linked and _FILE.fullmatch(one.name)
+    ]:
+        store.delete(names)
+
+
+def add_holder(store: ObjectStore, cold_id: str, holder: str, *, snapshot_key: str) -> None:
+    """Record that a partition uses the cold files of a snapshot. Raises RepositoryFailed if that has been dropped.
+
+    A cleanup reads the snapshots before the holders, and this does the reverse, so at least one sees the other.
+    """
+    store.put(f"{HOLDS}/{cold_id}/{holder}", [MARK], len(MARK))
+    for _ in range(limits.COLD_READ_ATTEMPTS):
+        if holder in (known := _read_index(store, cold_id)):
+            break
+        data = encode_envelope(_HOLDERS, sorted({holder, *known, *_list_holders(store, cold_id)}), is_compressed=False)
+        store.put(_index_name(cold_id), [data], len(data))
+    if _exists(store, note_name(DROPPED, snapshot_id_of(snapshot_key))) or not _exists(store, snapshot_key):
+        raise RepositoryFailed(f"{snapshot_key} is not in the repository any more")
+
+
+def release(store: ObjectStore, cold_id: str, holder: str) -> None:
+    """Record that a holder will never read the files again. Only its own cluster may say so."""
+    store.put(_release_name(cold_id, holder), [MARK], len(MARK))
+    store.put(f"{DROPPED}/cold-{holder}", [MARK], len(MARK))
+
+
+def list_unused(store: ObjectStore, in_snapshots: Collection[str]) -> Iterator[list[StoredObject]]:
+    """Yield the objects of the cold files that nobody uses, in groups that must be deleted one after another.
+
+    ``in_snapshots`` has the ids of the files that snapshots list, which must have been read before. The owner's
+    release goes last, so an interrupted cleanup is continued by the next.
+    """
+    marks: dict[str, dict[str, StoredObject]] = {}
+    for found in store.names(RELEASED):
+        if match := _RELEASE.fullmatch(found.name):
+            marks.setdefault(match["id"], {})[match["holder"]] = found
+    for cold_id, released in sorted(marks.items()):
+        if cold_id in in_snapshots or cold_id not in released:
+            continue
+        try:
+            holders = {cold_id, *_list_holders(store, cold_id), *_read_index(store, cold_id)}
+        except ObjectDamaged:
+            continue
+        if not all(_exists(store, _release_name(cold_id, holder)) for holder in sorted(holders)):
+            continue
+        for _ in range(limits.COLD_READ_ATTEMPTS):  # A listing may omit files.
+            yield [found for found in store.names(f"{COLD}/{cold_id}") if _FILE.fullmatch(found.name)]
+        yield [found for found in store.names(f"{HOLDS}/{cold_id}") if _HOLD.fullmatch(found.name)]
+        yield [found for holder, found in released.items() if holder != cold_id]
+        yield [released[cold_id]]
+
+
+def _list_holders(store: ObjectStore, cold_id: str) -> list[str]:
+    matches = (_HOLD.fullmatch(found.name) for found in store.names(f"{HOLDS}/{cold_id}"))
+    return [match["holder"] for match in matches if match and match["holder"] and not match["unfinished"]]
+
+
+def _read_index(store: ObjectStore, cold_id: str) -> tuple[str, ...]:
+    name, bytes_max = _index_name(cold_id), limits.SNAPSHOT_HEAD_BYTES_MAX
+    try:
+        data = store.get(name, bytes_max=bytes_max)
+    except ObjectMissing:
+        return ()
+    holders: tuple[str, ...] = decode_envelope(_HOLDERS, data, _decode_holders, name=name, bytes_max=bytes_max)
+    return holders
+
+
+def _exists(store: ObjectStore, name: str) -> bool:
+    try:
+        store.get(name, bytes_max=limits.SNAPSHOT_HEAD_BYTES_MAX)
+    except ObjectMissing:
+        return False
+    return True
+
+
+def _index_name(cold_id: str) -> str:
+    return f"{HOLDS}/{cold_id}/index"
+
+
+def _release_name(cold_id: str, holder: str) -> str:
+    return f"{RELEASED}/{cold_id}.{holder}"
