@@ -25,6 +25,7 @@ if TYPE_CHECKING:
     from cratepy.cluster.missing_nodes import MissingNode
     from cratepy.errors import CrateError
     from cratepy.shards.lifecycle.build_problems import CopyProblem
+    from cratepy.storage.cold.reader import ColdReader
     from cratepy.storage.repository.layout import SnapshotHead, Verification
     from cratepy.storage.shard import Shard
 
@@ -175,6 +176,8 @@ class LocalView:
     snapshot_verifications: Callable[[str], dict[str, Verification]]
     #: The shard copies of the whole cluster that cannot build segments.
     build_problems: Callable[[], Sequence[CopyProblem]] = field(default_factory=lambda: tuple)
+    #: The reader of cold partitions, for its counters and its cache.
+    cold_reader: ColdReader | None = None
     #: True if the statement queries no other node, so this node answers for the whole cluster.
     is_only_node_queried: bool = False
 

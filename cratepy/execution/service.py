@@ -535,6 +535,7 @@ class ExecutionService:
             conflicts=self._writes.conflicts.entries,
             progress=self.progress,
             data_path=str(self._store.path),
+            cold_reader=self._store.cold,
             recoveries=self._shards.replicator.recoveries,
             build_problems=self._shards.build_problems.list_all,
             disk_problem=lambda: self._cluster.problem,

@@ -90,6 +90,10 @@ def run_script(node, publisher):
         except SqlError as error:
             assert "An internal error occurred: RuntimeError" in error.message
     node.sql("ALTER TABLE saved SET (number_of_shards = 2)")
+    node.sql("CREATE TABLE aged (day int) CLUSTERED INTO 1 SHARDS PARTITIONED BY (day) WITH (number_of_replicas = 0)")
+    node.sql("INSERT INTO aged VALUES (1)")
+    for target in ("REPOSITORY r", "LOCAL"):
+        node.sql(f"ALTER TABLE aged PARTITION (day = 1) MOVE TO {target}")
 
     wait_for(node, "SELECT id FROM saved", [[5]])
     wait_for(node, "SELECT id FROM published", [[7]])

@@ -167,6 +167,7 @@ _TEMPLATES: dict[str, tuple[str, ...]] = {
     "DDL vault.shifts": (
         "ALTER TABLE [ONLY] vault.shifts [SET (refresh_interval = 5)|RESET (refresh_interval)]",
         "ALTER TABLE vault.shifts PARTITION (day = 1) [CLOSE|SET (refresh_interval = 5)|SET (number_of_shards = 2)]",
+        "ALTER TABLE vault.shifts PARTITION (day = 1) MOVE TO [LOCAL|REPOSITORY store]",
         f"CREATE SNAPSHOT store.made TABLE vault.shifts PARTITION (day = 1) WITH ({WAIT})",
         f"{_RESTORE} TABLE vault.shifts PARTITION (day = 2) WITH ({WAIT} [, ignore_unavailable = true])",
     ),

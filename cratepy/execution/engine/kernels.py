@@ -7,7 +7,6 @@ job was cancelled, which is one of the mechanisms that stop a running fragment.
 
 from __future__ import annotations
 
-from cratepy.storage.cold.reader import PROFILED_FETCHES
 import decimal
 import threading
 from collections import Counter
@@ -23,6 +22,7 @@ from cratepy.execution.engine.batch_sizes import BatchTooLarge, with_batch_check
 from cratepy.execution.engine.partitioning import take
 from cratepy.functions.kernel_utils import PartialResult, is_repeated, value_codes
 from cratepy.model.catalog.catalog_objects import UserFunction
+from cratepy.storage.cold.reader import PROFILED_FETCHES
 from cratepy.types.arrow import arrow_type, from_arrow, is_text, to_arrow
 from cratepy.types.data_types import DataType, TypeKind, decimal_digits, innermost
 from cratepy.types.memory_checks import batch_bytes_max

@@ -233,6 +233,9 @@ def background_checks(state: ClusterState, visible: ClusterState, now_ms: int) -
             if (delay := progress.delay) is not None and delay.cause != "working"
         ]
         yield _report(114, MEDIUM, "Retention should be able to remove old rows; see sys.retention.", delayed)
+    if tiers := [(one.definition.name, cold) for one in visible.tables.values() if (cold := one.definition.cold)]:
+        stuck = sorted({str(name) for name, cold in tiers if cold.problem})
+        yield _report(121, MEDIUM, "Partitions should be able to move between tiers; see sys.partition_tiers.", stuck)
     yield from _check_owners(state, visible, [table for table, _ in retained])
     if resizes := [one for one in list_resizes(state, visible) if one.percent is not None]:
         listed = [f"{one.definition.name} ({one.percent:.0f} % copied, {one.cause})" for one in resizes]
@@ -490,6 +493,13 @@ def _check_tasks(statuses: Mapping[Task, TaskStatus]) -> Check:
     return _report(104, HIGH, rule, failing)
 
 
+def _check_cold_files(view: SystemView) -> Iterator[Check]:
+    """Check what the scrubs of this node's cold copies have found, if it has any."""
+    if cold := [files for shard in view.local.shards() if (files := shard.cold) is not None]:
+        rule = "The repositories should have all files of cold partitions; see the node's log."
+        yield _report(105, HIGH, rule, sorted({files.repository for files in cold if files.problem}))
+
+
 def _node_check_rows(view: SystemView) -> Iterable[Row]:
     """Return this node's rows of ``sys.node_checks``."""
     local = view.local
@@ -512,7 +522,7 @@ def _node_check_rows(view: SystemView) -> Iterable[Row]:
             "passed": check.passed,
             "acknowledged": False,
         }
-        for check in (*checks, _check_tasks(local.task_statuses()))
+        for check in (*checks, _check_tasks(local.task_statuses()), *_check_cold_files(view))
     ]
 
 

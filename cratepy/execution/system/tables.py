@@ -16,6 +16,7 @@ from cratepy.execution.local_view import LocalView
 from cratepy.execution.system import (
     backups,
     checks,
+    cold_partitions,
     foreign,
     information_schema,
     ingest_counts,
@@ -70,6 +71,7 @@ PROVIDERS: Final[Mapping[RelationName, Provider]] = {
         ("sys", snapshots.PROVIDERS),
         ("sys", backups.PROVIDERS),
         ("sys", retention.PROVIDERS),
+        ("sys", cold_partitions.PROVIDERS),
         ("sys", object_conflicts.PROVIDERS),
         ("sys", ingest_counts.PROVIDERS),
         ("sys", schema_shards.PROVIDERS),

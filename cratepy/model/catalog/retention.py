@@ -1,4 +1,4 @@
-"""Parses the table settings ``retention.*``, which say when rows are deleted and partitions become read-only or cold."""
+"""Parses the table settings ``retention.*``, which say when rows expire and partitions become read-only or cold."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ _AGE: Final = re.compile(rf"\s*([1-9][0-9]{{0,4}})\s*({'|'.join(_UNIT_S)})s?\s*"
 
 @dataclass(frozen=True, slots=True)
 class RetentionPolicy:
-    """The ages, measured by the timestamp in ``column``, at which rows expire, become read-only and move to a repository.
+    """The ages, measured by the timestamp in ``column``, at which rows expire, become read-only and become cold.
 
     None means never.
     """

@@ -23,6 +23,7 @@ PER_NODE_TABLES: Final = frozenset(
     for name in (
         "background_tasks",
         "caches",
+        "cold_caches",
         "ingest_counts",
         "jobs",
         "jobs_log",

@@ -11,8 +11,9 @@ from __future__ import annotations
 from typing import Final
 
 from cratepy.errors import OperationOnInaccessibleRelation, PartitionBlocked
+from cratepy.model.catalog.names import quoted_name
 from cratepy.model.catalog.schema import TableDefinition
-from cratepy.model.catalog.sql_text import quote_literal, quoted_name
+from cratepy.model.catalog.sql_text import quote_literal
 
 _READS: Final = frozenset({"READ", "COPY TO", "REFRESH", "OPTIMIZE"})
 _WRITES: Final = frozenset({"INSERT", "UPDATE", "DELETE"})

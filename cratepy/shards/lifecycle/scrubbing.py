@@ -93,6 +93,8 @@ class Scrubber:
         name, number = shard.definition.name, shard.shard
         try:
             read = await trio.to_thread.run_sync(lambda: shard.scrub(pause=pause), limiter=self._thread)
+            if (cold := shard.cold) is not None and cold.problem:
+                logger.error("scrubbing cold shard [%s][%d]: %s", name, number, cold.problem)
             logger.debug("scrubbed shard [%s][%d]: %d bytes are intact", name, number, read)
         except (ShardFailed, StaleRouting) as error:
             if not shard.is_closing:

@@ -249,8 +249,9 @@ class ColdReader:
             return read()
 
         def start() -> None:
-            for read in list_reads() if self._has_threads and not futures else ():
-                futures.append(self._listers.submit(Future[object](), partial(run, read, PROFILED_FETCHES.get())))
+            if self._has_threads and not futures:
+                reads = (partial(run, read, PROFILED_FETCHES.get()) for read in list_reads())
+                futures.extend(self._listers.submit(Future[object](), read) for read in reads)
 
         token = _ON_MISS.set(start)
         try:

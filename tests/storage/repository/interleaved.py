@@ -123,6 +123,9 @@ class TurnStore:
     def pieces(self, name: str, size: int, *, start: int = 0) -> Iterator[bytes]:
         yield self.get(name, bytes_max=size)[start:]
 
+    def read_range(self, name: str, start: int, size: int) -> bytes:
+        return self.get(name, bytes_max=2**62)[start : start + size]
+
     def names(self, folder: str) -> Iterator[StoredObject]:
         found = self._world.request(
             lambda: [

@@ -40,6 +40,11 @@ class S3Server:
     requests: list[str] = field(default_factory=list)
     #: False for a server that answers a range request with the whole object.
     has_ranges: bool = True
+    #: False for a server without ``DeleteObjects``.
+    has_bulk_deletes: bool = True
+    #: The fault of every request for which none is queued, and the time that each request takes at least.
+    lasting_trouble: str = ""
+    latency_s: float = 0.0
     uploads: dict[str, dict[int, bytes]] = field(default_factory=dict)
 
     def __enter__(self) -> Self:
@@ -82,7 +87,8 @@ class _Handler(BaseHTTPRequestHandler):
         body = self.rfile.read(int(self.headers.get("Content-Length") or 0))
         bucket, _, key = unquote(parts.path).lstrip("/").partition("/")
         self.state.requests.append(f"{self.command} {key}?{parts.query}")
-        trouble = self.state.troubles.popleft() if self.state.troubles else ""
+        trouble = self.state.troubles.popleft() if self.state.troubles else self.state.lasting_trouble
+        time.sleep(self.state.latency_s)
         if trouble == "cut":
             self.close_connection = True
             self.connection.close()
@@ -133,7 +139,9 @@ class _Handler(BaseHTTPRequestHandler):
         if begun is None:
             return
         key, query, body = begun
-        if "uploads" in query:
+        if "delete" in query and not self.state.has_bulk_deletes:
+            self._refuse(501, "NotImplemented")
+        elif "uploads" in query:
             upload = f"u{len(self.state.requests)}"
             self.state.uploads[upload] = {}
             told = f"<Bucket>{BUCKET}</Bucket><Key>{escape(key)}</Key><UploadId>{upload}</UploadId>"

@@ -96,7 +96,7 @@ def _parse_action(cursor: Cursor, name: tuple[str, ...]) -> AlterTableNode:
         if cursor.take("local"):
             return AlterTableNode(name=name, action="move")
         cursor.expect("repository")
-        return AlterTableNode(name=name, action="move", names=(cursor.identifier(),))
+        return AlterTableNode(name=name, action="move", names=(cursor.name(),))
     if cursor.take("reroute"):
         return _parse_reroute(cursor, name)
     raise cursor.error()

@@ -21,6 +21,21 @@ function useSizes(user, key, where, args) {
   );
 }
 
+/** Returns the column with each partition's tier, and the nodes' caches, if the table has a partition that is not local. */
+function useTiers(user, where, args) {
+  const { rows } = useRows(
+    user.reads.shards && `SELECT partition_ident AS key, tier, move, reason FROM sys.partition_tiers ${where}`,
+    args,
+  );
+  const hasCold = rows?.some((row) => row.tier == "COLD" || row.move);
+  const caches = useRows(
+    hasCold && "SELECT node['name'] AS key, size, size_limit, hits, requests FROM sys.cold_caches ORDER BY 1",
+  );
+  const tiers = new Map(rows?.map((row) => [row.key, row]));
+  const describe = (row) => row && [(row.move ?? row.tier).toLowerCase(), row.reason].filter(Boolean).join(": ");
+  return hasCold ? [{ Tier: (row) => describe(tiers.get(row.key)) }, caches.rows] : [];
+}
+
 const SHARD_COLUMNS = {
   Shards: numeric((row) => row.number_of_shards),
   Replicas: numeric((row) => row.number_of_replicas),
@@ -59,6 +74,7 @@ function TablePage({ user, name }) {
     name,
   );
   const sizes = useSizes(user, "partition_ident", "schema_name = ? AND table_name = ?", name);
+  const [tiers, caches] = useTiers(user, where, name);
   const keys = table?.partitioned_by ?? [];
   const typeOf = (key) => columns.rows?.find((row) => row.column_name == key)?.data_type;
   const compare = (a, b) =>
@@ -90,8 +106,21 @@ function TablePage({ user, name }) {
             .sort(compare)}
           columns={[
             ...keys.map((key, index) => [key, (row) => row.labels[index]]),
-            ...Object.entries({ ...SHARD_COLUMNS, ...sizes }),
+            ...Object.entries({ ...SHARD_COLUMNS, ...sizes, ...tiers }),
           ]}
+        />
+      )}
+      {caches && (
+        <Section
+          name="Caches of cold partitions"
+          rows={caches}
+          columns={Object.entries({
+            Node: (row) => row.key,
+            Size: numeric((row) => formatBytes(row.size)),
+            Limit: numeric((row) => formatBytes(row.size_limit)),
+            Hits: numeric((row) => formatNumber(row.hits)),
+            Requests: numeric((row) => formatNumber(row.requests)),
+          })}
         />
       )}
       {["BASE TABLE", "MATERIALIZED VIEW"].includes(table?.table_type) && <Definition name={name} />}
