@@ -12,6 +12,7 @@ from benchmarks import (
     analytics,
     bulk_insert,
     clicks,
+    cold,
     container,
     copy_csv,
     exchange,
@@ -79,6 +80,7 @@ BENCHMARKS = {
     "partitions": partitions.run,
     "replication": replication.run,
     "snapshots": snapshots.run,
+    "cold": cold.run,
     "mirrors": mirrors.run,
     "access_paths": access_paths.run,
 }

@@ -4,7 +4,7 @@ under client load. Three of them start with two processes.
 Meanwhile, columns are added and tables are resized, snapshotted and restored (:mod:`tests.chaos.operations`), and
 materialized views follow the tables (:mod:`tests.chaos.views`). Other tables are rewritten and expire, a policy saves
 tables in an object store that fails, and another cluster subscribes to them. Every snapshot is restored into a fresh
-cluster (:mod:`tests.chaos.drills`).
+cluster (:mod:`tests.chaos.drills`). Partitions move to that store and back (:mod:`tests.chaos.cold`).
 
 Every reply is recorded. Rows are checked two epochs after they were used and again at the end, and then all shard
 copies are compared. A failure prints the seed and the fault plan, and keeps the history and the logs. Requires root,
@@ -30,6 +30,8 @@ from typing import Final
 from cratepy.model.settings.access_paths import AccessPath, normalize_closed_paths
 from tests.chaos.bucket import REPOSITORY, Bucket
 from tests.chaos.clients import Clients
+from tests.chaos.cold import CHECKS as COLD_CHECKS
+from tests.chaos.cold import Archive
 from tests.chaos.copies import differing_copies
 from tests.chaos.drills import Check, Drills
 from tests.chaos.faults import KINDS, REPLICAS, Round, first_ready, make_plan, run_round, wait_green
@@ -57,6 +59,8 @@ OPERATION_PAUSE_S: Final = 2.0
 REWRITE_PAUSE_S: Final = 10.0
 WRITE_PAUSE_S: Final = 0.4
 WATCH_PAUSE_S: Final = 0.5
+#: The mean pause between two moves of a partition.
+MOVE_PAUSE_S: Final = 2.0
 #: The parts that a run can leave out, and the check that it must pass at least once if it has them.
 OPTIONAL: Final = {"policy": "snapshots dropped by the policy", "subscriber": "subscriber checks"}
 
@@ -143,13 +147,17 @@ class Run:
         self._drills = drills = Drills(directory, repositories=repositories)
         self._bucket = Bucket(drills, seed=seed)
         self._prices, self._events = Prices(drills.counts), Events(drills.counts)
+        self._archive = Archive(drills.counts)
         self._has_policy = "policy" not in without
         self._subscriber = None if "subscriber" in without else Subscriber(directory, [*REPLICAS], drills.failures)
-        self._checks = (*CHECKS, "rewrites", *(check for part, check in OPTIONAL.items() if part not in without))
+        optional = (check for part, check in OPTIONAL.items() if part not in without)
+        self._checks = (*CHECKS, *COLD_CHECKS, "rewrites", *optional)
         others = [
             Activity(self._prices.rewrite, REWRITE_PAUSE_S, creates_shards=True),
             Activity(self._prices.write, WRITE_PAUSE_S),
             Activity(self._events.write, WRITE_PAUSE_S, creates_shards=True),
+            Activity(self._archive.write, WRITE_PAUSE_S),
+            Activity(self._archive.move, MOVE_PAUSE_S),
             *([Activity(self._bucket.watch, 4 * WATCH_PAUSE_S)] if self._has_policy else []),
         ]
         self._operations = Operations(
@@ -177,6 +185,7 @@ class Run:
             create_views(network.nodes[0], self._clients)
             self._prices.create(self._session)
             self._events.create(self._session)
+            self._archive.create(self._session)
             self._bucket.create_repository(self._session)
             wait_green(network)
             if self._subscriber is not None:
@@ -233,7 +242,7 @@ class Run:
         self._raise_failures()
         with self._clients.paused(), self._operations.resting():
             self._check_views()
-            for ledger in (self._prices, self._events):
+            for ledger in (self._prices, self._events, self._archive):
                 begun = time.monotonic()
                 self._session.read(f"REFRESH TABLE {ledger.table}")
                 rows = self._session.read(f"SELECT {ledger.columns} FROM {ledger.table}")
@@ -259,6 +268,7 @@ class Run:
         """Read all rows once more, and compare all shard copies."""
         self._record_findings(self._history.check_final_state(first_ready(self._network), REPLICAS))
         self._check_copies()
+        self._archive.finish(self._session, self._bucket.store)
         self._bucket.finish(self._session)
         self._raise_failures()
         self.failures += differing_copies(self._network, REPLICAS)

@@ -1,5 +1,5 @@
 """Backs up three nodes to SeaweedFS, a real S3 server, and restores into a fresh cluster. The server is restarted in
-the middle of the snapshot and of the restore.
+the middle of the snapshot and of the restore. Also keeps cold partitions there.
 """
 
 import contextlib
@@ -12,6 +12,7 @@ import pytest
 from cratepy.library.launcher import free_ports
 from harness.processes import Cluster, SqlError, polls
 from tests.clients.conftest import INSTALLED
+from tests.processes.cold_tables import RATES, answers, create_logs, move, refusal, tiers
 
 WEED = INSTALLED.parent / "seaweedfs" / "bin" / "weed"
 ACCESS_KEY, SECRET_KEY = "test-access", "test-secret"
@@ -135,3 +136,33 @@ def test_a_backup_and_its_restore_into_a_fresh_cluster_outlast_restarts_of_the_s
         node.sql("RESTORE SNAPSHOT offsite.tuesday ALL")
         assert restart_during(server, node, "sys.snapshot_restore") == ["SUCCESS", None]
         assert node.sql(SUMMARY)["rows"] == expected
+
+
+def test_cold_partitions_outlast_an_outage_and_are_restored_into_a_fresh_cluster(tmp_path, server):
+    with Cluster(tmp_path / "old") as cluster:
+        node = cluster.nodes[0]
+        create_logs(node)
+        expected = answers(node)
+        for _ in polls(120):
+            with contextlib.suppress(SqlError):
+                node.sql(server.repository(f"max_retries = 1, {RATES}"))
+                break
+        for day in range(3):
+            move(node, day, "REPOSITORY offsite")
+        server.kill()
+        assert refusal(node, "SELECT max(length(trace)) FROM logs").status == 503
+        server.start()
+        wait_for_row(node, "SELECT max(length(trace)) FROM logs")
+        assert answers(node) == expected
+        move(node, 0, "LOCAL")
+        node.sql(f"CREATE SNAPSHOT offsite.monday ALL {WAIT}")
+
+        with Cluster(tmp_path / "new", size=1) as other:
+            (fresh,) = other.nodes
+            fresh.sql(server.repository(RATES))
+            fresh.sql(f"RESTORE SNAPSHOT offsite.monday ALL {WAIT}")
+            assert tiers(fresh) == ["LOCAL", "COLD", "COLD"]
+            node.sql("DROP TABLE logs")
+            node.sql("DROP SNAPSHOT offsite.monday")
+            node.sql("DROP REPOSITORY offsite")
+            assert answers(fresh) == expected

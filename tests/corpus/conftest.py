@@ -38,7 +38,8 @@ def executors_report(tmp_path_factory: pytest.TempPathFactory) -> Path:
 @pytest.fixture(scope="module")
 def corpus_clusters(tmp_path_factory: pytest.TempPathFactory, executors_report: Path) -> Iterator[dict[int, Cluster]]:
     """Yield the running clusters, keyed by their number of nodes."""
-    clusters = {nodes: Cluster(tmp_path_factory.mktemp("corpus"), size=nodes) for nodes in NODES}
+    settings = (f"path.repo={tmp_path_factory.mktemp('repositories')}",)
+    clusters = {nodes: Cluster(tmp_path_factory.mktemp("corpus"), size=nodes, settings=settings) for nodes in NODES}
     clusters[1].nodes[0].prefix = (sys.executable, "-m", "tests.corpus.executors", str(executors_report))
     with ExitStack() as stack:
         for cluster in clusters.values():
@@ -56,8 +57,12 @@ def outcomes(
     pairwise = effort.choose(short=ShortConfigurations(), long=PairwiseConfigurations())
     ways = AllConfigurations() if request.config.getoption("--every-way", default=False) else pairwise
     free: SimpleQueue[dict[int, Sessions]] = SimpleQueue()
+    cold = "" if isinstance(ways, ShortConfigurations) else "cold"
+    for nodes, cluster in corpus_clusters.items() if cold else ():
+        cluster.nodes[0].sql(f"CREATE REPOSITORY {cold} TYPE fs WITH (location = '{nodes}')")
+        cluster.nodes[0].sql("SET GLOBAL cluster.cold.cache_size = '16kb'")
     for _ in range(THREADS):
-        free.put({nodes: Sessions(cluster.nodes) for nodes, cluster in corpus_clusters.items()})
+        free.put({nodes: Sessions(cluster.nodes, cold_repository=cold) for nodes, cluster in corpus_clusters.items()})
 
     def run(group: Group) -> Problems:
         sessions = free.get()

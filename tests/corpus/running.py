@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -32,6 +33,8 @@ _SESSION_STATEMENT = re.compile(
     ),
     re.IGNORECASE,
 )
+#: Queries that may tell where the rows are.
+_SEES_TIERS = re.compile(r"\b(sys|information_schema|pg_catalog|explain|show)\b", re.IGNORECASE)
 _OTHER_OBJECT = re.compile(r"\s*create\s+((?:analyzer|type|sequence)\s+\S+)", re.IGNORECASE)
 
 #: The maximum number of queries in one group. They run sequentially, while other groups run concurrently.
@@ -92,7 +95,9 @@ def schema_of(group: Group) -> str:
 class Sessions:
     """A pool of clients for a cluster's nodes, reused across records. Only one thread may use it."""
 
-    def __init__(self, nodes: Sequence[Node]) -> None:
+    def __init__(self, nodes: Sequence[Node], *, cold_repository: str = "") -> None:
+        #: If there is one, queries are repeated after their tables' partitions have been moved there.
+        self.cold_repository = cold_repository
         self._nodes = nodes
         self._clients: dict[tuple[int, SessionOptions], Client] = {}
         self._schemas: dict[int, str] = {}
@@ -208,11 +213,33 @@ class _Run:
                 self._refresh(writer, builds_segments=self._storage in ("segments", "merged"))
                 for one in self._group:
                     self._ask(one.record, asks(one.number))
+                if self._move_to_repository(writer):
+                    for one in self._group:
+                        if not _SEES_TIERS.search(one.record.sql):
+                            self._ask(one.record, asks(one.number), ", cold")
             except SetupFailed as failed:
                 for found in self._problems.values():
                     found.append(f"[{self._place}] {failed}")
             finally:
                 self._drop(writer)
+
+    def _move_to_repository(self, writer: Client) -> bool:
+        """Make all partitions cold if the records only read them, and return True if there are any."""
+        repository = self._sessions.cold_repository
+        if not repository or changes_something(self._group[0].record) or self._is_used_up:
+            return False
+        if "partitioned" not in " ".join(self._setup).lower():
+            return False
+        with self._sessions.client(0, SessionOptions("http"), self._schema) as client:
+            query = f"""SELECT table_name, "values" FROM sys.partition_tiers WHERE table_schema = '{self._schema}'"""
+            partitions = _execute_or_fail(client, query)
+        tables = self._list_relations(writer, "BASE TABLE")
+        for name, values in partitions:
+            assert isinstance(values, dict)
+            if (table := f'"{self._schema}"."{name}"') in tables:
+                where = ", ".join(f"{_quote_column(column)} = {_quote(value)}" for column, value in values.items())
+                _execute_or_fail(writer, f"ALTER TABLE {table} PARTITION ({where}) MOVE TO REPOSITORY {repository}")
+        return bool(partitions)
 
     def _closes_key_read(self, ask: SessionOptions, record: Record) -> bool:
         """Return True if a key lookup becomes a scan. A key inside an object is found only as a sub-column."""
@@ -274,6 +301,15 @@ class _Run:
         drops += [f"DROP {match[1]}" for text in reversed(texts) if (match := _OTHER_OBJECT.match(text))]
         for sql in drops:
             writer.ask(sql)
+
+
+def _quote_column(column: str) -> str:
+    name, bracket, keys = column.partition("[")
+    return f'"{name}"{bracket}{keys}'
+
+
+def _quote(value: object) -> str:
+    return "'" + value.replace("'", "''") + "'" if isinstance(value, str) else json.dumps(value)
 
 
 def _reads_by_key(client: Client, record: Record) -> bool:

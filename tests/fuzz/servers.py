@@ -20,6 +20,8 @@ from tests.fuzz.databases import Database, open_ours, open_postgres
 ORDINARY: Final = "ordinary"
 SMALL_BATCHES: Final = "small_batches"
 SMALL_BLOCKS: Final = "small_blocks"
+#: The repository of each cluster that the fuzzer starts.
+REPOSITORY: Final = "cold"
 
 
 @contextlib.contextmanager
@@ -48,6 +50,7 @@ class Servers:
         self._postgres, self._name, self._nodes, self._ours = postgres, name, nodes, ours
         self.compatibility = compatibility
         self.is_postgres = compatibility == POSTGRES
+        self.has_repository = ours is None
         self._stack = contextlib.ExitStack()
         self._clusters: dict[str, _Nodes] = {}
         self._observers: list[Database] = []
@@ -91,8 +94,10 @@ class Servers:
         self._stack.close()
 
     def _start_cluster(self, kind: str) -> _Nodes:
-        cluster = Cluster(self.make_directory(), size=self._nodes)
+        cluster = Cluster(self.make_directory(), size=self._nodes, settings=(f"path.repo={self.make_directory()}",))
         for node in cluster.nodes:
             node.prefix = () if kind == ORDINARY else (sys.executable, "-m", f"tests.fuzz.{kind}")
         self._stack.enter_context(cluster)
+        cluster.nodes[0].sql(f"CREATE REPOSITORY {REPOSITORY} TYPE fs WITH (location = 'cold')")
+        cluster.nodes[0].sql("SET GLOBAL cluster.cold.cache_size = '64kb'")
         return _Nodes([node.dsn for node in cluster.nodes], [node.log for node in cluster.nodes])

@@ -229,9 +229,9 @@ def test_a_snapshot_shares_cold_files_and_outlives_the_table(node: Node) -> None
 
 def test_only_cluster_wide_ddl_sends_rows_to_a_repository(node: Node) -> None:
     create_logs(node, days=1, per_day=10)
-    node.sql("CREATE USER ann")
+    node.sql("CREATE USER ann WITH (password = 'secret')")
     node.sql("GRANT DDL, DQL ON TABLE logs TO ann")
-    with psycopg.connect(host="127.0.0.1", port=node.psql_port, user="ann", dbname="doc", autocommit=True) as ann:
+    with psycopg.connect(f"postgresql://ann:secret@127.0.0.1:{node.psql_port}/doc", autocommit=True) as ann:
         for statement in (
             "ALTER TABLE logs PARTITION (day = 0) MOVE TO REPOSITORY r",
             """ALTER TABLE logs SET ("retention.cold_repository" = 'r')""",

@@ -25,7 +25,6 @@ from cratepy.errors import CrateError, ShardFailed, StaleRouting
 from cratepy.model.cluster.commands import ReportShardMove
 from cratepy.model.cluster.state import TableState
 from cratepy.model.cluster.table_changes import TableFindings
-from cratepy.shards.lifecycle.throttle import Throttle
 from cratepy.shards.lifecycle.workers import Workers
 from cratepy.shards.snapshots.creation import other_than
 from cratepy.shards.snapshots.snapshot_service import SnapshotService
@@ -136,10 +135,10 @@ class ShardTransfers:
         """Compact the copy, upload its files and read them back. Return the manifest of the cold shard."""
         if (cold := copy.definition.cold) is None or cold.id != transfer.cold_id:
             raise StaleRouting(f"{copy} does not refuse writes")
-        throttle, name = Throttle(burst_s=limits.REPOSITORY_BURST_S), transfer.repository
+        name = transfer.repository
 
         def pause(size: int) -> None:
-            trio.from_thread.run(partial(throttle.pace, size, rate=limits.MERGE_BYTES_PER_S))
+            trio.from_thread.run(trio.sleep, size / limits.MERGE_BYTES_PER_S)
 
         await trio.to_thread.run_sync(partial(copy.compact, pause=pause), limiter=self._compaction)
         flushed = await self._workers.run_file_io(copy.replication.pin_files)

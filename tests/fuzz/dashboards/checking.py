@@ -15,6 +15,7 @@ import random
 import zlib
 from collections import Counter
 from collections.abc import Iterable
+from datetime import UTC, datetime
 from typing import Final
 
 import pyarrow as pa
@@ -27,7 +28,7 @@ from tests.fuzz.dashboards.tables import FLAT_COLUMNS, NAMES, Tables
 from tests.fuzz.databases import PROTOCOLS, Database
 from tests.fuzz.marks import inline_values, plain, written_for
 from tests.fuzz.report import STATEMENTS
-from tests.fuzz.servers import ORDINARY, SMALL_BLOCKS, Servers
+from tests.fuzz.servers import ORDINARY, REPOSITORY, SMALL_BLOCKS, Servers
 from tests.fuzz.tables import SEEDS_PER_TABLES
 
 PANELS: Final = 8
@@ -49,6 +50,8 @@ class DashboardChecker:
         #: The number of the tables that are loaded, how often they have been changed, and the statements so far.
         self._number: int | None = None
         self._changes = 0
+        #: Whether the partitions of ``metrics`` are cold while they are queried.
+        self._is_cold = False
         self._history: list[str] = []
 
     def check(self, seed: int, grammar: str, *, shrinks: bool) -> Failure | None:
@@ -60,7 +63,9 @@ class DashboardChecker:
             self._load(number)
         while self._changes < changes:
             self._changes += 1
+            self._move_metrics("LOCAL")
             self._write(self._tables.change())
+            self._move_metrics(f"REPOSITORY {REPOSITORY}")
         self.counts[STATEMENTS] += 1
         shape = random.Random(f"shape {seed - turn * PANELS}")
         values = random.Random(f"values {seed - PANELS * (turn == _TURN_AFTER_CHANGE)}")
@@ -133,6 +138,8 @@ class DashboardChecker:
             self._history += [f"{statement};"] * statement.startswith("CREATE")
         self._write(self._tables.load())
         self._write(self._tables.define_views())
+        self._is_cold = self._tables.is_partitioned and self.servers.has_repository and number % 2 == 1
+        self._move_metrics(f"REPOSITORY {REPOSITORY}")
         if self.postgres:
             self.postgres.do("ANALYZE metrics, logs, hosts, archive")
         # The writer stays in UTC, in which the views were defined.
@@ -153,6 +160,18 @@ class DashboardChecker:
             if self.postgres:
                 self.postgres.do(statement)
         self._ours[-1].forget_answers()
+
+    def _move_metrics(self, target: str) -> None:
+        if not self._is_cold:
+            return
+        self.writer.forget_answers()
+        for (day,) in self.writer.read(
+            """SELECT "values"['day']::bigint FROM sys.partition_tiers """
+            f"WHERE table_schema = '{_SCHEMA}' AND table_name = 'metrics' ORDER BY 1"
+        ):
+            value = "NULL" if day is None else f"'{datetime.fromtimestamp(day / 1000, UTC)}'"
+            self.writer.do(statement := f"ALTER TABLE metrics PARTITION (day = {value}) MOVE TO {target}")
+            self._history.append(f"{statement};")
 
     def _write_files(self) -> None:
         """Write the rows of ``archive`` as Parquet in several row groups, and without floats and times as JSON."""

@@ -25,7 +25,7 @@ from tests.simulation.database.cluster import Cluster
 from tests.simulation.database.generator import Generator, Setup
 from tests.simulation.database.model import Database
 from tests.simulation.database.pairs import Touch, find_touch
-from tests.simulation.database.steps import faults, maintenance, rollups
+from tests.simulation.database.steps import cold, faults, maintenance, rollups
 from tests.simulation.database.steps.retention import PAUSE_RETENTION
 from tests.simulation.database.steps.step import Inapplicable, MustRefuse, Step
 from tests.simulation.nodes.ledger import Violation
@@ -138,6 +138,7 @@ class _Run:
         if not is_closing:
             self._history.steps.append(step)
         with trio.move_on_after(_STEP_S_MAX) as scope:
+            await cold.prepare_for(step, self._cluster)
             is_done = await self._run_step(step, must_refuse=after is before)
             self._database = after if is_done else before
             await self._check(table, columns)

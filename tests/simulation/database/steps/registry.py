@@ -6,6 +6,7 @@ from itertools import permutations
 from typing import Final
 
 from tests.simulation.database.steps import (
+    cold,
     columns,
     deletes,
     dumps,
@@ -50,6 +51,7 @@ SUBJECTS: Final[dict[str, tuple[type[Step], ...]]] = {
         snapshots.RestorePartition,
         snapshots.RestoreUsers,
     ),
+    "cold": (cold.MoveToRepository, cold.MoveToLocal, cold.KillDuringMove, cold.WriteDuringMove),
     "dumps": (dumps.Dump, overlaps.ExpireDuringDump),
     "users": (users.CreateUser, users.DropUser, users.Grant, users.Revoke, users.Deny),
     "disks": (faults.FillDisks, faults.FreeDisks),

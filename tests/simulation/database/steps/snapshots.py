@@ -20,6 +20,11 @@ _WAIT: Final = "wait_for_completion = true"
 COPY_SUFFIX: Final = "_copy"
 
 
+async def create_repository(cluster: Cluster) -> None:
+    if not cluster.state.repositories:
+        await cluster.sql("CREATE REPOSITORY backups TYPE fs WITH (location = 'backups')")
+
+
 @dataclass(frozen=True)
 class Snapshot(Step):
     """Takes a snapshot of everything."""
@@ -38,8 +43,7 @@ class Snapshot(Step):
         database.snapshots[self.name] = database.copy()
 
     async def run(self, cluster: Cluster, database: Database) -> None:
-        if not database.snapshots:
-            await cluster.sql("CREATE REPOSITORY backups TYPE fs WITH (location = 'backups')")
+        await create_repository(cluster)
         await cluster.sql(f"CREATE SNAPSHOT backups.{self.name} ALL WITH ({_WAIT})")
         found = await cluster.sql("SELECT state, failures FROM sys.snapshots WHERE name = ?", args=[self.name])
         if found != [["SUCCESS", []]]:
