@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import re
 import shutil
 import threading
@@ -15,7 +16,7 @@ from typing import Any
 import psycopg
 import pytest
 
-from harness.processes import Cluster, Node, SqlError, polls
+from harness.processes import Cluster, Node, SqlError, checked_out, polls
 from tests.processes.cold_tables import (
     DAY_MS,
     RATES,
@@ -32,6 +33,9 @@ from tests.processes.cold_tables import (
 from tests.storage.repository.s3_server import ACCESS_KEY, BUCKET, SECRET_KEY, S3Server
 
 pytestmark = pytest.mark.processes
+
+#: A release that knows no cold partitions.
+BEFORE_COLD = "006f5d27350c58ecc0c94ce2a12a835d0ed7ab00"
 
 
 @pytest.fixture(scope="module")
@@ -338,3 +342,25 @@ def test_moves_lose_no_acknowledged_row_and_other_nodes_take_over(tmp_path: Path
                 break
         assert answers(node) == before
         assert not list_files(tmp_path, "columns"), "nothing was copied"
+
+
+@pytest.mark.long
+def test_the_cleanups_of_another_cluster_and_of_a_release_keep_cold_files(node: Node, tmp_path: Path) -> None:
+    create_logs(node, days=1)
+    before = answers(node)
+    move(node, 0, "REPOSITORY r")
+    files = list_files(_store(node) / "cold")
+    for path in files:
+        os.utime(path, (0, 0))
+    for name, prefix in ("same", ()), ("earlier", checked_out(BEFORE_COLD, tmp_path / "source")):
+        cluster = Cluster(tmp_path / name, size=1, settings=(f"path.repo={_store(node).parent}",))
+        (other,) = cluster.nodes
+        other.prefix = prefix
+        with cluster:
+            other.sql("CREATE REPOSITORY r TYPE fs WITH (location = 'r')")
+            other.sql("CREATE TABLE t AS SELECT 1 AS n")
+            other.sql(f"CREATE SNAPSHOT r.own ALL {WAIT}")
+            other.sql("DROP SNAPSHOT r.own")
+            assert not list_files(_store(node) / "data")
+        assert list_files(_store(node) / "cold") == files
+    assert answers(node) == before

@@ -27,6 +27,8 @@ All fixtures were made by killing the nodes.
 - ``nodes_18``: log records with the ids of their requests in segments of format 5, and a snapshot of them in format 8.
 - ``nodes_19``: columns that remember their keys, one of them renamed; a dynamic table to which release 0.2.0 added the
   column of a key with dots; and a snapshot of them.
+- ``nodes_20``: two cold partitions with text and vector indexes, a restored holder of their files, and a snapshot that
+  shares them in format 9.
 - ``red_tables``: three nodes of release 0.2.0, on which every copy of three tables has used up its allocation retries,
   because a column was widened and dropped before a flush.
 """
@@ -505,6 +507,34 @@ def test_keys_keep_their_columns_after_an_upgrade(tmp_path: Path) -> None:
         node.sql("DROP TABLE earlier")
         node.sql("RESTORE SNAPSHOT store.everything ALL WITH (wait_for_completion = true)")
         check()
+
+
+def test_cold_partitions_and_their_snapshot_survive_an_upgrade(tmp_path: Path) -> None:
+    cluster, _ = _cluster_of(FIXTURES / "nodes_20.tar.gz", tmp_path)
+    del cluster.nodes[1:]
+    (node,) = cluster.nodes
+    node.settings = (*node.settings, f"path.repo={tmp_path / 'node-1/repos'}")
+
+    def check(table: str) -> None:
+        for condition, ids in (
+            ("id % 100 = 5", [105, 205, 305]),
+            ("id = 7 AND day = 1", [7]),
+            ("MATCH (message, 'number17')", [17]),
+            ("knn_match(point, [8.1, 0], 1) AND day = 0", [8]),
+        ):
+            assert node.sql(f"SELECT id FROM {table} WHERE {condition} ORDER BY id")["rows"] == [[one] for one in ids]
+
+    with cluster:
+        wait_until_green(node)
+        assert node.sql("SELECT tier, count(*) FROM sys.partition_tiers GROUP BY 1")["rows"] == [["COLD", 4]]
+        check("t")
+        node.sql("DROP TABLE t")
+        node.sql("RESTORE SNAPSHOT store.everything TABLE t WITH (wait_for_completion = true)")
+        node.sql("ALTER TABLE t PARTITION (day = 0) MOVE TO LOCAL")
+        check("t")
+        node.sql("DROP TABLE t")
+        node.sql("DROP SNAPSHOT store.everything")
+        check("restored")
 
 
 def test_tables_that_a_dropped_column_turned_red_open_with_all_rows(tmp_path: Path) -> None:
