@@ -129,6 +129,8 @@ class ShardTransfers:
         else:
             await self._download(transfer, copy, library.store)
         logger.info("%s %s [%s]", copy, "is uploaded to" if transfer.is_upload else "is back from", transfer.repository)
+        # The state that has the report cancels this call, usually before it returns.
+        self._cluster.tasks.record_success(Task.COLD_TRANSFER, _describe(transfer))
         await self._cluster.submit(report)
 
     async def _upload(self, transfer: _Transfer, copy: Shard, store: ObjectStore) -> Manifest:
