@@ -5,6 +5,7 @@ A move changes no answer, so the model does not record it. Partitions stay cold 
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
@@ -106,7 +107,7 @@ class WriteDuringMove(overlaps.Overlap):
                 await self.other.run(cluster, database)
                 is_written = True
         if not is_written:
-            await _bring_all_back(cluster)
+            await _bring_back(cluster)
             await self.other.run(cluster, database)
 
 
@@ -123,20 +124,25 @@ _LEAVE_COLD: Final = (
 
 
 async def prepare_for(step: Step, cluster: Cluster) -> None:
-    """Bring the cold partitions back, unless the step works on them."""
-    if not isinstance(step, _LEAVE_COLD):
-        await _bring_all_back(cluster)
+    """Bring back the cold partitions that the step may need to change."""
+    write = step.write if isinstance(step, writes.OddWrite) else step
+    if isinstance(write, writes.Write) and not isinstance(write, writes.Update | writes.Merge):
+        await _bring_back(cluster, {find_start_ms(day) for _, day, _, _ in write.points})
+    elif not isinstance(step, _LEAVE_COLD) or isinstance(step, columns.DropKey | columns.RenameKey):
+        await _bring_back(cluster)
 
 
-async def _bring_all_back(cluster: Cluster) -> None:
+async def _bring_back(cluster: Cluster, starts_ms: Collection[int] | None = None) -> None:
+    """Bring back the partitions of all tables that begin at these times, or all partitions."""
     if not _has_cold_partitions(cluster):
         return
     for table, values in await cluster.sql(
         """SELECT table_name, "values" FROM sys.partition_tiers WHERE repository IS NOT NULL ORDER BY 1, since"""
     ):
-        await _move(cluster, table, values[PARTITION_COLUMN], "LOCAL")
+        if starts_ms is None or values[PARTITION_COLUMN] in starts_ms:
+            await _move(cluster, table, values[PARTITION_COLUMN], "LOCAL")
     await cluster.wait_until_settled()
-    if _has_cold_partitions(cluster):
+    if starts_ms is None and _has_cold_partitions(cluster):
         raise Violation("a partition stays cold")
 
 
