@@ -7,6 +7,7 @@ import os
 import re
 import shutil
 import threading
+import urllib.error
 import urllib.parse
 import urllib.request
 from collections.abc import Iterator
@@ -196,6 +197,11 @@ def test_promql_and_lists_of_labels_read_the_cold_tables_of_agents(node: Node) -
     assert len(before[0]["result"]) == len(before[2]) == 9
     node.sql("SET GLOBAL cluster.retention.interval = '50ms'")
     _wait_for_tiers(node, ["COLD"] * 2, "cpu")
+    away = (_store(node) / "cold").rename(_store(node) / "away")
+    with pytest.raises(urllib.error.HTTPError, match="503") as refused:
+        ask_all()
+    refused.value.close()
+    away.rename(_store(node) / "cold")
     assert ask_all() == before
 
 
