@@ -98,7 +98,7 @@ def authorize_plan(plan: plans.Plan, state: ClusterState, access: Access) -> Non
             _require_on_tables(access, "DDL", state, plan.tables)
         case plans.ResizePlan():
             _require_on_tables(access, "DDL", state, (plan.table_uuid,))
-            if plan.settings is not None:
+            if isinstance(plan.settings, commands.AlterTableSettings):
                 _authorize_cold_repository(plan.settings.settings, state, access)
         case plans.RewritePlan():
             _require(access, "DDL", plan.target.name)
