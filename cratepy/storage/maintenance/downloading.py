@@ -18,7 +18,7 @@ from cratepy.storage.cold.reader import ColdFile
 from cratepy.storage.core.shard_core import ShardCore
 from cratepy.storage.io.filesystem import is_disk_full
 from cratepy.storage.manifest import write_manifest
-from cratepy.storage.segment.segment import COLUMNS, segment_name
+from cratepy.storage.segment.segment import COLUMNS, files_of, segment_name
 
 #: Yields a file from its repository, and raises before the last piece if it does not match its checksum.
 ReadFile = Callable[[ColdFile], Iterator[bytes]]
@@ -33,6 +33,7 @@ def download_segments(core: ShardCore, read_file: ReadFile) -> None:
         return
     files, entries = core.files, core.manifest.segments
     try:
+        _check_space(core)
         for entry in entries:
             target = core.directory / segment_name(entry.number)
             with core.maintenance_lock:  # A directory that was removed with the copy must not come back.
@@ -57,6 +58,17 @@ def download_segments(core: ShardCore, read_file: ReadFile) -> None:
         for entry in entries:
             files.remove_tree(core.directory / segment_name(entry.number))
         raise core.health.on_insufficient_space(f"the disk has no space for the files of {core}") from error
+
+
+def _check_space(core: ShardCore) -> None:
+    """Raise DiskFull unless the missing files fit. Otherwise every attempt would fill the disk under other writers."""
+    needed = sum(entry.size for name, entry in files_of(core.manifest) if not core.files.exists(core.directory / name))
+    free, total = core.files.space(core.directory)
+    spare = min(limits.MERGE_SPARE_BYTES, total // limits.MERGE_SPARE_FRACTION, needed)
+    if needed + spare > free:
+        raise core.health.on_insufficient_space(
+            f"the disk needs {needed + spare - free} more free bytes for the files of {core}"
+        )
 
 
 def _download_file(core: ShardCore, file: ColdFile, path: Path, read_file: ReadFile) -> None:
