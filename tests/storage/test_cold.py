@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from cratepy import limits
 from cratepy.clock import SystemClock
-from cratepy.errors import ColdUnavailable, RepositoryFailed, StoreUnavailable
+from cratepy.errors import ColdUnavailable, DiskFull, RepositoryFailed, StoreUnavailable
 from cratepy.model.catalog.cold_tier import ColdTier
 from cratepy.storage.chunks.column_cache import ColumnCache
 from cratepy.storage.cold.cache import DiskCache
@@ -232,6 +232,18 @@ def test_a_failed_download_leaves_the_copy_cold_and_the_next_completes_it(cold: 
     local.close()
 
 
+def test_a_download_that_cannot_fit_does_not_fill_the_disk(cold: ColdShard, monkeypatch: pytest.MonkeyPatch) -> None:
+    copy, size = cold.open(), sum(file.entry.size for file in shard_files(cold.manifest))
+    monkeypatch.setattr(RealFileSystem, "space", lambda _files, _path: (size - 1, 2**40))
+    with pytest.raises(DiskFull, match="more free bytes"):
+        copy.download(cold.read_file)
+    assert not list(cold.directory.rglob("columns"))
+    assert scanned(copy) == cold.rows
+    monkeypatch.undo()
+    copy.download(cold.read_file)
+    assert copy.cold is None
+
+
 # --- deleting ---
 
 
@@ -271,6 +283,21 @@ def test_a_cleanup_deletes_only_what_its_owner_has_released(tmp_path: Path) -> N
     cold_files.release(store, COLD_ID, COLD_ID)
     _clean(store)
     assert store.list_files() == others
+
+
+def test_a_wrong_reply_is_not_taken_for_the_release_of_a_holder(tmp_path: Path) -> None:
+    class ErrorPageStore(FaultyStore):
+        def get(self, name: str, *, bytes_max: int) -> bytes:
+            is_missing_release = name.startswith("released/") and not (self.path / name).exists()
+            return b"<html>" if is_missing_release else super().get(name, bytes_max=bytes_max)
+
+    store = ErrorPageStore(tmp_path)
+    _upload(store, COLD_ID)
+    files = store.list_files()
+    store.put(f"holds/{COLD_ID}/{id_of('restored')}", [MARK], len(MARK))
+    cold_files.release(store, COLD_ID, COLD_ID)
+    _clean(store)
+    assert store.list_files() == files
 
 
 @pytest.mark.parametrize("unlisted", ["nothing", "holds", "released", "snapshots", "contents", "cold", ""])

@@ -20,6 +20,7 @@ from msgspec.structs import replace
 from cratepy import limits
 from cratepy.background import Pause, Task, describe_error
 from cratepy.cluster.metadata.cold_moves import is_shard_awaited
+from cratepy.cluster.metadata.snapshots import get_repository
 from cratepy.cluster.service import until_state
 from cratepy.errors import CrateError, ShardFailed, StaleRouting
 from cratepy.model.cluster.commands import ReportShardMove
@@ -64,6 +65,7 @@ class ShardTransfers:
         self._store = store
         self._workers = workers
         self._repositories, self._cleaner = snapshots.repositories, snapshots.cleaner
+        self._verifier = snapshots.verifier
         self._findings = TableFindings(self._list_transfers)
         self._running: dict[_Transfer, trio.CancelScope] = {}
         #: Somebody is usually waiting for a download, so those do not queue behind a policy's uploads.
@@ -113,7 +115,7 @@ class ShardTransfers:
                         await self._cluster.submit(replace(_make_report(transfer), problem=problem))
                 await trio.sleep(min(limits.COLD_MOVE_RETRY_S * attempt, limits.COLD_MOVE_RETRY_MAX_S))
         if transfer.is_upload and has_begun:
-            await tasks.try_once(Task.COLD_TRANSFER, partial(self._remove_leftovers, transfer), subject)
+            await tasks.complete(Task.COLD_TRANSFER, partial(self._remove_leftovers, transfer), subject)
 
     async def _transfer(self, transfer: _Transfer) -> None:
         """Upload or download the shard, and report that to the master."""
@@ -163,10 +165,14 @@ class ShardTransfers:
             await self._repositories.transfer_all(
                 lambda file: self._repositories.run_transfer(name, upload, file), shard_files(manifest)
             )
-            await self._repositories.run_transfer(name, cold_files.describe_shard, store, copy.definition, manifest)
+            describe = partial(cold_files.describe_shard, store, copy.definition, manifest)
+            description = await self._repositories.run_transfer(name, describe)
         finally:
             with trio.CancelScope(shield=True), contextlib.suppress(OSError):
                 await self._workers.run_file_io(copy.replication.unpin_files)
+        if (repository := get_repository(self._cluster.state, name)).type == "fs":
+            # Where the shared directory is not mounted, the files are on this node's own disk, and read back intact.
+            await self._verifier.verify_shared(repository, description)
         return manifest
 
     async def _download(self, transfer: _Transfer, copy: Shard, store: ObjectStore) -> None:
@@ -184,7 +190,8 @@ class ShardTransfers:
         """Delete what this or an earlier upload has stored in vain, as far as the cluster state proves that."""
         table = self._cluster.state.tables.get(transfer.table_uuid)
         cold = None if table is None else table.definition.cold
-        if transfer.repository not in self._cluster.state.repositories:
+        repository = self._cluster.state.repositories.get(transfer.repository)
+        if repository is None or repository.is_read_only:
             return
         store = (await self._repositories.run_read(self._repositories.get_library, transfer.repository)).store
         if cold is None or cold.id != transfer.cold_id:

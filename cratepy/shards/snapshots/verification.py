@@ -71,6 +71,10 @@ class RepositoryVerifier:
                 with trio.CancelScope(shield=True):
                     await self._repositories.run_in_thread(self._delete_test_object, repository, proof)
 
+    async def verify_shared(self, repository: Repository, name: str) -> None:
+        """Raise RepositoryUnverified unless the other nodes can read a small object that this node has written."""
+        await self._verify_on_other_nodes(VerifyRepository(repository, name))
+
     def _write_test_object(self, repository: Repository, proof: str) -> None:
         """Write a test object under the key ``proof``."""
         self._repositories.open(repository).store.put(proof, [_PROOF], len(_PROOF))

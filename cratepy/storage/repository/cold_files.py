@@ -88,10 +88,14 @@ def _is_intact(store: ObjectStore, file: ShardFile, pace: Pace) -> bool:
     return True
 
 
-def describe_shard(store: ObjectStore, table: TableDefinition, manifest: Manifest) -> None:
-    """Store a cold shard's manifest and columns beside its files, so that the repository alone explains them."""
+def describe_shard(store: ObjectStore, table: TableDefinition, manifest: Manifest) -> str:
+    """Store a cold shard's manifest and columns beside its files, so that the repository alone explains them.
+
+    Return the name of that object.
+    """
     data = encode_cold_contents(table.make_standalone(), manifest)
-    store.put(_contents_name(manifest), [data], len(data))
+    store.put(name := _contents_name(manifest), [data], len(data))
+    return name
 
 
 def _contents_name(manifest: Manifest) -> str:
@@ -146,7 +150,7 @@ def list_unused(store: ObjectStore, in_snapshots: Collection[str]) -> Iterator[l
             holders = {cold_id, *_list_holders(store, cold_id), *_read_index(store, cold_id)}
         except ObjectDamaged:
             continue
-        if not all(_exists(store, _release_name(cold_id, holder)) for holder in sorted(holders)):
+        if not all(_is_released(store, cold_id, holder) for holder in sorted(holders)):
             continue
         for _ in range(limits.COLD_READ_ATTEMPTS):  # A listing may omit files.
             yield [found for found in store.names(f"{COLD}/{cold_id}") if _FILE.fullmatch(found.name)]
@@ -168,6 +172,14 @@ def _read_index(store: ObjectStore, cold_id: str) -> tuple[str, ...]:
         return ()
     holders: tuple[str, ...] = decode_envelope(_HOLDERS, data, _decode_holders, name=name, bytes_max=bytes_max)
     return holders
+
+
+def _is_released(store: ObjectStore, cold_id: str, holder: str) -> bool:
+    """Return True if the store has the holder's release. Another reply, such as a proxy's error page, is no proof."""
+    try:
+        return store.get(_release_name(cold_id, holder), bytes_max=len(MARK)) == MARK
+    except (ObjectMissing, ObjectDamaged):
+        return False
 
 
 def _exists(store: ObjectStore, name: str) -> bool:
