@@ -329,6 +329,10 @@ class PartitionBlocked(CrateError):
     code, sqlstate, label = 4035, "55000", "ClusterBlockException"
 
 
+class PartitionCold(PartitionBlocked):
+    """A write is refused because its partition is in a repository or on its way there. Waiting does not help."""
+
+
 # --- 404 -------------------------------------------------------------------------------------------------------------
 
 

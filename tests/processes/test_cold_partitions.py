@@ -6,6 +6,7 @@ import json
 import os
 import re
 import shutil
+import subprocess
 import threading
 import urllib.error
 import urllib.parse
@@ -370,3 +371,103 @@ def test_the_cleanups_of_another_cluster_and_of_a_release_keep_cold_files(node: 
             assert not list_files(_store(node) / "data")
         assert list_files(_store(node) / "cold") == files
     assert answers(node) == before
+
+
+def _post(node: Node, path: str, body: str) -> tuple[int, str]:
+    request = urllib.request.Request(f"{node.url}{path}", body.encode(), {"Content-Type": "application/json"})
+    try:
+        with urllib.request.urlopen(request) as reply:
+            return reply.status, reply.read().decode()
+    except urllib.error.HTTPError as error:
+        with error:
+            return error.code, error.read().decode()
+
+
+@pytest.mark.parametrize("count", [1, 400])
+def test_an_agent_loses_only_its_late_rows_and_is_told_why(node: Node, count: int) -> None:
+    """A sender repeats a batch that gets 503 before it sends any other, so one late row would stall it for good."""
+
+    def send(*times: int) -> list[tuple[int, str]]:
+        points = "\n".join(f"cpu,host=h{host} usage=1 {time}" for host in range(count) for time in times)
+        records = [{"timeUnixNano": f"{time}000000000", "body": {"stringValue": "a"}} for time in times] * count
+        logs = json.dumps({"resourceLogs": [{"scopeLogs": [{"logRecords": records}]}]})
+        return [_post(node, "/write?db=doc&precision=s", points), _post(node, "/v1/logs", logs)]
+
+    fresh = 400 * 86_400
+    assert [status for status, _ in send(1, fresh)] == [204, 200]
+    partitions = "SELECT table_schema || '.' || table_name, \"values\" FROM sys.partition_tiers"
+    old = [(name, key) for name, values in rows(node, partitions) for key, start in values.items() if start <= 0]
+    assert len(old) == 2
+    for name, key in old:
+        node.sql(f"REFRESH TABLE {name}")
+        ((start,),) = rows(node, f"SELECT min({key}) FROM {name}")
+        node.sql(f"ALTER TABLE {name} PARTITION ({key} = {start}) MOVE TO REPOSITORY r")
+
+    replies = send(2, fresh + 1)
+    assert [(status, "MOVE TO LOCAL" in text) for status, text in replies] == [(400, True), (200, True)], replies
+    for name, key in old:
+        node.sql(f"REFRESH TABLE {name}")
+        assert rows(node, f"SELECT count(*) FROM {name} GROUP BY {key} ORDER BY {key}") == [[count], [2 * count]]
+        node.sql(f"DROP TABLE {name}")
+    assert rows(node, "SELECT DISTINCT outcome FROM sys.ingest_counts WHERE reason = 'cold partition'") == [["refused"]]
+
+
+@pytest.mark.long
+def test_a_node_without_the_shared_directory_keeps_its_partition_local(tmp_path: Path) -> None:
+    mount = tmp_path / "mount"
+    mount.symlink_to(tmp_path / "shared")
+    cluster = Cluster(tmp_path, size=2)
+    node, other = cluster.nodes
+    node.settings = (*node.settings, f"path.repo={tmp_path / 'shared'}")
+    other.settings = (*other.settings, f"path.repo={mount}")
+    (tmp_path / "shared").mkdir()
+    with cluster:
+        node.sql(f"CREATE REPOSITORY r TYPE fs WITH (location = 'r', {RATES})")
+        create_logs(node, days=1, per_day=100)
+        mount.unlink()
+        mount.mkdir()
+        error = refusal(node, "ALTER TABLE logs PARTITION (day = 0) MOVE TO REPOSITORY r")
+        assert "the same place on all nodes" in error.message
+        assert tiers(node) == ["UPLOADING"]
+
+
+@pytest.mark.long
+def test_a_subscriber_and_pg_dump_get_the_cold_rows_and_never_own_the_files(node: Node, tmp_path: Path) -> None:
+    def dump() -> list[str]:
+        program = shutil.which("pg_dump") or pytest.skip("needs pg_dump")
+        address = f"postgresql://crate@127.0.0.1:{node.psql_port}/doc"
+        text = subprocess.run([program, "--data-only", address], capture_output=True, text=True, check=True).stdout
+        return sorted(line for line in text.splitlines() if "request number" in line)
+
+    create_logs(node, days=2, per_day=100)
+    dumped = dump()
+    assert len(dumped) == 199
+    move(node, 0, "REPOSITORY r")
+    assert dump() == dumped
+    node.sql("CREATE PUBLICATION p FOR TABLE logs")
+    with Cluster(tmp_path, size=1, settings=(f"path.repo={_store(node).parent}",)) as cluster:
+        (subscriber,) = cluster.nodes
+
+        def wait_until_equal() -> None:
+            query = "SELECT id, n, trace FROM logs ORDER BY id"
+            for _ in polls(30):
+                if tiers(subscriber) == ["LOCAL"] * 2 and rows(subscriber, query) == rows(node, query):
+                    return
+            pytest.fail("the subscriber has other rows")
+
+        subscriber.sql("CREATE REPOSITORY r TYPE fs WITH (location = 'r')")
+        subscriber.sql(
+            f"CREATE SUBSCRIPTION s CONNECTION 'crate://127.0.0.1:{node.psql_port}?user=crate' PUBLICATION p"
+        )
+        wait_until_equal()
+        node.sql(f"DELETE FROM logs WHERE id = 150 AND day = {DAY_MS}")
+        move(node, 1, "REPOSITORY r")
+        wait_until_equal()
+        move(node, 1, "LOCAL")
+        node.sql(f"DELETE FROM logs WHERE id = 151 AND day = {DAY_MS}")
+        node.sql("REFRESH TABLE logs")
+        wait_until_equal()
+        for statement in ("DROP SUBSCRIPTION s", "DROP TABLE logs", "DROP REPOSITORY r"):
+            subscriber.sql(statement)
+    node.sql("DROP PUBLICATION p")
+    assert len(list_files(_store(node) / "cold", "columns-*")) == 2

@@ -298,6 +298,22 @@ def test_partitions_are_dates_and_the_slowest_statement_is_listed_first(page, no
     sees(page, "Finished", "finished")
 
 
+@pytest.mark.long
+def test_a_table_shows_the_tiers_of_its_partitions_and_the_caches(page, tmp_path):
+    with Cluster(tmp_path, 1, (f"path.repo={tmp_path / 'repos'}",)) as cluster:
+        (node,) = cluster.nodes
+        node.sql("CREATE REPOSITORY r TYPE fs WITH (location = 'r')")
+        node.sql("CREATE TABLE t (a int, p int) CLUSTERED INTO 1 SHARDS PARTITIONED BY (p)")
+        node.sql("INSERT INTO t VALUES (1, 1), (2, 2)")
+        node.sql("ALTER TABLE t PARTITION (p = 1) MOVE TO REPOSITORY r")
+        page.goto(f"{node.url}/#tables?name=t")
+        sees(page, "Caches of cold partitions", "cold-table")
+        expect(page.get_by_role("group", name="Partitions", exact=True).locator("td:last-child")).to_have_text(
+            ["cold", "local"]
+        )
+        expect(page.get_by_role("group", name="Caches of cold partitions")).to_contain_text(node.name)
+
+
 def test_a_statement_can_be_cancelled_or_killed(page, node):
     page.goto(f"{node.url}/#sql")
     run(page, ENDLESS)

@@ -53,7 +53,7 @@ from cratepy.execution.writes.schema_evolution import (
 )
 from cratepy.execution.writes.updater import Candidates, Updater
 from cratepy.model.catalog.schema import NEW_COLUMN_IDS, Keys
-from cratepy.model.catalog.table_blocks import check_blocks
+from cratepy.model.catalog.table_blocks import check_insert_need_not_wait
 from cratepy.model.cluster.partitions import partitions_of, resolve_shard_key
 from cratepy.model.cluster.routing import IdGenerator
 from cratepy.model.cluster.state import ClusterState
@@ -470,7 +470,7 @@ def _check_partition_blocks(block: RowBlock, state: ClusterState) -> None:
     if block.partitioned is not None:
         known = partitions_of(state, block.layout.definition.uuid).by_values
         for uuid in filter(None, map(known.get, block.partitioned.values)):
-            check_blocks(state.tables[uuid].definition, "INSERT")
+            check_insert_need_not_wait(state.tables[uuid].definition)
 
 
 def _is_routed_by_new_ids(layout: TableLayout) -> bool:

@@ -9,7 +9,7 @@ from cratepy.cluster.service import ClusterService
 from cratepy.errors import ShardUnavailable
 from cratepy.execution.writes.routing.attempts import has_enough_copies
 from cratepy.execution.writes.rows.row_block import RowBlock
-from cratepy.model.catalog.table_blocks import check_blocks
+from cratepy.model.catalog.table_blocks import check_insert_need_not_wait
 from cratepy.model.cluster.partitions import resolve_shard_key
 from cratepy.model.cluster.state import ClusterState
 from cratepy.shards.primary.primary_routing import wait_for_routing
@@ -27,7 +27,7 @@ async def check_destinations(cluster: ClusterService, block: RowBlock, *, has_ra
     shards: set[tuple[str, int]] = set()
     for key in np.unique(block.shards if good is None else block.shards[good]).tolist():
         definition, shard = resolve_shard_key(cluster.state, table, key)
-        check_blocks(definition, "INSERT")
+        check_insert_need_not_wait(definition)
         shards.update((definition.uuid, one) for one in (range(definition.shards) if has_random_shards else (shard,)))
     seal = table.seal
     if shards and seal is not None and seal.is_lasting and (column := table.column(seal.boundary.column)) is not None:

@@ -8,9 +8,10 @@ allows the operations that free space. Sources: CrateDB's ``Operation``, and "bl
 
 from __future__ import annotations
 
+import contextlib
 from typing import Final
 
-from cratepy.errors import OperationOnInaccessibleRelation, PartitionBlocked
+from cratepy.errors import OperationOnInaccessibleRelation, PartitionBlocked, PartitionCold
 from cratepy.model.catalog.names import quoted_name
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.sql_text import quote_literal
@@ -68,6 +69,12 @@ def check_blocks(definition: TableDefinition, operation: str) -> None:
             )
 
 
+def check_insert_need_not_wait(definition: TableDefinition) -> None:
+    """Raise the error of a block that makes a sender repeat its whole batch. A cold partition only refuses its rows."""
+    with contextlib.suppress(PartitionCold):
+        check_blocks(definition, "INSERT")
+
+
 def check_not_cold(partition: TableDefinition, table: TableDefinition | None = None) -> None:
     """Raise PartitionBlocked, with the statement that brings the partition back, if it is cold or being moved.
 
@@ -83,7 +90,7 @@ def check_not_cold(partition: TableDefinition, table: TableDefinition | None = N
     subject = f'A partition of the relation "{partition.name}" is read-only'
     if cold.phase in ("downloading", "replicating"):
         raise PartitionBlocked(f"{subject} until it is back from repository [{cold.repository}]; try again later")
-    raise PartitionBlocked(
+    raise PartitionCold(
         f"{subject}, because it is cold. To change its rows, bring it back first: ALTER TABLE "
         f"{quoted_name(partition.name.schema, partition.name.name)} PARTITION ({values or '…'}) MOVE TO LOCAL"
     )

@@ -23,7 +23,7 @@ from cratepy.errors import CrateError
 from cratepy.execution.writes.routing.attempts import has_enough_copies
 from cratepy.model.catalog.names import RelationName, check_relation_name
 from cratepy.model.catalog.schema import TableDefinition, allowed_columns, total_columns
-from cratepy.model.catalog.table_blocks import check_blocks
+from cratepy.model.catalog.table_blocks import check_insert_need_not_wait
 from cratepy.model.cluster.partitions import tables_with_shards
 from cratepy.model.cluster.schema_shards import count_schema_shards, find_shard_limit
 from cratepy.model.cluster.state import ClusterState, TableState
@@ -160,7 +160,7 @@ class Forecast:
 
 def _takes_writes(table: TableState) -> bool:
     try:
-        check_blocks(table.definition, "INSERT")
+        check_insert_need_not_wait(table.definition)
     except CrateError:
         return False
     is_started = all(one.primary is not None and has_enough_copies(one, table.definition) for one in table.routing)

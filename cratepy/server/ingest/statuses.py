@@ -37,7 +37,10 @@ _OTHER_FAULTS: Final[tuple[tuple[str, tuple[type[CrateError], ...]], ...]] = (
     ("internal error", (errors.InternalError,)),
     ("unavailable", (errors.SequenceExhausted, errors.ScriptStopped, errors.FunctionUnknown)),
 )
-_DATA_REASONS: Final = frozenset(reason for reason, _ in _DATA_FAULTS)
+#: Unlike other blocks, a cold partition is meant to last. A sender that repeated a late row would send nothing else.
+_LATE_ROWS: Final = (("cold partition", (errors.PartitionCold,)),)
+_FAULTS: Final = (*_LATE_ROWS, *_OTHER_FAULTS, *_DATA_FAULTS)
+_DATA_REASONS: Final = frozenset(reason for reason, _ in (*_LATE_ROWS, *_DATA_FAULTS))
 _STATUSES: Final = {"too large": 413, "login": 401, "privilege": 403}
 #: The User-Agent of the senders that drop their data after 401 and 403: Telegraf's ``outputs.influxdb``, Prometheus,
 #: the distributions of the OpenTelemetry Collector, Vector, Fluent Bit and Loki's clients.
@@ -55,7 +58,7 @@ def reason_of(error: CrateError) -> str:
     """Return the kind of an error, as the counters of refused rows and the log name it."""
     if error.obstacle is not None:
         return error.obstacle.value
-    return next((reason for reason, kinds in _OTHER_FAULTS + _DATA_FAULTS if isinstance(error, kinds)), "unavailable")
+    return next((reason for reason, kinds in _FAULTS if isinstance(error, kinds)), "unavailable")
 
 
 def is_fault_of_rows(error: CrateError) -> bool:

@@ -62,6 +62,7 @@ def test_an_overloaded_node_answers_429_until_a_request_has_ended(
         (errors.RowDivisionByZero, 400),
         (errors.BodyTooLarge, 413),
         (errors.PartitionBlocked, 503),
+        (errors.PartitionCold, 400),
         (errors.OperationOnInaccessibleRelation, 503),
         (errors.SequenceExhausted, 503),
         (errors.TooManyRequests, 503),
