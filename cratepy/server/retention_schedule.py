@@ -46,6 +46,7 @@ from cratepy.model.cluster.table_changes import TableFindings
 from cratepy.model.cluster.view_dependencies import find_awaited_rollups, find_locked_out_rollups, find_rollups_above
 from cratepy.model.plan.plans import DeletePlan
 from cratepy.protocols.node.capabilities import Capability
+from cratepy.server.quiet_partitions import QuietPartitions
 from cratepy.server.session.session import Session, SessionServices
 from cratepy.server.views.downsampling import WRITE_BLOCK, Downsampler
 from cratepy.server.views.expiry_bounds import find_end_of_partitions, round_to_step, wait_for_whole_buckets
@@ -75,6 +76,7 @@ class RetentionSchedule:
         #: The progress by table oid, which is ahead of the cluster state, and the master's term that it belongs to.
         self._progress: dict[str, RetentionProgress] = {}
         self._progress_term = -1
+        self._quiet = QuietPartitions(services)
         self._unfinished = TableFindings(_has_unfinished_expiry)
         self._seals_checked_at = -math.inf
         self._last_round_at = self._clock.monotonic()
@@ -204,6 +206,7 @@ class RetentionSchedule:
             table for table in tables if not table.settings.keys().isdisjoint((PERIOD, READ_ONLY_AFTER, COLD_AFTER))
         ]
         oids = {str(table.oid) for table in retained}
+        self._quiet.keep_only({table.uuid for table in retained})
         self._load_progress()
         self._progress = {oid: progress for oid, progress in self._progress.items() if oid in oids}
         tasks = self._cluster.tasks
@@ -258,16 +261,16 @@ class RetentionSchedule:
         return delay
 
     async def _move_old_partitions(self, table: TableDefinition, policy: RetentionPolicy, bound_ms: int) -> None:
-        """Start moving the partitions older than ``bound_ms`` to the policy's repository."""
+        """Start moving the partitions older than ``bound_ms`` to the policy's repository, once they are not written."""
         partitions = self._find_old_partitions(table, policy.column, bound_ms)
         if partitions is None:
             raise SQLParseError(
                 f"No partition can become cold: the partition values do not determine the time in {policy.column.name}"
             )
-        for partition in partitions:
+        local = [one for one in partitions if one.cold is None and not one.stays_local and _find_exemption(one) is None]
+        for partition in await self._quiet.find(table, local):
             state = self._cluster.state
-            is_local = partition.cold is None and not partition.stays_local and partition.uuid in state.tables
-            if is_local and _find_exemption(partition) is None and not find_obstacle(state, partition):
+            if partition.uuid in state.tables and not find_obstacle(state, partition):
                 await self._cluster.submit(
                     MovePartition(
                         table_uuid=partition.uuid,
