@@ -1352,14 +1352,15 @@ COLD_CACHE_DISK_PARTS: Final = 10
 #: The files in the cache of cold partitions. Each takes about 300 bytes of memory.
 COLD_CACHE_FILES_MAX: Final = 250_000
 #: A node's concurrent range requests to one repository, and the largest size of one that joins several chunks.
+#: As many threads fetch the metadata of the cold shards which scans have not reached yet.
 COLD_REQUESTS_MAX: Final = 32
 COLD_REQUEST_BYTES_MAX: Final = 2 * MIB
+#: A directory or a file of filters up to this size is fetched whole, which saves a request for each of its pages.
+COLD_WHOLE_PAGES_BYTES_MAX: Final = 32 * KIB
 #: Two chunks share a request if the bytes between them are at most one part in this many of their own.
 COLD_GAP_PARTS: Final = 4
 #: What a scan fetches ahead of the chunk that it needs. It is also at most a quarter of the cache.
 COLD_READ_AHEAD_BYTES_MAX: Final = 32 * MIB
-#: The threads of a node that fetch the metadata of the cold shards which scans have not reached yet.
-COLD_LISTING_THREADS_MAX: Final = 16
 #: How often a range is requested while its bytes do not match their checksum.
 COLD_READ_ATTEMPTS: Final = 3
 #: A read fails when its repository has answered nothing for this long. Later ones wait briefly, until it answers.

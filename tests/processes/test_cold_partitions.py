@@ -254,6 +254,46 @@ def test_only_cluster_wide_ddl_sends_rows_to_a_repository(node: Node) -> None:
             ann.execute(f"ALTER TABLE logs PARTITION (day = 0) MOVE TO {target}")
 
 
+def test_the_shards_of_a_query_wait_for_the_repository_together(node: Node) -> None:
+    create_logs(node, per_day=20, shards=1)
+    meeting = threading.Barrier(3)
+
+    class Requests(list[str]):
+        def append(self, request: str) -> None:
+            if "/meta-" in request:
+                meeting.wait(15)
+
+    with S3Server() as server:
+        _create_s3_repository(node, server)
+        for day in range(3):
+            move(node, day, "REPOSITORY s3")
+        server.requests = Requests()
+        assert rows(node, "SELECT id FROM logs WHERE trace = md5('27')") == [[27]]
+        assert not meeting.broken
+        node.sql("DROP TABLE logs")
+        node.sql("DROP REPOSITORY s3")
+
+
+def test_a_query_makes_few_requests_to_choose_its_blocks(node: Node) -> None:
+    node.sql(
+        "CREATE TABLE m (ts TIMESTAMPTZ, host TEXT, trace TEXT, v INT, day BIGINT) CLUSTERED INTO 1 SHARDS "
+        "PARTITIONED BY (day) WITH (sort_key = 'host, ts')"
+    )
+    node.sql("INSERT INTO m SELECT i, 'h' || (i % 10), md5(i::text), i, 0 FROM generate_series(1, 30000) AS g (i)")
+    with S3Server() as server:
+        _create_s3_repository(node, server)
+        move(node, 0, "REPOSITORY s3", "m")
+        assert any("/filters-" in key for key in server.objects)
+        server.requests.clear()
+        assert rows(node, "SELECT max(v % 7) FROM m WHERE day = 0") == [[6]]
+        assert not [request for request in server.requests if "/filters-" in request]
+        assert rows(node, "SELECT max(v % 10) FROM m WHERE host = 'h7'") == [[7]]
+        assert len([request for request in server.requests if "/directory-" in request]) == 1
+        assert rows(node, "SELECT v FROM m WHERE trace = md5('77')") == [[77]]
+        node.sql("DROP TABLE m")
+        node.sql("DROP REPOSITORY s3")
+
+
 @pytest.mark.long
 def test_an_outage_fails_only_cold_reads_and_a_node_starts_during_it(running: Cluster, node: Node) -> None:
     create_logs(node)

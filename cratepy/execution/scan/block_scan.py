@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import replace as replace_fields
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -103,7 +102,7 @@ class BlockScan:
         if (series := self.series) is None or not series.has_work:
             shard.blocks(self.ranges)
             return
-        context = replace_fields(self.context, path_notes={})
+        context = replace(self.context, path_notes={})
         own = SeriesFilter(self.program, FilterBounds(self.program, context), context)
         own.matchers, own.constant_sources = series.matchers, series.constant_sources
         own.list_rows(shard, self._schema)

@@ -9,6 +9,7 @@ A read that has to wait for the repository ends an attempt on the event loop (:m
 from __future__ import annotations
 
 import contextlib
+import logging
 import threading
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
@@ -23,12 +24,14 @@ import google_crc32c
 import pyarrow as pa
 
 from cratepy import limits
-from cratepy.errors import ColdUnavailable, CrateError
+from cratepy.errors import ColdUnavailable, Condition, CrateError
 from cratepy.records import dataclass
 from cratepy.storage.cold.cache import CacheKey, DiskCache
 from cratepy.storage.cold.request_pool import RequestPool
 from cratepy.storage.io.hashing import checksum_of
 from cratepy.work_budget import TOO_SLOW, spend_bytes
+
+logger = logging.getLogger(__name__)
 
 _T = TypeVar("_T")
 
@@ -101,7 +104,7 @@ class ColdReader:
         self._has_threads = has_threads
         self._lock = threading.Lock()
         self._pools: dict[str, RequestPool] = {}
-        self._listers = RequestPool(limits.COLD_LISTING_THREADS_MAX)
+        self._listers = RequestPool(limits.COLD_REQUESTS_MAX)
         #: The requests under way, by the cache key of each extent that they bring.
         self._running: dict[CacheKey, Future[dict[CacheKey, pa.Buffer]]] = {}
 
@@ -239,14 +242,19 @@ class ColdReader:
         """Start some reads on other threads as soon as the ``with`` block has to wait for the repository.
 
         They only fill the caches, so their results and errors are dropped, as are those that have not begun by the
-        end of the block.
+        end of the block. An unexpected error is logged, because it would otherwise only make queries slow.
         """
         futures: list[Future[object]] = []
 
-        def run(read: Callable[[], object], counts: FetchCounts | None) -> object:
+        def run(read: Callable[[], object], counts: FetchCounts | None) -> None:
             _IS_AHEAD.set(True)
             PROFILED_FETCHES.set(counts)
-            return read()
+            try:
+                read()
+            except (CrateError, Condition):
+                return
+            except Exception:
+                logger.exception("reading ahead in a cold partition has failed")
 
         def start() -> None:
             if self._has_threads and not futures:

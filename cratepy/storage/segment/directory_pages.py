@@ -177,13 +177,31 @@ class ColdPageFile(PageFile):
 
     def read_contents(self) -> memoryview:
         """Return the verified contents. Call this before reading any page."""
-        head = self._reader.read_head(self._file, _measure_head)
+        if self._is_small:
+            head = self._read_whole()
+            head = head.slice(0, _measure_head(head)[0])
+        else:
+            head = self._reader.read_head(self._file, _measure_head)
         self._start = head.size
         return memoryview(head).cast("B")[_HEADER.size :]
 
     def _verify(self, offset: int, size: int, checksum: int) -> memoryview:
         spend_bytes(_PAGE_COST_BYTES + _BYTE_COST * size)
+        if self._is_small:
+            return memoryview(self._read_whole()).cast("B")[offset : offset + size]
         return memoryview(self._reader.read(Extent(self._file, offset, size, checksum))).cast("B")
+
+    @property
+    def _is_small(self) -> bool:
+        return self._file.size <= limits.COLD_WHOLE_PAGES_BYTES_MAX
+
+    def _read_whole(self) -> pa.Buffer:
+        """Return the file, verified by the checksum in its manifest. Its pages then need no request and no check."""
+
+        def fetch() -> tuple[pa.Buffer, int]:
+            return self._reader.read(Extent(self._file, 0, self._file.size, self._file.checksum)), self._file.size
+
+        return self.cached("whole", fetch)
 
 
 def _measure_head(head: pa.Buffer) -> tuple[int, bool]:

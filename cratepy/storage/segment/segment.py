@@ -338,13 +338,23 @@ class Segment:
                 found = self._test_statistics(found, wanted, layout)
         if self.filters is not None:
             for wanted in ranges:
-                if found and (wanted.values or wanted.members):
+                if found and (wanted.members or (wanted.values and not self._is_constant(found, wanted, layout))):
                     found = self.filters.narrow(found, wanted, layout)
         # The statistics of a key without a chunk cost a read, so they come last.
         for wanted in ranges:
             if found and wanted.source not in stored and not wanted.members:
                 found = self._test_statistics(found, wanted, layout)
         return found
+
+    def _is_constant(self, among: Sequence[int], wanted: ColumnRange, layout: Layout) -> bool:
+        """Return True if the blocks have one and the same value in a stored column, such as that of their partition.
+
+        A filter then adds nothing to the statistics.
+        """
+        if wanted.source not in self._columns.column_indexes or not (blocks := self.statistics(wanted.source, layout)):
+            return False
+        first = blocks[among[0]].minimum
+        return first is not None and all(blocks[index].minimum == first == blocks[index].maximum for index in among)
 
     def _test_statistics(self, among: Sequence[int], wanted: ColumnRange, layout: Layout) -> Sequence[int]:
         blocks = self.statistics(wanted.source, layout)
