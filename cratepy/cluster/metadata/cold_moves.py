@@ -175,5 +175,6 @@ def record_releases(before: ClusterState, after: ClusterState) -> ClusterState:
         if uuid in before.tables and (cold := before.tables[uuid].definition.cold) is not None:
             kept = after.tables[uuid].definition.cold if uuid in after.tables else None
             if kept is None or kept.holder != cold.holder:
-                released[cold.holder] = ColdRelease(cold.repository, cold.id)
+                uploaded = tuple(filter(None, cold.manifests)) if cold.holder == cold.id else ()
+                released[cold.holder] = ColdRelease(cold.repository, cold.id, uploaded)
     return replace(after, cold_releases=after.cold_releases | released) if released else after

@@ -50,3 +50,5 @@ class ColdRelease(msgspec.Struct, frozen=True, gc=False):
 
     repository: str
     id: str
+    #: The encoded manifests of the uploaded shards, if this partition has uploaded them.
+    manifests: tuple[bytes, ...] = ()

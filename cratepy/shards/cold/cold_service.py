@@ -26,6 +26,7 @@ from cratepy.shards.cold.transfers import ShardTransfers
 from cratepy.shards.lifecycle.workers import Workers
 from cratepy.shards.snapshots.creation import other_than
 from cratepy.shards.snapshots.snapshot_service import SnapshotService
+from cratepy.storage.manifest import decode_payload
 from cratepy.storage.repository import cold_files
 from cratepy.storage.repository.object_store import ObjectMissing
 
@@ -97,7 +98,8 @@ class ColdService:
         own = {holder: one for holder, one in self._cluster.state.cold_releases.items() if one.repository == repository}
         library = await self._repositories.run_read(self._repositories.get_library, repository)
         for holder, one in own.items():
-            await self._repositories.run_in_thread(cold_files.release, library.store, one.id, holder)
+            manifests = list(map(decode_payload, one.manifests))
+            await self._repositories.run_in_thread(cold_files.release, library.store, one.id, holder, manifests)
         await self._cleaner.clean(repository)
         await self._cluster.submit(AdvanceMoves(released=tuple(own)))
 

@@ -138,7 +138,7 @@ class _Cleanup:
         """Delete the cold files that all holders have released, and then the marks that have asked for it."""
         marks = [found for found in self._store.names(DROPPED) if cold_files.CLEANUP_MARK.fullmatch(found.name)]
         in_snapshots = {name.split("/")[1] for name in self._needed if name.startswith(f"{COLD}/")}
-        for group in cold_files.list_unused(self._store, in_snapshots):
+        for group in cold_files.list_unused(self._store, in_snapshots, marks):
             self._keep_claim()
             self._delete(group)
         self._delete(marks)

@@ -3,6 +3,7 @@
   cold/<id>/<shard>/<segment>/<file>-<size>-<checksum>   the unchanged segment files of one move
   cold/<id>/<shard>/contents-<checksum>                  the table's definition and the shard's manifest
   holds/<id>/<holder>, holds/<id>/index                  the partitions that were restored from those files
+  holds/<id>/files                                       names the files, as a check on listings when they are deleted
   released/<id>.<holder>                                 says that a holder will never read them again
   dropped/cold-<holder>                                  says that a cleanup is due
 
@@ -14,8 +15,9 @@ into these folders.
 
 from __future__ import annotations
 
+import contextlib
 import re
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from typing import Final
 
 import google_crc32c
@@ -50,9 +52,10 @@ _RELEASE: Final = re.compile(rf"{RELEASED}/(?P<id>{ID})\.(?P<holder>{ID})")
 _FILE: Final = re.compile(
     rf"{COLD}/{ID}/\d+/(?:contents|[0-9a-f]{{8}}(?:-[0-9a-f]{{8}})*/[^/]+-\d+)-[0-9a-f]{{8}}(?:\.tmp-{ID}-\d+)?"
 )
-_HOLD: Final = re.compile(rf"{HOLDS}/{ID}/(?:(?P<holder>{ID})|index)(?P<unfinished>\.tmp-{ID}-\d+)?")
+_HOLD: Final = re.compile(rf"{HOLDS}/{ID}/(?:(?P<holder>{ID})|index|files)(?P<unfinished>\.tmp-{ID}-\d+)?")
 _HOLDERS: Final = b"CRPYHOLD"
-_decode_holders: Final = make_msgpack_decoder(tuple[str, ...])
+_FILES: Final = b"CRPYCOLD"
+_decode_names: Final = make_msgpack_decoder(tuple[str, ...])
 
 
 def to_cold_manifest(manifest: Manifest, cold_id: str) -> Manifest:
@@ -127,36 +130,57 @@ def add_holder(store: ObjectStore, cold_id: str, holder: str, *, snapshot_key: s
         raise RepositoryFailed(f"{snapshot_key} is not in the repository any more")
 
 
-def release(store: ObjectStore, cold_id: str, holder: str) -> None:
-    """Record that a holder will never read the files again. Only its own cluster may say so."""
+def release(store: ObjectStore, cold_id: str, holder: str, uploaded: Sequence[Manifest] = ()) -> None:
+    """Record that a holder will never read the files again. Only its own cluster may say so.
+
+    The files of the ``uploaded`` shards will be deleted even if listings omit them.
+    """
+    if names := [name for one in uploaded for name in (_contents_name(one), *data_names(one).values())]:
+        data = encode_envelope(_FILES, names, is_compressed=True)
+        store.put(_files_name(cold_id), [data], len(data))
     store.put(_release_name(cold_id, holder), [MARK], len(MARK))
     store.put(f"{DROPPED}/cold-{holder}", [MARK], len(MARK))
 
 
-def list_unused(store: ObjectStore, in_snapshots: Collection[str]) -> Iterator[list[StoredObject]]:
+def list_unused(
+    store: ObjectStore, in_snapshots: Collection[str], due: Iterable[StoredObject]
+) -> Iterator[list[StoredObject]]:
     """Yield the objects of the cold files that nobody uses, in groups that must be deleted one after another.
 
-    ``in_snapshots`` has the ids of the files that snapshots list, which must have been read before. The owner's
-    release goes last, so an interrupted cleanup is continued by the next.
+    ``in_snapshots`` has the ids of the files that snapshots list, which must have been read before. ``due`` has the
+    marks that ask for the cleanup. The owner's release goes last, so an interrupted cleanup is continued by the next.
     """
     marks: dict[str, dict[str, StoredObject]] = {}
     for found in store.names(RELEASED):
         if match := _RELEASE.fullmatch(found.name):
             marks.setdefault(match["id"], {})[match["holder"]] = found
-    for cold_id, released in sorted(marks.items()):
-        if cold_id in in_snapshots or cold_id not in released:
-            continue
+    owners = {found.name.removeprefix(f"{DROPPED}/cold-") for found in due}
+    for cold_id in sorted(owners.union(marks).difference(in_snapshots)):
         try:
             holders = {cold_id, *_list_holders(store, cold_id), *_read_index(store, cold_id)}
         except ObjectDamaged:
             continue
         if not all(_is_released(store, cold_id, holder) for holder in sorted(holders)):
             continue
-        for _ in range(limits.COLD_READ_ATTEMPTS):  # A listing may omit files.
-            yield [found for found in store.names(f"{COLD}/{cold_id}") if _FILE.fullmatch(found.name)]
-        yield [found for found in store.names(f"{HOLDS}/{cold_id}") if _HOLD.fullmatch(found.name)]
-        yield [found for holder, found in released.items() if holder != cold_id]
+        known: Sequence[str] = ()
+        with contextlib.suppress(ObjectDamaged):
+            known = _read_names(store, _FILES, _files_name(cold_id))
+        for _ in range(limits.COLD_READ_ATTEMPTS):  # Only listings find what failed uploads have left.
+            yield _list_folder(store, f"{COLD}/{cold_id}", _FILE, known)
+            known = ()
+        restored = sorted(holders - {cold_id})
+        known = [_files_name(cold_id), _index_name(cold_id), *(f"{HOLDS}/{cold_id}/{one}" for one in restored)]
+        yield _list_folder(store, f"{HOLDS}/{cold_id}", _HOLD, known)
+        released = {one: StoredObject(_release_name(cold_id, one), 0, 0.0) for one in holders} | marks.get(cold_id, {})
+        yield [found for holder, found in sorted(released.items()) if holder != cold_id]
         yield [released[cold_id]]
+
+
+def _list_folder(store: ObjectStore, folder: str, pattern: re.Pattern[str], known: Iterable[str]) -> list[StoredObject]:
+    """Return the objects in a folder whose names match a pattern, including the known ones that the listing omits."""
+    found = {name: StoredObject(name, 0, 0.0) for name in known if name.startswith(f"{folder}/")}
+    found.update((one.name, one) for one in store.names(folder))
+    return [one for one in found.values() if pattern.fullmatch(one.name)]
 
 
 def _list_holders(store: ObjectStore, cold_id: str) -> list[str]:
@@ -165,13 +189,17 @@ def _list_holders(store: ObjectStore, cold_id: str) -> list[str]:
 
 
 def _read_index(store: ObjectStore, cold_id: str) -> tuple[str, ...]:
-    name, bytes_max = _index_name(cold_id), limits.SNAPSHOT_HEAD_BYTES_MAX
+    return _read_names(store, _HOLDERS, _index_name(cold_id))
+
+
+def _read_names(store: ObjectStore, magic: bytes, name: str) -> tuple[str, ...]:
+    bytes_max = limits.SNAPSHOT_HEAD_BYTES_MAX
     try:
         data = store.get(name, bytes_max=bytes_max)
     except ObjectMissing:
         return ()
-    holders: tuple[str, ...] = decode_envelope(_HOLDERS, data, _decode_holders, name=name, bytes_max=bytes_max)
-    return holders
+    names: tuple[str, ...] = decode_envelope(magic, data, _decode_names, name=name, bytes_max=bytes_max)
+    return names
 
 
 def _is_released(store: ObjectStore, cold_id: str, holder: str) -> bool:
@@ -192,6 +220,10 @@ def _exists(store: ObjectStore, name: str) -> bool:
 
 def _index_name(cold_id: str) -> str:
     return f"{HOLDS}/{cold_id}/index"
+
+
+def _files_name(cold_id: str) -> str:
+    return f"{HOLDS}/{cold_id}/files"
 
 
 def _release_name(cold_id: str, holder: str) -> str:
