@@ -10,6 +10,7 @@ from __future__ import annotations
 import hashlib
 import threading
 import time
+import uuid
 from collections import deque
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
@@ -53,7 +54,7 @@ class S3Server:
         class Handler(_Handler):
             state = server
 
-        self._http = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
+        self._http = _Server(("127.0.0.1", 0), Handler)
         self._http.daemon_threads = True
         self._thread = threading.Thread(target=self._http.serve_forever, args=(0.01,))
         self._thread.start()
@@ -71,8 +72,15 @@ class S3Server:
         return f"http://127.0.0.1:{self._http.server_address[1]}"
 
 
+class _Server(ThreadingHTTPServer):
+    #: A connection that finds the queue full waits for a second.
+    request_queue_size = 128
+
+
 class _Handler(BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
+    #: Otherwise a small body waits 40 ms for the acknowledgement of its headers.
+    disable_nagle_algorithm = True
     state: S3Server
 
     def log_message(self, format: str, *args: Any) -> None:
@@ -142,7 +150,7 @@ class _Handler(BaseHTTPRequestHandler):
         if "delete" in query and not self.state.has_bulk_deletes:
             self._refuse(501, "NotImplemented")
         elif "uploads" in query:
-            upload = f"u{len(self.state.requests)}"
+            upload = uuid.uuid4().hex
             self.state.uploads[upload] = {}
             told = f"<Bucket>{BUCKET}</Bucket><Key>{escape(key)}</Key><UploadId>{upload}</UploadId>"
             self._answer(
