@@ -157,6 +157,7 @@ class Run:
             Activity(self._prices.write, WRITE_PAUSE_S),
             Activity(self._events.write, WRITE_PAUSE_S, creates_shards=True),
             Activity(self._archive.write, WRITE_PAUSE_S),
+            Activity(self._archive.read, WATCH_PAUSE_S),
             Activity(self._archive.move, MOVE_PAUSE_S),
             *([Activity(self._bucket.watch, 4 * WATCH_PAUSE_S)] if self._has_policy else []),
         ]

@@ -13,10 +13,10 @@ from tests.chaos.bucket import REPOSITORY
 from tests.chaos.ledgers import Period, find_doubled_keys
 from tests.chaos.linearizability import NEVER
 from tests.chaos.sessions import PATIENCE_S, POLL_S, Rows, Session
-from tests.chaos.store import Store
+from tests.chaos.store import COLD_FOLDERS, Store
 
 ARCHIVE: Final = "side.archive"
-CHECKS: Final = ("moves to the store", "moves from the store")
+CHECKS: Final = ("moves to the store", "moves from the store", "reads of moved rows")
 _PARTITIONS: Final = 3
 
 
@@ -56,6 +56,14 @@ class Archive:
         session.ask(f"ALTER TABLE {ARCHIVE} PARTITION (part = {part}) MOVE TO {target}")
         self._counts[CHECKS[direction]] += 1
 
+    def read(self, session: Session, _number: int) -> None:
+        """Read an acknowledged row by its key. Whatever the store does, that finds the row or fails."""
+        key = session.chance.choice([key for key, at in self.rows.copy().items() if at != NEVER])
+        row = [key, key % _PARTITIONS]
+        found = session.ask(f"SELECT {self.columns} FROM {ARCHIVE} WHERE id = {key} AND part = {row[1]}").rows
+        assert found == [row], f"row {key} is read as {found}"
+        self._counts[CHECKS[2]] += 1
+
     def find_wrong_rows(self, rows: Rows, period: Period) -> Iterator[str]:
         """Describe what is wrong with the ``columns`` of a copy of the table."""
         yield from find_doubled_keys(rows)
@@ -67,6 +75,6 @@ class Archive:
         """Drop the table, and wait until the store has none of its files. Raises AssertionError."""
         session.read(f"DROP TABLE IF EXISTS {ARCHIVE}")
         for _ in polls(PATIENCE_S, interval_s=POLL_S):
-            if not (left := [key for key, data in store.list_own().items() if data and key.startswith("cold/")]):
+            if not (left := [key for key, data in store.list_own().items() if data and key.startswith(COLD_FOLDERS)]):
                 return
         raise AssertionError(f"{len(left)} cold files that no partition needs stay: {sorted(left)[:5]}")

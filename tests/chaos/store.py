@@ -11,6 +11,7 @@ from __future__ import annotations
 import contextlib
 import itertools
 import random
+import re
 import socket
 import struct
 import threading
@@ -27,11 +28,25 @@ from xml.sax.saxutils import escape
 
 BUCKET: Final = "live"
 #: The faults, and the share of the requests that each affects. ``lost_replies`` resets the connection after the request
-#: has had its effect. ``missing_heads`` answers 404 for heads that the listing has.
-STORE_FAULTS: Final = {"unavailable": 1.0, "resets": 1.0, "lost_replies": 0.2, "truncated": 0.2, "missing_heads": 0.5}
+#: has had its effect. ``missing_heads`` answers 404 for heads that the listing has. ``damaged`` changes a byte of a
+#: cold partition's file on its way, and ``short_listings`` leaves half of the names out of a listing of their folders.
+STORE_FAULTS: Final = {
+    "unavailable": 1.0,
+    "resets": 1.0,
+    "lost_replies": 0.2,
+    "truncated": 0.2,
+    "missing_heads": 0.5,
+    "slow": 0.5,
+    "damaged": 0.5,
+    "short_listings": 0.5,
+}
+#: The folders that hold the files of cold partitions, and the records of who uses them.
+COLD_FOLDERS: Final = ("cold/", "holds/", "released/")
 #: The error code of an outage.
 UNAVAILABLE: Final = "SlowDown"
 _PAGE: Final = 200
+_SLOW_S: Final = 1.0
+_LISTED: Final = re.compile(b"<Contents>.*?</Contents>")
 
 
 class Stored(NamedTuple):
@@ -124,15 +139,31 @@ class Store:
 
     # --- requests ----------------------------------------------------------------------------------------------------
 
-    def choose_fault(self, method: str, bucket: str, key: str) -> str:
+    def choose_fault(self, method: str, bucket: str, key: str, query: Mapping[str, str]) -> str:
         """Return the fault that hits a request, or an empty string."""
         kind, until = self._fault
         if time.monotonic() >= until or self._chance.random() >= STORE_FAULTS[kind]:
             return ""
         if kind == "missing_heads" and not (method in ("GET", "HEAD") and bucket == BUCKET and key in self.heads):
             return ""
+        if kind == "damaged" and not (method == "GET" and bucket == BUCKET and key.startswith(COLD_FOLDERS)):
+            return ""
+        if kind == "short_listings" and not (bucket == BUCKET and query.get("prefix", "").startswith(COLD_FOLDERS)):
+            return ""
         self.hits[kind] += 1
         return kind
+
+    def spoil(self, fault: str, reply: Reply) -> Reply:
+        """Return a reply as it is after a fault that changes its body."""
+        if reply.status >= 300 or not reply.body:
+            return reply
+        if fault == "damaged":
+            body = bytearray(reply.body)
+            body[self._chance.randrange(len(body))] ^= 1
+            return reply._replace(body=bytes(body))
+        if fault == "short_listings":
+            return reply._replace(body=_LISTED.sub(lambda one: self._chance.choice((one[0], b"")), reply.body))
+        return reply
 
     def answer(self, method: str, bucket: str, key: str, query: Mapping[str, str], body: bytes) -> Reply:
         with self._lock:
@@ -235,7 +266,10 @@ class _Handler(BaseHTTPRequestHandler):
         bucket, _, key = unquote(parts.path).lstrip("/").partition("/")
         size = int(self.headers.get("Content-Length", 0))
         body = self.rfile.read(size)
-        fault = self.store.choose_fault(self.command, bucket, key)
+        query = dict(parse_qsl(parts.query, keep_blank_values=True))
+        fault = self.store.choose_fault(self.command, bucket, key, query)
+        if fault == "slow":
+            time.sleep(_SLOW_S)
         if len(body) < size or fault == "resets":
             self._reset()
         elif fault == "unavailable":
@@ -243,12 +277,11 @@ class _Handler(BaseHTTPRequestHandler):
         elif fault == "missing_heads":
             self._send(_error(404, "NoSuchKey"))
         else:
-            query = dict(parse_qsl(parts.query, keep_blank_values=True))
             reply = self.store.answer(self.command, bucket, key, query, body)
             if fault == "lost_replies":
                 self._reset()
             else:
-                self._send(self._select_range(reply), is_truncated=fault == "truncated")
+                self._send(self.store.spoil(fault, self._select_range(reply)), is_truncated=fault == "truncated")
 
     do_GET = do_HEAD = do_PUT = do_POST = do_DELETE = _serve  # noqa: N815
 

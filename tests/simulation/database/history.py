@@ -113,6 +113,7 @@ class _Run:
             await self._take(step, is_closing=False)
         for step in self._list_closing_steps():
             await self._take(step, is_closing=True)
+        await cold.check_for_orphans(self._cluster, self._database)
 
     def _list_closing_steps(self) -> Iterator[Step]:
         """Yield the steps that expose what the checks could not see: locked rollups, stale rows and the buffers."""

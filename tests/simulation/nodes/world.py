@@ -8,8 +8,9 @@ import math
 import tempfile
 import traceback
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
+from functools import partialmethod
 from pathlib import Path
 from typing import Any, Final
 from unittest import mock
@@ -220,7 +221,7 @@ class World:
             jump()
 
         self.clock._autojump = checked_jump  # type: ignore[method-assign]
-        with deterministic_scheduling(self.chance), _small_limits(self.seed), _simulated_repositories():
+        with deterministic_scheduling(self.chance), _small_limits(self.seed), _simulated_repositories(self.now):
             try:
                 trio.run(main, clock=self.clock)
             except trio.TrioInternalError as error:
@@ -230,18 +231,24 @@ class World:
 
 
 @contextmanager
-def _simulated_repositories() -> Iterator[None]:
+def _simulated_repositories(now: Callable[[], float]) -> Iterator[None]:
+    real_put, written_at = DirectoryStore.put, dict[Path, float]()
+
+    def put(store: DirectoryStore, name: str, pieces: Iterable[bytes], size: int) -> None:
+        real_put(store, name, pieces, size)
+        written_at[store._path / name] = now()
+
     def pace(_size: int) -> None:
         trio.from_thread.run(trio.sleep, _REPOSITORY_PIECE_S)
 
     with (
-        mock.patch.object(DirectoryStore, "names", _list_objects),
+        mock.patch.multiple(DirectoryStore, put=put, names=partialmethod(_list_objects, written_at)),
         mock.patch.object(Repositories, "make_rate_limiter", return_value=pace),
     ):
         yield
 
 
-def _list_objects(store: DirectoryStore, folder: str) -> Iterator[StoredObject]:
+def _list_objects(store: DirectoryStore, written_at: Mapping[Path, float], folder: str) -> Iterator[StoredObject]:
     """List a repository on the simulated disk.
 
     The product walks real directories, because it needs the files' times.
@@ -250,7 +257,8 @@ def _list_objects(store: DirectoryStore, folder: str) -> Iterator[StoredObject]:
     assert isinstance(disk, SimulatedDisk)
     for path, inode in sorted(disk._names.items()):
         if inode != DIRECTORY and path.startswith(f"{root / folder}/"):
-            yield StoredObject(Path(path).relative_to(root).as_posix(), disk.size(Path(path)), 0.0)
+            file = Path(path)
+            yield StoredObject(file.relative_to(root).as_posix(), disk.size(file), written_at.get(file, 0.0))
 
 
 def _leader(routing: ShardRouting) -> str | None:

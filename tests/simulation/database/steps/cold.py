@@ -1,17 +1,22 @@
-"""The steps that move partitions to a repository and back, also beside a kill or a write.
+"""The steps that move partitions to a repository and back, also beside a kill, a write or a faulty store.
 
 A move changes no answer, so the model does not record it. Partitions stay cold until a step needs them writable.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection
-from contextlib import suppress
+from collections.abc import Callable, Collection, Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
-from typing import Final
+from typing import Any, Final
 
 import trio
 
+from cratepy import limits
+from cratepy.errors import first_cause
+from cratepy.model.cluster.state import ClusterState
+from tests.crash.disk import DIRECTORY
+from tests.simulation.database import checks
 from tests.simulation.database.choices import Choices
 from tests.simulation.database.cluster import Cluster
 from tests.simulation.database.layouts import PARTITION_COLUMN, find_day, find_start_ms
@@ -31,10 +36,20 @@ from tests.simulation.database.steps import (
     writes,
 )
 from tests.simulation.database.steps.step import Step, require, require_table
+from tests.simulation.database.store_faults import COLD_FOLDERS, STORE_FAULTS, intercepting, make_fault
 from tests.simulation.nodes.ledger import Violation
+from tests.simulation.nodes.node import HOME, ConnectionLost
 from tests.simulation.nodes.protocol_clients import Refused
 
 _DELAYS_MS: Final = (0, 2, 5, 10, 20, 30, 40, 60, 80, 120, 200)
+#: No move of a history's small partitions has more steps.
+MOVE_STEPS_MAX: Final = 64
+#: The event of a kill that comes after all steps of its move.
+KILLED_AFTER_MOVE: Final = "the move has ended before the kill"
+#: The simulated time for which the store still fails after the statements, and for a failure to reach the master.
+_FAULT_S: Final = 1.0
+#: A killed node may leave a claim in the repository, which holds up the cleanup until it expires.
+_CLEANUP_S: Final = 2 * limits.REPOSITORY_CLAIM_S
 
 
 async def _move(cluster: Cluster, table: str, start_ms: int, target: str) -> None:
@@ -90,6 +105,124 @@ class KillDuringMove(overlaps.KillDuring):
         await self.work.run(cluster, database)
 
 
+@dataclass(frozen=True)
+class _DisturbedMove(Step):
+    """A move in either direction that something happens to. The client then repeats it, which has to succeed."""
+
+    move: MoveToRepository
+
+    weight = 2.5
+
+    @staticmethod
+    def draw_move(choices: Choices) -> MoveToRepository:
+        return choices.pick((MoveToRepository, MoveToLocal)).draw(choices)
+
+    def apply(self, database: Database) -> None:
+        self.move.apply(database)
+
+    async def run(self, cluster: Cluster, database: Database) -> None:
+        await snapshots.create_repository(cluster)
+        opposite = MoveToRepository if isinstance(self.move, MoveToLocal) else MoveToLocal
+        await opposite(self.move.table, self.move.day).run(cluster, database)
+        await _wait_for_releases(cluster)
+        await self.disturb(cluster, database)
+        await cluster.wait_until_settled()
+        await self.move.run(cluster, database)
+
+    async def disturb(self, cluster: Cluster, database: Database) -> None:
+        raise NotImplementedError
+
+    def simplify(self) -> list[Step]:
+        return [self.move]
+
+
+@dataclass(frozen=True)
+class KillAtStepOfMove(_DisturbedMove):
+    """Kills nodes after so many steps of a move and its cleanup: new cluster states, and requests to the store."""
+
+    kill: Step
+    steps: int
+
+    @classmethod
+    def draw(cls, choices: Choices) -> Step:
+        kill = choices.pick((faults.Kill, faults.CutPower)).draw(choices)
+        return cls(cls.draw_move(choices), kill, choices.pick(range(1, MOVE_STEPS_MAX)))
+
+    async def disturb(self, cluster: Cluster, database: Database) -> None:
+        is_due, token, left = trio.Event(), trio.lowlevel.current_trio_token(), self.steps
+        version = cluster.state.version
+
+        def count_state(_old: ClusterState, new: ClusterState) -> None:
+            nonlocal left, version
+            if new.version > version:
+                left, version = left - 1, new.version
+                if left == 0:
+                    is_due.set()
+
+        def count_request(_method: str, _subject: Any, call: Callable[[], Any]) -> Any:
+            nonlocal left
+            try:
+                return call()
+            finally:
+                if (left := left - 1) == 0:
+                    token.run_sync_soon(is_due.set)
+                    cluster.world.threads.sleep(0.001)
+
+        async def move() -> None:
+            with suppress(Refused, ConnectionLost):
+                await self.move.run(cluster, database)
+                await _wait_for_releases(cluster)
+            if left > 0:
+                cluster.world.record_event("step", KILLED_AFTER_MOVE)
+                is_due.set()
+
+        for process in cluster.processes:
+            process.cluster.add_applier(count_state)
+        try:
+            with intercepting(count_request):
+                async with trio.open_nursery() as nursery:
+                    nursery.start_soon(move)
+                    await is_due.wait()
+                    await self.kill.run(cluster, database)
+        except ExceptionGroup as group:
+            raise first_cause(group) from None
+
+
+@dataclass(frozen=True)
+class MoveOnFaultyStore(_DisturbedMove):
+    """Reads a table and moves a partition while a share of the store's replies is late or wrong.
+
+    Each statement gives the right answer, or says to try again.
+    """
+
+    fault: str
+    share: float
+
+    @classmethod
+    def draw(cls, choices: Choices) -> Step:
+        return cls(cls.draw_move(choices), choices.pick(STORE_FAULTS), choices.pick((0.1, 0.4, 1.0)))
+
+    async def disturb(self, cluster: Cluster, database: Database) -> None:
+        with intercepting(make_fault(cluster.world, self.fault, self.share)):
+            with self._allowing_outage():
+                await checks.check_table(cluster, database, self.move.table)
+            with self._allowing_outage():
+                await self.move.run(cluster, database)
+            await cluster.wait_until_settled()
+            with self._allowing_outage():
+                await checks.check_table(cluster, database, self.move.table)
+            await trio.sleep(_FAULT_S)
+        await trio.sleep(_FAULT_S)
+
+    @contextmanager
+    def _allowing_outage(self) -> Iterator[None]:
+        try:
+            yield
+        except Refused as error:
+            if self.fault in ("slow", "short_listings") or not str(error).startswith("503 "):
+                raise
+
+
 class WriteDuringMove(overlaps.Overlap):
     """Writes rows while their partition becomes cold. A write that is refused is repeated once it is back."""
 
@@ -113,7 +246,8 @@ class WriteDuringMove(overlaps.Overlap):
 
 #: The steps that work on cold partitions.
 _LEAVE_COLD: Final = (
-    *(MoveToRepository, KillDuringMove, faults.Restart, deletes.DeleteDay, dumps.Dump, tables.DropTable),
+    *(MoveToRepository, KillDuringMove, _DisturbedMove),
+    *(faults.Restart, deletes.DeleteDay, dumps.Dump, tables.DropTable),
     *(columns.AddColumn, columns.DropColumn, columns.RenameColumn, columns.AddKey, tables.CreateTable),
     *(maintenance.Refresh, maintenance.Flush, maintenance.Optimize, maintenance.Idle, maintenance.SetSortKey),
     *(retention.SetRetention, retention.PassDays, retention.Expire),
@@ -144,6 +278,35 @@ async def _bring_back(cluster: Cluster, starts_ms: Collection[int] | None = None
     await cluster.wait_until_settled()
     if starts_ms is None and _has_cold_partitions(cluster):
         raise Violation("a partition stays cold")
+
+
+async def _wait_for_releases(cluster: Cluster) -> None:
+    await cluster.wait_until(
+        lambda: cluster.processes and not cluster.state.cold_releases, "cold files are never released"
+    )
+
+
+async def check_for_orphans(cluster: Cluster, database: Database) -> None:
+    """Drop all snapshots and tables, and check that no file of a cold partition stays in the repository."""
+    if not _list_cold_objects(cluster):
+        return
+    for name in database.snapshots:
+        await cluster.sql(f"DROP SNAPSHOT backups.{name}")
+    for name in reversed(database.rollups):
+        await cluster.sql(f"DROP MATERIALIZED VIEW IF EXISTS {name} CASCADE")
+    for name in database.tables:
+        await cluster.sql(f"DROP TABLE {name} CASCADE")
+    with trio.move_on_after(_CLEANUP_S):
+        while _list_cold_objects(cluster):  # noqa: ASYNC110 - the disk announces nothing
+            await trio.sleep(0.1)
+        return
+    raise Violation(f"cold files stay without their partition: {_list_cold_objects(cluster)}")
+
+
+def _list_cold_objects(cluster: Cluster) -> list[str]:
+    folders = tuple(f"{HOME}/repositories/backups/{folder}/" for folder in COLD_FOLDERS)
+    names = cluster.world.shared_disk._names
+    return [path for path, inode in names.items() if inode != DIRECTORY and path.startswith(folders)]
 
 
 def _has_cold_partitions(cluster: Cluster) -> bool:

@@ -1,0 +1,68 @@
+"""Moves a partition with a kill at each step, and with each fault of the store. Random histories only sample those."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from itertools import product
+from unittest import mock
+
+import pytest
+
+from cratepy.storage.repository import cold_files
+from tests import effort
+from tests.simulation.database.generator import Setup
+from tests.simulation.database.history import History, replay
+from tests.simulation.database.scripts import format_script
+from tests.simulation.database.steps import cold
+from tests.simulation.database.steps.faults import CutPower, Kill
+from tests.simulation.database.steps.step import Step
+from tests.simulation.database.steps.tables import CreateTable
+from tests.simulation.database.steps.writes import Insert
+from tests.simulation.database.store_faults import STORE_FAULTS
+
+MOVES = (cold.MoveToRepository("t", 0), cold.MoveToLocal("t", 0))
+QUICK_FAULTS = (("short_listings", 1.0), ("damaged", 0.4))
+OPENING = (
+    CreateTable("t", is_partitioned=True, shards=2),
+    Insert("t", tuple((series, 0, 60000, {"x": 1.5}) for series in "abcd")),
+)
+
+
+def _run(steps: Sequence[Step], *, nodes: int) -> History:
+    history = replay(Setup(effort.seed(1), nodes), [*OPENING, *steps])
+    if history.failure is not None:
+        raise AssertionError(format_script(history.setup, history.steps)) from history.failure
+    assert history.steps == [*OPENING, *steps]
+    return history
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("nodes", [1, 3])
+@pytest.mark.parametrize("move", MOVES, ids=["to the repository", "back"])
+def test_a_kill_at_any_step_of_a_move_loses_no_row_and_leaves_no_orphan(
+    move: cold.MoveToRepository, nodes: int
+) -> None:
+    for steps in range(1, cold.MOVE_STEPS_MAX):
+        kill = (Kill, CutPower)[steps % 2](steps % nodes)
+        history = _run([cold.KillAtStepOfMove(move, kill, steps)], nodes=nodes)
+        if any(cold.KILLED_AFTER_MOVE in event for event in history.events):
+            assert steps > 10
+            return
+    pytest.fail("random histories do not reach the last steps of a move")
+
+
+@pytest.mark.parametrize(
+    ("fault", "share"),
+    [
+        pytest.param(*case, marks=() if case in QUICK_FAULTS else pytest.mark.long)
+        for case in product(STORE_FAULTS, (0.4, 1.0))
+    ],
+)
+def test_a_faulty_store_changes_no_answer_and_keeps_no_orphan(fault: str, share: float) -> None:
+    _run([cold.MoveOnFaultyStore(move, fault, share) for move in MOVES], nodes=1)
+
+
+@pytest.mark.long
+def test_the_check_finds_orphans() -> None:
+    with mock.patch.object(cold_files, "release"):
+        assert "cold files stay" in replay(Setup(1), [*OPENING, MOVES[0]]).signature
