@@ -276,7 +276,7 @@ def test_the_shards_of_a_query_wait_for_the_repository_together(node: Node) -> N
 
 def test_a_query_makes_few_requests_to_choose_its_blocks(node: Node) -> None:
     node.sql(
-        "CREATE TABLE m (ts TIMESTAMPTZ, host TEXT, trace TEXT, v INT, day BIGINT) CLUSTERED INTO 1 SHARDS "
+        "CREATE TABLE m (ts TIMESTAMPTZ, host TEXT, trace TEXT, v INT, day TIMESTAMPTZ) CLUSTERED INTO 1 SHARDS "
         "PARTITIONED BY (day) WITH (sort_key = 'host, ts')"
     )
     node.sql("INSERT INTO m SELECT i, 'h' || (i % 10), md5(i::text), i, 0 FROM generate_series(1, 30000) AS g (i)")

@@ -123,6 +123,8 @@ class IndexSearch:
         # A chunk without min/max contains NaN, so its values cannot be ordered.
         if piece is None or piece.minimum is None or piece.maximum is None or source not in block.layout.indexed:
             return None
+        if piece.minimum == piece.maximum and not piece.null_count and not self._at_once:
+            return None  # No index can tell the rows apart.
         spans: list[tuple[Any, Any]] = [(value, value) for value in wanted.values]
         if not 0 < len(spans) <= limits.INDEX_VALUES_MAX:
             low, high = wanted.minimum, wanted.maximum
