@@ -7,6 +7,7 @@ AbortMultipartUpload).
 
 from __future__ import annotations
 
+import contextlib
 import hashlib
 import threading
 import time
@@ -85,6 +86,10 @@ class _Handler(BaseHTTPRequestHandler):
 
     def log_message(self, format: str, *args: Any) -> None:
         """Log nothing; tests inspect ``requests`` instead."""
+
+    def handle(self) -> None:
+        with contextlib.suppress(ConnectionError):  # The node has stopped.
+            super().handle()
 
     def _begin(self) -> tuple[str, dict[str, str], bytes] | None:
         """Parse the request and return its key, query and body, or None if a fault or refusal has
