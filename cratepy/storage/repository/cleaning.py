@@ -125,23 +125,30 @@ class _Cleanup:
 
         self._delete(found for found in self._store.names(DATA) if self._is_unused_data(found))
         self._delete(unused)
-        self._delete_cold_files()
+        problem = self._delete_cold_files()
         self._delete(self._list_leftovers())
         self._library.write_index(removed=marks.keys() - self._live)
         # A recent mark of an existing snapshot belongs to a drop that is under way. That drop may write an index that
         # still has the other dropped snapshots, so their marks are left for its own cleanup.
         if all(one not in self._live or self._is_old(mark) for one, mark in marks.items()):
             self._delete(marks.values())
-        return CleanupResult(self._objects, self._bytes)
+        return CleanupResult(self._objects, self._bytes, problem)
 
-    def _delete_cold_files(self) -> None:
-        """Delete the cold files that all holders have released, and then the marks that have asked for it."""
+    def _delete_cold_files(self) -> str:
+        """Delete the cold files that all holders have released, and then the marks that have asked for it.
+
+        Return why that has to be tried again, or "".
+        """
         marks = [found for found in self._store.names(DROPPED) if cold_files.CLEANUP_MARK.fullmatch(found.name)]
         in_snapshots = {name.split("/")[1] for name in self._needed if name.startswith(f"{COLD}/")}
-        for group in cold_files.list_unused(self._store, in_snapshots, marks):
-            self._keep_claim()
-            self._delete(group)
+        try:
+            for group in cold_files.list_unused(self._store, in_snapshots, marks):
+                self._keep_claim()
+                self._delete(group)
+        except ObjectDamaged as error:
+            return f"{error.message}, so it is unknown whether some cold files are in use"
         self._delete(marks)
+        return ""
 
     def _read_snapshot(self, key: str) -> bool:
         """Note the objects that a snapshot needs. Return False if its head is missing."""

@@ -149,7 +149,9 @@ def list_unused(
 
     ``in_snapshots`` has the ids of the files that snapshots list, which must have been read before. ``due`` has the
     marks that ask for the cleanup. The owner's release goes last, so an interrupted cleanup is continued by the next.
+    If the proof for some files is damaged, they stay, and ObjectDamaged is raised after all other groups.
     """
+    damage: ObjectDamaged | None = None
     marks: dict[str, dict[str, StoredObject]] = {}
     for found in store.names(RELEASED):
         if match := _RELEASE.fullmatch(found.name):
@@ -158,9 +160,10 @@ def list_unused(
     for cold_id in sorted(owners.union(marks).difference(in_snapshots)):
         try:
             holders = {cold_id, *_list_holders(store, cold_id), *_read_index(store, cold_id)}
-        except ObjectDamaged:
-            continue
-        if not all(_is_released(store, cold_id, holder) for holder in sorted(holders)):
+            if not all(_is_released(store, cold_id, holder) for holder in sorted(holders)):
+                continue
+        except ObjectDamaged as error:
+            damage = error
             continue
         known: Sequence[str] = ()
         with contextlib.suppress(ObjectDamaged):
@@ -174,6 +177,8 @@ def list_unused(
         released = {one: StoredObject(_release_name(cold_id, one), 0, 0.0) for one in holders} | marks.get(cold_id, {})
         yield [found for holder, found in sorted(released.items()) if holder != cold_id]
         yield [released[cold_id]]
+    if damage is not None:
+        raise damage
 
 
 def _list_folder(store: ObjectStore, folder: str, pattern: re.Pattern[str], known: Iterable[str]) -> list[StoredObject]:
@@ -203,11 +208,14 @@ def _read_names(store: ObjectStore, magic: bytes, name: str) -> tuple[str, ...]:
 
 
 def _is_released(store: ObjectStore, cold_id: str, holder: str) -> bool:
-    """Return True if the store has the holder's release. Another reply, such as a proxy's error page, is no proof."""
+    """Return True if the store has the holder's release. Raise ObjectDamaged for a reply such as an error page."""
     try:
-        return store.get(_release_name(cold_id, holder), bytes_max=len(MARK)) == MARK
-    except (ObjectMissing, ObjectDamaged):
+        data = store.get(name := _release_name(cold_id, holder), bytes_max=len(MARK))
+    except ObjectMissing:
         return False
+    if data != MARK:
+        raise ObjectDamaged(f"{name} is damaged")
+    return True
 
 
 def _exists(store: ObjectStore, name: str) -> bool:
