@@ -166,7 +166,7 @@ class ReplicaLink:
                     await trio.sleep(limits.REPLICA_RETRY_FIRST_S)  # The last operation is still being logged.
                 else:
                     raise _Interrupted(f"the replica lacks operations up to {complete_at} that are not in the translog")
-            await self._send(None)  # The replica serves queries from now on.
+            await self._send(None, ends_recovery=True)  # The replica serves queries from now on.
         self._pause_s = limits.REPLICA_RETRY_FIRST_S
         on_caught_up()
         self._on_complete(self)
@@ -245,19 +245,19 @@ class ReplicaLink:
         except HistoryTrimmed as error:
             raise _Interrupted(f"the replica is too far behind: {error}") from error
 
-    async def _send(self, frame: LogBatch | None) -> int:
+    async def _send(self, frame: LogBatch | None, *, ends_recovery: bool = False) -> int:
         """Send operations (or only a checkpoint update, for None) and wait for the reply.
 
         Return the global checkpoint that was sent.
         """
-        request = self._make_replicate_request(frame)
+        request = self._make_replicate_request(frame, ends_recovery=ends_recovery)
         return self._handle_acknowledgement(request, await self._request(REPLICATE_OPERATIONS, request))
 
-    def _make_replicate_request(self, frame: LogBatch | None) -> ReplicateOperations:
+    def _make_replicate_request(self, frame: LogBatch | None, *, ends_recovery: bool = False) -> ReplicateOperations:
         """Build a request with the log batch and current checkpoints. None sends the checkpoints alone."""
         confirmed = self.group.global_checkpoint
         return ReplicateOperations(
-            self._make_replica_id(), confirmed, frame, min(self.group.shard.visible_seq_no, confirmed)
+            self._make_replica_id(), confirmed, frame, min(self.group.shard.visible_seq_no, confirmed), ends_recovery
         )
 
     def _handle_acknowledgement(self, request: ReplicateOperations, reply: Reply) -> int:

@@ -66,6 +66,8 @@ class ReplicateOperations(msgspec.Struct, frozen=True, array_like=True):
     confirmed: int
     frame: LogBatch | None = None
     shown: int = -1
+    #: True for the last message of a recovery, which may arrive before the cluster state that has begun it.
+    ends_recovery: bool = False
 
 
 class StartFileTransfer(msgspec.Struct, frozen=True, array_like=True):

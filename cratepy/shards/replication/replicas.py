@@ -292,9 +292,12 @@ class ReplicaHost:
         return reply
 
     def _ends_recovery(self, request: ReplicateOperations) -> bool:
-        """Return True if the message has no operations and its target is initializing, so the primary is about to
-        report it as started.
+        """Return True if the primary is about to report the message's target as started.
+
+        A primary of an earlier version does not say so. Its message has no operations, and the copy is initializing.
         """
+        if request.ends_recovery:
+            return True
         replica = request.replica
         table = None if request.frame is not None else self._cluster.state.tables.get(replica.table_uuid)
         return table is not None and any(
