@@ -74,7 +74,7 @@ class FakeShard:
     is_primary = True
     replication = SimpleNamespace(was_fully_replicated=True)
     is_replica = False
-    global_checkpoint = in_doubt_seq_no = None
+    global_checkpoint = in_doubt_seq_no = cold = None
 
     def __init__(self, table_uuid: str, shard: int, values: Sequence[int], *, batch_rows: int = 65_536) -> None:
         self.table_uuid = table_uuid

@@ -84,7 +84,7 @@ def test_writers_on_all_nodes_agree_on_the_columns(cluster: Cluster, node: Node,
 def test_copy_from_adds_the_columns_its_file_names(node: Node, dynamic: str, tmp_path: Path) -> None:
     lines = [{"id": i, "v": i / 2, "tags": ["a", str(i)], "o": {"k": i}} for i in range(2_000)]
     lines[7] |= {"rare": True}
-    lines[9] |= {"bad.name": 1}
+    lines[9] |= {"bad[0]": 1}
     file = tmp_path / "rows.json"
     file.write_text("".join(json.dumps(line) + "\n" for line in lines))
     assert node.sql(f"COPY {dynamic} FROM 'file://{file}'")["rowcount"] == 1_999

@@ -477,7 +477,7 @@ def test_all_blocks_of_an_ingested_batch_are_written_on_one_side_of_a_rewrite(tm
         )
         with mock.patch.object(writer, "_insert", insert_and_let_the_rewrite_try):
             async with trio.open_nursery() as nursery:
-                await writer._write_batch(session, batch, writer.Outcome())
+                await writer._write_batch(session, writer.TargetTable(session, name), batch, writer.Outcome())
         await node.sql("REFRESH TABLE t")
         assert await fetch(node, "SELECT k FROM t WHERE v = 'x' ORDER BY k") == [(100,), (200,)]
 

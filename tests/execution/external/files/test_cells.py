@@ -139,7 +139,9 @@ def test_numbers_that_look_like_days_seconds_or_years_cause_a_warning(values: li
     assert parsed.warnings == {
         "v": f"the times of column v are numbers like {values[0]}, read as milliseconds since 1970: all in January 1970"
     }
-    assert block([*values, 1_706_695_200_000], TIMESTAMPTZ).warnings == {}
+    # Beside later times, only a number that would be a recent time in seconds is suspicious.
+    mixed = block([*values, 1_706_695_200_000], TIMESTAMPTZ).warnings
+    assert mixed == ({"v": parsed.warnings["v"].replace("all in", "some in")} if values == ["1706695200"] else {})
     assert block(["1970-01-02"], TIMESTAMPTZ).warnings == {}
     assert block(values, BIGINT).warnings == {}
 
