@@ -475,9 +475,10 @@ def test_all_blocks_of_an_ingested_batch_are_written_on_one_side_of_a_rewrite(tm
         batch = writer.TableBatch(
             table=name, build_template=mock.Mock(), rows=rows, on_duplicate=writer.OnDuplicate.FAIL
         )
+        target = writer.TargetTable(session, name, writer.InsertPlans())
         with mock.patch.object(writer, "_insert", insert_and_let_the_rewrite_try):
             async with trio.open_nursery() as nursery:
-                await writer._write_batch(session, writer.TargetTable(session, name), batch, writer.Outcome())
+                await writer._write_batch(session, target, batch, writer.Outcome())
         await node.sql("REFRESH TABLE t")
         assert await fetch(node, "SELECT k FROM t WHERE v = 'x' ORDER BY k") == [(100,), (200,)]
 

@@ -12,8 +12,10 @@ from typing import Final
 from cratepy import errors
 from cratepy.errors import CrateError
 
+_Faults = tuple[tuple[str, tuple[type[CrateError], ...]], ...]
+
 #: The errors that a sender's data causes, with their reasons. The first match counts.
-_DATA_FAULTS: Final[tuple[tuple[str, tuple[type[CrateError], ...]], ...]] = (
+_DATA_FAULTS: Final[_Faults] = (
     ("too large", (errors.BodyTooLarge, errors.StatementTooLong, errors.StatementTooComplex)),
     ("duplicate key", (errors.DuplicateKey,)),
     ("constraint", (errors.CheckViolation, errors.NotNullViolation, errors.GeneratedAlways)),
@@ -25,7 +27,7 @@ _DATA_FAULTS: Final[tuple[tuple[str, tuple[type[CrateError], ...]], ...]] = (
     ("invalid value", (errors.SQLParseError, errors.ColumnValidation, errors.RowOverflow, errors.ScriptFailed)),
 )
 #: The other errors, some of which are subclasses of the above. One that is in neither list counts as "unavailable".
-_OTHER_FAULTS: Final[tuple[tuple[str, tuple[type[CrateError], ...]], ...]] = (
+_OTHER_FAULTS: Final[_Faults] = (
     ("login", (errors.Unauthorized,)),
     # A schema in which the user has no privilege is unknown to them.
     ("privilege", (errors.MissingPrivilege, errors.SchemaUnknown, errors.ReadOnlyTransaction)),
@@ -38,7 +40,7 @@ _OTHER_FAULTS: Final[tuple[tuple[str, tuple[type[CrateError], ...]], ...]] = (
     ("unavailable", (errors.SequenceExhausted, errors.ScriptStopped, errors.FunctionUnknown)),
 )
 #: Unlike other blocks, a cold partition is meant to last. A sender that repeated a late row would send nothing else.
-_LATE_ROWS: Final = (("cold partition", (errors.PartitionCold,)),)
+_LATE_ROWS: Final[_Faults] = (("cold partition", (errors.PartitionCold,)),)
 _FAULTS: Final = (*_LATE_ROWS, *_OTHER_FAULTS, *_DATA_FAULTS)
 _DATA_REASONS: Final = frozenset(reason for reason, _ in (*_LATE_ROWS, *_DATA_FAULTS))
 _STATUSES: Final = {"too large": 413, "login": 401, "privilege": 403}
