@@ -6,7 +6,6 @@ import contextlib
 import shutil
 import urllib.parse
 import urllib.request
-from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
@@ -17,39 +16,22 @@ import orjson
 from benchmarks.logs.records import OTLP, Protocol, generate_requests
 from benchmarks.series import ingest, programs
 from benchmarks.series.report import OURS
-from benchmarks.series.servers import TIMEOUT_S, Server, WrongData
+from benchmarks.series.servers import TIMEOUT_S, Server, VictoriaServer, WrongData
 from benchmarks.series.workloads import Workload
 from benchmarks.size.asking import Session
 from benchmarks.size.options import Options
 from benchmarks.size.stores import WriteCost
-from harness.processes import free_ports
 
 _MEMORY_LIMIT: Final = "2gb"
 #: The table that the servers refresh and merge.
 _TABLE: Final = Workload(target="", headers={}, table="otel.logs", warm_up=[], warm_up_count=0, connections=[], count=0)
 
 
-class VictoriaLogs:
+class VictoriaLogs(VictoriaServer):
     """A single node of VictoriaLogs with its default settings."""
 
     name = "VictoriaLogs"
-
-    def __init__(self, directory: Path) -> None:
-        self._directory, self._data = directory, directory / "data"
-        self.urls = [f"http://127.0.0.1:{free_ports(1)[0]}"]
-
-    @contextlib.contextmanager
-    def running(self) -> Iterator[list[int]]:
-        address = self.urls[0].removeprefix("http://")
-        flags = f"-storageDataPath={self._data}", f"-httpListenAddr={address}", "-retentionPeriod=50y"
-        with (
-            (self._directory / "log").open("ab") as log,
-            programs.serving(programs.VICTORIA_LOGS, flags, ready_url=f"{self.urls[0]}/health", log=log) as pid,
-        ):
-            yield [pid]
-
-    def refresh(self, workload: Workload) -> None:
-        urllib.request.urlopen(f"{self.urls[0]}/internal/force_flush", b"", TIMEOUT_S).close()
+    program = programs.VICTORIA_LOGS
 
     def merge(self, workload: Workload) -> None:
         urllib.request.urlopen(f"{self.urls[0]}/internal/force_merge", b"", TIMEOUT_S).close()

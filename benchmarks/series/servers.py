@@ -162,12 +162,10 @@ class Prometheus:
         _compare(self.name, _read_remotely(self.urls[0], workload.samples), workload.samples, tolerance=0)
 
 
-class VictoriaMetrics:
-    """A single node of VictoriaMetrics. The caches that it saves when it stops do not count."""
+class VictoriaServer:
+    """A single node of VictoriaMetrics or VictoriaLogs, which have the same flags and the same route for flushing."""
 
-    name = "VictoriaMetrics"
-    #: It stores floats as decimals, which loses their last digits.
-    _TOLERANCE: Final = 1e-9
+    program: programs.Program
 
     def __init__(self, directory: Path) -> None:
         self._directory, self._data = directory, directory / "data"
@@ -180,15 +178,24 @@ class VictoriaMetrics:
         flags = f"-storageDataPath={self._data}", f"-httpListenAddr={address}", "-retentionPeriod=50y"
         with (
             (self._directory / "log").open("ab") as log,
-            programs.serving(programs.VICTORIA_METRICS, flags, ready_url=f"{self.urls[0]}/health", log=log) as pid,
+            programs.serving(self.program, flags, ready_url=f"{self.urls[0]}/health", log=log) as pid,
         ):
             yield [pid]
 
-    def prepare(self, workload: Workload) -> None:
-        """Do nothing, because there are no tables."""
-
     def refresh(self, workload: Workload) -> None:
         _request(f"{self.urls[0]}/internal/force_flush")
+
+
+class VictoriaMetrics(VictoriaServer):
+    """A single node of VictoriaMetrics. The caches that it saves when it stops do not count."""
+
+    name = "VictoriaMetrics"
+    program = programs.VICTORIA_METRICS
+    #: It stores floats as decimals, which loses their last digits.
+    _TOLERANCE: Final = 1e-9
+
+    def prepare(self, workload: Workload) -> None:
+        """Do nothing, because there are no tables."""
 
     def merge(self, workload: Workload) -> None:
         """Ask for merges until one part is left, because a single request can leave several."""
