@@ -582,7 +582,7 @@ SET_PIECE_ROWS: Final = 2_048
 #: The copies of a row with up to this many columns take about as much memory as the set itself, so it is not cut.
 UNCUT_SET_COLUMNS_MAX: Final = 3
 #: How often the handler node of a long query polls the other nodes for their status.
-RUN_WATCH_S: Final = 1.0
+QUERY_WATCH_S: Final = 1.0
 #: The timeout for reporting a failure or a cancellation to another node.
 JOB_MESSAGE_TIMEOUT_S: Final = 5.0
 #: How long CREATE TABLE waits for its primaries before it answers anyway.
@@ -778,7 +778,7 @@ INGEST_TUPLES_BYTES_MAX: Final = 512 * KIB
 INGEST_COLUMNAR_LOGS_BYTES_MIN: Final = 64 * KIB
 #: The smallest remote write whose series are decoded as arrays, and the bytes of it that are decoded at once.
 INGEST_PLAIN_BODY_BYTES_MIN: Final = 8 * KIB
-INGEST_PLAIN_RUN_BYTES: Final = 2 * MIB
+INGEST_PLAIN_CHUNK_BYTES: Final = 2 * MIB
 #: The rows and the messages of one Arrow stream.
 INGEST_STREAM_ROWS_MAX: Final = 10_000_000
 INGEST_STREAM_MESSAGES_MAX: Final = 10_000
@@ -787,7 +787,7 @@ INGEST_RECORDS_MAX: Final = 250_000
 #: The ids of log records that are made and routed on the event loop, at up to 0.2 µs each.
 INGEST_INLINE_IDS_MAX: Final = 8_192
 #: The bytes of protobuf or JSON that are parsed at once without predicting their memory.
-INGEST_PARSE_RUN_BYTES: Final = 64 * KIB
+INGEST_PARSE_CHUNK_BYTES: Final = 64 * KIB
 #: The fields of one protobuf message, such as the records of a scope or the symbols of a remote write.
 INGEST_MESSAGE_FIELDS_MAX: Final = 2_000_000
 #: The records of a request that are refused alone for their memory. Finding that out can take a second for each.
@@ -796,7 +796,7 @@ INGEST_OVERSIZED_RECORDS_MAX: Final = 3
 LOG_RECORD_DEPTH_MAX: Final = 64
 LOG_FLAT_PREFIX_CHARS_MAX: Final = 128
 #: The bytes of such records that are parsed and converted together, if the node has the memory.
-LOG_PARSE_RUN_BYTES: Final = 256 * KIB
+LOG_PARSE_CHUNK_BYTES: Final = 256 * KIB
 #: Elasticsearch's ``_bulk``: the line of an action, and the items of a reply that is encoded on the event loop.
 BULK_ACTION_BYTES_MAX: Final = 64 * KIB
 BULK_INLINE_ITEMS_MAX: Final = 10_000
@@ -1161,9 +1161,9 @@ SNAPSHOT_POLICY_GRACE_MS: Final = 10_000
 RECORDED_ERROR_CHARS_MAX: Final = 2_000
 #: The longest time for which a policy sleeps without looking at the wall clock, which may be set meanwhile.
 SNAPSHOT_POLICY_SLEEP_MAX_S: Final = 10.0
-#: If a run is scheduled this much later than the schedule allows, a wrong clock has scheduled it, and it is due.
+#: If a policy is due this much later than its schedule allows, a wrong clock has scheduled it, and it is due now.
 SNAPSHOT_POLICY_CLOCK_SKEW_MAX_MS: Final = 2 * 3_600_000
-#: How long a run that is due waits for a cleanup that earlier snapshots have postponed.
+#: How long a policy that is due waits for a cleanup that earlier snapshots have postponed.
 SNAPSHOT_POLICY_CLEANUP_WAIT_S: Final = 60.0
 #: The longest time between two looks at a policy's snapshots.
 SNAPSHOT_POLICY_UPKEEP_MAX_MS: Final = 15 * 60_000
@@ -1564,8 +1564,8 @@ ROLLUP_EXPIRED_PARTITIONS_KEPT: Final = 4_096
 ROLLUP_WRITE_ATTEMPTS_MAX: Final = 5
 #: The shards by which the new partitions of all rollups may exceed the limit of the cluster or of a schema.
 ROLLUP_EXTRA_SHARDS_MAX: Final = 64
-#: The runs of failed refreshes of a rollup whose rows readers go on ignoring, in case more of them arrive.
-ROLLUP_ABORTED_RUNS_KEPT: Final = 8
+#: The ranges of failed refreshes of a rollup whose rows readers go on ignoring, in case more of them arrive.
+ROLLUP_ABORTED_RANGES_KEPT: Final = 8
 #: How many bucket boundaries are tried to find one that no change of a time zone's clocks is near.
 BUCKET_BOUNDARY_ATTEMPTS_MAX: Final = 128
 #: The values or ranges of an IN or OR on one column that are compared with the statistics of a block one by one.

@@ -54,7 +54,7 @@ class Job:
 
     __slots__ = (
         "_deadline",
-        "_runs",
+        "_execution_count",
         "_scopes",
         "_timeout_s",
         "classification",
@@ -104,7 +104,7 @@ class Job:
         self._timeout_s = timeout_s
         self._deadline = _NEVER if timeout_s is None else trio.current_time() + timeout_s
         self._scopes: list[Cancellable] = []
-        self._runs = 0
+        self._execution_count = 0
 
     @property
     def entry(self) -> JobEntry:
@@ -127,10 +127,10 @@ class Job:
     def list_file_warnings(self) -> tuple[str, ...]:
         return () if self.file_report is None else self.file_report.list_warnings()
 
-    def next_run_id(self) -> str:
+    def next_execution_id(self) -> str:
         """Return a cluster-wide unique id for the next query execution of this statement."""
-        number = self._runs
-        self._runs = number + 1
+        number = self._execution_count
+        self._execution_count = number + 1
         return f"{self.context.job_id}/{number}"
 
     @contextlib.contextmanager

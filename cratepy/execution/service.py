@@ -123,7 +123,7 @@ class ExecutionService:
         self.sessions: Callable[[], Sequence[SessionEntry]] = tuple
         self._jobs = JobRegistry(clock=clock)
         self.external = ExternalData(outside=outside, engine=engine, state=lambda: cluster.state, jobs=self._jobs)
-        self._runs = running_queries
+        self._running_queries = running_queries
         self._parts = NodeServices(
             node_id=cluster.node_id,
             engine=engine,
@@ -141,7 +141,7 @@ class ExecutionService:
         reader = RowReader(cluster=cluster, store=store, durability=shards.durability)
         key_reads = KeyReads(cluster=cluster, reader=reader, engine=engine, workers=shards.workers)
         self._queries = QueryRunner(
-            cluster=cluster, store=store, services=self._parts, runs=self._runs, key_reads=key_reads
+            cluster=cluster, store=store, services=self._parts, registry=self._running_queries, key_reads=key_reads
         )
         self.rollup_reads = self._queries.rollup_reads
         self._missing_nodes = MissingNodeTracker(clock)
@@ -507,7 +507,7 @@ class ExecutionService:
         """Wait until this node has finished its share of all running queries, including those of other
         nodes' clients.
         """
-        await self._runs.wait_ended()
+        await self._running_queries.wait_ended()
 
     def cancel(self, job_id: str, reason: CrateError | None = None) -> bool:
         """Stop a statement that a client submitted to this node. Return False if it is not running."""

@@ -265,7 +265,7 @@ class Node:
     store: FakeStore
     engine: FakeEngine
     jobs: JobRegistry
-    runs: QueryRegistry
+    registry: QueryRegistry
     queries: QueryRunner
     scope: trio.CancelScope
     #: The scope of query tasks, which end before the transport does when a node is stopped.
@@ -292,7 +292,7 @@ class Node:
 
     @property
     def is_idle(self) -> bool:
-        return not self.jobs.jobs() and not self.jobs.operations() and len(self.runs) == 0
+        return not self.jobs.jobs() and not self.jobs.operations() and len(self.registry) == 0
 
 
 def statement(handler_id: str, *, parameters: tuple[Any, ...] = (), text: str = "select 1") -> StatementContext:
@@ -355,7 +355,7 @@ async def _start_node(node_id: str, nursery: trio.Nursery, tmp_path: Path, excha
     clock = SystemClock()
     transport = Transport(node_id=node_id, cluster_name="test", clock=clock)
     cluster = FakeCluster(node_id, transport)
-    store, engine, jobs, runs = FakeStore(), FakeEngine(), JobRegistry(clock=clock), QueryRegistry()
+    store, engine, jobs, registry = FakeStore(), FakeEngine(), JobRegistry(clock=clock), QueryRegistry()
 
     def view() -> LocalView:
         return make_local_view(
@@ -386,7 +386,7 @@ async def _start_node(node_id: str, nursery: trio.Nursery, tmp_path: Path, excha
     )
     reader = RowReader(cluster=cluster, store=store, durability=Durability(store))
     key_reads = KeyReads(cluster=cluster, reader=reader, engine=engine, workers=parts.workers)
-    queries = QueryRunner(cluster=cluster, store=store, services=parts, runs=runs, key_reads=key_reads)
+    queries = QueryRunner(cluster=cluster, store=store, services=parts, registry=registry, key_reads=key_reads)
     scope, work = trio.CancelScope(), trio.CancelScope()
 
     async def run(*, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
@@ -404,7 +404,7 @@ async def _start_node(node_id: str, nursery: trio.Nursery, tmp_path: Path, excha
                 await trio.sleep_forever()
 
     await nursery.start(run)
-    return Node(node_id, transport, cluster, store, engine, jobs, runs, queries, scope, work)
+    return Node(node_id, transport, cluster, store, engine, jobs, registry, queries, scope, work)
 
 
 async def wait_until(condition: Callable[[], bool]) -> None:
@@ -532,19 +532,19 @@ async def _start_server(
     clock = SystemClock()
     cluster = ClusterService(option, clock=clock)
     store = ShardStore(option.data_path / "nodes" / "0", clock=clock)
-    runs, outside = QueryRegistry(), ExternalAccessPolicy()
+    registry, outside = QueryRegistry(), ExternalAccessPolicy()
     execution = ExecutionService(
         cluster=cluster,
         shards=ShardServices(
             cluster=cluster,
             store=store,
             clock=clock,
-            readers=runs,
+            readers=registry,
             places=NO_LOCATIONS,
             outside=outside,
             convert_rows=lambda _table, rows: rows,
         ),
-        running_queries=runs,
+        running_queries=registry,
         outside=outside,
         engine=engine(option.data_path / "tmp"),
         clock=clock,

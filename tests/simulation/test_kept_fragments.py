@@ -270,7 +270,7 @@ def test_an_error_on_another_node_reaches_the_client() -> None:
                 assert await fetch(table.handler, query.format(1000)) == []
             with pytest.raises(CrateError, match="by zero"):
                 await fetch(table.handler, query.format(value))
-        assert not any(len(node.statements.execution._runs) for node in table.world.living)
+        assert not any(len(node.statements.execution._running_queries) for node in table.world.living)
 
     _run(script)
 

@@ -42,7 +42,7 @@ async def _run_now(node: Process, name: str = "p") -> None:
     await _wait(node, lambda policy: policy.runs and not policy.running_id, name)
     runs = _policy(node, name).runs
     await node.sql(f"ALTER SNAPSHOT POLICY {name} RUN")
-    await _wait(node, lambda policy: policy.ended_runs > runs, name)
+    await _wait(node, lambda policy: policy.ended_executions > runs, name)
     await trio.sleep(2)
 
 
@@ -63,7 +63,7 @@ def test_a_policy_drops_only_its_own_snapshots() -> None:
         await _run_now(node)
         await node.sql("DROP SNAPSHOT POLICY p")
         await node.sql(create)
-        await _wait(node, lambda policy: policy.ended_runs)
+        await _wait(node, lambda policy: policy.ended_executions)
         *of_former_policy, first = await _names(node)
         await node.sql(f'DROP SNAPSHOT r."{first}"')
         await node.sql(f'CREATE SNAPSHOT r."{first}" ALL WITH (wait_for_completion = true)')
@@ -142,7 +142,7 @@ def test_a_snapshot_stays_while_it_is_restored() -> None:
     async def script(node: Process) -> None:
         await _prepare(node)
         await node.sql("CREATE SNAPSHOT POLICY p REPOSITORY r ALL WITH (schedule = '1 day', keep_count = 1)")
-        await _wait(node, lambda policy: policy.ended_runs)
+        await _wait(node, lambda policy: policy.ended_executions)
         (first,) = await _names(node)
         await node.sql(f"""RESTORE SNAPSHOT r."{first}" TABLE t WITH (table_rename_replacement = 'u')""")
         await _run_now(node)
@@ -172,7 +172,7 @@ def test_a_damaged_snapshot_is_replaced_and_never_counts_as_the_last_good_one() 
         await _wait(node, lambda policy: policy.upkeep.verification_error)
         assert _policy(node).upkeep.verified_name == damaged.name
         assert await _names(node) == [intact.name, damaged.name]
-        await _wait(node, lambda policy: policy.ended_runs == 3 and not policy.upkeep.verification_error)
+        await _wait(node, lambda policy: policy.ended_executions == 3 and not policy.upkeep.verification_error)
         await trio.sleep(2)
         (last,) = await _names(node)
         assert last not in (intact.name, damaged.name)
@@ -215,7 +215,7 @@ def test_a_schedule_survives_the_loss_of_masters_without_a_burst() -> None:
         await _wait(master, lambda policy: policy.runs == 2)
         assert _policy(master).running_id
         world.crash(master.name, is_power_cut=False)
-        await _wait(world.living[0], lambda policy: policy.ended_runs >= 3)
+        await _wait(world.living[0], lambda policy: policy.ended_executions >= 3)
         for one in world.living:
             world.crash(one.name, is_power_cut=True)
         await trio.sleep(60)

@@ -1,7 +1,7 @@
 """Applies commands about snapshot policies, and records the outcomes of snapshots, in the cluster state.
 
-A run begins in the same change as its snapshot, and ends in the same change too. A new master therefore neither loses
-a run nor repeats one.
+An execution of a policy begins in the same change as its snapshot, and ends in the same change too. A new master
+therefore neither loses an execution nor repeats one.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ def change_policies(
             kept = {name: one for name, one in state.snapshot_policies.items() if one is not dropped}
             return replace(state, snapshot_policies=kept)
         case BeginPolicyRun():
-            return _begin_run(state, command)
+            return _begin_execution(state, command)
         case RecordUpkeep():
             return _record_upkeep(state, command)
         case CorrectLastGood():
@@ -109,7 +109,7 @@ def _create(state: ClusterState, command: CreateSnapshotPolicy) -> ClusterState:
 
 
 def _alter(state: ClusterState, command: AlterSnapshotPolicy) -> ClusterState:
-    """Change a policy's options or request a run. A new schedule counts from the latest run."""
+    """Change a policy's options or request an execution. A new schedule counts from the latest one."""
     policy = _get_policy(state, command.name)
     old = policy.options
     options = replace(old, **{name: getattr(command.options, name) for name in command.changed})
@@ -123,8 +123,8 @@ def _alter(state: ClusterState, command: AlterSnapshotPolicy) -> ClusterState:
     )
 
 
-def _begin_run(state: ClusterState, command: BeginPolicyRun) -> ClusterState:
-    """Begin a run, or record why it cannot begin. Nothing changes if the sender's view of the policy is outdated."""
+def _begin_execution(state: ClusterState, command: BeginPolicyRun) -> ClusterState:
+    """Begin an execution, or record why it cannot begin. Nothing changes if the sender's view is outdated."""
     policy = state.find_policy(command.policy_id)
     if policy is None or policy.runs != command.runs or policy.running_id is not None:
         return state
@@ -152,7 +152,7 @@ def _record_upkeep(state: ClusterState, command: RecordUpkeep) -> ClusterState:
     policy = state.find_policy(command.policy_id)
     if policy is None:
         return state
-    # Only the first finding requests a run, so that a repository that damages every file is not written without pause.
+    # Only the first finding requests a snapshot, so that a repository that damages every file is not written nonstop.
     old, new = policy.upkeep, command.upkeep
     is_replaced = bool(new.verification_error) and not old.verification_error and new.verified_ms != old.verified_ms
     is_requested = policy.is_run_requested or (is_replaced and policy.options.enabled)

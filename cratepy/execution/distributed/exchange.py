@@ -63,12 +63,12 @@ class ReceiversClosed(Exception):
     """All receivers have closed their streams, so the sending phase may stop."""
 
 
-def stream_key(run_id: str, *, phase: int, sender: str) -> str:
+def stream_key(execution_id: str, *, phase: int, sender: str) -> str:
     """Return the key of the stream on which a node sends a phase's rows. Each phase has one output."""
-    return f"{run_id}/{phase}/{sender}"
+    return f"{execution_id}/{phase}/{sender}"
 
 
-def run_id_of_stream(key: str) -> str:
+def execution_id_of_stream(key: str) -> str:
     """Return the id of the query execution that a stream belongs to: the job id and the number of the execution."""
     return "/".join(key.split("/")[:2])
 

@@ -42,11 +42,11 @@ class FragmentHost:
         cluster: ClusterService,
         copies: SearchableCopies,
         services: NodeServices,
-        runs: QueryRegistry,
+        registry: QueryRegistry,
         inline: InlinePhases,
         kept: KeptFragments,
     ) -> None:
-        self._cluster, self._copies, self._services, self._runs = cluster, copies, services, runs
+        self._cluster, self._copies, self._services, self._registry = cluster, copies, services, registry
         self._inline, self._kept = inline, kept
 
     def register(self) -> None:
@@ -73,22 +73,22 @@ class FragmentHost:
         shards, missing = resolve_shards(self._copies, plan.phases, self._services.node_id, plan.snapshots)
         return None if missing else shards
 
-    async def _run_in_task(self, source: str, run_id: str, plan: RunPlan, state_version: int) -> Collected:
+    async def _run_in_task(self, source: str, execution_id: str, plan: RunPlan, state_version: int) -> Collected:
         """Run the first phase of a plan as an execution that can be cancelled, and reply with its rows."""
         # The shards are looked up here, because a copy can be closed before the task starts.
-        if self._runs.has_ended(run_id) or (shards := self._find_shards(plan, state_version)) is None:
+        if self._registry.has_ended(execution_id) or (shards := self._find_shards(plan, state_version)) is None:
             return _DECLINED
         await self._copies.wait_until_replicated(shards.values())
-        run = QueryContext(id=run_id, handler_id=source, plan=plan, shards=shards)
-        self._runs.add(run)
+        query = QueryContext(id=execution_id, handler_id=source, plan=plan, shards=shards)
+        self._registry.add(query)
         try:
-            with run.scope:
-                with open_phase(plan.phases[0], run, self._services) as first:
+            with query.scope:
+                with open_phase(plan.phases[0], query, self._services) as first:
                     batches = list_batches(await first.run_short(), plan.phases[0])
                 reply = self._reply(batches, plan)
                 return reply if isinstance(reply, Collected) else await reply
         finally:
-            self._runs.end(run)
+            self._registry.end(query)
         return _DECLINED
 
     def _reply(self, batches: list[pa.RecordBatch] | None, plan: RunPlan) -> Collected | Awaitable[Collected]:

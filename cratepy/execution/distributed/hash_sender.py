@@ -38,17 +38,17 @@ OpenSideStreams = Callable[[Phase | None, Phase | None], SideStreams]
 class HashSender:
     """The sending side of one hash exchange with several receivers, on one node."""
 
-    def __init__(self, phase: Phase, run: QueryContext, workers: Workers, open_streams: OpenSideStreams) -> None:
+    def __init__(self, phase: Phase, query: QueryContext, workers: Workers, open_streams: OpenSideStreams) -> None:
         """Accept the streams of the summaries that the phase needs. Call this before waiting for anything."""
         assert isinstance(phase.output, HashPartition)
-        self._phase, self._run, self._workers, self._keys = phase, run, workers, phase.output.keys
-        self._partitions = len(run.phase(phase.output.phase).nodes)
-        self._summary = phase.output.summary if run.plan.has_key_summaries else None
+        self._phase, self._query, self._workers, self._keys = phase, query, workers, phase.output.keys
+        self._partitions = len(query.phase(phase.output.phase).nodes)
+        self._summary = phase.output.summary if query.plan.has_key_summaries else None
         match self._summary:
             case JoinFilter(source, target) | SkewedKeys(source, target) if source == phase.id:
-                self._streams = open_streams(run.phase(target), None)
+                self._streams = open_streams(query.phase(target), None)
             case JoinFilter(source) | SkewedKeys(source):
-                self._streams = open_streams(None, run.phase(source))
+                self._streams = open_streams(None, query.phase(source))
             case TopGroups():
                 self._streams = open_streams(phase, phase)
             case None:
@@ -56,9 +56,9 @@ class HashSender:
 
     async def send_rows(self, compute: Compute, send: ConsumeBatch, new_buffer: Callable[[], BatchBuffer]) -> None:
         """Compute the phase's rows and pass each to ``send`` with the number of its receiver."""
-        partitions, context = self._partitions, self._run.plan.context
+        partitions, context = self._partitions, self._query.plan.context
         source: KeyCollector | SkewSpreader | None = None
-        route: Route | None = key_summaries.route_all(partitions) if self._run.plan.has_key_summaries else None
+        route: Route | None = key_summaries.route_all(partitions) if self._query.plan.has_key_summaries else None
         match self._summary:
             case JoinFilter(self._phase.id):
                 source = KeyCollector(partitions=partitions, senders=len(self._phase.nodes))
@@ -106,7 +106,7 @@ class HashSender:
         """Return the partitioning of the phase's output with this route."""
         # Both sides of a join have keys of the same kinds, so they choose the same hash function.
         kinds = {column.type.kind for column in output_columns(self._phase.relation) if column.id in self._keys}
-        by_engine = self._run.plan.engine_hash_and_top_k and TypeKind.TEXT in kinds and kinds <= IDENTICAL_KINDS
+        by_engine = self._query.plan.engine_hash_and_top_k and TypeKind.TEXT in kinds and kinds <= IDENTICAL_KINDS
         return Partitioning(self._keys, self._partitions, by_engine=by_engine, route=route)
 
 

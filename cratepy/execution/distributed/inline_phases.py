@@ -1,7 +1,7 @@
 """Runs a phase whose program is known to be short on the event loop, without a task, a thread or a job.
 
 This is only the way in for callers that cannot wait, such as the read callback of a socket. Whenever anything is out of
-the ordinary, including every error, the caller goes on in a task. There ``PhaseRun.run_short`` runs the same program.
+the ordinary, including every error, the caller goes on in a task. There ``PhaseExecution.run_short`` repeats it.
 """
 
 from __future__ import annotations

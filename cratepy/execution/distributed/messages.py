@@ -1,8 +1,8 @@
 """Defines the control messages between the nodes that work on a statement.
 
-All are msgspec Structs for ``Transport.request``; rows travel in streams (see ``exchange``). A **run** is one execution
-of one QueryPlan. A statement has one job id and one run for each query in it (a subquery, the query of an INSERT, a
-retry after stale routing), so the streams of different attempts cannot be confused.
+All are msgspec Structs for ``Transport.request``; rows travel in streams (see ``exchange``). A statement has one job
+id, and one **execution** for each QueryPlan in it (a subquery, the query of an INSERT, a retry after stale routing), so
+the streams of different attempts cannot be confused. The messages spell an execution ``Run``, and its id ``run_id``.
 
   ================  ==============  ================================================================
   ``job/start``     handler → node  run your phases of this plan; Started says whether the node can
@@ -10,8 +10,8 @@ retry after stale routing), so the streams of different attempts cannot be confu
   ``job/collect``   handler → node  the same with the whole plan, to or from an earlier version
   ``job/failed``    node → handler  a phase failed on this node; the first error wins
   ``job/paths``     node → handler  the access paths that a phase took or declined on this node
-  ``job/cancel``    handler → node  stop the run and forget it
-  ``job/status``    handler → node  report whether the run has failed on your node
+  ``job/cancel``    handler → node  stop the execution and forget it
+  ``job/status``    handler → node  report whether the execution has failed on your node
   ``job/kill``      node → all      KILL: stop the statements for which you are the handler
   ================  ==============  ================================================================
 """

@@ -3,7 +3,7 @@
 Rows go to the streams of the next phase or, for the last phase on the handler node, to ``deliver``. Each phase is a
 task. The first one that fails fails the query, which cancels the others.
 
-All queries read and run their phases through :class:`PhaseRun`, including the short ones that need neither tasks nor
+All queries read and run their phases through :class:`PhaseExecution`, also short ones that need neither tasks nor
 streams (``short_queries``).
 
 A phase starts the engine only when its exchange inputs are complete. The engine can deadlock if its threads wait for
@@ -139,27 +139,27 @@ def read_local_inputs(
     return [read(leaf, phase, context, sources) for leaf in found if not isinstance(leaf, ExchangeInput | ExternalScan)]
 
 
-async def run_phases(run: QueryContext, services: NodeServices, deliver: Deliver | None) -> None:
-    """Run this node's phases of the query. Call this inside ``run.scope``; a failure is recorded in ``run.error``, not
+async def run_phases(query: QueryContext, services: NodeServices, deliver: Deliver | None) -> None:
+    """Run this node's phases of the query. Call this inside ``query.scope``. A failure is kept in ``query.error``, not
     raised.
 
-    ``deliver`` is given only on the handler node. ``run.is_drained`` is set if the last phase read all its inputs to
+    ``deliver`` is given only on the handler node. ``query.is_drained`` is set if the last phase read all its inputs to
     the end.
     """
-    mine = [phase for phase in run.plan.phases if services.node_id in phase.nodes]
+    mine = [phase for phase in query.plan.phases if services.node_id in phase.nodes]
     async with trio.open_nursery() as nursery:
 
         async def guarded(phase: Phase) -> None:
-            IS_BACKGROUND.set(run.plan.context.is_background)
+            IS_BACKGROUND.set(query.plan.context.is_background)
             try:
-                with open_phase(phase, run, services) as opened:
+                with open_phase(phase, query, services) as opened:
                     is_drained = await opened.stream(deliver)
             except Exception as raised:
-                run.fail(to_client_error(raised, job_id=run.job_id, name_of=services.name_of))
+                query.fail(to_client_error(raised, job_id=query.job_id, name_of=services.name_of))
             else:
                 if phase.output is None:
-                    run.is_drained = is_drained
-                    run.mark_complete()
+                    query.is_drained = is_drained
+                    query.mark_complete()
                     nursery.cancel_scope.cancel()  # The result is complete; stop the other phases.
 
         for phase in mine:
@@ -184,27 +184,38 @@ def to_client_error(raised: Exception, *, job_id: str, name_of: Callable[[str], 
 
 
 @contextlib.contextmanager
-def open_phase(phase: Phase, run: QueryContext, services: NodeServices) -> Iterator[PhaseRun]:
+def open_phase(phase: Phase, query: QueryContext, services: NodeServices) -> Iterator[PhaseExecution]:
     """List a phase in sys.operations for the ``with`` block, and close its streams and buffers afterwards."""
-    context, name = run.plan.context, _operation_name(phase.relation)
+    context, name = query.plan.context, _operation_name(phase.relation)
     with (
-        services.jobs.operation(context, name, stopped_by=lambda: run.error) as operation,
+        services.jobs.operation(context, name, stopped_by=lambda: query.error) as operation,
         contextlib.ExitStack() as stack,
     ):
         if context.is_profiled:
             title = f"{phase.id} on {services.name_of(services.node_id)}"
             stack.enter_context(services.profiles.measure(title, operation, services.clock))
-        yield PhaseRun(phase, run, services, operation, stack)
+        yield PhaseExecution(phase, query, services, operation, stack)
 
 
-class PhaseRun:
+class PhaseExecution:
     """Reads the inputs of one phase on this node and runs its operators, in one call or as a stream."""
 
     def __init__(
-        self, phase: Phase, run: QueryContext, services: NodeServices, operation: Operation, stack: contextlib.ExitStack
+        self,
+        phase: Phase,
+        query: QueryContext,
+        services: NodeServices,
+        operation: Operation,
+        stack: contextlib.ExitStack,
     ) -> None:
-        self._phase, self._run, self._services, self._operation, self._stack = phase, run, services, operation, stack
-        self._context, self._leaves = run.plan.context, leaves(phase.relation)
+        self._phase, self._query, self._services, self._operation, self._stack = (
+            phase,
+            query,
+            services,
+            operation,
+            stack,
+        )
+        self._context, self._leaves = query.plan.context, leaves(phase.relation)
         self._has_series = has_series(phase.relation)
 
     async def run_short(self, received: Sequence[FragmentInput] = ()) -> OperatorResult:
@@ -219,7 +230,7 @@ class PhaseRun:
         else:
             result = await self._read_and_compute(received)
         self._operation.record_result(result.count_rows())
-        if self._context.is_profiled and self._run.handler_id != self._services.node_id:
+        if self._context.is_profiled and self._query.handler_id != self._services.node_id:
             self._operation.bytes_sent = sum(map(batch_bytes, result.as_batches(output_columns(relation)) or ()))
         return result
 
@@ -236,9 +247,9 @@ class PhaseRun:
 
         Return True if it read its exchange inputs to the end.
         """
-        phase, run, operation = self._phase, self._run, self._operation
+        phase, query, operation = self._phase, self._query, self._operation
         sources = dict.fromkeys(leaf.phase for leaf in self._leaves if isinstance(leaf, ExchangeInput))
-        receivers = {source: self._accept_streams(source, run.phase(source).nodes) for source in sources}
+        receivers = {source: self._accept_streams(source, query.phase(source).nodes) for source in sources}
         if phase.output is None:
 
             def count_and_deliver(batch: pa.RecordBatch) -> Awaitable[bool]:
@@ -249,12 +260,12 @@ class PhaseRun:
             if (plan := as_pass_through(phase.relation)) is not None:
                 return await self._pass_through(plan, receivers[plan.input.phase], count_and_deliver)
             inputs = await self._collect_inputs(receivers)
-            run.is_drained = True
+            query.is_drained = True
             await self._compute(inputs, None, lambda _, batch: count_and_deliver(batch))
             return True
-        targets, hashing = run.phase(phase.output.phase).nodes, None
+        targets, hashing = query.phase(phase.output.phase).nodes, None
         if isinstance(phase.output, HashPartition) and len(targets) > 1:
-            hashing = HashSender(phase, run, self._services.workers, self._open_side_streams)
+            hashing = HashSender(phase, query, self._services.workers, self._open_side_streams)
         inputs = await self._collect_inputs(receivers)
         async with self._open_outbox(phase.output, targets) as box:
 
@@ -267,14 +278,14 @@ class PhaseRun:
                 await self._compute(inputs, None, send)
             else:
                 await hashing.send_rows(partial(self._compute, inputs), send, self._create_buffer)
-            run.report_paths()  # The notes must arrive before the end of the stream, which may end the job.
+            query.report_paths()  # The notes must arrive before the end of the stream, which may end the job.
         return True
 
     # --- reading ---
 
     def _list_sources(self) -> LocalSources:
         """Return the local data sources that the phase can read."""
-        return self._services.list_sources(self._run.shards, self._run.materialized)
+        return self._services.list_sources(self._query.shards, self._query.materialized)
 
     def _read_local(self) -> list[FragmentInput]:
         """Read the inputs of the leaves that scan local shards or system tables. This may take long."""
@@ -299,8 +310,8 @@ class PhaseRun:
         External files are read into a buffer too, unless the engine can read them itself. If the query holds inputs
         that were already read, those are returned.
         """
-        if self._run.ready_inputs is not None:
-            return self._run.ready_inputs
+        if self._query.ready_inputs is not None:
+            return self._query.ready_inputs
         has_local = not all(isinstance(leaf, ExchangeInput | ExternalScan) for leaf in self._leaves)
         local = iter(await self._services.workers.compute(self._read_local) if has_local else ())
         buffers = {source: self._create_buffer() for source in receivers}
@@ -349,13 +360,13 @@ class PhaseRun:
         passer = PassThroughRunner(plan, self._context, deliver)
         if not passer.wants_rows:
             return False
-        if not any(isinstance(leaf, SystemScan) for leaf in leaves(self._run.phase(plan.input.phase).relation)):
+        if not any(isinstance(leaf, SystemScan) for leaf in leaves(self._query.phase(plan.input.phase).relation)):
             return await forward_batches(senders, passer.forward)
         # System tables are small and come from nodes that may leave at any time. Buffer them: until a row has been
         # delivered, the query can be retried without a lost node.
         buffer = self._create_buffer()
         await collect_all([(sender, buffer) for sender in senders])
-        self._run.is_drained = True
+        self._query.is_drained = True
         for batch in await buffer.batches():
             if not await passer.forward(batch):
                 break
@@ -383,7 +394,7 @@ class PhaseRun:
         """
         phase, context, engine, workers = self._phase, self._context, self._services.engine, self._services.workers
         peers = None
-        if exchanges_top_k_keys(phase, self._run.plan):
+        if exchanges_top_k_keys(phase, self._query.plan):
             peers = RemoteTopKPeers(phase.nodes.index(self._services.node_id), self._open_side_streams(phase, phase))
         relation = with_remaining_scans(phase.relation, inputs)
         if self._has_series:
@@ -428,7 +439,7 @@ class PhaseRun:
 
     def _accept_streams(self, source: int, senders: Sequence[str], suffix: str = "") -> list[Receiver]:
         """Accept the streams that the ``senders`` of the phase ``source`` open. They are closed with this phase."""
-        keys = (stream_key(self._run.id, phase=source, sender=sender) + suffix for sender in senders)
+        keys = (stream_key(self._query.id, phase=source, sender=sender) + suffix for sender in senders)
         streams = self._services.streams
         return [self._stack.enter_context(contextlib.closing(streams.accept_stream(key))) for key in keys]
 
@@ -446,7 +457,7 @@ class PhaseRun:
             self._services.workers,
             node_id=self._services.node_id,
             receivers=receivers,
-            key=stream_key(self._run.id, phase=self._phase.id, sender=self._services.node_id) + suffix,
+            key=stream_key(self._query.id, phase=self._phase.id, sender=self._services.node_id) + suffix,
             error_of=lambda raised: error_to_wire(self._fail_query(raised)),
             on_sent=on_sent,
         )
@@ -473,12 +484,12 @@ class PhaseRun:
         The error on the stream may arrive before the failure notification to the handler node, so the two must be the
         same. The client then sees the cause, not a cancellation that followed from it.
         """
-        run, services = self._run, self._services
+        query, services = self._query, self._services
         if isinstance(raised, Exception):
-            run.fail(to_client_error(raised, job_id=run.job_id, name_of=services.name_of))
-        elif not run.is_stopped and run.handler_id != services.node_id:
-            run.fail(node_stopping_error(services.name_of(services.node_id)))  # the node is stopping
-        return run.error or JobKilled("Job killed.")
+            query.fail(to_client_error(raised, job_id=query.job_id, name_of=services.name_of))
+        elif not query.is_stopped and query.handler_id != services.node_id:
+            query.fail(node_stopping_error(services.name_of(services.node_id)))  # the node is stopping
+        return query.error or JobKilled("Job killed.")
 
 
 def _operation_name(relation: Relation) -> str:

@@ -66,25 +66,29 @@ class QueryRunner:
         cluster: ClusterService,
         store: ShardStore,
         services: NodeServices,
-        runs: QueryRegistry,
+        registry: QueryRegistry,
         key_reads: KeyReads,
     ) -> None:
         self._cluster = cluster
         self._transport = cluster.transport
         self._copies = SearchableCopies(cluster=cluster, store=store)
         self._services = services
-        self._runs = runs
+        self._registry = registry
         self._key_reads = key_reads
         self._counts = TableCounts(cluster=cluster, store=store)
         self._nursery: trio.Nursery | None = None
-        self._remote_nodes = RemoteNodes(cluster=cluster, runs=runs, name_of=services.name_of)
-        self._remote_execution = RemoteExecution(cluster=cluster, copies=self._copies, services=services, runs=runs)
+        self._remote_nodes = RemoteNodes(cluster=cluster, registry=registry, name_of=services.name_of)
+        self._remote_execution = RemoteExecution(
+            cluster=cluster, copies=self._copies, services=services, registry=registry
+        )
         self._sleeps = Sleeps()
         self.inline = InlinePhases(cluster=cluster, copies=self._copies, services=services)
         kept = KeptFragments()
-        self._short_queries = ShortQueries(cluster=cluster, services=services, runs=runs, inline=self.inline, kept=kept)
+        self._short_queries = ShortQueries(
+            cluster=cluster, services=services, registry=registry, inline=self.inline, kept=kept
+        )
         self._fragment_host = FragmentHost(
-            cluster=cluster, copies=self._copies, services=services, runs=runs, inline=self.inline, kept=kept
+            cluster=cluster, copies=self._copies, services=services, registry=registry, inline=self.inline, kept=kept
         )
         self.rollup_reads = RollupReads(cluster=cluster, copies=self._copies, services=services)
 
@@ -140,8 +144,8 @@ class QueryRunner:
                         if (rounds := plan_rounds(phases, state, context)) is not None:
                             result = await self._run_rounds(job, plan, rounds, context, state_version)
                         else:
-                            run = self._new_run(job, plan, phases, context, materialized)
-                            result = await self._try_short(job, run, state_version) or result
+                            query = self._new_execution(job, plan, phases, context, materialized)
+                            result = await self._try_short(job, query, state_version) or result
                     except (ShardFailed, ShardUnavailable) as failure:
                         raise shard_failure_error(failure, plan.phases, self._cluster.state) from failure
         except Exception as raised:
@@ -158,25 +162,25 @@ class QueryRunner:
             if allow_tuple_rows and result.rows is not None:
                 return Result(columns=plan.columns, rows=result.rows)
             return Result(columns=plan.columns, batches=result.as_batches(plan.columns) or [])
-        stream = self._start_stream(job, run, state_version, on_end)
+        stream = self._start_stream(job, query, state_version, on_end)
         first = await stream.receive()
         if first is None:
             return Result(columns=plan.columns)
         return Result(columns=plan.columns, batches=[first], source=stream)
 
-    async def _try_short(self, job: Job, run: QueryContext, state_version: int) -> OperatorResult | None:
+    async def _try_short(self, job: Job, query: QueryContext, state_version: int) -> OperatorResult | None:
         """Return the complete result of an execution, or None if it must run with streams."""
-        await self._copies.wait_until_replicated(run.shards.values())
-        return await self._short_queries.try_run(job, run, state_version)
+        await self._copies.wait_until_replicated(query.shards.values())
+        return await self._short_queries.try_run(job, query, state_version)
 
-    def _start_stream(self, job: Job, run: QueryContext, state_version: int, on_end: OnEnd) -> QueryStream:
+    def _start_stream(self, job: Job, query: QueryContext, state_version: int, on_end: OnEnd) -> QueryStream:
         """Start the task of an execution, and return its stream. ``on_end`` is called even if this raises."""
         if self._nursery is None:
             error = JobKilled("Job killed. The node is shutting down")
             on_end(error, 0)
             raise error
         stream = QueryStream(on_end)
-        self._nursery.start_soon(self._run_query_task, job, run, state_version, stream)
+        self._nursery.start_soon(self._run_query_task, job, query, state_version, stream)
         return stream
 
     async def _run_rounds(
@@ -184,12 +188,12 @@ class QueryRunner:
     ) -> OperatorResult:
         """Run a query over more and more of its partitions until it has enough rows, and return those."""
         for phases in rounds:
-            run = self._new_run(job, plan, phases, context, {})
-            if (result := await self._try_short(job, run, state_version)) is not None:
+            query = self._new_execution(job, plan, phases, context, {})
+            if (result := await self._try_short(job, query, state_version)) is not None:
                 for batch in result.as_batches(plan.columns) or ():
                     rounds.add(batch)
                 continue
-            stream = self._start_stream(job, run, state_version, lambda _error, _rows: None)
+            stream = self._start_stream(job, query, state_version, lambda _error, _rows: None)
             while (received := await stream.receive()) is not None:
                 rounds.add(received)
         return OperatorResult(batches=rounds.batches)
@@ -205,7 +209,7 @@ class QueryRunner:
         """Run the plan's subplans. Add the rows of its WITH queries to ``materialized``, and return a context with its
         subqueries' values.
         """
-        run = partial(
+        execute = partial(
             self.query, job, state_version=state_version, on_end=lambda _error, _rows: None, materialized=materialized
         )
         services = self._services
@@ -219,9 +223,9 @@ class QueryRunner:
                 buffer = BatchBuffer(
                     workers=services.workers, spill_path=services.spill_path, memory_bytes_max=memory_bytes
                 )
-                kept[subplan.slot] = await materialize(await run(subplan.plan, context), buffer)
+                kept[subplan.slot] = await materialize(await execute(subplan.plan, context), buffer)
             materialized[subplan.slot] = kept[subplan.slot]
-        return await evaluate_subqueries(plan, context, run)
+        return await evaluate_subqueries(plan, context, execute)
 
     async def _read_directly(self, plan: QueryPlan, context: StatementContext) -> list[tuple[Any, ...]] | None:
         """Execute a key lookup or a table row count, which need no phases, and return its rows.
@@ -248,7 +252,7 @@ class QueryRunner:
             return raised
         return to_client_error(raised, job_id=job.context.job_id, name_of=self._services.name_of)
 
-    def _new_run(
+    def _new_execution(
         self,
         job: Job,
         plan: QueryPlan,
@@ -266,7 +270,7 @@ class QueryRunner:
         if oldest < Capability.BOUND_OPERANDS:
             phases = inline_bound_operands(phases)
         return QueryContext(
-            id=job.next_run_id(),
+            id=job.next_execution_id(),
             handler_id=self._services.node_id,
             plan=RunPlan(
                 phases=phases,
@@ -280,55 +284,55 @@ class QueryRunner:
             materialized=materialized,
         )
 
-    async def _run_query_task(self, job: Job, run: QueryContext, state_version: int, stream: QueryStream) -> None:
+    async def _run_query_task(self, job: Job, query: QueryContext, state_version: int, stream: QueryStream) -> None:
         """Run a query as a task, and end its stream with the outcome."""
         error: Exception | None = JobKilled("Job killed. The node is shutting down")
         try:
             with stream.scope, job.scope():
-                await self._run(run, state_version, stream)
+                await self._execute(query, state_version, stream)
             error = None
         except Exception as raised:
             error = self._to_client_error(raised, job)
         finally:
             stream.end(error)
 
-    async def _run(self, run: QueryContext, state_version: int, stream: QueryStream) -> None:
+    async def _execute(self, query: QueryContext, state_version: int, stream: QueryStream) -> None:
         """Run the query's phases on all nodes, deliver its rows to ``stream``, and raise its error if it fails."""
-        others = sorted(run.node_ids - {self._services.node_id})
-        self._runs.add(run)
+        others = sorted(query.node_ids - {self._services.node_id})
+        self._registry.add(query)
         try:
-            with run.scope:
-                await self._remote_nodes.start(run, others, state_version)
+            with query.scope:
+                await self._remote_nodes.start(query, others, state_version)
                 if not others:
-                    await run_phases(run, self._services, stream.deliver)
+                    await run_phases(query, self._services, stream.deliver)
                 else:
-                    await self._run_and_monitor(run, others, stream)
+                    await self._run_and_monitor(query, others, stream)
         finally:
-            self._runs.end(run)
-            if not run.is_drained:
+            self._registry.end(query)
+            if not query.is_drained:
                 for node_id in others:
-                    self._remote_nodes.cancel(node_id, run.id)
-        if isinstance(run.error, NodeUnavailable) and not stream.rows:
+                    self._remote_nodes.cancel(node_id, query.id)
+        if isinstance(query.error, NodeUnavailable) and not stream.rows:
             # The client has not seen a row yet, so the statement can be retried on the remaining nodes.
             raise Unroutable(
-                run.error, nodes=[node_id for node_id in others if not self._transport.is_reachable(node_id)]
+                query.error, nodes=[node_id for node_id in others if not self._transport.is_reachable(node_id)]
             )
-        if isinstance(run.error, ShardFailed | ShardUnavailable) and not stream.rows:
-            raise shard_failure_error(run.error, run.plan.phases, self._cluster.state)
-        if run.error is not None:
-            raise run.error
+        if isinstance(query.error, ShardFailed | ShardUnavailable) and not stream.rows:
+            raise shard_failure_error(query.error, query.plan.phases, self._cluster.state)
+        if query.error is not None:
+            raise query.error
         await stream.release()
 
-    async def _run_and_monitor(self, run: QueryContext, others: list[str], stream: QueryStream) -> None:
+    async def _run_and_monitor(self, query: QueryContext, others: list[str], stream: QueryStream) -> None:
         """Run the local phases while polling the other nodes for failures, holding the first rows back for a possible
         retry.
         """
         failure: Exception | None = None
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._remote_nodes.watch, run, others)
+            nursery.start_soon(self._remote_nodes.watch, query, others)
             nursery.start_soon(stream.release, limits.RESULT_HELD_S)
             try:
-                await run_phases(run, self._services, stream.deliver_or_hold)
+                await run_phases(query, self._services, stream.deliver_or_hold)
             except Exception as raised:  # re-raised below, because the nursery would wrap it
                 failure = raised
             nursery.cancel_scope.cancel()

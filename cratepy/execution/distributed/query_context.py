@@ -1,4 +1,4 @@
-"""Holds one node's state for each execution of a query plan (a "run"), and the registry of those executions.
+"""Holds one node's state for each execution of a query plan, and the registry of those executions.
 
 The state includes the plan, the local shards it reads, a cancel scope and the first error. The handler node has such a
 state too. On other nodes the query is stopped by a message from the handler node, or when that node is lost.
@@ -69,7 +69,7 @@ class QueryContext:
         for phase in self.plan.phases:
             if phase.id == phase_id:
                 return phase
-        raise AssertionError(f"run {self.id} has no phase {phase_id}")
+        raise AssertionError(f"execution {self.id} has no phase {phase_id}")
 
     def mark_complete(self) -> None:
         """Mark the result as complete, so that later failures are ignored."""
@@ -88,93 +88,93 @@ class QueryContext:
 
 
 class QueryRegistry:
-    """The queries running on this node by run id, and tombstones for those that have ended."""
+    """The queries running on this node by execution id, and tombstones for those that have ended."""
 
     def __init__(self) -> None:
-        self._runs: dict[str, QueryContext] = {}
+        self._running: dict[str, QueryContext] = {}
         self._tombstones: dict[str, None] = {}
         #: The errors of ended queries. They are kept apart so that queries that succeed do not displace them.
         self._failures: dict[str, CrateError] = {}
         self._one_ended = trio.Event()
 
-    def add(self, run: QueryContext) -> None:
-        assert run.id not in self._runs, f"run {run.id} was started twice"
-        self._runs[run.id] = run
+    def add(self, query: QueryContext) -> None:
+        assert query.id not in self._running, f"execution {query.id} was started twice"
+        self._running[query.id] = query
 
-    def end(self, run: QueryContext) -> None:
+    def end(self, query: QueryContext) -> None:
         """Unregister a query execution, remember its id and any error, and wake the tasks that wait for an end."""
-        self._runs.pop(run.id, None)
-        _remember(self._tombstones, run.id, None)
-        if run.error is not None:
-            _remember(self._failures, run.id, run.error)
+        self._running.pop(query.id, None)
+        _remember(self._tombstones, query.id, None)
+        if query.error is not None:
+            _remember(self._failures, query.id, query.error)
         self._one_ended.set()
         self._one_ended = trio.Event()
 
-    def get(self, run_id: str) -> QueryContext | None:
+    def get(self, execution_id: str) -> QueryContext | None:
         """Return the query execution with this id, or None if it is not running on this node."""
-        return self._runs.get(run_id)
+        return self._running.get(execution_id)
 
-    def has_ended(self, run_id: str) -> bool:
+    def has_ended(self, execution_id: str) -> bool:
         """Return True if the query has ended here, or was cancelled before it started.
 
         Only the last ``limits.JOB_TOMBSTONES_MAX`` such queries are remembered.
         """
-        return run_id in self._tombstones
+        return execution_id in self._tombstones
 
-    def stop(self, run_id: str) -> None:
+    def stop(self, execution_id: str) -> None:
         """Stop the query, or prevent it from starting if it has not started yet."""
-        run = self._runs.get(run_id)
-        if run is None:
-            _remember(self._tombstones, run_id, None)
+        query = self._running.get(execution_id)
+        if query is None:
+            _remember(self._tombstones, execution_id, None)
         else:
-            run.stop()
+            query.stop()
 
-    def fail(self, run_id: str, error: CrateError) -> None:
+    def fail(self, execution_id: str, error: CrateError) -> None:
         """Fail a running query, unless its last phase has already read all its inputs.
 
         If the query is not running here, keep the error for the node that coordinates it to ask for.
         """
-        run = self._runs.get(run_id)
-        if run is None:
-            _remember(self._failures, run_id, error)
-        elif not run.is_drained:
-            run.fail(error)
+        query = self._running.get(execution_id)
+        if query is None:
+            _remember(self._failures, execution_id, error)
+        elif not query.is_drained:
+            query.fail(error)
 
     def on_node_lost(self, node_id: str, *, own_id: str, name_of: Callable[[str], str]) -> None:
         """Fail the queries that the lost node handled, and those handled here that still need it."""
-        for run in list(self._runs.values()):
-            if run.handler_id == node_id:
-                run.fail(node_lost_error(name_of(node_id)))  # Reported to the other nodes too.
-            elif run.handler_id == own_id and node_id in run.node_ids and not run.is_drained:
-                run.fail(node_lost_error(name_of(node_id)))
+        for query in list(self._running.values()):
+            if query.handler_id == node_id:
+                query.fail(node_lost_error(name_of(node_id)))  # Reported to the other nodes too.
+            elif query.handler_id == own_id and node_id in query.node_ids and not query.is_drained:
+                query.fail(node_lost_error(name_of(node_id)))
 
     async def wait_table_released(self, table_uuid: str) -> None:
         """Wait until no query reads this table's shards on this node."""
-        while any(table_uuid in run.table_uuids for run in self._runs.values()):
+        while any(table_uuid in query.table_uuids for query in self._running.values()):
             await self._one_ended.wait()
 
     async def wait_ended(self) -> None:
         """Wait until the queries that are running now have ended."""
-        running = list(self._runs)
-        while any(run_id in self._runs for run_id in running):
+        running = list(self._running)
+        while any(execution_id in self._running for execution_id in running):
             await self._one_ended.wait()
 
     async def wait_released(self, copy: Shard) -> None:
         """Wait until no query reads this shard copy."""
         key = copy.table_uuid, copy.shard
-        while any(copy.is_same_copy(run.shards.get(key)) for run in self._runs.values()):
+        while any(copy.is_same_copy(query.shards.get(key)) for query in self._running.values()):
             await self._one_ended.wait()
 
     def __len__(self) -> int:
-        return len(self._runs)
+        return len(self._running)
 
-    def failure(self, run_id: str) -> CrateError | None:
+    def failure(self, execution_id: str) -> CrateError | None:
         """Return the error of a query that has ended, or None if it did not fail or is unknown."""
-        return self._failures.get(run_id)
+        return self._failures.get(execution_id)
 
 
-def _remember(entries: dict[str, _T], run_id: str, value: _T) -> None:
+def _remember(entries: dict[str, _T], execution_id: str, value: _T) -> None:
     """Add an entry unless the query has one, and drop the oldest when there are too many."""
-    entries.setdefault(run_id, value)
+    entries.setdefault(execution_id, value)
     if len(entries) > limits.JOB_TOMBSTONES_MAX:
         del entries[next(iter(entries))]

@@ -11,7 +11,7 @@ import trio
 from cratepy import limits
 from cratepy.errors import NodeUnavailable, RequestTimeout, StaleRouting, error_to_wire
 from cratepy.execution.distributed import messages
-from cratepy.execution.distributed.exchange import run_id_of_stream
+from cratepy.execution.distributed.exchange import execution_id_of_stream
 from cratepy.execution.distributed.messages import (
     CancelRun,
     PathsTried,
@@ -39,13 +39,13 @@ class RemoteExecution:
     """Serves other nodes' requests to start, cancel and check the phases of their queries on this node."""
 
     def __init__(
-        self, *, cluster: ClusterService, copies: SearchableCopies, services: NodeServices, runs: QueryRegistry
+        self, *, cluster: ClusterService, copies: SearchableCopies, services: NodeServices, registry: QueryRegistry
     ) -> None:
         self._cluster = cluster
         self._transport = cluster.transport
         self._copies = copies
         self._services = services
-        self._runs = runs
+        self._registry = registry
         self._nursery: trio.Nursery | None = None
 
     def start(self, nursery: trio.Nursery) -> None:
@@ -86,36 +86,36 @@ class RemoteExecution:
                 await self._copies.wait_until_replicated(shards.values())
             except StaleRouting:
                 missing = [f"{uuid}/{number}" for uuid, number in shards]
-        if self._runs.has_ended(request.run_id):
+        if self._registry.has_ended(request.run_id):
             return Started()
         if self._nursery is None:
             raise StaleRouting("the node is stopping")
         if missing:
             return Started(tuple(missing))
-        run = QueryContext(id=request.run_id, handler_id=source, plan=plan, shards=shards)
+        query = QueryContext(id=request.run_id, handler_id=source, plan=plan, shards=shards)
         if request.wants_paths:
-            run.report_paths = partial(self._report_paths, source, plan.context)
-        self._runs.add(run)
-        self._nursery.start_soon(self._run_local_phases, run)
+            query.report_paths = partial(self._report_paths, source, plan.context)
+        self._registry.add(query)
+        self._nursery.start_soon(self._run_local_phases, query)
         return Started()
 
-    async def _run_local_phases(self, run: QueryContext) -> None:
+    async def _run_local_phases(self, query: QueryContext) -> None:
         """Run this node's phases of a query, and notify the handler node if they fail."""
         has_ended = False
         try:
-            with run.scope:
-                await run_phases(run, self._services, None)
+            with query.scope:
+                await run_phases(query, self._services, None)
             has_ended = True
         finally:
             if not has_ended:
-                run.fail(node_stopping_error(self._services.name_of(self._services.node_id)))
-            self._runs.end(run)
-            if run.error is not None:
-                name, message = error_to_wire(run.error)
+                query.fail(node_stopping_error(self._services.name_of(self._services.node_id)))
+            self._registry.end(query)
+            if query.error is not None:
+                name, message = error_to_wire(query.error)
                 # If this node has no connection to the handler node, the handler may still have one to it and polls
                 # with RunStatus.
                 self._transport.notify(
-                    run.handler_id, messages.FAILED, RunFailed(run_id=run.id, name=name, message=message)
+                    query.handler_id, messages.FAILED, RunFailed(run_id=query.id, name=name, message=message)
                 )
 
     def _report_paths(self, handler_id: str, context: StatementContext) -> None:
@@ -128,17 +128,17 @@ class RemoteExecution:
 
     def _on_cancel(self, source: str, request: CancelRun) -> None:
         """Stop this node's phases of the query execution that the request names."""
-        self._runs.stop(request.run_id)
+        self._registry.stop(request.run_id)
 
     def _on_disconnect(self, node_id: str) -> None:
         """Notify the running queries that the connection to a node was lost."""
-        self._runs.on_node_lost(node_id, own_id=self._services.node_id, name_of=self._services.name_of)
+        self._registry.on_node_lost(node_id, own_id=self._services.node_id, name_of=self._services.name_of)
 
     def _on_stream_lost(self, node_id: str, key: str) -> None:
         """Fail the stream's query, even if it has ended here. The receiver would otherwise wait forever."""
-        self._runs.fail(run_id_of_stream(key), node_lost_error(self._services.name_of(node_id)))
+        self._registry.fail(execution_id_of_stream(key), node_lost_error(self._services.name_of(node_id)))
 
     def _on_status(self, _: str, request: RunStatus) -> RunOutcome:
         """Reply with the error that a query execution failed with on this node, if one is known."""
-        error = self._runs.failure(request.run_id)
+        error = self._registry.failure(request.run_id)
         return RunOutcome(None if error is None else error_to_wire(error))

@@ -38,10 +38,10 @@ if TYPE_CHECKING:
 class RemoteNodes:
     """The handler node's side of the query protocol. A query that fails on another node is failed here too."""
 
-    def __init__(self, *, cluster: ClusterService, runs: QueryRegistry, name_of: Callable[[str], str]) -> None:
+    def __init__(self, *, cluster: ClusterService, registry: QueryRegistry, name_of: Callable[[str], str]) -> None:
         self._cluster = cluster
         self._transport = cluster.transport
-        self._runs = runs
+        self._registry = registry
         self._name_of = name_of
         #: Cancellations that could not be sent, by node. They are sent when the node reconnects.
         self._unsent: dict[str, deque[str]] = {}
@@ -51,7 +51,7 @@ class RemoteNodes:
         self._transport.register(messages.FAILED, RunFailed, self._on_failed)
         self._transport.on_connect(self._on_connect)
 
-    async def start(self, run: QueryContext, others: Sequence[str], state_version: int) -> None:
+    async def start(self, query: QueryContext, others: Sequence[str], state_version: int) -> None:
         """Send the plan to the other nodes so that they start their phases.
 
         Raise StaleRouting if a node is unreachable, is stopping or lacks a shard. Any other failure is recorded on the
@@ -59,7 +59,7 @@ class RemoteNodes:
         """
         if not others:
             return
-        request = build_start_request(run, state_version)
+        request = build_start_request(query, state_version)
         stale: dict[str, StaleRouting] = {}
 
         async def ask(node_id: str) -> None:
@@ -73,9 +73,9 @@ class RemoteNodes:
             except StaleRouting:
                 stale[node_id] = Unroutable(node_stopping_error(self._name_of(node_id)), nodes=(node_id,))
             except RequestTimeout:
-                run.fail(NodeUnavailable(f"node [{self._name_of(node_id)}] did not answer in time"))
+                query.fail(NodeUnavailable(f"node [{self._name_of(node_id)}] did not answer in time"))
             except CrateError as refusal:
-                run.fail(refusal)
+                query.fail(refusal)
             else:
                 if started.missing:
                     stale[node_id] = missing_shards_error(self._name_of(node_id), started.missing, self._cluster.state)
@@ -86,54 +86,54 @@ class RemoteNodes:
         if stale:
             raise stale[min(stale)]
 
-    async def watch(self, run: QueryContext, others: Sequence[str]) -> None:
+    async def watch(self, query: QueryContext, others: Sequence[str]) -> None:
         """Poll the other nodes until cancelled, and fail the query if it has failed on one of them.
 
         A node that cannot reach this one cannot report its failure.
         """
         while True:
-            await trio.sleep(limits.RUN_WATCH_S)
+            await trio.sleep(limits.QUERY_WATCH_S)
             for node_id in others:
                 try:
                     fate: RunOutcome = await self._transport.request(
                         node_id,
                         messages.STATUS,
-                        RunStatus(run.id),
+                        RunStatus(query.id),
                         reply_type=RunOutcome,
                         timeout_s=limits.JOB_MESSAGE_TIMEOUT_S,
                     )
                 except (PeerUnavailable, RequestTimeout, CrateError):
                     continue  # a broken connection fails the query anyway
                 if fate.failure is not None:
-                    self._runs.fail(run.id, error_from_wire(*fate.failure))
+                    self._registry.fail(query.id, error_from_wire(*fate.failure))
 
-    def cancel(self, node_id: str, run_id: str) -> None:
+    def cancel(self, node_id: str, execution_id: str) -> None:
         """Ask a node to cancel a query, now or as soon as the node reconnects."""
-        if not self._transport.notify(node_id, messages.CANCEL, CancelRun(run_id)):
-            self._unsent.setdefault(node_id, deque(maxlen=limits.JOB_TOMBSTONES_MAX)).append(run_id)
+        if not self._transport.notify(node_id, messages.CANCEL, CancelRun(execution_id)):
+            self._unsent.setdefault(node_id, deque(maxlen=limits.JOB_TOMBSTONES_MAX)).append(execution_id)
 
     def _on_connect(self, node_id: str) -> None:
         """Send the cancellations that could not be delivered while the node was disconnected."""
-        for run_id in self._unsent.pop(node_id, ()):
-            self.cancel(node_id, run_id)
+        for execution_id in self._unsent.pop(node_id, ()):
+            self.cancel(node_id, execution_id)
 
     def _on_failed(self, source: str, request: RunFailed) -> None:
         """Fail a running query with the error that another node reported, unless all its rows have arrived."""
-        self._runs.fail(request.run_id, error_from_wire(request.name, request.message))
+        self._registry.fail(request.run_id, error_from_wire(request.name, request.message))
 
 
-def build_start_request(run: QueryContext, state_version: int) -> StartRun:
+def build_start_request(query: QueryContext, state_version: int) -> StartRun:
     """Return the request with the query's plan, without the operators that only the handler node runs.
 
     Other nodes have no use for them, and a node of an earlier version could not decode all of them.
     """
     phases = tuple(
         msgspec.structs.replace(phase, relation=Values(rows=(), columns=()))
-        if phase.nodes == (run.handler_id,)
+        if phase.nodes == (query.handler_id,)
         else phase
-        for phase in run.plan.phases
+        for phase in query.plan.phases
     )
     plan = messages.encode_plan(
-        msgspec.structs.replace(run.plan, phases=phases, context=run.plan.context.for_other_node())
+        msgspec.structs.replace(query.plan, phases=phases, context=query.plan.context.for_other_node())
     )
-    return StartRun(run_id=run.id, plan=plan, state_version=state_version, wants_paths=True)
+    return StartRun(run_id=query.id, plan=plan, state_version=state_version, wants_paths=True)

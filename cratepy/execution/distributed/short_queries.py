@@ -51,78 +51,84 @@ class ShortQueries:
         *,
         cluster: ClusterService,
         services: NodeServices,
-        runs: QueryRegistry,
+        registry: QueryRegistry,
         inline: InlinePhases,
         kept: KeptFragments,
     ) -> None:
-        self._cluster, self._services, self._runs, self._inline, self._kept = cluster, services, runs, inline, kept
+        self._cluster, self._services, self._registry, self._inline, self._kept = (
+            cluster,
+            services,
+            registry,
+            inline,
+            kept,
+        )
 
-    async def try_run(self, job: Job, run: QueryContext, state_version: int) -> OperatorResult | None:
+    async def try_run(self, job: Job, query: QueryContext, state_version: int) -> OperatorResult | None:
         """Return the complete result of a query, or None if it must run with streams.
 
-        The inputs that a single phase has already read are then kept in ``run``.
+        The inputs that a single phase has already read are then kept in ``query``.
         """
-        context = run.plan.context
-        return await run_path_async(AccessPath.SHORT_FRAGMENTS, context, self._attempt, job, run, state_version)
+        context = query.plan.context
+        return await run_path_async(AccessPath.SHORT_FRAGMENTS, context, self._attempt, job, query, state_version)
 
-    async def _attempt(self, job: Job, run: QueryContext, state_version: int) -> OperatorResult | Declined:
-        match run.plan.phases:
+    async def _attempt(self, job: Job, query: QueryContext, state_version: int) -> OperatorResult | Declined:
+        match query.plan.phases:
             case (only,):
                 if any(isinstance(leaf, ExternalScan) for leaf in leaves(only.relation)):
                     return Declined("the query reads files or a foreign table")
-            case (Phase(output=Gather(is_small=True)) as first, last) if self._may_gather(first, last, run):
-                # The other nodes remember that a run has ended, so the streams would need another id.
-                run = replace(run, id=job.next_run_id(), scope=trio.CancelScope())
+            case (Phase(output=Gather(is_small=True)) as first, last) if self._may_gather(first, last, query):
+                # The other nodes remember that an execution has ended, so the streams would need another id.
+                query = replace(query, id=job.next_execution_id(), scope=trio.CancelScope())
             case _:
                 return Declined("the nodes may have many rows to exchange")
-        self._runs.add(run)
+        self._registry.add(query)
         try:
-            received = await self._gather(run, state_version) if len(run.plan.phases) > 1 else []
+            received = await self._gather(query, state_version) if len(query.plan.phases) > 1 else []
             if received is None:
                 return _NO_REPLY
-            result = await self._run_phase(run.plan.phases[-1], run, received)
+            result = await self._run_phase(query.plan.phases[-1], query, received)
         finally:
-            self._runs.end(run)
+            self._registry.end(query)
         if result.is_complete:
             return result
-        run.ready_inputs = list(result.inputs)
+        query.ready_inputs = list(result.inputs)
         return TOO_MANY_ROWS
 
     @staticmethod
-    def _may_gather(first: Phase, last: Phase, run: QueryContext) -> bool:
+    def _may_gather(first: Phase, last: Phase, query: QueryContext) -> bool:
         """Return True if the first phase only scans tables, and its nodes can send their rows in a reply."""
         return (
-            run.plan.has_small_queries
+            query.plan.has_small_queries
             and all(isinstance(leaf, Scan) for leaf in leaves(first.relation))
             and len(leaves(last.relation)) == 1
-            and not exchanges_top_k_keys(first, run.plan)
+            and not exchanges_top_k_keys(first, query.plan)
         )
 
     async def _run_phase(
-        self, phase: Phase, run: QueryContext, received: Sequence[FragmentInput] = ()
+        self, phase: Phase, query: QueryContext, received: Sequence[FragmentInput] = ()
     ) -> OperatorResult:
         """Run one phase on this node. The result is not complete if it has too many rows for one call."""
-        if (result := self._inline.run_phase(phase, run.shards, run.plan.context, received)) is not None:
+        if (result := self._inline.run_phase(phase, query.shards, query.plan.context, received)) is not None:
             return result
-        with open_phase(phase, run, self._services) as opened:
+        with open_phase(phase, query, self._services) as opened:
             return await opened.run_short(received)
 
-    async def _gather(self, run: QueryContext, state_version: int) -> list[FragmentInput] | None:
+    async def _gather(self, query: QueryContext, state_version: int) -> list[FragmentInput] | None:
         """Return the first phase's rows from all nodes as the last one's input, or None if some are missing."""
-        (first, last), own_id = run.plan.phases, self._services.node_id
+        (first, last), own_id = query.plan.phases, self._services.node_id
         replies: dict[str, Future[Collected]] = {}
         try:
-            for node_id, action, request in self._build_requests(run, state_version):
+            for node_id, action, request in self._build_requests(query, state_version):
                 reply = self._cluster.transport.request_nowait(node_id, action, request, reply_type=Collected)
                 if reply is None:
                     return None
                 replies[node_id] = reply
-            batches = list_batches(await self._run_phase(first, run), first) if own_id in first.nodes else []
+            batches = list_batches(await self._run_phase(first, query), first) if own_id in first.nodes else []
             if batches is None or not await _all_have_rows(replies.values()).wait():
                 return None
             for reply in replies.values():
                 collected = await reply.wait()
-                add_notes(run.plan.context.path_notes, collected.path_notes)
+                add_notes(query.plan.context.path_notes, collected.path_notes)
                 batches += pa.ipc.open_stream(collected.rows) if collected.rows else ()
             return [FragmentInput(output_columns(leaf), [batches]) for leaf in leaves(last.relation)]
         except (PeerUnavailable, RequestTimeout, StaleRouting):
@@ -130,22 +136,22 @@ class ShortQueries:
         finally:
             for node_id, reply in replies.items():
                 if not reply.is_complete:
-                    self._cluster.transport.notify(node_id, messages.CANCEL, CancelRun(run.id))
+                    self._cluster.transport.notify(node_id, messages.CANCEL, CancelRun(query.id))
 
-    def _build_requests(self, run: QueryContext, state_version: int) -> Iterator[tuple[str, str, msgspec.Struct]]:
+    def _build_requests(self, query: QueryContext, state_version: int) -> Iterator[tuple[str, str, msgspec.Struct]]:
         """Yield each other node of the first phase, with the action and the request that ask for its rows."""
-        first, context = run.plan.phases[0], run.plan.context.for_other_node()
+        first, context = query.plan.phases[0], query.plan.context.for_other_node()
         for node_id in first.nodes:
             if node_id == self._services.node_id:
                 continue
             if self._cluster.transport.message_version(node_id) < Capability.KEPT_FRAGMENTS:
-                yield node_id, messages.COLLECT, build_start_request(run, state_version)
+                yield node_id, messages.COLLECT, build_start_request(query, state_version)
                 continue
             shards = tuple([source for source in first.shards if source.node_id == node_id])
             phase = msgspec.structs.replace(first, relation=_NO_OPERATORS, shards=shards)
-            plan = msgspec.structs.replace(run.plan, phases=(phase,), context=context)
+            plan = msgspec.structs.replace(query.plan, phases=(phase,), context=context)
             relation = self._kept.encode(first.relation)
-            request = RunFragment(run_id=run.id, state_version=state_version, plan=plan, relation=relation)
+            request = RunFragment(run_id=query.id, state_version=state_version, plan=plan, relation=relation)
             yield node_id, messages.FRAGMENT, request
 
 

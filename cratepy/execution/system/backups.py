@@ -22,7 +22,7 @@ def _policies(view: SystemView) -> Iterator[Row]:
         tables = [one for one in policy.tables or () if access.sees(one.name.schema, one.name.name)]
         is_shown = sees_all and len(tables) == len(policy.tables or ())
         running = state.snapshots.get(policy.running_id or "")
-        next_run_ms = policy.find_next_run(now_ms)
+        due_ms = policy.find_next_execution(now_ms)
         yield {
             "name": policy.name,
             "repository": policy.repository,
@@ -31,7 +31,7 @@ def _policies(view: SystemView) -> Iterator[Row]:
             **{name: getattr(options, name) for name in options.__struct_fields__},
             "running_snapshot": None if running is None else running.name,
             "wait_reason": None if running is None else _show_error(running.reason, is_shown=is_shown),
-            "next_run": None if next_run_ms is None else max(next_run_ms, now_ms),
+            "next_run": None if due_ms is None else max(due_ms, now_ms),
             "is_overdue": policy.is_overdue(now_ms),
             **_describe_outcomes(policy.outcomes, is_shown=is_shown),
             "last_verification": upkeep.verified_ms,

@@ -73,7 +73,7 @@ class RollupProgress(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_d
     started: int = 0
     #: Rows that count in generations before this one may have been deleted.
     readable_from: int = 0
-    #: The first and last generation of each run of refreshes that failed. Their rows never count.
+    #: The first and last generation of each range of refreshes that failed. Their rows never count.
     aborted: tuple[tuple[int, int], ...] = ()
     #: Generations with the buckets whose older rows they replace, until those rows have been deleted.
     replaced: tuple[tuple[int, Spans], ...] = ()
@@ -134,7 +134,7 @@ class RollupProgress(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_d
 
     @property
     def failed_generations(self) -> tuple[tuple[int, int], ...]:
-        """The runs of failed generations before the last one that was started, newest last."""
+        """The ranges of failed generations before the last one that was started, newest last."""
         is_new = self.started > self.generation + 1
         return (*self.aborted, (self.generation + 1, self.started - 1)) if is_new else self.aborted
 

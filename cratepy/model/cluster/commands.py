@@ -491,7 +491,7 @@ class CreateSnapshotPolicy(msgspec.Struct, frozen=True, tag_field="$", tag="crea
 
 
 class AlterSnapshotPolicy(msgspec.Struct, frozen=True, tag_field="$", tag="alter_snapshot_policy", kw_only=True):
-    """Gives the options that are named in ``changed`` the values that they have in ``options``, or requests a run."""
+    """Gives the options that are named in ``changed`` their values in ``options``, or requests an execution."""
 
     name: str
     options: PolicyOptions

@@ -32,10 +32,10 @@ def find_next_slot(schedule: str, time_zone: str | None, *, after_ms: int) -> in
 
 
 def advance_slot(schedule: str, time_zone: str | None, *, slot_ms: int, now_ms: int) -> int:
-    """Return the time of the next run, when a run begins now and ``slot_ms`` was to be the time of the next one.
+    """Return the time of the next execution, when one begins now and ``slot_ms`` was to be the time of the next.
 
-    An early run leaves that time as it is. A run that is a little late keeps the rhythm of an interval. After a longer
-    delay the schedule starts again from now, so missed runs are not made up for.
+    An early execution leaves that time as it is. One that is a little late keeps the rhythm of an interval. After a
+    longer delay the schedule starts again from now, so missed executions are not made up for.
     """
     from_now = find_next_slot(schedule, time_zone, after_ms=now_ms)
     if now_ms < slot_ms:

@@ -20,7 +20,7 @@ from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.retention import parse_age_ms
 from cratepy.model.cluster.schedules import find_next_slot
 
-#: The number of digits of a policy's id in the names of its snapshots. The number of the run follows them.
+#: The number of digits of a policy's id in the names of its snapshots. The number of the execution follows them.
 _ID_DIGITS: Final = 6
 
 
@@ -106,11 +106,11 @@ class SnapshotPolicy(msgspec.Struct, frozen=True, kw_only=True):
     repository: str
     tables: tuple[PolicyTable, ...] | None
     options: PolicyOptions
-    #: When the first and the latest run began, and the time of the schedule for the next. The first is due at once.
+    #: When the first and the latest execution began, and the scheduled time of the next. The first is due at once.
     first_run_ms: int | None = None
     last_run_ms: int | None = None
     next_slot_ms: int = 0
-    #: The number of runs that have begun. A master may begin a run only if it knows this number.
+    #: The number of executions that have begun. A master may begin one only if it knows this number.
     runs: int = 0
     is_run_requested: bool = False
     #: The id of the snapshot that is being taken.
@@ -119,11 +119,11 @@ class SnapshotPolicy(msgspec.Struct, frozen=True, kw_only=True):
     upkeep: Upkeep = Upkeep()
 
     @property
-    def ended_runs(self) -> int:
+    def ended_executions(self) -> int:
         return self.runs - (self.running_id is not None)
 
-    def find_next_run(self, now_ms: int) -> int | None:
-        """Return when the next run is due, which may be in the past, or None if the policy is disabled."""
+    def find_next_execution(self, now_ms: int) -> int | None:
+        """Return when the next execution is due, which may be in the past, or None if the policy is disabled."""
         if self.is_run_requested:
             return now_ms
         if not self.options.enabled:
@@ -145,7 +145,7 @@ class SnapshotPolicy(msgspec.Struct, frozen=True, kw_only=True):
             return True
 
     def name_next_snapshot(self, now_ms: int) -> str:
-        """Return the name for the snapshot of the next run."""
+        """Return the name for the snapshot of the next execution."""
         started = datetime.fromtimestamp(now_ms // 1000, UTC)
         return f"{self.name}-{started:%Y%m%d-%H%M%S}-{self.id[:_ID_DIGITS]}{self.runs + 1:06x}"
 
@@ -163,8 +163,8 @@ class OwnSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     is_good: bool
 
     @property
-    def run(self) -> int:
-        """The number of the run, which orders the snapshots even if the clocks of two masters disagree."""
+    def number(self) -> int:
+        """The number of the execution, which orders the snapshots even if the clocks of two masters disagree."""
         return int(self.name.rpartition("-")[2][_ID_DIGITS:], 16)
 
 
@@ -175,7 +175,7 @@ def compute_retry_delay_ms(failures: int) -> int:
 
 def find_last_good(snapshots: Iterable[OwnSnapshot]) -> OwnSnapshot | None:
     """Return the newest good snapshot, or None."""
-    return max((one for one in snapshots if one.is_good), key=lambda one: one.run, default=None)
+    return max((one for one in snapshots if one.is_good), key=lambda one: one.number, default=None)
 
 
 def select_expired(snapshots: Iterable[OwnSnapshot], options: PolicyOptions, now_ms: int) -> list[OwnSnapshot]:
@@ -187,7 +187,7 @@ def select_expired(snapshots: Iterable[OwnSnapshot], options: PolicyOptions, now
     keep_for_ms = options.keep_for_ms
     expired = []
     newer_good = 0
-    for newer, snapshot in enumerate(sorted(snapshots, key=lambda one: one.run, reverse=True)):
+    for newer, snapshot in enumerate(sorted(snapshots, key=lambda one: one.number, reverse=True)):
         rank = newer_good if snapshot.is_good else newer
         is_surplus = options.keep_count is not None and rank >= options.keep_count
         is_old = keep_for_ms is not None and now_ms - snapshot.started_ms > keep_for_ms

@@ -2,7 +2,7 @@
 
 The protobuf library parses all of a message or nothing, holds the interpreter's lock meanwhile, and takes up to a
 hundred times the message's size. A large or damaged message is therefore split into its children, which are parsed in
-small runs. That bounds the memory and the pauses, and a damaged record costs no other record.
+small chunks. That bounds the memory and the pauses, and a damaged record costs no other record.
 
 A decoder descends with `MessageReader.open`, and calls `MessageReader.parse` for each record. Both take a *part*, which
 is a parsed message or an `Unparsed`.
@@ -33,8 +33,8 @@ from cratepy.protocols.ingest.protobuf_wire import (
 )
 from cratepy.records import dataclass
 
-#: The most memory that one byte of a run takes while it is parsed and converted.
-_RUN_FACTOR: Final = 192
+#: The most memory that one byte of a chunk takes while it is parsed and converted.
+_CHUNK_FACTOR: Final = 192
 #: What remains of a byte of the body until the batches are built: its strings in Python and in Arrow.
 _KEPT_FACTOR: Final = 2
 #: The memory of a value of JSON while its container is split, and while it is parsed and converted.
@@ -65,8 +65,8 @@ class MessageReader:
             repaired = repair_json(body, allowance)
             self.has_repaired, body = repaired is not body, repaired or b"{}"
             allowance.take(_JSON_SPLIT_BYTES * body.count(b","))
-        #: The memory for the record or the run that is being converted.
-        self._scratch_bytes = _RUN_FACTOR * min(len(body), limits.INGEST_PARSE_RUN_BYTES)
+        #: The memory for the record or the chunk that is being converted.
+        self._scratch_bytes = _CHUNK_FACTOR * min(len(body), limits.INGEST_PARSE_CHUNK_BYTES)
         allowance.take(self._scratch_bytes + _KEPT_FACTOR * len(body))
         self.root = Unparsed(message_class.DESCRIPTOR, memoryview(body))
 
@@ -126,8 +126,8 @@ class MessageReader:
             return repair_utf8(data, self._allowance).decode()
 
     def _predict_bytes(self, part: Unparsed) -> int:
-        """Return the memory for parsing and converting a part, or 0 if it is no larger than a run."""
-        if len(part.data) <= limits.INGEST_PARSE_RUN_BYTES:
+        """Return the memory for parsing and converting a part, or 0 if it is no larger than a chunk."""
+        if len(part.data) <= limits.INGEST_PARSE_CHUNK_BYTES:
             return 0
         if not self._is_json:
             return predict_bytes(part.data, part.descriptor, self._allowance)
@@ -157,7 +157,7 @@ class MessageReader:
             if self._is_json:
                 rest, texts = split_json(part.data, fields)
             else:
-                rest, runs = _split_protobuf(part.data, fields)
+                rest, chunks = _split_protobuf(part.data, fields)
         except (DecodeError, *JSON_ERRORS) as error:
             return head, _refuse_parts((), fields, fault or _describe_damage(part, error))
         try:
@@ -170,7 +170,7 @@ class MessageReader:
         if self._is_json:
             children: Iterable[Any] = (Unparsed(field.message_type, memoryview(text)) for field, text in texts)
         else:
-            children = _read_runs(descriptor, runs, fields, may_parse=fault is None and not oneof)
+            children = _read_chunks(descriptor, chunks, fields, may_parse=fault is None and not oneof)
         return head, children if fault is None else _refuse_parts(children, fields, fault)
 
 
@@ -190,9 +190,9 @@ def _describe_damage(part: Unparsed, error: Exception) -> str:
 
 
 def _try_parse(descriptor: Any, data: memoryview) -> Any:
-    """Return the parsed message, or None if it is larger than a run or damaged."""
+    """Return the parsed message, or None if it is larger than a chunk or damaged."""
     try:
-        return GetMessageClass(descriptor).FromString(data) if len(data) <= limits.INGEST_PARSE_RUN_BYTES else None
+        return GetMessageClass(descriptor).FromString(data) if len(data) <= limits.INGEST_PARSE_CHUNK_BYTES else None
     except DecodeError:
         return None
 
@@ -208,34 +208,34 @@ def _list_children(message: Any, names: Iterable[str]) -> list[Any]:
 
 
 def _split_protobuf(data: memoryview, fields: list[Any]) -> tuple[bytes, list[memoryview]]:
-    """Return the message without the given fields, and the whole message in runs. Only a run of one field is large."""
+    """Return the message without the given fields, and all of it in chunks. Only a chunk of one field is large."""
     tags = {field.number << 3 | LENGTH_DELIMITED for field in fields}
-    rest, runs, run_start = bytearray(), [], 0
+    rest, chunks, chunk_start = bytearray(), [], 0
     for count, (tag, start, _, end) in enumerate(walk_fields(data)):
         if tag not in tags:
             rest += data[start:end]
-        if end - run_start > limits.INGEST_PARSE_RUN_BYTES:
+        if end - chunk_start > limits.INGEST_PARSE_CHUNK_BYTES:
             if count > limits.INGEST_MESSAGE_FIELDS_MAX:
                 raise _too_many_fields()
-            runs.append(data[run_start:start])
-            run_start = start
-    return bytes(rest), [*runs, data[run_start:]]
+            chunks.append(data[chunk_start:start])
+            chunk_start = start
+    return bytes(rest), [*chunks, data[chunk_start:]]
 
 
 def _too_many_fields() -> BodyTooLarge:
     return BodyTooLarge(f"A message may have {limits.INGEST_MESSAGE_FIELDS_MAX:,} fields. Send smaller batches.")
 
 
-def _read_runs(descriptor: Any, runs: list[memoryview], fields: list[Any], *, may_parse: bool) -> Iterator[Any]:
-    """Yield the children in the runs of a message. Those of a run that cannot be parsed as a whole stay unparsed."""
+def _read_chunks(descriptor: Any, chunks: list[memoryview], fields: list[Any], *, may_parse: bool) -> Iterator[Any]:
+    """Yield the children in the chunks of a message. Those of a chunk that cannot be parsed whole stay unparsed."""
     by_tag = {field.number << 3 | LENGTH_DELIMITED: field.message_type for field in fields}
-    for run in runs:
-        if may_parse and (message := _try_parse(descriptor, run)) is not None:
+    for chunk in chunks:
+        if may_parse and (message := _try_parse(descriptor, chunk)) is not None:
             yield from _list_children(message, [field.name for field in fields])
             continue
-        for tag, _, content, end in walk_fields(run):
+        for tag, _, content, end in walk_fields(chunk):
             if tag in by_tag:
-                yield bytes(run[content:end]) if by_tag[tag] is None else Unparsed(by_tag[tag], run[content:end])
+                yield bytes(chunk[content:end]) if by_tag[tag] is None else Unparsed(by_tag[tag], chunk[content:end])
 
 
 def _refuse_parts(parts: Iterable[Any], fields: list[Any], fault: str) -> Iterator[Unparsed]:

@@ -383,7 +383,7 @@ def _convert_values(
     """
     distinct = encoded.dictionary_encode()
     longest = int(np.diff(string_offsets(distinct.dictionary)).max())
-    _require(longest <= limits.INGEST_PARSE_RUN_BYTES)
+    _require(longest <= limits.INGEST_PARSE_CHUNK_BYTES)
     try:
         with allowance.borrow(_PARSED_FACTOR * longest):
             texts = [convert(convert_value(AnyValue.FromString(one))) for one in distinct.dictionary.to_pylist()]

@@ -31,10 +31,10 @@ _SERIES_1, _METADATA_1, _SYMBOL, _SERIES_2 = 0x0A, 0x1A, 0x22, 0x2A
 _SAMPLE, _METADATA_2, _CREATED = 0x12, 0x2A, 0x30
 _SAMPLE_TAGS: Final = (0x09, 0x10, 0x18)
 _METADATA_TAGS: Final = (0x08, 0x18, 0x20)
-#: The most memory that a byte of a run, or of the keys that it refers to, takes while it is decoded.
-_RUN_FACTOR: Final = 64
-#: A run takes at most the request's memory divided by this.
-_RUN_MEMORY_FRACTION: Final = 8
+#: The most memory that a byte of a chunk, or of the keys that it refers to, takes while it is decoded.
+_CHUNK_FACTOR: Final = 64
+#: A chunk takes at most the request's memory divided by this.
+_CHUNK_MEMORY_FRACTION: Final = 8
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -64,7 +64,9 @@ class PlainReader:
         )
         self._tags, self._ends = fields.tags[is_part], fields.ends[is_part]
         self._starts = wire.find_contents(fields.starts[is_part])
-        self._run_bytes = min(limits.INGEST_PLAIN_RUN_BYTES, allowance.bytes_max // _RUN_MEMORY_FRACTION // _RUN_FACTOR)
+        self._chunk_bytes = min(
+            limits.INGEST_PLAIN_CHUNK_BYTES, allowance.bytes_max // _CHUNK_MEMORY_FRACTION // _CHUNK_FACTOR
+        )
         self._symbol_starts, self._symbol_ends = fields.starts[is_symbol], fields.ends[is_symbol]
         self._symbol_fields = wire.slice(self._symbol_starts, self._symbol_ends) if version == 2 else None
         self._descriptors = {
@@ -79,14 +81,14 @@ class PlainReader:
         return symbols
 
     def read(self, cache: SeriesCache, count_expanded: Callable[[int], None]) -> Iterator[PlainSeries]:
-        """Yield all parts in runs. ``count_expanded`` is told the bytes of the labels that symbols stand for."""
-        first, run_bytes = 0, self._run_bytes
+        """Yield all parts in chunks. ``count_expanded`` is told the bytes of the labels that symbols stand for."""
+        first, chunk_bytes = 0, self._chunk_bytes
         while first < len(self._starts):
-            last = max(int(np.searchsorted(self._ends, self._starts[first] + run_bytes, side="right")), first + 1)
+            last = max(int(np.searchsorted(self._ends, self._starts[first] + chunk_bytes, side="right")), first + 1)
             starts, ends, tags = self._starts[first:last], self._ends[first:last], self._tags[first:last]
             # A part that is no series, or is too large, is read as if it were empty.
-            read_ends = np.where((tags == _METADATA_1) | (ends - starts > run_bytes), starts, ends)
-            with self._allowance.borrow(_RUN_FACTOR * int(read_ends[-1] - starts[0])):
+            read_ends = np.where((tags == _METADATA_1) | (ends - starts > chunk_bytes), starts, ends)
+            with self._allowance.borrow(_CHUNK_FACTOR * int(read_ends[-1] - starts[0])):
                 counts, series, samples, metadata = self._decode(starts, read_ends, cache, count_expanded)
             others = self._list_others(first, np.flatnonzero(counts == 0))
             yield PlainSeries(counts=counts, others=others, series=series, samples=samples, metadata=metadata)
@@ -170,14 +172,14 @@ class PlainReader:
     def _identify_keys(
         self, references: np.ndarray, counts: np.ndarray, key_bytes: np.ndarray, cache: SeriesCache
     ) -> Iterator[tuple[SeriesBatch | None, np.ndarray]]:
-        """Identify series with these numbers of references, in parts: their keys can be far larger than a run."""
+        """Identify series with these numbers of references, in parts: their keys can be far larger than a chunk."""
         offsets: np.ndarray = np.append(0, np.cumsum(key_bytes))
         starts: np.ndarray = np.append(0, np.cumsum(counts))
         first = found_bytes = 0
         while first < len(counts):
-            last = max(int(np.searchsorted(offsets, offsets[first] + self._run_bytes, side="right")) - 1, first + 1)
+            last = max(int(np.searchsorted(offsets, offsets[first] + self._chunk_bytes, side="right")) - 1, first + 1)
             own = (offsets[first : last + 1] - offsets[first]).astype(np.int32)
-            with self._allowance.borrow(2 * found_bytes + _RUN_FACTOR * int(own[-1])):
+            with self._allowance.borrow(2 * found_bytes + _CHUNK_FACTOR * int(own[-1])):
                 symbols = take_items(self._symbol_fields, references[starts[first] : starts[last]])
                 keys = pa.Array.from_buffers(pa.binary(), last - first, [None, pa.py_buffer(own), symbols.buffers()[2]])
                 series, is_valid = cache.identify(keys, identify_symbols)

@@ -204,21 +204,21 @@ class _Decoder:
     def _add_plain(self, plain: PlainReader) -> Iterator[Unparsed]:
         """Add the plain series, and yield each other part when it is its turn to get positions for its records."""
         records = self._records
-        for run in plain.read(self._cache, self._symbols.count_expanded):
-            first, totals, counted = records.count + 1, np.cumsum(run.counts), 0
+        for chunk in plain.read(self._cache, self._symbols.count_expanded):
+            first, totals, counted = records.count + 1, np.cumsum(chunk.counts), 0
             other_counts = np.zeros_like(totals)
-            for index, part in run.others:
+            for index, part in chunk.others:
                 before = records.advance(int(totals[index]) - counted)
                 yield part
                 other_counts[index], counted = records.count - before, int(totals[index])
             records.advance(int(totals[-1]) - counted)
-            if run.series is not None:
-                counts = run.counts[run.counts > 0]
-                series: np.ndarray = np.arange(len(counts)) + self.samples.add_batch(run.series)
-                positions = np.arange(first, first + totals[-1]) + np.repeat(np.cumsum(other_counts), run.counts)
-                self.samples.extend(run.samples, series=np.repeat(series, counts), positions=positions)
-                if run.metadata.any():
-                    self._plain_metadata.append(np.vstack((run.metadata, series, positions[np.cumsum(counts) - 1])))
+            if chunk.series is not None:
+                counts = chunk.counts[chunk.counts > 0]
+                series: np.ndarray = np.arange(len(counts)) + self.samples.add_batch(chunk.series)
+                positions = np.arange(first, first + totals[-1]) + np.repeat(np.cumsum(other_counts), chunk.counts)
+                self.samples.extend(chunk.samples, series=np.repeat(series, counts), positions=positions)
+                if chunk.metadata.any():
+                    self._plain_metadata.append(np.vstack((chunk.metadata, series, positions[np.cumsum(counts) - 1])))
 
     def _add_plain_metadata(self) -> None:
         """Add the metadata of the last plain series of each metric that has any."""

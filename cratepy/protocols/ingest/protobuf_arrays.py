@@ -79,7 +79,7 @@ class WireBytes:
         pieces, count, at = [], 0, 0
         while at < self._size and count <= limits.INGEST_MESSAGE_FIELDS_MAX:
             found: list[int] = []
-            at = self._follow(at, min(at + limits.INGEST_PARSE_RUN_BYTES, self._size), found)
+            at = self._follow(at, min(at + limits.INGEST_PARSE_CHUNK_BYTES, self._size), found)
             allowance.take(_FIELD_BYTES * len(found))
             pieces.append(np.array(found, np.int64))
             count += len(found)

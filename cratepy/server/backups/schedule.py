@@ -80,38 +80,40 @@ class BackupSchedule:
             )
             await tasks.repeat(task, upkeep.run_round, subject=subject)
         else:
-            await tasks.repeat(task, partial(self._begin_run_if_due, key), subject=subject)
+            await tasks.repeat(task, partial(self._begin_execution_if_due, key), subject=subject)
 
-    async def _begin_run_if_due(self, policy_id: str) -> Pause:
+    async def _begin_execution_if_due(self, policy_id: str) -> Pause:
         if (policy := self._cluster.state.find_policy(policy_id)) is None:
             return Pause()
         if (wait_s := self._compute_wait_s(policy)) <= 0:
-            await self._begin_run(policy)
+            await self._begin_execution(policy)
             return Pause(0)
         wait_s = min(wait_s, limits.SNAPSHOT_POLICY_SLEEP_MAX_S)
         return until_state(self._cluster, partial(_has_changed, policy), wait_s)
 
     def _compute_wait_s(self, policy: SnapshotPolicy) -> float:
         now_ms = self._clock.wall_ms()
-        due_ms = policy.find_next_run(now_ms)
+        due_ms = policy.find_next_execution(now_ms)
         if due_ms is None or policy.running_id is not None:
             return math.inf
         if due_ms > policy.options.find_next_slot(now_ms) + limits.SNAPSHOT_POLICY_CLOCK_SKEW_MAX_MS:
             return 0
         return (due_ms - now_ms) / 1000
 
-    async def _begin_run(self, policy: SnapshotPolicy) -> None:
+    async def _begin_execution(self, policy: SnapshotPolicy) -> None:
         """Begin the policy's next snapshot, or record why that is impossible."""
         # A cleanup needs a pause between snapshots, and a policy that is behind its schedule would never leave one.
         with trio.move_on_after(limits.SNAPSHOT_POLICY_CLEANUP_WAIT_S):
             await self._snapshots.cleaner.wait_attempted(policy.repository)
-        run = BeginPolicyRun(policy_id=policy.id, runs=policy.runs, now_ms=self._clock.wall_ms())
+        command = BeginPolicyRun(policy_id=policy.id, runs=policy.runs, now_ms=self._clock.wall_ms())
         try:
-            await self._cluster.submit(replace(run, begin=plan_snapshot(self._cluster.state, policy, run.now_ms)))
+            await self._cluster.submit(
+                replace(command, begin=plan_snapshot(self._cluster.state, policy, command.now_ms))
+            )
         except CrateError as error:
             logger.warning("snapshot policy [%s] has failed: %s", policy.name, error.message)
-            # If the snapshot has begun after all, the number of runs has changed and this has no effect.
-            await self._cluster.submit(replace(run, error=error.message))
+            # If the snapshot has begun after all, the number of executions has changed and this has no effect.
+            await self._cluster.submit(replace(command, error=error.message))
 
 
 def plan_snapshot(state: ClusterState, policy: SnapshotPolicy, now_ms: int) -> BeginSnapshot:

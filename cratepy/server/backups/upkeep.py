@@ -53,7 +53,7 @@ class PolicyUpkeep:
         self._failures = 0
 
     async def run_round(self) -> Pause:
-        """Look at the snapshots. That is due again after the policy's next run, an expiry or a verification."""
+        """Look at the snapshots. That is due again after the policy's next execution, an expiry or a verification."""
         if (policy := self._cluster.state.find_policy(self._policy_id)) is None:
             return Pause()
         failure = None
@@ -145,9 +145,9 @@ class PolicyUpkeep:
 
 
 def _needs_another_look(seen: SnapshotPolicy, state: ClusterState) -> bool:
-    """Return True if the policy's options have changed, or if one of its runs has ended."""
+    """Return True if the policy's options have changed, or if one of its executions has ended."""
     policy = state.find_policy(seen.id)
-    return policy is None or (policy.options, policy.ended_runs) != (seen.options, seen.ended_runs)
+    return policy is None or (policy.options, policy.ended_executions) != (seen.options, seen.ended_executions)
 
 
 def _list_restored(state: ClusterState, policy: SnapshotPolicy) -> set[str]:

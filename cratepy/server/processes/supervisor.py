@@ -117,7 +117,7 @@ def get_restart_delay(previous_s: float, ran_s: float) -> float:
 
 @dataclass(slots=True)
 class _Running:
-    """One run of a process."""
+    """One incarnation of a process, from its start to its exit."""
 
     process: BaseProcess
     connection: Connection

@@ -76,9 +76,9 @@ class PlanTemplate:
     """A statement that was compiled with parameters in place of some literals."""
 
     compiled: CompiledStatement
-    #: For each run of literals that has become parameters: the index of its token, and the converter of each literal.
+    #: For each list of literals that has become parameters: the index of its token, and the converter of each literal.
     slots: tuple[tuple[int, tuple[Converter, ...]], ...]
-    #: The index and the text of each run that is a constant of the plan.
+    #: The index and the text of each list that is a constant of the plan.
     fixed: tuple[tuple[int, str], ...]
     #: The values of the further parameters, which are computed from those of the literals.
     constants: Sequence[Expression] = ()
@@ -88,15 +88,15 @@ class PlanTemplate:
 
         Return None if the literals do not fit the template, so that the text has to be compiled.
         """
-        tokens, runs = split.tokens, split.runs
+        tokens, lists = split.tokens, split.lists
         for index, text in self.fixed:
             if tokens[index] != text:
                 return None
         values = []
         try:
             for index, converters in self.slots:
-                if index in runs:
-                    values += [to_value(one) for to_value, one in zip(converters, runs[index], strict=True)]
+                if index in lists:
+                    values += [to_value(one) for to_value, one in zip(converters, lists[index], strict=True)]
                 else:
                     values.append(converters[0](tokens[index]))
             if self.constants and None not in values:
@@ -114,9 +114,9 @@ class _Shape:
     first_tokens: list[str]
     #: Returns True as long as nothing has changed that the template, or else the first plan, was made from.
     is_valid: Callable[[], bool]
-    #: The indexes of the runs that have had different values.
+    #: The indexes of the lists that have had different values.
     varied: set[int] = field(default_factory=set)
-    #: The indexes of runs that cannot be parameters. If there are any, each choice of them is a shape of its own.
+    #: The indexes of lists that cannot be parameters. If there are any, each choice of them is a shape of its own.
     pinned: tuple[int, ...] = ()
     template: PlanTemplate | None = None
     failures: int = 0
@@ -148,7 +148,7 @@ class PlanTemplates:
         return self._shapes.get_through(self._find_key(split, scope), bind)
 
     def _find_key(self, split: SplitText, scope: tuple[Any, ...]) -> tuple[Any, ...]:
-        """Return the key of the text's shape, with the values of the runs that cannot be parameters."""
+        """Return the key of the text's shape, with the values of the lists that cannot be parameters."""
         key: tuple[Any, ...] = split.shape, scope
         while (shape := self._shapes.peek(key)) is not None and shape.pinned:
             key = (*key, tuple([split.tokens[one] for one in shape.pinned]))
@@ -157,7 +157,7 @@ class PlanTemplates:
     def note_compiled(
         self, split: SplitText, scope: tuple[Any, ...], is_valid: Callable[[], bool]
     ) -> frozenset[int] | Declined:
-        """Record that a text was compiled, and return the indexes of the runs that a new template should replace.
+        """Record that a text was compiled, and return the indexes of the lists that a new template should replace.
 
         If no template should be made, return the reason why the text had none.
         """
@@ -180,7 +180,7 @@ class PlanTemplates:
     ) -> None:
         """Keep a plan template for the texts of this one's shape, or count a failed attempt to make one.
 
-        After a failure, the runs that have caused it divide the shape. If they are not known even at the last attempt,
+        After a failure, the lists that have caused it divide the shape. If they are not known even at the last attempt,
         they are taken to be those that are not simply compared with something.
         """
         if (shape := self._shapes.peek(self._find_key(split, scope))) is None:
@@ -206,7 +206,7 @@ def make_template(
     compile_text: Compile,
     view: SessionView,
 ) -> PlanTemplate | Refusal:
-    """Make a plan template by compiling the text with parameters for the runs at the ``varied`` indexes.
+    """Make a plan template by compiling the text with parameters for the lists at the ``varied`` indexes.
 
     ``compiled`` is what the compiler made of the text itself, and ``compile_text`` compiles for ``view``. Refuse if the
     statement is unsuitable, or if filling the template with the text's own literals does not give an equivalent plan.

@@ -146,7 +146,7 @@ class IncrementalRefresh:
         progress = self._progress
         progress = replace(progress, aborted=progress.failed_generations, generation=progress.started, pending=())
         if progress.readable_from == self._progress.generation and await self._delete_obsolete_rows():
-            aborted = progress.aborted[-limits.ROLLUP_ABORTED_RUNS_KEPT :]
+            aborted = progress.aborted[-limits.ROLLUP_ABORTED_RANGES_KEPT :]
             progress = replace(progress, aborted=aborted, replaced=(), removed=())
         expired_rows, leaving, expired_marks = await self._write_expired(expiring) if expiring else (0, (), {})
         live = await self._prepare("live", reads=lambda uuid: uuid not in expiring.partitions)

@@ -203,7 +203,7 @@ class ReplicaHost:
         return self._find_routing(state, replica)
 
     def _has_this_process(self, state: ClusterState) -> bool:
-        """Return True if the cluster state lists this run of the node, and not one from before a restart.
+        """Return True if the cluster state lists this incarnation of the node, and not one from before a restart.
 
         Until the master knows of a restart, it would accept reports about the copies from before it, whose files may
         have been lost since.

@@ -4,7 +4,7 @@ Texts with the same *shape* differ only in their comments, and in literals of th
 in the rows of an INSERT. The shape takes microseconds to find, because it comes from regular expressions and not from
 the grammar. It is therefore only a proposal, which :mod:`cratepy.server.session.plan_templates` checks by compiling.
 
-Literals that follow each other with commas are one *run*. The items of IN and ``= ANY`` are a set, which does not
+Literals that follow each other with commas are one *list*. The items of IN and ``= ANY`` are a set, which does not
 change if the last one is repeated. Sets are filled up to a power of two in that way, so that few shapes cover all
 lengths.
 """
@@ -89,20 +89,20 @@ class Kind(Enum):
 
 
 class Place(NamedTuple):
-    """Where a run of literals stands, as far as the text around it tells."""
+    """Where a list of literals stands, as far as the text around it tells."""
 
     #: True if it is compared as it is, so that it takes the type of the other side.
     is_operand: bool
     is_set: bool
     #: False in a select list or in ORDER BY, where the literals after the first are other items of the clause.
-    may_be_run: bool
+    may_be_list: bool
     #: True for whole values in a row of an INSERT. Their columns decide their types, so all numbers have one shape.
     is_stored: bool = False
 
 
 @dataclass(slots=True)
 class SplitText:
-    """A statement's text, cut at its tokens: runs of literals, comments and quoted names.
+    """A statement's text, cut at its tokens: lists of literals, comments and quoted names.
 
     There is one more piece than there are tokens.
     """
@@ -110,18 +110,18 @@ class SplitText:
     text: str
     pieces: tuple[str, ...]
     tokens: list[str]
-    #: The places of the runs that may differ within the shape, by the index of their token.
+    #: The places of the lists that may differ within the shape, by the index of their token.
     places: dict[int, Place]
-    #: The literals of those of the runs that have several, or are stored. A set is filled up.
-    runs: dict[int, list[str]]
+    #: The literals of those of the lists that have several, or are stored. A set is filled up.
+    lists: dict[int, list[str]]
     #: The indexes of the comments that may differ within the shape.
     comments: list[int]
     shape: tuple[Any, ...]
     is_insert: bool
 
     def list_literals(self, index: int) -> list[str]:
-        """Return the literals of the run that is the token with this index."""
-        return self.runs.get(index) or [self.tokens[index]]
+        """Return the literals of the list that is the token with this index."""
+        return self.lists.get(index) or [self.tokens[index]]
 
     def get_statement(self) -> str:
         """Return the text as the parser reports it, without what precedes its first word and without a semicolon."""
@@ -145,24 +145,24 @@ def split_text(text: str, *, masks_literals: bool = True) -> SplitText | None:
     parts[-1] = parts[-1][:-1]
     pieces, tokens = tuple(parts[::2]), parts[1::2]
     masked: list[Any] = tokens.copy()
-    places, runs = {}, {}
+    places, lists = {}, {}
     for index, place in (_find_inserted_places if is_insert else _find_places)(pieces) if start else ():
         if (token := tokens[index]).startswith(('"', "/", "--")):
             continue
         if place.is_stored:
-            runs[index] = _ITEM.findall(token)
-            places[index], masked[index] = place, (len(runs[index]), token[0] == "'")
+            lists[index] = _ITEM.findall(token)
+            places[index], masked[index] = place, (len(lists[index]), token[0] == "'")
         elif "," not in token or len(literals := _ITEM.findall(token)) == 1:
             places[index], masked[index] = place, (kind_of(token), token[0] == "-")
-        elif place.may_be_run:
+        elif place.may_be_list:
             places[index] = place
-            runs[index], masked[index] = _describe_run(literals, is_set=place.is_set)
+            lists[index], masked[index] = _describe_list(literals, is_set=place.is_set)
     comments = [index for index, token in enumerate(tokens) if _is_idle_comment(token)] if has_comments else []
     for index in comments:
         masked[index] = None
     if not (places or comments):
         return None
-    return SplitText(text, pieces, tokens, places, runs, comments, (pieces, *masked), is_insert)
+    return SplitText(text, pieces, tokens, places, lists, comments, (pieces, *masked), is_insert)
 
 
 def kind_of(literal: str) -> Kind:
@@ -173,8 +173,8 @@ def kind_of(literal: str) -> Kind:
     return Kind.INTEGER if len(literal) < 10 or abs(int(literal)) <= _INTEGER_MAX else Kind.BIGINT
 
 
-def _describe_run(literals: list[str], *, is_set: bool) -> tuple[list[str], object]:
-    """Return the literals of a run, filled up if they are a set of one kind, and what stands for them in the shape."""
+def _describe_list(literals: list[str], *, is_set: bool) -> tuple[list[str], object]:
+    """Return the literals of a list, filled up if they are a set of one kind, and what stands for them in the shape."""
     kinds = [Kind.TEXT] if literals[0][0] == "'" else [(kind_of(one), one[0] == "-") for one in literals]
     if is_set and len(set(kinds)) == 1:
         literals += literals[-1:] * ((1 << (len(literals) - 1).bit_length()) - len(literals))
@@ -234,12 +234,12 @@ def _find_inserted_places(pieces: tuple[str, ...]) -> tuple[tuple[int, Place], .
         before = piece[-_LOOK_BEHIND_CHARS:]
         if is_in_values and not _NO_VALUE.search(before) and not _INTERVAL_UNIT.match(after):
             is_whole = depth == 1 and before.rstrip().endswith(("(", ",")) and after.lstrip().startswith((",", ")"))
-            found.append((index, Place(is_operand=is_whole, is_set=False, may_be_run=True, is_stored=is_whole)))
+            found.append((index, Place(is_operand=is_whole, is_set=False, may_be_list=True, is_stored=is_whole)))
     return tuple(found)
 
 
 def replace_literals(split: SplitText, replacements: dict[int, list[str]]) -> str:
-    """Return the text with other expressions in place of the literals of some runs, which are given by index.
+    """Return the text with other expressions in place of the literals of some lists, which are given by index.
 
     The name of a type before a literal becomes a cast.
     """

@@ -205,7 +205,7 @@ class LongValues(msgspec.Struct, frozen=True, kw_only=True):
 
     source: str
     width: int
-    #: The start and end offset of each run of rows, and whether all of its values are simple literals.
+    #: The start and end offset of each range of rows, and whether all of its values are simple literals.
     chunks: tuple[tuple[int, int, bool], ...]
     #: The values that have parameters, by their number in the whole list.
     with_parameters: dict[int, Node]

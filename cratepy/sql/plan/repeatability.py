@@ -17,7 +17,7 @@ _ORDER_INSENSITIVE_AGGREGATES: Final = frozenset(
 
 
 def depends_on_row_order(relation: Relation) -> bool:
-    """Return True if the result may change with the order in which rows arrive, which differs from run to run."""
+    """Return True if the result may change with the order in which rows arrive, which differs between executions."""
     return any(
         isinstance(operator, Limit)
         or (isinstance(operator, Join) and operator.kind == ASOF)

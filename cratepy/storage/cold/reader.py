@@ -154,36 +154,36 @@ class ColdReader:
         started = []
         with self._lock:
             by_key = {one.cache_key: one for one in (wanted, *ahead)}
-            for run in _join_extents([one for key, one in by_key.items() if key not in self._running]):
+            for group in _join_extents([one for key, one in by_key.items() if key not in self._running]):
                 future = Future[dict[CacheKey, pa.Buffer]]()
-                self._running.update(dict.fromkeys((one.cache_key for one in run), future))
-                started.append((future, run))
+                self._running.update(dict.fromkeys((one.cache_key for one in group), future))
+                started.append((future, group))
             awaited = self._running[wanted.cache_key]
-        for future, run in sorted(started, key=lambda one: one[0] is not awaited):
-            future.add_done_callback(partial(self._forget, run))
-            self._count_request(run[-1].offset + run[-1].size - run[0].offset)
-            self._get_pool(run[0].file).submit(future, partial(self._fetch_run, run))
+        for future, group in sorted(started, key=lambda one: one[0] is not awaited):
+            future.add_done_callback(partial(self._forget, group))
+            self._count_request(group[-1].offset + group[-1].size - group[0].offset)
+            self._get_pool(group[0].file).submit(future, partial(self._fetch_group, group))
         return awaited
 
-    def _forget(self, run: Sequence[Extent], _future: object) -> None:
+    def _forget(self, group: Sequence[Extent], _future: object) -> None:
         with self._lock:
-            for extent in run:
+            for extent in group:
                 del self._running[extent.cache_key]
 
-    def _fetch_run(self, run: Sequence[Extent]) -> dict[CacheKey, pa.Buffer]:
+    def _fetch_group(self, group: Sequence[Extent]) -> dict[CacheKey, pa.Buffer]:
         """Fetch neighbouring extents with one request, and cache and return those that are intact."""
         found: dict[CacheKey, pa.Buffer] = {}
         for attempt in range(limits.COLD_READ_ATTEMPTS):
-            start, size = run[0].offset, run[-1].offset + run[-1].size - run[0].offset
+            start, size = group[0].offset, group[-1].offset + group[-1].size - group[0].offset
             if attempt:
                 self._count_request(size)
-            reply = self._fetch(run[0].file, start, size)
-            for one in run:
+            reply = self._fetch(group[0].file, start, size)
+            for one in group:
                 data = reply[one.offset - start : one.offset - start + one.size]
                 if _has_checksum(buffer := pa.py_buffer(data), size=one.size, checksum=one.checksum):
                     self.cache.put(one.cache_key, data)
                     found[one.cache_key] = buffer
-            if not (run := [one for one in run if one.cache_key not in found]):
+            if not (group := [one for one in group if one.cache_key not in found]):
                 break
         return found
 
@@ -326,19 +326,19 @@ def _has_checksum(data: pa.Buffer, *, size: int, checksum: int) -> bool:
 
 
 def _join_extents(extents: Sequence[Extent]) -> list[list[Extent]]:
-    """Group extents into runs of neighbours, each of which is worth one request. Files keep their order."""
+    """Divide extents into groups of neighbours, each of which is worth one request. Files keep their order."""
     by_file: dict[CacheKey, list[Extent]] = {}
     for extent in extents:
         by_file.setdefault(extent.file.cache_key, []).append(extent)
-    runs: list[list[Extent]] = []
+    groups: list[list[Extent]] = []
     for own in by_file.values():
         start = end = wanted = 0
         for extent in sorted(own, key=lambda one: one.offset):
             size, gaps = extent.offset + extent.size - start, extent.offset - start - wanted
             is_near = extent.offset - end <= _FREE_GAP_BYTES or gaps * limits.COLD_GAP_PARTS <= wanted + extent.size
             if not wanted or not is_near or size > limits.COLD_REQUEST_BYTES_MAX:
-                runs.append([])
+                groups.append([])
                 start, wanted = extent.offset, 0
-            runs[-1].append(extent)
+            groups[-1].append(extent)
             end, wanted = extent.offset + extent.size, wanted + extent.size
-    return runs
+    return groups

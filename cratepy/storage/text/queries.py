@@ -409,7 +409,7 @@ def is_self_contained(query: TextQuery) -> bool:
 
 
 def has_pattern(query: TextQuery) -> bool:
-    """Return True if every run of the query walks the index's dictionary, however few rows it is limited to."""
+    """Return True if every execution of the query walks the index's dictionary, however few rows it is limited to."""
     return isinstance(query, MatchQuery) and query.kind == FORMULA and _decode_formula(query.text).has_pattern
 
 

@@ -31,7 +31,7 @@ PARTITIONED = QueryPlan(
 
 @pytest.fixture
 def run(tmp_path, monkeypatch):
-    monkeypatch.setattr(limits, "RUN_WATCH_S", 0.05)
+    monkeypatch.setattr(limits, "QUERY_WATCH_S", 0.05)
 
     async def main(test):
         with trio.fail_after(20):
@@ -90,7 +90,7 @@ def test_a_connection_that_breaks_after_its_streams_were_confirmed_fails_no_quer
             connection.confirm_streams()
             await wait_until(lambda: not connection._unconfirmed_streams)
             connection.wire.close("timed out")
-            await trio.sleep(4 * limits.RUN_WATCH_S)
+            await trio.sleep(4 * limits.QUERY_WATCH_S)
             gate.set()
 
         async with trio.open_nursery() as nursery:

@@ -367,7 +367,7 @@ def test_a_stopping_node_refuses_new_queries(tmp_path: Path) -> None:
         await trio.testing.wait_all_tasks_blocked()
         with pytest.raises(Unroutable, match=r"node \[name-n3\] is stopping"):
             await made[0].query(gathered(IDS, "n1"))
-        await wait_until(lambda: all(not node.jobs.operations() and len(node.runs) == 0 for node in made))
+        await wait_until(lambda: all(not node.jobs.operations() and len(node.registry) == 0 for node in made))
 
     run(test, tmp_path)
 
@@ -458,9 +458,9 @@ def test_losing_the_handler_stops_its_query_on_the_other_nodes(tmp_path: Path) -
 def test_a_cancellation_that_overtakes_the_start_leaves_nothing_running(tmp_path: Path) -> None:
     async def test(made: list[Node]) -> None:
         job, _ = made[0].start_job()
-        run_id = f"{job.entry.id}/0"
-        made[1].runs.stop(run_id)
-        assert made[1].runs.has_ended(run_id)
+        execution_id = f"{job.entry.id}/0"
+        made[1].registry.stop(execution_id)
+        assert made[1].registry.has_ended(execution_id)
 
         async def never() -> None:
             await trio.sleep_forever()
@@ -486,7 +486,7 @@ def test_a_missing_shard_raises_stale_routing_before_any_row(tmp_path: Path) -> 
         await all_idle_but_job(made)
 
     async def all_idle_but_job(made: list[Node]) -> None:
-        await wait_until(lambda: all(not node.jobs.operations() and len(node.runs) == 0 for node in made))
+        await wait_until(lambda: all(not node.jobs.operations() and len(node.registry) == 0 for node in made))
 
     run(test, tmp_path)
 
@@ -578,7 +578,7 @@ def test_a_node_that_cannot_reach_the_handler_does_not_leave_it_waiting(
 
     The handler finds out by polling.
     """
-    monkeypatch.setattr(limits, "RUN_WATCH_S", 0.05)
+    monkeypatch.setattr(limits, "QUERY_WATCH_S", 0.05)
 
     async def test(made: list[Node]) -> None:
         outcome: list[BaseException] = []
@@ -586,8 +586,8 @@ def test_a_node_that_cannot_reach_the_handler_does_not_leave_it_waiting(
             nursery.start_soon(stuck_query, made, outcome)
             await wait_until(lambda: all(node.jobs.operations() for node in made))
             monkeypatch.setattr(made[2].cluster.transport, "notify", lambda *_: False)
-            for run in list(made[2].queries._runs._runs.values()):
-                run.fail(NodeUnavailable("no way to the handler"))
+            for query in list(made[2].queries._registry._running.values()):
+                query.fail(NodeUnavailable("no way to the handler"))
         assert "no way to the handler" in str(outcome[0])
         await all_idle(made)
 

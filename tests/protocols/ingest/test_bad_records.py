@@ -24,8 +24,8 @@ decode_write = partial(decode_write_request, schema="s")
 
 
 @pytest.fixture(autouse=True, params=[64 * 1024, 40], ids=["whole", "in runs"])
-def _run_bytes(request, monkeypatch):
-    monkeypatch.setattr(limits, "INGEST_PARSE_RUN_BYTES", request.param)
+def _chunk_bytes(request, monkeypatch):
+    monkeypatch.setattr(limits, "INGEST_PARSE_CHUNK_BYTES", request.param)
 
 
 def fixed(number, value=NOW_NS):

@@ -148,7 +148,7 @@ def test_arrays_and_the_cache_change_no_result(version: int, monkeypatch: pytest
     for _ in range(REQUESTS):
         body = Sender(chance, version=version, faults=chance.choice([0, 0.005, 0.05])).build()
         options = {"version": version, "keys": chance.choice(KEYS)}
-        monkeypatch.setattr(limits, "INGEST_PLAIN_RUN_BYTES", chance.choice([2000, limits.MIB, limits.MIB]))
+        monkeypatch.setattr(limits, "INGEST_PLAIN_CHUNK_BYTES", chance.choice([2000, limits.MIB, limits.MIB]))
         cold = decode(body, **options)
         assert [decode(body, cache=cache, **options) for cache in (large, large, small)] == [cold] * 3
         with monkeypatch.context() as patch:

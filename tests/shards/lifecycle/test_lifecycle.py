@@ -80,7 +80,7 @@ class RecordingStore:
 class Bench:
     cluster: FakeCluster
     store: RecordingStore
-    runs: QueryRegistry
+    registry: QueryRegistry
     keeper: ShardLifecycle
 
 
@@ -90,12 +90,12 @@ async def fetch(_definition: TableDefinition, assignment: Assignment) -> None:
 
 def run(test: Callable[[Bench], Awaitable[None]]) -> None:
     async def main() -> None:
-        cluster, store, runs = FakeCluster("n1"), RecordingStore(), QueryRegistry()
-        keeper = ShardLifecycle(cluster=cluster, store=store, workers=Workers(), readers=runs, fetch=fetch)
+        cluster, store, registry = FakeCluster("n1"), RecordingStore(), QueryRegistry()
+        keeper = ShardLifecycle(cluster=cluster, store=store, workers=Workers(), readers=registry, fetch=fetch)
         with trio.fail_after(30):
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(keeper.run)
-                await test(Bench(cluster, store, runs, keeper))
+                await test(Bench(cluster, store, registry, keeper))
                 nursery.cancel_scope.cancel()
 
     trio.run(main)
@@ -221,11 +221,11 @@ def test_a_dropped_table_is_removed_after_its_last_reader_ends() -> None:
         reader = QueryContext(
             id="r", handler_id="n1", plan=plan, shards={(TABLE_UUID, 0): FakeShard(TABLE_UUID, 0, [])}
         )
-        bench.runs.add(reader)
+        bench.registry.add(reader)
         bench.cluster.apply(ClusterState(version=2, dropped=(TABLE_UUID,)))
         await trio.testing.wait_all_tasks_blocked()
         assert bench.store.removed == []
-        bench.runs.end(reader)
+        bench.registry.end(reader)
         await wait_until(lambda: bench.store.removed == [TABLE_UUID])
 
     run(test)

@@ -16,7 +16,7 @@ import msgspec
 from cratepy import limits
 from cratepy.protocols.ingest.fixed_tables import encode_json
 from cratepy.protocols.ingest.shippers import usual_fields as usual
-from cratepy.protocols.ingest.shippers.json_texts import NOT_JSON, parse_runs
+from cratepy.protocols.ingest.shippers.json_texts import NOT_JSON, parse_chunks
 from cratepy.protocols.ingest.shippers.parameters import FieldNames
 from cratepy.protocols.ingest.shippers.records import (
     ERROR_ATTRIBUTE,
@@ -54,11 +54,11 @@ class DocumentReader:
         ids: Sequence[str | None] | None = None,
     ) -> None:
         """Add a record for each text, or count it as refused. ``indexes`` and ``ids`` are those of Elasticsearch."""
-        for start, values in parse_runs(texts, self._records):
+        for start, values in parse_chunks(texts, self._records):
             own = slice(start, start + len(values))
-            self._add_run(values, texts[own], indexes[own] if indexes else [None] * len(values), ids and ids[own])
+            self._add_chunk(values, texts[own], indexes[own] if indexes else [None] * len(values), ids and ids[own])
 
-    def _add_run(
+    def _add_chunk(
         self, values: list[Any], texts: Sequence[bytes], indexes: Sequence[str | None], ids: Sequence[str | None] | None
     ) -> None:
         names = self._names

@@ -50,42 +50,42 @@ def split_lines(text: bytes, records: LogRecords) -> list[bytes]:
     return text.split(b"\n")
 
 
-def parse_runs(texts: Sequence[bytes], records: LogRecords) -> Iterator[tuple[int, list[Any]]]:
-    """Yield the index of the first text of each run, and the values of the run's texts, or `NOT_JSON`.
+def parse_chunks(texts: Sequence[bytes], records: LogRecords) -> Iterator[tuple[int, list[Any]]]:
+    """Yield the index of the first text of each chunk, and the values of the chunk's texts, or `NOT_JSON`.
 
-    The caller has to add a run's records before it asks for the next one. A text that is too large or too deeply nested
-    is in no run, and is counted as refused.
+    The caller has to add a chunk's records before it asks for the next one. A text that is too large or too deeply
+    nested is in no chunk, and is counted as refused.
     """
     ends = np.cumsum(np.fromiter(map(len, texts), np.int64, len(texts)) + 1)
-    start, allowance, run_bytes = 0, records.allowance, limits.LOG_PARSE_RUN_BYTES
+    start, allowance, chunk_bytes = 0, records.allowance, limits.LOG_PARSE_CHUNK_BYTES
     while start < len(texts):
         before = ends[start - 1] if start else 0
-        end = max(int(np.searchsorted(ends, before + run_bytes, side="right")), start + 1)
-        run = texts[start:end]
-        separators = b"\0".join(run).translate(None, _NO_SEPARATORS)
+        end = max(int(np.searchsorted(ends, before + chunk_bytes, side="right")), start + 1)
+        chunk = texts[start:end]
+        separators = b"\0".join(chunk).translate(None, _NO_SEPARATORS)
         size_bytes = _SCRATCH_FACTOR * int(ends[end - 1] - before) + _VALUE_BYTES * len(separators)
-        if len(run) > 1 and size_bytes > allowance.bytes_max // limits.INGEST_LARGE_REQUEST_FRACTION:
-            run_bytes //= 2
+        if len(chunk) > 1 and size_bytes > allowance.bytes_max // limits.INGEST_LARGE_REQUEST_FRACTION:
+            chunk_bytes //= 2
             continue
         if size_bytes > allowance.bytes_max // 2:
             records.refuse(OversizedRecord(too_large_for_memory(allowance.bytes_max // 2, "The record").message))
         else:
             with allowance.borrow(size_bytes):
-                yield from _parse_run(run, start, separators, records)
+                yield from _parse_chunk(chunk, start, separators, records)
         start = end
 
 
-def _parse_run(
-    run: Sequence[bytes], first: int, separators: bytes, records: LogRecords
+def _parse_chunk(
+    chunk: Sequence[bytes], first: int, separators: bytes, records: LogRecords
 ) -> Iterator[tuple[int, list[Any]]]:
     values: list[Any] = []
     if max(map(len, separators.replace(b",", b"").split(b"\0"))) <= limits.LOG_RECORD_DEPTH_MAX:
         with suppress(msgspec.DecodeError):
-            values = list(map(_decode, run))
+            values = list(map(_decode, chunk))
     if values:
         yield first, values
         return
-    for text in run:
+    for text in chunk:
         try:
             value = _decode(text)
             is_deep = len(text) > 2 * limits.LOG_RECORD_DEPTH_MAX and _is_too_deep(text, value)

@@ -21,7 +21,7 @@ from cratepy.protocols.ingest.invalid_text import REPAIR_WARNING, repair_utf8
 from cratepy.protocols.ingest.message_classes import declare_messages
 from cratepy.protocols.ingest.message_reader import MessageReader, check_kind
 from cratepy.protocols.ingest.shippers.documents import flatten_all
-from cratepy.protocols.ingest.shippers.json_texts import PIECE_BYTES, parse_runs, prepare_text
+from cratepy.protocols.ingest.shippers.json_texts import PIECE_BYTES, parse_chunks, prepare_text
 from cratepy.protocols.ingest.shippers.parameters import Target
 from cratepy.protocols.ingest.shippers.records import ERROR_ATTRIBUTE, Fields, LogRecords, put_field
 from cratepy.protocols.ingest.shippers.times import read_times_ns
@@ -43,7 +43,7 @@ PushRequest: Final = declare_messages(
 )["PushRequest"]
 
 #: The entries that are converted at once, and the memory for a field of one or for a label.
-_RUN_ENTRIES, _FIELD_BYTES = 512, 250
+_CHUNK_ENTRIES, _FIELD_BYTES = 512, 250
 _QUOTED: Final = r'"((?>[^"\\]++|\\.)*+)"'
 _LABEL: Final = re.compile(rf'\s*+(?:([^\s=",]++)|{_QUOTED})\s*+=\s*+{_QUOTED}\s*+(?:,|\Z)', re.DOTALL)
 #: The escapes of a string literal in Go, in which the values of labels are written.
@@ -82,7 +82,7 @@ def decode_json_push(body: bytes, target: Target, *, tenant: str) -> tuple[list[
     texts, origins, known = list[bytes](), list[int](), dict[bytes, int]()
 
     def add_pending() -> None:
-        for start, entries in parse_runs(texts, records):
+        for start, entries in parse_chunks(texts, records):
             own = slice(start, start + len(entries))
             _add_json_entries(entries, texts[own], origins[own], records)
         del texts[:], origins[:]
@@ -128,7 +128,7 @@ def decode_protobuf_push(body: bytes, target: Target, *, tenant: str) -> tuple[l
                 continue
             entries.append(entry)
             origins.append(origin)
-            if len(entries) == _RUN_ENTRIES or entry is not part:
+            if len(entries) == _CHUNK_ENTRIES or entry is not part:
                 add_pending()
     add_pending()
     if reader.has_repaired:

@@ -48,7 +48,7 @@ def analyze_policy_statement(
 
 
 def _create(context: Context, node: statement_tree.CreateSnapshotPolicyNode) -> CreateSnapshotPolicy:
-    """Analyze CREATE SNAPSHOT POLICY. The first run is due at once."""
+    """Analyze CREATE SNAPSHOT POLICY. The first snapshot is due at once."""
     if not _NAME.fullmatch(node.name):
         raise InvalidSnapshotName(
             f"Invalid snapshot policy name [{node.name}], must have 1 to {limits.SNAPSHOT_POLICY_NAME_CHARS_MAX} "
