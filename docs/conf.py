@@ -33,6 +33,7 @@ SECTIONS = {
     "docs/operations": "Operations",
     "docs/reference": "Reference",
     "docs/architecture": "Architecture",
+    "docs/architecture/formats": "File formats",
     "docs/decisions": "Design decisions",
 }
 

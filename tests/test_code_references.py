@@ -14,7 +14,7 @@ import pytest
 
 ROOT = Path(__file__).parents[1]
 PACKAGE = ROOT / "cratepy"
-PAGES = [*ROOT.glob("CONTRIBUTING.md"), *ROOT.glob("docs/architecture/*.md"), *ROOT.glob("docs/decisions/*.md")]
+PAGES = [*ROOT.glob("CONTRIBUTING.md"), *ROOT.glob("docs/architecture/**/*.md"), *ROOT.glob("docs/decisions/*.md")]
 #: Dotted names that start like this are SQL or files of a shard, not Python.
 NOT_PYTHON = ("sys.", "excluded.", "text.")
 ROLE = re.compile(r":(?:mod|class|func|meth|attr|data|exc):`~?([^`]+)`")

@@ -31,7 +31,7 @@ Keys = tuple[str, ...]
 FULL_DISK_BLOCK: Final = "blocks.read_only_allow_delete"
 
 
-#: The segment formats that this version reads and writes. docs/architecture/storage.md specifies them.
+#: The segment formats that this version reads and writes. docs/architecture/formats/segment.md specifies them.
 OLDEST_SEGMENT_FORMAT: Final = 2
 NEWEST_SEGMENT_FORMAT: Final = 5
 #: From this format on, a segment may have a ``directory`` file.

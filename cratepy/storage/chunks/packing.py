@@ -3,7 +3,7 @@
 Packing is a layer below the encodings. Unpacking gives the sections of an ordinary chunk, so dictionary codes, cell
 readers and everything else that reads an encoding work on packed chunks too. Sections of numbers are packed by
 :mod:`cratepy.storage.chunks.packed_numbers`, and other bytes as zstd pages, so that one string costs one page.
-docs/architecture/storage.md specifies the format.
+docs/architecture/formats/packing.md specifies the format.
 """
 
 from __future__ import annotations

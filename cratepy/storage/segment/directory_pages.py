@@ -3,7 +3,7 @@
   magic (8) | format (u32) | size of the contents (u32) | their crc32c (u32) | contents | pages
 
 The contents are a msgpack map that leads to the pages. A reader checks and unpacks only the pages that it needs, and
-keeps them in the node's cache of indexes. docs/architecture/storage.md specifies the format.
+keeps them in the node's cache of indexes. docs/architecture/formats/directory.md specifies the format.
 """
 
 from __future__ import annotations

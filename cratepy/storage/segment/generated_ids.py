@@ -2,8 +2,8 @@
 
 A generated id is a prefix for each process and a counter, so counters rise with ``_seq_no``. Listing them in that order
 keeps the differences small however the block is sorted. A digest id (:mod:`cratepy.model.cluster.digest_ids`) has the
-same form with a prefix for each request, so a block can have as many prefixes as rows. docs/architecture/storage.md
-specifies the encodings COUNTERS and DIGESTS.
+same form with a prefix for each request, so a block can have as many prefixes as rows.
+docs/architecture/formats/ids.md specifies the encodings COUNTERS and DIGESTS.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Writes the files of a segment. :mod:`cratepy.storage.segment.segment` and docs/architecture/storage.md describe the
+"""Writes the files of a segment. :mod:`cratepy.storage.segment.segment` and docs/architecture/formats describe the
 format.
 
 Nothing is durable before :func:`sync_segment`, except the deletes files.

@@ -129,7 +129,7 @@ def test_every_bit_survives(kind: pa.DataType) -> None:
 
 
 def unpack_as_specified(stored: bytes) -> bytes:
-    """Unpack a chunk value by value, as docs/architecture/storage.md says, without the code under test."""
+    """Unpack a chunk value by value, as docs/architecture/formats/packing.md says, without the code under test."""
 
     def page(data: bytes, size: int) -> bytes:
         return data if len(data) == size else pa.decompress(data, size, "zstd", asbytes=True)  # type: ignore[no-any-return]
