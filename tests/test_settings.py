@@ -155,3 +155,11 @@ def test_the_config_command_prints_descriptions(capsys: pytest.CaptureFixture[st
     assert header.split() == ["scope", "name", "type", "default", "unit", "description"]
     assert cluster.endswith(CLUSTER_SETTINGS["cluster.routing.allocation.total_shards_per_node"].description)
     assert table.split()[:4] == ["table", "routing.allocation.total_shards_per_node", "integer", "-1"]
+
+
+def test_a_long_list_of_choices_does_not_widen_the_config_commands_table(capsys: pytest.CaptureFixture[str]) -> None:
+    assert main(["config"]) == 0
+    header, *lines = capsys.readouterr().out.splitlines()
+    start, end = header.index("type"), header.index("default")
+    assert end - start < 30
+    assert "snowflake, spark, sqlite" in " ".join(line[start:end].strip() for line in lines)

@@ -152,10 +152,10 @@ def _add_node_parser(commands: argparse._SubParsersAction[argparse.ArgumentParse
 
 def _list_settings(word: str) -> int:
     """Print the settings whose names contain ``word``. Return the exit code: 1 if there are none."""
-    from cratepy.server.cli.commands.settings_list import COLUMNS, all_settings, format_setting
+    from cratepy.server.cli.commands.settings_list import COLUMNS, all_settings, format_for_terminal
     from cratepy.server.cli.commands.terminal import print_table
 
-    found = [format_setting(setting) for setting in all_settings() if word in setting.name]
+    found = [format_for_terminal(setting) for setting in all_settings() if word in setting.name]
     print_table(COLUMNS, found)
     return 0 if found else 1
 

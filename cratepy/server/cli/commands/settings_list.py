@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import textwrap
 from typing import Final
 
 from cratepy.config import NODE_SETTINGS
@@ -11,6 +12,8 @@ from cratepy.model.settings.table_settings import TABLE_PREFIXES, TABLE_SETTINGS
 from cratepy.settings import Setting
 
 COLUMNS: Final = ("scope", "name", "type", "default", "unit", "description")
+#: Longer lists of choices continue on further lines, because one of them would widen the column for all settings.
+_TYPE_WIDTH: Final = 24
 _UNITS: Final = {
     "time": "ms, s, m, h, d",
     "interval": "ms, s, min, h",
@@ -36,3 +39,9 @@ def format_setting(setting: Setting) -> tuple[str, ...]:
     kind = setting.type if isinstance(setting.type, str) else ", ".join(setting.type)
     description = setting.description if setting.has_effect else f"(no effect) {setting.description}"
     return setting.scope, setting.name, kind, setting.default or "", _UNITS.get(kind, ""), description
+
+
+def format_for_terminal(setting: Setting) -> tuple[str, ...]:
+    """Return the texts of a setting's row, with a long list of choices broken into lines."""
+    scope, name, kind, *rest = format_setting(setting)
+    return scope, name, textwrap.fill(kind, _TYPE_WIDTH, break_long_words=False, break_on_hyphens=False), *rest
