@@ -11,7 +11,7 @@ INTRODUCTION = (
 SCOPES = {
     "node": (
         "Give these when a node starts, as `cratepy start -C name=value` or in the file that `--config` names. "
-        "[Running a cluster](../operations/clusters.md) explains most of them."
+        "The [pages on operations](../README.md#operations) explain most of them."
     ),
     "cluster": 'Change these with `SET GLOBAL PERSISTENT "name" = value`. `sys.cluster` shows their current values.',
     "table": 'Give these in `CREATE TABLE … WITH ("name" = value)`, or change them with `ALTER TABLE … SET (…)`.',

@@ -61,7 +61,8 @@ _DECLARATIONS: Final = (
     ),
     _declare(
         "cluster.no_master_block", ("write", "all"), "write",
-        "What a node refuses while it has no master: writes, or reads too.",
+        "What a node refuses while it has no master: writes, or reads too. Until this is set, it also refuses reads "
+        "by key on tables with replicas.",
     ),
     _declare(
         "cluster.materialized_views.refresh_timeout", "time", "1h",
