@@ -108,9 +108,8 @@ _VALUES = {
 
 def _guide() -> dict[str, str]:
     """Return the effect that the operations guide documents for each setting."""
-    text = (Path(__file__).parents[1] / "docs" / "operations" / "clusters.md").read_text()
-    section = text.split("## Settings of discovery and coordination")[1].split("\n## ")[0]
-    rows = [line.split("|") for line in section.splitlines() if line.startswith("| `")]
+    text = (Path(__file__).parents[1] / "docs" / "operations" / "configuration.md").read_text()
+    rows = [line.split("|") for line in text.splitlines() if line.startswith("| `")]
     return {name: row[2].strip() for row in rows for name in re.findall(r"`([^`]+)`", row[1])}
 
 

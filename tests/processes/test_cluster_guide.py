@@ -1,4 +1,4 @@
-"""The settings, statements and commands of docs/operations/clusters.md work as they are written."""
+"""The settings, statements and commands of docs/operations/clusters.md and shards.md work as they are written."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ PAGE = "operations/clusters.md"
 
 def _example(words: str) -> list[str]:
     """Return the statements of the block that has these words, with the node names of a test cluster."""
-    (found,) = (block for block in sql_blocks(PAGE) if words in " ".join(block))
+    (found,) = (block for block in (*sql_blocks(PAGE), *sql_blocks("operations/shards.md")) if words in " ".join(block))
     names = {"'n1'": "'node-1'", "'n2'": "'node-2'", "'n3'": "'node-3'", "'n4'": "'node-3'"}
     for shown, actual in names.items():
         found = [statement.replace(shown, actual) for statement in found]

@@ -1,4 +1,4 @@
-"""The procedures of docs/operations/clusters.md, on real processes."""
+"""The procedures of docs/operations/clusters.md and recovery.md, on real processes."""
 
 from __future__ import annotations
 
