@@ -23,7 +23,7 @@ from cratepy.execution.batches import batch_of
 from cratepy.execution.engine.batch_sizes import BatchTooLarge
 from cratepy.execution.engine.inputs import FragmentInput
 from cratepy.execution.rows.arrays.operators import Produce, combine_batches, compile_operators
-from cratepy.execution.rows.arrays.vectors import Run, to_array
+from cratepy.execution.rows.arrays.vectors import Execution, to_array
 from cratepy.execution.rows.executor import NeedsEngine
 from cratepy.model.plan.expressions import Column
 from cratepy.model.plan.plans import StatementContext
@@ -76,7 +76,7 @@ class ArrayProgram:
             raise NeedsEngine  # Only the engine counts memory against a user's ceiling.
         try:
             with np.errstate(all="ignore"):
-                found = self.produce(iter(batches), Run(context))
+                found = self.produce(iter(batches), Execution(context))
             arrays = [to_array(found.columns[column_id], kind) for column_id, kind in self.outputs]
         except (CrateError, BatchTooLarge, OverflowError) as error:
             raise NeedsEngine from error

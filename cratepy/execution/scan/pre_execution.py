@@ -224,8 +224,8 @@ class PreExecution:
 
     async def _read(self, blocks: Sequence[BlockRows]) -> list[pa.RecordBatch]:
         """Read the blocks' selected rows on worker threads."""
-        runs = [blocks[start : start + _BLOCKS_PER_BATCH] for start in range(0, len(blocks), _BLOCKS_PER_BATCH)]
-        return [*itertools.chain(*await self.workers.compute_each(read_all, runs))]
+        groups = [blocks[start : start + _BLOCKS_PER_BATCH] for start in range(0, len(blocks), _BLOCKS_PER_BATCH)]
+        return [*itertools.chain(*await self.workers.compute_each(read_all, groups))]
 
 
 def list_inputs(relation: Relation) -> list[ExchangeInput]:

@@ -20,7 +20,7 @@ from cratepy import limits
 from cratepy.errors import CrateError
 from cratepy.execution.engine.batch_sizes import BatchTooLarge
 from cratepy.execution.rows.arrays.expressions import check_expression, compile_condition
-from cratepy.execution.rows.arrays.vectors import Run, VectorBatch, from_array
+from cratepy.execution.rows.arrays.vectors import Execution, VectorBatch, from_array
 from cratepy.execution.rows.executor import NeedsEngine
 from cratepy.execution.scan.block_rows import BlockRows, check_columns
 from cratepy.execution.scan.programs import ScanProgram
@@ -80,7 +80,7 @@ class SeriesFilter:
         self.times: set[str] = set()
         self._conditions: Sequence[SeriesCondition] | None = None
         self._exact: Mapping[str, tuple[ColumnRange, int]] | None = None
-        self._run = Run(context)
+        self._execution = Execution(context)
 
     def list_rows(self, shard: Shard, schema: pa.Schema) -> list[BlockRows]:
         """Return the rows of a shard that statistics and directories leave. Raise StaleRouting after a widening."""
@@ -157,9 +157,9 @@ class SeriesFilter:
         return [*found, *self.matchers]
 
     def _make_test(self, condition: _ColumnCondition, bit: int) -> ValueTest:
-        source, run = condition.column.source, self._run
+        source, execution = condition.column.source, self._execution
         wanted = self._bounds.find_range(bit.bit_length() - 1, condition.column)
-        evaluate = partial(_evaluate, condition, run, is_costly=bool(bit & self._program.costly_conditions))
+        evaluate = partial(_evaluate, condition, execution, is_costly=bool(bit & self._program.costly_conditions))
         return ValueTest(source=source, evaluate=evaluate, minimum=wanted.minimum, maximum=wanted.maximum)
 
 
@@ -352,7 +352,9 @@ def _compile(condition: Expression) -> Callable[[VectorBatch], np.ndarray] | Non
         return None
 
 
-def _evaluate(condition: _ColumnCondition, run: Run, values: pa.Array, *, is_costly: bool) -> np.ndarray | None:
+def _evaluate(
+    condition: _ColumnCondition, execution: Execution, values: pa.Array, *, is_costly: bool
+) -> np.ndarray | None:
     """Return which values satisfy a condition. Return None if it fails for one, which no selected row may have."""
     if (test := condition.compile()) is None:
         return None
@@ -364,6 +366,6 @@ def _evaluate(condition: _ColumnCondition, run: Run, values: pa.Array, *, is_cos
         if values.type != (wanted := arrow_type(column.type)):
             values = cast_stored_column(values.cast(stored_type(column.type)), wanted)
         with np.errstate(all="ignore"):
-            return test(VectorBatch({column.id: from_array(values)}, len(values), run))
+            return test(VectorBatch({column.id: from_array(values)}, len(values), execution))
     except (NeedsEngine, CrateError, BatchTooLarge, OverflowError, pa.ArrowInvalid):
         return None

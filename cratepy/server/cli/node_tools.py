@@ -98,12 +98,12 @@ def _report_failure(error: Exception | str) -> int:
     return 1
 
 
-def _unsafe_bootstrap(run: _ToolContext) -> None:
+def _unsafe_bootstrap(tool_context: _ToolContext) -> None:
     """After confirmation, make this node the only voter of a new cluster with its own cluster state."""
-    if not run.config.node_master:
+    if not tool_context.config.node_master:
         raise ToolError("this node is not master-eligible (node.master: false): it cannot lead a cluster")
-    log = run.open_state_log()
-    run.confirm(
+    log = tool_context.open_state_log()
+    tool_context.confirm(
         f"This node has cluster state term {log.state.coordination.term}, version {log.state.version}.",
         (
             "It becomes the only voter of a new cluster. Changes of tables that only the lost nodes knew are LOST, "
@@ -112,14 +112,14 @@ def _unsafe_bootstrap(run: _ToolContext) -> None:
         "rows that only they held. Choose the node with the highest term and version (`cratepy node show-state`).",
         "The other nodes of the old cluster must be detached (`cratepy node detach-cluster`) before they can join.",
     )
-    tools.unsafe_bootstrap(log, run.directory.node_id, new_uuid=run.clock.new_id())
+    tools.unsafe_bootstrap(log, tool_context.directory.node_id, new_uuid=tool_context.clock.new_id())
     print("Master node was successfully bootstrapped. Start it, then detach the other nodes and start them.")
 
 
-def _detach_cluster(run: _ToolContext) -> None:
+def _detach_cluster(tool_context: _ToolContext) -> None:
     """After confirmation, detach this node from its cluster so that it can join another."""
-    log = run.open_state_log()
-    run.confirm(
+    log = tool_context.open_state_log()
+    tool_context.confirm(
         f"This node leaves cluster {log.state.coordination.cluster_uuid} and joins whatever cluster it finds next.",
         "The cluster it joins decides which tables there are; rows here that it does not know of are LOST.",
         "Do this only if the old cluster is gone for ever.",
@@ -128,12 +128,12 @@ def _detach_cluster(run: _ToolContext) -> None:
     print("Node was successfully detached from the cluster.")
 
 
-def _repurpose(run: _ToolContext) -> None:
+def _repurpose(tool_context: _ToolContext) -> None:
     """After confirmation, delete a non-data node's shards, and its cluster state if it is not master-eligible.
 
     The node's id is deleted with the cluster state. Raises ToolError if the node is configured to hold data.
     """
-    path, config = run.directory.path, run.config
+    path, config = tool_context.directory.path, tool_context.config
     if config.node_data:
         raise ToolError("nothing to repurpose: this node holds data (set -C node.data=false to take that from it)")
     shards = tools.shards_on_disk(path)
@@ -144,41 +144,41 @@ def _repurpose(run: _ToolContext) -> None:
     if not shards and not removes_state:
         print("No shard data to clean up.")
         return
-    run.confirm(*consequences)
+    tool_context.confirm(*consequences)
     tools.remove_shards(path)
     if removes_state:
         tools.remove_state(path)
     print(f"Node successfully repurposed: {len(shards)} shard copies deleted.")
 
 
-def _remove_settings(run: _ToolContext) -> None:
+def _remove_settings(tool_context: _ToolContext) -> None:
     """After confirmation, remove the matching persistent cluster settings from this node's state."""
-    log = run.open_state_log()
-    names = tools.matching_settings(log, run.parsed.patterns)
-    run.confirm(
+    log = tool_context.open_state_log()
+    names = tools.matching_settings(log, tool_context.parsed.patterns)
+    tool_context.confirm(
         f"These persistent cluster settings are removed from this node's state: {', '.join(names)}.",
         "Do this on every master-eligible node, while all are stopped.",
     )
-    for name in tools.remove_settings(log, run.parsed.patterns):
+    for name in tools.remove_settings(log, tool_context.parsed.patterns):
         print(f"removed {name}")
 
 
-def _override_version(run: _ToolContext) -> None:
+def _override_version(tool_context: _ToolContext) -> None:
     """After confirmation, mark the data directory as written by the running version."""
-    version = run.directory.version
+    version = tool_context.directory.version
     if version == __version__:
         print(f"the data was written by version {version}, which is this one: nothing to override")
         return
-    run.confirm(
+    tool_context.confirm(
         f"The data was written by version {version or 'unknown'}, this is {__version__}.",
         "An older version may not understand what a newer one wrote: rows may be LOST or damaged.",
     )
-    run.directory.set_version(__version__)
+    tool_context.directory.set_version(__version__)
     print(f"Successfully overwrote the node's version: {__version__}.")
 
 
-def _show_state(run: _ToolContext) -> None:
-    print(tools.as_json(tools.describe_state(run.directory, run.open_state_log())))
+def _show_state(tool_context: _ToolContext) -> None:
+    print(tools.as_json(tools.describe_state(tool_context.directory, tool_context.open_state_log())))
 
 
 _TOOLS: dict[str, _Tool] = {

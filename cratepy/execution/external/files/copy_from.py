@@ -104,9 +104,9 @@ class CopyFromExecutor:
         progress = CopyProgress(bytes_total=sum(file.size_bytes for file in files))
         self._running[context.job_id] = progress
         try:
-            run = _CopyFromState(self._cluster, self._blocks, plan, options, context, progress, self._threads)
+            copy_state = _CopyFromState(self._cluster, self._blocks, plan, options, context, progress, self._threads)
             for file in files:
-                await run.copy_file(file)
+                await copy_state.copy_file(file)
         finally:
             del self._running[context.job_id]
         if plan.returns_summary:

@@ -31,7 +31,7 @@ from cratepy.execution.rows.arrays.ordering import (
 )
 from cratepy.execution.rows.arrays.vectors import (
     DTYPES,
-    Run,
+    Execution,
     Vector,
     VectorBatch,
     both,
@@ -54,7 +54,7 @@ from cratepy.types.data_types import FLOAT_KINDS, INTEGER_KINDS, DataType, TypeK
 from cratepy.types.fixed_width import from_numpy
 
 #: Computes an aggregate for each group, from a vector for each of its arguments. Only the rows that count are given.
-Reduce = Callable[[Sequence[Vector], Groups, Run], Vector]
+Reduce = Callable[[Sequence[Vector], Groups, Execution], Vector]
 
 #: Integers are summed as doubles, which is exact up to here.
 EXACT_SUM_MAX: Final = 2**53
@@ -105,7 +105,7 @@ def compile_aggregate(aggregate: Aggregate) -> Callable[[VectorBatch, Groups], V
             columns = [part for pair in zip(vectors[count:], order_by, strict=True) for part in to_sort_columns(*pair)]
             if (order := sort_rows(columns)) is not None:
                 vectors, groups = [one.take(order) for one in vectors], Groups(groups.numbers.take(order), groups.sizes)
-        return reduce(vectors[:count], groups, batch.run)
+        return reduce(vectors[:count], groups, batch.execution)
 
     return compute
 
@@ -121,12 +121,12 @@ def _choose_implementation(aggregate: Aggregate) -> tuple[Sequence[Expression], 
         raise NeedsEngine
     constants, types = [compile_constant(one) for one in arguments[1:]], tuple(one.type for one in arguments)
 
-    def collect(vectors: Sequence[Vector], groups: Groups, run: Run) -> Vector:
-        values = tuple(one(run.context) for one in constants)
+    def collect(vectors: Sequence[Vector], groups: Groups, execution: Execution) -> Vector:
+        values = tuple(one(execution.context) for one in constants)
         if (collector := find_array_collector(name, types, result, values)) is None:
             raise NeedsEngine
         check_bytes(aggregate_growth_bytes(name, values, groups=len(groups.sizes), values=len(groups.numbers)))
-        return _call_collector(collector, vectors, types, result, groups, run)
+        return _call_collector(collector, vectors, types, result, groups, execution)
 
     return arguments[:1], collect, None
 
@@ -261,9 +261,9 @@ def _find_distinct_rows(vector: Vector, groups: Groups) -> np.ndarray:
     return rows
 
 
-def _summarize(aggregate: Aggregate, vectors: Sequence[Vector], groups: Groups, run: Run) -> Vector:
+def _summarize(aggregate: Aggregate, vectors: Sequence[Vector], groups: Groups, execution: Execution) -> Vector:
     types = [one.type for one in aggregate.arguments]
-    return _call_collector(_SUMMARIES[aggregate.function], vectors, types, aggregate.type, groups, run)
+    return _call_collector(_SUMMARIES[aggregate.function], vectors, types, aggregate.type, groups, execution)
 
 
 def _call_collector(
@@ -272,13 +272,13 @@ def _call_collector(
     types: Sequence[DataType],
     result: DataType,
     groups: Groups,
-    run: Run,
+    execution: Execution,
 ) -> Vector:
     """Call a kernel with a list array for each vector. A group without rows has a NULL list, as in the engine."""
     kind = arrow_type(result)
     if not len(groups.sizes):
         return from_array(pa.nulls(0, kind))
-    run.spend_in_python(len(groups.sizes) // _GROUPS_PER_PYTHON_VALUE)
+    execution.spend_in_python(len(groups.sizes) // _GROUPS_PER_PYTHON_VALUE)
     order = sort_rows([groups.numbers])
     offsets: np.ndarray = np.zeros(len(groups.sizes) + 1, np.int32)
     groups.sizes.cumsum(out=offsets[1:])

@@ -109,7 +109,7 @@ def compile_expression(expression: Expression) -> Compute:
         return lambda batch: value.repeat(batch.count)
     if not has_columns(expression):
         compute, kind = compile_constant(expression), expression.type
-        return lambda batch: from_value(compute(batch.run.context), kind).repeat(batch.count)
+        return lambda batch: from_value(compute(batch.execution.context), kind).repeat(batch.count)
     match expression:
         case Case():
             return _compile_case(expression.branches, expression.default)
@@ -276,7 +276,7 @@ def _compile_bind(call: Call) -> Compute:
 
     def compute(batch: VectorBatch) -> Vector:
         bound = {column_id: one(batch) for column_id, one in enumerate(computes, first)}
-        return compute_body(VectorBatch(batch.columns | bound, batch.count, batch.run))
+        return compute_body(VectorBatch(batch.columns | bound, batch.count, batch.execution))
 
     return compute
 
@@ -301,7 +301,7 @@ def _compile_membership(
     compute_operand, kind = compile_expression(operand), arrow_type(operand.type)
 
     def compute(batch: VectorBatch) -> Vector:
-        if (values := list_values(batch.run.context)) is None:
+        if (values := list_values(batch.execution.context)) is None:
             raise NeedsEngine
         if len(values) > limits.ARRAY_EXECUTOR_INLINE_ROWS_MAX:
             leave_event_loop()
@@ -353,7 +353,7 @@ def _compile_call(expression: Call | Cast) -> Compute:
         for implementation in implementations:
             if (found := implementation(*arguments)) is not None:
                 return found
-        return call_by_rows(by_rows, arguments, types, result=expression.type, cost=cost, run=batch.run)
+        return call_by_rows(by_rows, arguments, types, result=expression.type, cost=cost, execution=batch.execution)
 
     return compute
 
@@ -366,9 +366,11 @@ def _compile_rounding(call: Call, cast: Cast, digits: int) -> Compute:
     )
 
     def compute(batch: VectorBatch) -> Vector:
-        batch.run.spend_in_python(batch.count // _ROUNDED_ROWS_PER_VALUE)
+        batch.execution.spend_in_python(batch.count // _ROUNDED_ROWS_PER_VALUE)
         numbers = compute_numbers(batch)
-        return round_to_numerics(digits, numbers) or compute_slowly(VectorBatch({0: numbers}, batch.count, batch.run))
+        return round_to_numerics(digits, numbers) or compute_slowly(
+            VectorBatch({0: numbers}, batch.count, batch.execution)
+        )
 
     return compute
 

@@ -131,8 +131,8 @@ def _take_padded(batch: VectorBatch, rows: np.ndarray) -> VectorBatch:
     if is_found.all():
         return batch.take(rows)
     columns = {key: column.take_or_null(rows, is_found) for key, column in batch.columns.items()}
-    return VectorBatch(columns, len(rows), batch.run)
+    return VectorBatch(columns, len(rows), batch.execution)
 
 
 def _pair_up(left: VectorBatch, right: VectorBatch) -> VectorBatch:
-    return VectorBatch(left.columns | right.columns, left.count, left.run)
+    return VectorBatch(left.columns | right.columns, left.count, left.execution)

@@ -18,7 +18,7 @@ from cratepy.execution.rows.arrays.groups import KeyCodes, compile_buckets, enco
 from cratepy.execution.rows.arrays.joins import compile_join
 from cratepy.execution.rows.arrays.ordering import has_negative_zero, require_order, sort_rows, to_sort_columns
 from cratepy.execution.rows.arrays.vectors import (
-    Run,
+    Execution,
     Vector,
     VectorBatch,
     check_row_count,
@@ -58,7 +58,7 @@ from cratepy.types.fixed_width import view_numbers
 from cratepy.work_budget import leave_event_loop
 
 #: A compiled operator. It takes the batches of its leaves from the iterator, from left to right.
-Produce = Callable[[Iterator[pa.RecordBatch], Run], VectorBatch]
+Produce = Callable[[Iterator[pa.RecordBatch], Execution], VectorBatch]
 _Step = Callable[[VectorBatch], VectorBatch]
 
 _TABLE_FUNCTIONS: Final = frozenset({"generate_series", "unnest"})
@@ -81,7 +81,7 @@ def compile_operators(relation: Relation, depth: int = 0) -> Produce:
         case Join():
             join = compile_join(relation)
             left, right = compile_operators(relation.left, depth + 1), compile_operators(relation.right, depth + 1)
-            return lambda batches, run: join(left(batches, run), right(batches, run))
+            return lambda batches, execution: join(left(batches, execution), right(batches, execution))
         case SetOperation(kind="union_all" | "union"):
             return _compile_union(relation, [compile_operators(one, depth + 1) for one in relation.children])
         case Limit(Sort() as sort):
@@ -111,8 +111,8 @@ def compile_operators(relation: Relation, depth: int = 0) -> Produce:
 
 
 def _chain(source: Produce, *steps: _Step) -> Produce:
-    def produce(batches: Iterator[pa.RecordBatch], run: Run) -> VectorBatch:
-        batch = source(batches, run)
+    def produce(batches: Iterator[pa.RecordBatch], execution: Execution) -> VectorBatch:
+        batch = source(batches, execution)
         for step in steps:
             batch = step(batch)
         return batch
@@ -123,10 +123,10 @@ def _chain(source: Produce, *steps: _Step) -> Produce:
 def _compile_leaf(leaf: Relation) -> Produce:
     ids = [column.id for column in output_columns(leaf)]
 
-    def read(batches: Iterator[pa.RecordBatch], run: Run) -> VectorBatch:
+    def read(batches: Iterator[pa.RecordBatch], execution: Execution) -> VectorBatch:
         batch = next(batches)
         # An input without columns may have one that only keeps its number of rows.
-        return VectorBatch(dict(zip(ids, map(from_array, batch.columns), strict=bool(ids))), batch.num_rows, run)
+        return VectorBatch(dict(zip(ids, map(from_array, batch.columns), strict=bool(ids))), batch.num_rows, execution)
 
     return read
 
@@ -138,23 +138,23 @@ def _compile_generated_rows(leaf: Values | TableFunction) -> Produce:
     read, width = _compile_leaf(leaf), max(len(leaf.columns), 1)
     rows_max = limits.ARRAY_EXECUTOR_PYTHON_VALUES_MAX // width + 1
 
-    def generate(_: Iterator[pa.RecordBatch], run: Run) -> VectorBatch:
+    def generate(_: Iterator[pa.RecordBatch], execution: Execution) -> VectorBatch:
         if isinstance(leaf, Values):
-            run.spend_in_python(len(leaf.rows) * width)
-            rows = values_input(leaf, run.context)
+            execution.spend_in_python(len(leaf.rows) * width)
+            rows = values_input(leaf, execution.context)
         else:
             leave_event_loop()
-            generated = table_function_input(leaf, run.context, rows_max=rows_max)
+            generated = table_function_input(leaf, execution.context, rows_max=rows_max)
             if not isinstance(generated, FragmentInput):
                 raise NeedsEngine
-            run.spend_in_python(generated.row_count * width)
+            execution.spend_in_python(generated.row_count * width)
             rows = generated
-        return read(iter([combine_batches(rows)]), run)
+        return read(iter([combine_batches(rows)]), execution)
 
     if isinstance(leaf, Values) and all(type(one) is Literal for row in leaf.rows for one in row):
-        known = generate(iter(()), Run(NO_STATEMENT)) if len(leaf.rows) * width <= VALUES_MAX else None
+        known = generate(iter(()), Execution(NO_STATEMENT)) if len(leaf.rows) * width <= VALUES_MAX else None
         if known is not None:
-            return lambda _, run: VectorBatch(known.columns, known.count, run)
+            return lambda _, execution: VectorBatch(known.columns, known.count, execution)
     return generate
 
 
@@ -175,7 +175,7 @@ def _compile_filter(condition: Expression) -> _Step:
 
 def _compile_projection(items: Sequence[Item]) -> _Step:
     computes = [(item.id, compile_expression(item.expression)) for item in items]
-    return lambda batch: VectorBatch({key: compute(batch) for key, compute in computes}, batch.count, batch.run)
+    return lambda batch: VectorBatch({key: compute(batch) for key, compute in computes}, batch.count, batch.execution)
 
 
 def _compile_sort(sort: Sort, limit: Limit | None) -> _Step:
@@ -186,7 +186,7 @@ def _compile_sort(sort: Sort, limit: Limit | None) -> _Step:
 
     def step(batch: VectorBatch) -> VectorBatch:
         columns = [column for compute, key in keys for column in to_sort_columns(compute(batch), key)]
-        wanted = None if limit is None else limit_slice(limit, batch.run.context).stop
+        wanted = None if limit is None else limit_slice(limit, batch.execution.context).stop
         return batch if (rows := sort_rows(columns, wanted=wanted)) is None else batch.take(rows[:wanted])
 
     return step
@@ -194,10 +194,10 @@ def _compile_sort(sort: Sort, limit: Limit | None) -> _Step:
 
 def _compile_limit(limit: Limit) -> _Step:
     def step(batch: VectorBatch) -> VectorBatch:
-        rows = limit_slice(limit, batch.run.context)
+        rows = limit_slice(limit, batch.execution.context)
         if (count := len(range(batch.count)[rows])) == batch.count:
             return batch
-        return VectorBatch({key: column.slice(rows) for key, column in batch.columns.items()}, count, batch.run)
+        return VectorBatch({key: column.slice(rows) for key, column in batch.columns.items()}, count, batch.execution)
 
     return step
 
@@ -214,7 +214,7 @@ def _compile_aggregation(keys: Sequence[Item], aggregates: Sequence[Item]) -> _S
         columns = dict(zip(key_ids, values, strict=True))
         for column_id, compute in computes:
             columns[column_id] = compute(batch, groups)
-        return VectorBatch(columns, len(groups.sizes), batch.run)
+        return VectorBatch(columns, len(groups.sizes), batch.execution)
 
     return step
 
@@ -241,13 +241,13 @@ def _compile_union(union: SetOperation, branches: Sequence[Produce]) -> Produce:
     if any([arrow_type(column.type) for column in columns] != kinds for columns in sources):
         raise NeedsEngine
 
-    def produce(batches: Iterator[pa.RecordBatch], run: Run) -> VectorBatch:
-        parts = [branch(batches, run) for branch in branches]
+    def produce(batches: Iterator[pa.RecordBatch], execution: Execution) -> VectorBatch:
+        parts = [branch(batches, execution) for branch in branches]
         columns = {
             column.id: concatenate([part.columns[own[index].id] for part, own in zip(parts, sources, strict=True)])
             for index, column in enumerate(union.columns)
         }
-        return VectorBatch(columns, sum(part.count for part in parts), run)
+        return VectorBatch(columns, sum(part.count for part in parts), execution)
 
     if union.kind == "union_all":
         return produce
@@ -267,6 +267,6 @@ def _compile_unnest(column_id: int, lists: Expression) -> _Step:
         lengths = np.where(vector.valid_mask(), offsets[1:] - offsets[:-1], 0)
         check_row_count(count := int(lengths.sum()))
         columns: dict[int, Vector] = {key: column.repeat(lengths) for key, column in batch.columns.items()}
-        return VectorBatch(columns | {column_id: from_array(array.flatten())}, count, batch.run)
+        return VectorBatch(columns | {column_id: from_array(array.flatten())}, count, batch.execution)
 
     return step

@@ -13,7 +13,7 @@ from cratepy.execution.rows.arrays.groups import encode_key, group_rows
 from cratepy.execution.rows.arrays.vectors import (
     DTYPES,
     WHOLE_KINDS,
-    Run,
+    Execution,
     Vector,
     check_bytes,
     from_array,
@@ -101,18 +101,24 @@ def find_row_function(expression: Call | Cast) -> ComputeRows:
 
 
 def call_by_rows(
-    compute: ComputeRows, inputs: Sequence[Vector], types: Sequence[DataType], *, result: DataType, cost: int, run: Run
+    compute: ComputeRows,
+    inputs: Sequence[Vector],
+    types: Sequence[DataType],
+    *,
+    result: DataType,
+    cost: int,
+    execution: Execution,
 ) -> Vector:
     """Compute a value for each row in Python. ``cost`` is the number of values that one row counts as."""
     numbers = None
     if len(inputs) == 1 and types[0].kind in _REPEATING_KINDS and len(inputs[0].values) >= _REPEATING_ROWS_MIN:
         groups, inputs = group_rows([encode_key(inputs[0])], len(inputs[0].values))
         numbers = groups.numbers
-    run.spend_in_python(cost * len(inputs[0].values))
+    execution.spend_in_python(cost * len(inputs[0].values))
     lists = [
         from_arrow(_to_checked_array(one, arrow_type(kind)), kind) for one, kind in zip(inputs, types, strict=True)
     ]
-    computed = compute(lists, run.context)
+    computed = compute(lists, execution.context)
     vector = from_array(encode_values(list(computed) if result.kind in DTYPES else _collect(computed), result))
     return vector if numbers is None else vector.take(numbers)
 

@@ -87,7 +87,7 @@ class Vector(msgspec.Struct, frozen=True):
         return self.values if self.is_valid is None else self.values & self.is_valid
 
 
-class Run:
+class Execution:
     """The state of one execution of a program."""
 
     __slots__ = ("_python_values", "context")
@@ -110,10 +110,10 @@ class VectorBatch(msgspec.Struct, frozen=True):
 
     columns: dict[int, Vector]
     count: int
-    run: Run
+    execution: Execution
 
     def take(self, rows: np.ndarray) -> VectorBatch:
-        return VectorBatch({key: column.take(rows) for key, column in self.columns.items()}, len(rows), self.run)
+        return VectorBatch({key: column.take(rows) for key, column in self.columns.items()}, len(rows), self.execution)
 
     def select(self, mask: np.ndarray) -> VectorBatch:
         (rows,) = mask.nonzero()
@@ -121,7 +121,7 @@ class VectorBatch(msgspec.Struct, frozen=True):
 
     def narrow(self, ids: Iterable[int]) -> VectorBatch:
         """Return the batch with only these columns."""
-        return VectorBatch({key: self.columns[key] for key in ids}, self.count, self.run)
+        return VectorBatch({key: self.columns[key] for key in ids}, self.count, self.execution)
 
 
 #: A compiled expression.

@@ -112,8 +112,8 @@ def _compile_step(windows: dict[int, Window]) -> Callable[[VectorBatch], VectorB
     def step(batch: VectorBatch) -> VectorBatch:
         if not batch.count:
             for find_frames in frames:  # An invalid offset is an error even without rows.
-                find_frames(_Layout([], [np.zeros(1, np.int64)], 1), batch.run.context)
-            return VectorBatch(batch.columns | empty, 0, batch.run)
+                find_frames(_Layout([], [np.zeros(1, np.int64)], 1), batch.execution.context)
+            return VectorBatch(batch.columns | empty, 0, batch.execution)
         by_key = [to_sort_columns(compute(batch), key) for compute, key in computes]
         partition, order = [*itertools.chain(*by_key[:split])], [*itertools.chain(*by_key[split:])]
         if (rows := sort_rows(partition + order)) is not None:
@@ -121,7 +121,7 @@ def _compile_step(windows: dict[int, Window]) -> Callable[[VectorBatch], VectorB
             partition, order = [one.take(rows) for one in partition], [one.take(rows) for one in order]
         layout = _Layout(partition, order, batch.count)
         added = {column_id: function(batch, layout) for column_id, function in functions}
-        return VectorBatch(batch.columns | added, batch.count, batch.run)
+        return VectorBatch(batch.columns | added, batch.count, batch.execution)
 
     return step
 
@@ -203,7 +203,7 @@ def _compile_pick(window: Window) -> _Function:
     (compute_values, *compute_numbers), find_frames = map(compile_expression, window.arguments), _compile_frames(window)
 
     def pick(batch: VectorBatch, layout: _Layout) -> Vector:
-        values, (starts, ends) = compute_values(batch), find_frames(layout, batch.run.context)
+        values, (starts, ends) = compute_values(batch), find_frames(layout, batch.execution.context)
         counted = values.valid_mask() if window.ignores_nulls else None
         numbers: np.ndarray | int | None = None if window.function == "last_value" else 1
         for compute in compute_numbers:
@@ -305,7 +305,9 @@ def _compile_frame_aggregate(window: Window) -> _Function:
 
     def aggregate(batch: VectorBatch, layout: _Layout) -> Vector:
         mask = test(batch)
-        return reduce(compute(batch, mask).only_where(mask), *find_frames(layout, batch.run.context), layout, batch)
+        return reduce(
+            compute(batch, mask).only_where(mask), *find_frames(layout, batch.execution.context), layout, batch
+        )
 
     return aggregate
 
@@ -349,7 +351,7 @@ def _sum_running_floats(
     if has_negative_zero(vector):
         raise NeedsEngine
     sums, runs = np.where(vector.valid_mask(), vector.values, 0).astype(np.float64), layout.partitions
-    batch.run.spend_in_python(len(runs.firsts))
+    batch.execution.spend_in_python(len(runs.firsts))
     for first, size in zip(runs.firsts.tolist(), runs.sizes.tolist(), strict=True):
         part = sums[first : first + size]
         part.cumsum(out=part)
