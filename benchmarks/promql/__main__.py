@@ -6,7 +6,8 @@ import argparse
 from pathlib import Path
 
 from benchmarks.common import print_claims
-from benchmarks.promql.report import PEERS, Options, run
+from benchmarks.options import Options
+from benchmarks.promql.report import PEERS, run
 
 
 def main() -> None:

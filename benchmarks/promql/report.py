@@ -4,14 +4,12 @@ from __future__ import annotations
 
 import contextlib
 import http.client
-import os
 import random
 import statistics
 import tempfile
 import time
 import urllib.parse
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
@@ -20,6 +18,7 @@ import orjson
 
 from benchmarks.common import Claim
 from benchmarks.machine_data.dashboards import Latency
+from benchmarks.options import Options
 from benchmarks.profiles import profile
 from benchmarks.promql import workload
 from benchmarks.promql.workload import Query
@@ -44,18 +43,6 @@ SAMPLES_TABLE: Final = workloads.Workload(
     connections=[],
     count=0,
 )
-
-
-@dataclass(frozen=True, kw_only=True)
-class Options:
-    """``python -m benchmarks.promql --help`` explains each option."""
-
-    size: float = float(os.environ.get("BENCH_SIZE", "1"))
-    only: str = ""
-    without: Sequence[str] = ()
-    is_installed: bool = True
-    is_profiled: bool = False
-    data: Path | None = None
 
 
 def run(options: Options | None = None) -> list[Claim]:

@@ -6,8 +6,7 @@ import contextlib
 import os
 import re
 import tempfile
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 from pathlib import Path
 from typing import Final, TypeVar
@@ -16,6 +15,7 @@ from benchmarks.common import Claim
 from benchmarks.machine_data import dashboards
 from benchmarks.machine_data.servers import Cost
 from benchmarks.machine_data.workload import HOUR_MS
+from benchmarks.options import Options
 from benchmarks.profiles import profile
 from benchmarks.requests import clients, inserts, queries, reads, tables, telegraf
 from benchmarks.requests.queries import Query, Spelling
@@ -31,23 +31,6 @@ OTHER_SERVERS: Final = (EARLIER, DuckDB.name, _INFLUXDB)
 #: How many times the cost of the cheapest spelling the dearest one may have.
 SPELLING_AIM: Final = 2
 _Key = TypeVar("_Key")
-
-
-@dataclass(frozen=True, kw_only=True)
-class Options:
-    """``python -m benchmarks.requests --help`` explains each option."""
-
-    parts: Sequence[str] = ()
-    size: float = float(os.environ.get("BENCH_SIZE", "1"))
-    only: str = ""
-    spelled: str = ""
-    without: Sequence[str] = ()
-    is_installed: bool = True
-    is_profiled: bool = False
-    data: Path | None = None
-
-    def scale(self, count: int, *, least: int) -> int:
-        return max(least, round(count * self.size))
 
 
 class _Bench:

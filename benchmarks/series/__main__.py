@@ -6,7 +6,8 @@ import argparse
 from pathlib import Path
 
 from benchmarks.common import print_claims
-from benchmarks.series.report import OTHER_SERVERS, PARTS, Options, run
+from benchmarks.options import Options
+from benchmarks.series.report import OTHER_SERVERS, PARTS, run
 
 
 def main() -> None:

@@ -6,11 +6,12 @@ import contextlib
 import os
 import tempfile
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
 from benchmarks.common import Claim
+from benchmarks.options import Options
 from benchmarks.series import churn, ingest, programs, reads, scrapes, workloads
 from benchmarks.series.ingest import Cost
 from benchmarks.series.servers import Cratepy, Prometheus, Server, VictoriaMetrics
@@ -22,24 +23,6 @@ from harness.processes import Cluster
 EARLIER: Final = os.environ.get("BENCH_COMMIT", "08eecb55")
 OURS: Final = "cratepy"
 _PROMETHEUS, _VICTORIA = Prometheus.name, VictoriaMetrics.name
-
-
-@dataclass(frozen=True, kw_only=True)
-class Options:
-    #: All parts run if none is named.
-    parts: Sequence[str] = ()
-    #: Scales the length of the series, and in the part ``churn`` their number.
-    size: float = float(os.environ.get("BENCH_SIZE", "1"))
-    #: The servers that are left out, together with the claims that need them.
-    without: Sequence[str] = ()
-    #: False runs the working tree in this environment, which saves the time of installing it.
-    is_installed: bool = True
-    is_profiled: bool = False
-    #: A directory in which the servers' files stay after the run.
-    data: Path | None = None
-
-    def scale(self, count: int, *, least: int = 3) -> int:
-        return max(least, round(count * self.size))
 
 
 def run(options: Options | None = None) -> list[Claim]:

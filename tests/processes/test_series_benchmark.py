@@ -9,6 +9,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 
+from benchmarks.options import Options  # noqa: TID251
 from benchmarks.series import ingest, programs, report, scrapes, workloads  # noqa: TID251 - it is the subject
 from benchmarks.series.servers import Cratepy, Prometheus, VictoriaMetrics, WrongData  # noqa: TID251
 from harness import prometheus
@@ -87,4 +88,4 @@ def test_a_file_with_two_names_counts_once(tmp_path: Path) -> None:
 def test_missing_peers_are_named_before_anything_runs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PATH", str(tmp_path))
     with pytest.raises(SystemExit, match="apt-get install --no-install-recommends victoria-metrics`"):
-        report.run(report.Options(parts=["logs", "remote_write"], without=["Prometheus"]))
+        report.run(Options(parts=["logs", "remote_write"], without=["Prometheus"]))
