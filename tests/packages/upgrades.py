@@ -2,6 +2,9 @@
 
 import contextlib
 import itertools
+import re
+import subprocess
+import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -11,7 +14,9 @@ import psycopg
 import pytest
 
 from harness.processes import Cluster, SqlError, checked_out, polls
+from harness.prometheus import encode_series
 from harness.shippers import encode_lines
+from tests.processes.promql_api import START, Api, write_samples
 from tests.processes.test_repeated_requests import FINE_NS, count_lines, send
 from tests.processes.web import request
 
@@ -32,6 +37,60 @@ MIXED_QUERIES = {
         "JOIN top t USING (id)"
     ): 5,
 }
+#: Statements that give a cluster of the latest release one object of each kind, with rows in compressed segments.
+OBJECTS = (
+    "CREATE TYPE mood AS ENUM ('sad', 'fine')",
+    "CREATE ANALYZER lowered (TOKENIZER whitespace, TOKEN_FILTERS (lowercase))",
+    (
+        "CREATE TABLE readings (device text, ts timestamp(6), day AS date_trunc('day', ts), value double precision, "
+        "tags object, note text INDEX USING fulltext WITH (analyzer = 'lowered'), PRIMARY KEY (device, ts, day)) "
+        "CLUSTERED INTO 2 SHARDS PARTITIONED BY (day)"
+    ),
+    (
+        "INSERT INTO readings (device, ts, value, tags, note) SELECT 'd' || g % 20, "
+        "'2026-01-01'::timestamp + g * INTERVAL '1 minute', g / 4.0, {rack = g % 5}, 'Word' || g % 10 || ' seen' "
+        "FROM generate_series(0, 2799) g"
+    ),
+    "CREATE TABLE things (id serial PRIMARY KEY, m mood, n numeric(20, 5), j jsonb, p geo_point, v float_vector(2))",
+    "INSERT INTO things (m, n, j, p, v) VALUES ('sad', 1.5, '[1]', [1, 2], [1, 0]), ('fine', -2, '{}', [3, 4], [0, 1])",
+    "ALTER TABLE things ADD COLUMN added text DEFAULT 'given'",
+    "OPTIMIZE TABLE readings, things",
+    "DELETE FROM readings WHERE device = 'd3'",
+    "REFRESH TABLE readings, things",
+    (
+        "CREATE MATERIALIZED VIEW hourly CLUSTERED INTO 1 SHARDS AS "
+        "SELECT date_trunc('hour', ts) AS hour, device, avg(value) AS mean FROM readings GROUP BY 1, 2"
+    ),
+    "CREATE VIEW peaks AS SELECT device, max(value) AS peak FROM readings GROUP BY 1",
+    "CREATE USER ann PASSWORD 'pw' CONNECTION LIMIT 9",
+    "GRANT DQL ON VIEW peaks TO ann",
+    "SET GLOBAL PERSISTENT ingest.number_of_shards = 1",
+)
+#: Queries over those objects and over the tables of agents, whose answers no upgrade or restore may change.
+QUERIES = (
+    "SELECT _id, _version, * FROM readings ORDER BY device, ts",
+    "SELECT count(*) FROM readings WHERE MATCH(note, 'WORD4') AND tags['rack'] = 4",
+    "SELECT value FROM readings WHERE device = 'd1' AND ts = '2026-01-01 00:01' AND day = '2026-01-01'",
+    "SELECT device, last(value, ts) FROM readings WHERE device LIKE 'd1%' GROUP BY 1 ORDER BY 1",
+    "SELECT * FROM things ORDER BY m",
+    "SELECT id FROM things WHERE knn_match(v, [0, 1], 1) ORDER BY _score DESC LIMIT 1",
+    "SELECT * FROM hourly ORDER BY 1, 2",
+    "SELECT * FROM peaks ORDER BY 1",
+    "SELECT * FROM telegraf.cpu ORDER BY time",
+    "SELECT body FROM otel.logs WHERE MATCH(body, 'failed') ORDER BY 1",
+    "SELECT * FROM sys.privileges ORDER BY grantee, ident",
+    "SHOW CREATE TABLE readings",
+)
+#: Queries for the names that programs use.
+NAMES = (
+    (
+        "SELECT table_schema || '.' || table_name || '.' || column_name FROM information_schema.columns "
+        "WHERE table_schema IN ('sys', 'information_schema', 'pg_catalog')"
+    ),
+    "SELECT proname FROM pg_proc",
+    "SELECT typname FROM pg_type",
+    "SELECT name FROM pg_settings",
+)
 
 
 def _directory_of(node):
@@ -89,6 +148,112 @@ def upgrade(cluster, nodes):
         node.start()
     cluster.wait_ready()
     wait_for(nodes[0], "green")
+
+
+def _run_command(node, *arguments):
+    """Run the ``cratepy`` command of the node's version, and return its output."""
+    return subprocess.check_output([*node.prefix, sys.executable, "-m", "cratepy", *arguments], text=True, timeout=120)
+
+
+def _fail_to_start(node):
+    """Start a node that has to exit, and return the end of its log."""
+    node.start()
+    assert node.process.wait(60) != 0
+    return node.log.read_text()[-2000:]
+
+
+def _downgrade(node, prefix):
+    """Check that an earlier version refuses an upgraded node's data. Return why it still does after an override."""
+    node.stop()
+    node.prefix = prefix
+    assert "an older version may not understand it" in _fail_to_start(node)
+    _run_command(node, "node", "override-version", "--yes", "-C", f"path.data={node.data}")
+    return _fail_to_start(node)
+
+
+def _list_names(node):
+    """Return the names of the node's system columns, functions, types, settings and metrics."""
+    names = {(query, name) for query in NAMES for (name,) in node.sql(query)["rows"]}
+    settings = re.findall(r"^\w+ +\S+", _run_command(node, "config"), re.MULTILINE)
+    metrics = re.findall(r"^# TYPE (\w+)", request(node, "GET", "/metrics")[1].decode(), re.MULTILINE)
+    assert len(settings) > 100
+    assert len(metrics) > 20
+    return names | {("setting", name) for name in settings} | {("metric", name) for name in metrics}
+
+
+def _send_as_agents(node, step):
+    """Send new points and log records over line protocol, OTLP and remote write."""
+    line = f"cpu,host=a idle={step}.5 {START + step}000000000"
+    assert request(node, "POST", "/write?db=telegraf", line)[0] == 204
+    assert send(node, "otlp", "otel", [(FINE_NS + step, f"step {step} failed")])[0] == 200
+    write_samples(node, "prometheus", encode_series({"__name__": "up", "job": f"j{step}"}, [(START * 1000, step)]))
+    node.sql("REFRESH TABLE telegraf.cpu, otel.logs")
+
+
+def _read_answers(node):
+    """Return the answers to ``QUERIES``, to a PromQL query and to a user with a password."""
+    answers = {query: node.sql(query)["rows"] for query in QUERIES}
+    with psycopg.connect(node.dsn, user="ann", password="pw") as ann:
+        answers["ann"] = ann.execute("SELECT * FROM peaks WHERE peak > %s ORDER BY 1", [698]).fetchall()
+    answers["promql"] = Api(node).query("sum by (job) (up)")
+    assert all(answers.values())
+    return answers
+
+
+@pytest.mark.parametrize("is_rolling", [True, False], ids=[f"{LATEST_RELEASE}-rolling", f"{LATEST_RELEASE}-crashed"])
+def test_the_data_snapshots_and_programs_of_the_latest_release_keep_working(tmp_path, is_rolling):
+    with written_cluster(LATEST_RELEASE, tmp_path, f"path.repo={tmp_path / 'repos'}") as (cluster, goes_on):
+        first, _, last = cluster.nodes
+        release = first.prefix
+        for statement in OBJECTS:
+            first.sql(statement)
+        _send_as_agents(first, 0)
+        saved = _read_answers(first)
+        first.sql("CREATE REPOSITORY r TYPE fs WITH (location = 'r')")
+        first.sql("CREATE SNAPSHOT r.s ALL WITH (wait_for_completion = true)")
+        _send_as_agents(first, 1)
+        wait_for(first, "green")
+        answers, names = _read_answers(first), _list_names(first)
+        assert answers != saved
+
+        if is_rolling:
+            for step, node in enumerate(cluster.nodes, 2):
+                assert _formats_on_disk(cluster) == {3}
+                upgrade(cluster, [node])
+                assert all(_read_answers(asked) == answers for asked in cluster.nodes)
+                _send_as_agents(node, step)
+                answers = _read_answers(last)
+                assert len(answers["promql"]) == step + 1
+        else:
+            for node in cluster.nodes:
+                node.kill()
+            for node in cluster.nodes:
+                node.prefix = ()
+                node.start()
+            cluster.wait_ready()
+            wait_for(first, "green")
+            first.sql("REFRESH TABLE telegraf.cpu, otel.logs, prometheus.samples")
+        goes_on()
+        assert _read_answers(last) == answers
+        assert not names - _list_names(first)
+        first.sql("OPTIMIZE TABLE t, readings, things, hourly, telegraf.cpu, otel.logs, prometheus.samples")
+        assert any(_formats_on_disk(cluster) == {5} for _ in polls(30))
+        assert _read_answers(first) == answers
+
+        first.sql("VERIFY SNAPSHOT r.s")
+        first.sql("DROP MATERIALIZED VIEW hourly")
+        tables = "readings, things, telegraf.cpu, otel.logs, prometheus.samples"
+        for table in tables.split(", "):
+            first.sql(f"DROP TABLE {table}")
+        first.sql(f"RESTORE SNAPSHOT r.s TABLE {tables}, hourly WITH (wait_for_completion = true)")
+        wait_for(first, "green")
+        assert _read_answers(last) == saved
+
+        assert "uses features of a later version" in _downgrade(last, release)
+        last.prefix = ()
+        last.start()
+        cluster.wait_ready()
+        wait_for(first, "green")
 
 
 def test_a_rolling_upgrade_keeps_all_rows(tmp_path):
@@ -306,8 +471,4 @@ def test_a_node_that_would_ignore_nologin_delays_it_and_cannot_join_afterwards(t
         assert any("may not join" in node.log.read_text() for _ in polls(60) for node in cluster.nodes)
         upgrade(cluster, [old])
         assert old.sql("SELECT can_login FROM sys.users WHERE name = 'u'")["rows"] == [[False]]
-        old.stop()
-        old.prefix = prefix
-        old.start()
-        assert old.process.wait(60) != 0
-        assert "limits of users" in old.log.read_text()
+        assert "limits of users" in _downgrade(old, prefix)
