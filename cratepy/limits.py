@@ -1601,6 +1601,8 @@ MISSING_NODE_KEPT_MS: Final = 24 * 3_600_000
 CHECK_NAMES_MAX: Final = 10
 #: The number of rows in the preview of an upload.
 UPLOAD_PREVIEW_ROWS: Final = 10
+#: How long an upload waits for its node to learn of a table that another upload has just created.
+UPLOAD_TABLE_WAIT_S: Final = 5.0
 #: The number of statements in the shell's history.
 SHELL_HISTORY_MAX: Final = 1_000
 #: The delay after which the command line shows the progress of a long operation, and how often it updates it.

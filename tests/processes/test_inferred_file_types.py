@@ -2,6 +2,7 @@
 
 import itertools
 import json
+from concurrent.futures import ThreadPoolExecutor
 from datetime import date, datetime
 from decimal import Decimal
 
@@ -10,6 +11,7 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
+from tests import effort
 from tests.processes.web import request
 
 pytestmark = pytest.mark.one_node
@@ -228,6 +230,19 @@ def test_later_uploads_and_copies_widen_integers(node, connection, table, tmp_pa
         (19.99, None, [0.5], 0.25, "b", 1),
         (None, 19.99, None, None, None, None),
     ]
+
+
+@pytest.mark.parametrize("encode", [csv, jsonl])
+def test_concurrent_first_uploads_all_fill_the_new_table(cluster, connection, table, encode):
+    values = [1, 2.5, 3, 4, 5.25, 6]
+    nodes = itertools.cycle(cluster.nodes)
+    for _ in range(effort.choose(short=2, long=20)):
+        with ThreadPoolExecutor(len(values)) as pool:
+            replies = list(pool.map(lambda node, value: upload(node, table, encode(value)), nodes, values))
+        assert [reply.get("rowcount", reply) for reply in replies] == [1] * len(values)
+        assert connection.execute(f"SELECT v FROM {table} ORDER BY v").fetchall() == [(value,) for value in values]
+        for node in cluster.nodes:  # Each node has to know of the drop before the next round.
+            node.sql(f"DROP TABLE IF EXISTS {table}")
 
 
 def test_an_inferred_text_column_refuses_a_column_of_numbers_from_a_later_upload(node, connection, table):

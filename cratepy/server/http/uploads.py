@@ -5,12 +5,13 @@ The query string holds options for ``read_file``.
 
 from __future__ import annotations
 
+import contextlib
 import re
 from typing import Final
 from urllib.parse import parse_qsl
 
 from cratepy import limits
-from cratepy.errors import BadRequest, ColumnUnknown
+from cratepy.errors import BadRequest, ColumnUnknown, RelationAlreadyExists, RequestTimeout
 from cratepy.execution.multi_step import collect_rows
 from cratepy.execution.results import Result
 from cratepy.execution.writes.key_columns import assign_columns
@@ -28,6 +29,7 @@ from cratepy.model.plan.relations import ExternalScan
 from cratepy.model.plan.walk import operators
 from cratepy.protocols.http.requests import Request
 from cratepy.protocols.http.statements import has_query_flag
+from cratepy.server.ingest.tables import session_catalog
 from cratepy.server.session.nested_statements import run_text
 from cratepy.server.session.session import Session
 from cratepy.sql.analyze.catalog import CatalogView
@@ -49,9 +51,25 @@ async def upload(session: Session, request: Request) -> Result:
     """
     if request.method not in ("POST", "PUT") or request.headers.get("content-type", "").startswith("multipart/"):
         raise BadRequest("The body of a POST or PUT has to be the file itself: curl --data-binary @file")
-    services = session.services
-    catalog = CatalogView(services.cluster.state, session.settings.search_path, session.user)
+    catalog = session_catalog(session)
     parts, warnings = _resolve_table_name(request.path.removeprefix(UPLOAD_PATH), catalog)
+    try:
+        return await _load(session, request, parts, warnings)
+    except RelationAlreadyExists:
+        # Another upload has created the table first. The master can say so before this node knows the table.
+        name = catalog.new_name(parts)
+        with contextlib.suppress(RequestTimeout):
+            await session.services.cluster.wait_for(
+                lambda state: name in state.list_relation_names(name.schema), timeout_s=limits.UPLOAD_TABLE_WAIT_S
+            )
+        if session_catalog(session).find(parts) is None:
+            raise
+    return await _load(session, request, parts, warnings)
+
+
+async def _load(session: Session, request: Request, parts: tuple[str, ...], warnings: tuple[str, ...]) -> Result:
+    """Create or extend the table with the file's rows. If this raises RelationAlreadyExists, no row was written."""
+    services, catalog = session.services, session_catalog(session)
     uri, options = f"upload://{services.clock.new_id()}", dict(parse_qsl(request.query, keep_blank_values=True))
     for name in ("preview", "types"):
         if options.get(name) in ("", "true", "false"):  # These are flags of the request, not options of read_file.
