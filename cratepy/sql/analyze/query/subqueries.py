@@ -141,7 +141,12 @@ def _align_operands(a: ExpressionAnalyzer, written: tree.Node, column: OutputCol
 
 def _analyze_inner_query(a: ExpressionAnalyzer, query: tree.Query) -> tuple[Relation, tuple[OutputColumn, ...]]:
     """Analyze a subquery that may use the enclosing scope, and return its relation and columns."""
-    if a.clause in ("DEFAULT", "CHECK", "a generated column", "RETURNING", "EXECUTE", "USING"):
+    if a.clause == "RETURNING":
+        raise UnsupportedFeature(
+            "Subquery not supported in this statement. Move it from RETURNING to a query of the returned rows: "
+            "WITH changed AS (… RETURNING *) SELECT (subquery) FROM changed"
+        )
+    if a.clause in ("DEFAULT", "CHECK", "a generated column", "EXECUTE", "USING"):
         raise UnsupportedFeature("Subquery not supported in this statement")
     from cratepy.sql.analyze.query.queries import analyze_query  # avoids an import cycle
 
