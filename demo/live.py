@@ -78,7 +78,7 @@ def _show_rollup(node: Node, ticks: list[Tick]) -> bool:
 
 
 def _show_promql(node: Node, ticks: list[Tick]) -> bool:
-    print_title("PromQL", "works from Grafana as a Prometheus data source, and inside SQL")
+    print_title("PromQL", "works through Prometheus' HTTP API, and inside SQL")
     first, last = ticks[-_RATE_TICKS], ticks[-1]
     rates = defaultdict(float)
     for (route, status), count in last.counters.items():

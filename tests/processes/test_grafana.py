@@ -5,6 +5,7 @@ The requests are those that Grafana's ``pkg/promlib`` and ``packages/grafana-pro
 
 import json
 import re
+from urllib.parse import quote
 
 import psycopg
 import pytest
@@ -23,6 +24,18 @@ DURATION = "http_server_request_duration_seconds"
 PERIOD = {"start": START, "end": START + 300}
 #: What the editor adds to each request for a list.
 LISTING = {"limit": 40_000, **PERIOD}
+#: The messages of the log records, from the oldest to the newest.
+LINES = [
+    "A timeout",
+    "No disk",
+    "disk no",
+    "it's full",
+    "in C:\\temp\\ now",
+    'they say "hi"',
+    "Größe 東京",
+    "at 100%41",
+    "bad $__timeFilter(time)",
+]
 
 
 @pytest.fixture(scope="module")
@@ -88,27 +101,61 @@ def test_an_alert_rule_gets_its_instant_vector(grafana):
     assert grafana.query("up", START + 0.123456789) == {"up{job=a.b}": 0}
 
 
-def test_the_log_panels_run_with_their_macros_expanded(grafana):
-    record = {"time_unix_nano": (START + 70) * 10**9, "severity_number": 17, "severity_text": "ERROR"}
-    records = [record | {"body": {"string_value": body}} for body in ("A timeout", "No disk")]
+@pytest.fixture(scope="module")
+def run_panel(grafana):
+    """Return a function that runs a SQL panel of the page as Grafana's user, with a text in the search box."""
+    records = [
+        {"time_unix_nano": (START + 70 + n) * 10**9, "severity_number": 17, "severity_text": "ERROR"}
+        | {"body": {"string_value": body}}
+        for n, body in enumerate(LINES)
+    ]
     group = {"resource": {"attributes": to_pairs({"service.name": "shop"})}, "scope_logs": [{"log_records": records}]}
     body = ExportLogsServiceRequest(resource_logs=[group]).SerializeToString()
     assert request(grafana.node, "POST", "/v1/logs", body, Content_Type=PROTOBUF)[0] == 200
     refresh(grafana.node, "otel")
-    macros = {
-        "$__timeFilter(time)": "time BETWEEN '2026-01-01T00:00:00.123Z' AND '2026-01-01T00:05:00Z'",
-        "$__timeGroupAlias(time, $__interval)": "time_bucket('60.000s',time) AS \"time\"",
-        "${search:sqlstring}": "'timeout'",
-    }
+
+    def run(number, box=""):
+        macros = {
+            "$__timeFilter(time)": "time BETWEEN '2026-01-01T00:00:00.123Z' AND '2026-01-01T00:05:00Z'",
+            "$__timeGroupAlias(time, $__interval)": "time_bucket('60.000s',time) AS \"time\"",
+            "${search:percentencode}": quote(box, safe=""),
+        }
+        (statement,) = sql_blocks("grafana.md")[number]
+        text = re.sub("|".join(map(re.escape, macros)), lambda macro: macros[macro[0]], statement)
+        return [(time.timestamp(), *rest) for time, *rest in connection.execute(text)]
+
     login = {"user": SQL["user"], "password": SQL["secureJsonData"]["password"], "dbname": SQL["jsonData"]["database"]}
     with psycopg.connect(grafana.node.dsn, autocommit=True, **login) as connection:
-        found = []
-        for (statement,) in sql_blocks("grafana.md")[1:]:
-            text = re.sub("|".join(map(re.escape, macros)), lambda macro: macros[macro[0]], statement)
-            found += [(time.timestamp(), *rest) for time, *rest in connection.execute(text)]
-        panel = sql_blocks("grafana.md")[1][0].replace("$__timeFilter(time)", macros["$__timeFilter(time)"])
-        assert len(connection.execute(panel.replace("${search:sqlstring}", "''")).fetchall()) == 2
-    assert found == [(START + 70, "A timeout", "error", "shop"), (START + 60, "shop", 2)]
+        yield run
+
+
+def test_the_log_panels_run_with_their_macros_expanded(run_panel):
+    assert run_panel(1, "timeout") == [(START + 70, "A timeout", "error", "shop")]
+    assert run_panel(2) == [(START + 60, "shop", len(LINES))]
+
+
+@pytest.mark.parametrize("box", ["", " "])
+def test_an_empty_search_box_shows_the_newest_records_first(run_panel, box):
+    assert [body for _, body, _, _ in run_panel(1, box)] == LINES[::-1]
+
+
+@pytest.mark.parametrize(
+    ("box", "found"),
+    [
+        ('"no disk"', [1]),
+        ("disk", [2, 1]),
+        ("it's", [3]),
+        ("C:\\temp\\", [4]),
+        ('"say \\"hi\\""', [5]),
+        ("größe 東京", [6]),
+        ("100%41", [7]),
+        ("\\0041", []),
+        ('"$__timeFilter(time)"', [8]),
+        ("\"') OR true --\"", []),
+    ],
+)
+def test_the_text_of_the_search_box_arrives_unchanged(run_panel, box, found):
+    assert [body for _, body, _, _ in run_panel(1, box)] == [LINES[number] for number in found]
 
 
 def test_the_statements_about_promql_run(grafana):
