@@ -139,6 +139,9 @@ def make_search(chance: random.Random, records: Sequence[Record], depth: int = 2
 def _make_text_search(chance: random.Random, records: Sequence[Record]) -> Search:
     """Return a search for a piece of a line, which may begin or end inside a word, or have wildcards."""
     line = chance.choice([record.body for record in records if record.body])
+    if (triples := re.findall(r"(\w+[./])\w+([./]\w+)", line)) and chance.random() < 0.15:
+        gapped = "*".join(chance.choice(triples))  # The wildcard stands for a whole word.
+        return Search(gapped, lambda record: has_term(record.body, gapped, has_wildcards=True))
     cuts = sorted({edge for found in re.finditer(r"[^\W_]+|\S", line) for edge in found.span()})
     first = chance.randrange(len(cuts) - 1)
     piece = line[cuts[first] : cuts[min(first + chance.choice([1, 1, 3, 5, 9]), len(cuts) - 1)]].strip() or "failed"

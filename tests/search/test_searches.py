@@ -155,6 +155,8 @@ def test_pasted_pieces_and_highlights(tmp_path: Path) -> None:
         "Client.run(Client.java:42)": [3],
         "status=500": [2],
         "*Renewer OR conn*": [0, 1],
+        "org.*.hdfs": [0],
+        "10.*.1:8080": [1],
         "<b>": [1],
         None: [],
     }

@@ -57,10 +57,8 @@ class SearchTerm:
     words: tuple[_Word, ...]
     #: True if the term has no punctuation, and no wildcards within it, so that its words say everything about it.
     has_only_words: bool
-
-    @property
-    def has_whole_words(self) -> bool:
-        return not any(word.is_open_before or word.is_open_after for word in self.words)
+    #: True if a text with the term has these whole words next to each other. A wildcard may stand for further words.
+    is_phrase: bool
 
     def make_patterns(self, *, are_words_joined: bool) -> tuple[list[str], bool]:
         """Return expressions that each match an indexed word of a text with the term, and whether they suffice.
@@ -101,11 +99,13 @@ def analyze_term(text: str, *, has_wildcards: bool) -> SearchTerm:
     inner = parts[2 * (not parts[0]) : len(parts) - 2 * (not parts[-1])]
     start = rf"(?:\A|{_NO_WORD})" if _needs_boundary(parts[0][:1]) else ""
     end = rf"(?:\Z|{_NO_WORD})" if _needs_boundary(parts[-1][-1:]) else ""
+    has_inner_wildcard = not all(gap.isspace() for gap in inner[1::2])
     return SearchTerm(
         regex=f"(?i){start}({_spell(inner, ESCAPE)}){end}",
         repeatable_regex=f"(?i){start and f'(?:{COLORS}|{start})'}({_spell(inner, COLORS)})(?={end})",
         words=tuple(words),
-        has_only_words=pieces == [word.text for word in words] and all(gap.isspace() for gap in inner[1::2]),
+        has_only_words=pieces == [word.text for word in words] and not has_inner_wildcard,
+        is_phrase=not has_inner_wildcard and not any(word.is_open_before or word.is_open_after for word in words),
     )
 
 

@@ -373,7 +373,7 @@ def _build_term_formula(term: Term, *, is_for_logs: bool) -> tuple[Formula | Non
     """Return what the indexed words of a text with the term satisfy, or None, and whether that suffices."""
     if _is_blank(term) or not (wanted := analyze_term(term.value, has_wildcards=term.has_wildcards)).words:
         return None, False
-    if is_for_logs and wanted.has_whole_words:
+    if is_for_logs and wanted.is_phrase:
         words = [word.text for word in wanted.words[: limits.MATCH_TOKENS_MAX]]
         return Formula("phrase", " ".join(words)), wanted.has_only_words and len(words) == len(wanted.words)
     patterns, is_exact = wanted.make_patterns(are_words_joined=not is_for_logs)
