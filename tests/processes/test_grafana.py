@@ -151,7 +151,7 @@ def test_an_empty_search_box_shows_the_newest_records_first(run_panel, box):
         ("100%41", [7]),
         ("\\0041", []),
         ('"$__timeFilter(time)"', [8]),
-        ("\"') OR true --\"", []),
+        ('"\') OR true --"', []),
     ],
 )
 def test_the_text_of_the_search_box_arrives_unchanged(run_panel, box, found):
