@@ -7,7 +7,6 @@ import http.client
 import json
 import time
 
-import pytest
 from opentelemetry.proto.collector.logs.v1.logs_service_pb2 import ExportLogsServiceRequest
 
 from cratepy.protocols.ingest.grpc import Code
