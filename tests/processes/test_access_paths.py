@@ -1,10 +1,17 @@
-"""EXPLAIN ANALYZE, sys.jobs_log and the metrics show which access paths a statement took, and why others declined."""
+"""EXPLAIN ANALYZE, sys.jobs_log and the metrics show which access paths a statement took, and why others declined.
+
+The paths of a query depend on its table's segments and size, and on the caches that earlier executions have filled.
+These tests control all three: their nodes do nothing at a time of their own (:mod:`tests.processes.steady_node`), the
+tables are merged and their sizes known before the first query, and a query is compared after a fixed number of
+executions. No comparison is repeated.
+"""
 
 from __future__ import annotations
 
 import contextlib
 import random
 import re
+import sys
 import urllib.request
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -22,13 +29,16 @@ from cratepy import limits
 from cratepy.model.settings.access_paths import AccessPath
 from harness.processes import Cluster, Node, polls
 from tests import effort
+from tests.processes import steady_node
 
 pytestmark = pytest.mark.processes
 
 HOURS = range(13)
 #: Only the start of each hour has rows.
 _ROWS_PER_HOUR = effort.choose(short=workload.ROWS_PER_HOUR // 36, long=workload.ROWS_PER_HOUR // 4)
-_SEGMENTS = "SELECT table_name, shard_id, segment_name FROM sys.segments WHERE table_schema = 'paths' ORDER BY 1, 2, 3"
+#: The first execution makes the plan, the second asks for indexes, and the third fills the caches that they lead to.
+#: An attempt on the event loop that finds a cache empty keeps the next executions on threads.
+_WARMING_EXECUTIONS = 6
 
 
 class Client:
@@ -66,11 +76,22 @@ class Client:
 def _load(client: Client, name: str, rows: pa.Table, directory: Path) -> None:
     pa.parquet.write_table(rows, file := directory / f"{name}.parquet")
     client.run(f"COPY {name} FROM '{file.as_uri()}' WITH (format = 'parquet')")
+    _settle(client, name, rows.num_rows)
+
+
+def _settle(client: Client, name: str, rows: int) -> None:
+    """Leave nothing of a table to flush or merge, and wait until the client's node plans with its true size."""
+    client.run(f"OPTIMIZE TABLE {name} WITH (max_num_segments = 1)")
     client.run(f"REFRESH TABLE {name}")
+    for attempt, _ in enumerate(polls(30)):
+        plan = str(client.run(f"EXPLAIN (COSTS) SELECT 1 AS attempt_{attempt} FROM {name}"))
+        if f"(rows={rows})" in plan:
+            return
+    raise AssertionError(f"{name} has {rows} rows, but the plan is {plan}")
 
 
 def _create_tables(client: Client, directory: Path) -> None:
-    """Create the tables of the benchmarks with few rows, and wait until the planner knows their sizes."""
+    """Create the tables of the benchmarks with few rows."""
     client.run(workload.METRICS.create.format("cpu") + " WITH (number_of_replicas = 0)")
     flat = pa.concat_tables(workload.flat_metrics(hour * workload.ROWS_PER_HOUR, _ROWS_PER_HOUR) for hour in HOURS)
     tags = pa.StructArray.from_arrays([flat[name].combine_chunks() for name in workload.TAGS], list(workload.TAGS))
@@ -82,16 +103,22 @@ def _create_tables(client: Client, directory: Path) -> None:
         )
     client.run("CREATE TABLE hosts (id int PRIMARY KEY, name text) WITH (number_of_replicas = '0-all')")
     client.run("INSERT INTO hosts VALUES (1, 'a'), (2, 'b')")
-    client.run("REFRESH TABLE hosts")
-    for _ in polls(30):
-        if "unknown" not in str(client.run("EXPLAIN (COSTS) SELECT 1 FROM cpu, readings, setpoints, hosts")):
-            return
-    raise AssertionError("the sizes of the tables never became known")
+    _settle(client, "hosts", 2)
+
+
+@contextlib.contextmanager
+def _start_cluster(directory: Path, size: int) -> Iterator[Cluster]:
+    cluster = Cluster(directory, size=size)
+    for node in cluster.nodes:
+        node.prefix = (sys.executable, "-m", steady_node.__name__)
+    with cluster:
+        cluster.nodes[0].sql("SET GLOBAL cluster.routing.rebalance.enable = 'none'")
+        yield cluster
 
 
 @pytest.fixture(scope="module")
 def single(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Client]:
-    with Cluster(tmp_path_factory.mktemp("paths"), size=1) as running:
+    with _start_cluster(tmp_path_factory.mktemp("paths"), size=1) as running:
         client = Client(running.nodes[0])
         with client.connection:
             _create_tables(client, tmp_path_factory.mktemp("rows"))
@@ -99,17 +126,21 @@ def single(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Client]:
 
 
 @pytest.fixture(scope="module")
-def spread(cluster: Cluster, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Client]:
-    client = Client(cluster.nodes[0])
+def three_nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    with _start_cluster(tmp_path_factory.mktemp("paths"), size=3) as running:
+        yield running
+
+
+@pytest.fixture(scope="module")
+def spread(three_nodes: Cluster, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Client]:
+    client = Client(three_nodes.nodes[0])
     with client.connection:
         _create_tables(client, tmp_path_factory.mktemp("rows"))
         yield client
-        for name in ("cpu", "readings", "setpoints", "hosts"):
-            client.run(f"DROP TABLE {name}")
 
 
 @pytest.fixture(params=["single", "spread"])
-def client(request: pytest.FixtureRequest, cluster: Cluster) -> Client:
+def client(request: pytest.FixtureRequest) -> Client:
     found: Client = request.getfixturevalue(request.param)
     return found
 
@@ -123,27 +154,18 @@ def _setting(client: Client, name: str, value: str) -> Iterator[None]:
         client.run(f"RESET {name}")
 
 
-def _observe_steady(client: Client, *observers: Callable[[], Any]) -> list[Any]:
-    """Call the observers in turn, and return their results once each has given the same one twice in a row.
-
-    Background work changes the paths of a query. An index is built when it is wanted again, a plan is made anew when
-    its table's size arrives, and the first query after a flush finds its blocks uncached.
-    """
-    for observe in observers:
-        observe()  # The first execution has a new plan too, and would look the same as a later one that has.
-    for _ in polls(30):
-        segments = client.run(_SEGMENTS)
-        first, second = ([observe() for observe in observers] for _ in range(2))
-        if first == second and client.run(_SEGMENTS) == segments:
-            return first
-    raise AssertionError("the paths keep changing")
+def _warm_up(client: Client, sql: str) -> None:
+    for _ in range(_WARMING_EXECUTIONS):
+        client.run(sql)
 
 
 def _assert_same_paths(client: Client, sql: str) -> set[str]:
-    """Compare EXPLAIN ANALYZE with the plain query, and return the paths that both take."""
-    plain, explained = _observe_steady(client, lambda: client.paths(sql), lambda: client.explained(sql))
-    assert explained == plain, sql
-    return set(plain[0])
+    """Compare EXPLAIN ANALYZE with the plain query before and after it, and return the paths that they take."""
+    _warm_up(client, sql)
+    before, explained, after = client.paths(sql), client.explained(sql), client.paths(sql)
+    assert explained == before, sql
+    assert after == before, sql
+    return before[0]
 
 
 @pytest.mark.parametrize("query", workload.QUERIES, ids=lambda query: query.name)
@@ -173,6 +195,7 @@ def test_explain_analyze_reads_by_key_on_the_event_loop(single: Client) -> None:
 
 def test_explain_analyze_gives_the_figures_of_phases_and_paths(client: Client) -> None:
     sql = f"SELECT ts FROM cpu WHERE ts < {workload.START_MS + 1}"
+    _warm_up(client, sql)
     text = client.analyze(sql)
     assert f"Execution: rows={workload.HOSTS}," in text
     assert re.search(r"^Phase 0 on .*: rows=\d+, time=[\d.]+ ms, read=[1-9]\d* rows, sent=\d+ bytes", text, re.M)
@@ -180,13 +203,7 @@ def test_explain_analyze_gives_the_figures_of_phases_and_paths(client: Client) -
     (((document,),),) = client.run(f"EXPLAIN (ANALYZE, FORMAT JSON) {sql}")
     assert document.keys() == {"Plan", "Execution Time", "Profile", "Access Paths"}
     assert document["Plan"]["Actual Rows"] == workload.HOSTS
-
-    def taken_in_json() -> set[str]:
-        (((document,),),) = client.run(f"EXPLAIN (ANALYZE, FORMAT JSON) {sql}")
-        return {path["Name"] for path in document["Access Paths"] if path["Taken"]}
-
-    in_json, in_text = _observe_steady(client, taken_in_json, lambda: client.explained(sql)[0])
-    assert in_json == in_text
+    assert {path["Name"] for path in document["Access Paths"] if path["Taken"]} == client.explained(sql)[0]
 
 
 def test_explain_analyze_sees_the_writes_of_its_session(single: Client) -> None:
@@ -196,21 +213,17 @@ def test_explain_analyze_sees_the_writes_of_its_session(single: Client) -> None:
 
 
 @pytest.mark.parametrize("closed", ["", "short_fragments"])
-def test_the_notes_of_other_nodes_reach_the_handler_node(spread: Client, cluster: Cluster, closed: str) -> None:
+def test_the_notes_of_other_nodes_reach_the_handler_node(spread: Client, three_nodes: Cluster, closed: str) -> None:
     spread.run("CREATE TABLE remote (n int) CLUSTERED INTO 1 SHARDS WITH (number_of_replicas = 0)")
     spread.run("INSERT INTO remote VALUES (1), (2)")
-    spread.run("REFRESH TABLE remote")
     ((holder,),) = spread.run(
         "SELECT node['name'] FROM sys.shards WHERE schema_name = 'paths' AND table_name = 'remote'"
     )
-    other = Client(next(node for node in cluster.nodes if node.name != holder))
+    other = Client(next(node for node in three_nodes.nodes if node.name != holder))
     with other.connection:
+        _settle(other, "remote", 2)
         other.run(f"SET closed_access_paths = '{closed}'")
-        sql = "SELECT n FROM remote WHERE n > 5"
-        for _ in polls(30):
-            if AccessPath.TABLE_SIZES in other.paths(sql)[0]:
-                break
-        taken = _assert_same_paths(other, sql)
+        taken = _assert_same_paths(other, "SELECT n FROM remote WHERE n > 5")
     spread.run("DROP TABLE remote")
     assert AccessPath.BLOCK_STATISTICS in taken
     assert (AccessPath.SHORT_FRAGMENTS in taken) == (not closed)
@@ -256,7 +269,7 @@ def test_a_template_says_why_it_was_not_used(single: Client) -> None:
 def hourly(single: Client) -> Client:
     single.run("CREATE TABLE meter (ts timestamp, site text, kind text, v double)")
     single.run("INSERT INTO meter VALUES (0, 'a', 'x', 1), (4000000, 'b', 'x', 2)")
-    single.run("REFRESH TABLE meter")
+    _settle(single, "meter", 2)
     single.run(
         "CREATE MATERIALIZED VIEW hourly AS SELECT date_trunc('hour', ts) AS hour, site, sum(v) AS total "
         "FROM meter WHERE kind = 'x' GROUP BY 1, 2"
