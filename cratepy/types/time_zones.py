@@ -305,7 +305,7 @@ def _apply_rule(
     summer_s = -_parse_clock(rule["summer_offset"]) if rule["summer_offset"] else standard.offset_s + 3600
     summer = ClockSetting(summer_s, True, rule["summer"].strip("<>"))
     since = np.datetime64(int(changes_s[-1]), "s") if len(changes_s) else np.datetime64("1900", "s")
-    years: np.ndarray = since.astype("M8[Y]") + np.arange(_CYCLE_YEARS + 4)
+    years: np.ndarray = since.astype("M8[Y]") + np.arange(_CYCLE_YEARS + 4).astype("m8[Y]")
     # Without dates, the rule is that of the United States.
     starts_s = _rule_days(rule["start"] or "M3.2.0", years) * _DAY_S + _parse_clock(rule["start_time"] or "2")
     ends_s = _rule_days(rule["end"] or "M11.1.0", years) * _DAY_S + _parse_clock(rule["end_time"] or "2")
@@ -328,7 +328,7 @@ def _rule_days(text: str, years: np.ndarray) -> Any:
     """
 
     def first_day(month: int) -> Any:
-        return (years.astype("M8[M]") + (month - 1)).astype("M8[D]").astype(np.int64)
+        return (years.astype("M8[M]") + np.timedelta64(month - 1, "M")).astype("M8[D]").astype(np.int64)
 
     if text[0] == "M":
         month, week, weekday = map(int, text[1:].split("."))

@@ -179,7 +179,7 @@ def _find_partition_times(
     values = [int(value) for one in partitions if one.partition and (value := one.partition.values[0]) is not None]
     # The first of February 1970 begins the shortest partition of each length.
     starts = np.array([31 * 86_400 * 10**6, *(value * column.type.unit.micros for value in values)], "M8[us]")
-    ends = (starts.astype(f"M8[{unit}]") + count).astype("M8[us]")
+    ends = (starts.astype(f"M8[{unit}]") + np.array(count, f"m8[{unit}]")).astype("M8[us]")
     (first, end), *spans = zip(starts.view(np.int64).tolist(), ends.view(np.int64).tolist(), strict=True)
     return found[2], end - first, unite(spans)
 
