@@ -45,6 +45,19 @@ def test_arguments_of_the_declared_types_need_no_cast(name: str, types: tuple[st
     assert resolution.result_type.kind == type_of(result).kind
 
 
+@pytest.mark.parametrize(
+    ("name", "numbers", "answer"),
+    [
+        ("array_sum", [0.1, 0.2, 0.3], 0.1 + 0.2 + 0.3),
+        ("array_sum", [1e100, 1.0, -1e100], 0.0),
+        ("array_avg", [1e100, 3.0, -1e100], 0.0),
+    ],
+)
+def test_floats_are_added_alike_by_every_version_of_python(name: str, numbers: list[float], answer: float) -> None:
+    call = call_of(name, ["double precision_array"], [numbers], "double precision")
+    assert evaluate_expression(call, NO_COLUMNS, CONTEXT) == answer
+
+
 def test_extract_casts_an_integer_to_timestamp_instead_of_date() -> None:
     for kind in ("integer", "bigint"):
         resolution = resolve("extract_minute", [type_of(kind)])

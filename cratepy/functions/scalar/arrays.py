@@ -6,6 +6,8 @@ key of an object, is declared in ``objects``.
 
 from __future__ import annotations
 
+import functools
+import operator
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 
@@ -197,7 +199,7 @@ def _sum_row(_arguments: tuple[DataType, ...], result: DataType) -> Callable[...
             return None
         if result.kind == TypeKind.NUMERIC:
             return numeric_text(exact_sum(items))
-        total = sum(items)
+        total = _add_in_order(items)
         return checked_integer(total, TypeKind.BIGINT) if result.is_integer else float(total)
 
     return array_sum
@@ -212,9 +214,14 @@ def _average_row(arguments: tuple[DataType, ...], result: DataType) -> Callable[
             return None
         if result.kind == TypeKind.NUMERIC:
             return numeric_text(decimal_quotient(exact_sum(items), decimal_of(len(items))))
-        return sum(items) / len(items)
+        return _add_in_order(items) / len(items)
 
     return array_avg
+
+
+def _add_in_order(numbers: list[Any]) -> Any:
+    """Add numbers from left to right. The built-in ``sum`` rounds floats differently since Python 3.12."""
+    return functools.reduce(operator.add, numbers, 0)
 
 
 def _unnest(array: list[Any]) -> list[Any]:
