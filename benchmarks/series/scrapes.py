@@ -17,7 +17,7 @@ import orjson
 from benchmarks.machine_data.workload import START_MS
 from benchmarks.series.programs import NODE_EXPORTER, serving
 from benchmarks.series.workloads import Samples
-from harness.installs import ROOT
+from harness.environments import ROOT
 from harness.processes import free_ports
 
 #: Each line is a scrape: its time in milliseconds, and its lines of samples.

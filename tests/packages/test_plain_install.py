@@ -11,7 +11,8 @@ from pathlib import Path
 import psycopg
 import pytest
 
-from harness.installs import InstalledCluster, InstalledNode, InstallFailed
+from harness.environments import InstallFailed
+from harness.installs import InstalledCluster, InstalledNode
 from tests.processes.web import request
 
 pytestmark = [pytest.mark.processes, pytest.mark.timeout(900)]

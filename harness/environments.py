@@ -1,0 +1,91 @@
+"""Makes virtual environments with a plain ``pip install .``: one for the working tree, and one for each earlier commit.
+
+They are kept in ``build/installs``. This module needs only the standard library, so ``python -m harness.environments``
+can install the working tree while the environment for development is still being made.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import functools
+import hashlib
+import shutil
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+from typing import Final
+
+ROOT: Final = Path(__file__).parents[1]
+INSTALLS: Final = ROOT / "build" / "installs"
+#: What a wheel is built from.
+_SOURCES: Final = ("pyproject.toml", "README.md", "LICENSE", "cratepy")
+_NOT_SOURCES: Final = shutil.ignore_patterns("__pycache__", "node_modules")
+
+
+class InstallFailed(Exception):
+    """pip or venv has failed. The message has their output."""
+
+
+@functools.cache
+def install(commit: str | None) -> Path:
+    """Return the Python of an environment that has this commit, or the working tree, and its dependencies."""
+    name = "working-tree" if commit is None else _run("git", "rev-parse", "--short=12", f"{commit}^{{commit}}").strip()
+    environment = INSTALLS / name
+    INSTALLS.mkdir(parents=True, exist_ok=True)
+    with (INSTALLS / f"{name}.lock").open("w") as lock, tempfile.TemporaryDirectory(prefix="install-") as temporary:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        # pip builds in the source directory, and would pack the deleted modules that an earlier build has left there.
+        source = Path(temporary) / "source"
+        _copy_sources(commit, source)
+        _update(environment, source)
+    return environment / "bin" / "python"
+
+
+def _copy_sources(commit: str | None, directory: Path) -> None:
+    directory.mkdir()
+    if commit is not None:
+        archive = directory.with_suffix(".tar")
+        _run("git", "archive", "--output", archive, commit)
+        _run("tar", "--extract", "--file", archive, "--directory", directory)
+        return
+    for name in _SOURCES:
+        if (ROOT / name).is_dir():
+            shutil.copytree(ROOT / name, directory / name, ignore=_NOT_SOURCES)
+        else:
+            shutil.copy(ROOT / name, directory)
+
+
+def _update(environment: Path, source: Path) -> None:
+    """Install the source unless the environment has it. Start afresh if the dependencies may have changed."""
+    stamp, python = environment / "installed.txt", environment / "bin" / "python"
+    base = hashlib.sha256(f"{sys.version} {environment}".encode() + (source / "pyproject.toml").read_bytes())
+    wanted = [base.hexdigest(), _hash_files(source / "cratepy")]
+    found = stamp.read_text().split() if stamp.exists() else []
+    if found == wanted:
+        return
+    print(f"installing into {environment} …", file=sys.stderr, flush=True)
+    stamp.unlink(missing_ok=True)
+    if found[:1] != wanted[:1]:
+        _run(sys.executable, "-m", "venv", "--clear", environment)
+    _run(python, "-P", "-m", "pip", "install", "--disable-pip-version-check", source)
+    stamp.write_text("\n".join(wanted))
+
+
+def _hash_files(directory: Path) -> str:
+    digest = hashlib.sha256()
+    for path in sorted(path for path in directory.rglob("*") if path.is_file()):
+        digest.update(f"{path.relative_to(directory)} {path.stat().st_size} ".encode() + path.read_bytes())
+    return digest.hexdigest()
+
+
+def _run(*command: str | Path) -> str:
+    """Run a command without PYTHONPATH, through which pip would take other packages for installed ones."""
+    done = subprocess.run(["env", "-u", "PYTHONPATH", *command], cwd=ROOT, capture_output=True, text=True, check=False)
+    if done.returncode != 0:
+        raise InstallFailed(f"{' '.join(map(str, command))}\n{done.stdout[-3000:]}{done.stderr[-3000:]}")
+    return done.stdout
+
+
+if __name__ == "__main__":
+    install(None)
