@@ -9,9 +9,11 @@ a supervisor, which forks the node and writes two numbers to the pipe: the node'
 
 from __future__ import annotations
 
+import atexit
 import contextlib
 import functools
 import gc
+import importlib
 import json
 import os
 import select
@@ -24,7 +26,23 @@ from collections.abc import Sequence
 from typing import IO, Final
 
 #: Consecutive nodes come from different servers, so the nodes of a cluster hash strings differently, as real ones do.
-SERVERS: Final = 4
+SERVERS: Final = 3
+#: What nearly every node imports on first use, sooner or later. None of these starts a thread.
+USUAL_MODULES: Final = (
+    "cratepy.execution.external.arrow_columns",
+    "cratepy.execution.promql.stages",
+    "cratepy.loop_thread",
+    "cratepy.protocols.ingest.line_batches",
+    "cratepy.server.promql.handlers",
+    "datafusion",
+    "numpy.ma",
+    "numpy.random",
+    "prometheus_client",
+    "pyarrow.compute",
+    "pyarrow.json",
+)
+#: Tells a node that nobody will read its exit status. Other processes ignore this signal.
+_EXIT_QUICKLY: Final = signal.SIGURG
 _REQUEST_BYTES_MAX: Final = 1 << 16
 
 
@@ -65,6 +83,10 @@ class ForkedProcess:
     def kill(self) -> None:
         self.send_signal(signal.SIGKILL)
 
+    def skip_finalization(self) -> None:
+        """Let the node, once it has stopped, exit without freeing its modules, which costs as much as its start."""
+        self.send_signal(_EXIT_QUICKLY)
+
     def _read_number(self) -> int:
         if not (data := os.read(self._reports, 4)):
             raise RuntimeError("the fork server has ended")
@@ -74,7 +96,9 @@ class ForkedProcess:
 class ForkServers:
     """The client of the fork servers. Each server starts on first use and runs until :meth:`close`."""
 
-    def __init__(self) -> None:
+    def __init__(self, preloaded: Sequence[str] = ()) -> None:
+        """``preloaded`` names modules that the servers import, although a node would do so only on first use."""
+        self._command = [sys.executable, "-m", __name__, *preloaded]
         self._surroundings = _get_surroundings()
         self._servers: list[tuple[subprocess.Popen[bytes], socket.socket]] = []
         self._started = 0
@@ -93,7 +117,7 @@ class ForkServers:
             if len(self._servers) < SERVERS:
                 ours, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
                 with theirs:
-                    self._servers.append((subprocess.Popen([sys.executable, "-m", __name__], stdin=theirs), ours))
+                    self._servers.append((subprocess.Popen(self._command, stdin=theirs), ours))
             _, requests = self._servers[self._started % SERVERS]
             self._started += 1
         reading, writing = os.pipe()
@@ -147,11 +171,14 @@ def _supervise(node: int, reports: int) -> None:
 
 
 if __name__ == "__main__":
-    # Import what `cratepy start` imports, in the same way. What a node loads on first use is still loaded then.
+    # Import what `cratepy start` imports, in the same way.
     os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
     gc.disable()
     import cratepy.server.node  # noqa: F401
     from cratepy.server.cli import main
 
+    for module in sys.argv[1:]:
+        importlib.import_module(module)
+    signal.signal(_EXIT_QUICKLY, lambda *_: atexit.register(os._exit, 0))
     gc.freeze()
     sys.exit(main(_serve()))

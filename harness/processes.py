@@ -23,7 +23,7 @@ from cratepy.library import launcher
 from cratepy.library.launcher import free_ports as free_ports
 from cratepy.library.launcher import polls as polls
 from cratepy.library.launcher import tail as tail
-from harness.fork_server import ForkServers
+from harness.fork_server import ForkedProcess, ForkServers
 
 START_TIMEOUT_S: Final = limits.LIBRARY_START_S
 
@@ -133,6 +133,20 @@ class Cluster(launcher.Cluster):
     nodes: list[Node] = field(default_factory=list)
     #: Forked nodes stay in the process group of the test run, where a guardian could not reach them.
     is_guarded: bool = field(default_factory=lambda: Node.fork_servers is None)
+
+    def close(self) -> None:
+        """Stop all nodes, whose exit statuses nobody reads here."""
+        for node in self.nodes:
+            if isinstance(node.process, ForkedProcess):
+                node.process.skip_finalization()
+        super().close()
+
+    def discard(self) -> None:
+        """End a cluster whose data is no longer needed, without waiting for the flush of every shard."""
+        if "COVERAGE_RUN" not in os.environ:  # A killed node would not record the lines that it has run.
+            for node in self.nodes:
+                node.kill()
+        self.close()
 
     def node(self, number: int) -> Node:
         """Return the node with this index, counting around in a cluster that has fewer."""

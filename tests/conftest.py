@@ -5,25 +5,26 @@ After updating golden files, read the diff, and commit it only if every change i
 
 from __future__ import annotations
 
-import argparse
 import contextlib
+import fcntl
 import gc
 import itertools
 import os
 import subprocess
 import tempfile
-import zlib
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 
 import pytest
-from hypothesis import HealthCheck, settings
+from hypothesis import HealthCheck, given, settings, strategies
+from hypothesis.internal.conjecture import providers
 
 from cratepy import limits, portability
-from harness.fork_server import ForkServers
+from harness.fork_server import USUAL_MODULES, ForkServers
 from harness.processes import Node
 from tests import effort
+from tests.shares import is_in_share, parse_share
 
 # Use the same examples in every run, so that a failure means a change. --seed and HYPOTHESIS_PROFILE=default search for
 # new ones. There is no deadline, because tests never assert on time.
@@ -40,10 +41,6 @@ FOLDER_MARKERS = {
 #: Temporary files go here if there is this much room, because the tests would otherwise mostly wait for fsync.
 MEMORY_FILE_SYSTEM = "/dev/shm"
 MEMORY_FILE_SYSTEM_BYTES_MIN = 8 << 30
-#: So many consecutive records of the corpus go to the same share, because neighbours often have the same setup.
-RECORDS_PER_SHARE = 50
-#: So many consecutive histories of the rollups' model go to the same share. They alternate between one and three nodes.
-HISTORIES_PER_SHARE = 4
 
 
 @pytest.hookimpl(tryfirst=True)  # before Hypothesis reads its option
@@ -52,6 +49,10 @@ def pytest_configure(config: pytest.Config) -> None:
     if (seed := config.getoption("--seed")) is not None:
         effort.first_seed = config.option.hypothesis_seed = seed
         settings.load_profile("fresh")
+    if settings.default is settings.get_profile("seeded"):
+        # Hypothesis would parse every module of ours that is loaded, and draw from their constants. That takes twenty
+        # seconds, and makes a test's examples depend on the other tests of its process.
+        providers.is_local_module_file = lambda _path: False
     if config.getoption("--quick"):
         config.option.markexpr = "not processes and not slow"
     _keep_temporary_files_in_memory()
@@ -75,6 +76,8 @@ def _keep_temporary_files_in_memory() -> None:
 @pytest.hookimpl(wrapper=True)
 def pytest_collection() -> Iterator[None]:
     """Configure the garbage collector as a node does, so that it never scans the modules and the collected tests."""
+    # Hypothesis registers its generator on first use. On Python 3.14, it warns if the generator's owner is frozen then.
+    given(strategies.none())(lambda _value: None)()
     gc.disable()
     try:
         return (yield)
@@ -82,6 +85,16 @@ def pytest_collection() -> Iterator[None]:
         gc.freeze()
         gc.set_threshold(limits.GC_YOUNG_OBJECTS)
         gc.enable()
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_make_collect_report(collector: pytest.Collector) -> Iterator[None]:
+    """Let one worker at a time import a file of tests, so that the others find it compiled."""
+    if not isinstance(collector, pytest.Module):
+        return (yield)
+    with collector.path.open("rb") as file:
+        fcntl.flock(file, fcntl.LOCK_EX)
+        return (yield)
 
 
 @pytest.hookimpl(tryfirst=True)  # before -m selects by marker
@@ -94,8 +107,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
             config, items, lambda item: _is_in_gate(item, cases) or item.name in named or item.originalname in named
         )
     if share := config.getoption("--share"):
-        number, count = share
-        _select(config, items, lambda item: _hash_for_share(item) % count == number - 1)
+        _select(config, items, lambda item: is_in_share(item, share))
     _mark_and_order(items)
 
 
@@ -119,17 +131,6 @@ def _is_in_gate(item: pytest.Item, cases: Mapping[str, Iterator[int]]) -> bool:
     return item.get_closest_marker("long") is None
 
 
-def _hash_for_share(item: pytest.Item) -> int:
-    """Return a number that all tests of a file have in common. Only the longest files are divided further."""
-    if item.path.name == "test_awkward_dumps.py" and "seed" in item.fixturenames:
-        return item.callspec.indices["seed"]
-    if item.path.name == "test_rollup_model.py":
-        return item.callspec.indices["seed"] // HISTORIES_PER_SHARE
-    if item.path.name == "test_corpus.py" and hasattr(item, "callspec"):
-        return item.callspec.indices.get("record", 0) // RECORDS_PER_SHARE
-    return zlib.crc32(item.nodeid.partition("::")[0].encode())
-
-
 def _mark_and_order(items: list[pytest.Item]) -> None:
     """Mark the tests of the slow folders and run them first, so that the workers end together on short files.
 
@@ -137,8 +138,9 @@ def _mark_and_order(items: list[pytest.Item]) -> None:
     the files that need it come last, and last of all those that need three nodes.
     """
     root, slow, quick = Path(__file__).parent, [], []
+    markers = {path: FOLDER_MARKERS.get(path.relative_to(root).parts[0]) for path in {item.path for item in items}}
     for item in items:
-        if marker := FOLDER_MARKERS.get(item.path.relative_to(root).parts[0]):
+        if marker := markers[item.path]:
             item.add_marker(marker)
         (slow if marker else quick).append(item)
     sharing = (item for item in slow if {"cluster", "flights"}.intersection(item.fixturenames))
@@ -151,20 +153,13 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--long", action="store_true", help="run the long form of each test: more seeds, larger inputs")
     parser.addoption("--quick", action="store_true", help="leave out the tests that are marked processes or slow")
     parser.addoption("--seed", type=int, help="draw other random inputs in the seeded tests and the property tests")
-    parser.addoption("--share", type=_parse_share, metavar="K/N", help="run only the K-th of N shares of the tests")
-
-
-def _parse_share(text: str) -> tuple[int, int]:
-    number, _, count = text.partition("/")
-    if not (number.isdecimal() and count.isdecimal() and 1 <= int(number) <= int(count)):
-        raise argparse.ArgumentTypeError(f"{text} is not a share like 2/3")
-    return int(number), int(count)
+    parser.addoption("--share", type=parse_share, metavar="K/N", help="run only the K-th of N shares of the tests")
 
 
 @pytest.fixture(scope="session", autouse=True)
 def _fork_servers() -> Iterator[None]:
-    """Start the nodes of all tests by forking."""
-    with contextlib.closing(ForkServers()) as Node.fork_servers:
+    """Start the nodes of all tests by forking. In the long form, they import as late as a user's nodes do."""
+    with contextlib.closing(ForkServers(effort.choose(short=USUAL_MODULES, long=()))) as Node.fork_servers:
         yield
 
 

@@ -14,19 +14,20 @@ concurrency:
 
 jobs:
   test:
-    name: Python ${{ matrix.python }}
+    name: Python ${{ matrix.python }}, share ${{ matrix.share }}
     runs-on: ubuntu-24.04
-    timeout-minutes: 40
+    timeout-minutes: 25
     strategy:
       fail-fast: false
       matrix:
         python: ["3.11", "3.12", "3.13", "3.14"]
+        share: ["1/4", "2/4", "3/4", "4/4"] # tests/test_shares.py checks that none is missing.
     steps:
       - uses: actions/checkout@v6
       - uses: ./.github/actions/setup
         with:
           python: ${{ matrix.python }}
-      - run: make test
+      - run: make test ARGS="--share ${{ matrix.share }}"
 
   check:
     name: Lint, types, imports and the manual

@@ -11,6 +11,7 @@ def cluster(tmp_path_factory):
     directory = tmp_path_factory.mktemp("postgres")
     with Cluster(directory, size=effort.choose(short=1, long=3), settings=(f"path.repo={directory}",)) as running:
         yield running
+        running.discard()
 
 
 @pytest.fixture

@@ -32,12 +32,14 @@ def oracle(flights_files: dict[str, Path]) -> duckdb.DuckDBPyConnection:
 def _three_nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     with Cluster(tmp_path_factory.mktemp("cluster")) as running:
         yield running
+        running.discard()
 
 
 @pytest.fixture(scope="package")
 def _one_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     with Cluster(tmp_path_factory.mktemp("node"), size=1) as running:
         yield running
+        running.discard()
 
 
 @pytest.fixture(scope="module")
