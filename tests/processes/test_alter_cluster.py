@@ -22,7 +22,6 @@ def _voters(node: Node) -> int:
     return int(node.sql("SELECT count(*) FROM sys.nodes WHERE 'master_eligible' = ANY(roles)")["rows"][0][0])
 
 
-@pytest.mark.long
 def test_a_master_steps_down_and_nodes_are_decommissioned(tmp_path: Path) -> None:
     with Cluster(tmp_path, 4) as cluster:
         old = cluster.master()

@@ -6,8 +6,6 @@ import signal
 import time
 from pathlib import Path
 
-import pytest
-
 from harness.processes import Cluster, SqlError, is_alive, polls
 from tests.processes.waiting import wait_until_green
 
@@ -79,7 +77,6 @@ def test_a_stopped_cluster_leaves_nothing_running(tmp_path: Path) -> None:
     assert not any(is_alive(pid) for pid in pids)
 
 
-@pytest.mark.long
 def test_a_write_waiting_for_a_frozen_node_continues_on_another_copy(tmp_path: Path) -> None:
     with Cluster(tmp_path) as cluster:
         first = cluster.nodes[0]

@@ -80,7 +80,6 @@ def free_bytes(path: Path) -> int:
     return found.f_bavail * found.f_frsize
 
 
-@pytest.mark.long
 def test_on_a_full_disk_settings_change_and_tables_can_be_dropped_to_free_it(small: Cluster) -> None:
     (node,) = small.nodes
     node.sql("CREATE TABLE other (id INTEGER PRIMARY KEY)")
@@ -153,9 +152,9 @@ def test_a_full_disk_refuses_writes_and_recovers(small: Cluster) -> None:
     assert node.sql("SELECT t FROM filled WHERE id = ?", [end])["rows"] == [["again"]]
 
 
-@pytest.mark.long
 def test_snapshots_and_restores_that_do_not_fit_fail_with_the_reason_and_leave_nothing(small: Cluster) -> None:
     node = small.nodes[0]
+    empty_bytes = free_bytes(node.data)
     waits = "WITH (wait_for_completion = true)"
     node.sql("CREATE TABLE filled (a TEXT, b TEXT) CLUSTERED INTO 1 SHARDS")
     node.sql("INSERT INTO filled SELECT md5(g::text), md5(g::text || 'b') FROM generate_series(1, 100000) g")
@@ -167,6 +166,8 @@ def test_snapshots_and_restores_that_do_not_fit_fail_with_the_reason_and_leave_n
         node.sql(f"CREATE SNAPSHOT inside.s TABLE filled {waits}")
     node.sql("DROP TABLE filled")
     (node.data / "filler").unlink()
+    # The table's files are removed after the statement has ended.
+    assert any(free_bytes(node.data) > empty_bytes - 200_000 for _ in polls(30)), "files are left on the disk"
     # Too little space for the table, but enough for the node to be assigned shards.
     with (node.data / "filler").open("wb") as filler:
         filler.write(bytes(free_bytes(node.data) - 5_300_000))

@@ -18,7 +18,6 @@ def freeze(node: Node, how: int) -> None:
 
 
 @pytest.mark.parametrize("asks", ["the master", "a follower"])
-@pytest.mark.sampled(2)
 def test_a_change_is_not_reported_as_refused_while_it_may_still_be_applied(tmp_path: Path, asks: str) -> None:
     """The followers are frozen, and find the publication waiting when they resume."""
     with Cluster(tmp_path) as cluster:

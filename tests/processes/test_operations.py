@@ -104,7 +104,6 @@ def test_a_rolling_restart_keeps_all_rows(tmp_path: Path) -> None:
         assert cluster.nodes[1].sql("SELECT count(*) FROM t")["rows"] == [[600]]
 
 
-@pytest.mark.long
 def test_without_a_majority_reads_continue_and_writes_are_refused_immediately(tmp_path: Path) -> None:
     with Cluster(tmp_path, 3) as cluster:
         _fill(cluster.nodes[0])
@@ -173,7 +172,6 @@ def _kill_together(lost: list[Node], survivors: list[Node]) -> None:
         node.process.send_signal(signal.SIGCONT)
 
 
-@pytest.mark.long
 def test_survivors_form_a_new_voting_configuration_from_a_peers_file(tmp_path: Path) -> None:
     with Cluster(tmp_path, 5) as cluster:
         survivors = cluster.nodes[:2]

@@ -61,7 +61,6 @@ class Writer(threading.Thread):
         raise AssertionError(f"row {row_id} could not be written")
 
 
-@pytest.mark.long
 def test_partitions_are_created_and_written_while_the_master_is_killed(tmp_path: Path) -> None:
     with Cluster(tmp_path) as cluster:
         first = cluster.nodes[0]

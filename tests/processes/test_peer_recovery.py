@@ -5,8 +5,6 @@ from __future__ import annotations
 import shutil
 from pathlib import Path
 
-import pytest
-
 from harness.processes import Cluster, Node, polls
 from tests.processes.waiting import wait_until_green
 
@@ -72,7 +70,6 @@ def test_a_node_that_lost_its_disk_recovers_its_shard_copies(tmp_path: Path) -> 
         _check(second, 5001)
 
 
-@pytest.mark.long
 def test_a_node_that_dies_during_file_recovery_does_not_bring_down_other_nodes(tmp_path: Path) -> None:
     with Cluster(tmp_path) as cluster:
         first = cluster.nodes[0]

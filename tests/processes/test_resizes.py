@@ -101,7 +101,6 @@ def test_a_failed_resize_reports_the_reason_and_leaves_nothing_behind(nodes):
         node.sql("ALTER TABLE resized SET (number_of_shards = 5000)")
 
 
-@pytest.mark.long
 def test_a_split_and_a_shrink_continue_when_the_master_is_killed(tmp_path):
     with Cluster(tmp_path) as cluster:
         clients = Clients(cluster.nodes, {"t": 1}, History(), seed=1)

@@ -34,8 +34,7 @@ def fill(db, partition):
     db.insert(("2000-01-01 00:10", "a", 1), ("2000-01-01 00:20", "a", 2), ("2025-01-02", "b", 4))
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("size", [1, 3])
+@pytest.mark.parametrize("size", [1, pytest.param(3, marks=pytest.mark.long)])
 def test_retention_frees_a_full_disk_unless_an_operator_has_blocked_the_rollup(tmp_path, size):
     with Cluster(tmp_path, size=size) as cluster:
         parts, rows, held = (Owner(cluster.nodes[-1], name) for name in ("parts", "single", "held"))

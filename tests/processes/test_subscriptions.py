@@ -206,7 +206,6 @@ def test_a_subscription_that_cannot_work_is_refused_and_leaves_nothing(nodes):
         publisher.sql("READ PUBLICATION 'x'")
 
 
-@pytest.mark.long
 def test_replication_resumes_when_nodes_of_either_cluster_die(nodes, tmp_path):
     """The three-node cluster in the middle both subscribes and republishes."""
     origin, last = nodes

@@ -98,7 +98,6 @@ def test_the_processes_of_a_machine_import_a_local_file_once(machine: Node, tmp_
 
 
 @pytest.mark.parametrize("number", choose(short=[0], long=[0, 1]))
-@pytest.mark.long
 def test_a_hung_process_prints_its_stacks_and_is_replaced(machine: Node, number: int) -> None:
     before = machine.log.read_text()
     hung = psutil.Process(int(re.findall(rf"process {number} has pid (\d+)", before)[-1]))

@@ -16,8 +16,6 @@ from harness.processes import Cluster, Node, SqlError, polls
 from tests.processes.jobs import Running, wait_running
 from tests.processes.waiting import wait_for, wait_until_green
 
-pytestmark = pytest.mark.long
-
 HOUR_MS = 3_600_000
 START_MS = 1_767_225_600_000
 HOURLY = "SELECT date_trunc('hour', ts) AS hour, count(*) AS n, sum(100 / v) AS total FROM t GROUP BY 1"
@@ -110,6 +108,7 @@ def test_the_next_master_continues_the_schedule(own_cluster, node):
     own_cluster.wait_ready()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("table", ["t", "hourly"])
 def test_a_primary_moves_between_a_late_row_and_the_refresh(own_cluster, node, table):
     insert(node, -365 * 24)
@@ -123,6 +122,7 @@ def test_a_primary_moves_between_a_late_row_and_the_refresh(own_cluster, node, t
     check_hourly(node, 9)
 
 
+@pytest.mark.long
 def test_the_table_is_resized_restored_and_truncated(node):
     node.sql(f"CREATE SNAPSHOT store.ten TABLE t, hourly WITH ({WAIT})")
     insert(node, 11, 12)
@@ -139,6 +139,7 @@ def test_the_table_is_resized_restored_and_truncated(node):
     check_hourly(node, 11)
 
 
+@pytest.mark.long
 def test_a_table_and_its_view_from_different_snapshots_count_no_row_twice(node):
     node.sql("CREATE TABLE p (ts TIMESTAMPTZ, day AS date_trunc('day', ts)) PARTITIONED BY (day)")
     node.sql("INSERT INTO p (ts) VALUES (0)")
@@ -163,6 +164,7 @@ def test_a_table_and_its_view_from_different_snapshots_count_no_row_twice(node):
     node.sql("DROP TABLE p CASCADE")
 
 
+@pytest.mark.long
 def test_a_query_that_begins_to_fail_stops_neither_ingest_nor_the_stored_rows(node):
     node.sql("""ALTER MATERIALIZED VIEW hourly SET ("refresh.every" = '1 second')""")
     insert(node, 4, value=0)
