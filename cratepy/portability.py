@@ -25,6 +25,9 @@ IS_LINUX: Final = sys.platform == "linux" and os.environ.get("CRATEPY_PORTABLE")
 _libc: Final = ctypes.CDLL(None, use_errno=True)
 #: Not every C library has ``fallocate64``. Those without it use 64-bit offsets anyway.
 _fallocate: Final[Any] = getattr(_libc, "fallocate64", None) or getattr(_libc, "fallocate", None)
+#: A Python that was built for an old C library, such as conda-forge's, has no ``os.memfd_create``.
+_memfd_create: Final[Any] = getattr(_libc, "memfd_create", None)
+_MFD_CLOEXEC: Final = 1
 #: The errors with which file systems, kernels and sandboxes report that they do not support fallocate(2).
 _FALLOCATE_UNSUPPORTED: Final = frozenset({errno.EOPNOTSUPP, errno.ENOSYS, errno.EINVAL, errno.ENODEV, errno.EPERM})
 _FULL_SYNC_UNSUPPORTED: Final = frozenset({errno.EOPNOTSUPP, errno.ENOTSUP, errno.EINVAL, errno.ENOTTY})
@@ -78,8 +81,11 @@ def allocate(descriptor: int, size: int) -> bool:
 @contextlib.contextmanager
 def private_file(data: bytes) -> Iterator[Path]:
     """Yield the path of a file that holds ``data`` and that no other user can read. On Linux it is only in memory."""
-    if sys.platform == "linux" and IS_LINUX:
-        with open(os.memfd_create("cratepy", os.MFD_CLOEXEC), "wb", buffering=0) as memory:
+    if IS_LINUX and _memfd_create is not None:
+        if (descriptor := _memfd_create(b"cratepy", _MFD_CLOEXEC)) < 0:
+            number = ctypes.get_errno()
+            raise OSError(number, os.strerror(number))
+        with open(descriptor, "wb", buffering=0) as memory:
             memory.write(data)
             yield Path(f"/proc/self/fd/{memory.fileno()}")
     else:
