@@ -8,7 +8,7 @@ STAMP := $(VENV)/.installed
 DEMO_STAMP := $(VENV)/.installed-for-demo
 COMPILED := $(VENV)/.compiled
 # Most of the installed source, of which the tools and the tests import only a few modules, and a node none.
-RARELY_IMPORTED := site-packages/(moto|mypyc?|pygments|setuptools|.*/tests)/
+RARELY_IMPORTED := site-packages/(moto|mypyc?|pkg_resources|playwright/async_api|pygments|setuptools|snowballstemmer|.*/tests)/
 PYTEST := $(BIN)/python -m pytest --dist loadfile --no-loadscope-reorder
 
 # Containers set this, and each of the tests' many processes would then compile the tests and the harness again.
@@ -44,14 +44,14 @@ demo: $(DEMO_STAMP)  ## three nodes with live metrics, logs and traces, until Ct
 demo-check: $(DEMO_STAMP)  ## both tours, with every answer checked; prints N passed, N failed
 	@$(BIN)/python -m demo --check
 
-test: $(COMPILED)  ## the gate for every change, in three processes because many tests wait (WORKERS=0: in one)
+test: $(COMPILED)  ## the gate for every change: about 20 minutes on two cores, in three processes (WORKERS=0: in one; ARGS="--share 2/4")
 	@$(PYTEST) -n $(or $(WORKERS),3) $(ARGS)
 
 test-portable: $(COMPILED)  ## the tests with real processes, whose nodes use the forms of system calls that macOS needs
 	@CRATEPY_PORTABLE=1 $(PYTEST) -n $(or $(WORKERS),3) $(or $(ARGS),tests/processes)
 
 # exec lets the runner receive the signal that ends make, so that it stops its parts.
-nightly: $(COMPILED)  ## every long suite with fresh seeds, for about five hours; resumes (PARTS="fuzz chaos" MINUTES=30 SEED=n ARGS=--help)
+nightly: $(COMPILED)  ## every long suite but the soak, with fresh seeds, for about five hours; resumes (PARTS="fuzz chaos" MINUTES=30 SEED=n ARGS=--help)
 	@exec $(BIN)/python -m tests.nightly $(PARTS) $(if $(MINUTES),--minutes $(MINUTES)) $(if $(SEED),--seed $(SEED)) $(ARGS)
 
 # Measuring slows everything down, so a test that fails here does not prevent the report.
