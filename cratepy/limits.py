@@ -294,6 +294,8 @@ CONNECTION_TURN_MAX: Final = 16
 CONNECTIONS_MAX: Final = 4_096
 #: Extra connections reserved for clients on the node's own machine, and the most connections of one user.
 CONNECTIONS_KEPT: Final = 8
+#: How long an HTTP client beyond the connection limit has to show that it only checks the node's liveness.
+LIVENESS_REQUEST_S: Final = 0.25
 CONNECTIONS_PER_USER_MAX: Final = 3_072
 #: Unauthenticated client connections, per protocol. Beyond the smaller number, they must leave as many places free.
 STRANGERS_MAX: Final = 3_072

@@ -65,6 +65,7 @@ from cratepy.server.net.sockets import ClientGone, ClientSocket
 from cratepy.server.session.saved_sessions import restore_session, save_session
 from cratepy.server.session.session import Session, SessionServices
 
+LIVE_BODY: Final = b'{"status":"live"}'
 _CONNECTION_CLOSE: Final = "connection: close\r\n"
 
 
@@ -401,7 +402,7 @@ class HttpConnection:
         if request.method not in ("GET", "HEAD") and not path.startswith("/_blobs/"):
             return 405, None, f"{request.method} method is not allowed for [{path}]".encode()
         if path == "/health/live":
-            return 200, "application/json", b'{"status":"live"}'
+            return 200, "application/json", LIVE_BODY
         if path == "/health/ready":
             return self._render_readiness(request.query)
         return 404, None, f"Requested file [{path.lstrip('/')}] was not found".encode()

@@ -19,7 +19,7 @@ from cratepy.execution.ingest_counts import IngestCounts
 from cratepy.protocols.http import replies
 from cratepy.server.auth.authentication import Authenticator
 from cratepy.server.auth.client_tls import ClientTls
-from cratepy.server.http.connection import HttpConnection, HttpSettings
+from cratepy.server.http.connection import LIVE_BODY, HttpConnection, HttpSettings
 from cratepy.server.ingest.calls import IngestLoad
 from cratepy.server.net.listening import ClientListener
 from cratepy.server.net.sockets import ClientSocket
@@ -29,6 +29,7 @@ from cratepy.server.session.session import SessionServices, default_authenticato
 _TLS_HANDSHAKE: Final = b"\x16"
 #: The first line of an HTTP/2 connection, with or without TLS.
 _HTTP2_PREFACE: Final = b"PRI * HTTP/2.0\r\n"
+_LIVENESS_REQUEST: Final = b"GET /health/live "
 _CONNECTION_CLOSE: Final = "connection: close\r\n"
 
 
@@ -85,10 +86,22 @@ class HttpServer(ClientListener):
         if tls is not None and not await self._negotiate_tls(client, tls):
             return
         if self._is_full_for(client):
-            client.write(replies.reply(503, b"too many connections", content_type=None, extra=_CONNECTION_CLOSE))
-            await client.flush()
+            await self._answer_without_room(client)
         elif await self._serve_requests(client, on_login):
             await self._serve_grpc(client, on_login)
+
+    async def _answer_without_room(self, client: ClientSocket) -> None:
+        """Refuse a client beyond the connection limit, unless it checks liveness: a busy node must not be killed.
+
+        The wait for the request is short, and leaves most of the places that are kept for local clients free.
+        """
+        reply = replies.reply(503, b"too many connections", content_type=None, extra=_CONNECTION_CLOSE)
+        may_wait = self.counts.open <= self._connections_max + limits.CONNECTIONS_KEPT // 2
+        with trio.move_on_after(limits.LIVENESS_REQUEST_S if may_wait and not client.uses_reserved_descriptor else 0):
+            if await client.starts_with(_LIVENESS_REQUEST):
+                reply = replies.reply(200, LIVE_BODY, extra=_CONNECTION_CLOSE)
+        client.write(reply)
+        await client.flush()
 
     async def _negotiate_tls(self, client: ClientSocket, tls: ClientTls) -> bool:
         """Perform the TLS handshake and return True.

@@ -24,10 +24,10 @@ from cratepy.types.data_types import BIGINT, DOUBLE, INTEGER, INTERVAL, NUMERIC,
 from tests.server.fakes import DUPLICATE, Fakes, big_result, columns_of, know_blocking, serving
 
 
-def talk(client: Callable[[int], Any], fakes: Fakes | None = None) -> Any:
+def talk(client: Callable[[int], Any], fakes: Fakes | None = None, **options: Any) -> Any:
     async def main() -> Any:
         given = fakes or Fakes()
-        server = HttpServer(given.services(), node_name="n1")
+        server = HttpServer(given.services(), node_name="n1", **options)
         with trio.fail_after(20):
             async with serving(server) as port:
                 return await trio.to_thread.run_sync(client, port, abandon_on_cancel=True)
@@ -439,3 +439,23 @@ def test_the_crate_driver_queries_and_writes_in_bulk() -> None:
 
     talk(client, fakes)
     assert len(fakes.bulks[0]) == 1000
+
+
+def test_a_node_at_its_connection_limit_refuses_everything_but_the_check_of_liveness(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("cratepy.server.net.listening.is_local", lambda _address: False)
+
+    def ask(port: int, path: str | None) -> tuple[int, bytes]:
+        wire = Wire(port)
+        with wire.socket:
+            if path is not None:
+                wire.socket.sendall(request("", path=path, method="GET"))
+            status, _, body = wire.reply()
+            return status, body
+
+    refused = (503, b"too many connections")
+    assert talk(lambda port: ask(port, None), connections_max=0) == refused
+    monkeypatch.setattr(limits, "LIVENESS_REQUEST_S", 10.0)
+    answers = talk(lambda port: [ask(port, path) for path in ("/health/live", "/health/ready", "/")], connections_max=0)
+    assert answers == [(200, b'{"status":"live"}'), refused, refused]
