@@ -112,6 +112,7 @@ class NodeConfig:
     gateway: Mapping[str, Any] = field(default_factory=dict)
     cluster_no_master_block: str = ""
     cluster_bootstrap_expect: int = 0
+    cluster_bootstrap_wait_for_all: bool = False
     #: The bytes by which the node sizes its pools, caches and buffers. 0 means all memory of the machine or container.
     memory_limit: int = 0
     log_format: str = "text"
@@ -656,6 +657,10 @@ _DECLARATIONS: Final = (
     _declare(
         "cluster.bootstrap_expect", "cluster_bootstrap_expect", _parse_count, "0",
         "Forms a new cluster once this many master-eligible nodes have met, instead of naming them. 0 turns this off.",
+    ),
+    _declare(
+        "cluster.bootstrap_wait_for_all", "cluster_bootstrap_wait_for_all", _parse_boolean, "false",
+        "Whether a new cluster needs all of cluster.initial_master_nodes, instead of a majority of them.",
     ),
     _declare(
         "memory.limit", "memory_limit", _parse_memory_limit, "0",

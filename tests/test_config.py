@@ -103,6 +103,7 @@ _VALUES = {
     "ssl.psql.enabled": "true",
     "ssl.http.enabled": "true",
     "network.tcp.reuse_port": "true",
+    "cluster.bootstrap_wait_for_all": "true",
 }
 
 

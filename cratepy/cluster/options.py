@@ -67,6 +67,8 @@ class ClusterOptions:
     #: cluster.bootstrap_expect: exactly this many master-eligible nodes form a new cluster on their own.
     bootstrap_expect: int = 0
     initial_master_nodes: tuple[str, ...] = ()
+    #: cluster.bootstrap_wait_for_all: a majority of the initial master nodes is not enough to form a new cluster.
+    bootstrap_wait_for_all: bool = False
     is_single_node: bool = False
     is_master_eligible: bool = True
     is_data: bool = True

@@ -46,7 +46,7 @@ from cratepy.config import NodeConfig
 from cratepy.errors import CrateError
 from cratepy.model.catalog.roles import Role
 from cratepy.model.cluster.machines import format_process_name
-from cratepy.model.cluster.state import ClusterState
+from cratepy.model.cluster.state import ClusterState, format_address
 from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.server.auth.authentication import Authenticator
 from cratepy.server.auth.client_tls import ClientCertificates, ClientTls
@@ -222,6 +222,7 @@ def _cluster_options(
         request_peers_timeout_s=config.discovery_request_peers_timeout_s,
         no_master_block=config.cluster_no_master_block,
         bootstrap_expect=config.cluster_bootstrap_expect,
+        bootstrap_wait_for_all=config.cluster_bootstrap_wait_for_all,
         initial_master_nodes=config.cluster_initial_master_nodes,
         is_single_node=config.discovery_type == "single-node",
         is_master_eligible=config.node_master,
@@ -582,7 +583,8 @@ class _Node:
         """Log that the node is ready, with addresses at which ``crate`` needs no password by default."""
         scheme = "https" if self._config.ssl_http_enabled else "http"
         psql = f", psql -h 127.0.0.1 -p {self._ports.psql.number} -U crate doc" if self._ports.psql is not None else ""
-        log.info("started: ready at %s://%s:%d%s", scheme, self._config.network_host, self._ports.http.number, psql)
+        address = format_address(self._config.network_host, self._ports.http.number)
+        log.info("started: ready at %s://%s%s", scheme, address, psql)
 
 
 def _log_address(logger: logging.Logger, host: str, port: ClientPort) -> None:

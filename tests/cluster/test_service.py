@@ -15,6 +15,7 @@ import trio
 from cratepy import limits
 from cratepy.clock import SystemClock
 from cratepy.cluster.coordination.messages import StepDown
+from cratepy.cluster.discovery.discovery import Discovery, PeersReply, PeersRequest
 from cratepy.cluster.service import ClusterService
 from cratepy.cluster.state.diff import StateDiff
 from cratepy.cluster.state.node_directory import DirectoryInUse
@@ -421,6 +422,51 @@ def test_exactly_as_many_nodes_as_expected_form_a_cluster(tmp_path: Path, caplog
         late = await cluster.start(3, **expecting)
         assert (await cluster.agree(4)).coordination.cluster_uuid == state.coordination.cluster_uuid
         assert late.state.version > 0
+
+    _with(tmp_path, check)
+
+
+def test_a_majority_of_the_initial_nodes_can_be_made_to_wait_for_the_rest(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("cratepy.cluster.discovery.bootstrapping.BOOTSTRAP_GRACE_S", 0.0)
+
+    async def check(cluster: Cluster) -> None:
+        first, second = [await cluster.start(number, bootstrap_wait_for_all=True) for number in range(2)]
+        assert await first.transport.wait_connected(second.node_id, timeout_s=10)
+        with pytest.raises(RequestTimeout):
+            await first.wait_for(lambda state: state.version > 0, timeout_s=0.5)
+        await cluster.start(2, bootstrap_wait_for_all=True)
+        await cluster.agree(3)
+
+    _with(tmp_path, check)
+
+
+@pytest.mark.parametrize(
+    "options", [{"bootstrap_wait_for_all": True}, {"initial_master_nodes": (), "bootstrap_expect": 3}]
+)
+def test_new_nodes_do_not_count_a_member_of_a_cluster_whose_reply_is_late(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, options: dict[str, object]
+) -> None:
+    answer = Discovery._on_peers_request
+
+    async def answer_late(self: Discovery, source: str, request: PeersRequest) -> PeersReply:
+        reply = answer(self, source, request)
+        await trio.sleep(0.4 if reply.cluster_uuid else 0)
+        return reply
+
+    async def check(cluster: Cluster) -> None:
+        await cluster.start_three()
+        for number in range(3):
+            await cluster.stop(number)
+        monkeypatch.setattr(Discovery, "_on_peers_request", answer_late)
+        caplog.set_level(logging.INFO)
+        caplog.clear()
+        await cluster.start(2)
+        for number in range(2):
+            await cluster.start(number, data_path=tmp_path / f"empty{number}", **options)
+        await trio.sleep(0.8)
+        assert "bootstrapped" not in caplog.text
 
     _with(tmp_path, check)
 

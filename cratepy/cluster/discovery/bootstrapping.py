@@ -78,13 +78,18 @@ class Bootstrapper:
         return not self._is_joined() and not self._discovery.found_cluster
 
     def _connected_nodes(self) -> list[NodeInfo]:
-        return [node for node in self._discovery.known.values() if self._transport.is_connected(node.id)]
+        """Return the connected nodes that have said themselves that they belong to no cluster.
+
+        A connection alone is not enough, because the node's reply to a probe may yet name its cluster.
+        """
+        known, new_ids = self._discovery.known.values(), self._discovery.new_node_ids
+        return [node for node in known if node.id in new_ids and self._transport.is_connected(node.id)]
 
     async def _bootstrap_from_initial_nodes(self) -> None:
         """Bootstrap once all ``cluster.initial_master_nodes`` are connected, or a majority of them has been for a
-        while.
+        while. ``cluster.bootstrap_wait_for_all`` rules out the latter.
         """
-        initial = self._options.initial_master_nodes
+        initial, wait_for_all = self._options.initial_master_nodes, self._options.bootstrap_wait_for_all
         majority_since: float | None = None
         known: list[NodeInfo] | None = None
         config: tuple[str, ...] | None = None
@@ -92,7 +97,7 @@ class Bootstrapper:
             now = self._clock.monotonic()
             if (connected := self._connected_nodes()) != known:
                 known = connected
-                config = bootstrap_config(initial, me=self._me, known=known, wait_for_all=False)
+                config = bootstrap_config(initial, me=self._me, known=known, wait_for_all=wait_for_all)
                 majority_since = None if config is None else majority_since if majority_since is not None else now
             if config is not None and majority_since is not None:
                 is_complete = not any(voter.startswith(PLACEHOLDER) for voter in config)

@@ -31,7 +31,7 @@ from cratepy import limits
 from cratepy.cluster.discovery.addresses import parse_address
 from cratepy.cluster.discovery.seeds import Seeds
 from cratepy.cluster.transport.network import Address
-from cratepy.cluster.transport.transport import HandshakeRefused, Transport
+from cratepy.cluster.transport.transport import REACHED_ITSELF, HandshakeRefused, Transport
 from cratepy.errors import CrateError, PeerUnavailable, RequestTimeout
 from cratepy.model.cluster.state import NodeInfo
 
@@ -140,6 +140,8 @@ class Discovery:
         self.known: dict[str, NodeInfo] = {}
         #: The uuid of the cluster that a probed node belongs to; empty until one is found.
         self.found_cluster = ""
+        #: The ids of the known nodes whose last probe or reply named no cluster.
+        self.new_node_ids: set[str] = set()
         transport.register(PEERS_ACTION, PeersRequest, self._on_peers_request)
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
@@ -244,6 +246,7 @@ class Discovery:
             if (transport.is_connected(node.id) or transport.is_connecting(node.id)) and node.id not in silent:
                 nodes.setdefault(node.id, node)
         self.known = nodes
+        self.new_node_ids.intersection_update(nodes)
         self._transport.retain_peers(nodes)
         for node in nodes.values():
             self._transport.add_peer(node.id, _address_of(node), protocol_level=node.protocol_level)
@@ -257,6 +260,7 @@ class Discovery:
         mine = self._cluster_uuid()
         if request.node.id == source and not (mine and request.cluster_uuid and mine != request.cluster_uuid):
             self.add_node(request.node)
+            self._record_cluster(source, request.cluster_uuid)
         nodes = [node for node in self.known.values() if self._transport.is_connected(node.id)]
         return PeersReply((self._me, *nodes), self._master_id(), self._cluster_uuid())
 
@@ -324,7 +328,8 @@ class Discovery:
             )
         except HandshakeRefused as refused:
             self._failures[address] = str(refused)
-            self._warn_once(address, str(refused))
+            if not str(refused).endswith(REACHED_ITSELF):  # All nodes usually have the same seeds.
+                self._warn_once(address, str(refused))
             return True
         except socket.gaierror as error:
             self._failures[address] = f"cannot resolve the host name: {error.strerror}"
@@ -338,19 +343,25 @@ class Discovery:
             return True
         self._failures.pop(address, None)
         mine = self._cluster_uuid()
-        if reply.cluster_uuid:
-            self.found_cluster = reply.cluster_uuid
-            if mine and mine != reply.cluster_uuid:
-                self._warn_once(
-                    address,
-                    f"it is a node of cluster {reply.cluster_uuid}, but this node belongs to cluster {mine} and "
-                    "never joins "
-                    "another; to move it, stop it and run `cratepy node detach-cluster`, "
-                    "or give it an empty data directory",
-                )
-                return True
-        self.add_nodes(reply.nodes)
+        if mine and reply.cluster_uuid and mine != reply.cluster_uuid:
+            self._warn_once(
+                address,
+                f"it is a node of cluster {reply.cluster_uuid}, but this node belongs to cluster {mine} and "
+                "never joins another; to move it, stop it and run `cratepy node detach-cluster`, "
+                "or give it an empty data directory",
+            )
+        else:
+            self.add_nodes(reply.nodes)
+        self._record_cluster(node_id, reply.cluster_uuid)
         return True
+
+    def _record_cluster(self, node_id: str, cluster_uuid: str) -> None:
+        """Record the cluster that a node has named as its own in a probe or a reply. It is empty for a new node."""
+        if cluster_uuid:
+            self.found_cluster = cluster_uuid
+            self.new_node_ids.discard(node_id)
+        elif node_id in self.known:
+            self.new_node_ids.add(node_id)
 
     def _warn_once(self, address: Address, reason: str) -> None:
         """Log a warning about an address, unless the previous warning about it had the same reason."""

@@ -52,6 +52,8 @@ _encode = msgspec.msgpack.Encoder().encode
 _CONNECTED_POLL_S = 0.01
 #: The interval between checks for expired streams, expired requests and legacy nodes.
 _SWEEP_S = 5.0
+#: The reason with which a process refuses its own connection.
+REACHED_ITSELF = "it is this node's own address"
 
 
 class HandshakeRefused(Condition):
@@ -646,8 +648,10 @@ class Transport:
             hello, cluster_name=self.cluster_name, node_id=self.node_id, cluster_uuid=self._cluster_uuid()
         )
         if reason is not None:
-            level = logging.DEBUG if hello.ephemeral_id == self.ephemeral_id else logging.WARNING
-            logger.log(level, "refused a connection from node %s: %s", hello.node_id, reason)
+            if hello.ephemeral_id == self.ephemeral_id:
+                reason = REACHED_ITSELF
+            else:
+                logger.warning("refused a connection from node %s: %s", hello.node_id, reason)
             wire.send(Kind.REFUSED, 0, _encode(Refused(reason)))
             return None
         wire.decoder.body_bytes_max = limits.TRANSPORT_FRAME_BYTES_MAX

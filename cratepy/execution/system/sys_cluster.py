@@ -10,7 +10,7 @@ from cratepy.execution.system.information_schema import entries_with_shards
 from cratepy.execution.system.view import Provider, Row, SystemView
 from cratepy.model.catalog.schema import SettingValue
 from cratepy.model.cluster.partitions import ident_of
-from cratepy.model.cluster.state import ClusterState
+from cratepy.model.cluster.state import ClusterState, format_address
 from cratepy.model.cluster.table_health import table_health, tolerated_node_failures
 from cratepy.model.settings.cluster_settings import CLUSTER_SETTINGS
 from cratepy.model.settings.session_settings import OPERATION_LIMIT
@@ -114,7 +114,7 @@ def _missing_nodes(view: SystemView) -> Iterator[Row]:
     """Yield a row for each node that is missing from the cluster."""
     for node in view.local.missing_nodes():
         info = node.info
-        details = {} if info is None else {"name": info.name, "rest_url": f"{info.host}:{info.http_port}"}
+        details = {} if info is None else {"name": info.name, "rest_url": format_address(info.host, info.http_port)}
         yield {"id": node.id, "since": node.since_ms, **details}
 
 

@@ -23,7 +23,7 @@ from cratepy.execution.local_view import JobLogEntry, LocalView
 from cratepy.execution.system.view import Provider, Row, SystemView
 from cratepy.model.catalog.roles import Access
 from cratepy.model.cluster.partitions import ident_of
-from cratepy.model.cluster.state import NodeInfo, ShardCopy, ShardRouting
+from cratepy.model.cluster.state import NodeInfo, ShardCopy, ShardRouting, format_address
 from cratepy.shards.replication.replicas import RecoveryProgress
 from cratepy.storage.shard import Shard
 
@@ -113,7 +113,7 @@ def _node_info_row(view: SystemView, node: NodeInfo) -> Row:
         "id": node.id,
         "name": node.name,
         "hostname": node.host,
-        "rest_url": f"{node.host}:{node.http_port}",
+        "rest_url": format_address(node.host, node.http_port),
         "roles": roles,
         "is_master": view.state.master_id == node.id,
         "attributes": dict(node.attributes),

@@ -57,6 +57,11 @@ class NodeInfo(msgspec.Struct, frozen=True, gc=False, kw_only=True):
     protocol_level: int = 0
 
 
+def format_address(host: str, port: int) -> str:
+    """Return ``host:port`` as in a URL, where an IPv6 address stands in brackets."""
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
 class ShardCopy(msgspec.Struct, frozen=True, gc=False, kw_only=True):
     """One copy of a shard on a node. ``allocation_id`` identifies it permanently; a new copy gets a new id."""
 

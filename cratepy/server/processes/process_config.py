@@ -6,6 +6,7 @@ from dataclasses import replace
 
 from cratepy.config import NodeConfig, PortRange
 from cratepy.model.cluster.machines import MACHINE_ATTRIBUTE, SURPLUS_ATTRIBUTE
+from cratepy.model.cluster.state import format_address
 from cratepy.server.processes.layout import get_process_path
 from cratepy.server.processes.supervisor import Assignment, FirstProcess
 
@@ -30,8 +31,7 @@ def configure_process(config: NodeConfig, assignment: Assignment) -> NodeConfig:
     )
     if assignment.number == 0:
         return replace(config, transport_port=PortRange(first.transport_port, first.transport_port))
-    seed_host = f"[{first.publish_host}]" if ":" in first.publish_host else first.publish_host
-    seed = f"{seed_host}:{config.transport_publish_port or first.transport_port}"
+    seed = format_address(first.publish_host, config.transport_publish_port or first.transport_port)
     config = replace(
         config,
         path_data=get_process_path(config.path_data, assignment.number),
