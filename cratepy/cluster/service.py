@@ -32,6 +32,7 @@ from cratepy.cluster.driver import LEAVE_ACTION, Driver, Goodbye
 from cratepy.cluster.isolation import IsolationMonitor
 from cratepy.cluster.master_requests import KnownMaster, MasterRequests, outcome_unknown
 from cratepy.cluster.options import ClusterOptions
+from cratepy.cluster.recovery_watch import RecoveryWatch
 from cratepy.cluster.state.node_directory import NodeDirectory
 from cratepy.cluster.state.state_saver import StateSaver
 from cratepy.cluster.state.tools import RECOVERY_FILE, recover_from_file
@@ -138,6 +139,7 @@ class ClusterService:
         self.psql_port = options.psql_port
         self._state = ClusterState(cluster_name=options.cluster_name)
         self._master = KnownMaster()
+        self._recovery = RecoveryWatch(node_id=self.node_id, ephemeral_id=self.transport.ephemeral_id)
         self._appliers: list[Applier] = []
         self._new_tables_listeners: list[NewTablesListener] = []
         self._waiters: list[_Waiter] = []
@@ -183,6 +185,11 @@ class ClusterService:
         From then on reads can be served, even without a master.
         """
         return self._state.version > 0
+
+    @property
+    def has_recovered(self) -> bool:
+        """True once the shard copies that were recovering when this node joined are back. It then stays True."""
+        return self._recovery.has_recovered
 
     @property
     def has_master(self) -> bool:
@@ -413,6 +420,7 @@ class ClusterService:
                 self._discovery.update_members(state.nodes.values(), removed)
             for applier in self._appliers:
                 applier(old, visible)
+            self._recovery.observe(state)
         self._set_visible_state(visible)
 
     def _notify_new_tables(self, tables: Iterable[TableState], version: int) -> None:

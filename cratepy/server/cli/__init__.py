@@ -108,9 +108,8 @@ def _build_parser() -> argparse.ArgumentParser:
     shell.add_argument("--json", action="store_true", help="print each result as a line of JSON")
     shell.add_argument("--expanded", "-x", action="store_true", help="print one line for each column of a row")
     wait = commands.add_parser("wait", help="wait until a node is ready and has all shard copies")
-    wait.add_argument(
-        "level", nargs="?", default="green", choices=("joined", "master", "primaries", "green"), help="default: green"
-    )
+    levels = ("joined", "master", "primaries", "green", "recovered")
+    wait.add_argument("level", nargs="?", default="green", choices=levels, help="default: green")
     wait.add_argument("--timeout", type=float, default=3600, metavar="SECONDS", help="default: 3600")
     history = commands.add_parser("import-prometheus", help="copy the history of a Prometheus server into a node")
     history.add_argument("source", metavar="URL", help="the address of Prometheus, such as http://127.0.0.1:9090")
@@ -193,6 +192,9 @@ def _import_prometheus(parsed: argparse.Namespace, *, password: str) -> None:
 
 def _start(parsed: argparse.Namespace) -> int:
     """Load the configuration, and run a node or a supervisor of several until it stops. Return the exit status."""
+    if os.getpid() == 1:
+        # The first process of a container ignores signals without a handler, and the node sets its own only later.
+        signal.signal(signal.SIGTERM, lambda number, _frame: os._exit(128 + number))
     try:
         config = load_config(parsed.settings, file=parsed.config, data=parsed.data)
         count = layout.choose_process_count(

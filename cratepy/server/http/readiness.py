@@ -9,6 +9,9 @@ Each level includes the ones before it:
 - ``primaries``: every shard has a started primary, so every row can be read.
 - ``green``: every table has all its replicas, so ``sys.health`` has nothing YELLOW or RED.
 
+The level ``recovered`` stands beside these. It includes ``master``, and adds that the cluster has recovered from the
+node's own restart (:mod:`cratepy.cluster.recovery_watch`).
+
 The check needs no login, and a proxy makes every caller look local, so a reason never names a table.
 """
 
@@ -19,7 +22,7 @@ from typing import Final, Protocol
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.cluster.table_health import table_health
 
-LEVELS: Final = ("joined", "master", "primaries", "green")
+LEVELS: Final = ("joined", "master", "primaries", "green", "recovered")
 
 
 class ClusterFacts(Protocol):
@@ -28,6 +31,10 @@ class ClusterFacts(Protocol):
     @property
     def is_joined(self) -> bool:
         """Return True once this node has applied a committed cluster state since it started."""
+
+    @property
+    def has_recovered(self) -> bool:
+        """Return True once the shard copies that were recovering when this node joined are back."""
 
     @property
     def refuses_reads(self) -> bool:
@@ -47,6 +54,8 @@ def unready_reason(cluster: ClusterFacts, level: str) -> str | None:
     state = cluster.state
     if wanted >= 1 and state.master_id is None:
         return "no master is known"
+    if level == "recovered":
+        return None if cluster.has_recovered else "shard copies are still being recovered: see sys.allocations"
     if wanted >= 2:
         for table in state.tables.values():
             for shard in table.routing:

@@ -20,6 +20,7 @@ class Facts:
     state: ClusterState
     is_joined: bool = True
     refuses_reads: bool = False
+    has_recovered: bool = True
 
 
 EMPTY = with_nodes(ClusterState(version=1, master_id="a"), node("a"))
@@ -43,7 +44,12 @@ STARTED = start_shards(STARTING, [COPY])
     ],
 )
 def test_a_level_includes_those_before_it(facts: Facts, ready: int) -> None:
-    assert [unready_reason(facts, level) is None for level in LEVELS] == [True] * ready + [False] * (4 - ready)
+    assert [unready_reason(facts, level) is None for level in LEVELS[:4]] == [True] * ready + [False] * (4 - ready)
+    assert (unready_reason(facts, "recovered") is None) == (ready >= 2)
+
+
+def test_only_the_level_recovered_waits_for_the_recovery_after_a_start() -> None:
+    assert [level for level in LEVELS if unready_reason(Facts(STARTED, has_recovered=False), level)] == ["recovered"]
 
 
 def test_the_reason_names_no_table() -> None:

@@ -1,9 +1,10 @@
-// The OpenTelemetry Collector with only the components that the manual's configurations use.
+// The OpenTelemetry Collector with only the components that the manual and deploy/kubernetes use.
 package main
 
 import (
 	"log"
 
+	"github.com/open-telemetry/opentelemetry-collector-contrib/extension/storage/filestorage"
 	"github.com/open-telemetry/opentelemetry-collector-contrib/receiver/filelogreceiver"
 	"go.opentelemetry.io/collector/component"
 	"go.opentelemetry.io/collector/confmap"
@@ -23,6 +24,7 @@ func components() (otelcol.Factories, error) {
 	factories.Receivers, _ = otelcol.MakeFactoryMap(otlpreceiver.NewFactory(), filelogreceiver.NewFactory())
 	factories.Processors, _ = otelcol.MakeFactoryMap(batchprocessor.NewFactory())
 	factories.Exporters, _ = otelcol.MakeFactoryMap(otlpexporter.NewFactory(), otlphttpexporter.NewFactory())
+	factories.Extensions, _ = otelcol.MakeFactoryMap(filestorage.NewFactory())
 	return factories, nil
 }
 
