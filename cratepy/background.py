@@ -50,6 +50,7 @@ class Task(Enum):
 
     # Statements
     COLUMN_STATISTICS = "Renews the planner's statistics of columns on other nodes"
+    JOBS_LOG = "Filters the finished statements for sys.jobs_log and the node's log"
     ROW_COUNTS = "Exchanges the row counts of tables with other nodes"
     TEMPORARY_TABLES = "Drops the temporary tables of sessions that have ended"
     UNVERIFIED_CONSTRAINTS = "Removes new constraints whose statement did not check all rows"

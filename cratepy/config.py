@@ -21,6 +21,7 @@ from typing import Any, Final
 
 from cratepy import limits
 from cratepy.errors import CrateError, suggest_name
+from cratepy.model.settings.cluster_settings import JOBS_LOG_SETTINGS
 from cratepy.records import dataclass
 from cratepy.settings import Setting, SettingScope
 
@@ -227,6 +228,8 @@ def _build_config(given: Mapping[str, Any]) -> NodeConfig:
             mappings["discovery_ec2"][name.removeprefix("discovery.ec2.")] = value
         elif name.startswith("node.attr."):
             mappings["node_attributes"][name.removeprefix("node.attr.")] = str(value)
+        elif name in JOBS_LOG_SETTINGS:
+            pass  # The jobs log reads these from ``given``, and ignores an invalid value.
         elif any(name == known or (known.endswith(".") and name.startswith(known)) for known in KNOWN_WITHOUT_EFFECT):
             unused.append(name)
         else:

@@ -471,8 +471,18 @@ ROUTING_RETRIES_MAX: Final = 10
 #: replace an unresponsive master on a machine with a busy disk.
 ROUTING_WAIT_S: Final = 10.0
 #: Finished statements and phases kept for sys.jobs_log and sys.operations_log; CrateDB's ``stats.jobs_log_size``.
-JOBS_LOG_MAX: Final = 10_000
+JOBS_LOG_SIZE: Final = 10_000
 OPERATIONS_LOG_MAX: Final = 10_000
+#: The entries of sys.jobs_log on one node, whatever its settings are.
+JOBS_LOG_MAX: Final = 100_000
+#: The statements that wait for the filters of the jobs log, and their characters. Half of each is reserved for DDL.
+JOBS_LOG_WAITING_MAX: Final = 100_000
+JOBS_LOG_WAITING_CHARS_MAX: Final = 64 * MIB
+#: The statements that are filtered in one trip to a thread, and the pause in which the next ones gather.
+JOBS_LOG_BATCH_MAX: Final = 2_000
+JOBS_LOG_FILTER_INTERVAL_S: Final = 0.1
+#: How often the memory of expired entries is freed.
+JOBS_LOG_EXPIRY_S: Final = 10.0
 #: Total characters of the statements in sys.jobs_log. A node that receives long INSERTs keeps fewer entries.
 JOBS_LOG_CHARS_MAX: Final = 32 * MIB
 #: Threads of a node for files: opening, refreshing and flushing shards, spilling.

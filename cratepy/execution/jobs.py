@@ -24,7 +24,8 @@ from cratepy import limits
 from cratepy.clock import Clock
 from cratepy.errors import Condition, CrateError, JobKilled, StatementTimeout, TooManyRequests, first_cause
 from cratepy.execution.file_reports import FileReport
-from cratepy.execution.job_metrics import CompletionEvent, DurationHistogram, PathCounts, PathOutcomes
+from cratepy.execution.job_metrics import CompletionEvent, DurationHistogram, PathCounts
+from cratepy.execution.jobs_log import JobsLog
 from cratepy.execution.local_view import JobEntry, JobLogEntry, OperationEntry, OperationLogEntry
 from cratepy.model.catalog.names import SUPERUSER
 from cratepy.model.masking import mask_error
@@ -208,50 +209,6 @@ class Operation:
         return dataclasses.replace(self.entry, used_bytes=self.used_bytes)
 
 
-#: A finished statement: id, user, SQL text, session, classification, end time in ms, error, duration in s, row count,
-#: access paths, id of the user. It is a tuple because every read by key creates one and few are ever read.
-_Ended = tuple[str, str, str, int, str, int, str | None, float, int, PathOutcomes, int]
-
-
-class _JobsLog:
-    """A log of the most recently finished statements, bounded in entries and characters.
-
-    Entry objects are built on demand.
-    """
-
-    def __init__(self) -> None:
-        self._rows: deque[_Ended] = deque()
-        self._chars = 0
-
-    def add(self, text: str, ended: _Ended) -> None:
-        """Append a finished statement whose SQL is ``text``, and evict the oldest entries that exceed the limits."""
-        rows = self._rows
-        rows.append(ended)
-        self._chars += len(text)
-        while len(rows) > limits.JOBS_LOG_MAX or (self._chars > limits.JOBS_LOG_CHARS_MAX and len(rows) > 1):
-            self._chars -= len(rows.popleft()[2])
-
-    def entries(self) -> tuple[JobLogEntry, ...]:
-        return tuple(_log_entry(ended) for ended in self._rows.copy())
-
-
-def _log_entry(ended: _Ended) -> JobLogEntry:
-    """Build the ``sys.jobs_log`` entry from the compact record of a finished job."""
-    job_id, username, statement, session_id, classification, ended_ms, error, took_s, rowcount, paths, user_id = ended
-    job = JobEntry(
-        id=job_id,
-        username=username,
-        statement=statement,
-        started_ms=ended_ms - round(took_s * 1000),
-        session_id=session_id,
-        classification=classification,
-        user_id=user_id,
-    )
-    return JobLogEntry(
-        job=job, ended_ms=ended_ms, error=error, duration_ms=took_s * 1000, rowcount=rowcount, paths=paths
-    )
-
-
 class JobRegistry:
     """The running and finished jobs and operations of a node.
 
@@ -267,7 +224,7 @@ class JobRegistry:
         self.activity_count = 0
         self._operations: dict[str, Operation] = {}
         self._operation_numbers = itertools.count()
-        self._jobs_log = _JobsLog()
+        self.log = JobsLog(clock)
         #: Duration statistics per statement classification, since the node started.
         self.durations: defaultdict[str, DurationHistogram] = defaultdict(DurationHistogram)
         self.path_counts = PathCounts()
@@ -347,8 +304,8 @@ class JobRegistry:
             listener(CompletionEvent(context, classification, ended_ms, took_s, error is not None, rowcount))
         job_id, user, user_id, session_id = context.job_id, context.user, context.user_id, context.session_id
         paths = self.path_counts.add(context.path_notes)
-        self._jobs_log.add(
-            text, (job_id, user, text, session_id, classification, ended_ms, error, took_s, rowcount, paths, user_id)
+        self.log.add(
+            (job_id, user, text, session_id, classification, ended_ms, error, took_s, rowcount, paths, user_id)
         )
 
     def list_written(self, before_version: int) -> set[str]:
@@ -448,7 +405,7 @@ class JobRegistry:
 
     def jobs_log(self) -> tuple[JobLogEntry, ...]:
         """Return the retained entries of finished jobs."""
-        return self._jobs_log.entries()
+        return self.log.entries()
 
     def operations(self) -> tuple[OperationEntry, ...]:
         """Return the entries of the running node operations, with their current memory use."""

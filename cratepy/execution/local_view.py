@@ -176,6 +176,10 @@ class LocalView:
     snapshot_verifications: Callable[[str], dict[str, Verification]]
     #: The shard copies of the whole cluster that cannot build segments.
     build_problems: Callable[[], Sequence[CopyProblem]] = field(default_factory=lambda: tuple)
+    #: The latest finished statements, whether or not ``jobs_log`` has them. They may lack their texts.
+    recent_jobs: Callable[[], Sequence[JobLogEntry]] = field(default_factory=lambda: tuple)
+    #: The names of the cluster settings that parse, but that this node cannot use.
+    ignored_settings: Callable[[], Sequence[str]] = field(default_factory=lambda: tuple)
     #: The reader of cold partitions, for its counters and its cache.
     cold_reader: ColdReader | None = None
     #: True if the statement queries no other node, so this node answers for the whole cluster.

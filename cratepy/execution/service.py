@@ -121,6 +121,8 @@ class ExecutionService:
         self.rerouting = RoutingRetrier(cluster=cluster, recompile=recompile)
         #: Lists the sessions of this node. The server sets it.
         self.sessions: Callable[[], Sequence[SessionEntry]] = tuple
+        #: Lists the cluster settings whose values this node cannot use. The server sets it.
+        self.ignored_settings: Callable[[], Sequence[str]] = tuple
         self._jobs = JobRegistry(clock=clock)
         self.external = ExternalData(outside=outside, engine=engine, state=lambda: cluster.state, jobs=self._jobs)
         self._running_queries = running_queries
@@ -519,16 +521,19 @@ class ExecutionService:
 
     def local_view(self) -> LocalView:
         """Return a view of this node's current state for the sys tables."""
+        has_stats = self._jobs.log.policy.is_enabled
         return LocalView(
             node_id=self._cluster.node_id,
             state=self._cluster.state,
-            jobs=self._jobs.jobs,
+            jobs=self._jobs.jobs if has_stats else tuple,
             jobs_log=self._jobs.jobs_log,
+            recent_jobs=self._jobs.log.recent_entries,
+            ignored_settings=self.ignored_settings,
             load_samples=self.load_history.list_samples,
             task_statuses=self._cluster.tasks.list_statuses,
             missing_nodes=partial(self._missing_nodes.find_missing, self._cluster.state),
-            operations=self._jobs.operations,
-            operations_log=self._jobs.operations_log,
+            operations=self._jobs.operations if has_stats else tuple,
+            operations_log=self._jobs.operations_log if has_stats else tuple,
             shards=self._store.shards,
             sessions=self.sessions,
             ingest_counts=self.ingest_counts.list_counts,

@@ -333,6 +333,7 @@ class _Node:
             statement_chars_max=config.statement_max_length,
             places=RepositoryLocations(config.path_repo, config.repositories_allowed_urls),
             outside=self._outside,
+            configured=config.given,
         )
         self._statements.store.on_committer_error(_exit_after_committer_error)
         self._execution = self._statements.execution
@@ -387,6 +388,8 @@ class _Node:
                     )
                     await self._serve(nursery)
             finally:
+                with trio.move_on_after(limits.STOP_STATEMENTS_S, shield=True):
+                    await self._execution.jobs.log.filter_waiting()
                 with trio.CancelScope(shield=True):
                     await trio.to_thread.run_sync(self._statements.store.close)
             if self._supervised is not None:
@@ -404,6 +407,7 @@ class _Node:
         await nursery.start(self._execution.run)
         nursery.start_soon(self._statements.row_counts.run)
         nursery.start_soon(self._statements.statistics.run)
+        nursery.start_soon(self._statements.jobs_log_settings.run)
         nursery.start_soon(self._metrics.watch_event_loop)
         nursery.start_soon(self._execution.load_history.run, tasks)
         nursery.start_soon(release_memory_periodically, tasks, self._statements.engine)

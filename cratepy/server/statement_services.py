@@ -7,10 +7,10 @@ This is the only module that knows both the compiler and execution. Listeners, s
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 
@@ -43,6 +43,7 @@ from cratepy.model.plan.plans import (
 from cratepy.model.settings.access_paths import add_notes
 from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.server.backups.schedule import BackupSchedule
+from cratepy.server.jobs_log_settings import JobsLogSettings
 from cratepy.server.session.compiling import Compiler, run_compiler
 from cratepy.server.session.created_tables import hide_created, keep_created
 from cratepy.server.session.dump_holds import DumpHolds
@@ -81,7 +82,8 @@ def engine_memory_bytes(memory: int) -> int:
 class StatementServices:
     """A node's statement services.
 
-    The caller must run ``execution``, ``row_counts``, ``statistics`` and ``backups``, and close ``store``.
+    The caller must run ``execution``, ``row_counts``, ``statistics``, ``backups`` and ``jobs_log_settings``, and close
+    ``store``.
     """
 
     def __init__(
@@ -97,9 +99,10 @@ class StatementServices:
         places: RepositoryLocations = NO_LOCATIONS,
         outside: ExternalAccessPolicy | None = None,
         start_engine_loop: Callable[[], StreamLoop] = start_loop_thread,
+        configured: Mapping[str, Any] = {},
     ) -> None:
         """Build the services. ``path`` is the node's directory, and ``files`` its file system (by default the operating
-        system's).
+        system's). ``configured`` has the node's settings as the operator wrote them.
         """
         self._cluster = cluster
         self._clock = clock
@@ -139,6 +142,8 @@ class StatementServices:
             outside=outside,
             sequences=sequences,
         )
+        self.jobs_log_settings = JobsLogSettings(cluster, self.execution.jobs.log, configured)
+        self.execution.ignored_settings = lambda: self.jobs_log_settings.ignored
         self.row_counts = RowCounts(cluster=cluster, store=self.store)
         self.statistics = PlannerStatistics(
             cluster=cluster, store=self.store, row_counts=self.row_counts, workers=self.shards.workers, clock=clock

@@ -309,7 +309,9 @@ def _check_subscriptions(state: ClusterState, now_ms: int) -> Check:
 
 def _check_stored_settings(view: SystemView) -> Iterator[Check]:
     """Yield a failed check if a stored setting that the user may know of is invalid."""
-    if invalid := find_invalid_settings(view.state, Access(view.whole_state.roles, view.context.user)):
+    access = Access(view.whole_state.roles, view.context.user)
+    ignored = [f"{name} of the cluster" for name in view.local.ignored_settings() if access.may("AL")]
+    if invalid := [*find_invalid_settings(view.state, access), *ignored]:
         yield _report(116, MEDIUM, "Stored settings should be valid. Set or reset those that cannot be used.", invalid)
 
 

@@ -53,6 +53,7 @@ def restrict_to_user(user: str, local: LocalView) -> LocalView:
         seen,
         jobs=lambda: [job for job in local.jobs() if is_own(job)],
         jobs_log=lambda: [entry for entry in local.jobs_log() if is_own(entry.job)],
+        recent_jobs=lambda: [entry for entry in local.recent_jobs() if is_own(entry.job)],
         operations=lambda: [operation for operation in local.operations() if operation.job_id in own_jobs()],
         operations_log=list,
         sessions=lambda: [session for session in local.sessions() if session.username == user],

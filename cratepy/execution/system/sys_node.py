@@ -19,6 +19,7 @@ import psutil
 from cratepy import CRATEDB_VERSION, __version__, limits, machine
 from cratepy.background import MASTER_TASKS
 from cratepy.caches import COUNTERS
+from cratepy.execution.jobs_log import list_declined_paths, list_taken_paths
 from cratepy.execution.local_view import JobLogEntry, LocalView
 from cratepy.execution.system.view import Provider, Row, SystemView
 from cratepy.model.catalog.roles import Access
@@ -384,15 +385,15 @@ def _jobs_log(view: SystemView) -> Iterator[Row]:
             "session_id": job.session_id,
             "classification": {"type": job.classification, "labels": []},
             "node": _node_reference(view.local),
-            "access_paths": [str(path) for path, reason in entry.paths if not reason],
-            "declined_paths": [f"{path}: {reason}" for path, reason in entry.paths if reason],
+            "access_paths": list_taken_paths(entry.paths),
+            "declined_paths": list_declined_paths(entry.paths),
         }
 
 
 def _jobs_metrics(view: SystemView) -> Iterator[Row]:
-    """Yield the rows of ``sys.jobs_metrics`` from this node's jobs log. Durations are in milliseconds."""
+    """Yield the rows of ``sys.jobs_metrics`` from this node's latest statements. Durations are in milliseconds."""
     groups: dict[str, list[JobLogEntry]] = {}
-    for entry in view.local.jobs_log():
+    for entry in view.local.recent_jobs():
         groups.setdefault(entry.job.classification, []).append(entry)
     for classification, entries in sorted(groups.items()):
         durations = sorted(entry.duration_ms for entry in entries)

@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Final
 
-from cratepy.limits import TABLE_SHARDS_MAX
+from cratepy.limits import JOBS_LOG_MAX, TABLE_SHARDS_MAX
 from cratepy.model.settings.session_settings import COMPATIBILITY, CRATEDB, POSTGRES
 from cratepy.settings import Setting, SettingScope
 
@@ -20,6 +20,19 @@ TIME_AHEAD: Final = "ingest.max_time_ahead"
 RECOGNIZE_RETRIES: Final = "ingest.recognize_retries"
 SCHEMA_ORDER: Final = "promql.schema_order"
 PROMOTED_ATTRIBUTES: Final = "promql.promote_resource_attributes"
+STATS_ENABLED: Final = "stats.enabled"
+JOBS_LOG_SIZE: Final = "stats.jobs_log_size"
+JOBS_LOG_EXPIRATION: Final = "stats.jobs_log_expiration"
+JOBS_LOG_FILTER: Final = "stats.jobs_log_filter"
+JOBS_LOG_PERSISTENT_FILTER: Final = "stats.jobs_log_persistent_filter"
+#: A node's configuration may give these other defaults.
+JOBS_LOG_SETTINGS: Final = (
+    STATS_ENABLED,
+    JOBS_LOG_SIZE,
+    JOBS_LOG_EXPIRATION,
+    JOBS_LOG_FILTER,
+    JOBS_LOG_PERSISTENT_FILTER,
+)
 
 _declare: Final = partial(Setting, SettingScope.CLUSTER)
 _declare_without_effect: Final = partial(_declare, has_effect=False)
@@ -349,25 +362,27 @@ _DECLARATIONS: Final = (
         "stats.breaker.log.operations.limit", "share", "5%",
         "CrateDB's memory limit for sys.operations_log.",
     ),
-    _declare_without_effect(
-        "stats.enabled", "boolean", "true",
-        "CrateDB's switch for recording jobs and operations.",
+    _declare(
+        STATS_ENABLED, "boolean", "true",
+        "Whether sys.jobs, sys.operations, their logs and sys.jobs_metrics have rows, and the persistent filter "
+        "applies.",
     ),
-    _declare_without_effect(
-        "stats.jobs_log_expiration", "time", "0s",
-        "CrateDB's age limit for entries of sys.jobs_log.",
+    _declare(
+        JOBS_LOG_EXPIRATION, "time", "0s",
+        f"The age at which entries leave sys.jobs_log. Unless it is 0, it applies instead of {JOBS_LOG_SIZE}.",
     ),
-    _declare_without_effect(
-        "stats.jobs_log_filter", "text", "true",
-        "CrateDB's condition for recording a job in sys.jobs_log.",
+    _declare(
+        JOBS_LOG_FILTER, "text", "true",
+        "The condition on the columns of sys.jobs_log that a statement must meet to be kept there.",
     ),
-    _declare_without_effect(
-        "stats.jobs_log_persistent_filter", "text", "false",
-        "CrateDB's condition for writing a job to the log file.",
+    _declare(
+        JOBS_LOG_PERSISTENT_FILTER, "text", "false",
+        "The condition on the columns of sys.jobs_log under which a statement is written to the node's log.",
     ),
-    _declare_without_effect(
-        "stats.jobs_log_size", "integer", "10000",
-        "CrateDB's number of entries in sys.jobs_log.", minimum=0,
+    _declare(
+        JOBS_LOG_SIZE, "integer", "10000",
+        f"The number of entries that each node keeps in sys.jobs_log. More than {JOBS_LOG_MAX} are never kept.",
+        minimum=0,
     ),
     _declare_without_effect(
         "stats.operations_log_expiration", "time", "0s",

@@ -28,6 +28,8 @@ from cratepy.model.plan.plans import (
     TransactionPlan,
 )
 from cratepy.model.settings.cluster_settings import (
+    JOBS_LOG_FILTER,
+    JOBS_LOG_PERSISTENT_FILTER,
     PROMOTED_ATTRIBUTES,
     SCHEMA_ORDER,
     SHARDS_OF_SCHEMA,
@@ -38,6 +40,7 @@ from cratepy.model.settings.cluster_values import parse_cluster_value
 from cratepy.model.settings.session_settings import COMPATIBILITY
 from cratepy.model.settings.values import text_value
 from cratepy.protocols.node.capabilities import Capability
+from cratepy.sql.analyze.admin.job_filters import check_job_filter
 from cratepy.sql.analyze.admin.roles import check_role
 from cratepy.sql.analyze.admin.session_values import analyze_session_value
 from cratepy.sql.analyze.admin.settings import check_cluster_setting, expand_setting_prefix
@@ -169,6 +172,8 @@ def _set_global(context: Context, node: statement_tree.SetStatement) -> SetClust
     if settings.get(PROMOTED_ATTRIBUTES) is not None:
         context.require(Capability.PROMOTED_ATTRIBUTES, f"The cluster setting {PROMOTED_ATTRIBUTES}")
     for name, value in settings.items():
+        if value is not None and name in (JOBS_LOG_FILTER, JOBS_LOG_PERSISTENT_FILTER):
+            check_job_filter(context, name, str(value))
         if value is not None and name.startswith((SHARDS_PER_SCHEMA, SHARDS_OF_SCHEMA, TIME_AHEAD, SCHEMA_ORDER)):
             context.require(Capability.SCHEMA_ISOLATION, f"The cluster setting {name}")
     context.is_cacheable = False
