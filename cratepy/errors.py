@@ -61,6 +61,10 @@ class CrateError(Exception):
     column: str | None = None
     #: The line and column with which the message starts, if :meth:`at_line` has made the error.
     line_and_column: tuple[int, int] | None = None
+    #: True if a missing privilege is the cause, even if the message only says that a hidden object is unknown.
+    is_refusal: bool = False
+    #: True once the audit log has an entry for the error, so that the callers which it passes add none.
+    is_audited: bool = False
 
     def __init__(
         self,
@@ -94,6 +98,11 @@ class CrateError(Exception):
     def with_message(self, message: str) -> Self:
         """Return an error of the same class, fault and subject, for adding context to the message."""
         return type(self)(message, fault=self.fault, subject=self.subject)
+
+    def as_refusal(self) -> Self:
+        """Mark the error as caused by a missing privilege, and return it."""
+        self.is_refusal = True
+        return self
 
     def without_frames(self) -> CrateError:
         """Drop the traceback and the causes, and return the error. Use this to keep an error for each of many rows.
@@ -303,10 +312,12 @@ class Unauthorized(CrateError):
     """The client could not be authenticated."""
 
     code, sqlstate, label = 4010, "28000", "UnauthorizedException"
+    is_refusal = True
 
 
 class MissingPrivilege(CrateError):
     code, sqlstate, label = 4011, "42501", "MissingPrivilegeException"
+    is_refusal = True
 
 
 class ReadOnlyNode(CrateError):

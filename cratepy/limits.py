@@ -483,6 +483,36 @@ JOBS_LOG_BATCH_MAX: Final = 2_000
 JOBS_LOG_FILTER_INTERVAL_S: Final = 0.1
 #: How often the memory of expired entries is freed.
 JOBS_LOG_EXPIRY_S: Final = 10.0
+#: The entries of the audit log that a node holds until they are written, and their characters.
+AUDIT_QUEUE_MAX: Final = 20_000
+AUDIT_QUEUE_CHARS_MAX: Final = 16 * MIB
+#: The entries that one INSERT writes, the pause in which the next ones gather, and the pause after a failure.
+AUDIT_BATCH_MAX: Final = 500
+AUDIT_BATCH_CHARS_MAX: Final = MIB
+AUDIT_WRITE_INTERVAL_S: Final = 0.2
+AUDIT_RETRY_S: Final = 1.0
+AUDIT_WRITE_TIMEOUT_S: Final = 15.0
+#: How long a node that stops tries to write its entries, before it saves them in a file.
+AUDIT_FLUSH_S: Final = 2.0
+#: How long the statement that switches the audit log on waits for the table.
+AUDIT_TABLE_WAIT_S: Final = 5.0
+#: The default of ``audit.slow_statement_threshold``.
+AUDIT_SLOW_MS: Final = 10_000
+#: The length of an error, and of a refused or slow statement, in the audit log.
+AUDIT_TEXT_CHARS_MAX: Final = 4_000
+#: The period in which repeated events are only counted, and the longer one for logins over HTTP and gRPC.
+AUDIT_PERIOD_S: Final = 60.0
+AUDIT_HTTP_LOGIN_PERIOD_S: Final = 600.0
+#: The different events of one type that get their own rows in a period: of one client, and of all on a node.
+AUDIT_KINDS_PER_CLIENT_MAX: Final = 60
+AUDIT_KINDS_MAX: Final = 2_000
+AUDIT_FAILED_LOGIN_KINDS_MAX: Final = 300
+#: How often a node ends periods and reports its problem with the audit log, and how long the others remember that.
+AUDIT_WATCH_S: Final = 1.0
+AUDIT_PROBLEM_KEPT_S: Final = 30.0
+#: sys.checks fails once writes to the audit log have failed for this long, and for this long after a loss.
+AUDIT_STALLED_S: Final = 5.0
+AUDIT_LOSS_SHOWN_MS: Final = 24 * 3_600_000
 #: Total characters of the statements in sys.jobs_log. A node that receives long INSERTs keeps fewer entries.
 JOBS_LOG_CHARS_MAX: Final = 32 * MIB
 #: Threads of a node for files: opening, refreshing and flushing shards, spilling.

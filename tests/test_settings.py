@@ -101,6 +101,8 @@ def test_the_stated_default_of_a_cluster_setting_is_accepted(setting: Setting) -
 
 #: The values that the server uses for cluster settings that are not set.
 CLUSTER_FALLBACKS = {
+    "audit.slow_statement_threshold": limits.AUDIT_SLOW_MS,
+    "stats.jobs_log_size": limits.JOBS_LOG_SIZE,
     "cluster.auto_shrink_voting_configuration": CoordinationSettings().auto_shrink,
     "cluster.graceful_stop.timeout": limits.GRACEFUL_STOP_S * 1000,
     "cluster.max_partitions_per_table": limits.TABLE_PARTITIONS_MAX,

@@ -78,3 +78,5 @@ class CompletionEvent(NamedTuple):
     took_s: float
     has_failed: bool
     rows: int
+    #: The masked error of a statement.
+    error: str | None = None

@@ -301,7 +301,7 @@ class JobRegistry:
         took_s, ended_ms = clock.monotonic() - started, clock.wall_ms()
         self.durations[classification].add(took_s, error is not None, rowcount)
         for listener in self.on_statement:
-            listener(CompletionEvent(context, classification, ended_ms, took_s, error is not None, rowcount))
+            listener(CompletionEvent(context, classification, ended_ms, took_s, error is not None, rowcount, error))
         job_id, user, user_id, session_id = context.job_id, context.user, context.user_id, context.session_id
         paths = self.path_counts.add(context.path_notes)
         self.log.add(

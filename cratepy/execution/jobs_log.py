@@ -162,7 +162,8 @@ class JobsLog:
         """Pass the statements that are waiting now through both filters. Only one task may do that at a time."""
         for _ in range(math.ceil(len(self._waiting) / limits.JOBS_LOG_BATCH_MAX)):
             batch = list(islice(self._waiting, limits.JOBS_LOG_BATCH_MAX))
-            kept, errors = await trio.to_thread.run_sync(self._filter_batch, batch)
+            # A slow filter must not keep the node from stopping.
+            kept, errors = await trio.to_thread.run_sync(self._filter_batch, batch, abandon_on_cancel=True)
             # A reader copies the queue and then the rows, so a statement must be in the rows before it leaves.
             self._rows.extend(kept)
             self._chars += sum(len(job[_TEXT]) for job in kept)

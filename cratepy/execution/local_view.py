@@ -180,6 +180,8 @@ class LocalView:
     recent_jobs: Callable[[], Sequence[JobLogEntry]] = field(default_factory=lambda: tuple)
     #: The names of the cluster settings that parse, but that this node cannot use.
     ignored_settings: Callable[[], Sequence[str]] = field(default_factory=lambda: tuple)
+    #: Describes the problems that the nodes of the whole cluster have with the audit log.
+    audit_problems: Callable[[], Sequence[str]] = field(default_factory=lambda: tuple)
     #: The reader of cold partitions, for its counters and its cache.
     cold_reader: ColdReader | None = None
     #: True if the statement queries no other node, so this node answers for the whole cluster.

@@ -9,9 +9,10 @@ from typing import TYPE_CHECKING, Any, Protocol, assert_never
 
 import trio
 
+from cratepy import limits
 from cratepy.clock import Clock
 from cratepy.cluster.service import lowest_protocol_level
-from cratepy.errors import CrateError, StaleRouting, VersionConflict
+from cratepy.errors import CrateError, RequestTimeout, StaleRouting, VersionConflict
 from cratepy.execution.commands.alter_cluster import AlterClusterExecutor
 from cratepy.execution.commands.cold_moves import run_move, wait_for_releases
 from cratepy.execution.commands.key_updates import run_key_update
@@ -26,7 +27,7 @@ from cratepy.execution.multi_step import run_multi_step
 from cratepy.execution.results import Result
 from cratepy.execution.writes.write_service import WriteService
 from cratepy.model.catalog.catalog_objects import UserFunction
-from cratepy.model.catalog.names import RelationName
+from cratepy.model.catalog.names import AUDIT_LOG, RelationName
 from cratepy.model.catalog.roles import Access
 from cratepy.model.cluster.commands import (
     AddColumns,
@@ -35,6 +36,7 @@ from cratepy.model.cluster.commands import (
     EnableSubscription,
     MovePartition,
     PutObjects,
+    SetClusterSettings,
     SwapTables,
 )
 from cratepy.model.cluster.partitions import check_all_blocks
@@ -96,6 +98,7 @@ from cratepy.model.plan.plans import (
 )
 from cratepy.model.plan.relations import RowCount
 from cratepy.model.plan.scanned_tables import find_scanned_tables
+from cratepy.model.settings.cluster_settings import AUDIT_ENABLED
 from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.shards.mirroring.mirror_service import MirrorService
@@ -238,6 +241,13 @@ class PlanExecutor:
             case CommandPlan(command=DropRepository(name=name)):
                 await wait_for_releases(name, self._cluster)
                 return await self._run_command(plan)
+            case CommandPlan(command=SetClusterSettings(settings=settings)) if settings.get(AUDIT_ENABLED):
+                result = await self._run_command(plan)
+                with contextlib.suppress(RequestTimeout):  # The next statement may grant a privilege on the table.
+                    await self._cluster.wait_for(
+                        lambda after: after.table(AUDIT_LOG) is not None, timeout_s=limits.AUDIT_TABLE_WAIT_S
+                    )
+                return result
             case CommandPlan():
                 if isinstance(plan.command, AddColumns) and (error := find_error_if_rows(plan)) is not None:
                     await self._check_empty(plan.command.table_uuid, error)

@@ -123,6 +123,8 @@ class ExecutionService:
         self.sessions: Callable[[], Sequence[SessionEntry]] = tuple
         #: Lists the cluster settings whose values this node cannot use. The server sets it.
         self.ignored_settings: Callable[[], Sequence[str]] = tuple
+        #: Describes the problems that the nodes have with the audit log. The server sets it.
+        self.audit_problems: Callable[[], Sequence[str]] = tuple
         self._jobs = JobRegistry(clock=clock)
         self.external = ExternalData(outside=outside, engine=engine, state=lambda: cluster.state, jobs=self._jobs)
         self._running_queries = running_queries
@@ -528,6 +530,7 @@ class ExecutionService:
             jobs=self._jobs.jobs if has_stats else tuple,
             jobs_log=self._jobs.jobs_log,
             recent_jobs=self._jobs.log.recent_entries,
+            audit_problems=self.audit_problems,
             ignored_settings=self.ignored_settings,
             load_samples=self.load_history.list_samples,
             task_statuses=self._cluster.tasks.list_statuses,

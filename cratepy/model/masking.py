@@ -49,6 +49,10 @@ _PARAMETER: Final = re.compile(
     r"|upload://([\w-]+)",
     re.IGNORECASE | re.DOTALL,
 )
+#: Matches the name of a secret that is followed by a parameter, in text of lower case.
+_NAME_AND_PARAMETER: Final = re.compile(
+    rf"(?:{_NAMES}|connection|account|client_id|client_email)\b[^,]{{0,200}}?(?:\?|\$\d)"
+)
 #: Every statement with a secret contains one of these substrings.
 _HINTS: Final = (
     *("pass", "pwd", "secret", "token", "key", "credential", "://"),
@@ -103,7 +107,8 @@ def mask_tokens(text: str) -> str:
 def split_secrets(text: str, parameters: Sequence[object] = ()) -> tuple[str, tuple[str, ...]]:
     """Return the statement or URL with its secrets masked, and the secrets found in it and in URL parameters.
 
-    For a data statement that is recognized as holding no secret, ``parameters`` is not searched.
+    If a parameter seems to be the value of a secret option, all parameters count as secrets. For a data statement that
+    is recognized as holding no secret, ``parameters`` is not searched.
     """
     if TOKEN_PREFIX in text and (tokens := TOKEN_SECRET.findall(text)):
         masked, others = split_secrets(mask_tokens(text), parameters)
@@ -121,6 +126,8 @@ def split_secrets(text: str, parameters: Sequence[object] = ()) -> tuple[str, tu
     ]
     if not any(hint in lowered for hint in _HINTS):
         return text, tuple(secrets)
+    if parameters and _NAME_AND_PARAMETER.search(lowered):
+        secrets += (str(value) for value in parameters if value is not None)
     if re.match(r"[\w:]{1,40}?://", text):
         spans = set(_find_secrets_in_url(text, 0, len(text)))
     else:

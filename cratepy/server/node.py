@@ -391,6 +391,7 @@ class _Node:
                 with trio.move_on_after(limits.STOP_STATEMENTS_S, shield=True):
                     await self._execution.jobs.log.filter_waiting()
                 with trio.CancelScope(shield=True):
+                    await self._statements.audit.close()
                     await trio.to_thread.run_sync(self._statements.store.close)
             if self._supervised is not None:
                 self._supervised.report_closed()
@@ -405,6 +406,7 @@ class _Node:
         if supervised is None:
             await self._serve_clients(nursery, self._metrics.render)
         await nursery.start(self._execution.run)
+        await nursery.start(self._statements.audit.run)
         nursery.start_soon(self._statements.row_counts.run)
         nursery.start_soon(self._statements.statistics.run)
         nursery.start_soon(self._statements.jobs_log_settings.run)
@@ -552,6 +554,7 @@ class _Node:
                 for listener in self._listeners:
                     nursery.start_soon(listener.stop)
             await self._execution.wait_for_running_queries()
+        await self._statements.audit.flush()
         if self._supervised is not None:
             await self._supervised.wait_for_permission_to_exit()
         scope.cancel()

@@ -42,6 +42,9 @@ from cratepy.model.plan.plans import (
 )
 from cratepy.model.settings.access_paths import add_notes
 from cratepy.outbound.access_policy import ExternalAccessPolicy
+from cratepy.server.audit.recorder import AuditRecorder
+from cratepy.server.audit.saved_entries import SavedEntries
+from cratepy.server.audit_writer import AuditWriter
 from cratepy.server.backups.schedule import BackupSchedule
 from cratepy.server.jobs_log_settings import JobsLogSettings
 from cratepy.server.session.compiling import Compiler, run_compiler
@@ -60,7 +63,7 @@ from cratepy.sql.analyze.query.view_texts import find_view_sources
 from cratepy.sql.compiler import compile_text
 from cratepy.sql.parse.parser import parse
 from cratepy.sql.session_view import SessionView
-from cratepy.storage.io.filesystem import FileSystem
+from cratepy.storage.io.filesystem import FileSystem, RealFileSystem
 from cratepy.storage.store import ShardStore
 from cratepy.types.data_types import DataType, innermost
 from cratepy.types.registry import type_oid
@@ -82,8 +85,8 @@ def engine_memory_bytes(memory: int) -> int:
 class StatementServices:
     """A node's statement services.
 
-    The caller must run ``execution``, ``row_counts``, ``statistics``, ``backups`` and ``jobs_log_settings``, and close
-    ``store``.
+    The caller must run ``execution``, ``row_counts``, ``statistics``, ``backups``, ``jobs_log_settings`` and ``audit``,
+    and close ``audit`` and ``store``.
     """
 
     def __init__(
@@ -170,7 +173,11 @@ class StatementServices:
             uploads=outside.uploads,
             sequences=sequences,
             dump_holds=self.dump_holds,
+            audit=AuditRecorder(clock),
         )
+        saved_entries = SavedEntries(RealFileSystem() if files is None else files, path)
+        self.audit = AuditWriter(cluster, self.for_sessions, self.execution.jobs, saved_entries)
+        self.execution.audit_problems = self.audit.problems.list_all
         self.execution.sessions = self.for_sessions.sessions.entries
         cluster.add_applier(partial(self.for_sessions.sessions.detach_dropped_users, self.execution))
         self.views = ViewRefresher(cluster, self.for_sessions)

@@ -18,6 +18,7 @@ from collections.abc import Callable, Mapping, Sequence, Set
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.rollup_sources import list_history_tables
 from cratepy.model.cluster.state import ClusterState
+from cratepy.model.plan.audit_events import changes_audit_log
 from cratepy.model.plan.authorization import authorize_plan
 from cratepy.model.plan.expressions import Expression, Literal
 from cratepy.model.plan.plans import CompiledStatement
@@ -126,6 +127,7 @@ def compile_text(
                 notices=analysis.notices,
                 sees_blob_parts=session.sees_blob_parts,
                 is_ingest=session.is_ingest,
+                changes_audit_log=changes_audit_log(planned.plan),
                 path_notes=own_paths.path_notes,
             )
         )

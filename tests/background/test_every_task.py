@@ -59,7 +59,7 @@ def cluster(tmp_path_factory, pki):
 
 
 def run_script(node, publisher):
-    node.sql("SET GLOBAL cluster.retention.interval = '200ms'")
+    node.sql("SET GLOBAL cluster.retention.interval = '200ms', audit.enabled = true")
     node.sql(
         """CREATE TABLE t (id int PRIMARY KEY, ts timestamptz) CLUSTERED INTO 1 SHARDS
         WITH (number_of_replicas = 1, "retention.column" = 'ts', "retention.period" = '1 day')"""

@@ -125,6 +125,7 @@ from cratepy.model.cluster.commands import (
 from cratepy.model.cluster.dump_holds import replace_holds
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.cluster.view_dependencies import find_protected_views
+from cratepy.model.settings.cluster_settings import AUDIT_SETTINGS
 
 replace = msgspec.structs.replace
 _RESERVED_SCHEMAS: Final = SYSTEM_SCHEMAS | {DEFAULT_SCHEMA}
@@ -406,15 +407,17 @@ def _drop_analyzer(state: ClusterState, command: DropAnalyzer) -> ClusterState:
 def _set_cluster_settings(state: ClusterState, command: SetClusterSettings) -> ClusterState:
     """Return the state with persistent or transient settings changed.
 
-    A value of None resets a setting. In a transient command it removes the persistent value as well.
+    A value of None resets a setting. In a transient command it removes the persistent value as well. The settings of
+    the audit log are always persistent, so that a restart of the cluster does not switch it off.
     """
     if command.is_persistent:
         persistent = table_commands.merge_settings(state.settings_persistent, command.settings)
         return state if persistent == state.settings_persistent else replace(state, settings_persistent=persistent)
-    resets = {name: None for name, value in command.settings.items() if value is None}
+    lasting = {name: value for name, value in command.settings.items() if value is None or name in AUDIT_SETTINGS}
+    passing = {name: value for name, value in command.settings.items() if name not in AUDIT_SETTINGS}
     # A reset applies to the setting as a whole: it removes both the persistent and the transient value.
-    persistent = table_commands.merge_settings(state.settings_persistent, dict(resets))
-    transient = table_commands.merge_settings(state.settings_transient, command.settings)
+    persistent = table_commands.merge_settings(state.settings_persistent, lasting)
+    transient = table_commands.merge_settings(state.settings_transient, passing)
     if (persistent, transient) == (state.settings_persistent, state.settings_transient):
         return state
     return replace(state, settings_persistent=persistent, settings_transient=transient)

@@ -6,6 +6,7 @@ from typing import Final
 
 from cratepy import limits
 from cratepy.errors import BadRequest
+from cratepy.model.catalog.names import AUDIT_LOG
 from cratepy.model.catalog.retention import PERIOD
 from cratepy.model.cluster import commands
 from cratepy.model.cluster.schema_shards import count_schema_shards, find_shard_limit, has_shard_limits
@@ -36,6 +37,8 @@ def check_growth(before: ClusterState, after: ClusterState, *, extra: int = 0) -
         return
     counts = count_schema_shards(before)
     for schema, added in sorted((count_schema_shards(after) - counts).items()):
+        if schema == AUDIT_LOG.schema:
+            continue  # Otherwise an administrator could stop the audit log by setting a limit.
         if (allowed := find_shard_limit(before, schema)) is not None and counts[schema] + added > allowed + extra:
             own = SHARDS_OF_SCHEMA + schema
             raise BadRequest(

@@ -35,7 +35,7 @@ from cratepy.model.catalog.inferred_types import (
     mark_as_inferred,
     types_by_keys,
 )
-from cratepy.model.catalog.names import RelationName
+from cratepy.model.catalog.names import AUDIT_LOG, RelationName
 from cratepy.model.catalog.refresh_schedule import refresh_interval_ms
 from cratepy.model.catalog.retention import retention_policy
 from cratepy.model.catalog.schema import (
@@ -515,14 +515,16 @@ def create_partitions(state: ClusterState, command: CreatePartitions, avoided: C
     if not new:
         return state
     allowed = int(state.setting("cluster.max_partitions_per_table") or limits.TABLE_PARTITIONS_MAX)
-    if len(known) + len(new) > allowed:
+    is_limited = definition.name != AUDIT_LOG  # Otherwise an administrator could stop that log by lowering a limit.
+    if is_limited and len(known) + len(new) > allowed:
         raise BadRequest(
             f"Table '{definition.name}' has [{len(known)}] partitions, and [{len(new)}] more would exceed the limit of "
             f"[{allowed}] (cluster.max_partitions_per_table). Partition by a coarser value, or drop old partitions"
         )
     # Retention frees shards only after the rollups have taken over their rows.
     extra = 0 if definition.rollup is None else limits.ROLLUP_EXTRA_SHARDS_MAX
-    check_shard_limit(state, len(new) * definition.shards, are_hidden=definition.is_staging, extra=extra)
+    if is_limited:
+        check_shard_limit(state, len(new) * definition.shards, are_hidden=definition.is_staging, extra=extra)
     partitions = [
         TableDefinition(
             name=definition.name,

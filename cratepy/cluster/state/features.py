@@ -12,6 +12,7 @@ from typing import Final
 from cratepy.cluster.metadata.segment_formats import has_format
 from cratepy.cluster.state.diff import StateDiff
 from cratepy.functions.analysis.analyzers import has_log_words
+from cratepy.model.catalog.names import AUDIT_LOG
 from cratepy.model.catalog.roles import has_agent_credentials
 from cratepy.model.catalog.rollup_history import stores_documents
 from cratepy.model.catalog.schema import has_missing_values
@@ -20,7 +21,7 @@ from cratepy.model.cluster.rollup_sources import has_new_history
 from cratepy.model.cluster.schema_shards import has_shard_limits
 from cratepy.model.cluster.state import ClusterState, TableState
 from cratepy.model.cluster.view_dependencies import has_materialized_views, list_materialized_views
-from cratepy.model.settings.cluster_settings import PROMOTED_ATTRIBUTES
+from cratepy.model.settings.cluster_settings import AUDIT_ENABLED, PROMOTED_ATTRIBUTES
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.records import dataclass
 
@@ -142,6 +143,11 @@ FEATURES: Final = (
         "promoted attributes of resources",
         lambda state: bool(state.setting(PROMOTED_ATTRIBUTES)),
         marks_log=False,
+    ),
+    StateFeature(
+        Capability.AUDIT_LOG,
+        "the audit log",
+        lambda state: state.setting(AUDIT_ENABLED) is True or state.table(AUDIT_LOG) is not None,
     ),
 )
 

@@ -32,6 +32,7 @@ from cratepy.model.cluster.state import ClusterState, NodeInfo
 from cratepy.model.cluster.table_health import table_health, tolerated_node_failures, wanted_replicas
 from cratepy.model.cluster.view_dependencies import find_locked_out_rollups, list_ownerless_views
 from cratepy.model.cluster.watermarks import levels_reached
+from cratepy.model.settings.cluster_settings import AUDIT_ENABLED
 from cratepy.records import dataclass
 
 LOW, MEDIUM, HIGH = 1, 2, 3
@@ -353,6 +354,13 @@ def _check_segment_builds(view: SystemView) -> Iterator[Check]:
         yield _report(119, HIGH, rule, sorted(failing))
 
 
+def _check_audit_log(view: SystemView) -> Iterator[Check]:
+    """Yield the check that all nodes keep the audit log complete, if it is on or has a problem."""
+    if (problems := view.local.audit_problems()) or view.whole_state.setting(AUDIT_ENABLED):
+        rule = "Every node should write its entries to the audit log; see sys.background_tasks and the node's log."
+        yield _report(122, HIGH, rule, problems)
+
+
 def _report(check_id: int, severity: int, rule: str, failing: Sequence[str]) -> Check:
     """Build a check with the description ``rule`` that fails, and lists what is in ``failing``, if that has any."""
     return Check(check_id, severity, f"{rule} Affected: {_list_names(failing)}." if failing else rule, not failing)
@@ -384,7 +392,7 @@ def _cluster_check_rows(view: SystemView) -> Iterator[Row]:
     redundancy = redundancy_checks(view.whole_state, view.state, view.local.missing_nodes())
     background = background_checks(view.whole_state, view.state, view.context.now_ms)
     by_access = (*_check_stored_settings(view), *_check_segment_builds(view), *_check_retention_losses(view))
-    for check in (*cluster_checks(view.state), *redundancy, *background, *by_access):
+    for check in (*cluster_checks(view.state), *redundancy, *background, *by_access, *_check_audit_log(view)):
         yield {
             "id": check.id,
             "severity": check.severity,

@@ -29,6 +29,9 @@ class RelationName(msgspec.Struct, frozen=True, gc=False, order=True):
         return f"{self.schema}.{self.name}"
 
 
+#: The one stored table of ``sys``. No statement of any version can create a relation there.
+AUDIT_LOG: Final = RelationName("sys", "audit_log")
+
 _FORBIDDEN: Final = frozenset('\\/*?"<>| ,#')
 _SUBSCRIPT: Final = re.compile(r"\['.*'\]|\[\d+\]", re.DOTALL)
 

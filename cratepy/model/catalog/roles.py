@@ -19,7 +19,7 @@ import msgspec
 
 from cratepy.errors import MissingPrivilege, RelationUnknown, RoleUnknown, SchemaUnknown
 from cratepy.model.catalog.named_tokens import NamedToken
-from cratepy.model.catalog.names import SUPERUSER, RelationName
+from cratepy.model.catalog.names import AUDIT_LOG, SUPERUSER, RelationName
 from cratepy.model.catalog.schema import SettingValue
 from cratepy.model.catalog.temporary_schemas import belongs_to, is_temporary
 
@@ -183,12 +183,15 @@ class Access:
         """Return True if the user has the permission on the relation, on the schema, or (without names) the cluster.
 
         The superuser has all permissions, and everyone may read the schemas in ``OPEN_SCHEMAS``. In a temporary schema
-        its own user has all permissions except AL, and other users have none.
+        its own user has all permissions except AL, and other users have none. Other users than the superuser can only
+        read the audit log, and only with a grant on that table itself.
         """
         if self.is_superuser or (permission == "DQL" and schema in OPEN_SCHEMAS):
             return True
         if is_temporary(schema):
             return permission != "AL" and belongs_to(schema, self.user)
+        if relation == AUDIT_LOG.name and schema == AUDIT_LOG.schema:
+            return permission == "DQL" and self._resolve(self.user, ("DQL",), schema, relation, levels=1) is True
         return self._decide(permission, schema, relation) is True
 
     def is_denied(self, permission: Permission, schema: str = "", relation: str = "") -> bool:
@@ -250,8 +253,8 @@ class Access:
             return
         if schema and not self.sees(schema, relation):
             if relation and self.sees(schema):
-                raise RelationUnknown(f"Relation '{RelationName(schema, relation)}' unknown")
-            raise SchemaUnknown(f"Schema '{schema}' unknown")
+                raise RelationUnknown(f"Relation '{RelationName(schema, relation)}' unknown").as_refusal()
+            raise SchemaUnknown(f"Schema '{schema}' unknown").as_refusal()
         if permission == "INSERT" and not self.may("DML", schema, relation):
             permission = "DML"  # Clients know CrateDB's message.
         raise MissingPrivilege(f"Missing '{permission}' privilege for user '{self.user}'")
@@ -283,11 +286,14 @@ class Access:
         """Return True if the user is granted the permission, False if denied, and None if nothing applies."""
         return self._resolve(self.user, _INSERTING if permission == "INSERT" else (permission,), schema, relation)
 
-    def _resolve(self, name: str, permissions: tuple[Permission, ...], schema: str, relation: str) -> bool | None:
+    def _resolve(
+        self, name: str, permissions: tuple[Permission, ...], schema: str, relation: str, *, levels: int = 3
+    ) -> bool | None:
         """Return True if the named role is granted one of the permissions, False if denied, and None if neither.
 
         The role's own most specific privilege decides: on the relation, then the schema, then the cluster. Without one,
-        the roles that are granted to it decide, and among them a denial wins.
+        the roles that are granted to it decide, and among them a denial wins. Only the first ``levels`` of those three
+        objects count.
         """
         role = self._roles.get(name)
         if role is None:
@@ -295,12 +301,12 @@ class Access:
         known = self._privileges_by_role.get(name)
         if known is None:
             known = self._privileges_by_role[name] = {p.key: not p.is_denied for p in role.privileges}
-        for on in ((schema, relation), (schema, ""), ("", "")):
+        for on in ((schema, relation), (schema, ""), ("", ""))[:levels]:
             if answers := [known[key] for permission in permissions if (key := (permission, *on)) in known]:
                 return all(answers)
         found: bool | None = None
         for granted in role.granted:
-            answer = self._resolve(granted.name, permissions, schema, relation)
+            answer = self._resolve(granted.name, permissions, schema, relation, levels=levels)
             if answer is False:
                 return False
             found = found or answer

@@ -18,7 +18,7 @@ from cratepy.model.catalog.expiry import Seal, TableExpiry
 from cratepy.model.catalog.full_text import AnalyzerDefinition, IndexDefinition, subcolumn_path
 from cratepy.model.catalog.materialized_views import MaterializedView, ViewSource
 from cratepy.model.catalog.mirrors import FormerIdentity, MirrorSource, Resize
-from cratepy.model.catalog.names import RelationName
+from cratepy.model.catalog.names import AUDIT_LOG, RelationName
 from cratepy.model.catalog.rollups import RollupProgress
 from cratepy.model.catalog.temporary_schemas import is_temporary
 from cratepy.types.data_types import BIGINT, OBJECT, REAL, TEXT, VARCHAR, DataType, TypeKind, innermost, with_element
@@ -263,8 +263,8 @@ class TableDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_
 
     @property
     def is_permanent(self) -> bool:
-        """True for a visible, non-temporary table, which snapshots and publications of all tables include."""
-        return self.is_relation and not is_temporary(self.name.schema)
+        """True for a visible, non-temporary table of users, which snapshots and publications of all tables include."""
+        return self.is_relation and not is_temporary(self.name.schema) and self.name != AUDIT_LOG
 
     @property
     def rollup(self) -> RollupProgress | None:

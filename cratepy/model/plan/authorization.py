@@ -38,6 +38,7 @@ from cratepy.model.cluster.view_dependencies import (
     find_protected_views,
 )
 from cratepy.model.plan import plans
+from cratepy.model.settings.cluster_settings import AUDIT_SETTINGS
 
 #: The permissions that expose a table's rows. DML does so through RETURNING.
 _ROW_PERMISSIONS: Final[tuple[Permission, ...]] = ("DQL", "DML")
@@ -205,7 +206,11 @@ def authorize_command(command: commands.Command, state: ClusterState, access: Ac
                 access.require("AL")
         case commands.BeginRestore():
             _authorize_restore(command, state, access)
-        case commands.SetClusterSettings() | commands.CreateRole() | commands.DropRole() | commands.GrantRoles():
+        case commands.SetClusterSettings():
+            access.require("AL")
+            if not AUDIT_SETTINGS.isdisjoint(command.settings):
+                raise MissingPrivilege(f"Only '{SUPERUSER}' may change the settings of the audit log")
+        case commands.CreateRole() | commands.DropRole() | commands.GrantRoles():
             access.require("AL")
         case commands.AlterRole():
             if command.name != access.user:

@@ -842,6 +842,8 @@ class CompiledStatement(msgspec.Struct, frozen=True, kw_only=True):
     sees_blob_parts: bool = False
     #: True if an ingest endpoint has written the statement.
     is_ingest: bool = False
+    #: True if the statement writes rows of the audit log, which is then recorded there.
+    changes_audit_log: bool = False
     #: Notices that are sent with every result.
     notices: tuple[str, ...] = ()
     #: The access paths that the compiler took or declined. Each execution starts with a copy.
@@ -897,6 +899,8 @@ class StatementContext(msgspec.Struct, frozen=True, kw_only=True):
     memory_bytes_max: int | None = None
     #: True for the refresh of a materialized view, which gives way to the statements of clients.
     is_background: bool = False
+    #: See :class:`CompiledStatement`.
+    changes_audit_log: bool = False
     #: The access paths that the statement took or declined. All copies of the context on one node share them.
     path_notes: PathNotes = {}
 

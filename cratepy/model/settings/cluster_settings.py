@@ -20,6 +20,10 @@ TIME_AHEAD: Final = "ingest.max_time_ahead"
 RECOGNIZE_RETRIES: Final = "ingest.recognize_retries"
 SCHEMA_ORDER: Final = "promql.schema_order"
 PROMOTED_ATTRIBUTES: Final = "promql.promote_resource_attributes"
+AUDIT_ENABLED: Final = "audit.enabled"
+AUDIT_SLOW_THRESHOLD: Final = "audit.slow_statement_threshold"
+#: Only the superuser may change these, and they are always persistent.
+AUDIT_SETTINGS: Final = frozenset({AUDIT_ENABLED, AUDIT_SLOW_THRESHOLD})
 STATS_ENABLED: Final = "stats.enabled"
 JOBS_LOG_SIZE: Final = "stats.jobs_log_size"
 JOBS_LOG_EXPIRATION: Final = "stats.jobs_log_expiration"
@@ -38,6 +42,16 @@ _declare: Final = partial(Setting, SettingScope.CLUSTER)
 _declare_without_effect: Final = partial(_declare, has_effect=False)
 
 _DECLARATIONS: Final = (
+    _declare(
+        AUDIT_ENABLED, "boolean", "false",
+        "Whether logins, refusals, changes and slow statements are kept in sys.audit_log. Only the superuser can "
+        "change it, and it is always persistent.",
+    ),
+    _declare(
+        AUDIT_SLOW_THRESHOLD, "time", "10s",
+        "The duration from which the audit log keeps any statement. 0 keeps none for being slow. Only the superuser "
+        "can change it, and it is always persistent.", minimum=0,
+    ),
     _declare(
         "cluster.auto_shrink_voting_configuration", "boolean", "true",
         "Whether nodes that leave lose their vote, as long as three voters remain.",

@@ -72,6 +72,7 @@ class Capability(IntEnum):
     LOG_FILES = 14  # Reads files of lines, and keeps ``ColumnDefinition.source_key`` in the cluster state.
     COLD_PARTITIONS = 14  # Serves partitions from repositories, and moves them there and back.
     LEVEL_14_FUNCTIONS = 14  # Has the built-in functions that are in none of the lists in ``functions/``.
+    AUDIT_LOG = 15  # Records its part of the audit log, and keeps users from changing that table.
 
 
 #: The protocol level of this node.

@@ -59,6 +59,7 @@ async def handle_blob_request(
             status = await (blob.put(request.body) if request.method == "PUT" else blob.delete())
             await services.execution.refresh_best_effort([found.uuid])
     except CrateError as error:
+        session.audit_refusal(f"{request.method} {request.path}", error)
         status, body = error.http_status, error.message.encode()
     finally:
         session.finish()

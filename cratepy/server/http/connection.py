@@ -20,6 +20,7 @@ from cratepy.errors import (
     BodyTooLarge,
     CircuitBreaking,
     CrateError,
+    MissingPrivilege,
     SessionLost,
     TooManyRequests,
     Unauthorized,
@@ -333,7 +334,7 @@ class HttpConnection:
                 return False
             return await self._handle_sql(request, user, extra)
         if request.path == "/metrics" and request.method in ("GET", "HEAD"):
-            await self._handle_metrics(user, extra, is_head=request.method == "HEAD")
+            await self._handle_metrics(request, user, extra)
         else:
             self._handle_page(request, extra)
         return request.is_kept_alive
@@ -366,11 +367,15 @@ class HttpConnection:
 
     # --- pages -------------------------------------------------------------------------------------------------------
 
-    async def _handle_metrics(self, user: str, extra: str, *, is_head: bool) -> None:
+    async def _handle_metrics(self, request: Request, user: str, extra: str) -> None:
         """Answer ``/metrics`` with the node's metrics, or with 403 if the user lacks DQL on ``sys.nodes``."""
-        status, body = 403, b"/metrics needs DQL on sys.nodes\n"
+        is_head = request.method == "HEAD"
         if Access(self._services.cluster.state.roles, user).may("DQL", "sys", "nodes"):
             status, body = 200, await trio.to_thread.run_sync(self._settings.metrics, user)
+        else:
+            refusal = MissingPrivilege("/metrics needs DQL on sys.nodes")
+            self._login.audit_refusal(request, refusal)
+            status, body = 403, f"{refusal.message}\n".encode()
         # This reply never waits for memory, because it is how an operator learns that there is none.
         self._client.write(
             replies.reply(

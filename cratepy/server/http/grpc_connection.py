@@ -138,7 +138,7 @@ class GrpcConnection:
         self._authenticator = authenticator
         self._open_connections = open_connections
         self._requests = services.client_memory.requests
-        self._login = HttpLogin(client, services, authenticator, on_login)
+        self._login = HttpLogin(client, services, authenticator, on_login, protocol="grpc")
         self._sessions = AgentSessions(services, client)
         self._http2 = Http2Server()
         #: The calls that still hold a request, including those that are being cancelled.

@@ -9,11 +9,12 @@ import base64
 import binascii
 from collections.abc import Callable, Mapping
 
-from cratepy.errors import NotJoined, Unauthorized
+from cratepy.errors import CrateError, NotJoined, Unauthorized
 from cratepy.model.catalog.named_tokens import NamedToken
 from cratepy.model.catalog.roles import Role, find_role_id
 from cratepy.model.token_secrets import TOKEN_PREFIX
-from cratepy.protocols.http.requests import browser_host
+from cratepy.protocols.http.requests import Request, browser_host
+from cratepy.server.audit.entries import Actor
 from cratepy.server.auth.authentication import Authenticator
 from cratepy.server.auth.host_based import Client
 from cratepy.server.auth.logins import Login
@@ -31,7 +32,12 @@ class HttpLogin:
         services: SessionServices,
         authenticator: Authenticator,
         on_login: Callable[[], None],
+        *,
+        protocol: str = "http",
     ) -> None:
+        self._protocol = protocol
+        #: The user that the latest request has claimed to be, as far as that is known.
+        self._claimed_user = ""
         self._client = client
         self._services = services
         self._authenticator = authenticator
@@ -72,15 +78,43 @@ class HttpLogin:
         admitted, now = self._admitted, self._services.clock.monotonic()
         if admitted is None or admitted[0] != claim or admitted[1] is not roles or now >= admitted[3]:
             self._admitted = None
-            login = await self._log_in(*claim)
-            current = self._services.cluster.state.roles
-            if (identity := (login.user, find_role_id(current, login.user))) != self._counted_user:
-                self.close()
-                self._services.sessions.add_connection(current, login.user)
-                self._counted_user = identity
+            login = await self._admit(*claim)
             self._admitted = admitted = claim, roles, login, now + login.valid_s
             self._on_login()
         return admitted[2].user
+
+    async def _admit(self, header: str | None, host: str) -> Login:
+        """Authenticate the client, count the connection for its user, and record the outcome in the audit log."""
+        services, client = self._services, self._client
+        self._claimed_user = ""
+        try:
+            login = await self._log_in(header, host)
+            self._claimed_user, current = login.user, services.cluster.state.roles
+            if (identity := (login.user, find_role_id(current, login.user))) != self._counted_user:
+                self.close()
+                services.sessions.add_connection(current, login.user)
+                self._counted_user = identity
+        except CrateError as error:
+            # A request without credentials is only a password prompt.
+            if header is not None or client.certified_name is not None:
+                services.audit.record_failed_login(
+                    self._claimed_user, error, address=client.peer_address, protocol=self._protocol
+                )
+            raise
+        if services.audit.is_enabled:
+            services.audit.record_login(self._describe(login))
+        return login
+
+    def _describe(self, login: Login) -> Actor:
+        token = None if login.token is None else login.token.name
+        address = self._client.peer_address or None
+        return Actor(username=login.user, login_user=login.user, address=address, protocol=self._protocol, token=token)
+
+    def audit_refusal(self, request: Request, error: CrateError) -> None:
+        """Record the error of the last authenticated request in the audit log, if it is a refusal."""
+        if self._admitted is not None:
+            actor = self._describe(self._admitted[2])
+            self._services.audit.record_refusal(actor, f"{request.method} {request.path}", error)
 
     async def _log_in(self, header: str | None, host: str) -> Login:
         """Authenticate the client by its Authorization header.
@@ -102,6 +136,7 @@ class HttpLogin:
         name, password = self._parse_credentials(header)
         if header is None and client.certified_name is not None:
             name = client.certified_name
+        self._claimed_user = name
         claim = Client(
             user=name,
             address=client.peer_address,

@@ -95,6 +95,7 @@ async def serve(
     except Exception as raised:  # a bug must end only its request, not the server
         error, status = _read_failure(raised, request)
         drop_tracebacks(raised)
+        session.audit_refusal(f"{request.method} {request.path}", error)
         reply = _describe_failure(endpoint, request, error, status)
         if endpoint.protocol is not None and (call.outcome is None or not call.outcome.is_complete):
             count_failure(counts, endpoint.protocol, error, status=reply.status, call=call)
@@ -105,6 +106,8 @@ async def serve(
         raise
     if endpoint.protocol is not None and call.outcome is not None and call.outcome.is_complete:
         count_rows(counts, endpoint.protocol, call.outcome, call)
+        for refused in call.outcome.refusals.values():
+            session.audit_refusal(f"{request.method} {request.path}", refused.error)
     if reply.is_broken:
         await trio.sleep(limits.INGEST_RETRY_AFTER_S)  # The sender reads no Retry-After, and would not wait.
     return reply

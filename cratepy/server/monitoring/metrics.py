@@ -32,7 +32,7 @@ from cratepy.model.settings.access_paths import AccessPath
 from cratepy.server.client_memory import ClientMemory
 from cratepy.server.monitoring.background_metrics import collect_background_metrics
 from cratepy.server.monitoring.cold_metrics import collect_cold_metrics
-from cratepy.server.monitoring.statement_log_metrics import collect_jobs_log_metrics
+from cratepy.server.monitoring.statement_log_metrics import collect_audit_metrics, collect_jobs_log_metrics
 from cratepy.server.monitoring.task_metrics import collect_task_metrics
 from cratepy.server.statement_services import StatementServices, engine_memory_bytes
 from cratepy.storage.shard_stats import SHARD_METRICS
@@ -139,6 +139,7 @@ class Metrics:
         yield from collect_task_metrics(self._cluster.tasks.list_statuses())
         yield from collect_background_metrics(self._cluster.state, self._services.for_sessions.clock.wall_ms())
         yield from collect_cold_metrics(self._cluster.state, self._services.store.cold)
+        yield from collect_audit_metrics(self._services.for_sessions.audit)
         yield from collect_jobs_log_metrics(self._services.execution.jobs.log)
         yield from self._collect_ingest_counters(user)
 

@@ -85,9 +85,16 @@ class PostgresServer(ClientListener):
             return None
         if self._is_full_for(client):
             raise TooManyRequests("sorry, too many clients already")
-        login = await authenticate(client, decoder, message, self._services, self._authenticator, tls)
-        decoder.message_bytes_max = limits.PG_MESSAGE_BYTES_MAX
-        session = open_session(message, self._services, login, client)
+        audit = self._services.audit
+        try:
+            login = await authenticate(client, decoder, message, self._services, self._authenticator, tls)
+            decoder.message_bytes_max = limits.PG_MESSAGE_BYTES_MAX
+            session = open_session(message, self._services, login, client)
+        except CrateError as error:
+            user = message.parameters.get("user", "")
+            audit.record_failed_login(user, error, address=client.peer_address, protocol="psql")
+            raise
+        audit.record_login(session.actor)
         try:
             key = self._new_key()
             session.backend_pid, session.backend_secret = key.process_id, key.secret

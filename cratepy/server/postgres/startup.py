@@ -13,6 +13,7 @@ from cratepy import CRATEDB_VERSION, POSTGRES_VERSION, limits
 from cratepy.errors import CrateError, NotJoined, ProtocolViolation, Unauthorized
 from cratepy.model.catalog.names import CATALOG_NAME, SUPERUSER, quoted_name
 from cratepy.model.catalog.passwords import MECHANISM
+from cratepy.model.masking import mask_secrets
 from cratepy.model.settings.session_settings import TIME_ZONE
 from cratepy.protocols.postgres import encoder
 from cratepy.protocols.postgres.decoder import FrontendDecoder
@@ -195,7 +196,7 @@ def _apply_options(options: str, settings: SessionSettings) -> None:
     while position < len(text):
         match = _OPTION.match(text, position)
         if match is None:
-            raise Unauthorized(f"{text[position:]} is not a recognized option")
+            raise Unauthorized(f"{mask_secrets(text[position:])} is not a recognized option")
         settings.set(match.group(1).replace("-", "_"), re.sub(r"\\(.)", r"\1", match.group(2)))
         position = match.end()
 

@@ -12,7 +12,7 @@ written since BEGIN. (CrateDB rejects ROLLBACK, which breaks most PostgreSQL dri
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, AbstractContextManager
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, nullcontext
 from dataclasses import field
 from typing import Any, Final, Protocol, TypeVar
 
@@ -21,7 +21,7 @@ import trio
 from msgspec.structs import replace
 
 from cratepy import limits
-from cratepy.clock import Clock
+from cratepy.clock import Clock, SystemClock
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import (
     CLIENT_DISCONNECTED,
@@ -52,6 +52,7 @@ from cratepy.model.catalog.roles import NO_LIMITS, Role, UserLimits, find_role_i
 from cratepy.model.catalog.schema import SettingValue
 from cratepy.model.catalog.temporary_schemas import belongs_to, temporary_schema
 from cratepy.model.masking import split_secrets
+from cratepy.model.plan.audit_events import find_audit_event
 from cratepy.model.plan.expressions import Expression
 from cratepy.model.plan.external import FileCall, FilesWanted, FileTable
 from cratepy.model.plan.parameter_columns import ParameterColumns
@@ -111,6 +112,8 @@ from cratepy.model.settings.session_settings import (
 from cratepy.model.token_secrets import TOKEN_PREFIX
 from cratepy.protocols.ingest.batches import FlatRows
 from cratepy.records import dataclass
+from cratepy.server.audit.entries import Actor
+from cratepy.server.audit.recorder import AuditRecorder
 from cratepy.server.auth.authentication import Authenticator
 from cratepy.server.auth.logins import admit_by_secret
 from cratepy.server.client_memory import ClientMemory, KeptMemory
@@ -285,6 +288,7 @@ class SessionServices:
     committed: UnrefreshedWrites = field(default_factory=UnrefreshedWrites)
     sessions: SessionRegistry = field(default_factory=SessionRegistry)
     client_memory: ClientMemory = field(default_factory=ClientMemory)
+    audit: AuditRecorder = field(default_factory=lambda: AuditRecorder(SystemClock()))
 
 
 def default_authenticator(services: SessionServices) -> Authenticator:
@@ -375,6 +379,29 @@ class Session:
             self.settings.reset_user_sql_settings()
         self.settings.keep_as_defaults()
         self.id = services.sessions.add(self)
+
+    @property
+    def serves_client(self) -> bool:
+        """True unless the session runs the server's own background work."""
+        return self.protocol in _CLIENT_PROTOCOLS or self.protocol == "blob"
+
+    @property
+    def actor(self) -> Actor:
+        """The session's client as the audit log describes it."""
+        is_postgres = self.protocol == "psql"
+        return Actor(
+            username=self.user,
+            login_user=self.login_user,
+            address=self.client_address or None,
+            protocol="psql" if is_postgres else "http",
+            token=None if self.token is None else self.token.name,
+            session_id=self.id if is_postgres else None,
+        )
+
+    def audit_refusal(self, text: str, error: CrateError, parameters: Sequence[Any] = ()) -> None:
+        """Record the error of a client's statement or request in the audit log, if it is a refusal."""
+        if error.is_refusal and self.services.audit.is_enabled and self.serves_client:
+            self.services.audit.record_refusal(self.actor, text, error, parameters)
 
     def set_authorization(self, user: str | None) -> None:
         """Run SET SESSION AUTHORIZATION.
@@ -491,7 +518,11 @@ class Session:
                 ) from None
             context, timeout_s = self._make_unplanned_context(text), self.settings.statement_timeout_s
             self.running_job_id = context.job_id
-            table = await self.services.execution.describe_files(wanted.call, context, timeout_s=timeout_s)
+            try:
+                table = await self.services.execution.describe_files(wanted.call, context, timeout_s=timeout_s)
+            except CrateError as error:
+                self.audit_refusal(text, error)
+                raise
             self.finish()
             files = {**files, wanted.call: table}
             return await self.compile(text, parameter_types, origin=origin, files=files, search_texts=search_texts)
@@ -576,7 +607,8 @@ class Session:
         return pieces
 
     def _log_compile_error(self, text: str, error: CrateError) -> None:
-        """Record a statement that failed to compile in ``sys.jobs_log``."""
+        """Record a statement that failed to compile in ``sys.jobs_log``, and a refused one in the audit log."""
+        self.audit_refusal(text, error)
         if not isinstance(error, JobKilled):  # A cancelled compilation is logged under its own job id.
             self.services.execution.log_compile_failure(self._make_unplanned_context(text), error)
 
@@ -608,6 +640,26 @@ class Session:
         If ``is_refreshed`` is set, the tables it reads are refreshed first, so that it sees all earlier writes of any
         client.
         """
+        if (recording := self._audit(compiled, parameters)) is not None:
+            with recording:
+                return await self._execute(compiled, parameters, is_refreshed=is_refreshed)
+        try:
+            return await self._execute(compiled, parameters, is_refreshed=is_refreshed)
+        except CrateError as error:
+            self.audit_refusal(compiled.text, error, parameters)
+            raise
+
+    def _audit(self, compiled: CompiledStatement, parameters: Sequence[Any]) -> AbstractContextManager[None] | None:
+        """Return a context manager that records a change in the audit log, or None for any other statement."""
+        audit = self.services.audit
+        # A command may be the one that switches the audit log on.
+        if (audit.is_enabled or type(compiled.plan) is CommandPlan) and self.serves_client:
+            if (event := find_audit_event(compiled)) is not None:
+                return audit.record_change(event, self.actor, compiled.text, parameters)
+        return None
+
+    async def _execute(self, compiled: CompiledStatement, parameters: Sequence[Any], *, is_refreshed: bool) -> Result:
+        """Run one statement as :meth:`execute` describes."""
         self.check_temporary_relations()
         plan_type = type(compiled.plan)
         if self.transaction_status == "E" and plan_type is not TransactionPlan:
@@ -779,13 +831,14 @@ class Session:
                     await trio.to_thread.run_sync(parameter_rows.decode_objects)
                 else:
                     parameter_rows.decode_objects()
-            return await self.services.execution.execute_bulk(
-                compiled,
-                context,
-                parameter_rows,
-                timeout_s=self.settings.statement_timeout_s,
-                stops_at_error=stops_at_error,
-            )
+            with self._audit(compiled, ()) or nullcontext():  # TRUNCATE can run this way.
+                return await self.services.execution.execute_bulk(
+                    compiled,
+                    context,
+                    parameter_rows,
+                    timeout_s=self.settings.statement_timeout_s,
+                    stops_at_error=stops_at_error,
+                )
         finally:
             self.finish()
             self._record_write(compiled.plan)  # Even after an error, some of the rows may have been written.
@@ -875,6 +928,7 @@ class Session:
             if compiled.reads_catalog
             else None,
             is_background=bool(self.maintained_uuid),
+            changes_audit_log=compiled.changes_audit_log,
             path_notes=compiled.path_notes.copy(),
             duration_ms_max=ceilings.statement_ms_max,
             memory_bytes_max=ceilings.statement_bytes_max,

@@ -17,7 +17,7 @@ from cratepy.model.catalog.cold_tier import ColdTier
 from cratepy.model.catalog.expiry import TableExpiry
 from cratepy.model.catalog.names import RelationName, check_relation_name
 from cratepy.model.catalog.roles import Access, Role
-from cratepy.model.catalog.schema import Partition, RestoreSource, TableDefinition
+from cratepy.model.catalog.schema import Partition, RestoreSource, SettingValue, TableDefinition
 from cratepy.model.cluster.commands import BeginRestore, RestoredTable
 from cratepy.model.cluster.partitions import PartitionValues, partition_columns, unknown_partition_error
 from cratepy.model.cluster.routing import key_text
@@ -25,6 +25,7 @@ from cratepy.model.cluster.snapshots import RunningRestore
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.authorization import authorize_command, authorize_restored_table
 from cratepy.model.plan.plans import ChosenTable, Renaming, RestoreSnapshotPlan
+from cratepy.model.settings.cluster_settings import AUDIT_SETTINGS
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.records import dataclass
 from cratepy.shards.snapshots.restored_owners import identify_owner, limit_owner, limit_view
@@ -146,11 +147,21 @@ def build_restore_command(
         roles=tuple(_without_dropped_tokens(state, one, is_of_this_cluster=is_of_this_cluster) for one in saved_roles),
         analyzers=contents.analyzers if "ANALYZERS" in plan.sections else (),
         objects=contents.objects if "UDFS" in plan.sections else (),
-        settings=contents.settings if plan.has_settings else {},
+        settings=_select_settings(contents.settings, state, access) if plan.has_settings else {},
         is_of_this_cluster=is_of_this_cluster,
     )
     authorize_command(command, state, access)
     return command
+
+
+def _select_settings(saved: Mapping[str, SettingValue], state: ClusterState, access: Access) -> dict[str, SettingValue]:
+    """Return the settings to restore. Only the superuser restores those of the audit log, and only unset ones."""
+    is_upgraded = all(node.protocol_level >= Capability.AUDIT_LOG for node in state.nodes.values())
+    return {
+        name: value
+        for name, value in saved.items()
+        if name not in AUDIT_SETTINGS or (access.is_superuser and is_upgraded and state.setting(name) is None)
+    }
 
 
 def _describe_cold_files(shards: Sequence[Manifest], repository: str, holder: str, now_ms: int) -> ColdTier:

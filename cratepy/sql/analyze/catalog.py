@@ -15,6 +15,7 @@ import msgspec
 from cratepy import limits
 from cratepy.caches import Cache, CacheName
 from cratepy.errors import (
+    CrateError,
     NoTemporarySchema,
     OperationOnInaccessibleRelation,
     RelationUnknown,
@@ -316,14 +317,20 @@ class CatalogView:
             return found
         if parts == ("only",):
             raise UnsupportedFeature("ONLY in a definition is not supported before a name without a schema or an alias")
+        error = self._describe_unknown(parts)
+        is_hidden = any(self._find_exact(name) is not None for name in self.candidates(parts))
+        raise error.as_refusal() if is_hidden else error
+
+    def _describe_unknown(self, parts: tuple[str, ...]) -> CrateError:
+        """Return the error for a relation that does not exist, which is the same for one that is hidden."""
         schema, name = split_name(parts)
         if not self.access.is_superuser and not self.access.sees(schema or self.current_schema):
-            raise SchemaUnknown(f"Schema '{schema or self.current_schema}' unknown")
+            return SchemaUnknown(f"Schema '{schema or self.current_schema}' unknown")
         if schema is None:
-            raise RelationUnknown(f"Relation '{name}' unknown{self._suggestion(self._effective_search_path(), name)}")
+            return RelationUnknown(f"Relation '{name}' unknown{self._suggestion(self._effective_search_path(), name)}")
         if schema not in self._index.schemas:
-            raise SchemaUnknown(f"Schema '{schema}' unknown")
-        raise RelationUnknown(f"Relation '{schema}.{name}' unknown{self._suggestion((schema,), name)}")
+            return SchemaUnknown(f"Schema '{schema}' unknown")
+        return RelationUnknown(f"Relation '{schema}.{name}' unknown{self._suggestion((schema,), name)}")
 
     def table(self, parts: tuple[str, ...], operation: str, *, is_local: bool = False) -> TableDefinition:
         """Return the user table with this name, after checking privileges and table blocks for the operation.

@@ -8,6 +8,8 @@ from __future__ import annotations
 
 from typing import Final
 
+import msgspec
+
 from cratepy import limits
 from cratepy.errors import CrateError, SQLParseError, StatementTooComplex, UnsupportedFeature
 from cratepy.functions.registry import declaration_of
@@ -22,6 +24,7 @@ from cratepy.sql.analyze.catalog import CatalogView, SystemTable
 from cratepy.sql.analyze.context import Context, Fold
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.query.scope import Scope, TableSource
+from cratepy.sql.parse import tree
 from cratepy.sql.parse.grammar.expressions import parse_expression
 from cratepy.sql.parse.tokens import tokenize_statements
 from cratepy.sql.session_view import SessionView
@@ -83,11 +86,19 @@ def _analyze(text: str, catalog: CatalogView, fold: Fold) -> tuple[Expression, T
             raise cursors[0].error()
         if cursors[0].parameters:
             raise SQLParseError("A filter cannot have parameters")
-        expression = analyzer.analyze(node)
-        if analyzer.applies:
+        if _has_query(node):
             raise UnsupportedFeature("A filter cannot have subqueries")
+        expression = analyzer.analyze(node)
         if expression.type not in (BOOLEAN, UNDEFINED):
             raise SQLParseError(f"A filter must result in a boolean, not in {expression.type.name}")
         return fold([expression])[0], source
     except RecursionError:
         raise StatementTooComplex("The filter is nested too deeply") from None
+
+
+def _has_query(node: object) -> bool:
+    """Return True if a syntax tree contains a query. Analyzing one could already read files."""
+    if isinstance(node, tree.Query):
+        return True
+    parts = msgspec.structs.astuple(node) if isinstance(node, msgspec.Struct) else node
+    return isinstance(parts, tuple) and any(map(_has_query, parts))

@@ -28,6 +28,7 @@ from cratepy.model.plan.plans import (
     TransactionPlan,
 )
 from cratepy.model.settings.cluster_settings import (
+    AUDIT_SETTINGS,
     JOBS_LOG_FILTER,
     JOBS_LOG_PERSISTENT_FILTER,
     PROMOTED_ATTRIBUTES,
@@ -172,6 +173,8 @@ def _set_global(context: Context, node: statement_tree.SetStatement) -> SetClust
     if settings.get(PROMOTED_ATTRIBUTES) is not None:
         context.require(Capability.PROMOTED_ATTRIBUTES, f"The cluster setting {PROMOTED_ATTRIBUTES}")
     for name, value in settings.items():
+        if value is not None and name in AUDIT_SETTINGS:
+            context.require(Capability.AUDIT_LOG, f"The cluster setting {name}")
         if value is not None and name in (JOBS_LOG_FILTER, JOBS_LOG_PERSISTENT_FILTER):
             check_job_filter(context, name, str(value))
         if value is not None and name.startswith((SHARDS_PER_SCHEMA, SHARDS_OF_SCHEMA, TIME_AHEAD, SCHEMA_ORDER)):

@@ -8,6 +8,7 @@ from typing import Any, Final, assert_never
 
 from cratepy import limits
 from cratepy.errors import InvalidSnapshotName, RepositoryUnknown, SQLParseError
+from cratepy.model.catalog.names import AUDIT_LOG
 from cratepy.model.catalog.retention import parse_age_ms
 from cratepy.model.cluster.commands import AlterSnapshotPolicy, Command, CreateSnapshotPolicy, DropSnapshotPolicy
 from cratepy.model.cluster.snapshot_policies import PolicyOptions, PolicyTable, SnapshotPolicy
@@ -71,7 +72,7 @@ def _create(context: Context, node: statement_tree.CreateSnapshotPolicyNode) -> 
 
 def _resolve_table(context: Context, reference: statement_tree.TableReference, options: PolicyOptions) -> PolicyTable:
     table = context.catalog.table(reference.name, "CREATE SNAPSHOT")
-    if not table.is_permanent:
+    if not table.is_permanent and table.name != AUDIT_LOG:
         raise SQLParseError(f"A snapshot policy cannot save the temporary table '{table.name.name}'")
     if not reference.partition:
         return PolicyTable(table.name)

@@ -13,7 +13,7 @@ from cratepy.errors import (
     UnsupportedFeature,
 )
 from cratepy.model.catalog.materialized_views import MaterializedView, SourceReference, ViewSource
-from cratepy.model.catalog.names import SYSTEM_SCHEMAS, RelationName, check_relation_name
+from cratepy.model.catalog.names import AUDIT_LOG, SYSTEM_SCHEMAS, RelationName, check_relation_name
 from cratepy.model.catalog.retention import PERIOD
 from cratepy.model.catalog.rollups import RollupProgress
 from cratepy.model.catalog.schema import SettingValue, TableDefinition
@@ -132,6 +132,9 @@ def _choose_maintenance(context: Context, table: TableDefinition) -> TableDefini
     """Return the view's table as a rollup if its query allows that, and tell the client which it is."""
     assert table.materialized is not None
     try:
+        if (audit_log := context.catalog.state.table(AUDIT_LOG)) and audit_log.definition.uuid in context.tables:
+            # A rollup takes part in its source's retention, and could hold that up or seal the table.
+            raise NotIncremental("it reads the audit log")
         rollup = analyze_rollup(table, context.catalog.state, context.fold)
         is_plain = rollup.bucketing.is_plain and rollup.join is None
         if not is_plain and not context.all_nodes_have(Capability.MORE_ROLLUPS):

@@ -1,0 +1,190 @@
+"""Tests who can read and change the audit log, and what it records of statements."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import AsyncIterator, Callable
+from typing import get_args
+
+import trio
+
+from cratepy import limits
+from cratepy.errors import RequestTimeout
+from cratepy.model.catalog.names import AUDIT_LOG
+from cratepy.model.plan import plans
+from cratepy.model.plan.audit_events import EVENTS_BY_PLAN
+from tests.privileges.node import LocalNode, start_node
+from tests.privileges.test_identities import ONE_SHARD, STORE, WAIT, in_trio
+
+SETUP = (
+    STORE,
+    "CREATE USER admin; GRANT ALL TO admin; GRANT FILES TO admin; GRANT ALL ON SCHEMA sys TO admin; CREATE USER ann",
+    f"CREATE TABLE audit_log (a INT) {ONE_SHARD}; INSERT INTO audit_log VALUES (1)",
+    f"SET GLOBAL audit.enabled = false; CREATE SNAPSHOT store.before ALL {WAIT}",
+)
+LOG = "sys.audit_log"
+FORBIDDEN = (
+    f"INSERT INTO {LOG} (id, ts) VALUES ('forged', now())",
+    f"INSERT INTO {LOG} (id, ts) SELECT id, ts FROM {LOG} ON CONFLICT (id, week) DO UPDATE SET stmt = ''",
+    f"UPDATE {LOG} SET stmt = ''",
+    f"UPDATE {LOG} SET id = id || 'x'",
+    f"DELETE FROM {LOG}",
+    f"WITH gone AS (DELETE FROM {LOG} RETURNING id) SELECT * FROM gone",
+    f"MERGE INTO {LOG} l USING (SELECT 1 AS a) s ON true WHEN MATCHED THEN DELETE",
+    f"TRUNCATE {LOG}",
+    f"COPY {LOG} FROM '$DIR/rows.json'",
+    f"COPY {LOG} (id) FROM STDIN",
+    f"ALTER TABLE {LOG} SET (\"retention.period\" = '1 second')",
+    f'ALTER TABLE {LOG} SET ("blocks.write" = true)',
+    f"ALTER TABLE {LOG} CLOSE",
+    f"ALTER TABLE {LOG} DROP COLUMN stmt",
+    f"ALTER TABLE {LOG} ADD CONSTRAINT nothing CHECK (false)",
+    f"ALTER TABLE {LOG} RENAME TO other",
+    f"ALTER TABLE {LOG} PARTITION (week = 0) MOVE TO REPOSITORY store",
+    f"ALTER CLUSTER SWAP TABLE audit_log TO {LOG}",
+    f"ALTER CLUSTER SWAP TABLE {LOG} TO audit_log WITH (drop_source = true)",
+    f"DROP TABLE {LOG}",
+    "DROP SCHEMA sys CASCADE",
+    f"CREATE TABLE IF NOT EXISTS {LOG} (a INT)",
+    f"CREATE OR REPLACE VIEW {LOG} AS SELECT 1",
+    f"CREATE PUBLICATION p FOR TABLE {LOG}",
+    f"CREATE SNAPSHOT store.taken TABLE {LOG}",
+    f"RESTORE SNAPSHOT store.log TABLE {LOG} PARTITION (week = 0)",
+    "RESTORE SNAPSHOT store.log ALL WITH (schema_rename_pattern = 'sys', schema_rename_replacement = 'doc2')",
+    "RESTORE SNAPSHOT store.before TABLES WITH (schema_rename_pattern = 'doc', schema_rename_replacement = 'sys')",
+    f"GRANT DML ON TABLE {LOG} TO admin",
+    "SET GLOBAL audit.enabled = false",
+    "SET GLOBAL PERSISTENT audit = {slow_statement_threshold = 0}",
+    "RESET GLOBAL audit",
+)
+
+
+@contextlib.asynccontextmanager
+async def start_audited() -> AsyncIterator[LocalNode]:
+    """Start a node whose audit log was switched on after ``SETUP``."""
+    async with start_node(SETUP) as node, trio.open_nursery() as nursery:
+        await nursery.start(node.services.audit.run)
+        assert "ERROR" in await node.attempt(f"CREATE TABLE {LOG} (a INT)", "admin")
+        await node.run("SET GLOBAL audit.enabled = true")
+        yield node
+        nursery.cancel_scope.cancel()
+
+
+async def wait_until(condition: Callable[[], object]) -> None:
+    for _ in range(3000):
+        if condition():
+            return
+        await trio.sleep(0.02)
+    raise AssertionError("the condition does not come true")
+
+
+async def read(node: LocalNode, columns: str, condition: str = "true") -> list[tuple]:
+    await wait_until(lambda: not node.services.for_sessions.audit.queue)
+    return await node.run(f"REFRESH TABLE {LOG}; SELECT {columns} FROM {LOG} WHERE {condition} ORDER BY {columns}")
+
+
+def test_every_kind_of_plan_has_an_event_or_is_known_to_need_none():
+    others = {kind.__name__.removesuffix("Plan") for kind in get_args(plans.Plan) if kind not in EVENTS_BY_PLAN}
+    assert others == {
+        *("Command", "Script", "Execute", "Prepare", "CopyStream"),  # Their commands or statements decide.
+        *("Insert", "Update", "KeyUpdate", "Delete", "CopyFrom", "MultiStep", "RefreshView", "ChangeHistory"),
+        *("Query", "Explain", "Declare", "Fetch", "Close", "SessionCalls", "ReadPublication", "VerifySnapshot"),
+        *("Refresh", "Optimize", "Set", "Reset", "Show", "Transaction", "Deallocate", "NoOperation"),
+    }
+
+
+@in_trio
+async def test_an_administrator_with_every_grant_can_change_nothing_and_reads_only_with_a_grant_on_the_table():
+    async with start_audited() as node:
+        assert "unknown" in await node.attempt(f"SELECT * FROM {LOG}; GRANT DQL ON TABLE {LOG} TO admin", "admin")
+        await node.run(f"CREATE ROLE auditors; GRANT ALL ON TABLE {LOG} TO auditors; GRANT auditors TO admin")
+        before = await read(node, "id, stmt")
+        await node.run(f"CREATE SNAPSHOT store.log TABLE {LOG} {WAIT}")
+        definition = node.cluster.state.table(AUDIT_LOG).definition
+        assert [text for text in FORBIDDEN if "ERROR" not in await node.attempt(text, "admin")] == []
+        view = (
+            f"CREATE MATERIALIZED VIEW m {ONE_SHARD} AS SELECT date_trunc('day', ts) d, count(*) FROM {LOG} GROUP BY 1"
+        )
+        assert "is not incremental" in await node.attempt(view, "admin")
+        await node.run(f"CREATE VIEW v AS SELECT * FROM {LOG}; CREATE SNAPSHOT store.all_tables ALL {WAIT}", "admin")
+        assert "ERROR" in await node.attempt("DELETE FROM v", "admin")
+        assert await node.run(f"SELECT count(*) FROM {LOG} WHERE id = 'forged' OR stmt = ''", "admin") == [(0,)]
+        await node.run("RESTORE SNAPSHOT store.before METADATA; SET GLOBAL stats.enabled = false", "admin")
+        assert node.cluster.state.settings_persistent["audit.enabled"] is True
+        assert node.cluster.state.table(AUDIT_LOG).definition == definition
+        assert set(before) < set(await read(node, "id, stmt"))
+        assert await node.run("REFRESH TABLE audit_log; SELECT * FROM audit_log") == [(1,)]
+        assert len(await read(node, "stmt", "event = 'refusal' AND username = 'admin'")) >= len(FORBIDDEN) - 4
+        assert await read(node, "stmt", "stmt LIKE '%stats.enabled%'") == [("SET GLOBAL stats.enabled = false",)]
+
+
+@in_trio
+async def test_each_statement_gets_one_entry_with_its_outcome():
+    expected = [
+        ("privileges", "ALTER USER ann SET (password = '********')", False),
+        ("schema", "ALTER TABLE audit_log ADD COLUMN b INT DEFAULT 1 NOT NULL", False),
+        ("schema", "ALTER TABLE audit_log ADD CONSTRAINT big CHECK (a > 5)", True),
+        ("schema", "TRUNCATE audit_log", False),
+        ("administration", "DROP REPOSITORY store", False),
+        ("log_change", f"DELETE FROM {LOG} WHERE event = 'start'", False),
+        ("log_change", f"MERGE INTO {LOG} l USING (SELECT 1 AS a) s ON l.id = 'x' WHEN MATCHED THEN DELETE", False),
+        ("settings", "SET GLOBAL audit.slow_statement_threshold = '300ms'", False),
+        ("slow", "SELECT pg_sleep(0.3)", False),
+        ("settings", "RESET GLOBAL audit", False),
+    ]
+    async with start_audited() as node:
+        await read(node, "id")
+        for text in ("SELECT * FROM audit_log", "SELECT * FROM missing", "SET SESSION AUTHORIZATION crate"):
+            await node.attempt(text, "ann")
+        await node.attempt("SET SESSION AUTHORIZATION ann; DROP USER admin", "crate")
+        session = node.open_session("admin")
+        await session.execute_bulk(await session.compile("TRUNCATE audit_log"), [()])
+        await node.run("INSERT INTO audit_log VALUES (1)")
+        for _, text, _ in expected:
+            await node.attempt(text.replace("********", "hush"), "crate")
+        await node.run("DROP TABLE audit_log")
+        found = await read(node, "event, stmt, error IS NOT NULL", "username = 'crate'")
+        assert found == sorted([*expected, ("settings", "SET GLOBAL audit.enabled = true", False)])
+        assert await read(node, "event, login_user, stmt", "username <> 'crate'") == [
+            ("refusal", "ann", "SELECT * FROM audit_log"),
+            ("refusal", "ann", "SET SESSION AUTHORIZATION crate"),
+            ("refusal", "crate", "DROP USER admin"),
+            ("schema", "admin", "TRUNCATE audit_log"),
+        ]
+        assert await read(node, "event", "username IS NULL") == [("stop",)]
+
+
+@in_trio
+async def test_no_limit_of_an_administrator_stops_the_log_and_dropping_it_is_recorded():
+    async with start_audited() as node:
+        await read(node, "id")
+        small = "cluster.max_shards_per_node = 1, cluster.max_shards_per_schema = 0, memory.operation_limit = 1"
+        await node.run(f"SET GLOBAL {small}, cluster.max_partitions_per_table = 1", "admin")
+        await node.run(f"DROP TABLE {LOG}")
+        await wait_until(lambda: not node.services.for_sessions.audit.queue)
+        await node.run(f"RESET GLOBAL memory.operation_limit; INSERT INTO {LOG} (id, ts) VALUES ('old', 0)")
+        assert await read(node, "stmt", "event = 'schema'") == [(f"DROP TABLE {LOG}",)]
+
+
+def test_entries_outlast_failed_writes_once_each_and_a_loss_is_shown(monkeypatch):
+    for name, value in (("QUEUE_MAX", 4), ("RETRY_S", 0.02), ("WATCH_S", 0.02), ("STALLED_S", 0.0)):
+        monkeypatch.setattr(limits, f"AUDIT_{name}", value)
+
+    async def run():
+        async with start_audited() as node:
+            await read(node, "id")
+            writer, insert = node.services.audit, node.services.audit._insert
+
+            async def lose_reply(batch):
+                await insert(batch)
+                raise RequestTimeout("the reply was lost")
+
+            writer._insert = lose_reply
+            await node.run("; ".join(f"CREATE ROLE r{number}" for number in range(7)))
+            await wait_until(lambda: writer.problems.list_all() == ["n1 cannot write 4 entries and has lost 3 events"])
+            assert await node.run("SELECT passed FROM sys.checks WHERE id = 122") == [(False,)]
+            writer._insert = insert
+            found = await read(node, "event, occurrences", "event IN ('privileges', 'gap')")
+            assert found == [("gap", 3), *[("privileges", 1)] * 4]
+
+    trio.run(run)
