@@ -11,7 +11,7 @@ written since BEGIN. (CrateDB rejects ROLLBACK, which breaks most PostgreSQL dri
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Coroutine, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, nullcontext
 from dataclasses import field
 from typing import Any, Final, Protocol, TypeVar
@@ -632,31 +632,35 @@ class Session:
 
     # --- running -----------------------------------------------------------------------------------------------------
 
-    async def execute(
+    def execute(
         self, compiled: CompiledStatement, parameters: Sequence[Any] = (), *, is_refreshed: bool = False
-    ) -> Result:
+    ) -> Coroutine[Any, Any, Result]:
         """Run one statement. The caller must drain or close the Result, and then call :meth:`finish`.
 
         If ``is_refreshed`` is set, the tables it reads are refreshed first, so that it sees all earlier writes of any
         client.
         """
-        if (recording := self._audit(compiled, parameters)) is not None:
-            with recording:
-                return await self._execute(compiled, parameters, is_refreshed=is_refreshed)
+        # A command may be the one that switches the audit log on.
+        if self.services.audit.is_enabled or type(compiled.plan) is CommandPlan:
+            return self._execute_audited(compiled, parameters, is_refreshed=is_refreshed)
+        return self._execute(compiled, parameters, is_refreshed=is_refreshed)
+
+    async def _execute_audited(
+        self, compiled: CompiledStatement, parameters: Sequence[Any], *, is_refreshed: bool
+    ) -> Result:
+        """Run one statement, and record it in the audit log if it is a change or is refused."""
         try:
-            return await self._execute(compiled, parameters, is_refreshed=is_refreshed)
+            with self._audit(compiled, parameters):
+                return await self._execute(compiled, parameters, is_refreshed=is_refreshed)
         except CrateError as error:
             self.audit_refusal(compiled.text, error, parameters)
             raise
 
-    def _audit(self, compiled: CompiledStatement, parameters: Sequence[Any]) -> AbstractContextManager[None] | None:
-        """Return a context manager that records a change in the audit log, or None for any other statement."""
-        audit = self.services.audit
-        # A command may be the one that switches the audit log on.
-        if (audit.is_enabled or type(compiled.plan) is CommandPlan) and self.serves_client:
-            if (event := find_audit_event(compiled)) is not None:
-                return audit.record_change(event, self.actor, compiled.text, parameters)
-        return None
+    def _audit(self, compiled: CompiledStatement, parameters: Sequence[Any]) -> AbstractContextManager[None]:
+        """Return a context manager that records the statement in the audit log if it is a client's change."""
+        if (event := find_audit_event(compiled)) is None or not self.serves_client:
+            return nullcontext()
+        return self.services.audit.record_change(event, self.actor, compiled.text, parameters)
 
     async def _execute(self, compiled: CompiledStatement, parameters: Sequence[Any], *, is_refreshed: bool) -> Result:
         """Run one statement as :meth:`execute` describes."""
@@ -831,7 +835,7 @@ class Session:
                     await trio.to_thread.run_sync(parameter_rows.decode_objects)
                 else:
                     parameter_rows.decode_objects()
-            with self._audit(compiled, ()) or nullcontext():  # TRUNCATE can run this way.
+            with self._audit(compiled, ()):  # TRUNCATE can run this way.
                 return await self.services.execution.execute_bulk(
                     compiled,
                     context,
