@@ -10,12 +10,13 @@ COMPILED := $(VENV)/.compiled
 # Most of the installed source, of which the tools and the tests import only a few modules, and a node none.
 RARELY_IMPORTED := site-packages/(moto|mypyc?|pkg_resources|playwright/async_api|pygments|setuptools|snowballstemmer|.*/tests)/
 PYTEST := $(BIN)/python -m pytest --dist loadfile --no-loadscope-reorder
+SPHINX := $(BIN)/python -m sphinx --quiet --fail-on-warning --conf-dir docs
 
 # Containers set this, and each of the tests' many processes would then compile the tests and the harness again.
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: nightly coverage client-tools docs costs privileges packages console reference clients drivers corpus fuzz smith netns crash-sim crash-kill bit-flips sim histories help demo demo-check test test-portable test-long test-quick chaos stress soak check lint types layers bench bench-storage bench-cluster clean setup
+.PHONY: nightly coverage client-tools docs docs-check costs privileges packages console reference clients drivers corpus fuzz smith netns crash-sim crash-kill bit-flips sim histories help demo demo-check test test-portable test-long test-quick chaos stress soak check lint types layers bench bench-storage bench-cluster clean setup
 
 help:  ## this list
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{printf "  make %-14s %s\n", $$1, $$2}'
@@ -123,8 +124,13 @@ reference: $(COMPILED)  ## write the pages of docs/reference that are made from 
 
 docs: $(STAMP)  ## build the manual as a searchable site in build/docs; a broken link or anchor fails the build
 	@rm -rf build/docs build/doctrees
-	@$(BIN)/python -m sphinx --quiet --fail-on-warning --conf-dir docs --doctree-dir build/doctrees . build/docs
+	@$(SPHINX) --doctree-dir build/doctrees . build/docs
 	@echo "open build/docs/index.html"
+
+# Four fifths of the site's time go to the sidebar of each page and to the search index.
+docs-check: $(STAMP)  ## check the manual's links and anchors as make docs does, without writing the site
+	@rm -rf build/docs-check
+	@$(SPHINX) --builder dummy . build/docs-check
 
 check: lint types layers  ## ruff, mypy, import-linter
 

@@ -84,5 +84,5 @@ def _unlink_folders(app: Sphinx, tree: document) -> None:
 
 def _write_start_page(app: Sphinx, error: Exception | None) -> None:
     """Make ``index.html``, which web servers look for, a copy of the root page."""
-    if error is None:
+    if error is None and app.builder.name == "html":
         Path(app.outdir, "index.html").write_bytes(Path(app.outdir, f"{root_doc}.html").read_bytes())

@@ -35,7 +35,7 @@ if "HYPOTHESIS_PROFILE" not in os.environ:
 
 #: The marker that every test in one of these folders gets. ``make test-quick`` leaves out both markers.
 FOLDER_MARKERS = {
-    **dict.fromkeys(("chaos", "clients", "postgres", "processes"), "processes"),
+    **dict.fromkeys(("chaos", "clients", "postgres", "processes", "stress"), "processes"),
     **dict.fromkeys(("corpus", "costs", "crash", "fuzz", "privileges", "simulation"), "slow"),
 }
 #: Temporary files go here if there is this much room, because the tests would otherwise mostly wait for fsync.
