@@ -28,6 +28,7 @@ from cratepy.types.data_types import (
     bounded_numeric,
 )
 from cratepy.types.input_casts import read_argument
+from tests.nesting import PARSER_DEPTH_EXCEEDED
 
 
 def test_args_and_bulk_args_are_parsed_and_validated() -> None:
@@ -148,7 +149,8 @@ def _read_bulk(body: bytes) -> Any:
         b"1e999", b'{"a":1e999}', b'{"a":1e-999}', b"9223372036854775808", b'{"a":18446744073709551616}', b"01", b"NaN",
         b"0.123456789012345678901", rb'{"a":"\ud800"}', rb'"\udc00"', rb'{"\ud83d\ude00":"\u0000"}', rb'{"a":"\x"}',
         b'{"a":"\xff"}', b'"\xed\xa0\x80"', '{"ü":"€"}'.encode(), b'{"a":"\n"}', b'{"a":1,}', b'{"a":1.}', b"1,2",
-        b"[" * 2_000 + b"]" * 2_000, b'{"a":' * 2_000 + b"1" + b"}" * 2_000,
+        b"[" * PARSER_DEPTH_EXCEEDED + b"]" * PARSER_DEPTH_EXCEEDED,
+        b'{"a":' * PARSER_DEPTH_EXCEEDED + b"1" + b"}" * PARSER_DEPTH_EXCEEDED,
     ],
     ids=lambda value: repr(value[:30]),
 )  # fmt: skip

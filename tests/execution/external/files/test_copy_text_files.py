@@ -16,6 +16,7 @@ from cratepy import limits
 from cratepy.types.data_types import INTEGER, TEXT
 from tests.execution.external.files.copying import copy, write
 from tests.execution.writes.fakes import ID, column, error_of, open_cluster, table
+from tests.nesting import PARSER_DEPTH_EXCEEDED
 
 COLUMNS = (ID, column(2, "name", TEXT), column(3, "n", INTEGER))
 PLAIN = "id,name,n\n1,Zoë,5\n2,Łukasz,6\n"
@@ -101,11 +102,12 @@ def test_every_encoding_and_dialect_gives_the_same_rows(
         ("more.csv", "id,name,other\n1,a,b\n", [], "Column other unknown; to leave it out, list the columns to import"),
         ("nomark.csv", PLAIN.encode("utf-16-le"), [], "looks like UTF-16 without a byte-order mark"),
         ("begun.csv.gz", b"\x1f\x8b\x08", [], "the file ends too early"),
-        (
+        pytest.param(
             "deep.json",
-            '{"id":1,"name":' + "[" * 3000 + "]" * 3000 + '}\n{"id":2}\n',
+            '{"id":1,"name":' + "[" * PARSER_DEPTH_EXCEEDED + "]" * PARSER_DEPTH_EXCEEDED + '}\n{"id":2}\n',
             [2],
             "line 1 of|nested too deeply",
+            id="deep.json",
         ),
         (
             "nan.json",
