@@ -153,9 +153,17 @@ class ShardReplication:
         return self._maintainer.pin_files()
 
     def file_chunks(self, name: str, size: int) -> Iterator[bytes]:
-        """Yield a pinned file in chunks of ``size`` bytes. Call on a worker thread."""
+        """Yield a pinned file in chunks of ``size`` bytes. Call on a worker thread.
+
+        Raises StaleRouting if the copy was closed and deleted meanwhile, which a pin does not prevent.
+        """
         core = self._core
-        return core.files.chunks(core.directory / name, size)
+        try:
+            yield from core.files.chunks(core.directory / name, size)
+        except FileNotFoundError:
+            if core.health.is_closed:
+                raise StaleRouting(f"{core} was closed while its files were read") from None
+            raise
 
     def unpin_files(self) -> None:
         """Release the files that :meth:`pin_files` pinned. Call on a worker thread. Raises OSError."""
