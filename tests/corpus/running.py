@@ -6,7 +6,7 @@ import re
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import count
 
 from cratepy.model.settings.access_paths import CLOSED_PATHS, AccessPath
@@ -15,7 +15,7 @@ from tests.corpus.answers import Answer, Rows, problem
 from tests.corpus.clients import Client, connect
 from tests.corpus.configurations import Configurations, Deployment, ProvingConfigurations, SessionOptions
 from tests.corpus.records import Record
-from tests.corpus.setups import in_shards, rewrite_insert
+from tests.corpus.setups import in_one_partition, in_shards, rewrite_insert
 
 _READS = re.compile(r"[(\s]*(select|with|values|table|show|explain)\b", re.IGNORECASE)
 _WRITES = re.compile(r"\s*(insert|update|delete|copy|create\s+table\b.*\bas)\b", re.IGNORECASE | re.DOTALL)
@@ -34,6 +34,13 @@ _SESSION_STATEMENT = re.compile(
 )
 #: Queries that may tell where the rows are.
 _SEES_TIERS = re.compile(r"\b(sys|information_schema|pg_catalog|explain|show)\b", re.IGNORECASE)
+#: Setups and queries that would notice a further partition column: it joins the key, and is a part of the whole row.
+_SEES_PARTITION_COLUMN = re.compile(
+    r"\b(conflict|partitioned|natural|like\s+\w+\s*[,)]|_doc|_raw|_id|reg(class|type)|pg_\w+)\b"
+    r"|(select|distinct|all|[,.)])\s*\*\s*(,|\)|from|ex|re)",
+    re.IGNORECASE,
+)
+_PLAIN_SETUP = re.compile(r"\s*(create\s+(table|view|analyzer)|insert|update|delete|refresh|optimize)\b", re.IGNORECASE)
 _OTHER_OBJECT = re.compile(r"\s*create\s+((?:analyzer|type|sequence)\s+\S+)", re.IGNORECASE)
 
 #: The maximum number of queries in one group. They run sequentially, while other groups run concurrently.
@@ -143,7 +150,24 @@ def run_group(group: Group, ways: Configurations, sessions: Mapping[int, Session
     problems: Problems = {numbered.record.id: [] for numbered in group.records}
     for place in ways.places(group.number):
         _run_in_place(group, ways, place, sessions[place.nodes], problems)
+        if sessions[place.nodes].cold_repository and place.nodes == 1 and (records := partition_setups(group)):
+            run = _Run(place, sessions[place.nodes], records, problems, schema_of(group))
+            run.ask_each(lambda number, place=place: ways.reads(number, place), is_only_cold=True)
     return problems
+
+
+def partition_setups(group: Group) -> list[Numbered]:
+    """Return the queries that mean the same if each table is one partition, with the setup that makes it so."""
+    setup = group.records[0].record.setup
+    partitioned = tuple(in_one_partition(setup))
+    if group.changes or partitioned == setup or not all(map(_PLAIN_SETUP.match, setup)):
+        return []
+    return [
+        Numbered(one.number, replace(one.record, setup=partitioned))
+        for one in group.records
+        if not any(map(_SEES_PARTITION_COLUMN.search, (*setup, one.record.sql)))
+        and not _SEES_TIERS.search(one.record.sql)
+    ]
 
 
 def prove_paths(group: Group, sessions: Mapping[int, Sessions]) -> Problems:
@@ -200,7 +224,7 @@ class _Run:
         #: The name and the kind of each relation in the schema, or None if a statement may have changed them.
         self._relations: list[list[object]] | None = None
 
-    def ask_each(self, asks: Callable[[int], Iterable[SessionOptions]]) -> None:
+    def ask_each(self, asks: Callable[[int], Iterable[SessionOptions]], *, is_only_cold: bool = False) -> None:
         """Create the setup, check every record, and drop everything. Key lookups are checked before the refresh too."""
         with self._sessions.client(0, self._place.writer.ask, self._schema, is_used_up=bool(self._own)) as writer:
             try:
@@ -210,10 +234,11 @@ class _Run:
                         open_ = [ask for ask in asks(one.number) if not self._closes_key_read(ask, one.record)]
                         self._ask(one.record, open_, ", before REFRESH")
                 self._refresh(writer, builds_segments=self._storage in ("segments", "merged"))
-                for one in self._group:
+                for one in () if is_only_cold else self._group:
                     self._ask(one.record, asks(one.number))
+                asked = [one for one in self._group if not is_only_cold or self._keeps_its_answer(one.record)]
                 if self._move_to_repository(writer):
-                    for one in self._group:
+                    for one in asked:
                         if not _SEES_TIERS.search(one.record.sql):
                             self._ask(one.record, asks(one.number), ", cold")
             except SetupFailed as failed:
@@ -221,6 +246,11 @@ class _Run:
                     found.append(f"[{self._place}] {failed}")
             finally:
                 self._drop(writer)
+
+    def _keeps_its_answer(self, record: Record) -> bool:
+        """Return False if a query notices the added partition column, as one does that groups by the primary key."""
+        with self._sessions.client(0, SessionOptions("http"), self._schema) as client:
+            return problem(record, client.ask(record.sql, record.args)) is None
 
     def _move_to_repository(self, writer: Client) -> bool:
         """Make all partitions cold if the records only read them, and return True if there are any."""

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any
 
 from cratepy.sql.parse.literal_rows import scan_insert
 
 _TABLE = re.compile(r"\s*create\s+table\s+(?:if\s+not\s+exists\s+)?[\w.\"]+\s*(?=\()", re.IGNORECASE)
+_INSERT_WITHOUT_COLUMNS = re.compile(r"\s*insert\s+into\s+(\S+)\s+(?=values|select|with)", re.IGNORECASE)
 _VALUES = re.compile(r"\bvalues\s*(?=\()", re.IGNORECASE)
 _TOKEN = re.compile(r"'(?:[^']|'')*'|\"(?:[^\"]|\"\")*\"|.", re.DOTALL)
 #: A VALUES list of literals of at least this length is read without building a syntax tree.
@@ -26,20 +27,48 @@ class Statement:
 
 def in_shards(sql: str, shards: int) -> str:
     """Add a shard count to a CREATE TABLE that does not specify one. Return other statements unchanged."""
-    head = _TABLE.match(sql)
-    if head is None or re.search(r"\bclustered\b", sql, re.IGNORECASE):
+    end = _find_end_of_columns(sql)
+    if end is None or re.search(r"\bclustered\b", sql, re.IGNORECASE):
         return sql
-    depth = 0
-    for token in _TOKEN.finditer(sql, head.end()):
+    return f"{sql[:end]} CLUSTERED INTO {shards} SHARDS{sql[end:]}"
+
+
+def in_one_partition(setup: Sequence[str]) -> Iterator[str]:
+    """Yield a setup in which each table is partitioned by a further, constant column, which no INSERT names."""
+    names: dict[str, str] = {}
+    for sql in setup:
+        if (end := _find_end_of_columns(sql)) is not None:
+            head, _, definitions = sql[: end - 1].partition("(")
+            names[head.split()[-1].lower()] = ", ".join(_list_columns(definitions))
+            columns, lists = re.subn(r"(?i)(primary\s+key\s*\()", r"\1only_part, ", sql[: end - 1])
+            key = " PRIMARY KEY" if not lists and re.search(r"(?i)primary\s+key", columns) else ""
+            yield f"{columns}, only_part INT DEFAULT 0{key}) PARTITIONED BY (only_part){sql[end:]}"
+        elif (insert := _INSERT_WITHOUT_COLUMNS.match(sql)) and insert[1].lower() in names:
+            yield f"{insert[0]}({names[insert[1].lower()]}) {sql[insert.end() :]}"
+        else:
+            yield sql
+
+
+def _list_columns(definitions: str) -> Iterator[str]:
+    depth, text = 0, ""
+    for token in (*_TOKEN.findall(definitions), ","):
+        depth += {"(": 1, "[": 1, ")": -1, "]": -1}.get(token, 0)
+        if token != "," or depth:
+            text += token
+            continue
+        if not re.match(r"(?i)\s*(primary|index|constraint|check|unique)\b", text):
+            yield text.split()[0]
+        text = ""
+
+
+def _find_end_of_columns(sql: str) -> int | None:
+    """Return the offset after the column definitions of a CREATE TABLE, or None if it is another statement."""
+    head, depth = _TABLE.match(sql), 0
+    for token in () if head is None else _TOKEN.finditer(sql, head.end()):
         depth += {"(": 1, ")": -1}.get(token[0], 0)
         if depth == 0:
-            rest = sql[token.end() :]
-            return (
-                sql
-                if re.match(r"\s*as\b", rest, re.IGNORECASE)
-                else f"{sql[: token.end()]} CLUSTERED INTO {shards} SHARDS{rest}"
-            )
-    return sql
+            return None if re.match(r"\s*as\b", sql[token.end() :], re.IGNORECASE) else token.end()
+    return None
 
 
 def rewrite_insert(sql: str, form: str, *, is_dynamic: bool) -> Iterator[Statement]:

@@ -16,9 +16,9 @@ from tests.fuzz.marks import plain
 from tests.fuzz.nesting import NestedQueries
 from tests.fuzz.postgres_meanings import DifferingQueries
 from tests.fuzz.queries import Queries
-from tests.fuzz.report import STATEMENTS
+from tests.fuzz.report import COLD_STATEMENTS, STATEMENTS
 from tests.fuzz.rewriting import forms
-from tests.fuzz.servers import ORDINARY, SMALL_BATCHES, Servers
+from tests.fuzz.servers import ORDINARY, REPOSITORY, SMALL_BATCHES, Servers
 from tests.fuzz.subqueries import FailingSubqueries
 from tests.fuzz.tables import NAMES, SEEDS_PER_TABLES, create_statement, random_rows
 
@@ -33,6 +33,8 @@ GENERATORS = {
 #: The kind of cluster and the number of shards of each of cratepy's sessions.
 _SESSIONS = ((ORDINARY, 1), (ORDINARY, 4), (SMALL_BATCHES, 4))
 _WRITE_SHARE = 0.04
+#: The columns by which cold tables are partitioned in turn. Both have few values, and NULL is one.
+_COLD_COLUMNS = ("", "", "yes", "num")
 
 
 class Checker:
@@ -54,6 +56,7 @@ class Checker:
         for database in self.databases[len(self.ours) :]:
             self._create_tables(database)
         self.counts = counts
+        self._has_repository = servers.has_repository
         #: The number of the tables that are loaded and whether they are for the grammar "time", and their rows.
         self._tables: tuple[int, bool] | None = None
         self._rows: list[tuple[str, str]] = []
@@ -69,7 +72,10 @@ class Checker:
             text, templates = times.TimeQueries(random.Random(seed), number, self.is_postgres).statement(), []
         else:
             text, templates = self._generate(seed, grammar)
-        for comparison in self._comparisons(seed, self.duckdb if " ASOF " in text else self.postgres, templates):
+        comparisons = list(self._comparisons(seed, self.duckdb if " ASOF " in text else self.postgres, templates))
+        if comparisons[0].other.cold_column and any(name in text for name in (*NAMES, times.TABLE)):
+            self.counts[COLD_STATEMENTS] += 1
+        for comparison in comparisons:
             if (difference := comparison.difference(text, self.counts)) is not None:
                 if shrinks:
                     return self._smallest(seed, comparison, text, difference)
@@ -99,6 +105,9 @@ class Checker:
         """
         self._tables = number, is_time
         self._rows = times.random_rows(number) if is_time else random_rows(random.Random(number))
+        column = _COLD_COLUMNS[number % len(_COLD_COLUMNS)] if self._has_repository else ""
+        for database, (_, shards) in zip(self.ours[1:], _SESSIONS[1:], strict=True):
+            self._partition_tables(database, shards, "series" if column and is_time else column)
         zoned = [database for database in self.databases if database is not self.duckdb]
         for database in zoned:
             database.do(f"SET TIME ZONE '{times.setting(number)[0] if is_time else 'UTC'}'")
@@ -107,6 +116,20 @@ class Checker:
         for database in self.ours[1:]:
             closed = {AccessPath.FEW_ROWS, *chance.choice(READ_STEPS)}
             database.do(f"SET closed_access_paths = '{', '.join(sorted(closed))}'")
+
+    @staticmethod
+    def _partition_tables(database: Database, shards: int, column: str) -> None:
+        """Replace the tables that queries read by cold ones without a key, or without a column by the usual ones."""
+        if column == database.cold_column:
+            return
+        database.cold_column = column
+        for name, statement in {**{name: create_statement(name) for name in NAMES}, times.TABLE: times.CREATE}.items():
+            layout = f"CLUSTERED INTO {shards} SHARDS"
+            if column and (column == "series") == (name == times.TABLE):
+                statement = statement.replace(" PRIMARY KEY", "")
+                layout = f"CLUSTERED INTO 1 SHARDS PARTITIONED BY ({column})"
+            database.do(f"DROP TABLE {name}")
+            database.do(f"{statement} {layout} WITH ({TABLE_SETTINGS.format(0)})")
 
     def _comparisons(self, seed: int, reference: Database | None, templates: Sequence[str]) -> Iterator[Comparison]:
         ours = self.ours[seed // len(GENERATORS) % len(self.ours)]
@@ -156,3 +179,5 @@ def fill(databases: Sequence[Database], rows: Sequence[tuple[str, str]], names: 
                 if first < 2:
                     database.build_segments(name, is_merged=first == 0)
         database.refresh(*names)
+        for name in names:
+            database.make_cold(name, REPOSITORY)

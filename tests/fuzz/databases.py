@@ -46,6 +46,8 @@ class Database:
     #: The logs of the nodes. They contain the cause of an internal error, which the client does not receive.
     logs: Sequence[Path] = ()
     protocol: str = PROTOCOLS[0]
+    #: The column by which the tables are partitioned, if their partitions are made cold after they are filled.
+    cold_column: str = ""
     _answers: dict[str, Rows] = field(default_factory=dict)
 
     def read(self, sql: str) -> Rows:
@@ -101,6 +103,13 @@ class Database:
         """Write the buffered rows as segments. With ``is_merged``, these are also sorted and packed."""
         if self.is_ours:
             self.do(f"OPTIMIZE TABLE {', '.join(names)} WITH (only_expunge_deletes = {not is_merged}, flush = false)")
+
+    def make_cold(self, name: str, repository: str) -> None:
+        """Move the partitions of a table to the repository, if this database has a ``cold_column``."""
+        if self.cold_column:
+            for (value,) in self.read(f"SELECT DISTINCT {self.cold_column} FROM {name}"):
+                partition = f"{self.cold_column} = {'NULL' if value is None else value}"
+                self.do(f"ALTER TABLE {name} PARTITION ({partition}) MOVE TO REPOSITORY {repository}")
 
 
 def comparable(value: Any) -> Any:

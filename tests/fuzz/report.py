@@ -14,6 +14,8 @@ from tests.fuzz.path_counts import READ_PATHS
 
 #: The key of ``Report.counts`` for the statements that were sent to a node.
 STATEMENTS = "statements"
+#: The key for those among them that name a table whose partitions are cold.
+COLD_STATEMENTS = "of them on cold partitions"
 SEEDS_SHOWN = 8
 
 

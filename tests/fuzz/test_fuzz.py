@@ -14,6 +14,7 @@ from tests import effort
 from tests.fuzz import scalars, small_blocks
 from tests.fuzz.dashboards.checking import DashboardChecker
 from tests.fuzz.fuzzer import DASHBOARDS, OPERANDS, SAMPLES, SCALARS, Fuzzer
+from tests.fuzz.report import COLD_STATEMENTS
 from tests.fuzz.sampling import find_problem
 from tests.fuzz.servers import postgres_dsn
 
@@ -63,6 +64,12 @@ def test_dashboards_give_the_same_answers_and_take_their_paths(fuzzer: Fuzzer) -
     assert {AccessPath.BLOCK_STATISTICS, AccessPath.ROW_SELECTION, AccessPath.OBJECT_PARTS} <= taken.keys()
     assert AccessPath.SINGLE_WRITES not in taken
     assert max(taken.values()) <= 2 * count
+
+
+@pytest.mark.long
+def test_half_of_the_small_tables_are_cold_in_two_of_three_sessions(fuzzer: Fuzzer) -> None:
+    assert_no_failures(fuzzer, "nested", range(560, 630))
+    assert fuzzer.counts[COLD_STATEMENTS] > 30
 
 
 def test_values_mean_the_same_however_they_are_sent(fuzzer: Fuzzer, postgres: str | None) -> None:

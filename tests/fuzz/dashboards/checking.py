@@ -27,7 +27,7 @@ from tests.fuzz.dashboards.panels import SCORED, Panels
 from tests.fuzz.dashboards.tables import FLAT_COLUMNS, NAMES, Tables
 from tests.fuzz.databases import PROTOCOLS, Database
 from tests.fuzz.marks import inline_values, plain, written_for
-from tests.fuzz.report import STATEMENTS
+from tests.fuzz.report import COLD_STATEMENTS, STATEMENTS
 from tests.fuzz.servers import ORDINARY, REPOSITORY, SMALL_BLOCKS, Servers
 from tests.fuzz.tables import SEEDS_PER_TABLES
 
@@ -72,6 +72,7 @@ class DashboardChecker:
         session = self._ours[panel]
         closed, settings = self._configure(session, shape)
         text = Panels(self._tables, self._files, shape=shape, values=values).statement()
+        self.counts[COLD_STATEMENTS] += self._is_cold and "metrics" in text
         is_scored = text.startswith(SCORED)
         comparison = Comparison(self._ours[-1] if is_scored or not self.postgres else self.postgres, session)
         session.protocol = shape.choice((PROTOCOLS[0], *PROTOCOLS))
@@ -138,7 +139,7 @@ class DashboardChecker:
             self._history += [f"{statement};"] * statement.startswith("CREATE")
         self._write(self._tables.load())
         self._write(self._tables.define_views())
-        self._is_cold = self._tables.is_partitioned and self.servers.has_repository and number % 2 == 1
+        self._is_cold = self._tables.is_partitioned and self.servers.has_repository and number % 4 != 0
         self._move_metrics(f"REPOSITORY {REPOSITORY}")
         if self.postgres:
             self.postgres.do("ANALYZE metrics, logs, hosts, archive")
