@@ -4,6 +4,9 @@
 
 Nothing is synced, and nothing here is trusted: readers check every entry against its checksum. A restart finds the
 entries from their names alone. An entry is evicted by unlinking it, so a reader's memory map stays valid.
+
+Room is made before a file is written, so the entries and the unfinished files never exceed the limit together. Only
+an index that a query cannot do without is written although it has no room, and it is evicted at once.
 """
 
 from __future__ import annotations
@@ -11,8 +14,9 @@ from __future__ import annotations
 import contextlib
 import itertools
 import threading
+import weakref
 from collections import OrderedDict
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterator
 from pathlib import Path
 from typing import Final
 
@@ -25,6 +29,10 @@ CacheKey = tuple[str, str]
 _BLOCK_BYTES: Final = 4 * limits.KIB
 
 
+class _NoRoom(Exception):
+    """Other files that are being written take all of the cache."""
+
+
 class DiskCache:
     """A node's cache of cold files and of ranges of them. Thread-safe. A full or failing disk only makes it miss."""
 
@@ -35,8 +43,10 @@ class DiskCache:
         self._loading = threading.Lock()
         #: The size of each entry, least recently used first.
         self._sizes: OrderedDict[CacheKey, int] = OrderedDict()
-        #: What to call when an entry is evicted, because someone holds a hard link to it.
-        self._watchers: dict[CacheKey, Callable[[], None]] = {}
+        #: What to call when an entry is evicted, because someone has linked or mapped it.
+        self._watchers: dict[CacheKey, list[weakref.WeakMethod[Callable[[], None]]]] = {}
+        #: The size of the files that are being written or unlinked.
+        self._reserved_bytes = 0
         self._temporary_numbers = itertools.count()
         self._disk_share = limits.COLD_CACHE_BYTES
         #: The value of ``cluster.cold.cache_size``. Call :meth:`trim` after lowering it.
@@ -75,38 +85,56 @@ class DiskCache:
             self._sizes.move_to_end(key)
         return self._path(key, size)
 
+    def touch(self, key: CacheKey) -> None:
+        """Count an entry as used, if it exists."""
+        with self._lock:
+            if key in self._sizes:
+                self._sizes.move_to_end(key)
+
     def put(self, key: CacheKey, data: bytes | memoryview) -> None:
-        """Store an entry, unless it is larger than the cache or the disk refuses it."""
+        """Store an entry, unless the cache has no room for it or the disk refuses it."""
         if _disk_bytes(len(data)) > self.bytes_max:
             return
-        temporary = None
+        with (
+            contextlib.suppress(OSError, _NoRoom),
+            self.writing(key, len(data), needs_room=True) as temporary,
+            contextlib.closing(self.files.create(temporary)) as file,
+        ):
+            file.write(data)
+
+    @contextlib.contextmanager
+    def writing(self, key: CacheKey, size: int, *, needs_room: bool = False) -> Iterator[Path]:
+        """Make room for an entry, and yield the path of a file that becomes it unless the block raises.
+
+        A file that is larger than the cache evicts nothing, and is removed after the block. Raises OSError.
+        """
+        folder, is_kept = self._directory / key[0], _disk_bytes(size) <= self.bytes_max
+        reserved = _disk_bytes(size) if is_kept else 0
+        temporary, is_stored = folder / f"{next(self._temporary_numbers)}.tmp", False
+        with self._lock:
+            self._reserved_bytes += reserved
         try:
-            temporary = self.make_temporary(key)
-            with contextlib.closing(self.files.create(temporary)) as file:
-                file.write(data)
-            self.adopt(key, temporary, len(data))
-        except OSError:
-            if temporary is not None:
+            if not self.trim() and needs_room:
+                raise _NoRoom
+            self.files.make_directory(folder, is_synced=False)
+            yield temporary
+            if is_kept:
+                self.files.rename(temporary, self._path(key, size))
+                self._insert(key, size, reserved)
+                is_stored = True
+        finally:
+            if not is_stored:
                 self.remove_file(temporary)
-
-    def make_temporary(self, key: CacheKey) -> Path:
-        """Return an unused path at which an entry can be written before :meth:`adopt`. Raises OSError."""
-        self.files.make_directory(self._directory / key[0], is_synced=False)
-        return self._directory / key[0] / f"{next(self._temporary_numbers)}.tmp"
-
-    def adopt(self, key: CacheKey, temporary: Path, size: int) -> None:
-        """Turn a complete temporary file into an entry, which is evicted at once if it is too large. Raises OSError."""
-        self.files.rename(temporary, self._path(key, size))
-        self._insert(key, size)
-        if _disk_bytes(size) > self.bytes_max:
-            self.discard(key)
+                with self._lock:
+                    self._reserved_bytes -= reserved
         self.trim()
 
     def watch(self, key: CacheKey, on_evicted: Callable[[], None]) -> None:
-        """Have ``on_evicted`` called, on any thread, once the entry is no longer in the cache."""
+        """Have a method called, on any thread, once the entry is no longer in the cache. Its object is not kept."""
         with self._lock:
             if key in self._sizes:
-                self._watchers[key] = on_evicted
+                others = (one for one in self._watchers.get(key, ()) if one() not in (None, on_evicted))
+                self._watchers[key] = [*others, weakref.WeakMethod(on_evicted)]
                 return
         on_evicted()
 
@@ -116,17 +144,24 @@ class DiskCache:
             if (size := self._sizes.pop(key, None)) is None:
                 return
             self.size_bytes -= _disk_bytes(size)
-            on_evicted = self._watchers.pop(key, None)
-        self.remove_file(self._path(key, size))
-        if on_evicted is not None:
-            on_evicted()
+            self._reserved_bytes += _disk_bytes(size)
+            watchers = self._watchers.pop(key, ())
+        try:
+            self.remove_file(self._path(key, size))
+            for watcher in watchers:
+                if (on_evicted := watcher()) is not None:
+                    on_evicted()
+        finally:
+            with self._lock:
+                self._reserved_bytes -= _disk_bytes(size)
 
-    def trim(self) -> None:
-        """Evict entries until the cache is within its limits."""
+    def trim(self) -> bool:
+        """Evict entries until the cache is within its limits. Return False if unfinished files alone exceed them."""
         while True:
             with self._lock:
-                if self.size_bytes <= self.bytes_max and len(self._sizes) <= limits.COLD_CACHE_FILES_MAX:
-                    return
+                has_room = self.size_bytes + self._reserved_bytes <= self.bytes_max
+                if not self._sizes or (has_room and len(self._sizes) <= limits.COLD_CACHE_FILES_MAX):
+                    return has_room
                 oldest = next(iter(self._sizes))
                 self.evictions += 1
             self.discard(oldest)
@@ -150,8 +185,9 @@ class DiskCache:
         with contextlib.suppress(OSError):
             self.files.unlink(path)
 
-    def _insert(self, key: CacheKey, size: int) -> None:
+    def _insert(self, key: CacheKey, size: int, reserved_bytes: int = 0) -> None:
         with self._lock:
+            self._reserved_bytes -= reserved_bytes
             self.size_bytes += _disk_bytes(size) - _disk_bytes(self._sizes.pop(key, 0))
             self._sizes[key] = size
 

@@ -107,6 +107,8 @@ class ColdReader:
         self._listers = RequestPool(limits.COLD_REQUESTS_MAX)
         #: The requests under way, by the cache key of each extent that they bring.
         self._running: dict[CacheKey, Future[dict[CacheKey, pa.Buffer]]] = {}
+        #: The whole files that a thread is fetching or verifying.
+        self._opening: dict[CacheKey, Future[None]] = {}
 
     # --- ranges ---
 
@@ -116,8 +118,8 @@ class ColdReader:
         is_intact = partial(_has_checksum, size=wanted.size, checksum=wanted.checksum)
         if (data := self._read_cached(key, wanted.size, is_intact)) is not None:
             return data
-        self._announce_miss()
-        future = self._request(wanted, list_ahead())
+        self._announce_miss(wanted.file)
+        future = self._request(wanted, () if self._get_pool(wanted.file).is_failing else list_ahead())
         if (data := self._wait(wanted.file, future).get(key)) is None:
             raise self._unavailable(wanted.file, f"its bytes at {wanted.offset} do not match their checksum")
         return data
@@ -127,7 +129,7 @@ class ColdReader:
         key = file.cache_key[0], f"{file.cache_key[1]}-head"
         if (data := self._read_cached(key, _HEAD_BYTES, lambda head: measure(head)[1])) is not None:
             return data
-        self._announce_miss()
+        self._announce_miss(file)
         for _ in range(limits.COLD_READ_ATTEMPTS):
             head = self._wait(file, self._request_piece(file, 0, min(_HEAD_BYTES, file.size)))
             if len(head) < (size := measure(pa.py_buffer(head))[0]) <= file.size:
@@ -197,26 +199,33 @@ class ColdReader:
         """Return what ``use`` makes of the path of a verified copy of a file. The path may be gone afterwards."""
         spend_bytes(TOO_SLOW)
         self._load_cache()
-        if (path := self.cache.find(file.cache_key)) is not None:
-            with contextlib.suppress(OSError):
-                if _has_checksum(self.cache.files.map(path), size=file.size, checksum=file.checksum):
-                    self._count_hit()
-                    return use(path)
-            self.cache.discard(file.cache_key)
-        self._announce_miss()
-        temporary = None
+        with self._using_alone(file):
+            if (path := self.cache.find(file.cache_key)) is not None:
+                with contextlib.suppress(OSError):
+                    if _has_checksum(self.cache.files.map(path), size=file.size, checksum=file.checksum):
+                        self._count_hit()
+                        return use(path)
+                self.cache.discard(file.cache_key)
+            self._announce_miss(file)
+            try:
+                with self.cache.writing(file.cache_key, file.size) as temporary:
+                    if not any(self._download(file, temporary) for _ in range(limits.COLD_READ_ATTEMPTS)):
+                        raise self._unavailable(file, "it does not match its checksum")
+                    return use(temporary)
+            except OSError as error:
+                raise self._unavailable(file, f"the cache on this node's disk cannot take it: {error}") from error
+
+    @contextlib.contextmanager
+    def _using_alone(self, file: ColdFile) -> Iterator[None]:
+        """Wait for other threads that open this file, so that concurrent queries do not each write a copy of it."""
+        own = Future[None]()
+        while self._has_threads and (other := self._opening.setdefault(file.cache_key, own)) is not own:
+            self._wait(file, other)
         try:
-            temporary = self.cache.make_temporary(file.cache_key)
-            if not any(self._download(file, temporary) for _ in range(limits.COLD_READ_ATTEMPTS)):
-                raise self._unavailable(file, "it does not match its checksum")
-            result = use(temporary)
-            self.cache.adopt(file.cache_key, temporary, file.size)
-        except OSError as error:
-            raise self._unavailable(file, f"the cache on this node's disk cannot take it: {error}") from error
+            yield
         finally:
-            if temporary is not None:
-                self.cache.remove_file(temporary)
-        return result
+            self._opening.pop(file.cache_key, None)
+            own.set_result(None)
 
     def _download(self, file: ColdFile, target: Path) -> bool:
         """Fetch a file with several requests at a time, write it, and return True if it is intact."""
@@ -276,9 +285,10 @@ class ColdReader:
             spend_bytes(TOO_SLOW)
             self.cache.load()
 
-    def _announce_miss(self) -> None:
+    def _announce_miss(self, file: ColdFile) -> None:
+        """Leave the event loop, and let the scan read ahead. During an outage a query costs only one request."""
         spend_bytes(TOO_SLOW)
-        if (on_miss := _ON_MISS.get()) is not None:
+        if (on_miss := _ON_MISS.get()) is not None and not self._get_pool(file).is_failing:
             on_miss()
 
     def _get_pool(self, file: ColdFile) -> RequestPool:

@@ -28,6 +28,8 @@ class RequestPool:
         self.successes = 0
         #: Its value when a caller last gave up waiting. While the two are equal, the store counts as stalled.
         self.stalled_at = -1
+        #: True if the latest call has raised an error.
+        self.is_failing = False
 
     def submit(self, future: Future[_T], call: Callable[[], _T]) -> Future[_T]:
         """Queue a call whose outcome completes the future, and return that."""
@@ -65,7 +67,9 @@ class RequestPool:
         try:
             result = call()
         except Exception as error:  # Whoever waits for the future gets it.
+            self.is_failing = True
             future.set_exception(error)
         else:
             self.successes += 1
+            self.is_failing = False
             future.set_result(result)

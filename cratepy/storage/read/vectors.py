@@ -18,6 +18,7 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy import limits
+from cratepy.storage.cold.mapped_index import MappedIndex
 from cratepy.storage.io.filesystem import FileSystem
 from cratepy.storage.io.hashing import checksum_of
 from cratepy.storage.read.scanning import LiveBlock
@@ -146,7 +147,8 @@ def _search_index(
     asked = 2 * count * segment.rows // max(counting, 1)
     if asked > limits.NEAREST_ROWS_MAX or asked * _CANDIDATE_COST > counting:
         return []
-    near = _open_index(some, source, len(target)).search(target, max(asked, _CANDIDATES), threads=1)
+    index, _mapped_file = _open_index(some, source, len(target))
+    near = index.search(target, max(asked, _CANDIDATES), threads=1)
     found = []
     for number, (block, allowed) in blocks.items():
         stored = near.keys.astype(np.int64) - segment.starts[block.index]
@@ -159,20 +161,28 @@ def _search_index(
     return found
 
 
-def _open_index(block: LiveBlock, source: str, length: int) -> Any:
-    """Return the segment's vector index for a column, verifying and opening it on first use."""
+def _open_index(block: LiveBlock, source: str, length: int) -> tuple[Any, pa.Buffer]:
+    """Return the segment's vector index for a column, verifying and opening it on first use.
+
+    The index is a view of the returned bytes, which the caller must keep for as long as it searches.
+    """
+
+    def view(data: pa.Buffer) -> tuple[object, pa.Buffer]:
+        index = _empty_index(length)
+        index.view(memoryview(data).cast("B"))
+        return index, data
+
     segment = block.live.segment
     assert isinstance(segment, Segment), "buffered rows have no index"
     if source not in segment.vector_indexes:
-        file, load = segment.vector_files[source]
-        data = load()
+        file, data = segment.vector_files[source]
+        if isinstance(data, MappedIndex):
+            return data.open(view)
         if checksum_of(data) != file.checksum:
             name = f"{segment_name(segment.number)}/{file.name}"
             raise block.fail_as_corrupt(SegmentDamaged(f"{name} is damaged: its checksum does not match"))
-        index = _empty_index(length)
-        index.view(memoryview(data).cast("B"))
-        segment.vector_indexes.setdefault(source, (index, data))
-    return segment.vector_indexes[source][0]
+        segment.vector_indexes.setdefault(source, view(data))
+    return segment.vector_indexes[source]
 
 
 def _empty_index(length: int) -> Any:

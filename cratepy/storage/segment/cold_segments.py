@@ -7,7 +7,6 @@ The ``ids`` file, a vector index and the files of a text index are fetched whole
 from __future__ import annotations
 
 from collections.abc import Mapping
-from functools import partial
 from pathlib import Path
 
 import msgspec
@@ -17,6 +16,7 @@ from pyroaring import BitMap
 from cratepy.storage.chunks.column_cache import ColumnCache
 from cratepy.storage.chunks.encoding import ColumnChunk
 from cratepy.storage.chunks.packed_numbers import decompress
+from cratepy.storage.cold.mapped_index import MappedIndex
 from cratepy.storage.cold.read_ahead import ColdColumns
 from cratepy.storage.cold.reader import ColdFile, ColdReader, Extent
 from cratepy.storage.manifest import FileEntry, Manifest, SegmentEntry
@@ -100,9 +100,9 @@ class ColdSegments:
             if one.name in (DIRECTORY, FILTERS):
                 segment.attach_pages(one.name, ColdPageFile(self.reader, file, cache=cache.indexes, key=segment.key))
             elif one.name == IDS:
-                segment.id_file = LazyIdFile(partial(self.reader.map, file), entry.rows)
+                segment.id_file = LazyIdFile(MappedIndex(self.reader, file), entry.rows)
             elif one.name.startswith(VECTORS_PREFIX):
-                segment.vector_files[one.name.removeprefix(VECTORS_PREFIX)] = one, partial(self.reader.map, file)
+                segment.vector_files[one.name.removeprefix(VECTORS_PREFIX)] = one, MappedIndex(self.reader, file)
         return segment
 
     def _whole(self, segment: SegmentEntry, name: str) -> Extent:

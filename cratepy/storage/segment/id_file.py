@@ -10,11 +10,13 @@ from __future__ import annotations
 import bisect
 import math
 import struct
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import Final
 
 import numpy as np
 import pyarrow as pa
+
+from cratepy.storage.cold.mapped_index import MappedIndex
 
 _MAGIC: Final = b"CRPYIDS2"
 _HEADER: Final = struct.Struct("<8sQ")
@@ -95,11 +97,10 @@ class IdFile:
 class LazyIdFile:
     """The ``ids`` file of a cold segment, which is fetched when the first id is looked up."""
 
-    __slots__ = ("_file", "_load", "_rows")
+    __slots__ = ("_file", "_rows")
 
-    def __init__(self, load: Callable[[], pa.Buffer], rows: int) -> None:
-        self._load, self._rows = load, rows
-        self._file: IdFile | None = None
+    def __init__(self, file: MappedIndex[IdFile], rows: int) -> None:
+        self._file, self._rows = file, rows
 
     def find(self, id_hash: int) -> Sequence[int]:
         return self._open().find(id_hash)
@@ -108,9 +109,7 @@ class LazyIdFile:
         return self._open().find_many(sorted_hashes)
 
     def _open(self) -> IdFile:
-        if self._file is None:
-            self._file = IdFile(self._load(), self._rows)
-        return self._file
+        return self._file.open(lambda data: IdFile(data, self._rows))
 
 
 def _hash_filter(hashes: np.ndarray) -> tuple[int, bytes]:

@@ -24,7 +24,7 @@ import bisect
 import operator
 import re
 import struct
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -43,6 +43,7 @@ from cratepy.storage.chunks.encoding import ColumnChunk
 from cratepy.storage.chunks.numeric_take import BlockPositions, NumberColumn
 from cratepy.storage.chunks.packed_numbers import decompress
 from cratepy.storage.chunks.statistics import BlockStatistics, combine_bounds, may_match, value_bounds
+from cratepy.storage.cold.mapped_index import MappedIndex
 from cratepy.storage.cold.read_ahead import ColdColumns
 from cratepy.storage.io.filesystem import FileSystem
 from cratepy.storage.io.hashing import checksum_of
@@ -175,7 +176,7 @@ class Segment:
         #: Set if the files are in a repository (:mod:`cratepy.storage.segment.cold_segments`).
         self.cold = cold
         #: By source: each vector index file with a function that returns its map, and each opened index with that map.
-        self.vector_files: dict[str, tuple[FileEntry, Callable[[], pa.Buffer]]] = {}
+        self.vector_files: dict[str, tuple[FileEntry, pa.Buffer | MappedIndex[tuple[object, pa.Buffer]]]] = {}
         self.vector_indexes: dict[str, tuple[object, pa.Buffer]] = {}
         #: The cache key of this segment. Unlike the segment number, it is never reused after a crash.
         self.key = object()
@@ -262,7 +263,7 @@ class Segment:
         for file in self.entry.files:
             if file.name.startswith(VECTORS_PREFIX):
                 data = files.map(path / file.name)
-                self.vector_files[file.name.removeprefix(VECTORS_PREFIX)] = (file, partial(data.slice, 0))
+                self.vector_files[file.name.removeprefix(VECTORS_PREFIX)] = (file, data)
                 self._sizes.append((path / file.name, file.size))
 
     def check_sizes(self, files: FileSystem) -> None:

@@ -218,6 +218,8 @@ class ShardText:
         made = self._cached_builders
         if made is None or made[0] is not view or made[1] is not layout:
             made = self._cached_builders = (view, layout, query_builders(view, layout))
+            if view is not self._view:
+                self._cached_builders = None  # The view has been closed, and they would keep its files on the disk.
         return made[2]
 
     def _view_of(self, segments: tuple[LiveSegment, ...]) -> TextView:
@@ -239,8 +241,8 @@ class ShardText:
                     raise
                 except OSError as error:
                     raise TextIndexFailed(f"the view of {self._directory} cannot be made: {error}") from error
-                if self._has_evicted_files:
-                    self._drop_view()  # This search keeps its searcher.
+        if self._has_evicted_files:
+            self._on_evicted()  # This search keeps its searcher.
         return view
 
     def forget(self, numbers: set[int]) -> None:
