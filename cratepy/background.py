@@ -99,6 +99,7 @@ class Task(Enum):
 
     # Cold partitions
     COLD_CACHE = "Removes the partitions that are no longer cold from the cache on disk"
+    COLD_COPY_CHECK = "Checks that no copy of the cluster uses the same cold files"
     COLD_MOVES = "Advances the moves of partitions to their next phase"
     COLD_RELEASES = "Tells repositories which cold files are no longer used"
     COLD_SCHEDULE = "Starts and stops the uploads and downloads of cold partitions"
@@ -119,6 +120,7 @@ class Task(Enum):
 MASTER_TASKS: Final = frozenset(
     {
         Task.BALANCER,
+        Task.COLD_COPY_CHECK,
         Task.COLD_MOVES,
         Task.COLD_RELEASES,
         Task.POLICY_SNAPSHOTS,

@@ -1280,6 +1280,8 @@ LEAVE_TIMEOUT_S: Final = 1.0
 GOODBYE_S: Final = 0.1
 #: How long a node that stops lets running statements finish.
 STOP_STATEMENTS_S: Final = 5.0
+#: How long it then waits for its requests to repositories, which cannot be cancelled.
+STOP_REPOSITORIES_S: Final = 2.0
 #: How long a decommissioned node keeps running so that its reply reaches the client.
 DECOMMISSION_ANSWER_S: Final = 0.2
 #: How long a decommissioned node may take to leave the cluster.
@@ -1417,6 +1419,11 @@ COLD_MOVE_RETRY_S: Final = 0.5
 COLD_MOVE_RETRY_MAX_S: Final = 30.0
 #: How long DROP REPOSITORY waits for the files of dropped cold partitions to be deleted.
 COLD_RELEASE_WAIT_S: Final = 10.0
+#: The default of ``cluster.cold.copy_check_interval``, and the checks in a row that must find no copy of the cluster.
+COLD_COPY_CHECK_MS: Final = 60_000
+COLD_COPY_CHECKS: Final = 3
+#: The earlier masters whose stamps a cluster still recognizes as its own.
+COLD_STAMP_WRITERS_MAX: Final = 32
 #: The default of ``cluster.retention.interval``, and how often a node checks whether the interval has passed.
 RETENTION_INTERVAL_MS: Final = 60_000
 RETENTION_WATCH_S: Final = 1.0

@@ -338,12 +338,16 @@ class _Node:
         self._statements.store.on_committer_error(_exit_after_committer_error)
         self._execution = self._statements.execution
         self._listeners: list[HttpServer | PostgresServer] = []
+        #: Set when the services are cancelled.
+        self._is_stopping = trio.Event()
+        self._close_hooks: Callable[[], None] = lambda: None
         self._supervised = None if assignment is None else SupervisedProcess(assignment, cluster, own)
         self._metrics = Metrics(cluster, self._statements, memory_bytes=machine.memory_bytes(limit=config.memory_limit))
 
     def install_statement_hooks(self, stack: contextlib.ExitStack, clock: Clock) -> None:
         """Install the slow statement log and the trace exporter, if the settings enable them."""
         config, jobs = self._config, self._execution.jobs
+        self._close_hooks = stack.close
         if config.log_slow_statement_threshold_s:
             jobs.on_statement.append(partial(log_if_slow, config.log_slow_statement_threshold_s))
         if config.tracing_endpoint:
@@ -365,6 +369,7 @@ class _Node:
         """Run the node, and show that its event loop is alive until its shards are closed."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._send_heartbeats)
+            nursery.start_soon(self._exit_if_repository_hangs)
             await self._run_services()
             nursery.cancel_scope.cancel()
 
@@ -395,6 +400,25 @@ class _Node:
                     await trio.to_thread.run_sync(self._statements.store.close)
             if self._supervised is not None:
                 self._supervised.report_closed()
+
+    async def _exit_if_repository_hangs(self) -> None:
+        """Once the services are cancelled, end the process rather than wait long for a request to a repository.
+
+        A request cannot be cancelled, and the work that it belongs to is made to survive a kill.
+        """
+        await self._is_stopping.wait()
+        while True:
+            await trio.sleep(limits.STOP_REPOSITORIES_S)
+            if self._statements.shards.snapshots.repositories.has_requests:
+                break
+        log.warning("not waiting any longer for a repository")
+        with trio.CancelScope(shield=True):
+            await trio.to_thread.run_sync(self._statements.store.close)
+        if self._supervised is not None:
+            self._supervised.report_closed()
+        self._close_hooks()
+        log.info("closed")
+        os._exit(0)
 
     async def _serve(self, nursery: trio.Nursery) -> None:
         """Start the client listeners and all background services, wait for the first cluster state, and log that the
@@ -529,6 +553,7 @@ class _Node:
                 continue
             log.info("stopping ... (%s)", signal.Signals(number).name)
             if not is_first:
+                self._is_stopping.set()
                 nursery.cancel_scope.cancel()
             is_first = False
             nursery.start_soon(self._stop, nursery.cancel_scope)
@@ -557,6 +582,7 @@ class _Node:
         await self._statements.audit.flush()
         if self._supervised is not None:
             await self._supervised.wait_for_permission_to_exit()
+        self._is_stopping.set()
         scope.cancel()
 
     async def _preload_engine(self) -> None:

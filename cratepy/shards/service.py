@@ -60,7 +60,7 @@ class ShardServices:
             wait_visible_on_replicas=self.replicator.wait_visible_on_replicas,
             convert_rows=convert_rows,
         )
-        self._cold = ColdService(cluster=cluster, store=store, workers=workers, snapshots=self.snapshots)
+        self._cold = ColdService(cluster=cluster, store=store, workers=workers, snapshots=self.snapshots, clock=clock)
         self.build_problems = BuildProblems(cluster, clock)
         self._refresher = Refresher(
             tasks=cluster.tasks,

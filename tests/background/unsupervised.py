@@ -25,6 +25,7 @@ STOPPING = {
     "server.net.listening:ClientListener._accept",
     "server.net.portable_poll:PortablePoll.run",
     "server.net.sockets:_Epoll.run",
+    "server.node:_Node._exit_if_repository_hangs",
     "server.node:_Node._stop_on_signal",
     "server.processes.supervised:SupervisedProcess.send_heartbeats",
 }

@@ -32,7 +32,7 @@ class Archive:
         self._counts = counts
 
     def create(self, session: Session) -> None:
-        session.ask("SET GLOBAL PERSISTENT cluster.cold.cache_size = '16kb'")
+        session.ask("SET GLOBAL PERSISTENT cluster.cold.cache_size = '16kb', cluster.cold.copy_check_interval = '2s'")
         session.ask(
             f"CREATE TABLE {ARCHIVE} (id BIGINT PRIMARY KEY, part INTEGER PRIMARY KEY) CLUSTERED INTO 2 SHARDS "
             "PARTITIONED BY (part) WITH (number_of_replicas = 1, \"unassigned.node_left.delayed_timeout\" = '5s')"

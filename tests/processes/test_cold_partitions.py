@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
-import os
 import re
 import shutil
 import subprocess
@@ -11,16 +11,18 @@ import threading
 import urllib.error
 import urllib.parse
 import urllib.request
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
 import psycopg
 import pytest
 
-from harness.processes import Cluster, Node, SqlError, checked_out, polls
+from harness.processes import Cluster, Node, SqlError, polls
 from tests.processes.cold_tables import (
     DAY_MS,
+    QUERIES,
     RATES,
     WAIT,
     answers,
@@ -32,12 +34,10 @@ from tests.processes.cold_tables import (
     tiers,
     wait_until_empty,
 )
+from tests.processes.waiting import wait_for
 from tests.storage.repository.s3_server import ACCESS_KEY, BUCKET, SECRET_KEY, S3Server
 
 pytestmark = pytest.mark.processes
-
-#: A release that knows no cold partitions.
-BEFORE_COLD = "006f5d27350c58ecc0c94ce2a12a835d0ed7ab00"
 
 
 @pytest.fixture(scope="module")
@@ -391,26 +391,83 @@ def test_moves_lose_no_acknowledged_row_and_other_nodes_take_over(tmp_path: Path
         assert not list_files(tmp_path, "columns"), "nothing was copied"
 
 
-@pytest.mark.long
-def test_the_cleanups_of_another_cluster_and_of_a_release_keep_cold_files(node: Node, tmp_path: Path) -> None:
-    create_logs(node, days=1)
-    before = answers(node)
+@pytest.mark.parametrize(
+    "damage", [Path.unlink, pytest.param(lambda path: path.write_bytes(b"x"), marks=pytest.mark.long)]
+)
+def test_a_restore_fails_if_a_cold_file_is_lost(node: Node, damage: Callable[[Path], object]) -> None:
+    create_logs(node, days=1, per_day=20, shards=1)
     move(node, 0, "REPOSITORY r")
-    files = list_files(_store(node) / "cold")
-    for path in files:
-        os.utime(path, (0, 0))
-    for name, prefix in ("same", ()), ("earlier", checked_out(BEFORE_COLD, tmp_path / "source")):
-        cluster = Cluster(tmp_path / name, size=1, settings=(f"path.repo={_store(node).parent}",))
-        (other,) = cluster.nodes
-        other.prefix = prefix
-        with cluster:
-            other.sql("CREATE REPOSITORY r TYPE fs WITH (location = 'r')")
-            other.sql("CREATE TABLE t AS SELECT 1 AS n")
-            other.sql(f"CREATE SNAPSHOT r.own ALL {WAIT}")
-            other.sql("DROP SNAPSHOT r.own")
-            assert not list_files(_store(node) / "data")
-        assert list_files(_store(node) / "cold") == files
-    assert answers(node) == before
+    node.sql(f"CREATE SNAPSHOT r.s TABLE logs {WAIT}")
+    node.sql("DROP TABLE logs")
+    (path,) = list_files(_store(node) / "cold", "columns-*")
+    damage(path)
+    assert path.name in refusal(node, f"RESTORE SNAPSHOT r.s TABLE logs {WAIT}").message
+    assert tiers(node) == []
+    node.sql("DROP SNAPSHOT r.s")
+    wait_until_empty(_store(node) / "cold")
+
+
+@pytest.mark.long
+def test_a_store_that_hangs_does_not_keep_a_node_from_stopping(tmp_path: Path) -> None:
+    with S3Server() as server, Cluster(tmp_path, size=1) as cluster, ThreadPoolExecutor() as threads:
+        (node,) = cluster.nodes
+        _create_s3_repository(node, server)
+        create_logs(node, days=2, per_day=20, shards=1)
+        before = answers(node)
+        move(node, 0, "REPOSITORY s3")
+        is_hanging = threading.Event()
+
+        class Requests(list[str]):
+            def append(self, request: str) -> None:
+                if request.startswith("PUT cold/"):
+                    server.is_answering.clear()
+                    is_hanging.set()
+
+        server.requests = Requests()
+        threads.submit(move, node, 1, "REPOSITORY s3")
+        assert is_hanging.wait(30)
+        for query in QUERIES:
+            threads.submit(node.sql, query.format(t="logs"))
+        wait_for(node, "SELECT requests > 0 FROM sys.cold_caches", [[True]])
+        assert node.stop() == 0, "it had to be killed"
+        server.requests = []
+        server.is_answering.set()
+        node.start()
+        cluster.wait_ready()
+        _wait_for_tiers(node, ["COLD"] * 2)
+        assert answers(node) == before
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("cache_bytes", [0, 200_000])
+def test_indexes_take_no_disk_space_beyond_the_cache_after_their_queries(node: Node, cache_bytes: int) -> None:
+    """Files that are linked into a text view, or unlinked but still mapped, count too."""
+    node.sql(
+        "CREATE TABLE v (id INT, day INT, body TEXT INDEX USING FULLTEXT, point FLOAT_VECTOR(2)) "
+        "CLUSTERED INTO 1 SHARDS PARTITIONED BY (day)"
+    )
+    node.sql("INSERT INTO v SELECT i, i % 3, md5(i::text), [i, 0] FROM generate_series(1, 60000) AS g (i)")
+    for day in range(3):
+        node.sql(f"ALTER TABLE v PARTITION (day = {day}) MOVE TO REPOSITORY r")
+    assert list_files(_store(node), "vectors*")
+    node.sql(f"SET GLOBAL cluster.cold.cache_size = {cache_bytes}")
+    ((row_id,),) = rows(node, "SELECT _id FROM v WHERE id = 7")
+    for condition in (f"_id = '{row_id}'", "MATCH (body, md5('7'))", "knn_match(point, [7, 0], 1) AND id < 50000"):
+        assert [7] in rows(node, f"SELECT id FROM v WHERE {condition}")
+    data = node.data / "nodes" / "0"
+
+    def measure() -> dict[object, int]:
+        files = [*list_files(data / "cold-cache"), *(one for one in list_files(data / "indices") if "view" in str(one))]
+        sizes = {(found := path.stat()).st_ino: found.st_size for path in files if path.suffix != ".json"}
+        maps = node.list_processes()[0].memory_maps(grouped=False)
+        hidden = (one for one in maps if str(data) in one.path and not Path(one.path).exists())
+        return {**sizes, **{one.path: one.size for one in hidden}}
+
+    for _ in polls(10):
+        with contextlib.suppress(FileNotFoundError):
+            if sum(measure().values()) <= cache_bytes:
+                return
+    pytest.fail(f"these files take too much space: {measure()}")
 
 
 def _post(node: Node, path: str, body: str) -> tuple[int, str]:

@@ -29,6 +29,8 @@ All fixtures were made by killing the nodes.
   column of a key with dots; and a snapshot of them.
 - ``nodes_20``: two cold partitions with text and vector indexes, a restored holder of their files, and a snapshot that
   shares them in format 9.
+- ``nodes_21``: a restored cold partition whose owner has released its files and listed them in ``holds``; and the
+  cluster's stamp in the repository.
 - ``red_tables``: three nodes of release 0.2.0, on which every copy of three tables has used up its allocation retries,
   because a column was widened and dropped before a flush.
 """
@@ -535,6 +537,21 @@ def test_cold_partitions_and_their_snapshot_survive_an_upgrade(tmp_path: Path) -
         node.sql("DROP TABLE t")
         node.sql("DROP SNAPSHOT store.everything")
         check("restored")
+
+
+@pytest.mark.long
+def test_a_cluster_recognizes_its_stamp_and_deletes_its_cold_files_after_an_upgrade(tmp_path: Path) -> None:
+    cluster, _ = _cluster_of(FIXTURES / "nodes_21.tar.gz", tmp_path)
+    del cluster.nodes[1:]
+    (node,), store = cluster.nodes, tmp_path / "node-1/repos/store"
+    node.settings = (*node.settings, f"path.repo={store.parent}")
+    with cluster:
+        wait_until_green(node)
+        assert node.sql("SELECT sum(id) FROM restored")["rows"] == [[6]]
+        node.sql("SET GLOBAL cluster.cold.copy_check_interval = '50ms'")
+        node.sql("DROP TABLE restored")
+        node.sql("DROP REPOSITORY store")
+        assert [path.name for path in store.rglob("*") if path.is_file()] == ["index"]
 
 
 def test_tables_that_a_dropped_column_turned_red_open_with_all_rows(tmp_path: Path) -> None:

@@ -38,6 +38,7 @@ def test_the_files_of_a_cancelled_upload_are_released_once_the_repository_answer
             cluster=SimpleNamespace(tasks=tasks, state=ClusterState(repositories={"r": REPOSITORY})),
             store=SimpleNamespace(shard=lambda *_: None),
             workers=None,
+            copies=SimpleNamespace(is_in_doubt=lambda _: False, may_release=lambda _: True),
             snapshots=SimpleNamespace(
                 repositories=SimpleNamespace(get_library=get_library, run_read=call, run_in_thread=call),
                 cleaner=SimpleNamespace(clean=clean),

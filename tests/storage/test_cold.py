@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import shutil
 import threading
 from collections.abc import Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -14,7 +15,7 @@ from msgspec.structs import replace
 
 from cratepy import limits
 from cratepy.clock import SystemClock
-from cratepy.errors import ColdUnavailable, DiskFull, RepositoryFailed, StoreUnavailable
+from cratepy.errors import ColdUnavailable, DiskFull, RepositoryFailed, StaleRouting, StoreUnavailable
 from cratepy.model.catalog.cold_tier import ColdTier
 from cratepy.storage.chunks.column_cache import ColumnCache
 from cratepy.storage.cold.cache import DiskCache
@@ -29,6 +30,7 @@ from cratepy.storage.repository.layout import DROPPED, MARK, SnapshotContents, S
 from cratepy.storage.repository.object_store import ObjectMissing, StoredObject
 from cratepy.storage.repository.transfer import FileReader, shard_files
 from cratepy.storage.shard import Shard
+from tests.archives import unpack
 from tests.fake_clock import FakeClock
 from tests.storage.repository.manifests import head, id_of, manifest, pieces
 from tests.storage.shards import delete, insert, open_shard, scanned, table
@@ -164,6 +166,34 @@ def test_a_cache_that_is_too_small_only_costs_requests(cold: ColdShard, cache_by
     assert sum(path.stat().st_size for path in cold.cache_path.rglob("*") if path.is_file()) <= cache_bytes
 
 
+def test_the_cache_makes_room_before_it_writes(tmp_path: Path) -> None:
+    cache = DiskCache(RealFileSystem(), tmp_path)
+    cache.configured_bytes = limit = 4 * (block := 4096)
+    for number in range(4):
+        cache.put(("a", f"range-{number}"), bytes(block))
+    with cache.writing(("a", "index"), limit) as path:
+        path.write_bytes(bytes(limit))
+        cache.put(("a", "late"), bytes(block))
+        assert list((tmp_path / "a").iterdir()) == [path]
+    with cache.writing(("a", "huge"), limit + 1) as path:
+        path.write_bytes(bytes(limit + 1))
+    assert [path.name for path in (tmp_path / "a").iterdir()] == [f"index.{limit}"]
+
+
+def test_concurrent_lookups_fetch_an_index_once_and_let_it_go_when_it_is_evicted(cold: ColdShard) -> None:
+    copies = [cold.open()] * 4
+
+    def count_fetches() -> int:
+        return sum("/ids-" in name for name, _ in cold.store.ranges)
+
+    with ThreadPoolExecutor(4) as threads:
+        assert list(threads.map(lambda copy: copy.get(["7"], ["c1"]), copies)) == [[(7,)]] * 4
+    assert count_fetches() == 1
+    cold.reader.cache.keep_only(tuple)
+    assert copies[0].get(["7"], ["c1"]) == [(7,)]
+    assert count_fetches() == 2
+
+
 @pytest.mark.parametrize("is_open", [False, True])
 @pytest.mark.parametrize("fault", ["refusal", "damage", "silence", "loss"])
 def test_a_fault_fails_the_read_and_not_the_copy(
@@ -186,6 +216,23 @@ def test_a_fault_fails_the_read_and_not_the_copy(
     store.is_refusing, store.damaged_reads = False, 0
     store.is_answering.set()
     assert scanned(copy) == cold.rows
+
+
+def test_nothing_is_read_ahead_during_an_outage(cold: ColdShard) -> None:
+    copy, listed = cold.open(), list[bool]()
+
+    def scan() -> None:
+        with cold.reader.reading_ahead(lambda: listed.append(cold.store.is_refusing) or []):
+            scanned(copy)
+
+    cold.store.is_refusing = True
+    for _ in range(3):
+        with pytest.raises(ColdUnavailable):
+            scan()
+    assert listed == [True]
+    cold.store.is_refusing = False
+    scan()
+    assert False in listed
 
 
 def test_bytes_that_are_damaged_on_the_way_or_in_the_cache_are_fetched_again(cold: ColdShard) -> None:
@@ -230,6 +277,17 @@ def test_a_failed_download_leaves_the_copy_cold_and_the_next_completes_it(cold: 
     local.write(delete("7", primary_term=2))
     assert local.get(["7", "8"], ["c1"]) == [None, (8,)]
     local.close()
+
+
+def test_reading_the_files_of_a_deleted_copy_is_no_fault(tmp_path: Path) -> None:
+    local = open_shard(tmp_path / "local")
+    local.write(insert({"1": (1, "a")}))
+    local.compact()
+    file, *_ = shard_files(local.replication.pin_files())
+    local.close()
+    shutil.rmtree(tmp_path / "local")
+    with pytest.raises(StaleRouting):
+        list(local.replication.file_chunks(file.name, 2**20))
 
 
 def test_a_download_that_cannot_fit_does_not_fill_the_disk(cold: ColdShard, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -285,6 +343,17 @@ def test_a_cleanup_deletes_only_what_its_owner_has_released(tmp_path: Path) -> N
     assert store.list_files() == others
 
 
+def test_a_stored_list_of_files_frees_those_that_listings_omit(tmp_path: Path) -> None:
+    unpack(Path(__file__).parents[1] / "processes" / "fixtures" / "nodes_21.tar.gz", tmp_path)
+    store = FaultyStore(tmp_path / "node-1" / "repos" / "store")
+    (hold,) = (store.path / "holds").glob(f"*/{'?' * 36}")
+    assert store.list_files()
+    cold_files.release(store, hold.parent.name, hold.name)
+    store.unlisted = "cold"
+    _clean(store)
+    assert store.list_files() == []
+
+
 def test_a_wrong_reply_is_not_taken_for_the_release_of_a_holder(tmp_path: Path) -> None:
     class ErrorPageStore(FaultyStore):
         def get(self, name: str, *, bytes_max: int) -> bytes:
@@ -316,14 +385,14 @@ def test_no_wrong_listing_frees_the_files_of_a_snapshot_or_of_a_restored_partiti
 
     cold_files.release(store, COLD_ID, COLD_ID)
     check_that_the_files_stay()
-    cold_files.add_holder(store, COLD_ID, holder, snapshot_key=key)
+    cold_files.hold_from_snapshot(store, COLD_ID, holder, snapshot_key=key)
     store.put(note_name(DROPPED, id_of("s")), [MARK], len(MARK))
     store.delete([key])
     SnapshotLibrary(store).write_index()
     check_that_the_files_stay()
 
     with pytest.raises(RepositoryFailed, match="not in the repository any more"):
-        cold_files.add_holder(store, COLD_ID, id_of("too late"), snapshot_key=key)
+        cold_files.hold_from_snapshot(store, COLD_ID, id_of("too late"), snapshot_key=key)
     for one in (holder, id_of("too late")):
         cold_files.release(store, COLD_ID, one)
     _clean(store)

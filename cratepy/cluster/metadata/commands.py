@@ -15,6 +15,7 @@ import msgspec
 from cratepy.cluster.allocation import allocation, full_disks, rerouting
 from cratepy.cluster.metadata import (
     cold_moves,
+    cold_owners,
     expiry,
     materialized_views,
     resizes,
@@ -121,6 +122,7 @@ from cratepy.model.cluster.commands import (
     ShardsStarted,
     SwapTables,
     SyncSubscription,
+    UpdateColdOwner,
 )
 from cratepy.model.cluster.dump_holds import replace_holds
 from cratepy.model.cluster.state import ClusterState
@@ -155,7 +157,8 @@ def apply(state: ClusterState, command: Command, avoided: Collection[str] = ()) 
         changed = materialized_views.notify_broken_views(state, changed)
     if isinstance(command, _DROPS_OF_RELATIONS):
         changed = role_identities.remember_denials(state, changed)
-    changed = cold_moves.record_releases(state, changed)
+    if not isinstance(command, UpdateColdOwner):  # It leaves the holders that it replaces to another cluster.
+        changed = cold_moves.record_releases(state, changed)
     changed = allocation.reroute_after_change(state, changed, avoided)
     return full_disks.unblock_relocated_tables(state, changed)
 
@@ -276,6 +279,8 @@ def _dispatch(state: ClusterState, command: Command, avoided: Collection[str]) -
             return cold_moves.record_shard_move(state, command)
         case AdvanceMoves():
             return cold_moves.advance_moves(state, command)
+        case UpdateColdOwner():
+            return cold_owners.update_owner(state, command)
         case ReportMirrors(reports):
             return resizes.record_mirror_checkpoints(state, reports)
         case CreatePublication() | AlterPublication() | DropPublication():

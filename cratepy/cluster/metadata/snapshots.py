@@ -53,6 +53,7 @@ def change_snapshots(
                 state,
                 repositories={key: r for key, r in state.repositories.items() if key != name},
                 cold_releases={key: one for key, one in state.cold_releases.items() if one.repository != name},
+                cold_owners={key: one for key, one in state.cold_owners.items() if key != name},
             )
         case BeginSnapshot(snapshot, whole_tables):
             return _begin_snapshot(state, snapshot, whole_tables)

@@ -135,7 +135,9 @@ FEATURES: Final = (
     StateFeature(
         Capability.COLD_PARTITIONS,
         "cold partitions",
-        lambda state: bool(state.cold_releases) or any(one.definition.cold for one in state.tables.values()),
+        lambda state: (
+            bool(state.cold_releases or state.cold_owners) or any(one.definition.cold for one in state.tables.values())
+        ),
     ),
     StateFeature(Capability.SCHEMA_ISOLATION, "limits on the shards of schemas", has_shard_limits, marks_log=False),
     StateFeature(

@@ -118,6 +118,7 @@ from cratepy.model.cluster.commands import (
     ShardsStarted,
     SwapTables,
     SyncSubscription,
+    UpdateColdOwner,
 )
 from cratepy.model.cluster.machines import count_data_machines
 from cratepy.model.cluster.partitions import tables_with_shards
@@ -399,6 +400,7 @@ def command_rowcount(command: Command, before: ClusterState, after: ClusterState
             | MovePartition()
             | ReportShardMove()
             | AdvanceMoves()
+            | UpdateColdOwner()
             | ReportMirrors()
         ):
             return UNKNOWN_ROWS

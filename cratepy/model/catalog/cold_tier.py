@@ -17,6 +17,7 @@ import msgspec
 ColdPhase = Literal["uploading", "cold", "downloading", "replicating"]
 
 CACHE_SIZE: Final = "cluster.cold.cache_size"
+COPY_CHECK_INTERVAL: Final = "cluster.cold.copy_check_interval"
 INGEST_COLD_REPOSITORY: Final = "ingest.cold_repository"
 
 
@@ -26,7 +27,7 @@ class ColdTier(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_default
     repository: str
     #: Names the folder of the files. Every move to a repository has a new one.
     id: str
-    #: The name under which this partition uses them. It is ``id`` unless the partition was restored from a snapshot.
+    #: The name under which this partition uses them. It is ``id`` unless the partition was restored or copied.
     holder: str
     phase: ColdPhase
     #: The encoded manifest of each shard, or nothing while it is not uploaded. Once set, it never changes.
@@ -52,3 +53,16 @@ class ColdRelease(msgspec.Struct, frozen=True, gc=False):
     id: str
     #: The encoded manifests of the uploaded shards, if this partition has uploaded them.
     manifests: tuple[bytes, ...] = ()
+
+
+class ColdOwner(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=True):
+    """A cluster's identity among the users of a repository's cold files (:mod:`cratepy.shards.cold.copy_checks`)."""
+
+    #: Names the object that has the stamps. A cluster that finds a copy of itself takes a new one.
+    id: str
+    #: The number of the last stamp of each recent master, oldest first.
+    stamps: dict[str, int] = {}
+    #: True from a change of the id until the repository knows the new holders.
+    has_new_holders: bool = False
+    #: The latest term whose master has found that no copy of the cluster uses this id.
+    confirmed_term: int = 0

@@ -11,6 +11,7 @@ from typing import Literal
 import msgspec
 
 from cratepy.model.catalog.catalog_objects import CatalogObject
+from cratepy.model.catalog.cold_tier import ColdOwner
 from cratepy.model.catalog.expiry import Boundary, Removal, Seal
 from cratepy.model.catalog.full_text import AnalyzerDefinition, IndexDefinition
 from cratepy.model.catalog.materialized_views import RefreshClaim
@@ -653,6 +654,14 @@ class AdvanceMoves(msgspec.Struct, frozen=True, tag_field="$", tag="advance_move
     released: tuple[str, ...] = ()
 
 
+class UpdateColdOwner(msgspec.Struct, frozen=True, tag_field="$", tag="update_cold_owner", kw_only=True):
+    """Replaces a repository's record if it is the expected one. Another id gives its partitions new holders."""
+
+    repository: str
+    expected: ColdOwner | None
+    changed: ColdOwner | None
+
+
 class MirrorReport(msgspec.Struct, frozen=True, array_like=True):
     """A report of the checkpoint that one shard of a mirror has reached in copying its source."""
 
@@ -828,6 +837,7 @@ Command = (
     | MovePartition
     | ReportShardMove
     | AdvanceMoves
+    | UpdateColdOwner
     | ReportMirrors
     | PublicationCommand
     | SubscriptionCommand

@@ -17,7 +17,7 @@ import msgspec
 
 from cratepy.errors import ResourceUnknown
 from cratepy.model.catalog.catalog_objects import CatalogObject, ForeignServer, ForeignTable, UserType, user_types_in
-from cratepy.model.catalog.cold_tier import ColdRelease
+from cratepy.model.catalog.cold_tier import ColdOwner, ColdRelease
 from cratepy.model.catalog.full_text import AnalyzerDefinition
 from cratepy.model.catalog.mirrors import MirrorCheckpoint
 from cratepy.model.catalog.names import RelationName
@@ -183,6 +183,8 @@ class ClusterState(msgspec.Struct, frozen=True, kw_only=True):
     retention: dict[str, RetentionProgress] = {}
     #: The cold files that partitions have stopped using, by the holder that each partition was.
     cold_releases: dict[str, ColdRelease] = {}
+    #: By the name of each repository that has cold files of this cluster.
+    cold_owners: dict[str, ColdOwner] = {}
     #: The running dumps, by the ephemeral id of their process.
     dump_holds: dict[str, tuple[DumpHold, ...]] = {}
     #: Logical replication, by name.

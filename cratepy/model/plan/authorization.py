@@ -258,6 +258,7 @@ def authorize_command(command: commands.Command, state: ClusterState, access: Ac
             | commands.AdvanceResize()
             | commands.ReportShardMove()
             | commands.AdvanceMoves()
+            | commands.UpdateColdOwner()
             | commands.ReportMirrors()
             | commands.CreateSubscription()
             | commands.SyncSubscription()

@@ -100,6 +100,11 @@ _DECLARATIONS: Final = (
         "The disk space on each node for what it has read of cold partitions. It is at most a tenth of the disk.",
     ),
     _declare(
+        "cluster.cold.copy_check_interval", "time", "1m",
+        "How often the master checks that no copy of the cluster uses its cold files. After a start, deleting them "
+        "waits for three intervals.", minimum=10,
+    ),
+    _declare(
         "cluster.retention.interval", "time", "1m",
         "How often the master applies the retention policies of tables.",
     ),

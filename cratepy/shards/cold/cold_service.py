@@ -15,13 +15,15 @@ import trio
 
 from cratepy import limits
 from cratepy.background import Pause, Task
+from cratepy.clock import Clock
 from cratepy.cluster.metadata.cold_moves import find_next_phase
 from cratepy.cluster.service import until_state
 from cratepy.errors import StoreUnavailable
-from cratepy.model.catalog.cold_tier import CACHE_SIZE
+from cratepy.model.catalog.cold_tier import CACHE_SIZE, ColdRelease
 from cratepy.model.cluster.commands import AdvanceMoves
 from cratepy.model.cluster.state import ClusterState, TableState
 from cratepy.model.cluster.table_changes import TableFindings
+from cratepy.shards.cold.copy_checks import CopyChecks
 from cratepy.shards.cold.transfers import ShardTransfers
 from cratepy.shards.lifecycle.workers import Workers
 from cratepy.shards.snapshots.creation import other_than
@@ -39,13 +41,16 @@ class ColdService:
     """Gives the node's cold copies their repositories, and runs the background tasks of moves and of the cache."""
 
     def __init__(
-        self, *, cluster: ClusterService, store: ShardStore, workers: Workers, snapshots: SnapshotService
+        self, *, cluster: ClusterService, store: ShardStore, workers: Workers, snapshots: SnapshotService, clock: Clock
     ) -> None:
         self._cluster = cluster
         self._reader = store.cold
         self._workers = workers
         self._repositories, self._cleaner = snapshots.repositories, snapshots.cleaner
-        self._transfers = ShardTransfers(cluster=cluster, store=store, workers=workers, snapshots=snapshots)
+        self._copies = CopyChecks(cluster=cluster, repositories=snapshots.repositories, clock=clock)
+        self._transfers = ShardTransfers(
+            cluster=cluster, store=store, workers=workers, snapshots=snapshots, copies=self._copies
+        )
         self._moving = TableFindings(_is_moving)
         self._cold_ids = TableFindings(_find_cold_id)
         #: The ids and the size of the cache that it was last tidied for.
@@ -60,6 +65,7 @@ class ColdService:
             nursery.start_soon(self._transfers.run)
             nursery.start_soon(tasks.repeat, Task.COLD_MOVES, self._advance_moves)
             nursery.start_soon(tasks.repeat, Task.COLD_RELEASES, self._release_files)
+            nursery.start_soon(tasks.repeat, Task.COLD_COPY_CHECK, self._copies.check_due)
             await tasks.repeat(Task.COLD_CACHE, self._tidy_cache)
 
     def _read_range(self, repository: str, name: str, start: int, size: int) -> bytes:
@@ -81,8 +87,12 @@ class ColdService:
             await self._cluster.submit(AdvanceMoves(table_uuids=due))
         return until_state(self._cluster, other_than(state))
 
+    def _list_releases(self, state: ClusterState) -> dict[str, ColdRelease]:
+        """Return the releases that no copy of the cluster can be harmed by."""
+        return {holder: one for holder, one in state.cold_releases.items() if not self._copies.is_in_doubt(holder)}
+
     async def _release_files(self) -> Pause:
-        releases, tasks = self._cluster.state.cold_releases, self._cluster.tasks
+        releases, tasks = self._list_releases(self._cluster.state), self._cluster.tasks
         subjects = {f"repository [{one.repository}]": one.repository for one in releases.values()}
         tasks.forget_other_subjects(Task.COLD_RELEASES, subjects)
         errors = [
@@ -91,11 +101,12 @@ class ColdService:
         ]
         if any(error is not None for error in errors):
             return Pause(limits.REPOSITORY_OUTAGE_PAUSE_MAX_S)
-        return until_state(self._cluster, lambda state: bool(state.cold_releases))
+        return until_state(self._cluster, lambda state: bool(self._list_releases(state)))
 
     async def _release_in(self, repository: str) -> None:
         """Record the releases in a repository and clean it up. A postponed cleanup finds them there later."""
-        own = {holder: one for holder, one in self._cluster.state.cold_releases.items() if one.repository == repository}
+        releases = self._list_releases(self._cluster.state)
+        own = {holder: one for holder, one in releases.items() if one.repository == repository}
         library = await self._repositories.run_read(self._repositories.get_library, repository)
         for holder, one in own.items():
             manifests = list(map(decode_payload, one.manifests))

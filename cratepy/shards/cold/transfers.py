@@ -10,6 +10,7 @@ from __future__ import annotations
 import contextlib
 import itertools
 import logging
+import math
 from collections.abc import Iterator
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
@@ -26,6 +27,7 @@ from cratepy.errors import CrateError, ShardFailed, StaleRouting
 from cratepy.model.cluster.commands import ReportShardMove
 from cratepy.model.cluster.state import TableState
 from cratepy.model.cluster.table_changes import TableFindings
+from cratepy.shards.cold.copy_checks import CopyChecks
 from cratepy.shards.lifecycle.workers import Workers
 from cratepy.shards.snapshots.creation import other_than
 from cratepy.shards.snapshots.snapshot_service import SnapshotService
@@ -59,12 +61,19 @@ class ShardTransfers:
     """Runs the transfers that the cluster state expects of this node's primaries, a few at a time."""
 
     def __init__(
-        self, *, cluster: ClusterService, store: ShardStore, workers: Workers, snapshots: SnapshotService
+        self,
+        *,
+        cluster: ClusterService,
+        store: ShardStore,
+        workers: Workers,
+        snapshots: SnapshotService,
+        copies: CopyChecks,
     ) -> None:
         self._cluster = cluster
         self._store = store
         self._workers = workers
         self._repositories, self._cleaner = snapshots.repositories, snapshots.cleaner
+        self._copies = copies
         self._verifier = snapshots.verifier
         self._findings = TableFindings(self._list_transfers)
         self._running: dict[_Transfer, trio.CancelScope] = {}
@@ -119,6 +128,13 @@ class ShardTransfers:
 
     async def _transfer(self, transfer: _Transfer) -> None:
         """Upload or download the shard, and report that to the master."""
+        report = await self._move_files(transfer)
+        # The state that has the report cancels this call, usually before it returns. The traceback of that keeps
+        # this frame until a garbage collection, so it must not have the copy, whose mapped files would stay too.
+        self._cluster.tasks.record_success(Task.COLD_TRANSFER, _describe(transfer))
+        await self._cluster.submit(report)
+
+    async def _move_files(self, transfer: _Transfer) -> ReportShardMove:
         copy = self._store.shard(transfer.table_uuid, transfer.shard)
         if copy is None or copy.allocation_id != transfer.allocation_id:
             raise StaleRouting("the primary is not open on this node")
@@ -131,9 +147,7 @@ class ShardTransfers:
         else:
             await self._download(transfer, copy, library.store)
         logger.info("%s %s [%s]", copy, "is uploaded to" if transfer.is_upload else "is back from", transfer.repository)
-        # The state that has the report cancels this call, usually before it returns.
-        self._cluster.tasks.record_success(Task.COLD_TRANSFER, _describe(transfer))
-        await self._cluster.submit(report)
+        return report
 
     async def _upload(self, transfer: _Transfer, copy: Shard, store: ObjectStore) -> Manifest:
         """Compact the copy, upload its files and read them back. Return the manifest of the cold shard."""
@@ -188,10 +202,12 @@ class ShardTransfers:
 
     async def _remove_leftovers(self, transfer: _Transfer) -> None:
         """Delete what this or an earlier upload has stored in vain, as far as the cluster state proves that."""
+        if self._copies.is_in_doubt(transfer.cold_id):
+            await self._cluster.wait_for(lambda _: not self._copies.is_in_doubt(transfer.cold_id), timeout_s=math.inf)
         table = self._cluster.state.tables.get(transfer.table_uuid)
         cold = None if table is None else table.definition.cold
         repository = self._cluster.state.repositories.get(transfer.repository)
-        if repository is None or repository.is_read_only:
+        if repository is None or repository.is_read_only or not self._copies.may_release(transfer.cold_id):
             return
         store = (await self._repositories.run_read(self._repositories.get_library, transfer.repository)).store
         if cold is None or cold.id != transfer.cold_id:

@@ -57,6 +57,11 @@ class Repositories:
         #: A transfer holds its thread while it is throttled, so each repository has its own threads.
         self._transfer_threads = WeakValueDictionary[str, trio.CapacityLimiter]()
 
+    @property
+    def has_requests(self) -> bool:
+        """True while a task waits for a call to a repository."""
+        return any(one.borrowed_tokens for one in (self._metadata_threads, *self._transfer_threads.values()))
+
     def get_library(self, name: str) -> SnapshotLibrary:
         """Return the snapshot library of the named repository, opening it if the repository is new or was altered.
 

@@ -30,7 +30,7 @@ from cratepy.shards.lifecycle.workers import Workers
 from cratepy.shards.snapshots.creation import other_than
 from cratepy.shards.snapshots.outages import Outages
 from cratepy.shards.snapshots.repositories import Repositories
-from cratepy.storage.manifest import Manifest
+from cratepy.storage.manifest import Manifest, decode_payload
 from cratepy.storage.repository import cold_files
 from cratepy.storage.repository.layout import SnapshotContents, SnapshotLibrary
 from cratepy.storage.repository.object_store import ObjectDamaged, ObjectMissing
@@ -81,11 +81,12 @@ class ShardFetcher:
                 raise StaleRouting(f"restore {source.restore_id} has ended")
             library = await self._repositories.run_in_thread(self._repositories.get_library, restore.repository)
             if (cold := definition.cold) is not None:
-                # The partition stays cold, so its files only have to outlive the snapshot.
-                hold = partial(
-                    cold_files.add_holder, library.store, cold.id, cold.holder, snapshot_key=restore.snapshot_key
-                )
-                await self._outages.retries_of(restore.id).run(self._repositories.run_in_thread, hold)
+                # The partition stays cold, so its files only have to exist and to outlive the snapshot.
+                store, key, retries = library.store, restore.snapshot_key, self._outages.retries_of(restore.id)
+                hold = partial(cold_files.hold_from_snapshot, store, cold.id, cold.holder, snapshot_key=key)
+                await retries.run(self._repositories.run_in_thread, hold)
+                check = partial(cold_files.check_files, store, decode_payload(cold.manifests[assignment.shard]))
+                await retries.run(self._repositories.run_read, check)
                 return
             manifest = await self._find_manifest(library, restore, source.table_uuid, assignment.shard)
             await self._download(library, restore, manifest, assignment)

@@ -6,6 +6,7 @@
   holds/<id>/files                                       names the files, as a check on listings when they are deleted
   released/<id>.<holder>                                 says that a holder will never read them again
   dropped/cold-<holder>                                  says that a cleanup is due
+  owners/<owner>                                         a cluster's latest stamp, by which it notices a copy of itself
 
 The partition that was moved is a holder too, under the ``<id>`` itself. Files are deleted only if *every* holder has
 released them and no snapshot lists them. A listing that omits something therefore keeps files, and never frees them.
@@ -18,7 +19,7 @@ from __future__ import annotations
 import contextlib
 import re
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 import google_crc32c
 import msgspec
@@ -40,11 +41,18 @@ from cratepy.storage.repository.layout import (
     shard_folder,
     snapshot_id_of,
 )
-from cratepy.storage.repository.object_store import ObjectDamaged, ObjectMissing, ObjectStore, StoredObject
-from cratepy.storage.repository.transfer import Pace, ShardFile, open_file, send_file
+from cratepy.storage.repository.object_store import (
+    ObjectDamaged,
+    ObjectMissing,
+    ObjectStore,
+    StoredObject,
+    confirm_missing,
+)
+from cratepy.storage.repository.transfer import Pace, ShardFile, open_file, send_file, shard_files
 
 HOLDS: Final = "holds"
 RELEASED: Final = "released"
+OWNERS: Final = "owners"
 #: The name of a mark that asks for a cleanup.
 CLEANUP_MARK: Final = re.compile(f"{DROPPED}/cold-{ID}")
 
@@ -55,7 +63,16 @@ _FILE: Final = re.compile(
 _HOLD: Final = re.compile(rf"{HOLDS}/{ID}/(?:(?P<holder>{ID})|index|files)(?P<unfinished>\.tmp-{ID}-\d+)?")
 _HOLDERS: Final = b"CRPYHOLD"
 _FILES: Final = b"CRPYCOLD"
+_STAMP: Final = b"CRPYSTMP"
 _decode_names: Final = make_msgpack_decoder(tuple[str, ...])
+_decode_stamp: Final = make_msgpack_decoder(tuple[str, int])
+
+
+class Stamp(NamedTuple):
+    """The mark of one check by one master (:mod:`cratepy.shards.cold.copy_checks`)."""
+
+    writer: str
+    number: int
 
 
 def to_cold_manifest(manifest: Manifest, cold_id: str) -> Manifest:
@@ -106,7 +123,12 @@ def _contents_name(manifest: Manifest) -> str:
 
 
 def remove_other_uploads(store: ObjectStore, manifest: Manifest) -> None:
-    """Delete what other attempts have uploaded for a shard. The cluster state must have this manifest for good."""
+    """Delete what other attempts have uploaded for a shard. The cluster state must have this manifest for good.
+
+    Nothing is deleted while the files have a further holder, which may be a copy of the cluster with its own manifest.
+    """
+    if _list_holders(store, manifest.cold_id) or _read_index(store, manifest.cold_id):
+        return
     needed = {_contents_name(manifest), *data_names(manifest).values()}
     listed = store.names(shard_folder(manifest))
     if names := [
@@ -115,19 +137,41 @@ def remove_other_uploads(store: ObjectStore, manifest: Manifest) -> None:
         store.delete(names)
 
 
-def add_holder(store: ObjectStore, cold_id: str, holder: str, *, snapshot_key: str) -> None:
-    """Record that a partition uses the cold files of a snapshot. Raises RepositoryFailed if that has been dropped.
-
-    A cleanup reads the snapshots before the holders, and this does the reverse, so at least one sees the other.
-    """
+def add_holder(store: ObjectStore, cold_id: str, holder: str) -> None:
+    """Record that a further partition uses some cold files."""
     store.put(f"{HOLDS}/{cold_id}/{holder}", [MARK], len(MARK))
     for _ in range(limits.COLD_READ_ATTEMPTS):
         if holder in (known := _read_index(store, cold_id)):
             break
         data = encode_envelope(_HOLDERS, sorted({holder, *known, *_list_holders(store, cold_id)}), is_compressed=False)
         store.put(_index_name(cold_id), [data], len(data))
+
+
+def hold_from_snapshot(store: ObjectStore, cold_id: str, holder: str, *, snapshot_key: str) -> None:
+    """Record that a partition uses the cold files of a snapshot. Raises RepositoryFailed if that has been dropped.
+
+    A cleanup reads the snapshots before the holders, and this does the reverse, so at least one sees the other.
+    """
+    add_holder(store, cold_id, holder)
     if _exists(store, note_name(DROPPED, snapshot_id_of(snapshot_key))) or not _exists(store, snapshot_key):
         raise RepositoryFailed(f"{snapshot_key} is not in the repository any more")
+
+
+def check_files(store: ObjectStore, manifest: Manifest) -> None:
+    """Raise RepositoryFailed unless the repository has every file of a cold shard at its full size.
+
+    A file that the listing omits is asked for directly, so only two wrong replies could fail an intact shard.
+    """
+    sizes = {found.name: found.size for found in store.names(shard_folder(manifest))}
+    for file in shard_files(manifest):
+        if (size := file.entry.size) and sizes.get(file.object) != size:
+            try:
+                last = store.read_range(file.object, size - 1, 1)
+            except ObjectMissing:
+                confirm_missing(store, file.object)
+                raise ObjectDamaged(f"{file.object} is missing from the repository") from None
+            if not last:
+                raise ObjectDamaged(f"{file.object} is damaged: it is shorter than {size} bytes")
 
 
 def release(store: ObjectStore, cold_id: str, holder: str, uploaded: Sequence[Manifest] = ()) -> None:
@@ -140,6 +184,25 @@ def release(store: ObjectStore, cold_id: str, holder: str, uploaded: Sequence[Ma
         store.put(_files_name(cold_id), [data], len(data))
     store.put(_release_name(cold_id, holder), [MARK], len(MARK))
     store.put(f"{DROPPED}/cold-{holder}", [MARK], len(MARK))
+
+
+def read_stamp(store: ObjectStore, owner_id: str) -> Stamp | None:
+    """Return an owner's latest stamp, or None if it is missing or damaged, which proves nothing."""
+    name, bytes_max = f"{OWNERS}/{owner_id}", limits.KIB
+    try:
+        data = store.get(name, bytes_max=bytes_max)
+        return Stamp(*decode_envelope(_STAMP, data, _decode_stamp, name=name, bytes_max=bytes_max))
+    except (ObjectMissing, ObjectDamaged):
+        return None
+
+
+def write_stamp(store: ObjectStore, owner_id: str, stamp: Stamp) -> None:
+    data = encode_envelope(_STAMP, tuple(stamp), is_compressed=False)
+    store.put(f"{OWNERS}/{owner_id}", [data], len(data))
+
+
+def remove_stamp(store: ObjectStore, owner_id: str) -> None:
+    store.delete([f"{OWNERS}/{owner_id}"])
 
 
 def list_unused(

@@ -7,6 +7,7 @@ from msgspec.structs import replace
 
 from cratepy.cluster.metadata.commands import apply
 from cratepy.errors import CrateError
+from cratepy.model.catalog.cold_tier import ColdOwner, ColdRelease
 from cratepy.model.cluster.commands import (
     AdvanceMoves,
     CreatePartitions,
@@ -19,6 +20,7 @@ from cratepy.model.cluster.commands import (
     ReportShardMove,
     ShardsStarted,
     StartedCopy,
+    UpdateColdOwner,
 )
 from cratepy.model.cluster.state import ClusterState, ShardRouting
 from cratepy.protocols.node.capabilities import Capability
@@ -113,3 +115,18 @@ def test_a_repository_stays_until_its_partitions_are_dropped(cold: ClusterState)
     with pytest.raises(CrateError, match="cold partition"):
         apply(cold, DropRepository("r"))
     assert list(_apply(cold, DropPartitions(table_uuid="uuid-t", partitions=("part",))).cold_releases) == ["files"]
+
+
+@pytest.mark.parametrize("is_uploaded", [False, True])
+def test_a_cluster_that_finds_its_copy_takes_new_holders_and_releases_none_of_the_old(
+    uploading: ClusterState, is_uploaded: bool
+) -> None:
+    old, new = ColdOwner(id="old"), ColdOwner(id="new", has_new_holders=True)
+    state = _apply(uploading, UpdateColdOwner(repository="r", expected=None, changed=old))
+    if is_uploaded:
+        state = _apply(state, _report(state))
+    state = replace(state, cold_releases={"dropped": ColdRelease("r", "dropped")})
+    assert apply(state, UpdateColdOwner(repository="r", expected=replace(old, stamps={"a": 1}), changed=new)) == state
+    state = _apply(state, UpdateColdOwner(repository="r", expected=old, changed=new))
+    cold = state.tables["part"].definition.cold
+    assert (cold.holder != "files", cold.id, state.cold_releases) == (True, "files" if is_uploaded else cold.holder, {})

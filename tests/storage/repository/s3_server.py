@@ -47,10 +47,13 @@ class S3Server:
     #: The fault of every request for which none is queued, and the time that each request takes at least.
     lasting_trouble: str = ""
     latency_s: float = 0.0
+    #: While it is cleared, requests hang.
+    is_answering: threading.Event = field(default_factory=threading.Event)
     uploads: dict[str, dict[int, bytes]] = field(default_factory=dict)
 
     def __enter__(self) -> Self:
         server = self
+        self.is_answering.set()
 
         class Handler(_Handler):
             state = server
@@ -64,6 +67,7 @@ class S3Server:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
+        self.is_answering.set()
         self._http.shutdown()
         self._http.server_close()
         self._thread.join()
@@ -101,6 +105,7 @@ class _Handler(BaseHTTPRequestHandler):
         bucket, _, key = unquote(parts.path).lstrip("/").partition("/")
         self.state.requests.append(f"{self.command} {key}?{parts.query}")
         trouble = self.state.troubles.popleft() if self.state.troubles else self.state.lasting_trouble
+        self.state.is_answering.wait()
         time.sleep(self.state.latency_s)
         if trouble == "cut":
             self.close_connection = True

@@ -281,9 +281,14 @@ async def _bring_back(cluster: Cluster, starts_ms: Collection[int] | None = None
 
 
 async def _wait_for_releases(cluster: Cluster) -> None:
-    await cluster.wait_until(
-        lambda: cluster.processes and not cluster.state.cold_releases, "cold files are never released"
-    )
+    def is_done() -> bool:
+        return bool(cluster.processes) and not cluster.state.cold_releases
+
+    checks_s = (limits.COLD_COPY_CHECKS + 1) * limits.COLD_COPY_CHECK_MS / 1000  # A restart delays the releases.
+    with trio.move_on_after(checks_s):
+        while not is_done():  # noqa: ASYNC110 - nodes announce nothing to the test
+            await trio.sleep(0.1)
+    await cluster.wait_until(is_done, "cold files are never released")
 
 
 async def check_for_orphans(cluster: Cluster, database: Database) -> None:
