@@ -58,7 +58,7 @@ from cratepy.shards.lifecycle.planner_statistics import PlannerStatistics
 from cratepy.shards.lifecycle.row_counts import RowCounts
 from cratepy.shards.service import ShardServices
 from cratepy.shards.snapshots.locations import NO_LOCATIONS, RepositoryLocations
-from cratepy.sql.analyze.query.rollups import show_current_types
+from cratepy.sql.analyze.query.rollups import may_differ_from_query, show_current_types
 from cratepy.sql.analyze.query.view_texts import find_view_sources
 from cratepy.sql.compiler import compile_text
 from cratepy.sql.parse.parser import parse
@@ -139,6 +139,7 @@ class StatementServices:
                 describe_views=self._describe_views,
                 find_view_sources=find_view_sources,
                 show_current_types=partial(show_current_types, fold=fold),
+                may_differ_from_query=partial(may_differ_from_query, fold=fold),
             ),
             recompile=self._recompile,
             spill_path=spill_path,

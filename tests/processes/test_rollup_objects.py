@@ -327,6 +327,13 @@ def test_three_nodes_keep_expired_objects_through_an_upgrade_and_a_restart(tmp_p
         old.sql(f"CREATE MATERIALIZED VIEW earlier.by_old {ONE_SHARD} AS {query}")
         earlier.run(f"CREATE MATERIALIZED VIEW by_new {ONE_SHARD} AS {query}")
         assert "a node of the cluster has a version" in earlier.notices[-1]
+        earlier.run("CREATE TABLE hooks (ts TIMESTAMPTZ, o OBJECT(IGNORED))", "INSERT INTO hooks VALUES (0, {a = 1.5})")
+        sums = "SELECT date_trunc('hour', ts) AS hour, sum(o['a'] + 1) AS total FROM hooks GROUP BY 1"
+        earlier.run(f"CREATE MATERIALIZED VIEW sums {ONE_SHARD} AS {sums}")
+        assert "computes as earlier versions did" in earlier.notices[-1]
+        for member in old, new:
+            member.sql("REFRESH MATERIALIZED VIEW earlier.sums")
+            assert member.sql("SELECT total FROM earlier.sums")["rows"] == [[2]]
         old.stop()
         old.prefix = ()
         old.start()

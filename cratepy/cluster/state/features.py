@@ -95,6 +95,11 @@ FEATURES: Final = (
         lambda state: any(table.rollup and view.has_postgres_output for table, view in list_materialized_views(state)),
     ),
     StateFeature(
+        Capability.EXACT_ROLLUPS,
+        "rollups that compute their values as the plain query does",
+        lambda state: any(view.has_exact_values for _, view in list_materialized_views(state)),
+    ),
+    StateFeature(
         Capability.EXPIRY_BOUNDARIES,
         "rollups with the history of tables without partitions, of other rollups or of their owners",
         lambda state: any(has_new_history(table.definition) for table in state.tables.values()),

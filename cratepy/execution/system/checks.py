@@ -30,7 +30,11 @@ from cratepy.model.cluster.schema_shards import count_schema_shards, find_shard_
 from cratepy.model.cluster.snapshot_policies import BackupOutcomes
 from cratepy.model.cluster.state import ClusterState, NodeInfo
 from cratepy.model.cluster.table_health import table_health, tolerated_node_failures, wanted_replicas
-from cratepy.model.cluster.view_dependencies import find_locked_out_rollups, list_ownerless_views
+from cratepy.model.cluster.view_dependencies import (
+    find_locked_out_rollups,
+    list_materialized_views,
+    list_ownerless_views,
+)
 from cratepy.model.cluster.watermarks import levels_reached
 from cratepy.model.settings.cluster_settings import AUDIT_ENABLED
 from cratepy.records import dataclass
@@ -328,6 +332,19 @@ def _check_retention_losses(view: SystemView) -> Iterator[Check]:
         yield _report(120, MEDIUM, rule, [f"[{text}]" for text in described])
 
 
+def _check_rollup_values(view: SystemView) -> Iterator[Check]:
+    """Yield a failed check if a rollup that the user may see can have other values than its query."""
+    if (may_differ := view.may_differ_from_query) is None:
+        return
+    views = (table for table, _ in list_materialized_views(view.state))
+    if names := sorted(str(table.name) for table in views if may_differ(table, view.whole_state)):
+        rule = (
+            "A rollup should compute its values as its query does, and not as earlier versions did, which cut the "
+            "undeclared keys of objects to integers or characters. Create it again, and import its expired buckets."
+        )
+        yield _report(123, MEDIUM, rule, names)
+
+
 def _check_segment_builds(view: SystemView) -> Iterator[Check]:
     """Yield a failed check if a shard copy of a table that the user may see cannot build segments.
 
@@ -392,7 +409,8 @@ def _cluster_check_rows(view: SystemView) -> Iterator[Row]:
     redundancy = redundancy_checks(view.whole_state, view.state, view.local.missing_nodes())
     background = background_checks(view.whole_state, view.state, view.context.now_ms)
     by_access = (*_check_stored_settings(view), *_check_segment_builds(view), *_check_retention_losses(view))
-    for check in (*cluster_checks(view.state), *redundancy, *background, *by_access, *_check_audit_log(view)):
+    others = (*_check_audit_log(view), *_check_rollup_values(view))
+    for check in (*cluster_checks(view.state), *redundancy, *background, *by_access, *others):
         yield {
             "id": check.id,
             "severity": check.severity,

@@ -39,7 +39,14 @@ from cratepy.execution.system import (
 )
 from cratepy.execution.system.pg_dump import adapt_for_dump, add_history_tables
 from cratepy.execution.system.roles import restrict_to_user
-from cratepy.execution.system.view import DescribeViews, FindViewSources, Provider, SystemView, find_no_sources
+from cratepy.execution.system.view import (
+    DescribeViews,
+    FindViewSources,
+    MayDifferFromQuery,
+    Provider,
+    SystemView,
+    find_no_sources,
+)
 from cratepy.functions.catalog.pg_functions import is_dumping
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.cluster.state import ClusterState
@@ -93,7 +100,9 @@ class SystemTables:
         describe_views: DescribeViews,
         find_view_sources: FindViewSources = find_no_sources,
         show_current_types: Callable[[ClusterState], ClusterState] = lambda state: state,
+        may_differ_from_query: MayDifferFromQuery | None = None,
     ) -> None:
+        self._may_differ_from_query = may_differ_from_query
         self._show_current_types = show_current_types
         self._find_view_sources = find_view_sources
         self._describe_views = describe_views
@@ -116,7 +125,9 @@ class SystemTables:
         shown = restrict_to_user(context.user, shown)
         if is_dumping(context) and table.schema == "pg_catalog":
             shown = replace(shown, state=add_history_tables(shown.state, local.state, context.user))
-        view = SystemView(shown, context, describe_views, local.state, self._find_view_sources)
+        view = SystemView(
+            shown, context, describe_views, local.state, self._find_view_sources, self._may_differ_from_query
+        )
         provided = () if provider is None else provider(view)
         rows = list(adapt_for_dump(table, view, provided) if is_dumping(context) else provided)
         fields = [pa.field(f"c{column.id}", arrow_type(column.type)) for column in columns]

@@ -24,6 +24,8 @@ Row = Mapping[str, Any]
 DescribeViews = Callable[[ClusterState], Mapping[RelationName, tuple[tuple[str, DataType], ...]]]
 #: Returns the names of the relations that a view reads directly. It is injected for the same reason.
 FindViewSources = Callable[[ViewDefinition, ClusterState], Iterable[RelationName]]
+#: Returns True for a rollup whose values can differ from those of its query. It is injected for the same reason.
+MayDifferFromQuery = Callable[[TableDefinition, ClusterState], bool]
 
 
 def find_no_sources(_view: ViewDefinition, _state: ClusterState) -> Iterable[RelationName]:
@@ -41,6 +43,7 @@ class SystemView:
     #: The unfiltered cluster state, including what the user may not see and the hidden target tables of resizes.
     whole_state: ClusterState = field(default_factory=ClusterState)
     find_view_sources: FindViewSources = find_no_sources
+    may_differ_from_query: MayDifferFromQuery | None = None
 
     @property
     def state(self) -> ClusterState:

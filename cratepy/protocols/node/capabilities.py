@@ -73,6 +73,7 @@ class Capability(IntEnum):
     COLD_PARTITIONS = 14  # Serves partitions from repositories, and moves them there and back.
     LEVEL_14_FUNCTIONS = 14  # Has the built-in functions that are in none of the lists in ``functions/``.
     AUDIT_LOG = 15  # Records its part of the audit log, and keeps users from changing that table.
+    EXACT_ROLLUPS = 15  # Analyzes the query of a rollup with ``has_exact_values`` like any other query.
 
 
 #: The protocol level of this node.

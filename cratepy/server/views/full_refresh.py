@@ -10,7 +10,7 @@ from cratepy.model.plan.relations import OutputColumn
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.server.views.maintenance import MAINTAINED_SQL, MaintenanceSession
 from cratepy.sql.analyze.expression.storable import EARLIER_NUMERIC, to_column_type
-from cratepy.types.data_types import NUMERIC, DataType
+from cratepy.types.data_types import ANY_JSON, CHARACTER_KINDS, NUMERIC, TEXT, DataType
 
 
 async def find_column_types(
@@ -24,6 +24,9 @@ async def find_column_types(
     outputs, positions = await _describe_query(session, view)
     types = [column.type for column in view.columns]
     for index, position in enumerate(positions):
+        if outputs[position].type == ANY_JSON and types[index].kind in CHARACTER_KINDS:
+            types[index] = TEXT  # It holds ``min`` or ``max`` of an undeclared key, once as a single character.
+            continue
         old, new = types[index], to_column_type(outputs[position].type)
         if new == NUMERIC and protocol_level < Capability.BOUND_VIEWS:
             new = EARLIER_NUMERIC

@@ -197,7 +197,11 @@ class ViewHistory:
         view = self._get_view(oid)
         assert view.materialized is not None
         changed = replace(
-            view.materialized, query=record.query, sources=record.sources, output_names=record.output_names
+            view.materialized,
+            query=record.query,
+            sources=record.sources,
+            output_names=record.output_names,
+            has_exact_values=record.has_exact_values,
         )
         table = replace(view, columns=columns, next_column_oid=next_oid, ordinals=(), materialized=changed)
         await self._cluster.submit(ChangeTable(definition=table))

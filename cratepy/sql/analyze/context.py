@@ -83,8 +83,10 @@ class Context:
         self.integer_buckets: set[str] = set()
         #: True if the statement is DDL.
         self.is_ddl = False
-        #: True for the query of a rollup, whose values need types that a column can store.
-        self.is_rollup = False
+        #: True for the query of a rollup without ``has_exact_values``, which keeps the types that 0.2.0 has stored.
+        self.is_earlier_rollup = False
+        #: True for a generated column that identifies or places a row, whose value must be the same in every version.
+        self.is_row_key = False
         #: False while a stored query is only described, so that its tables may be closed or blocked.
         self.reads_rows = True
         #: The views whose queries are being analyzed, the outermost first.
@@ -175,8 +177,8 @@ class Context:
 
     @property
     def has_stored_results(self) -> bool:
-        """True in a rollup or an expression of a table, whose types must stay as earlier versions have stored them."""
-        return self.is_rollup or self.catalog.is_in_stored_expression
+        """True in an earlier rollup or an expression of a table, whose types must stay as they have been stored."""
+        return self.is_earlier_rollup or self.catalog.is_in_stored_expression
 
     def next_id(self) -> int:
         """Allocate a column id that is unique within the statement."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Final
 
 from msgspec.structs import replace
@@ -37,11 +38,17 @@ from cratepy.sql.analyze.ddl.table_definitions import define_query_table
 from cratepy.sql.analyze.expression.stored_expressions import qualify_user_objects, to_stored_query, unquote_widths
 from cratepy.sql.analyze.query.bound_texts import drop_schemas_of_columns
 from cratepy.sql.analyze.query.queries import QueryRelation, analyze_query
-from cratepy.sql.analyze.query.rollups import analyze_rollup, complete_columns
+from cratepy.sql.analyze.query.rollups import (
+    analyze_rollup,
+    complete_columns,
+    warn_of_inexact_values,
+    with_exact_values,
+)
 from cratepy.sql.parse import statement_tree, tree
 from cratepy.sql.parse.grammar.queries import parse_qualified_name
 from cratepy.sql.parse.parser import parse
 from cratepy.sql.parse.tokens import tokenize_statements
+from cratepy.sql.plan.rollups.definition import Rollup
 from cratepy.sql.plan.rollups.not_incremental import NotIncremental
 from cratepy.types.time_zones import parse_zone_setting
 
@@ -135,7 +142,7 @@ def _choose_maintenance(context: Context, table: TableDefinition) -> TableDefini
         if (audit_log := context.catalog.state.table(AUDIT_LOG)) and audit_log.definition.uuid in context.tables:
             # A rollup takes part in its source's retention, and could hold that up or seal the table.
             raise NotIncremental("it reads the audit log")
-        rollup = analyze_rollup(table, context.catalog.state, context.fold)
+        rollup = _analyze_new_rollup(context, table)
         is_plain = rollup.bucketing.is_plain and rollup.join is None
         if not is_plain and not context.all_nodes_have(Capability.MORE_ROLLUPS):
             raise NotIncremental("a node of the cluster has a version that cannot maintain its join or its time bucket")
@@ -146,9 +153,19 @@ def _choose_maintenance(context: Context, table: TableDefinition) -> TableDefini
         return replace(table, materialized=replace(table.materialized, not_incremental_reason=str(reason)))
     context.notices.append(f'materialized view "{table.name.name}" is incremental')
     source = context.catalog.state.tables[rollup.groups.scan.table_uuid].definition
-    view = replace(table.materialized, rollup=RollupProgress().start_generation(0), is_plain_rollup=is_plain)
+    warn_of_inexact_values(context, rollup.table, rollup)
+    assert rollup.table.materialized is not None
+    view = replace(rollup.table.materialized, rollup=RollupProgress().start_generation(0), is_plain_rollup=is_plain)
     view = replace(view, sources=tuple(sorted(view.sources, key=lambda one: one.name != source.name)))
     return replace(table, columns=complete_columns(rollup), materialized=view)
+
+
+def _analyze_new_rollup(context: Context, table: TableDefinition) -> Rollup:
+    """Analyze a view as a rollup with exact values if that is possible, and otherwise as earlier versions did."""
+    if context.all_nodes_have(Capability.EXACT_ROLLUPS):
+        with suppress(NotIncremental):
+            return analyze_rollup(with_exact_values(table, are_exact=True), context.catalog.state, context.fold)
+    return analyze_rollup(table, context.catalog.state, context.fold)
 
 
 def collect_sources(context: Context) -> tuple[ViewSource, ...]:

@@ -63,7 +63,7 @@ from cratepy.sql.analyze.query.queries import analyze_query, cast_columns
 from cratepy.sql.analyze.similar_names import unknown_column
 from cratepy.sql.analyzed_statements import AnalyzedCreateTableAs, AnalyzedInsert, AnalyzedQuery
 from cratepy.sql.parse import statement_tree, tree
-from cratepy.types.data_types import BOOLEAN, NUMERIC, UNDEFINED, DataType, TypeKind
+from cratepy.types.data_types import ANY_JSON, BOOLEAN, NUMERIC, TEXT, UNDEFINED, DataType, TypeKind
 
 #: CrateDB's index methods for geo_shape. No such index is built here; the clause is kept for SHOW CREATE TABLE.
 _SHAPE_TREES: Final = frozenset({"bkdtree", "geohash", "quadtree"})
@@ -496,7 +496,8 @@ def define_query_table(
         if any(known.name == column.name for known in columns):
             raise SQLParseError(f'column "{column.name}" specified more than once')
         check_new_column_name(column.name)
-        kind = to_column_type(column.type)
+        # Earlier versions stored ``min`` and ``max`` of an undeclared key as a string.
+        kind = TEXT if column.type == ANY_JSON and context.ordered_keys else to_column_type(column.type)
         if kind == NUMERIC and not context.all_nodes_have(Capability.BOUND_VIEWS):
             kind = EARLIER_NUMERIC
         defined = ColumnDefinition(

@@ -17,13 +17,20 @@ from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.dml.expired_buckets import list_needed_values
 from cratepy.sql.analyze.expression.stored_expressions import qualify_user_objects
-from cratepy.sql.analyze.query.rollups import analyze_rollup, complete_columns, describe_rollup
+from cratepy.sql.analyze.query.rollups import (
+    analyze_rollup,
+    choose_shown_type,
+    complete_columns,
+    describe_rollup,
+    may_differ_from_query,
+    warn_of_inexact_values,
+)
 from cratepy.sql.analyze.view_binding import walk_syntax
 from cratepy.sql.parse import statement_tree, tree
 from cratepy.sql.parse.tokens import tokenize_statements
 from cratepy.sql.plan.rollups.definition import Rollup, canonical_key
 from cratepy.sql.plan.rollups.not_incremental import NotIncremental
-from cratepy.types.data_types import BOOLEAN, unbounded
+from cratepy.types.data_types import BOOLEAN
 
 
 def add_aggregates(context: Context, node: statement_tree.AlterTableNode, view: TableDefinition) -> ExtendViewPlan:
@@ -34,6 +41,9 @@ def add_aggregates(context: Context, node: statement_tree.AlterTableNode, view: 
     check_blocks(view, "ALTER")
     old = describe_rollup(view, context.catalog.state, context.fold)
     record, own = view.materialized, list(view.visible_columns)
+    if context.all_nodes_have(Capability.EXACT_ROLLUPS):
+        if not may_differ_from_query(view, context.catalog.state, context.fold):
+            record = replace(record, has_exact_values=True)
     first_oid = max(view.next_column_oid, *(column.oid + 1 for column in view.columns))
     for oid, column in enumerate(node.columns, first_oid):
         if column.generated is None or column != statement_tree.ColumnDef(name=column.name, generated=column.generated):
@@ -49,11 +59,12 @@ def add_aggregates(context: Context, node: statement_tree.AlterTableNode, view: 
     except NotIncremental as reason:
         raise UnsupportedFeature(f"Materialized view '{view.name}' would not be incremental: {reason}") from None
     _check_same_groups(old, new)
+    warn_of_inexact_values(context, table, new)
     if new.has_documents:
         context.require(Capability.OBJECTS_IN_ROLLUPS, "An aggregate of objects in an incremental materialized view")
     added = range(len(old.outputs), len(own))
     for position in added:
-        own[position] = replace(own[position], type=unbounded(new.outputs[position].type))
+        own[position] = replace(own[position], type=choose_shown_type(new.outputs[position]))
     table = replace(table, columns=(*own, *table.columns[len(own) :]))
     columns = complete_columns(analyze_rollup(table, context.catalog.state, context.fold))
     # The keys of the view's objects follow its source, and are not stored as columns.

@@ -56,7 +56,7 @@ from cratepy.sql.plan.rollups.definition import (
 )
 from cratepy.sql.plan.rollups.widening import find_columns
 from cratepy.types.casts import JSON_SCALAR_TYPES
-from cratepy.types.data_types import BOOLEAN, DOUBLE, TEXT, DataType, innermost, with_element
+from cratepy.types.data_types import ANY_JSON, BOOLEAN, DOUBLE, JSONB, TEXT, DataType, innermost, with_element
 
 #: The values for the columns of a rollup's table, by name.
 _Row = dict[str, Expression]
@@ -87,6 +87,7 @@ def analyze_history_change(
     shown = replace(typed, columns=typed.visible_columns, materialized=None, column_policy="strict")
     if isinstance(node, statement_tree.InsertNode):
         columns = tuple(map(_without_casts_of_keys, shown.columns)) if rollup.has_documents else shown.columns
+        columns = tuple(replace(column, type=_choose_given_type(column.type)) for column in columns)
         shown = replace(shown, columns=columns, clustered_by=None, partitioned_by=())
         return _analyze_import(context, node, rollup, shown)
     check_blocks(view, "DELETE")
@@ -189,9 +190,19 @@ def _list_aggregates(rollup: Rollup, given: Mapping[int, Expression]) -> _Row:
         elif function == "count" and value is not None:
             row[name_unknown_column(position)] = Call("op_isnull", (value,), BOOLEAN)
         if value is not None and not is_key and not (is_known and function in ("count", "sum", "min", "max")):
-            kind = StoredValue(value, "").column_type
-            row[name_given_column(position, kind.kind.name.lower())] = cast_if_needed(value, kind)
+            row |= _store_given(position, value)
     return row | {IMPORTED_COLUMN: TRUE}
+
+
+def _store_given(position: int, value: Expression) -> _Row:
+    """Return the hidden column that keeps a value of one of the view's own columns as it was given."""
+    kind = StoredValue(value, "").column_type
+    return {name_given_column(position, kind.kind.name.lower()): cast_if_needed(value, kind)}
+
+
+def _choose_given_type(kind: DataType) -> DataType:
+    """Return the type in which a column of a view is given: ``jsonb`` for the values of an undeclared key."""
+    return JSONB if kind == ANY_JSON else kind
 
 
 def _list_sums_of_means(
@@ -300,20 +311,34 @@ def analyze_history_restore(context: Context, name: tuple[str, ...]) -> Analyzed
         ColumnDefinition(oid=0, name=HIDDEN_PREFIX + one.name, type=one.type, roles=described.roles.get(one.name, ()))
         for one in table.columns
     ]
-    completed = dataclasses.replace(
-        rollup, table=replace(view, columns=add_columns(view, complete_columns(rollup), dumped))
-    )
+    completed = replace(view, columns=add_columns(view, complete_columns(rollup), dumped))
 
-    def read(value: StoredValue) -> Expression:
-        kind = value.expression.type
-        found = [cast_stored(row[one.name], kind) for one in find_columns(completed, value) if one.name in row]
+    def read(expression: Expression, source: Rollup = rollup) -> Expression:
+        value, kind = {**source.stored_keys, **source.stored_aggregates}[canonical_key(expression)], expression.type
+        columns = find_columns(dataclasses.replace(source, table=completed), value)
+        found = [cast_stored(row[one.name], kind) for one in columns if one.name in row]
         if not found:
             raise TypeMismatch(f"'{table.name}' has no column for {value.label} of materialized view '{view.name}'")
         return Call("coalesce", tuple(found), kind) if len(found) > 1 else found[0]
 
-    for value in list_needed_values(item.expression for item in rollup.groups.aggregates):
-        read(rollup.stored_aggregates[canonical_key(value)])
-    keys = {key.id: read(rollup.stored_keys[canonical_key(key.expression)]) for key in rollup.groups.keys}
+    for item in rollup.groups.aggregates:
+        try:
+            for value in list_needed_values([item.expression]):
+                read(value)
+        except TypeMismatch:
+            # An earlier version may have stored another aggregate, such as the average of intervals without their sum.
+            earlier = describe_rollup(view, context.catalog.state, context.fold, has_exact_values=False)
+            positions = [position for position, one in enumerate(rollup.outputs) if item.id in column_ids(one)]
+            if rollup.join is not None or any(item.id in column_ids(one) for one in rollup.having):
+                raise
+            for position in positions:
+                output, stored = earlier.outputs[position], (*earlier.groups.keys, *earlier.groups.aggregates)
+                values = {one.id: read(one.expression, earlier) for one in stored if one.id in column_ids(output)}
+                given = cast_if_needed(substitute(output, values), _choose_given_type(rollup.outputs[position].type))
+                for column, value in _store_given(position, given).items():
+                    row[column] = Call("coalesce", (row[column], value), value.type) if column in row else value
+                row[name_unknown_column(position)] = TRUE
+    keys = {key.id: read(key.expression) for key in rollup.groups.keys}
     scan = Scan(table_uuid=table.uuid, table=table.name, columns=scanned)
     change = _build_insert(context, rollup, scan, row, keys, tables=(table.uuid,), described=dumped)
     plan = replace(change.plan, dump=table.name, dump_uuid=table.uuid, expired=described.expired, skips=described.skips)

@@ -47,9 +47,9 @@ def keep_key_fractions(
 ) -> list[Expression] | None:
     """Return the arguments with a type for their undeclared keys, or None unless the overload would truncate one.
 
-    Rollups and the expressions of a table have stored their results as integers, so they stay as they are.
+    Earlier rollups and the generated keys of rows have stored their results as integers, so they stay as they are.
     """
-    if not any(map(_is_key, arguments)) or context.has_stored_results:
+    if not any(map(_is_key, arguments)) or context.is_earlier_rollup or context.is_row_key:
         return None
     is_statistic = is_aggregate and chosen.result_type == DOUBLE
     count = 2 if chosen.function in _ARITHMETIC else int(is_statistic or chosen.function in _OF_ONE_NUMBER)
@@ -110,7 +110,7 @@ def as_key_value(value: Expression) -> Expression:
 
 def is_extreme_of_key(context: Context, function: str, arguments: Sequence[Expression]) -> bool:
     """Return True for ``min`` or ``max`` of an undeclared key, whose numbers and strings only ``jsonb`` can order."""
-    is_new = not context.has_stored_results and context.all_nodes_have(Capability.EVERYDAY_SYNTAX)
+    is_new = not context.is_earlier_rollup and context.all_nodes_have(Capability.EVERYDAY_SYNTAX)
     return function in ("min", "max") and len(arguments) == 1 and _is_key(arguments[0]) and is_new
 
 

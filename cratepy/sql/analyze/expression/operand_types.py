@@ -95,7 +95,7 @@ def _fit_numbers(
         is_key = innermost(one.type).kind not in CHARACTER_KINDS and not isinstance(one, Parameter)
         if is_key and is_comparison and common.is_integer and not any(_may_round(n, DOUBLE) for n in numbers):
             common = DOUBLE  # JSON's fractions are doubles, and an integer that is rounded stays beyond the others.
-        elif is_comparison or isinstance(one, Literal) or not context.is_rollup:
+        elif is_comparison or isinstance(one, Literal) or not context.is_earlier_rollup:
             common = _fit_untyped_number(context, common, one, is_comparison=is_comparison)
     return common
 
@@ -258,7 +258,7 @@ def cast_list_operands(context: Context, operand: Expression, items: Sequence[Ex
 def read_decimals_as_reals(context: Context, choices: Sequence[Expression]) -> list[Expression]:
     """Read the decimal constants among the possible results as reals if the others are, as PostgreSQL does.
 
-    Rollups and the expressions of a table have stored their results as doubles, so they stay as they are.
+    Earlier rollups and the expressions of a table have stored their results as doubles, so they stay as they are.
     """
     if not context.is_postgres or context.has_stored_results:
         return list(choices)

@@ -304,11 +304,16 @@ def analyze_generated(context: Context, definition: TableDefinition) -> tuple[It
     """Return the expressions of the table's generated columns. They refer to other columns by oid."""
     items: list[Item] = []
     scope, _ = table_scope(context, definition)
+    keys = (*definition.primary_key, *definition.partitioned_by, definition.clustered_by)
     for column in definition.columns:
         if column.generated_sql is not None:
             a = ExpressionAnalyzer(context, scope, clause="a generated column")
-            with context.with_exact_times(are_exact=column.has_exact_times):
-                expression = _analyze_stored(a, column.generated_sql, column.type)
+            context.is_row_key = column.name in keys
+            try:
+                with context.with_exact_times(are_exact=column.has_exact_times):
+                    expression = _analyze_stored(a, column.generated_sql, column.type)
+            finally:
+                context.is_row_key = False
             items.append(Item(column.oid, column.name, expression))
     return tuple(items)
 

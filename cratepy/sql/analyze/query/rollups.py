@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import itertools
+from contextlib import suppress
 from typing import Final
 
 from msgspec.structs import replace
@@ -19,9 +20,10 @@ from cratepy.model.catalog.stored_compatibility import is_postgres_sql
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.cluster.state_reads import StateReads, StateRecorder
 from cratepy.model.cluster.view_dependencies import has_same_shape, reads_itself
+from cratepy.model.plan.expressions import Expression
 from cratepy.model.plan.external import FilesWanted
 from cratepy.model.plan.relations import Scan
-from cratepy.model.plan.walk import operators
+from cratepy.model.plan.walk import expression_key, operators
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.catalog import CatalogView
 from cratepy.sql.analyze.context import Context, Fold
@@ -34,23 +36,29 @@ from cratepy.sql.plan.rollups.not_incremental import NotIncremental
 from cratepy.sql.plan.rollups.widening import assign_columns, refuse_lost_values
 from cratepy.sql.plan.rules.constants import fold_constants
 from cratepy.sql.session_view import SessionView
-from cratepy.types.data_types import BIGINT, BOOLEAN, unbounded
+from cratepy.types.data_types import ANY_JSON, BIGINT, BOOLEAN, TEXT, DataType, unbounded
 
-#: The analyzed rollups by uuid and folding function, each with what its analysis has read.
-_DESCRIBED: Final = Cache[tuple[str, Fold], tuple[Rollup, StateReads]](
+#: The analyzed rollups by the arguments of :func:`describe_rollup`, each with what its analysis has read.
+_DESCRIBED: Final = Cache[tuple[str, Fold, bool | None], tuple[Rollup, StateReads]](
     CacheName.ROLLUP_QUERIES, limits.PLAN_CACHE_ENTRIES_MAX
 )
 
 
-def describe_rollup(table: TableDefinition, state: ClusterState, fold: Fold) -> Rollup:
-    """Return the analyzed query of a rollup as this cluster state has it. Raise a CrateError if it is invalid."""
+def describe_rollup(
+    table: TableDefinition, state: ClusterState, fold: Fold, *, has_exact_values: bool | None = None
+) -> Rollup:
+    """Return the analyzed query of a rollup as this cluster state has it. Raise a CrateError if it is invalid.
+
+    ``has_exact_values`` overrides that field of the view. The result then does not describe the view's stored rows.
+    """
     if table.uuid not in state.tables:
         raise VersionConflict(f"Materialized view '{table.name}' was dropped or resized")
 
     def renew(known: tuple[Rollup, StateReads]) -> Rollup | None:
         return _with_current_tables(known[0], state) if known[1].hold_in(state, ignores_refreshes=True) else None
 
-    if (found := _DESCRIBED.get_through((table.uuid, fold), renew)) is not None:
+    key = (table.uuid, fold, has_exact_values)
+    if (found := _DESCRIBED.get_through(key, renew)) is not None:
         return found
     recorder = StateRecorder(state)
     table = recorder.state.tables[table.uuid].definition
@@ -58,7 +66,8 @@ def describe_rollup(table: TableDefinition, state: ClusterState, fold: Fold) -> 
     try:
         if table.materialized.notice and reads_itself(recorder.state, table):
             raise NotIncremental("it reads itself")
-        rollup = analyze_rollup(table, recorder.state, fold, is_new=False)
+        analyzed = table if has_exact_values is None else with_exact_values(table, are_exact=has_exact_values)
+        rollup = analyze_rollup(analyzed, recorder.state, fold, is_new=False)
     except (RelationUnknown, SchemaUnknown, ColumnUnknown) as error:
         if not table.materialized.notice:
             raise
@@ -67,7 +76,7 @@ def describe_rollup(table: TableDefinition, state: ClusterState, fold: Fold) -> 
         raise TypeMismatch(
             f"Materialized view '{table.name}' can no longer be maintained: {reason}. Drop it and create it again"
         ) from None
-    return _DESCRIBED.put((table.uuid, fold), (rollup, recorder.list_reads()))[0]
+    return _DESCRIBED.put(key, (rollup, recorder.list_reads()))[0]
 
 
 def _with_current_tables(rollup: Rollup, state: ClusterState) -> Rollup:
@@ -83,10 +92,11 @@ def analyze_rollup(table: TableDefinition, state: ClusterState, fold: Fold, *, i
     """
     view = table.materialized
     assert view is not None
-    session = SessionView(search_path=view.search_path, settings=view.settings, has_exact_times=view.has_exact_times)
+    has_exact_times = view.has_exact_times or view.has_exact_values
+    session = SessionView(search_path=view.search_path, settings=view.settings, has_exact_times=has_exact_times)
     context = Context(CatalogView(state, view.search_path), session, fold, str, ())
-    context.catalog.binding, context.has_postgres_output = ViewBinding(view), view.has_postgres_output
-    context.is_rollup = True
+    context.catalog.binding, context.is_earlier_rollup = ViewBinding(view), not view.has_exact_values
+    context.has_postgres_output = view.has_postgres_output or view.has_exact_values
     context.is_ddl, context.reads_rows, context.is_postgres = True, is_new, is_postgres_sql(view.sql)
     (parsed,) = parse(view.sql)
     assert isinstance(parsed.tree, tree.Query)
@@ -112,6 +122,50 @@ def analyze_rollup(table: TableDefinition, state: ClusterState, fold: Fold, *, i
     merges_counters = all(node.protocol_level >= Capability.LEVEL_8_FUNCTIONS for node in state.nodes.values())
     return assign_columns(
         define_rollup(table, query, find_table, find_lower, is_new=is_new, merges_counters=merges_counters)
+    )
+
+
+def with_exact_values(table: TableDefinition, *, are_exact: bool) -> TableDefinition:
+    """Return a view's table with this value of :attr:`MaterializedView.has_exact_values`."""
+    assert table.materialized is not None
+    return replace(table, materialized=replace(table.materialized, has_exact_values=are_exact))
+
+
+def is_same_computation(first: Rollup, second: Rollup) -> bool:
+    """Return True if two analyses of one query store and show the same values."""
+
+    def summarize(rollup: Rollup) -> object:
+        return rollup.fingerprint, rollup.join, [expression_key(one) for one in (*rollup.having, *rollup.outputs)]
+
+    return summarize(first) == summarize(second)
+
+
+def may_differ_from_query(table: TableDefinition, state: ClusterState, fold: Fold) -> bool:
+    """Return True for a valid rollup that computes a value as earlier versions did, and not as its query does now."""
+    if table.materialized is None or table.rollup is None or table.materialized.has_exact_values:
+        return False
+    try:
+        stored = describe_rollup(table, state, fold)
+    except CrateError:
+        return False
+    try:
+        return not is_same_computation(stored, describe_rollup(table, state, fold, has_exact_values=True))
+    except CrateError:
+        return True
+
+
+def warn_of_inexact_values(context: Context, table: TableDefinition, rollup: Rollup) -> None:
+    """Add a notice if a rollup that is being created or extended cannot compute its values as its query does."""
+    assert table.materialized is not None
+    if table.materialized.has_exact_values:
+        return
+    with suppress(NotIncremental, CrateError):
+        exact = analyze_rollup(with_exact_values(table, are_exact=True), context.catalog.state, context.fold)
+        if is_same_computation(rollup, exact):
+            return
+    context.notices.append(
+        f'materialized view "{table.name.name}" computes as earlier versions did, so its values can differ from those '
+        "of its query. Cast the keys of objects, or create it again when all nodes are upgraded"
     )
 
 
@@ -154,6 +208,14 @@ def show_current_types(state: ClusterState, fold: Fold) -> ClusterState:
     return replace(state, tables={**state.tables, **rollups}) if rollups else state
 
 
+def choose_shown_type(output: Expression) -> DataType:
+    """Return the type that a rollup's table declares for one of the view's own columns.
+
+    A text stands in for the type of an undeclared key, which no table can have. Readers use :func:`with_current_types`.
+    """
+    return TEXT if output.type == ANY_JSON else unbounded(output.type)
+
+
 def complete_columns(rollup: Rollup) -> tuple[ColumnDefinition, ...]:
     """Return the columns of a rollup's table with any hidden column that it lacks, and with the widened types.
 
@@ -165,7 +227,7 @@ def complete_columns(rollup: Rollup) -> tuple[ColumnDefinition, ...]:
     oids = itertools.count(max(table.next_column_oid, *(column.oid + 1 for column in table.columns)))
     columns = list(table.columns)
     for index, output in enumerate(rollup.outputs):
-        column, kind = columns[index], unbounded(output.type)
+        column, kind = columns[index], choose_shown_type(output)
         if not has_same_shape(column.type, kind) and column.name not in table.partitioned_by:
             columns[index] = replace(column, oid=next(oids), type=kind, is_varchar=None)
     values = {value.column_name: value for value in rollup.stored_values}

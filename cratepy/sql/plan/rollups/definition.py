@@ -88,9 +88,7 @@ class StoredValue:
         So is an object, whose column then need not follow the keys that it gains, or their types.
         """
         kind = self.expression.type
-        if is_document(kind):
-            return with_element(kind, TEXT)
-        return TEXT if kind.kind == TypeKind.NUMERIC and kind.precision is None else kind
+        return with_element(kind, TEXT) if is_document(kind) or _has_open_numerics(kind) else kind
 
     @property
     def column_name(self) -> str:
@@ -206,11 +204,20 @@ def is_document(kind: DataType) -> bool:
     return innermost(kind).kind in _DOCUMENT_KINDS and not innermost(kind).is_any_json
 
 
+def _has_open_numerics(kind: DataType) -> bool:
+    """Return True for a numeric without a precision, and for an array of them."""
+    return innermost(kind).kind == TypeKind.NUMERIC and innermost(kind).precision is None
+
+
 def cast_stored(expression: Expression, kind: DataType) -> Expression:
     """Convert a key or an aggregate to the type of its hidden column, or the value of that column back."""
-    if is_document(expression.type) == is_document(kind):
+    is_json, becomes_json = (innermost(one).kind in _DOCUMENT_KINDS for one in (expression.type, kind))
+    if is_json == becomes_json:
         return cast_if_needed(expression, kind)
-    return Call(FROM_JSON_TEXT if is_document(kind) else TO_JSON_TEXT, (expression,), kind)
+    if expression.type.kind == TypeKind.CHARACTER:
+        # A dump of an earlier version has ``min`` and ``max`` of an undeclared key as a character.
+        return Call("to_jsonb", (Cast(expression, TEXT),), kind)
+    return Call(FROM_JSON_TEXT if becomes_json else TO_JSON_TEXT, (expression,), kind)
 
 
 def as_grouped_scan(aggregation: Aggregation) -> GroupedScan | None:
@@ -435,10 +442,13 @@ def _digest(value: object) -> str:
 
 def _check_stored_values(rollup: Rollup) -> None:
     """Raise NotIncremental unless the view's table can store every key and aggregate unchanged."""
+    view = rollup.table.materialized
+    assert view is not None
     for value in rollup.stored_values:
         kind = innermost(value.column_type)
-        is_open_numeric = kind.kind == TypeKind.NUMERIC and kind.precision is None
-        if kind.kind in _UNSTORED_KINDS or is_open_numeric or not definition_of(kind).is_storable:
+        is_numeric_array = value.expression.type.element is not None and _has_open_numerics(value.expression.type)
+        is_too_new = is_numeric_array and not view.has_exact_values  # Earlier versions cannot maintain it.
+        if kind.kind in _UNSTORED_KINDS or is_too_new or not definition_of(kind).is_storable:
             raise NotIncremental(f"it has a group key or an aggregate of type {value.expression.type.name}")
     key_ids = {key.id for key in rollup.groups.keys}
     for name, output in rollup.filled_outputs.items():

@@ -62,9 +62,9 @@ class GroupParts:
             return merged[1]
         value = self._inputs.find(aggregate)
         assert value is not None
-        if aggregate.function == "sum" and not aggregate.is_distinct:
+        if aggregate.function in ("sum", "_postgres_sum") and not aggregate.is_distinct:
             # A query does not split a sum of intervals or one with ORDER BY, but the sums of its parts add up.
-            return self._add_over_parts("sum", value)
+            return self._add_over_parts(aggregate.function, value)
         several: Expression = self._take_from_largest(value, with_whole=True)
         branches = [Branch(self._has_one_part(), self._add_over_parts("any_value", value))]
         if _is_summary(aggregate) and self._inputs.rollup.merges_counters:

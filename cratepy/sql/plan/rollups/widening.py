@@ -111,7 +111,7 @@ def _list_roles(rollup: Rollup) -> Iterator[tuple[str, Expression]]:
             assert isinstance(aggregate, Aggregate)
             parts, roles = _list_parts(aggregate), []
             for part in parts:
-                function = "sum" if part.function == "_sum_exact" else part.function
+                function = "sum" if part.function in ("_sum_exact", "_postgres_sum") else part.function
                 columns = sorted({node.name for node in subexpressions(part) if isinstance(node, Column)})
                 call = f"{function}({'distinct ' * part.is_distinct}{','.join(columns)})"
                 roles.append(f"{name}/{call}/{counts[call]}")
