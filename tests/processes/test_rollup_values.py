@@ -141,6 +141,15 @@ def test_extremes_of_keys_can_be_stored_imported_and_rolled_up(db):
         assert db.run(f"SELECT s FROM {name}") == [("world",)]
 
 
+def test_a_query_that_is_incremental_only_with_integers_gets_a_notice_and_a_check(db):
+    create_tables(db)
+    query = build_query([" + ".join(["sum(p['a']) / 2"] * 30)]).format("readings")
+    db.run(f"CREATE MATERIALIZED VIEW large {ONE_SHARD} AS {query} WITH NO DATA")
+    assert db.notices[-2].endswith("is incremental")
+    assert INEXACT in db.notices[-1]
+    assert find_inexact(db).endswith(f"Affected: {db.schema}.large.")
+
+
 def test_generated_columns_and_checks_keep_fractions_except_in_the_keys_of_rows(db):
     db.run(
         "CREATE TABLE hooks (p OBJECT(IGNORED), x AS p['a'] + 1, y DOUBLE PRECISION AS p['a'] / 2, "
