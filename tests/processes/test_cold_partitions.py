@@ -58,7 +58,7 @@ def node(running: Cluster) -> Node:
         node.sql(f'DROP TABLE "{name}" CASCADE')
     for (name,) in rows(node, "SELECT name FROM sys.repositories"):
         node.sql(f"DROP REPOSITORY {name}")
-    node.sql("RESET GLOBAL cluster.cold.cache_size, cluster.retention.interval")
+    node.sql("RESET GLOBAL cluster.cold.cache_size, cluster.cold.copy_check_interval, cluster.retention.interval")
     shutil.rmtree(_store(node).parent, ignore_errors=True)
     node.sql(f"CREATE REPOSITORY r TYPE fs WITH (location = 'r', {RATES})")
     return node
@@ -304,6 +304,7 @@ def test_an_outage_fails_only_cold_reads_and_a_node_starts_during_it(running: Cl
             move(node, day, "REPOSITORY s3")
         sums = rows(node, "SELECT sum(n) FROM logs")
 
+        node.sql("SET GLOBAL PERSISTENT cluster.cold.copy_check_interval = '200ms'")  # A start delays the deletes.
         server.lasting_trouble = "slow down"
         node.stop()
         node.start()
