@@ -170,7 +170,15 @@ def _supervise(node: int, reports: int) -> None:
         os._exit(0)
 
 
+def _allow_quick_exit() -> None:
+    """Make the signal for it end the process after all other exit handlers, which must be registered later."""
+    received: list[int] = []
+    signal.signal(_EXIT_QUICKLY, lambda number, _frame: received.append(number))
+    atexit.register(lambda: os._exit(0) if received else None)
+
+
 if __name__ == "__main__":
+    _allow_quick_exit()
     # Import what `cratepy start` imports, in the same way.
     os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
     gc.disable()
@@ -179,6 +187,5 @@ if __name__ == "__main__":
 
     for module in sys.argv[1:]:
         importlib.import_module(module)
-    signal.signal(_EXIT_QUICKLY, lambda *_: atexit.register(os._exit, 0))
     gc.freeze()
     sys.exit(main(_serve()))
