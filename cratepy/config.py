@@ -21,9 +21,8 @@ from typing import Any, Final
 
 from cratepy import limits
 from cratepy.errors import CrateError, suggest_name
-from cratepy.model.settings.cluster_settings import JOBS_LOG_SETTINGS
 from cratepy.records import dataclass
-from cratepy.settings import Setting, SettingScope
+from cratepy.settings import JOBS_LOG_SETTINGS, Setting, SettingScope
 
 
 class ConfigError(CrateError):

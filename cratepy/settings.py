@@ -7,8 +7,24 @@ Validation, the warnings about settings without effect, ``cratepy config`` and t
 from __future__ import annotations
 
 from enum import StrEnum
+from typing import Final
 
 from cratepy.records import dataclass
+
+STATS_ENABLED: Final = "stats.enabled"
+JOBS_LOG_SIZE: Final = "stats.jobs_log_size"
+JOBS_LOG_EXPIRATION: Final = "stats.jobs_log_expiration"
+JOBS_LOG_FILTER: Final = "stats.jobs_log_filter"
+JOBS_LOG_PERSISTENT_FILTER: Final = "stats.jobs_log_persistent_filter"
+#: A node's configuration may give these cluster settings other defaults. They are named here because the configuration
+#: is read before Arrow may be imported.
+JOBS_LOG_SETTINGS: Final = (
+    STATS_ENABLED,
+    JOBS_LOG_SIZE,
+    JOBS_LOG_EXPIRATION,
+    JOBS_LOG_FILTER,
+    JOBS_LOG_PERSISTENT_FILTER,
+)
 
 
 class SettingScope(StrEnum):

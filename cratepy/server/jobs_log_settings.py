@@ -20,8 +20,9 @@ from cratepy.model.catalog.schema import SettingValue
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.masking import mask_secrets
 from cratepy.model.plan.job_filters import JobFilter
-from cratepy.model.settings.cluster_settings import (
-    CLUSTER_SETTINGS,
+from cratepy.model.settings.cluster_settings import CLUSTER_SETTINGS
+from cratepy.model.settings.cluster_values import parse_cluster_value
+from cratepy.settings import (
     JOBS_LOG_EXPIRATION,
     JOBS_LOG_FILTER,
     JOBS_LOG_PERSISTENT_FILTER,
@@ -29,7 +30,6 @@ from cratepy.model.settings.cluster_settings import (
     JOBS_LOG_SIZE,
     STATS_ENABLED,
 )
-from cratepy.model.settings.cluster_values import parse_cluster_value
 from cratepy.sql.analyze.admin.job_filters import compile_job_filter
 
 logger = logging.getLogger(__name__)

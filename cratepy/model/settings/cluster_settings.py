@@ -11,7 +11,15 @@ from typing import Final
 
 from cratepy.limits import JOBS_LOG_MAX, TABLE_SHARDS_MAX
 from cratepy.model.settings.session_settings import COMPATIBILITY, CRATEDB, POSTGRES
-from cratepy.settings import Setting, SettingScope
+from cratepy.settings import (
+    JOBS_LOG_EXPIRATION,
+    JOBS_LOG_FILTER,
+    JOBS_LOG_PERSISTENT_FILTER,
+    JOBS_LOG_SIZE,
+    STATS_ENABLED,
+    Setting,
+    SettingScope,
+)
 
 SHARDS_PER_SCHEMA: Final = "cluster.max_shards_per_schema"
 #: The name of a schema follows.
@@ -24,19 +32,6 @@ AUDIT_ENABLED: Final = "audit.enabled"
 AUDIT_SLOW_THRESHOLD: Final = "audit.slow_statement_threshold"
 #: Only the superuser may change these, and they are always persistent.
 AUDIT_SETTINGS: Final = frozenset({AUDIT_ENABLED, AUDIT_SLOW_THRESHOLD})
-STATS_ENABLED: Final = "stats.enabled"
-JOBS_LOG_SIZE: Final = "stats.jobs_log_size"
-JOBS_LOG_EXPIRATION: Final = "stats.jobs_log_expiration"
-JOBS_LOG_FILTER: Final = "stats.jobs_log_filter"
-JOBS_LOG_PERSISTENT_FILTER: Final = "stats.jobs_log_persistent_filter"
-#: A node's configuration may give these other defaults.
-JOBS_LOG_SETTINGS: Final = (
-    STATS_ENABLED,
-    JOBS_LOG_SIZE,
-    JOBS_LOG_EXPIRATION,
-    JOBS_LOG_FILTER,
-    JOBS_LOG_PERSISTENT_FILTER,
-)
 
 _declare: Final = partial(Setting, SettingScope.CLUSTER)
 _declare_without_effect: Final = partial(_declare, has_effect=False)
