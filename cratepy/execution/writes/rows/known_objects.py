@@ -41,7 +41,8 @@ _FINITE_FLOAT: Final[Any] = (
 #: A float, or an integer that a float holds exactly.
 _EXACT_FLOAT: Final[Any] = Annotated[float, msgspec.Meta(gt=-EXACT_INTEGER_MAX, lt=EXACT_INTEGER_MAX)]
 _JSON_TEXT_TYPES: Final = (TEXT, VARCHAR, JSON, JSONB)
-_encode_lines: Final = msgspec.json.Encoder().encode_lines
+#: It takes only lists here, because msgspec 0.22 never releases the iterator of any other argument.
+_encode_lines: Final[Callable[[list[Any]], bytes]] = msgspec.json.Encoder().encode_lines
 #: Smaller floats cannot overflow a real.
 _REAL_MAX: Final = 1e38
 #: For each declared kind, the JSON values for which casting twice gives the same as casting once.
@@ -259,13 +260,13 @@ class KnownObjects:
         """Decode and encode JSON texts. Return None if a value does not fit, or a key is unknown or repeated."""
         decode, finish = self._text_reader
         try:
-            values = map(decode, texts) if finish is None else list(map(decode, texts))
+            values = list(map(decode, texts))
             lines, given = _encode_lines(values), b"".join(texts)
             # A dropped key takes two quotes with it. Only this escape could add some to make up for them.
             if _count_quotes(lines) != _count_quotes(given) or (b"\\" in given and rb"\u0022" in given):
                 return None
             if finish is not None:
-                lines = _encode_lines(None if value is None else finish(value) for value in values)
+                lines = _encode_lines([None if value is None else finish(value) for value in values])
         except (msgspec.DecodeError, ValueError, RecursionError):
             return None
         return lines.split(b"\n")[:-1]
