@@ -41,6 +41,8 @@ def compile_bounded(pattern: str, options: int = 0) -> tuple[regex.Pattern[str],
         raise regex.error("it is nested too deeply") from None
     except (ValueError, OverflowError, KeyError) as error:  # For example, flags that exclude each other.
         raise regex.error(str(error)) from None
+    finally:
+        regex.purge()  # The package keeps the text of every pattern for ever, even if it does not cache the pattern.
 
 
 def _parse(pattern: str, options: int) -> Any:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import gc
+import sys
 from collections.abc import Callable
 from typing import Any
 
@@ -12,6 +14,7 @@ from hypothesis import strategies as st
 from cratepy import limits
 from cratepy.errors import SQLParseError
 from cratepy.functions.registry import declaration_of
+from cratepy.functions.scalar.text.pattern_sizes import compile_bounded
 from cratepy.functions.scalar.text.patterns import compile_like, regexp_matches
 from cratepy.functions.volatility import is_foldable_function
 
@@ -123,3 +126,11 @@ def test_an_invalid_group_reference_is_rejected(pattern: str, written: str, word
 
 def replaced(text: str, pattern: str, written: str) -> object:
     return _row("regexp_replace")(text, pattern, written)
+
+
+def test_the_library_does_not_keep_the_text_of_a_pattern() -> None:
+    pattern = f"request ({id(SLOW)}|x)"
+    references = sys.getrefcount(pattern)
+    compile_bounded(pattern)
+    gc.collect()
+    assert sys.getrefcount(pattern) == references
