@@ -46,7 +46,7 @@ class Task(Enum):
     ISOLATION_WATCH = "Finds out whether the node is cut off from the cluster"
     LOAD_HISTORY = "Takes the samples of sys.load_history"
     MEMORY_RELEASE = "Returns freed memory to the operating system"
-    MEMORY_SWEEP = "Drops cached details of plans that are no longer used"
+    MEMORY_SWEEP = "Drops what is cached about dropped tables and unused plans"
 
     # Statements
     AUDIT_WATCH = "Sums up repeated events for the audit log, and reports the node's problems with it"

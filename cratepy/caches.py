@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import threading
 from collections import OrderedDict
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Container, Iterable, Sequence
 from enum import StrEnum, auto
 from itertools import compress, islice, repeat
 from operator import mod, not_
@@ -34,6 +34,7 @@ class CacheName(StrEnum):
     PLANS = auto()
     PLAN_TEMPLATES = auto()
     PLAN_DETAILS = auto()
+    ENGINE_SESSIONS = auto()
     ROLLUP_QUERIES = auto()
     ROLLUP_CHANGES = auto()
     CATALOGS = auto()
@@ -47,6 +48,7 @@ class CacheName(StrEnum):
     TABLE_LAYOUTS = auto()
     ARROW_SCHEMAS = auto()
     ID_POOLS = auto()
+    OBJECTS = auto()
     PASSWORDS = auto()
     SERIES = auto()
     PROMQL_QUERIES = auto()
@@ -57,7 +59,8 @@ class CacheName(StrEnum):
         """What the size of such a cache counts."""
         of_columns = CacheName.COLUMNS, CacheName.COLUMN_INDEXES, CacheName.UNPACKED_CHUNKS
         of_promql = CacheName.PROMQL_QUERIES, CacheName.PROMQL_LABELS
-        return "bytes" if self in (*of_columns, *of_promql, CacheName.PATTERNS, CacheName.SERIES) else "entries"
+        others = CacheName.OBJECTS, CacheName.PATTERNS, CacheName.SERIES
+        return "bytes" if self in (*of_columns, *of_promql, *others) else "entries"
 
 
 @dataclass(slots=True)
@@ -100,16 +103,20 @@ class CountedCache:
 
 
 class Cache(CountedCache, Generic[_K, _V]):
-    """A cache whose entries' sizes add up to at most ``size_limit``, in the unit of its name. Any thread may use it."""
+    """A cache whose entries' sizes add up to at most ``size_limit``, in the unit of its name. Any thread may use it.
+
+    With ``is_by_table``, each key is the uuid of a table or partition, or a tuple that begins with one. Such an entry
+    is removed by the next sweep after its table has been dropped.
+    """
 
     __slots__ = ("__weakref__", "_entries")
 
-    def __init__(self, name: CacheName, size_limit: int) -> None:
+    def __init__(self, name: CacheName, size_limit: int, *, is_by_table: bool = False) -> None:
         super().__init__(name, size_limit)
         self._entries: OrderedDict[_K, _Entry[_V]] = OrderedDict()
-        if name is CacheName.PLAN_DETAILS:
+        if is_by_table or name is CacheName.PLAN_DETAILS:
             with _SWEPT_LOCK:
-                _SWEPT.add(self)
+                (_BY_TABLE if is_by_table else _SWEPT).add(self)
 
     def get(self, key: _K, version: object = None) -> _V | None:
         """Return the value of a key, or None if there is none or it was stored with another version."""
@@ -190,12 +197,18 @@ class Cache(CountedCache, Generic[_K, _V]):
             if entry.idle_sweeps >= limits.CACHE_IDLE_SWEEPS_MAX:
                 self.remove(key)
 
+    def list_keys(self) -> list[_K]:
+        """Return the keys, the oldest first."""
+        with self._lock:
+            return list(self._entries)
+
     def _grow(self, size: int) -> None:
         self.size += size
         self._counters.size += size
 
 
 _SWEPT: Final = WeakSet[Cache[Any, Any]]()
+_BY_TABLE: Final = WeakSet[Cache[Any, Any]]()
 _SWEPT_LOCK: Final = threading.Lock()
 
 
@@ -205,6 +218,16 @@ def sweep_plan_details() -> None:
         swept = list(_SWEPT)
     for cache in swept:
         cache.sweep()
+
+
+def sweep_dropped_tables(uuids: Container[str]) -> None:
+    """Drop what is cached about the tables and partitions that are not among these."""
+    with _SWEPT_LOCK:
+        swept = list(_BY_TABLE)
+    for cache in swept:
+        for key in cache.list_keys():
+            if (key if isinstance(key, str) else key[0]) not in uuids:
+                cache.remove(key)
 
 
 class BulkCache(CountedCache):

@@ -362,6 +362,8 @@ JOBS_MAX: Final = 4_096
 EXCHANGE_MEMORY_BYTES_MAX: Final = 64 * MIB
 #: Memory pool of the local operators of a node, in bytes, if the machine's memory is not known.
 ENGINE_MEMORY_BYTES: Final = 1_024 * MIB
+#: The configurations for which idle sessions of the engine are kept. Each value of a memory limit makes new ones.
+ENGINE_SESSION_KINDS_MAX: Final = 64
 #: The longest result of repeat, replace or regexp_replace. CrateDB crashes with OutOfMemoryError instead.
 TEXT_RESULT_CHARS_MAX: Final = 64 * MIB
 #: Digits involved in a multiplication, modulo or power of numerics: about a millisecond of work.

@@ -53,6 +53,16 @@ def test_sweeps_drop_only_the_plan_details_that_stay_unused():
     assert (_keys(details), _keys(other)) == ("", "abc")
 
 
+def test_a_sweep_drops_the_entries_of_dropped_tables():
+    by_table, other = Cache[object, int](NAME, 9, is_by_table=True), Cache[object, int](NAME, 9)
+    keys = ["kept", ("kept", "column"), "dropped", ("dropped", "column")]
+    for key in keys:
+        by_table.put(key, 1)
+        other.put(key, 1)
+    caches.sweep_dropped_tables({"kept"})
+    assert (by_table.list_keys(), by_table.size, other.list_keys()) == (keys[:2], 2, keys)
+
+
 def test_a_new_entry_is_kept_when_all_others_were_used(monkeypatch: pytest.MonkeyPatch) -> None:
     for chances, expected in (3, "bcd"), (1, "acd"):
         monkeypatch.setattr(limits, "CACHE_SECOND_CHANCES_MAX", chances)

@@ -5,13 +5,15 @@ Allocators otherwise keep it for the thread that freed it, which adds up to seve
 
 from __future__ import annotations
 
+from collections.abc import Container
 from typing import Final
 
 import trio
 
 from cratepy import limits, machine
 from cratepy.background import Task, TaskSupervisor
-from cratepy.caches import sweep_plan_details
+from cratepy.caches import sweep_dropped_tables, sweep_plan_details
+from cratepy.cluster.service import ClusterService
 from cratepy.execution.engine.engine import Engine
 from cratepy.types.memory_checks import release_free_memory
 
@@ -44,15 +46,20 @@ async def release_memory_periodically(tasks: TaskSupervisor, engine: Engine) -> 
     await tasks.run_every(Task.MEMORY_RELEASE, limits.TRIM_INTERVAL_S, release)
 
 
-async def sweep_periodically(tasks: TaskSupervisor) -> None:
-    """Drop unused plan details and return free memory at a fixed interval, since a busy node may never be idle.
+async def sweep_periodically(cluster: ClusterService) -> None:
+    """Drop unused cache entries and return free memory at a fixed interval, since a busy node may never be idle.
 
     The engine keeps its free memory, which the next statement needs. Runs until cancelled.
     """
-    await tasks.run_every(Task.MEMORY_SWEEP, limits.SWEEP_INTERVAL_S, lambda: trio.to_thread.run_sync(_sweep))
+
+    async def sweep() -> None:
+        await trio.to_thread.run_sync(_sweep, cluster.state.tables)
+
+    await cluster.tasks.run_every(Task.MEMORY_SWEEP, limits.SWEEP_INTERVAL_S, sweep)
 
 
-def _sweep() -> None:
+def _sweep(table_uuids: Container[str]) -> None:
+    sweep_dropped_tables(table_uuids)
     sweep_plan_details()
     release_free_memory()
 

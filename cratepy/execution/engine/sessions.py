@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from cratepy import limits, portability
+from cratepy.caches import Cache, CacheName
 from cratepy.execution.engine.optimizer_rules import LOGICAL_RULES_REMOVED, PHYSICAL_RULES_DISABLED
 from cratepy.records import dataclass
 
@@ -71,7 +72,9 @@ class SessionPool:
         self._memory_bytes = memory_bytes
         self._spill_path = spill_path
         self._pools: dict[bool, RuntimeEnvBuilder] = {}
-        self._idle: dict[SessionOptions, list[SessionContext]] = {}
+        self._idle = Cache[SessionOptions, list["SessionContext"]](
+            CacheName.ENGINE_SESSIONS, limits.ENGINE_SESSION_KINDS_MAX
+        )
 
     def take(self, kind: SessionOptions) -> SessionContext:
         """Return a session without tables or kernels, reusing an idle one if possible.
@@ -81,8 +84,8 @@ class SessionPool:
         # Imported on first use: a node that only serves writes and key lookups never needs DataFusion.
         from datafusion import SessionConfig, SessionContext
 
-        with contextlib.suppress(KeyError, IndexError):
-            return self._idle[kind].pop()
+        with contextlib.suppress(IndexError):
+            return (self._idle.get(kind) or []).pop()
         _start_threads()
         options = _datafusion_options(kind, kind.memory_bytes or self._memory_bytes)
         config = SessionConfig({f"datafusion.{name}": _format_option(value) for name, value in options.items()})
@@ -99,7 +102,8 @@ class SessionPool:
 
         Its tables and kernels must have been deregistered.
         """
-        idle = self._idle.setdefault(kind, [])
+        if (idle := self._idle.peek(kind)) is None:
+            idle = self._idle.put(kind, [])
         if len(idle) < _IDLE_SESSIONS_MAX:
             idle.append(session)
 

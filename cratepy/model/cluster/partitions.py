@@ -136,7 +136,9 @@ def check_all_blocks(state: ClusterState, table: TableDefinition, operation: str
 # --- definitions -----------------------------------------------------------------------------------------------------
 
 #: The merged definitions by partition uuid. The version of each is the pair of definitions that it was made from.
-_MERGED_DEFINITIONS: Final = Cache[str, TableDefinition](CacheName.PARTITIONS, limits.PARTITION_DEFINITIONS_KEPT)
+_MERGED_DEFINITIONS: Final = Cache[str, TableDefinition](
+    CacheName.PARTITIONS, limits.PARTITION_DEFINITIONS_KEPT, is_by_table=True
+)
 
 
 def full_definition(state: ClusterState, table: TableState) -> TableDefinition:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import itertools
 import shutil
+import sys
 from collections.abc import Iterator
 from types import SimpleNamespace
 from typing import Any, Final
@@ -223,6 +224,8 @@ class Metrics:
             "Size of each of the engine's two pools",
             engine_memory_bytes(self._memory_bytes),
         )
+        yield "private_memory_bytes", "Resident memory without mapped files", machine.private_memory_bytes()
+        yield "python_blocks", "Small objects that the interpreter has allocated", sys.getallocatedblocks()
         yield "arrow_pool_bytes", "Bytes allocated from Arrow's memory pool", pa.total_allocated_bytes()
         yield "column_cache_bytes", "Decoded columns and their indexes", self._services.store.cached_bytes
 

@@ -61,7 +61,7 @@ class PlannerStatistics:
         self._clock = clock
         #: The last answer for each column and the time of the last request.
         self._fetched: Cache[_ColumnKey, tuple[ColumnStatistics | None, float]] = Cache(
-            CacheName.REMOTE_STATISTICS, limits.REMOTE_STATISTICS_KEPT_MAX
+            CacheName.REMOTE_STATISTICS, limits.REMOTE_STATISTICS_KEPT_MAX, is_by_table=True
         )
         #: The columns that a plan needed and that were never requested.
         self._missing: set[_ColumnKey] = set()

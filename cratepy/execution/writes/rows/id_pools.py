@@ -69,7 +69,9 @@ class IdPools:
     def __init__(self, generator: IdGenerator) -> None:
         self._generator = generator
         self._lock = threading.Lock()
-        self._pools: Cache[tuple[str, int, int], _TablePool] = Cache(CacheName.ID_POOLS, limits.ID_POOLS_MAX)
+        self._pools: Cache[tuple[str, int, int], _TablePool] = Cache(
+            CacheName.ID_POOLS, limits.ID_POOLS_MAX, is_by_table=True
+        )
 
     def take(self, count: int, definition: TableDefinition) -> RoutedIds | None:
         """Return ``count`` new ids that route to as few shards as possible, or None if they need all shards.
@@ -116,7 +118,7 @@ class RowTurns:
 
     def __init__(self, generator: IdGenerator) -> None:
         self._generator = generator
-        self._tables: Cache[str, _TableTurns] = Cache(CacheName.ID_POOLS, limits.ID_POOLS_MAX)
+        self._tables: Cache[str, _TableTurns] = Cache(CacheName.ID_POOLS, limits.ID_POOLS_MAX, is_by_table=True)
 
     def take(self, definition: TableDefinition, shard_of: Callable[[str], int], count: int) -> list[str]:
         """Return a few new ids, which in a busy table nearly always route to the shard whose turn it is.

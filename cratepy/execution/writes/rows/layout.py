@@ -72,7 +72,9 @@ class LayoutCache:
     """A bounded cache of the layout of each table's most recently used definition."""
 
     def __init__(self) -> None:
-        self._known: Cache[str, TableLayout] = Cache(CacheName.TABLE_LAYOUTS, limits.PLAN_CACHE_ENTRIES_MAX)
+        self._known: Cache[str, TableLayout] = Cache(
+            CacheName.TABLE_LAYOUTS, limits.PLAN_CACHE_ENTRIES_MAX, is_by_table=True
+        )
 
     def of(self, definition: TableDefinition) -> TableLayout:
         """Return the layout of a table definition, computing it unless that version is cached."""

@@ -8,7 +8,6 @@ cache without repeating goes without it for a while. See decision 0048.
 
 from __future__ import annotations
 
-import threading
 from collections.abc import Sequence
 from dataclasses import field
 from itertools import filterfalse
@@ -19,6 +18,7 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy import limits
+from cratepy.caches import CacheName, CountedCache
 from cratepy.execution.writes.rows.known_objects import KnownObjects
 from cratepy.execution.writes.rows.row_block import encode_json, make_string_array
 from cratepy.model.catalog.schema import ColumnDefinition
@@ -63,11 +63,11 @@ class _ColumnEntries:
     uncached_rows: int = 0
 
 
-class ObjectCache:
+class ObjectCache(CountedCache):
     """The node's cache of stored object texts. Any thread may use it."""
 
     def __init__(self) -> None:
-        self._lock = threading.Lock()
+        super().__init__(CacheName.OBJECTS, limits.OBJECT_CACHE_BYTES_MAX)
         self._columns: dict[KnownObjects, _ColumnEntries] = {}
 
     def encode(self, objects: ObjectTexts, known: KnownObjects) -> EncodedObjects | None:
@@ -76,15 +76,20 @@ class ObjectCache:
             entries = self._columns.setdefault(known, _ColumnEntries())
             if len(self._columns) > limits.OBJECT_CACHE_COLUMNS_MAX:
                 del self._columns[next(iter(self._columns))]
+                self._count_size()
         if entries.uncached_rows > 0:
             entries.uncached_rows -= len(objects)
+            self._counters.misses += len(objects)
             if (encoded := _convert(objects.texts, objects, known)) is None:
                 return None
             found = EncodedObjects(_mark_nulls(encoded))
         else:
             stored = entries.stored
             entries.rows += len(objects)
-            if new := list(dict.fromkeys(filterfalse(stored.__contains__, objects.texts))):
+            new = list(dict.fromkeys(filterfalse(stored.__contains__, objects.texts)))
+            self._counters.hits += len(objects) - len(new)
+            self._counters.misses += len(new)
+            if new:
                 if (encoded := _convert(new, objects, known)) is None:
                     return None
                 is_same = encoded == new
@@ -100,10 +105,18 @@ class ObjectCache:
         with self._lock:
             entries.size_bytes += size_bytes
             columns = self._columns
-            while sum(one.size_bytes for one in columns.values()) > limits.OBJECT_CACHE_BYTES_MAX:
+            while self._count_size() > self.size_limit:
                 known, largest = max(columns.items(), key=lambda item: item[1].size_bytes)
                 has_paid = largest.rows >= 2 * len(largest.stored)
                 columns[known] = _ColumnEntries(uncached_rows=0 if has_paid else largest.rows * _PAUSE_FACTOR)
+                self._counters.evictions += len(largest.stored) - 1
+
+    def _count_size(self) -> int:
+        """Add up the sizes of the columns, report the sum to the counters, and return it. Call under the lock."""
+        size = sum(one.size_bytes for one in self._columns.values())
+        self._counters.size += size - self.size
+        self.size = size
+        return size
 
 
 def _mark_nulls(texts: list[bytes]) -> Sequence[bytes | None]:

@@ -40,7 +40,7 @@ from cratepy.types.data_types import ANY_JSON, BIGINT, BOOLEAN, TEXT, DataType, 
 
 #: The analyzed rollups by the arguments of :func:`describe_rollup`, each with what its analysis has read.
 _DESCRIBED: Final = Cache[tuple[str, Fold, bool | None], tuple[Rollup, StateReads]](
-    CacheName.ROLLUP_QUERIES, limits.PLAN_CACHE_ENTRIES_MAX
+    CacheName.ROLLUP_QUERIES, limits.PLAN_CACHE_ENTRIES_MAX, is_by_table=True
 )
 
 

@@ -191,7 +191,9 @@ def shard_sources(
 _ChoiceInputs = tuple[tuple[str, ...], str, bool, Set[str], bool]
 _node_id: Final = attrgetter("node_id")
 #: The last choice for each partition. Most partitions are unchanged when the next statement is planned.
-_CHOSEN: Final = Cache[str, tuple[ShardSource, ...]](CacheName.PARTITIONS, limits.PARTITION_DEFINITIONS_KEPT)
+_CHOSEN: Final = Cache[str, tuple[ShardSource, ...]](
+    CacheName.PARTITIONS, limits.PARTITION_DEFINITIONS_KEPT, is_by_table=True
+)
 
 
 def _partition_sources(state: ClusterState, uuid: str, inputs: _ChoiceInputs) -> tuple[ShardSource, ...]:

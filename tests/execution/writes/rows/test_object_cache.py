@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+import gc
 import json
 import random
+import sys
 from typing import Any, Final
 from unittest import mock
 
 import msgspec
 import pytest
 
-from cratepy import limits
+from cratepy import caches, limits
 from cratepy.errors import CrateError
 from cratepy.execution.writes.rows.inferred_types import InferredTypeTracker
 from cratepy.execution.writes.rows.known_objects import KnownObjects
@@ -60,6 +62,32 @@ def test_a_text_is_decoded_once_for_each_version_of_a_column() -> None:
     assert _encode(cache, doubles, text) == ([b'{"a":1.0}'], 1)
     for _ in range(2):
         assert _encode(cache, integers, text, b'{"b": 1}') == (None, 1)
+
+
+def test_the_counters_follow_the_cache(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "OBJECT_CACHE_BYTES_MAX", 2_000)
+    monkeypatch.setitem(caches.COUNTERS, caches.CacheName.OBJECTS, counters := caches.CacheCounters())
+    cache, known = ObjectCache(), _known(BIGINT)
+    for _ in range(2):
+        _encode(cache, known, b'{"a":0}')
+    assert (counters.hits, counters.misses, counters.evictions, counters.size_limit) == (1, 1, 0, 2_000)
+    assert counters.size > 0
+    _encode(cache, known, *(b'{"a":%d}' % number for number in range(20)))
+    assert (counters.evictions, counters.size) == (20, 0)
+
+
+@pytest.mark.parametrize("data_type", [BIGINT, REAL])
+@pytest.mark.parametrize("text", [b'{"a": 1}', b'{"a": [], "b": 1}'])
+def test_converting_texts_leaves_nothing_behind(data_type: DataType, text: bytes) -> None:
+    known, texts = _known(data_type), [text, text]
+    known.convert_texts(texts)
+    gc.collect(0)
+    blocks, references = sys.getallocatedblocks(), sys.getrefcount(texts)
+    for _ in range(2_000):
+        known.convert_texts(texts)
+    gc.collect(0)
+    assert sys.getrefcount(texts) == references
+    assert sys.getallocatedblocks() - blocks < 1_000
 
 
 def test_a_null_with_white_space_is_null() -> None:
