@@ -25,10 +25,11 @@ _TIMEOUT_S: Final = 60
 
 
 class Agents(threading.Thread):
-    """Sends a quarter of an hour of history, and then each tick when its time has come."""
+    """Sends some history, by default a quarter of an hour, and then each tick when its time has come."""
 
-    def __init__(self, nodes: Sequence[Node]) -> None:
+    def __init__(self, nodes: Sequence[Node], *, history_ms: int = HISTORY_MS) -> None:
         super().__init__(daemon=True)
+        self._history_ms = history_ms
         self._urls = itertools.cycle([node.url for node in nodes])
         self._node_count = len(nodes)
         self._changed = threading.Condition()
@@ -39,7 +40,7 @@ class Agents(threading.Thread):
         self.retries = 0
 
     def run(self) -> None:
-        ticks = observe((time.time_ns() // 10**6 - HISTORY_MS) // TICK_MS * TICK_MS)
+        ticks = observe((time.time_ns() // 10**6 - self._history_ms) // TICK_MS * TICK_MS)
         try:
             for first in ticks:
                 if self._is_stopped.wait(max(0, first.time_ms / 1000 - time.time())):
@@ -47,7 +48,7 @@ class Agents(threading.Thread):
                 overdue = int(time.time() * 1000 - first.time_ms) // TICK_MS
                 due = [first, *itertools.islice(ticks, max(0, min(overdue, _SENT_TICKS_MAX - 1)))]
                 for request in self.encode(due):
-                    self._send(request)
+                    self.send(request)
                 with self._changed:
                     self._acknowledged.extend(due)
                     self._changed.notify_all()
@@ -60,7 +61,7 @@ class Agents(threading.Thread):
         """Return the requests that carry these ticks."""
         return encode_requests(ticks)
 
-    def _send(self, request: Request) -> None:
+    def send(self, request: Request) -> None:
         """Send a request to one node after the other until one accepts it, as real agents do."""
         headers = {"Content-Type": request.content_type}
         if request.content_type.endswith("protobuf"):

@@ -8,7 +8,7 @@ import time
 from harness.processes import SqlError
 
 _RECENT = "time > now() - interval '5 minutes'"
-_PANELS = (
+PANELS = (
     f"SELECT date_trunc('minute', time), max(\"user\") FROM fleet.cpu "
     f"WHERE tags['host'] = 'h{{n}}' AND {_RECENT} GROUP BY 1",
     f"SELECT tags['rack'], avg(idle) FROM fleet.cpu WHERE {_RECENT} GROUP BY 1",
@@ -17,8 +17,21 @@ _PANELS = (
     "SELECT * FROM promql('sum by (route) (rate(http_requests_total[2m]))', "
     "now() - interval '5 minutes', now(), '15s')",
     f"SELECT count(*), sum(spans) FROM orders WHERE {_RECENT}",
+    # These read cold partitions too, and have a new text in every refresh, as a tool without parameters sends them.
+    "SELECT time, body FROM shipped.logs WHERE search(body, 'timeout -x{refresh} service:loki') "
+    "ORDER BY time DESC LIMIT 100",
+    "SELECT service, count(*) AS n{refresh} FROM shipped.logs WHERE MATCH(body, 'failed x{refresh}') GROUP BY 1",
+    "SELECT count(*) FROM shipped.logs WHERE body ~ '.*worker (1|x{refresh}) .*' AND time < {now_ms}",
+    "SELECT * FROM promql('sum(http_requests_total{route!=\"/{refresh}\"})', now() - interval '1 hour', now(), '1m')",
 )
 _PAUSE_S = 0.3
+
+
+def fill_in(panel, *, refresh):
+    """Return the query of a panel in the refresh with this number."""
+    for name, value in (("{n}", refresh % 200), ("{refresh}", refresh), ("{now_ms}", round(time.time() * 1000))):
+        panel = panel.replace(name, str(value))
+    return panel
 
 
 class Dashboards(threading.Thread):
@@ -33,11 +46,11 @@ class Dashboards(threading.Thread):
 
     def run(self):
         for number, node in enumerate(itertools.cycle(self._nodes)):
-            for panel in _PANELS:
+            for panel in PANELS:
                 if self._is_stopped.wait(_PAUSE_S):
                     return
                 if node.name not in self._absent:
-                    self._ask(node, panel.replace("{n}", str(number % 200)))
+                    self._ask(node, fill_in(panel, refresh=number))
 
     def _ask(self, node, query):
         started = time.perf_counter()

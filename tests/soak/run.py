@@ -3,37 +3,40 @@
 import contextlib
 import socket
 import time
-from dataclasses import dataclass
 
-from harness.processes import Cluster, polls
+from harness.processes import polls
 from tests.soak import workload
 from tests.soak.dashboards import Dashboards
-from tests.soak.trends import measure
-from tests.stress.nodes import WatchedNode
+from tests.soak.leftovers import PartitionHistory, find_orphans
+from tests.soak.nodes import SMALL_SETTINGS, SmallCluster, WatchedCluster
+from tests.soak.trends import measure, watch_least_memory
 
 _STEPS = 60
 _FINDINGS_MAX = 20
 #: In a run of an hour, the longer outages last until the node's replicas have been allocated elsewhere.
 _OUTAGE_STEPS = (1.5, 0.5, 1.5)
+#: Partitions go cold after a third of the retention period, and refuse the rows of senders that are further behind.
+_RETENTION_S_MIN = 180
+#: Rows are compared up to this share of the retention period, which includes cold partitions.
+_CHECKED_SHARE = 0.75
 
 
-@dataclass
-class WatchedCluster(Cluster):
-    node_class = WatchedNode
-
-
-def run_soak(directory, *, seconds, kills=6, report=lambda line: None):
-    """Return the findings, and the measures of the one node that is never killed, where a leak would show."""
-    retention_s, findings, samples, absent = max(60, round(seconds / 4)), [], [], set()
-    with WatchedCluster(directory, settings=(f"path.repo={directory}",)) as cluster, contextlib.ExitStack() as stack:
+def run_soak(directory, *, seconds, kills=6, has_small_caches=True, report=lambda line: None):
+    """Return the findings, and the samples of the one node that is never killed, where a leak would show."""
+    retention_s, step_s = max(_RETENTION_S_MIN, round(seconds / 10)), seconds / _STEPS
+    findings, samples, absent, partitions = [], [], set(), PartitionHistory()
+    cluster_class = SmallCluster if has_small_caches else WatchedCluster
+    with cluster_class(directory, settings=(f"path.repo={directory}",)) as cluster, contextlib.ExitStack() as stack:
         survivor = next(node for node in cluster.nodes if node is not cluster.master())
-        workload.create_tables(survivor, retention_s=retention_s)
         survivor.sql("SET GLOBAL cluster.retention.interval = 0")
-        senders = workload.Senders(cluster.nodes)
+        if has_small_caches:
+            survivor.sql(f"SET GLOBAL {SMALL_SETTINGS}")
+        workload.create_tables(survivor, retention_s=retention_s)
+        senders = workload.Senders(cluster.nodes, history_ms=round(retention_s * _CHECKED_SHARE * 1000))
         senders.start()
         stack.callback(senders.stop)
         senders.wait_until(time.time() * 1000)
-        _start_background_work(survivor, step_s=seconds / _STEPS)
+        _start_background_work(survivor, step_s=step_s)
         dashboards = Dashboards(cluster.nodes, absent, findings)
         dashboards.start()
         stack.callback(dashboards.stop)
@@ -43,18 +46,27 @@ def run_soak(directory, *, seconds, kills=6, report=lambda line: None):
                 others = [node for node in cluster.nodes if node is not survivor]
                 victim = others[killed % 2]
                 report(f"killing {victim.name}" + (", the master" if victim is cluster.master() else ""))
-                outage_s = _OUTAGE_STEPS[killed % len(_OUTAGE_STEPS)] * seconds / _STEPS
+                outage_s = _OUTAGE_STEPS[killed % len(_OUTAGE_STEPS)] * step_s
                 findings.extend(_kill_and_restart(cluster, victim, survivor, senders, absent, outage_s))
                 killed += 1
-            time.sleep(seconds / _STEPS - (time.monotonic() - started) % (seconds / _STEPS))
+            least_bytes = watch_least_memory(survivor, seconds=step_s - (time.monotonic() - started) % step_s)
+            partitions.observe(survivor)
             findings.extend(_check(survivor, senders, retention_s))
             findings.extend(filter(None, (node.find_failure() for node in cluster.nodes)))
             if latencies_ms := dashboards.take_latencies_ms():
-                samples.append(measure(survivor, latencies_ms))
-                report(f"{elapsed / 60:4.0f} min: " + ", ".join(f"{k} {v:.1f}" for k, v in samples[-1].items()))
+                sample = measure(survivor, least_memory_bytes=least_bytes, latencies_ms=latencies_ms)
+                samples.append(sample)
+                report(f"{elapsed / 60:4.1f} min: " + ", ".join(f"{k} {v:.1f}" for k, v in sample.measures.items()))
         findings.extend(_check_retention(survivor, retention_s))
+        partitions.observe(survivor)
+        findings.extend(partitions.find_idle_policies(survivor))
         findings.extend(_check_snapshot(survivor, senders, retention_s))
+        stack.close()
+        survivor.sql("DROP TABLE IF EXISTS old_fleet.cpu")
+        findings.extend(find_orphans(cluster.nodes, directory / "backups"))
+        findings.extend(filter(None, (node.find_failure() for node in cluster.nodes)))
         report(f"{killed} kills, {senders.retries} requests sent again, {dashboards.answered} queries answered")
+        report(f"{len(partitions.cold)} cold partitions, {len(partitions.cold - partitions.existing)} of them dropped")
     return findings, samples
 
 
@@ -62,8 +74,7 @@ def _start_background_work(node, *, step_s):
     node.sql(f"REFRESH TABLE {workload.TABLES}")
     workload.create_rollups(node)
     node.sql(f"SET GLOBAL cluster.retention.interval = '{max(2, round(step_s))}s'")
-    node.sql("CREATE REPOSITORY backups TYPE fs WITH (location = 'backups')")
-    schedule = f"{max(10, round(4 * step_s))} seconds"
+    schedule = f"{max(20, round(4 * step_s))} seconds"
     node.sql(f"CREATE SNAPSHOT POLICY often REPOSITORY backups ALL WITH (schedule = '{schedule}', keep_count = 3)")
     node.wait_for_copies(300)
 
@@ -98,7 +109,7 @@ def _check(node, senders, retention_s):
     """Compare the tables with the rows that cannot have expired, and the rollups with all that were ever sent."""
     ticks = senders.wait_until(time.time() * 1000)
     node.sql(f"REFRESH TABLE {workload.TABLES}")
-    young_ms = (time.time() - retention_s / 2) * 1000
+    young_ms = (time.time() - retention_s * _CHECKED_SHARE) * 1000
     yield from workload.find_lost_rows(node, [tick for tick in ticks if tick.time_ms > young_ms] or ticks[-1:])
     yield from workload.find_wrong_rollups(node, ticks)
 
@@ -127,5 +138,5 @@ def _check_snapshot(node, senders, retention_s):
         return
     options = "wait_for_completion = true, schema_rename_replacement = 'old_$1'"
     node.sql(f'RESTORE SNAPSHOT backups."{rows[0][0]}" TABLE fleet.cpu WITH ({options})', timeout_s=300)
-    young = [tick for tick in ticks if tick.time_ms > now_ms - retention_s * 500]
+    young = [tick for tick in ticks if tick.time_ms > now_ms - retention_s * _CHECKED_SHARE * 1000]
     yield from workload.find_lost_rows(node, young, tables=["fleet.cpu"], prefix="old_")

@@ -1,16 +1,25 @@
-"""The data of the soak: the shop, a fleet of Telegraf hosts and an application, and what the tables must then hold."""
+"""The data of the soak: the shop, Telegraf hosts, log shippers and an application, and what the tables must hold."""
 
 import json
+import time
 from collections import Counter, defaultdict
+from zlib import crc32
 
 from harness.agents import Agents
-from harness.shop import TICK_MS, Request
+from harness.shippers import encode_bulk, encode_lines, encode_loki_protobuf
+from harness.shop import TICK_MS, Request, observe
 
 _HOSTS = 200
 #: Each host flushes every ten seconds.
 _FLUSH_TICKS = 10_000 // TICK_MS
 _ORDER = "INSERT INTO orders (time, spans) VALUES (?, ?) ON CONFLICT DO NOTHING"
-TABLES = "telegraf.cpu, prometheus.samples, otel.spans, otel.logs, fleet.cpu, fleet.net, orders"
+#: The lines that each of the three log shippers sends in a tick.
+_SHIPPED_LINES = 40
+#: The tables that agents create. Their partitions go cold, and are dropped later.
+PARTITIONED = (
+    "telegraf.cpu", "prometheus.samples", "otel.spans", "otel.logs", "fleet.cpu", "fleet.net", "shipped.logs"
+)  # fmt: skip
+TABLES = ", ".join((*PARTITIONED, "orders"))
 #: The rollups, by the table that each one counts.
 _ROLLUPS = {"telegraf.cpu": "shop_by_minute", "fleet.cpu": "fleet_by_minute", "orders": "orders_by_minute"}
 
@@ -19,8 +28,8 @@ def _flushing_hosts(tick):
     return range(tick.time_ms // TICK_MS % _FLUSH_TICKS, _HOSTS, _FLUSH_TICKS)
 
 
-#: For each table, how its rows are counted and how many a tick has. A log record has no key, so one that is sent again
-#: after a lost reply may be stored twice.
+#: For each table, how its rows are counted and how many a tick has. A log record of OTLP has no key, so one that is
+#: sent again after a lost reply may be stored twice. A shipper's retry is recognized by the microseconds of its times.
 _COUNTS = {
     "telegraf.cpu": ("count(*)", lambda tick: len(tick.usage)),
     "prometheus.samples": ("count(*)", lambda tick: len(tick.counters)),
@@ -28,12 +37,13 @@ _COUNTS = {
     "otel.logs": ("count(DISTINCT span_id)", lambda tick: len(tick.logs)),
     "fleet.cpu": ("count(*)", lambda tick: len(_flushing_hosts(tick))),
     "fleet.net": ("count(*)", lambda tick: len(_flushing_hosts(tick))),
+    "shipped.logs": ("count(*)", lambda tick: 3 * _SHIPPED_LINES),
     "orders": ("count(*)", lambda tick: 1),
 }
 
 
 class Senders(Agents):
-    """Sends a request for each host's flush and for each order, beside those of the shop."""
+    """Sends a request for each host's flush, for each log shipper and for each order, beside those of the shop."""
 
     def encode(self, ticks):
         lines = defaultdict(list)
@@ -41,7 +51,8 @@ class Senders(Agents):
             for host in _flushing_hosts(tick):
                 tags, seconds = f"host=h{host},rack=r{host % 10}", tick.time_ms // 1000
                 lines[host].append(f"cpu,{tags} user={(seconds + host) % 97},idle={host % 50}.5 {tick.time_ms}")
-                lines[host].append(f"net,{tags} bytes={seconds * host}i {tick.time_ms}")
+                # Each flush names a new container, so that there are new series all the time.
+                lines[host].append(f"net,{tags},container=c{seconds} bytes={seconds * host}i {tick.time_ms}")
         orders = ({"stmt": _ORDER, "args": [tick.time_ms, len(tick.spans)]} for tick in ticks)
         return [
             *super().encode(ticks),
@@ -49,18 +60,58 @@ class Senders(Agents):
                 Request("/write?db=fleet&precision=ms", "text/plain", "\n".join(some).encode())
                 for some in lines.values()
             ),
+            *_encode_shipped_logs(ticks),
             *(Request("/_sql", "application/json", json.dumps(order).encode()) for order in orders),
         ]
 
 
+def _encode_shipped_logs(ticks):
+    """Return a request of each shipper. Every line has a word that no earlier line had."""
+
+    def list_lines(shipper):
+        for tick in ticks:
+            for number in range(_SHIPPED_LINES):
+                time_us = (tick.time_ms - TICK_MS) * 1000 + 1 + number * 40_001
+                outcome = "failed with a timeout" if number % 10 == 0 else "was completed"
+                yield time_us, f"Job {crc32(f'{shipper}{time_us}'.encode()):x} of worker {number} {outcome}"
+
+    def list_documents(shipper):
+        return ({"time": time_us, "service": shipper, "message": line} for time_us, line in list_lines(shipper))
+
+    labels = {"service_name": "loki", "pod": f"worker-{ticks[0].time_ms // 60_000}"}
+    stream = labels, [(time_us * 1000, line, {}) for time_us, line in list_lines("loki")]
+    return [
+        Request("/schemas/shipped/loki/api/v1/push", "application/x-protobuf", encode_loki_protobuf([stream])),
+        Request("/schemas/shipped/elasticsearch/jobs/_bulk", "application/json", encode_bulk(list_documents("bulk"))),
+        Request("/schemas/shipped/jsonlines", "application/json", encode_lines(list_documents("lines"))),
+    ]
+
+
 def create_tables(node, *, retention_s):
-    """Let retention drop the partitions of the agents' tables, and delete the rows of the application's."""
-    period = f"'{retention_s} seconds'"
-    node.sql(f"SET GLOBAL ingest.partition_interval = 'hour', ingest.retention_period = {period}")
+    """Let retention delete the application's rows, and move and then drop the partitions of the agents' tables.
+
+    Agents create no partitions shorter than an hour. Their tables are therefore created again, with partitions that
+    cover a quarter of the retention period, and go cold a third of that period after their end.
+    """
+    period, quarter = f"'{retention_s} seconds'", f"'{retention_s // 4} seconds'"
+    node.sql("CREATE REPOSITORY backups TYPE fs WITH (location = 'backups')")
+    node.sql(
+        f"SET GLOBAL ingest.partition_interval = 'hour', ingest.retention_period = {period}, "
+        f"ingest.cold_after = '{retention_s // 3} seconds', ingest.cold_repository = 'backups'"
+    )
     node.sql(
         "CREATE TABLE orders (time TIMESTAMPTZ PRIMARY KEY, spans INTEGER) CLUSTERED INTO 2 SHARDS "
         f"""WITH ("retention.column" = 'time', "retention.period" = {period})"""
     )
+    senders = Senders([node])
+    for request in senders.encode([next(observe(round(time.time()) * 1000))]):
+        if request.path != "/_sql":
+            senders.send(request)
+    for table in PARTITIONED:
+        ((definition,),) = node.sql(f"SHOW CREATE TABLE {table}")["rows"]
+        before, after = definition.split("""date_trunc('hour', "time")""")
+        node.sql(f"DROP TABLE {table}")
+        node.sql(f"""{before}date_bin({quarter}::interval, "time", 0){after}""")
 
 
 def create_rollups(node):
@@ -77,7 +128,7 @@ def find_lost_rows(node, ticks, *, tables=tuple(_COUNTS), prefix=""):
     for table in tables:
         count, count_of = _COUNTS[table]
         # Spans and log records lie in the two seconds before their tick, and never exactly at it.
-        within = "time >= ? AND time < ?" if table.startswith("otel") else "time > ? AND time <= ?"
+        within = "time >= ? AND time < ?" if table.endswith(("spans", "logs")) else "time > ? AND time <= ?"
         times = [ticks[0].time_ms - TICK_MS, ticks[-1].time_ms]
         ((stored,),) = node.sql(f"SELECT {count} FROM {prefix}{table} WHERE {within}", times)["rows"]
         if stored != (sent := sum(map(count_of, ticks))):
