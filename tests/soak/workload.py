@@ -3,6 +3,7 @@
 import json
 import time
 from collections import Counter, defaultdict
+from itertools import chain
 from zlib import crc32
 
 from harness.agents import Agents
@@ -12,7 +13,6 @@ from harness.shop import TICK_MS, Request, observe
 _HOSTS = 200
 #: Each host flushes every ten seconds.
 _FLUSH_TICKS = 10_000 // TICK_MS
-_ORDER = "INSERT INTO orders (time, spans) VALUES (?, ?) ON CONFLICT DO NOTHING"
 #: The lines that each of the three log shippers sends in a tick.
 _SHIPPED_LINES = 40
 #: The tables that agents create. Their partitions go cold, and are dropped later.
@@ -43,17 +43,23 @@ _COUNTS = {
 
 
 class Senders(Agents):
-    """Sends a request for each host's flush, for each log shipper and for each order, beside those of the shop."""
+    """Sends a request for each host's flush, each log shipper and each order, beside those of the shop.
+
+    When it has fallen behind, it sends all hosts in one request and all orders in another, in order to catch up.
+    """
 
     def encode(self, ticks):
         lines = defaultdict(list)
         for tick in ticks:
             for host in _flushing_hosts(tick):
                 tags, seconds = f"host=h{host},rack=r{host % 10}", tick.time_ms // 1000
-                lines[host].append(f"cpu,{tags} user={(seconds + host) % 97},idle={host % 50}.5 {tick.time_ms}")
+                own = lines[host if len(ticks) == 1 else None]
+                own.append(f"cpu,{tags} user={(seconds + host) % 97},idle={host % 50}.5 {tick.time_ms}")
                 # Each flush names a new container, so that there are new series all the time.
-                lines[host].append(f"net,{tags},container=c{seconds} bytes={seconds * host}i {tick.time_ms}")
-        orders = ({"stmt": _ORDER, "args": [tick.time_ms, len(tick.spans)]} for tick in ticks)
+                own.append(f"net,{tags},container=c{seconds} bytes={seconds * host}i {tick.time_ms}")
+        rows = [[tick.time_ms, len(tick.spans)] for tick in ticks]
+        values = ", ".join(["(?, ?)"] * len(rows))
+        order = {"stmt": f"INSERT INTO orders VALUES {values} ON CONFLICT DO NOTHING", "args": [*chain(*rows)]}
         return [
             *super().encode(ticks),
             *(
@@ -61,7 +67,7 @@ class Senders(Agents):
                 for some in lines.values()
             ),
             *_encode_shipped_logs(ticks),
-            *(Request("/_sql", "application/json", json.dumps(order).encode()) for order in orders),
+            Request("/_sql", "application/json", json.dumps(order).encode()),
         ]
 
 
