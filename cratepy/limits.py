@@ -1795,6 +1795,8 @@ TRIM_INTERVAL_S: Final = 2.0
 TRIM_CHANGE_BYTES: Final = 96 * MIB
 #: How often a node sweeps its caches and returns free memory, whatever its load.
 SWEEP_INTERVAL_S: Final = 20.0
+#: The C library's allocator gets an arena for each thread that can compute, but at least this many.
+MALLOC_ARENAS_MIN: Final = 2
 #: A node with at most this much memory returns freed memory immediately, which slows large aggregations and joins.
 TIGHT_MEMORY_BYTES: Final = 4_096 * MIB
 #: Statements for which a node keeps EXPLAIN ANALYZE metrics.

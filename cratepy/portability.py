@@ -36,6 +36,8 @@ _FULL_SYNC: Final[int | None] = getattr(fcntl, "F_FULLFSYNC", None)
 #: The size of macOS's ``struct rusage_info_v0`` in 64-bit words, and the word that is ``ri_phys_footprint``.
 _RUSAGE_WORDS: Final = 12
 _FOOTPRINT_WORD: Final = 9
+#: The parameter of glibc's mallopt(3) for the number of arenas.
+_M_ARENA_MAX: Final = -8
 #: The events of poll(2) after a peer has closed its side. macOS has no POLLRDHUP, and reports POLLHUP instead.
 _HANGUP: Final = getattr(select, "POLLRDHUP", 0) | select.POLLHUP | select.POLLERR
 
@@ -97,6 +99,18 @@ def private_file(data: bytes) -> Iterator[Path]:
 def allowed_processors() -> int:
     """Return the number of processors on which this process may run."""
     return len(os.sched_getaffinity(0)) if sys.platform == "linux" and IS_LINUX else os.cpu_count() or 1
+
+
+def limit_malloc_arenas(count: int) -> None:
+    """Let glibc's allocator create at most ``count`` arenas, unless the environment sets a number.
+
+    Each arena but the first keeps up to 64 MiB of freed memory at its end, which ``malloc_trim`` does not release. By
+    default there are eight for each processor of the host, and in time the threads of text indexes leave that in all.
+    Call this before threads are started.
+    """
+    is_chosen = "MALLOC_ARENA_MAX" in os.environ or "malloc.arena_max" in os.environ.get("GLIBC_TUNABLES", "")
+    if IS_LINUX and not is_chosen and hasattr(_libc, "gnu_get_libc_version"):
+        _libc.mallopt(_M_ARENA_MAX, count)
 
 
 def private_memory_bytes() -> int:

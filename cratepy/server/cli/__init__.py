@@ -240,6 +240,7 @@ def _run_node(
         machine.divide_among(assignment.sharing)
         for variable in ("OMP_NUM_THREADS", "TOKIO_WORKER_THREADS"):  # The thread pools of Arrow and of the engine.
             os.environ.setdefault(variable, str(machine.compute_threads()))
+    portability.limit_malloc_arenas(max(limits.MALLOC_ARENAS_MIN, machine.compute_threads()))
     # Nothing here multiplies matrices. NumPy's BLAS threads would compete with the imports and use memory.
     os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
     if machine.memory_bytes(limit=config.memory_limit) <= limits.TIGHT_MEMORY_BYTES:
