@@ -18,7 +18,7 @@ from tests.netns.network import unavailable
 
 ROOT: Final = Path(__file__).parents[2]
 CORES: Final = 2
-RUN_MINUTES_MAX: Final = 330
+RUN_MINUTES_MAX: Final = 350
 #: A part that takes longer is stopped, and has failed.
 PART_MINUTES_MAX: Final = 40
 
@@ -211,6 +211,8 @@ def _single_suites(sizes: _Sizes) -> Iterator[Part]:
     packages = "tests/packages/installs.py tests/packages/upgrades.py"
     yield sizes.pytest("packages", packages, minutes=8, cores=1, needs=(_needs_history,))
     yield Part(name="demo-check", arguments=("-m", "demo", "--check"), minutes=2, cores=1)
+    # A shorter soak would end before its caches are full, so the scale does not apply.
+    yield Part(name="soak", arguments=("-m", "tests.soak", "--minutes", "18"), minutes=20, last_lines=40)
     # It measures how fast a master is replaced, and uses the same addresses as the chaos rounds.
     yield Part(name="netns", arguments=("-m", "tests.netns"), minutes=8, needs=(unavailable,))
 
