@@ -52,7 +52,7 @@ test-portable: $(COMPILED)  ## the tests with real processes, whose nodes use th
 	@CRATEPY_PORTABLE=1 $(PYTEST) -n $(or $(WORKERS),3) $(or $(ARGS),tests/processes)
 
 # exec lets the runner receive the signal that ends make, so that it stops its parts.
-nightly: $(COMPILED)  ## every long suite but the soak, with fresh seeds, for about five hours; resumes (PARTS="fuzz chaos" MINUTES=30 SEED=n ARGS=--help)
+nightly: $(COMPILED)  ## every long suite with fresh seeds, for almost six hours; resumes (PARTS="fuzz chaos" MINUTES=30 SEED=n ARGS=--help)
 	@exec $(BIN)/python -m tests.nightly $(PARTS) $(if $(MINUTES),--minutes $(MINUTES)) $(if $(SEED),--seed $(SEED)) $(ARGS)
 
 # Measuring slows everything down, so a test that fails here does not prevent the report.
@@ -92,7 +92,7 @@ chaos: $(COMPILED)  ## five nodes killed, frozen, cut off, filled, wiped, moved;
 stress: $(COMPILED)  ## every way of writing at once, with frequent thread switches; then idle and slow clients on a small node (ARGS="--nodes 3 --seconds 1800")
 	@$(BIN)/python -m tests.stress $(ARGS)
 
-soak: $(COMPILED)  ## an hour of agents, dashboards, rollups, retention and snapshots on three nodes that are killed in turn
+soak: $(COMPILED)  ## an hour of agents, dashboards, rollups, cold partitions and snapshots on three nodes that are killed in turn
 	@$(BIN)/python -m tests.soak $(ARGS)
 
 sim: $(STAMP)  ## simulated clusters: coordination, replication, whole nodes, mutants, replays (ARGS=nodes; SCALE=100 times test-long)
