@@ -11,6 +11,7 @@ that the primary lacks. If one of them was already applied, the copy needs file-
 from __future__ import annotations
 
 from collections import deque
+from functools import partial
 
 from cratepy import limits
 from cratepy.errors import StaleRouting
@@ -62,7 +63,8 @@ class ShardFollower:
         self._known_global_checkpoint = -1
         #: The operations that are logged but not yet applied, in order.
         self._unapplied: deque[LoggedOperation] = deque()
-        maintainer.on_roll = self._relog_unapplied
+        # A method would form a cycle, and a dropped copy would keep its rows and files until a garbage collection.
+        maintainer.on_roll = partial(_relog_unapplied, self._unapplied, core, writer)
 
     @property
     def last_seq_no(self) -> int:
@@ -161,16 +163,6 @@ class ShardFollower:
         self._known_global_checkpoint = max(self._known_global_checkpoint, global_checkpoint)
         self._core.role.is_fully_replicated = self._known_global_checkpoint >= self._core.history.max_seq_no
 
-    def _relog_unapplied(self) -> None:
-        """Write the unapplied operations to the new translog generation.
-
-        A flush removes older generations and covers only applied operations.
-        """
-        for operation in self._unapplied:
-            self._writer.log_replicated(operation)
-        if self._unapplied:
-            self._core.log.sync()
-
     def _apply_up_to(self, seq_no: int) -> None:
         """Apply the logged operations up to ``seq_no`` to the write buffer."""
         while self._unapplied and self._unapplied[0].last_seq_no <= seq_no:
@@ -198,3 +190,14 @@ class ShardFollower:
             core.visibility.required_seq_no = core.history.max_seq_no
             core.role.is_primary = True
             return global_checkpoint
+
+
+def _relog_unapplied(unapplied: deque[LoggedOperation], core: ShardCore, writer: ShardWriter) -> None:
+    """Write the unapplied operations to the new translog generation.
+
+    A flush removes older generations and covers only applied operations.
+    """
+    for operation in unapplied:
+        writer.log_replicated(operation)
+    if unapplied:
+        core.log.sync()

@@ -227,6 +227,12 @@ class Segment:
         #: None if some ids are stored, or blocks derive them in different ways.
         self.key_search = None if recipe is None else KeySearch(self.blocks, self.runs, recipe, cache, self.key)
 
+    def __del__(self) -> None:
+        # The readers of derived columns refer to their block. That cycle would keep the file mapped, and so its space
+        # on the disk in use, until a full garbage collection.
+        for block in getattr(self, "blocks", ()):
+            block.readers.clear()
+
     @property
     def size_bytes(self) -> int:
         if self._measured[0] is not self.entry:

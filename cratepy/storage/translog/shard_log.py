@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 from typing import Literal
 
@@ -283,10 +284,7 @@ class ShardLog:
         """Make everything durable and close the file. The next record opens it again."""
         self.sync()
         with self._lock:
-            self._writer.release_file(self._reopen_file)
-
-    def _reopen_file(self) -> AppendFile:
-        return self._files.append(self._directory / translog_name(self.generation), at=self._writer.end)
+            self._writer.release_file(partial(_reopen_file, self._files, self._directory, self.generation))
 
     def close(self, *, is_healthy: bool) -> None:
         """Close the file. If ``is_healthy``, first make everything durable and append a closing mark."""
@@ -300,6 +298,10 @@ class ShardLog:
         finally:
             with self._lock:
                 self._writer.close()
+
+
+def _reopen_file(files: FileSystem, directory: Path, generation: int, end: int) -> AppendFile:
+    return files.append(directory / translog_name(generation), at=end)
 
 
 def _record_too_large_error(size: int) -> BadRequest:

@@ -77,7 +77,7 @@ class TranslogWriter:
     def __init__(self, file: AppendFile, *, generation: int, file_id: bytes, end: int) -> None:
         self._file = file
         #: Set while the file is released; see :meth:`release_file`.
-        self._reopen: Callable[[], AppendFile] | None = None
+        self._reopen: Callable[[int], AppendFile] | None = None
         self._seed: int = google_crc32c.value(file_id)
         self.generation = generation
         #: The file offset after the last record.
@@ -162,7 +162,7 @@ class TranslogWriter:
         # Write buffered records first, because a failed preallocation truncates the file.
         self._write_buffered()
         if self._reopen is not None:  # A released file has no preallocated space, so its next record comes here.
-            self._file, self._reopen = self._reopen(), None
+            self._file, self._reopen = self._reopen(self.end), None
         more = min(max(needed, limits.TRANSLOG_RESERVE_BYTES_MIN), limits.TRANSLOG_RESERVE_BYTES_MAX)
         self._reserved = needed + more
         self._allocated = self._reserved if self._file.reserve(self._reserved) else 0
@@ -198,8 +198,8 @@ class TranslogWriter:
             self.synced = end
         return end
 
-    def release_file(self, reopen: Callable[[], AppendFile]) -> None:
-        """Seal and close the file. The next record calls ``reopen``, which must open the file at ``end``."""
+    def release_file(self, reopen: Callable[[int], AppendFile]) -> None:
+        """Seal and close the file. The next record calls ``reopen`` with the offset at which to open it."""
         self.seal()
         if self._reopen is None:
             self._file.close()
