@@ -40,7 +40,7 @@ def run_soak(directory, *, seconds, kills=6, has_small_caches=True, report=lambd
         dashboards = Dashboards(cluster.nodes, absent, findings)
         dashboards.start()
         stack.callback(dashboards.stop)
-        started, killed = time.monotonic(), 0
+        started, killed, reported = time.monotonic(), 0, 0
         while (elapsed := time.monotonic() - started) < seconds and len(findings) < _FINDINGS_MAX:
             if elapsed > (killed + 0.5) * seconds / kills:
                 others = [node for node in cluster.nodes if node is not survivor]
@@ -53,6 +53,9 @@ def run_soak(directory, *, seconds, kills=6, has_small_caches=True, report=lambd
             partitions.observe(survivor)
             findings.extend(_check(survivor, senders, retention_s))
             findings.extend(filter(None, (node.find_failure() for node in cluster.nodes)))
+            for finding in findings[reported:]:
+                report(finding)
+                reported += 1
             if latencies_ms := dashboards.take_latencies_ms():
                 sample = measure(survivor, least_memory_bytes=least_bytes, latencies_ms=latencies_ms)
                 samples.append(sample)
