@@ -43,10 +43,18 @@ def find_orphans(nodes, repository):
 
 def _compare_folders(nodes, repository):
     ((cold,),) = nodes[0].sql("SELECT count(*) FROM sys.partition_tiers WHERE tier = 'COLD'")["rows"]
-    for folder, expected in (("cold", cold), ("data", 0), ("holds", None), ("released", 0)):
-        found = {path.relative_to(repository).parts[1] for path in (repository / folder).rglob("*") if path.is_file()}
-        if len(found) > cold if expected is None else len(found) != expected:
-            yield f"With {cold} cold partitions and no snapshot, the repository's {folder}/ has {sorted(found)}."
+    found = {
+        folder: {
+            path.relative_to(repository).parts[1].partition(".")[0]
+            for path in (repository / folder).rglob("*")
+            if path.is_file()
+        }
+        for folder in ("cold", "data", "holds", "released")
+    }
+    if len(found["cold"]) != cold:
+        yield f"There are {cold} cold partitions, but the repository has the files of {len(found['cold'])}."
+    if unneeded := found["data"] | (found["holds"] | found["released"]) - found["cold"]:
+        yield f"No snapshot or partition needs the repository's files of {sorted(unneeded)}."
     for node in nodes:
         ((copies,),) = node.sql("SELECT count(*) FROM sys.shards WHERE node['name'] = ?", [node.name])["rows"]
         folders = sum(path.is_dir() for path in node.data.glob("nodes/0/indices/*/*/*"))
