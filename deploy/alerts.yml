@@ -183,6 +183,19 @@ groups:
           severity: warning
         annotations:
           summary: "Background task {{ $labels.task }} keeps failing on {{ $labels.instance }}. See sys.background_tasks."
+      - alert: CratepyAuditLogLosesEntries
+        expr: increase(cratepy_audit_lost_total[10m]) > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} has lost entries of the audit log."
+      - alert: CratepyAuditLogStalled
+        expr: cratepy_audit_waiting > 0 and increase(cratepy_audit_written_total[10m]) == 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} cannot write to the audit log. See sys.checks."
       - alert: CratepyViewRefreshFailed
         expr: max by (job, oid) (cratepy_view_refresh_failed) == 1
         for: 10m

@@ -57,6 +57,13 @@ class ClusterView(Protocol):
     def refuses_reads(self) -> bool:
         """Return True if there is no master and ``cluster.no_master_block`` is ``all``."""
 
+    @property
+    def has_recovered(self) -> bool:
+        """Return True once the shard copies that were recovering when this node joined are back."""
+
+    async def wait_for(self, predicate: Callable[[ClusterState], bool], *, timeout_s: float) -> ClusterState:
+        """Return the first state that satisfies the predicate. Raise RequestTimeout if none does in time."""
+
 
 class RowEstimates(Protocol):
     """The interface of ``shards.lifecycle.row_counts.RowCounts``: row counts by table uuid, and the busy nodes.

@@ -275,6 +275,8 @@ def _analyze_grant_or_revoke(context: Context, node: statement_tree.PrivilegesNo
             raise SQLParseError("Roles can be granted and revoked, not denied")
         return GrantRoles(granted=node.names, roles=node.roles, grantor=grantor, is_revoked=is_revoked)
     unknown = [name for name in node.names if name not in known]
+    if unknown and node.kind and unknown[0].upper() in NODE_PERMISSIONS:
+        raise SQLParseError(f"The privilege {unknown[0].upper()} applies to the whole cluster, so it takes no ON")
     if unknown:
         raise SQLParseError(f"Unknown privilege type '{unknown[0]}'")
     permissions = [known[name] for name in node.names] or [*PERMISSIONS]

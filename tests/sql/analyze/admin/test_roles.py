@@ -82,6 +82,10 @@ def test_options_are_changed_and_removed() -> None:
         ("create user u with", "ParsingException[line 1:19: mismatched input '<EOF>' expecting {'(', 'PASSWORD'}]"),
         ("alter user u", "ParsingException[line 1:13: mismatched input '<EOF>' expecting 'RESET']"),
         ("grant reading on table t to u", "SQLParseException[Unknown privilege type 'reading']"),
+        (
+            "grant files on schema doc to u",
+            "SQLParseException[The privilege FILES applies to the whole cluster, so it takes no ON]",
+        ),
         ("grant dml on table t, gone to u", "RelationUnknown[Relation 'gone' unknown]"),
         (
             "grant dql on view t to u",
