@@ -76,13 +76,8 @@ class ShardText:
 
     def read_from(self, cold: ColdSegments) -> None:
         """Take the text indexes of cold segments from the cache. A view is closed when one of its files is evicted."""
-        reference = weakref.WeakMethod(self._on_evicted)  # A closed copy is freed without a garbage collection.
-
-        def on_evicted() -> None:
-            if (method := reference()) is not None:
-                method()
-
-        self._maker.cold = cold, on_evicted
+        # The reference is weak, so that a closed copy is freed without a garbage collection.
+        self._maker.cold = cold, weakref.WeakMethod(self._on_evicted)
 
     @property
     def is_opening(self) -> bool:

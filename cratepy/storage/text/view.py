@@ -24,6 +24,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
+from weakref import WeakMethod
 
 import google_crc32c
 import tantivy
@@ -100,7 +101,7 @@ class ViewMaker:
         self._checked: dict[int, TextMeta] = {}
         self._view_directory: _ViewDirectory | None = None
         #: For a cold copy, its files, and what to call when the cache evicts one that a view has linked.
-        self.cold: tuple[ColdSegments, Callable[[], None]] | None = None
+        self.cold: tuple[ColdSegments, WeakMethod[Callable[[], None]]] | None = None
         #: The reason why the last call fell back to per-segment searchers, or None.
         self.view_failure: str | None = None
 
@@ -168,10 +169,11 @@ class ViewMaker:
         if segment.cold is None or self.cold is None:
             link_or_copy(self._files, self._directory / segment_name(segment.number) / name, target)
             return
-        files, on_evicted = self.cold
+        files, reference = self.cold
         file = files.find_file(segment.entry, name)
         files.reader.use_file(file, partial(link_or_copy, self._files, target=target))
-        files.reader.cache.watch(file.cache_key, on_evicted)
+        if (on_evicted := reference()) is not None:
+            files.reader.cache.watch(file.cache_key, on_evicted)
 
     def _open_combined(self, segments: Sequence[LiveSegment], metas: dict[int, TextMeta]) -> SearchableGroup:
         """Open all indexed segments with a single searcher that skips deleted rows."""
