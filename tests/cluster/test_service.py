@@ -5,6 +5,7 @@ restarts.
 from __future__ import annotations
 
 import logging
+import socket
 from collections.abc import Callable
 from pathlib import Path
 
@@ -20,6 +21,7 @@ from cratepy.cluster.service import ClusterService
 from cratepy.cluster.state.diff import StateDiff
 from cratepy.cluster.state.node_directory import DirectoryInUse
 from cratepy.cluster.state.state_log import StateLog, StateLogFull
+from cratepy.cluster.transport.network import TcpNetwork
 from cratepy.errors import BadRequest, NoMaster, RelationAlreadyExists, RelationUnknown, RequestTimeout
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.cluster.commands import CreateTable, DropTable, SetClusterSettings, ShardsStarted, StartedCopy
@@ -423,6 +425,37 @@ def test_exactly_as_many_nodes_as_expected_form_a_cluster(tmp_path: Path, caplog
         assert (await cluster.agree(4)).coordination.cluster_uuid == state.coordination.cluster_uuid
         assert late.state.version > 0
 
+    _with(tmp_path, check)
+
+
+@pytest.mark.linux
+def test_every_address_of_a_seed_name_is_a_seed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each node finds its own address first, and the name resolves only after the nodes have started."""
+    hosts, (port,), records = [f"127.0.0.{number}" for number in (11, 12, 13)], free_ports(1), list[str]()
+    connect = TcpNetwork.connect
+
+    async def resolve(_network: TcpNetwork, host: str) -> list[str]:
+        assert host == "nodes.test"
+        if not records:
+            raise socket.gaierror(socket.EAI_NONAME, "unknown")
+        return records
+
+    async def connect_to_first(network: TcpNetwork, address: tuple[str, int]) -> object:
+        if address[0] == "nodes.test":
+            await resolve(network, address[0])
+            address = next((hosts[n], port) for n, one in enumerate(services) if one.transport._network is network)
+        return await connect(network, address)
+
+    async def check(cluster: Cluster) -> None:
+        for number, host in enumerate(hosts):
+            options = {"transport_ports": [port], "seed_hosts": (f"nodes.test:{port}",), "find_peers_interval_s": 0.05}
+            services.append(await cluster.start(number, bind_host=host, publish_host=host, **options))
+        records.extend(hosts)
+        await cluster.agree(3)
+
+    services: list[ClusterService] = []
+    monkeypatch.setattr(TcpNetwork, "resolve", resolve)
+    monkeypatch.setattr(TcpNetwork, "connect", connect_to_first)
     _with(tmp_path, check)
 
 

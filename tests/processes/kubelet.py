@@ -114,6 +114,8 @@ class StatefulSet(contextlib.ExitStack):
         assert service["clusterIP"] == "None"
         assert service["publishNotReadyAddresses"]
         names = {f"{pod.name}.{self.spec['serviceName']}": pod.address for pod in self.pods if pod.process}
+        if names:  # The Service's own name has all addresses.
+            names[self.spec["serviceName"]] = list(names.values())
         self.hosts_file.with_suffix(".new").write_text(json.dumps(names))
         self.hosts_file.with_suffix(".new").replace(self.hosts_file)
 

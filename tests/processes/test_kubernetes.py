@@ -124,6 +124,16 @@ def test_pods_find_each_other_when_names_resolve_late_and_addresses_change(tmp_p
 
 
 @pytest.mark.long
+def test_the_name_of_the_headless_service_is_enough_as_a_seed(tmp_path):
+    with StatefulSet(tmp_path) as pods:
+        data = pods.objects["ConfigMap", "cratepy"]["data"]
+        data["crate.yml"], count = re.subn(r"- cratepy-\d\.cratepy-nodes", "- cratepy-nodes", data["crate.yml"])
+        assert count == 3
+        pods.start()
+        _check_members(pods)
+
+
+@pytest.mark.long
 def test_a_rolling_update_under_writes_keeps_a_copy_of_every_shard(tmp_path):
     with StatefulSet(tmp_path) as pods, ThreadPoolExecutor() as threads, contextlib.ExitStack() as stack:
         pods.start()

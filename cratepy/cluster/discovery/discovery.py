@@ -29,6 +29,7 @@ import trio
 
 from cratepy import limits
 from cratepy.cluster.discovery.addresses import parse_address
+from cratepy.cluster.discovery.seed_names import SeedNames
 from cratepy.cluster.discovery.seeds import Seeds
 from cratepy.cluster.transport.network import Address
 from cratepy.cluster.transport.transport import REACHED_ITSELF, HandshakeRefused, Transport
@@ -118,6 +119,7 @@ class Discovery:
     ) -> None:
         self._transport = transport
         self._seeds = seeds
+        self._seed_names = SeedNames(transport.resolve)
         self._me = me
         self._master_id = master_id
         self._cluster_uuid = cluster_uuid
@@ -154,10 +156,16 @@ class Discovery:
             while True:
                 # Nodes that were members when this node stopped or lost its master are as good as seeds.
                 self._choose_contacts()
-                self._seed_addresses = set(await self._seeds.addresses())
-                self._choose_contacts()
+                seeds = await self._seeds.addresses()
+                self._use_seeds(seeds)  # A slow lookup of one name must not delay the probes of the others.
+                await self._seed_names.refresh(seeds)
+                self._use_seeds(seeds)
                 await trio.sleep(self._find_interval_s)
                 await self._searching.wait()
+
+    def _use_seeds(self, seeds: Collection[Address]) -> None:
+        self._seed_addresses = self._seed_names.expand(seeds)
+        self._choose_contacts()
 
     async def _widen_while_no_master(self) -> None:
         """Double the number of contacts at intervals for as long as no master is known."""

@@ -72,6 +72,9 @@ class Network(Protocol):
     async def connect(self, address: Address) -> ByteStream:
         """Open a connection to the address. Raise OSError on failure."""
 
+    async def resolve(self, host: str) -> Sequence[str]:
+        """Return all IP addresses of a host name. Raise OSError on failure."""
+
 
 class TcpStream:
     """A `ByteStream` over a connected socket, which it owns."""
@@ -155,6 +158,12 @@ class TcpNetwork:
         except ValueError as error:  # a malformed host name, such as a..b
             raise socket.gaierror(socket.EAI_NONAME, f"not a host name: {error}") from error
         return TcpStream(socket.socket(fileno=stream.socket.detach()))
+
+    async def resolve(self, host: str) -> list[str]:
+        try:
+            return [str(entry[4][0]) for entry in await trio.socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)]
+        except ValueError as error:
+            raise socket.gaierror(socket.EAI_NONAME, f"not a host name: {error}") from error
 
 
 def _enable_tcp_option(sock: socket.socket, level: int, option: int) -> None:

@@ -428,6 +428,10 @@ class Transport:
                 peer.scope.cancel()
             self._on_unreachable(peer)
 
+    async def resolve(self, host: str) -> Sequence[str]:
+        """Return all IP addresses of a host name. Raise OSError on failure."""
+        return await self._network.resolve(host)
+
     async def connect(self, address: Address) -> str:
         """Connect to the node at the address, keep it as a peer and return its id.
 

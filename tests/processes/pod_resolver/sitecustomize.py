@@ -11,7 +11,12 @@ def _resolve(host, port, family=0, type=0, proto=0, flags=0):
     if not flags & socket.AI_NUMERICHOST:
         with open(os.environ["POD_HOSTS_FILE"]) as file:
             host = json.load(file).get(host.decode() if isinstance(host, bytes) else host, host)
-    return _resolve_numeric(host, port, family, type, proto, flags | socket.AI_NUMERICHOST)
+    hosts = host if isinstance(host, list) else [host]
+    return [
+        found
+        for one in hosts
+        for found in _resolve_numeric(one, port, family, type, proto, flags | socket.AI_NUMERICHOST)
+    ]
 
 
 socket.getaddrinfo = _resolve

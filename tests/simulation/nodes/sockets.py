@@ -245,6 +245,9 @@ class HostNetwork:
         self._listener = Listener(ports[0])
         return self._listener
 
+    async def resolve(self, host: str) -> list[str]:
+        return [host]
+
     async def connect(self, address: Address) -> Stream:
         network, (target, _) = self._network, address
         await trio.sleep(network.delay())
