@@ -64,6 +64,9 @@ _DATA_STATEMENT: Final = re.compile(
 )
 _OBJECTS_WITH_SECRETS: Final = frozenset({"user", "role", "repository", "subscription", "server"})
 _DATA_WORDS: Final = frozenset({"select", "insert", "update", "delete", "merge", "table", "view"})
+_GRANT_WORDS: Final = frozenset({"grant", "deny", "revoke"})
+#: The words that follow the name of a user, which may end like the name of a secret.
+_AFTER_USER_NAME: Final = frozenset({"with", "set", "reset", "connection", "valid", "login", "nologin"})
 _ASSIGNMENTS: Final = frozenset({"=", "=>", ":=", ":", "by", "to"})
 _BUILDERS: Final = frozenset({"||", "concat", "concat_ws", "format", "replace"})
 _NO_SECRET: Final = re.compile(r"\?|\$\d+|null")
@@ -205,7 +208,9 @@ def _find_secrets_in_statement(text: str, tokens: list[_Token]) -> Iterator[_Spa
     """Yield (start, end, mask) for each secret in the tokens of one statement."""
     words = [token.text for token in tokens if token.kind in ("word", "sign")]
     subject = next((word for word in words if word in _OBJECTS_WITH_SECRETS or word in _DATA_WORDS), "")
-    is_definition = subject in _OBJECTS_WITH_SECRETS
+    # The names in a GRANT are no options, even if one is ``server`` and the next ends in ``key``.
+    is_grant = not _GRANT_WORDS.isdisjoint(words[:1]) and "create" not in words and "alter" not in words
+    is_definition = subject in _OBJECTS_WITH_SECRETS and not is_grant
     is_copy = "copy" in words[:4]
     takes_options = is_definition or is_copy or any(word.startswith("read_") for word in words)
     literals = [token for token in tokens if token.kind in ("string", "quoted", "address")]
@@ -222,6 +227,11 @@ def _find_secrets_in_statement(text: str, tokens: list[_Token]) -> Iterator[_Spa
         index += 1
         if name.kind == "sign":
             depth += (name.text in "({") - (name.text in ")}")
+            continue
+        is_user_name = index == 3 and tokens[1].text in ("user", "role") and name.text != "password"
+        if is_user_name and following.kind == "word" and following.text in _AFTER_USER_NAME:
+            continue
+        if (name.text, following.kind, following.text) == ("connection", "word", "limit"):
             continue
         is_assigned = following.kind in ("sign", "word") and following.text in _ASSIGNMENTS
         is_secret = _SECRET_NAME.search(name.text[-40:]) or (is_definition and name.text in _SECRET_OPTIONS)

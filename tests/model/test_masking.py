@@ -115,3 +115,16 @@ def test_a_secret_is_masked_wherever_the_token_limit_falls() -> None:
 def test_the_url_of_a_repository_is_shown_without_its_credentials() -> None:
     repository = Repository(name="r", type="url", settings={"url": "https://ann:hush@h/r"})
     assert repository.shown_settings == {"url": "https://********@h/r"}
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "CREATE USER monkey CONNECTION LIMIT 3",
+        "ALTER USER grafana_token SET search_path TO metrics",
+        "GRANT ALL ON SCHEMA server, api_key TO bob",
+    ],
+)
+def test_a_name_that_ends_like_that_of_a_secret_does_not_hide_the_statement(text):
+    assert mask_secrets(text) == text
+    assert mask_secrets("CREATE USER monkey WITH (password = 'x')") == "CREATE USER monkey WITH (password = '********')"
