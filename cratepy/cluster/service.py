@@ -39,6 +39,7 @@ from cratepy.cluster.state.tools import RECOVERY_FILE, recover_from_file
 from cratepy.cluster.transport.network import Network
 from cratepy.cluster.transport.transport import Transport
 from cratepy.errors import NO_MASTER, Condition, CrateError, NoMaster, RequestTimeout
+from cratepy.model.catalog.inferred_changes import InferredChange
 from cratepy.model.cluster.commands import Command
 from cratepy.model.cluster.new_types import refuse_new_types
 from cratepy.model.cluster.state import ClusterState, Coordination, NodeInfo, TableState
@@ -142,6 +143,8 @@ class ClusterService:
         self._recovery = RecoveryWatch(node_id=self.node_id, ephemeral_id=self.transport.ephemeral_id)
         self._appliers: list[Applier] = []
         self._new_tables_listeners: list[NewTablesListener] = []
+        #: Called with each change of a schema that a write on this node has submitted. They must not block or raise.
+        self.on_inferred_change: list[Callable[[InferredChange], None]] = []
         self._waiters: list[_Waiter] = []
         #: Runs the background tasks of all services of this node.
         self.tasks = TaskSupervisor(clock, is_master=lambda: self.is_master, wait_until=self._wait_until)

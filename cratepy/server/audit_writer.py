@@ -20,6 +20,7 @@ from cratepy.cluster.service import ClusterService, lowest_protocol_level
 from cratepy.errors import CrateError, RequestTimeout, UnsupportedFeature
 from cratepy.execution.job_metrics import CompletionEvent
 from cratepy.execution.jobs import JobRegistry
+from cratepy.model.catalog.inferred_changes import InferredChange
 from cratepy.model.catalog.names import AUDIT_LOG, DEFAULT_SCHEMA, SUPERUSER, quoted_name
 from cratepy.model.cluster.commands import CreateTable
 from cratepy.model.cluster.state import ClusterState
@@ -56,6 +57,7 @@ class AuditWriter:
         self._turn = trio.Lock()
         self._was_enabled = trio.Event()
         cluster.add_applier(self._apply)
+        cluster.on_inferred_change.append(self._on_inferred_change)
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Take over the entries of the last stop, and then write entries until cancelled."""
@@ -114,6 +116,14 @@ class AuditWriter:
             self._recorder.record_statement(
                 event, actor, context.text, context.parameters, error=ended.error, took_s=ended.took_s
             )
+
+    def _on_inferred_change(self, change: InferredChange) -> None:
+        """Record the columns that a client's write has changed. Of a remote session, only the user is known."""
+        author = change.author
+        session = self._services.sessions.get(author.session_id) if author.node_id == self._cluster.node_id else None
+        if session is None or session.serves_client:
+            actor = Actor(username=author.user) if session is None else session.actor
+            self._recorder.record_inferred_change(actor, change)
 
     async def _run_round(self) -> Pause:
         """Write one batch. Entries gather during a short pause, unless a whole batch is waiting."""

@@ -15,6 +15,14 @@ import dataclasses
 import functools
 from collections.abc import Callable, Mapping, Sequence, Set
 
+from cratepy.errors import (
+    FunctionUnknown,
+    RelationUnknown,
+    SchemaUnknown,
+    SQLParseError,
+    TypeUnknown,
+    UserFunctionUnknown,
+)
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.rollup_sources import list_history_tables
 from cratepy.model.cluster.state import ClusterState
@@ -40,6 +48,16 @@ from cratepy.sql.plan.rules.constants import Fold
 from cratepy.sql.session_view import SessionView
 from cratepy.types import intervals
 from cratepy.types.data_types import INTERVAL, DataType
+
+#: The errors for a name that cannot be found. They are refusals if the object exists and is hidden from the user.
+_UNKNOWN_NAME_ERRORS = (
+    RelationUnknown,
+    SchemaUnknown,
+    TypeUnknown,
+    FunctionUnknown,
+    UserFunctionUnknown,
+    SQLParseError,
+)
 
 
 def compile_text(
@@ -102,7 +120,13 @@ def compile_text(
     )
     compiled: list[CompiledStatement] = []
     for parsed in parse(text, paths, chars_max=chars_max):
-        analysis = analyze(parsed, catalog, parameter_types=parameter_types, session=session, fold=fold, new_id=new_id)
+        try:
+            analysis = analyze(
+                parsed, catalog, parameter_types=parameter_types, session=session, fold=fold, new_id=new_id
+            )
+        except _UNKNOWN_NAME_ERRORS as error:
+            error.is_refusal |= catalog.has_hidden_object
+            raise
         own_paths = PlanningScope(session.settings, paths.path_notes | analysis.path_notes)
         context = dataclasses.replace(planner_context, paths=own_paths).with_materialized(analysis.materialized)
         planned = plan_statement(analysis.statement, context)

@@ -140,6 +140,7 @@ class FakeCluster:
         self.state = ClusterState()
         self.appliers: list[Callable[[ClusterState, ClusterState], None]] = []
         self.announcements: list[Callable[[Iterable[TableState], int], None]] = []
+        self.on_inferred_change: list[Callable[[object], None]] = []
         self.submitted: list[Command] = []
         self.on_submit: Callable[[Command], None] = lambda command: None
         self._changed = trio.Event()

@@ -6,14 +6,16 @@ import contextlib
 from collections.abc import AsyncIterator, Callable
 from typing import get_args
 
+import pytest
 import trio
 
 from cratepy import limits
-from cratepy.errors import RequestTimeout
+from cratepy.errors import RequestTimeout, Unauthorized
 from cratepy.model.catalog.names import AUDIT_LOG
 from cratepy.model.plan import plans
 from cratepy.model.plan.audit_events import EVENTS_BY_PLAN
 from tests.privileges.node import LocalNode, start_node
+from tests.privileges.statements import STATEMENTS
 from tests.privileges.test_identities import ONE_SHARD, STORE, WAIT, in_trio
 
 SETUP = (
@@ -152,6 +154,81 @@ async def test_each_statement_gets_one_entry_with_its_outcome():
             ("schema", "admin", "TRUNCATE audit_log"),
         ]
         assert await read(node, "event", "username IS NULL") == [("stop",)]
+
+
+def test_every_statement_that_lacks_a_privilege_is_recorded_as_a_refusal(monkeypatch):
+    monkeypatch.setattr(limits, "AUDIT_TABLE_WAIT_S", 0.0)
+
+    async def run():
+        async with start_node() as node:
+            await node.run("CREATE USER ann; GRANT DQL, DML, DDL ON SCHEMA own TO ann; SET GLOBAL audit.enabled = true")
+            audit = node.services.for_sessions.audit
+
+            async def is_recorded(script: str) -> bool | None:
+                audit.end_periods(are_all_over=True)
+                count = len(audit.queue)
+                if "ERROR" not in await node.attempt(script, "ann"):
+                    return None
+                return any(entry.event == "refusal" for entry in audit.queue.list_all()[count:])
+
+            assert [script for needs, script in STATEMENTS if needs and await is_recorded(script) is False] == []
+            assert await is_recorded("SELECT NULL::vault.motive")
+            for missing in ("SELECT nextval('vault.none')", "DROP VIEW vault.none", "SELECT vault.none()"):
+                assert await is_recorded(missing) is False
+
+    trio.run(run)
+
+
+@in_trio
+async def test_the_columns_that_writes_add_or_widen_are_recorded_once():
+    async with start_audited() as node:
+        await node.run(f"CREATE TABLE t (id INT PRIMARY KEY, o OBJECT) {ONE_SHARD} WITH (column_policy = 'dynamic')")
+        for text in (
+            "INSERT INTO t (id, b) VALUES (1, 1)",
+            "INSERT INTO t (id, b) VALUES (2, 2)",
+            "INSERT INTO t (id, b) VALUES (3, 2.5)",
+            """INSERT INTO t (id, o) VALUES (4, {"it's" = {x = true}})""",
+            "UPDATE t SET o['password'] = 'hush' WHERE id = 4",
+        ):
+            await node.run(text, "admin")
+        await node.run(f"CREATE TABLE c (a INT) {ONE_SHARD} WITH (column_policy = 'dynamic')")
+        await node.run("COPY c FROM '$DIR/rows.json'", "admin")
+        assert await read(node, "stmt", "event = 'schema' AND login_user = 'admin' AND error IS NULL") == [
+            (f'ALTER TABLE "doc"."{table}" /* by a write */ {change}',)
+            for table, change in (
+                ("c", 'ADD COLUMN "id" bigint'),
+                ("t", 'ADD COLUMN "b" bigint'),
+                ("t", """ADD COLUMN "o"['it''s'] object, ADD COLUMN "o"['it''s']['x'] boolean"""),
+                ("t", """ADD COLUMN "o"['password'] text"""),
+                ("t", 'ALTER COLUMN "b" TYPE double precision'),
+            )
+        ]
+
+
+@in_trio
+async def test_signals_and_the_statements_of_a_revoked_token_are_recorded():
+    async with start_audited() as node:
+        await node.run("SELECT pg_terminate_backend(1); SELECT pg_cancel_backend(1); CREATE TOKEN t FOR admin", "admin")
+        session = node.open_session("admin")
+        (session.token,) = node.cluster.state.roles["admin"].tokens.values()
+        insert = await session.compile("INSERT INTO audit_log VALUES (?)")
+        await node.run("DROP TOKEN t FOR admin")
+        with pytest.raises(Unauthorized):
+            await session.execute_bulk(insert, [(1,)])
+        assert await read(node, "event, stmt, token", "event IN ('administration', 'refusal')") == [
+            ("administration", "SELECT pg_cancel_backend(1)", None),
+            ("administration", "SELECT pg_terminate_backend(1)", None),
+            ("refusal", insert.text, "t"),
+        ]
+
+
+@in_trio
+async def test_filters_that_programs_for_other_versions_set_are_ignored_with_a_notice():
+    async with start_node(SETUP[:1]) as node:
+        for text in ("", "ended - started > 100", "no_such_function(stmt)"):
+            reply = await node.attempt(f"SET GLOBAL stats.jobs_log_filter = '{text}'", "crate")
+            assert ("is ignored" in reply, "ERROR" in reply) == (True, False)
+            assert await node.run("SELECT passed FROM sys.checks WHERE id = 116") == [(False,)]
 
 
 @in_trio

@@ -88,7 +88,8 @@ def test_logins_refusals_and_changes_of_every_protocol_are_kept_across_a_restart
             ["login", "http", None, None, 2, 8],
             ["login", "psql", None, None, 1, 1],
             ["refusal", "http", "GET /metrics", None, 1, 1],
-            ["refusal", "http", "POST /opente", None, 1, 1],
+            ["refusal", "http", "POST /opente", "fleet", 1, 1],
+            ["schema", "http", "ALTER TABLE ", None, 1, 1],
             ["schema", "http", "CREATE TABLE", None, 1, 1],
         ]
         rows = str(node.sql("SELECT * FROM sys.audit_log")["rows"])

@@ -213,7 +213,7 @@ class BlockWriter:
                 return block, started
             if not program.may_change_schema:
                 raise SchemaChangeNeeded(grown)
-            definition = await self._growth.evolve(definition, grown, block.large_integers)
+            definition = await self._growth.evolve(definition, grown, block.large_integers, author=context.author)
         raise VersionConflict(f"Other writers changed the columns of {program.table} again and again")
 
     async def try_rows(

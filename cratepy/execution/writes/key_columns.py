@@ -10,6 +10,7 @@ from cratepy import limits
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import ColumnValidation, InvalidColumnName, SQLParseError, VersionConflict
 from cratepy.execution.writes.schema_evolution import definition_of, has_source_keys, submit_inferred_columns
+from cratepy.model.catalog.inferred_changes import Author
 from cratepy.model.catalog.names import check_column_name
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.source_keys import KeyMatch, match_keys
@@ -22,6 +23,7 @@ async def assign_columns(
     proposed: Mapping[str, str],
     infer_type: Callable[[str], DataType],
     *,
+    author: Author,
     separates_names: bool = False,
 ) -> KeyMatch:
     """Return the columns of the keys as `match_keys` does, after adding to a dynamic table those with other names.
@@ -43,7 +45,7 @@ async def assign_columns(
             for name in types:
                 check_column_name(name)
             keys = {name: key for key, name in found.columns.items()}
-            definition = await submit_inferred_columns(cluster, definition, types, source_keys=keys)
+            definition = await submit_inferred_columns(cluster, definition, types, author=author, source_keys=keys)
         except (ColumnValidation, InvalidColumnName, SQLParseError):
             return found  # The writer meets the same limit, and refuses only the rows that have these keys.
     raise VersionConflict(f"Other writers changed the columns of {table.name} again and again")

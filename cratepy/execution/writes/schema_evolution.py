@@ -21,12 +21,14 @@ from cratepy.errors import (
     CrateError,
     Obstacle,
     PeerUnavailable,
+    PublicationTimeout,
     RelationUnknown,
     RequestTimeout,
     SQLParseError,
     StaleRouting,
 )
 from cratepy.model.catalog.full_text import subcolumn_path
+from cratepy.model.catalog.inferred_changes import Author, InferredChange
 from cratepy.model.catalog.inferred_types import find_widened
 from cratepy.model.catalog.schema import ColumnDefinition, Keys, TableDefinition
 from cratepy.model.catalog.source_keys import choose_source_key
@@ -86,6 +88,8 @@ class SchemaEvolution:
         definition: TableDefinition,
         grown: dict[str, DataType],
         large_integers: Collection[tuple[str, Keys]] = (),
+        *,
+        author: Author,
     ) -> TableDefinition:
         """Add or widen columns to the types in ``grown`` in one cluster state change, and return the definition.
 
@@ -102,7 +106,7 @@ class SchemaEvolution:
             large_integers = [sources[source] for source in found]
             grown, widened = {name: columns[name].type for name, _ in large_integers}, []
         return await submit_inferred_columns(
-            self._cluster, definition, grown, widened=widened, large_integers=large_integers
+            self._cluster, definition, grown, author=author, widened=widened, large_integers=large_integers
         )
 
     async def _find_large_integers(self, definition: TableDefinition, sources: list[str]) -> set[str]:
@@ -181,6 +185,7 @@ async def submit_inferred_columns(
     definition: TableDefinition,
     grown: dict[str, DataType],
     *,
+    author: Author,
     widened: Collection[tuple[str, Keys]] = (),
     large_integers: Collection[tuple[str, Keys]] = (),
     source_keys: Mapping[str, str] | None = None,
@@ -192,13 +197,22 @@ async def submit_inferred_columns(
     """
     keys = {name: choose_source_key((source_keys or {}).get(name, name), name) for name in grown}
     command = _build_command(definition, grown, widened, large_integers, keys if has_source_keys(cluster) else {})
+
+    def report(*, is_confirmed: bool) -> None:
+        for listener in cluster.on_inferred_change:
+            listener(InferredChange(author=author, before=definition, wanted=grown, is_confirmed=is_confirmed))
+
     try:
         state = await cluster.submit(command)
+    except (trio.Cancelled, PublicationTimeout):
+        report(is_confirmed=False)
+        raise
     except (ColumnValidation, SQLParseError):  # The second means that other writers have used up the limit on columns.
         newest = definition_of(cluster, definition.uuid, definition.name)
         if newest.version == definition.version:
             raise
         return newest
+    report(is_confirmed=True)
     table = state.current(definition.uuid)
     if table is None:
         raise RelationUnknown(f"Relation '{definition.name}' unknown")

@@ -217,7 +217,7 @@ class Updater:
                     None if assigned is None else [_take_rows(values, found.positions) for values in assigned],
                 )
                 if grown:
-                    await self._growth.evolve(layout.definition, grown, block.large_integers)
+                    await self._growth.evolve(layout.definition, grown, block.large_integers, author=context.author)
                     pending = now + pending
                     stuck_rounds = _count_retry(stuck_rounds, limits.DYNAMIC_ROUNDS_MAX)
                     continue

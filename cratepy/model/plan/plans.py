@@ -24,6 +24,7 @@ import msgspec
 
 from cratepy.model.catalog.catalog_facts import CatalogFacts
 from cratepy.model.catalog.expiry import Boundary
+from cratepy.model.catalog.inferred_changes import Author
 from cratepy.model.catalog.materialized_views import MaterializedView
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.schema import ColumnDefinition, SettingValue, TableDefinition
@@ -903,6 +904,11 @@ class StatementContext(msgspec.Struct, frozen=True, kw_only=True):
     changes_audit_log: bool = False
     #: The access paths that the statement took or declined. All copies of the context on one node share them.
     path_notes: PathNotes = {}
+
+    @property
+    def author(self) -> Author:
+        """The user and the session, for the record of the columns that the statement adds."""
+        return Author(user=self.user, node_id=self.handler_id, session_id=self.session_id)
 
     def for_other_node(self) -> StatementContext:
         """Return the context to send to another node, which makes its own notes."""

@@ -13,6 +13,7 @@ from typing import Any, Final
 from cratepy import limits
 from cratepy.clock import Clock
 from cratepy.errors import CrateError
+from cratepy.model.catalog.inferred_changes import InferredChange
 from cratepy.model.masking import mask_error, mask_tokens, split_secrets
 from cratepy.model.plan.audit_events import AuditEvent
 from cratepy.server.audit.entries import Actor, AuditEntry
@@ -91,6 +92,12 @@ class AuditRecorder:
         """Record a finished statement, unless it is a step of a change that will be recorded as a whole."""
         if self.is_enabled and not _IS_IN_CHANGE.get():
             self._add_statement(event, actor, text, parameters, error, round(took_s * 1000))
+
+    def record_inferred_change(self, actor: Actor, change: InferredChange) -> None:
+        """Record the columns that a write has added or widened."""
+        if self.is_enabled and (text := change.describe()) is not None:
+            shown = _shorten(mask_tokens(text), limits.STATEMENT_CHARS_MAX)
+            self._add(AuditEvent.SCHEMA, actor, statement=shown, error=None if change.is_confirmed else _INTERRUPTED)
 
     @contextlib.contextmanager
     def record_change(self, event: AuditEvent, actor: Actor, text: str, parameters: Sequence[Any]) -> Iterator[None]:

@@ -350,6 +350,7 @@ class HttpConnection:
         else:
             lent = self._agent_sessions.lend(request, user)
         with lent as session:
+            session.agent_token = self._login.token
             reply = await serve(
                 endpoint,
                 request,

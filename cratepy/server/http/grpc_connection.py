@@ -255,6 +255,7 @@ class GrpcConnection:
         """Authenticate a call, receive its message and pass that to the endpoint. Raises CrateError."""
         settings = self._settings
         user = await self._log_in(stream.head)
+        token = self._login.token  # Another call may log in while this one waits.
         self._http2.reward()
         if endpoint is grpc.OTHER_METHOD:
             raise grpc.unknown_method(stream.head)  # Its client may stream, so its body may never end.
@@ -268,6 +269,7 @@ class GrpcConnection:
         request = await stream.wait_request()
         stream.is_served = True
         with self._sessions.lend(request, user) as session:
+            session.agent_token = token
             return await serve(
                 endpoint,
                 request,

@@ -177,7 +177,9 @@ async def _match_keys(
     if is_preview:
         found = match_keys(table, proposed, has_source_keys=has_source_keys(cluster), separates_names=separates)
     else:
-        found = await assign_columns(cluster, table, proposed, lambda key: columns[key].type, separates_names=separates)
+        found = await assign_columns(
+            cluster, table, proposed, lambda key: columns[key].type, author=session.author, separates_names=separates
+        )
     for key in found.new_keys if table.column_policy != "dynamic" else ():
         if key in found.warnings:
             raise ColumnUnknown(f"The key {key} has no column: {proposed[key]} belongs to another key")

@@ -87,8 +87,10 @@ async def _match_columns(call: Call, table: TableDefinition | None, rows: pa.Rec
     proposed = {key: propose_name(key) for key in rows.schema.names}
     if table is None:
         return match_keys(None, proposed)
-    cluster = call.session.services.execution.cluster
-    return await assign_columns(cluster, table, proposed, lambda key: infer_column_type(rows.column(key)))
+    cluster, author = call.session.services.execution.cluster, call.session.author
+    return await assign_columns(
+        cluster, table, proposed, lambda key: infer_column_type(rows.column(key)), author=author
+    )
 
 
 def _name_column(error: CrateError) -> CrateError:

@@ -46,6 +46,7 @@ from cratepy.execution.sequences import Sequences
 from cratepy.functions.catalog.pg_functions import visible_catalog
 from cratepy.model.catalog.cut_keys import WarningText
 from cratepy.model.catalog.dump_escapes import unescape_dumped
+from cratepy.model.catalog.inferred_changes import Author
 from cratepy.model.catalog.named_tokens import NamedToken
 from cratepy.model.catalog.names import SUPERUSER, RelationName
 from cratepy.model.catalog.roles import NO_LIMITS, Role, UserLimits, find_role_id
@@ -324,6 +325,8 @@ class Session:
         self.may_drop_user = False
         #: The named token by which the user logged in, if any.
         self.token: NamedToken | None = None
+        #: The same for an agent's request, whose token is checked once and not for each statement.
+        self.agent_token: NamedToken | None = None
         self.protocol = protocol
         self.client_address = client_address
         self.is_encrypted = is_encrypted
@@ -388,15 +391,20 @@ class Session:
     @property
     def actor(self) -> Actor:
         """The session's client as the audit log describes it."""
-        is_postgres = self.protocol == "psql"
+        is_postgres, token = self.protocol == "psql", self.token or self.agent_token
         return Actor(
             username=self.user,
             login_user=self.login_user,
             address=self.client_address or None,
             protocol="psql" if is_postgres else "http",
-            token=None if self.token is None else self.token.name,
+            token=None if token is None else token.name,
             session_id=self.id if is_postgres else None,
         )
+
+    @property
+    def author(self) -> Author:
+        """The user and the session, for the record of the columns that an upload adds."""
+        return Author(user=self.user, node_id=self.services.cluster.node_id, session_id=self.id)
 
     def audit_refusal(self, text: str, error: CrateError, parameters: Sequence[Any] = ()) -> None:
         """Record the error of a client's statement or request in the audit log, if it is a refusal."""
@@ -432,12 +440,17 @@ class Session:
         role = self.services.cluster.state.roles.get(self.user)
         return NO_LIMITS if role is None else role.limits
 
-    def _check_token(self, token: NamedToken, plan: Plan) -> None:
-        """Raise Unauthorized if the session's token is no longer valid, and MissingPrivilege if the plan would let its
-        holder obtain other credentials.
+    def _check_token(self, token: NamedToken, compiled: CompiledStatement) -> None:
+        """Raise Unauthorized if the session's token is no longer valid, and MissingPrivilege if the statement would let
+        its holder obtain other credentials.
         """
-        admit_by_secret(self.services.cluster.state.roles, self.login_user, token, now_ms=self.services.clock.wall_ms())
-        if isinstance(plan, RolePlan):
+        services = self.services
+        try:
+            admit_by_secret(services.cluster.state.roles, self.login_user, token, now_ms=services.clock.wall_ms())
+        except Unauthorized as error:
+            self.audit_refusal(compiled.text, error)  # Inline and bulk statements do not pass through ``execute``.
+            raise
+        if isinstance(compiled.plan, RolePlan):
             raise MissingPrivilege("A session that has logged in with a token may not create or alter users or tokens")
 
     # --- compiling ---------------------------------------------------------------------------------------------------
@@ -687,7 +700,7 @@ class Session:
         handler, is_restoring = SESSION_PLANS.get(plan_type), self.settings.dump_mode == RESTORE
         if handler is not None:
             if self.token is not None:  # These plans make no context, and FETCH would go on returning rows.
-                self._check_token(self.token, compiled.plan)
+                self._check_token(self.token, compiled)
             result = await handler(self, compiled, parameters)
         else:
             context, timeout_s = self.make_context(compiled, parameters), self.settings.statement_timeout_s
@@ -891,7 +904,7 @@ class Session:
     def make_context(self, compiled: CompiledStatement, parameters: Sequence[Any]) -> StatementContext:
         """Create the context of a new job for the statement, and make that job the target of cancel requests."""
         if self.token is not None:
-            self._check_token(self.token, compiled.plan)
+            self._check_token(self.token, compiled)
         self._update_view()
         services, ceilings = self.services, self._get_limits()
         job_id = services.clock.new_id() if self._compile_job is None else self._take_job_id(compiled.text)

@@ -6,18 +6,20 @@ These are ``nextval``, ``setval``, ``pg_cancel_backend`` and ``pg_terminate_back
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
 import msgspec
 import trio
 
-from cratepy.errors import MissingPrivilege, ReadOnlyTransaction
+from cratepy.errors import MissingPrivilege, ReadOnlyTransaction, RelationUnknown
 from cratepy.execution.multi_step import collect_rows
 from cratepy.execution.results import Result
-from cratepy.functions.catalog.pg_functions import resolve_sequence
+from cratepy.functions.catalog.pg_functions import resolve_sequence, visible_catalog
 from cratepy.model.catalog.names import SUPERUSER
 from cratepy.model.catalog.roles import Access
+from cratepy.model.catalog.sequences import SequenceDefinition
 from cratepy.model.plan.plans import CompiledStatement, SessionCallsPlan, StatementContext
 from cratepy.server.session.signals import SessionSignal
 
@@ -51,13 +53,25 @@ async def _call(session: Session, context: StatementContext, name: str, argument
         return await _signal(session, arguments[0], terminates=name == "pg_terminate_backend")
     if session.settings.is_read_only:
         raise ReadOnlyTransaction(f"cannot execute {name}() in a read-only transaction")
-    sequence, sequences = resolve_sequence(context, arguments[0]), session.services.sequences
+    sequence, sequences = _find_sequence(session, context, arguments[0]), session.services.sequences
     assert sequences is not None
     Access(session.services.cluster.state.roles, session.user).require("DML", *sequence.privilege_target)
     if name == "nextval":
         return (await sequences.allocate(sequence, 1, session.sequence_values))[0]
     await sequences.set(sequence, arguments[1], session.sequence_values, is_taken=all(arguments[2:]))
     return arguments[1]
+
+
+def _find_sequence(session: Session, context: StatementContext, name: str | int) -> SequenceDefinition:
+    """Return the sequence with this name or oid. Raise RelationUnknown, which is a refusal if it is only hidden."""
+    try:
+        return resolve_sequence(context, name)
+    except RelationUnknown as error:
+        whole = visible_catalog(session.services.cluster.state, SUPERUSER)
+        with contextlib.suppress(RelationUnknown):
+            resolve_sequence(msgspec.structs.replace(context, user=SUPERUSER, catalog=whole), name)
+            error.as_refusal()
+        raise
 
 
 async def _signal(session: Session, pid: int, *, terminates: bool) -> bool:

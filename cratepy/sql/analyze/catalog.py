@@ -6,9 +6,9 @@ Unknown names raise CrateDB's errors (``Relation 'x' unknown``, ``Schema 'x' unk
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import cached_property
-from typing import Final
+from typing import Final, TypeVar
 
 import msgspec
 
@@ -49,6 +49,8 @@ from cratepy.sql.analyze.similar_names import similar_names
 from cratepy.sql.analyze.view_binding import ViewBinding
 from cratepy.types.data_types import DataType
 from cratepy.types.registry import type_oid
+
+_T = TypeVar("_T")
 
 
 class SystemTable(msgspec.Struct, frozen=True):
@@ -158,6 +160,8 @@ class CatalogView:
         self.is_in_stored_expression = False
         #: Oids of the types in the columns of the views that the statement has read so far.
         self._types_of_views: set[int] = set()
+        #: True once a lookup has failed only because the object is hidden from the user.
+        self.has_hidden_object = False
         self.search_path = search_path
         self.access = Access(state.roles, user, is_ingest=is_ingest)
 
@@ -218,12 +222,15 @@ class CatalogView:
         schema, name = split_name(parts)
         if schema == PG_TEMP:
             schema = self.temporary_schema or schema
+        is_hidden = False
         for candidate in (schema,) if schema is not None else self._list_schemas_for(name):
             found = self._find_exact(RelationName(candidate, name))
             if found is not None and (self.access.is_superuser or self.access.sees(candidate, name)):
                 return found
+            is_hidden |= found is not None
             if found is not None and is_temporary(candidate):
-                return None  # After SET SESSION AUTHORIZATION, a temporary relation still shadows a permanent one.
+                break  # After SET SESSION AUTHORIZATION, a temporary relation still shadows a permanent one.
+        self.has_hidden_object |= is_hidden
         return None
 
     def candidates(self, parts: tuple[str, ...]) -> list[RelationName]:
@@ -234,15 +241,18 @@ class CatalogView:
 
     def functions(self, parts: tuple[str, ...]) -> list[UserFunction]:
         """Return the overloads of a user-defined function from the first schema in which the user can see any."""
-        named = [
-            known
-            for known in self.state.look_up(_list_functions, parts[-1])
-            if self._is_stored_name(parts) or self.access.sees(known.name.schema, known.name.name)
-        ]
-        by_schema = (
-            [known for known in named if known.name == name] for name in (self.candidates(parts) if named else ())
+        named = self.state.look_up(_list_functions, parts[-1])
+        found = [name for name in (self.candidates(parts) if named else ()) if any(one.name == name for one in named)]
+        name = self._choose_visible(
+            found, lambda one: self._is_stored_name(parts) or self.access.sees(one.schema, one.name)
         )
-        return next(filter(None, by_schema), [])
+        return [known for known in named if known.name == name]
+
+    def _choose_visible(self, found: Sequence[_T], is_visible: Callable[[_T], bool]) -> _T | None:
+        """Return the first of the objects with a name that the user can see, or None."""
+        chosen = next(filter(is_visible, found), None)
+        self.has_hidden_object |= chosen is None and bool(found)
+        return chosen
 
     def user_type(self, parts: tuple[str, ...]) -> DataType | None:
         """Return the first visible enum or composite type with this name in the search path, or None.
@@ -250,8 +260,8 @@ class CatalogView:
         A qualified name is looked up in its own schema only. In a stored expression, it need not be visible.
         """
         known = {user_type(kind).name: kind for kind in reversed(self.state.user_types())}
-        found = (known[name] for name in self.candidates(parts) if name in known)
-        return next((kind for kind in found if self._is_stored_name(parts) or self.sees_type(kind)), None)
+        found = [known[name] for name in self.candidates(parts) if name in known]
+        return self._choose_visible(found, lambda kind: self._is_stored_name(parts) or self.sees_type(kind))
 
     def sees_type(self, kind: DataType) -> bool:
         """Return True if the user has a privilege on the type's schema, or can see an object that uses the type."""
@@ -281,20 +291,10 @@ class CatalogView:
         Return None if no such one is visible.
         """
         schema, name = split_name(parts)
-        named = [
-            one
-            for one in self.state.all_sequences()
-            if one.name.name == name and self.access.sees(*one.privilege_target)
-        ]
-        return next(
-            (
-                one
-                for place in ((schema,) if schema else self._effective_search_path())
-                for one in named
-                if one.name.schema == place
-            ),
-            None,
-        )
+        named = [one for one in self.state.all_sequences() if one.name.name == name]
+        places = (schema,) if schema else self._effective_search_path()
+        found = [one for place in places for one in named if one.name.schema == place]
+        return self._choose_visible(found, lambda one: self.access.sees(*one.privilege_target))
 
     def relation(self, parts: tuple[str, ...], *, permission: Permission | None = "DQL") -> CatalogRelation:
         """Return the relation with this name, after checking that the user has the permission on it.

@@ -235,6 +235,7 @@ class FakeCluster:
         self.has_master = True
         self.is_cut_off = False
         self.has_lease = True
+        self.on_inferred_change: list[Callable[[Any], None]] = []
         self._shared = shared
 
     @property

@@ -276,7 +276,7 @@ class _CopyFromState:
             if self._unknown != "added":
                 raise ColumnUnknown(f"Column {next(iter(missing))} unknown")
             check_new_columns(tuple(missing), unknown="added")
-            definition = await submit_inferred_columns(self._cluster, definition, missing)
+            definition = await submit_inferred_columns(self._cluster, definition, missing, author=self._context.author)
         if self._unknown == "added":
             self._use_layout(make_layout(definition))
 
@@ -288,7 +288,7 @@ class _CopyFromState:
         definition = self._latest_definition()
         proposed = {key: key if self._unknown == "ignored" else propose_name(key) for key in keys if key}
         if self._unknown == "added":
-            found = await assign_columns(self._cluster, definition, proposed, infer)
+            found = await assign_columns(self._cluster, definition, proposed, infer, author=self._context.author)
         else:
             found = match_keys(definition, proposed)
             for key in found.new_keys:
@@ -358,7 +358,8 @@ class _CopyFromState:
         except CrateError:
             return
         if added:
-            self._use_layout(make_layout(await submit_inferred_columns(self._cluster, definition, added)))
+            definition = await submit_inferred_columns(self._cluster, definition, added, author=self._context.author)
+            self._use_layout(make_layout(definition))
 
     async def _copy_chunk(
         self, chunk: Chunk, summary: FileSummary, gate: trio.Semaphore, failures: list[CrateError]

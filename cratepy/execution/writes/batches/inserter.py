@@ -81,9 +81,8 @@ class BatchInserter:
                 types = needed.types
         trial = await self._drop_invalid_rows(plan, context, batch, flat, types)
         rows, types = trial.rows, trial.types
-        await _add_columns(
-            plan, {new.name: types[new.name] for new in plan.new_columns if new.name in types}, self.cluster
-        )
+        new_types = {new.name: types[new.name] for new in plan.new_columns if new.name in types}
+        await _add_columns(plan, context, new_types, self.cluster)
         ids = None if ids is None else ids.take(rows)
         result = await self._write(plan, context, trial.batch, flat, ids, may_change_schema=True)
         errors = trial.errors | dict(zip(rows[list(result.errors)].tolist(), result.errors.values(), strict=True))
@@ -191,7 +190,9 @@ def _drop_rows(plan: InsertPlan, batch: pa.RecordBatch, rows: list[int]) -> pa.R
     return rest
 
 
-async def _add_columns(plan: InsertPlan, types: dict[str, DataType], cluster: ClusterService) -> None:
+async def _add_columns(
+    plan: InsertPlan, context: StatementContext, types: dict[str, DataType], cluster: ClusterService
+) -> None:
     """Add the columns that the table lacks. If another writer adds one first, its type stays."""
     definition = definition_of(cluster, plan.table_uuid, plan.table)
     for _ in range(limits.DYNAMIC_ROUNDS_MAX):
@@ -199,7 +200,7 @@ async def _add_columns(plan: InsertPlan, types: dict[str, DataType], cluster: Cl
         missing = {name: kind for name, kind in types.items() if name not in known}
         if not missing:
             return
-        definition = await submit_inferred_columns(cluster, definition, missing)
+        definition = await submit_inferred_columns(cluster, definition, missing, author=context.author)
     raise VersionConflict(f"Other writers changed the columns of {plan.table} again and again")
 
 

@@ -11,7 +11,7 @@ from typing import Final
 import msgspec
 
 from cratepy import limits
-from cratepy.errors import CrateError, SQLParseError, StatementTooComplex, UnsupportedFeature
+from cratepy.errors import CrateError, FunctionUnknown, SQLParseError, StatementTooComplex, UnsupportedFeature
 from cratepy.functions.registry import declaration_of
 from cratepy.functions.signatures import Volatility
 from cratepy.model.catalog.names import RelationName
@@ -55,18 +55,23 @@ def compile_job_filter(text: str, fold: Fold) -> JobFilter | bool:
 def check_job_filter(context: Context, name: str, text: str) -> None:
     """Raise SQLParseError if the value that SET GLOBAL gives to a filter is invalid.
 
-    CrateDB accepts user-defined functions and all built-in ones. Such a filter only gets a notice, and is ignored.
+    Programs for CrateDB or for earlier versions may set an empty filter, or one with functions or operators that are
+    missing or not allowed here. Such a filter only gets a notice, and is ignored.
     """
     try:
-        _analyze(text, context.catalog, context.fold)
+        if text.strip():
+            _analyze(text, context.catalog, context.fold)
+    except FunctionUnknown as error:
+        context.notices.append(f'Setting "{name}" is ignored, and its default applies: {error.message}')
+        return
     except CrateError as error:
         raise SQLParseError(f"Invalid filter expression: {text}: {error.message}") from error
     try:
         compile_job_filter(text, context.fold)
     except CrateError:
         context.notices.append(
-            f'Setting "{name}" is ignored, and its default applies: a filter cannot use functions or types of users, '
-            "nor functions that read the catalog, wait or change something"
+            f'Setting "{name}" is ignored, and its default applies: a filter cannot be empty, and cannot use '
+            "functions or types of users, nor functions that read the catalog, wait or change something"
         )
 
 
