@@ -26,6 +26,8 @@ SMALL_LIMITS = {
     "PLAN_CACHE_ENTRIES_MAX": 48,
     "PROMQL_PARSED_CHARS_MAX": 1 * KIB,
     "STREAM_TOMBSTONES_MAX": 512,
+    # Free memory is returned between any two samples, even in a short run.
+    "SWEEP_INTERVAL_S": 5,
     "WRITE_OPERATIONS_REMEMBERED": 300,
 }
 SMALL_SETTINGS = "cluster.cold.cache_size = '1mb', stats.jobs_log_size = 500"
