@@ -52,6 +52,9 @@ def test_logins_refusals_and_changes_of_every_protocol_are_kept_across_a_restart
         assert request(node, "POST", "/write?db=doc&p=hush2", b"cpu v=1", authorization=good)[0] == 403
         assert request(node, "GET", "/metrics", authorization=good)[0] == 403
         assert request(node, "POST", "/write?db=mine", b"cpu v=1", authorization=bad)[0] == 401
+        for scheme in ("Basic", "ApiKey"):
+            bare = f"{scheme} {base64.b64encode(b'hush5').decode()}"
+            assert request(node, "POST", "/write?db=mine", b"cpu v=1", authorization=bare)[0] == 401
         with contextlib.closing(GrpcClient(node.host, node.http_port)) as client:
             for header in (f"Bearer {token}", bad):
                 client.call(METHODS["logs"], frame_message(export(log("a"))), {"authorization": header})

@@ -133,10 +133,11 @@ class HttpLogin:
                 browser_host=host,
                 is_other_user=client.is_other_user,
             )
-        name, password = self._parse_credentials(header)
+        name, colon, password = self._parse_credentials(header)
         if header is None and client.certified_name is not None:
             name = client.certified_name
-        self._claimed_user = name
+        if header is None or colon:
+            self._claimed_user = name
         claim = Client(
             user=name,
             address=client.peer_address,
@@ -148,7 +149,13 @@ class HttpLogin:
             return login
         if not name and password and password.startswith(TOKEN_PREFIX):
             raise Unauthorized("The token is unknown, or has been revoked")
-        return await self._verify_claim(claim, password, host=host)
+        try:
+            return await self._verify_claim(claim, password, host=host)
+        except Unauthorized:
+            if header is None or colon:
+                raise
+            # What was taken for the user's name may be a password or another system's key, so no log may repeat it.
+            raise Unauthorized("The credentials have to be user:password") from None
 
     async def _verify_claim(self, claim: Client, password: str | None, *, host: str) -> Login:
         """Authenticate the claimed user with the method that the rules select. Raises Unauthorized."""
@@ -168,21 +175,20 @@ class HttpLogin:
             case method:
                 raise Unauthorized(f'User "{claim.user}" has to log in by {method}, with a Bearer token')
 
-    def _parse_credentials(self, header: str | None) -> tuple[str, str | None]:
-        """Return the user and password of a Basic Authorization header, or (default user, None) without a header.
+    def _parse_credentials(self, header: str | None) -> tuple[str, str, str | None]:
+        """Return the user of a Basic Authorization header, its colon if it has one, and the password.
 
-        Raises Unauthorized for any other header.
+        Without a header, that is the default user and no password. Raises Unauthorized for any other header.
         """
         if header is None:
-            return self._authenticator.http_default_user, None
+            return self._authenticator.http_default_user, "", None
         scheme, _, credentials = header.partition(" ")
         if scheme.lower() != "basic":
             raise Unauthorized("Only Basic and Bearer authentication are supported")
         try:
-            user, _, password = base64.b64decode(credentials.strip(), validate=True).decode().partition(":")
+            return base64.b64decode(credentials.strip(), validate=True).decode().partition(":")
         except (binascii.Error, UnicodeDecodeError) as error:
             raise Unauthorized("Malformed credentials") from error
-        return user, password
 
 
 def _from_api_key(header: str | None) -> str | None:
