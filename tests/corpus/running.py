@@ -19,6 +19,7 @@ from tests.corpus.setups import in_one_partition, in_shards, rewrite_insert
 
 _READS = re.compile(r"[(\s]*(select|with|values|table|show|explain)\b", re.IGNORECASE)
 _WRITES = re.compile(r"\s*(insert|update|delete|copy|create\s+table\b.*\bas)\b", re.IGNORECASE | re.DOTALL)
+_WRITES_IN_WITH = re.compile(r"\s*with\b.*\bas\s*\(\s*(insert|update|delete)\b", re.IGNORECASE | re.DOTALL)
 #: Where the rows of a setup are when the records run. Merged segments are sorted and packed. With "both", the rows of
 #: the last statement are buffered and the others are merged.
 _STORAGE = ("segments", "buffer", "both", "merged")
@@ -239,7 +240,7 @@ class _Run:
                 asked = [one for one in self._group if not is_only_cold or self._keeps_its_answer(one.record)]
                 if self._move_to_repository(writer):
                     for one in asked:
-                        if not _SEES_TIERS.search(one.record.sql):
+                        if not _SEES_TIERS.search(one.record.sql) and not _WRITES_IN_WITH.match(one.record.sql):
                             self._ask(one.record, asks(one.number), ", cold")
             except SetupFailed as failed:
                 for found in self._problems.values():
