@@ -2,21 +2,24 @@
 
 from __future__ import annotations
 
+import contextlib
 import hashlib
 import shutil
 import threading
 from collections.abc import Iterable, Iterator
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 from functools import partial
 from pathlib import Path
 
 import pytest
+from google_crc32c import value as crc32c
 from msgspec.structs import replace
 
 from cratepy import limits
 from cratepy.clock import SystemClock
 from cratepy.errors import ColdUnavailable, DiskFull, RepositoryFailed, StaleRouting, StoreUnavailable
 from cratepy.model.catalog.cold_tier import ColdTier
+from cratepy.model.catalog.schema import TableDefinition
 from cratepy.storage.chunks.column_cache import ColumnCache
 from cratepy.storage.cold.cache import DiskCache
 from cratepy.storage.cold.reader import ColdFile, ColdReader
@@ -34,6 +37,7 @@ from tests.archives import unpack
 from tests.fake_clock import FakeClock
 from tests.storage.repository.manifests import head, id_of, manifest, pieces
 from tests.storage.shards import delete, insert, open_shard, scanned, table
+from tests.storage.text.texts import found, fulltext, match
 
 COLD_ID = id_of("cold")
 ROWS = 3000
@@ -80,10 +84,11 @@ def _damage(data: bytes) -> bytes:
 class ColdShard:
     """An uploaded shard, the rows that it had, and the means to open cold copies of it."""
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, definition: TableDefinition | None = None) -> None:
+        self._definition = definition or table()
         self.store, self.cache_path, self._path = FaultyStore(path / "store"), path / "cache", path
         self._copies: list[Shard] = []
-        local = open_shard(path / "local")
+        local = open_shard(path / "local", definition=self._definition)
         local.write(insert({str(n): (n, hashlib.sha256(b"%d" % n).hexdigest()) for n in range(ROWS)}))
         local.write(delete("5", "6"))
         local.compact()
@@ -101,8 +106,9 @@ class ColdShard:
         self.reader.read_range = lambda _repository, *place: self.store.read_range(*place)
         self.directory = self._path / f"copy-{len(self._copies)}"
         manifests = (encode_payload(self.manifest),)
+        tier = ColdTier(repository="r", id=COLD_ID, holder=COLD_ID, phase="cold", manifests=manifests)
         copy = Shard(
-            table(cold=ColdTier(repository="r", id=COLD_ID, holder=COLD_ID, phase="cold", manifests=manifests)),
+            replace(self._definition, cold=tier),
             0,
             "copy-1",
             directory=self.directory,
@@ -192,6 +198,48 @@ def test_concurrent_lookups_fetch_an_index_once_and_let_it_go_when_it_is_evicted
     cold.reader.cache.keep_only(tuple)
     assert copies[0].get(["7"], ["c1"]) == [(7,)]
     assert count_fetches() == 2
+
+
+@pytest.mark.parametrize("cache_bytes", [0, 2**30])
+def test_a_search_survives_the_eviction_of_its_index(tmp_path: Path, cache_bytes: int) -> None:
+    with contextlib.closing(ColdShard(tmp_path, fulltext())) as cold:
+        copy = cold.open(cache_bytes=cache_bytes)
+        query = match(" ".join(hashlib.sha256(row).hexdigest() for row in (b"5", b"7")))
+        for _ in range(2):
+            assert found(copy, query) == found(copy, query, limit=5) == ["7"]
+            assert bool(list(cold.directory.glob("view/*/*.idx"))) == bool(cache_bytes)
+            cold.reader.cache.keep_only(tuple)
+            assert not list(cold.directory.glob("view/*/*.idx"))
+
+
+@pytest.mark.parametrize("fails", [False, True])
+def test_a_thread_that_waits_for_another_to_open_a_file_fails_only_with_it(
+    tmp_path: Path, fails: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(limits, "COLD_SILENCE_S", 0.0)
+    reader = ColdReader(DiskCache(RealFileSystem(), tmp_path), has_threads=True)
+    file = ColdFile(repository="r", object_name="x", size=1, checksum=crc32c(b"x"), cache_key=("a", "index"))
+    reader.cache.load()
+    reader.cache.put(file.cache_key, b"x")
+    is_waiting = threading.Event()
+    reader.while_waiting = lambda: contextlib.nullcontext(is_waiting.set())
+    with ThreadPoolExecutor(1) as threads:
+        others = []
+
+        def use_slowly(_path: Path) -> None:
+            others.append(threads.submit(reader.map, file))
+            assert is_waiting.wait(10)
+            wait(others, 0.05)
+            if fails:
+                raise ColdUnavailable("the first has failed")
+
+        with contextlib.suppress(ColdUnavailable):
+            reader.use_file(file, use_slowly)
+        if fails:
+            with pytest.raises(ColdUnavailable, match="the first has failed"):
+                others[0].result()
+        else:
+            assert others[0].result().to_pybytes() == b"x"
 
 
 @pytest.mark.parametrize("is_open", [False, True])

@@ -107,8 +107,8 @@ class ColdReader:
         self._listers = RequestPool(limits.COLD_REQUESTS_MAX)
         #: The requests under way, by the cache key of each extent that they bring.
         self._running: dict[CacheKey, Future[dict[CacheKey, pa.Buffer]]] = {}
-        #: The whole files that a thread is fetching or verifying.
-        self._opening: dict[CacheKey, Future[None]] = {}
+        #: The whole files that a thread is fetching or verifying. The result is the message of its error, if any.
+        self._opening: dict[CacheKey, Future[str | None]] = {}
 
     # --- ranges ---
 
@@ -217,15 +217,26 @@ class ColdReader:
 
     @contextlib.contextmanager
     def _using_alone(self, file: ColdFile) -> Iterator[None]:
-        """Wait for other threads that open this file, so that concurrent queries do not each write a copy of it."""
-        own = Future[None]()
+        """Wait for other threads that open this file, so that concurrent queries do not each write a copy of it.
+
+        The wait has no time limit of its own: the other thread may only be verifying a large file of the cache, and
+        it fails if the repository is silent. Those that wait then fail with it, instead of trying one after the other.
+        """
+        own = Future[str | None]()
+        failure: str | None = None
         while self._has_threads and (other := self._opening.setdefault(file.cache_key, own)) is not own:
-            self._wait(file, other)
+            with contextlib.nullcontext() if _IS_AHEAD.get() else self.while_waiting():
+                if (message := other.result()) is not None:
+                    self.counts.failures += 1
+                    raise ColdUnavailable(message)
         try:
             yield
+        except ColdUnavailable as error:
+            failure = error.message
+            raise
         finally:
             self._opening.pop(file.cache_key, None)
-            own.set_result(None)
+            own.set_result(failure)
 
     def _download(self, file: ColdFile, target: Path) -> bool:
         """Fetch a file with several requests at a time, write it, and return True if it is intact."""

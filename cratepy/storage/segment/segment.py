@@ -175,7 +175,7 @@ class Segment:
         self._sizes = [(path / one.name, one.size) for one in entry.files if one.name in (COLUMNS, IDS)]
         #: Set if the files are in a repository (:mod:`cratepy.storage.segment.cold_segments`).
         self.cold = cold
-        #: By source: each vector index file with a function that returns its map, and each opened index with that map.
+        #: By source: each vector index file with its map or its cold index, and each opened local index with its map.
         self.vector_files: dict[str, tuple[FileEntry, pa.Buffer | MappedIndex[tuple[object, pa.Buffer]]]] = {}
         self.vector_indexes: dict[str, tuple[object, pa.Buffer]] = {}
         #: The cache key of this segment. Unlike the segment number, it is never reused after a crash.
