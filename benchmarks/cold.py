@@ -1,6 +1,6 @@
 """Measures a month of logs and metrics in cold partitions, on an S3 mock that adds 20 ms to every request.
 
-Each query runs on local partitions, then on cold ones after a restart with an empty cache, and again with a warm one.
+Each query runs after a restart: on local partitions, then on cold ones with an empty cache, and again with a warm one.
 The mock runs in this process. A day has 200,000 log records, and a sample of each of 1,000 hosts for every minute.
 ``BENCH_SIZE`` is a factor for both.
 """
@@ -73,6 +73,7 @@ def run() -> list[Claim]:
             f"CREATE REPOSITORY s3 TYPE s3 WITH (bucket = '{BUCKET}', endpoint = '{server.endpoint}', "
             f"access_key = '{ACCESS_KEY}', secret_key = '{SECRET_KEY}', max_retries = 1)"
         )
+        _restart_without_cache(node)  # The load leaves work behind, which would slow only the local queries.
         queries = {name: text.format(table) for name, (table, text) in _QUERIES.items()}
         local_s = {name: _time_warm(node, query) for name, query in queries.items()}
         answers = {name: node.sql(query)["rows"] for name, query in queries.items()}
