@@ -87,7 +87,7 @@ def _fit_numbers(
         common = narrow if not context.is_postgres or _reads_strings(narrow, operands) else common
     elif common == REAL and is_comparison and any(_may_round(one, REAL) for one in numbers):
         common = DOUBLE
-    if common == DOUBLE and _needs_exact_digits(numbers, is_comparison=is_comparison):
+    if common == DOUBLE and _needs_exact_digits(operands, is_comparison=is_comparison):
         return NUMERIC
     for one in operands if len(numbers) < len(operands) else ():
         if not _is_untyped(one):
@@ -135,8 +135,9 @@ def _may_round(number: Expression, floating: DataType) -> bool:
     return not isinstance(number, Literal) or any(abs(int(value)) >= limit for value in _list_values(number))
 
 
-def _needs_exact_digits(numbers: Sequence[Expression], *, is_comparison: bool) -> bool:
+def _needs_exact_digits(operands: Sequence[Expression], *, is_comparison: bool) -> bool:
     """Return True if only constants make doubles of some numbers, and a double would round another constant."""
+    numbers = [one for one in operands if innermost(one.type).is_numeric]
     floats = [one for one in numbers if innermost(one.type).kind in FLOAT_KINDS]
     if not is_comparison:
         are_written = all(isinstance(one, Literal) for one in numbers)
@@ -144,7 +145,17 @@ def _needs_exact_digits(numbers: Sequence[Expression], *, is_comparison: bool) -
     if len(floats) == len(numbers) or any(has_columns(one) or not _is_finite(one) for one in floats):
         return False
     is_long = any(isinstance(one, Literal) and one.written is not None for one in floats)
-    return is_long or any(_may_round(one, DOUBLE) and not has_columns(one) for one in numbers)
+    if is_long or any(_may_round(one, DOUBLE) and not has_columns(one) for one in numbers):
+        return True
+    strings = [one for one in operands if innermost(one.type).kind in CHARACTER_KINDS and not has_columns(one)]
+    values = [value for one in strings if isinstance(one, Literal) for value in _list_values(one)]
+    texts = [try_convert(str(value), TEXT, NUMERIC) for value in values]
+    exact = [Decimal(text) for text in texts if text is not None]
+    if len(exact) < len(texts) or not all(one.is_finite() for one in exact):
+        return False  # Only a double can read that string, or its cast reports it.
+    if any(abs(one) >= EXACT_INTEGER_LIMITS[DOUBLE.kind] or one != Decimal(repr(float(one))) for one in exact):
+        return True
+    return not all(isinstance(one, Literal) for one in strings) and any(_may_round(one, DOUBLE) for one in numbers)
 
 
 def _is_finite(number: Expression) -> bool:
