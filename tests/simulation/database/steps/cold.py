@@ -285,8 +285,12 @@ async def _wait_for_releases(cluster: Cluster) -> None:
         return bool(cluster.processes) and not cluster.state.cold_releases
 
     checks_s = (limits.COLD_COPY_CHECKS + 1) * limits.COLD_COPY_CHECK_MS / 1000  # A restart delays the releases.
-    with trio.move_on_after(checks_s):
-        while not is_done():  # noqa: ASYNC110 - nodes announce nothing to the test
+    term = None
+    with trio.move_on_after(checks_s) as waiting:
+        while not is_done():
+            if cluster.processes and term != (term := cluster.state.coordination.term):
+                # The step's kill can come during this wait, and the next master begins its checks again.
+                waiting.deadline = trio.current_time() + checks_s
             await trio.sleep(0.1)
     await cluster.wait_until(is_done, "cold files are never released")
 
