@@ -15,7 +15,17 @@ from typing import Any, Final
 
 from cratepy.errors import CrateError
 from cratepy.functions.registry import Resolution
-from cratepy.model.plan.expressions import Call, Column, Expression, Literal, Parameter, is_null_literal
+from cratepy.model.plan.expressions import (
+    Branch,
+    Call,
+    Case,
+    Cast,
+    Column,
+    Expression,
+    Literal,
+    Parameter,
+    is_null_literal,
+)
 from cratepy.model.plan.walk import has_columns
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.coercion import cast_to, find_common_type, floats_to_numerics, is_untyped_string
@@ -27,6 +37,7 @@ from cratepy.types.casts import convert, try_convert
 from cratepy.types.data_types import (
     ANY_JSON,
     BIGINT,
+    BOOLEAN,
     BYTEA,
     CHARACTER_KINDS,
     DOUBLE,
@@ -50,6 +61,8 @@ from cratepy.types.values import EXACT_INTEGER_LIMITS, INTEGER_RANGES
 
 #: The functions that only compare the arguments which share a type, and return none of them.
 _COMPARING_FUNCTIONS: Final = ("op_any_", "op_all_", "_array_op_", "array_overlap", "array_position", "width_bucket")
+#: The doubles that are no numerics, and numerics that sort as they do. No finite double has more than 309 digits.
+_NUMERICS_BEYOND_DOUBLES: Final = ((-math.inf, str(-(10**309))), (math.inf, str(10**309)), (math.nan, str(10**310)))
 
 
 # --- the rule --------------------------------------------------------------------------------------------------------
@@ -148,6 +161,11 @@ def _needs_exact_digits(operands: Sequence[Expression], *, is_comparison: bool) 
     if is_long or any(_may_round(one, DOUBLE) and not has_columns(one) for one in numbers):
         return True
     strings = [one for one in operands if innermost(one.type).kind in CHARACTER_KINDS and not has_columns(one)]
+    return _may_round_strings(strings, numbers)
+
+
+def _may_round_strings(strings: Sequence[Expression], numbers: Sequence[Expression]) -> bool:
+    """Return True if reading constant strings as doubles could change how they compare with the numbers."""
     values = [value for one in strings if isinstance(one, Literal) for value in _list_values(one)]
     texts = [try_convert(str(value), TEXT, NUMERIC) for value in values]
     exact = [Decimal(text) for text in texts if text is not None]
@@ -245,7 +263,37 @@ def cast_to_common_type(
     if is_comparison and (padded := _pad_character_operands(context, operands)) is not None:
         return padded
     target = choose_operand_type(context, operands, is_comparison=is_comparison)
+    if is_comparison:
+        return _cast_compared(context, operands, target)
     return tuple(_cast_operand(context, operand, target) for operand in operands)
+
+
+def _cast_compared(context: Context, operands: Sequence[Expression], target: DataType) -> tuple[Expression, ...]:
+    """Cast the operands of a comparison. Where numerics stand in for doubles, a constant may be infinite or NaN."""
+    replaces_doubles = target == NUMERIC and find_common_type([one.type for one in operands]) == DOUBLE
+    return tuple(
+        _cast_to_extended_numeric(context, one)
+        if replaces_doubles and _may_be_infinite(one)
+        else _cast_operand(context, one, target)
+        for one in operands
+    )
+
+
+def _may_be_infinite(operand: Expression) -> bool:
+    if operand.type.kind not in (*FLOAT_KINDS, *CHARACTER_KINDS) or has_columns(operand):
+        return False
+    return not isinstance(operand, Literal) or (
+        operand.value is not None and try_convert(operand.value, operand.type, NUMERIC) is None
+    )
+
+
+def _cast_to_extended_numeric(context: Context, constant: Expression) -> Expression:
+    """Cast a float or a string to a numeric, in which the infinities and NaN keep their places among the doubles."""
+    exact, double = Cast(constant, NUMERIC, is_try=True), cast_to(context, constant, DOUBLE)
+    branches = [Branch(Call("op_not", (Call("op_isnull", (exact,), BOOLEAN),), BOOLEAN), exact)]
+    for special, number in _NUMERICS_BEYOND_DOUBLES:
+        branches.append(Branch(Call("op_=", (double, Literal(special, DOUBLE)), BOOLEAN), Literal(number, NUMERIC)))
+    return Case(tuple(branches), Literal(None, NUMERIC), NUMERIC)
 
 
 def _cast_operand(context: Context, operand: Expression, target: DataType) -> Expression:
@@ -337,7 +385,8 @@ def coerce_for_comparison(context: Context, left: Expression, right: Expression)
         are_cast = can_cast(left.type, target, explicit=False) and can_cast(right.type, target, explicit=False)
         if not are_cast and ANY_JSON not in (left.type, right.type):
             return left, right  # No overload accepts these types either, and that error names the whole comparison.
-    return _cast_operand(context, left, target), _cast_operand(context, right, target)
+    left, right = _cast_compared(context, (left, right), target)
+    return left, right
 
 
 def _is_text_column(expression: Expression) -> bool:
