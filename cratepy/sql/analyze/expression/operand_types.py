@@ -269,11 +269,13 @@ def cast_to_common_type(
 
 
 def _cast_compared(context: Context, operands: Sequence[Expression], target: DataType) -> tuple[Expression, ...]:
-    """Cast the operands of a comparison. Where numerics stand in for doubles, a constant may be infinite or NaN."""
-    replaces_doubles = target == NUMERIC and find_common_type([one.type for one in operands]) == DOUBLE
+    """Cast the operands of a comparison. Where numerics stand in for floats, a constant may be infinite or NaN."""
+    types = [one.type for one in operands]
+    common = adjust_common_type(context, find_common_type(types), types)
+    replaces_floats = target == NUMERIC and common.kind in FLOAT_KINDS
     return tuple(
         _cast_to_extended_numeric(context, one)
-        if replaces_doubles and _may_be_infinite(one)
+        if replaces_floats and _may_be_infinite(one)
         else _cast_operand(context, one, target)
         for one in operands
     )
@@ -344,12 +346,17 @@ def cast_shared_arguments(
         return None
     common = innermost(chosen.argument_types[chosen.shared[0]])
     operands = [arguments[at] for at in chosen.shared]
-    element = fit_operands(context, common, operands, is_comparison=chosen.function.startswith(_COMPARING_FUNCTIONS))
+    is_comparison = chosen.function.startswith(_COMPARING_FUNCTIONS)
+    element = fit_operands(context, common, operands, is_comparison=is_comparison)
     if element == common:
         return None
     cast = list(arguments)
     for at in chosen.shared:
-        cast[at] = _cast_operand(context, arguments[at], with_element(chosen.argument_types[at], element))
+        target = with_element(chosen.argument_types[at], element)
+        if is_comparison and target == NUMERIC and common.kind in FLOAT_KINDS and _may_be_infinite(arguments[at]):
+            cast[at] = _cast_to_extended_numeric(context, arguments[at])
+        else:
+            cast[at] = _cast_operand(context, arguments[at], target)
     return cast
 
 
