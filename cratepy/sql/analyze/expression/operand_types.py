@@ -157,6 +157,8 @@ def _needs_exact_digits(operands: Sequence[Expression], *, is_comparison: bool) 
         return are_written and any(_may_round(one, DOUBLE) for one in numbers) and all(map(_is_finite, floats))
     if len(floats) == len(numbers) or any(has_columns(one) or not _is_finite(one) for one in floats):
         return False
+    if any(isinstance(one, Parameter | Cast) and one.type.element is not None for one in floats):
+        return False  # The array may hold infinities or NaN, which an array of numerics cannot.
     is_long = any(isinstance(one, Literal) and one.written is not None for one in floats)
     if is_long or any(_may_round(one, DOUBLE) and not has_columns(one) for one in numbers):
         return True
