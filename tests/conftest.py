@@ -12,6 +12,7 @@ import itertools
 import os
 import subprocess
 import tempfile
+import zoneinfo
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
@@ -41,6 +42,7 @@ FOLDER_MARKERS = {
 #: Temporary files go here if there is this much room, because the tests would otherwise mostly wait for fsync.
 MEMORY_FILE_SYSTEM = "/dev/shm"
 MEMORY_FILE_SYSTEM_BYTES_MIN = 8 << 30
+SYSTEM_TIME_ZONES = "/usr/share/zoneinfo"
 
 
 @pytest.hookimpl(tryfirst=True)  # before Hypothesis reads its option
@@ -56,6 +58,7 @@ def pytest_configure(config: pytest.Config) -> None:
     if config.getoption("--quick"):
         config.option.markexpr = "not processes and not slow"
     _keep_temporary_files_in_memory()
+    _use_the_systems_time_zones()
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
@@ -71,6 +74,13 @@ def _keep_temporary_files_in_memory() -> None:
         is_usable = not found.f_flag & (os.ST_NOEXEC | os.ST_RDONLY)
         if "TMPDIR" not in os.environ and is_usable and found.f_bavail * found.f_frsize >= MEMORY_FILE_SYSTEM_BYTES_MIN:
             os.environ["TMPDIR"] = tempfile.tempdir = MEMORY_FILE_SYSTEM
+
+
+def _use_the_systems_time_zones() -> None:
+    """Give the tests and their nodes the same rules as PostgreSQL, even if Python brings another version of them."""
+    if os.path.isdir(SYSTEM_TIME_ZONES):
+        os.environ.setdefault("PYTHONTZPATH", SYSTEM_TIME_ZONES)
+        zoneinfo.reset_tzpath()
 
 
 @pytest.hookimpl(wrapper=True)
@@ -189,7 +199,8 @@ def pki(tmp_path_factory: pytest.TempPathFactory) -> Path:
         subprocess.run(["openssl", *arguments], cwd=path, check=True, capture_output=True)
 
     new = ("-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes")
-    openssl("req", "-x509", *new, "-days", "2", "-keyout", "ca.key", "-out", "ca.pem", "-subj", "/CN=an authority")
+    usage = ("-addext", "keyUsage=critical,keyCertSign")  # Python 3.13 and later refuse an authority without it.
+    openssl("req", "-x509", *new, *usage, "-days", "2", "-keyout", "ca.key", "-out", "ca.pem", "-subj", "/CN=authority")
     (path / "names").write_text("subjectAltName=IP:127.0.0.1")
     for name in ("server", "newer", "ann"):
         openssl("req", *new, "-keyout", f"{name}.key", "-out", f"{name}.csr", "-subj", f"/CN={name}")
