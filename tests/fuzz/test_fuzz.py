@@ -99,6 +99,7 @@ def test_the_limits_that_are_lowered_exist() -> None:
     assert all(getattr(limits, name) > value for name, value in small_blocks.LIMITS.items())
 
 
+@pytest.mark.long
 def test_an_injected_fault_is_found_and_shrunk(fuzzer: Fuzzer, monkeypatch: pytest.MonkeyPatch) -> None:
     """All connections but the first replace ``DESC`` by ``ASC``."""
     for database in fuzzer.find_checker("nested").ours[1:]:
@@ -108,6 +109,7 @@ def test_an_injected_fault_is_found_and_shrunk(fuzzer: Fuzzer, monkeypatch: pyte
     assert len(found.statement) < 200
 
 
+@pytest.mark.long
 def test_a_dashboard_notices_a_write_that_is_lost(
     fuzzer: Fuzzer, postgres: str | None, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -241,6 +241,7 @@ def check_views_are_restored(node, schema, queries):
     assert after == before
 
 
+@pytest.mark.long
 def test_dump_qualifies_exactly_the_names_of_functions_and_types(cluster):
     queries = (
         "SELECT t.* FROM t",
@@ -253,6 +254,7 @@ def test_dump_qualifies_exactly_the_names_of_functions_and_types(cluster):
     check_views_are_restored(cluster.nodes[0], "qualified", queries)
 
 
+@pytest.mark.long
 def test_columns_that_are_named_after_their_text_keep_their_names(cluster):
     queries = (
         "SELECT f(id), f(id) + 1, 'calm'::mood -- last\nFROM t",
@@ -263,6 +265,7 @@ def test_columns_that_are_named_after_their_text_keep_their_names(cluster):
     check_views_are_restored(cluster.nodes[0], "unnamed", queries)
 
 
+@pytest.mark.long
 def test_view_that_names_a_relation_in_a_string_is_restored(cluster):
     queries = (
         "SELECT 't'::regclass::text, CAST($$z_sequence$$ AS pg_catalog.regclass)::text AS s, 't' AS plain",
@@ -338,6 +341,7 @@ def test_only_the_superuser_gives_a_view_to_another_user(payroll, connect):
     assert bob.execute("SELECT * FROM pay").fetchall() == [(100,)]
 
 
+@pytest.mark.long
 def test_views_of_a_missing_owner_are_restored_but_cannot_be_read(cluster, payroll, connect):
     dsn = cluster.nodes[0].dsn
     dumped = run("pg_dump", "-n", "payroll", dsn).stdout
@@ -357,6 +361,7 @@ def test_views_of_a_missing_owner_are_restored_but_cannot_be_read(cluster, payro
     assert bob.execute("SELECT * FROM all_pay, stored").fetchall() == [(100, 100)]
 
 
+@pytest.mark.long
 def test_an_administrator_restores_the_owners_of_a_dump(cluster, payroll, connect):
     dsn = cluster.nodes[0].dsn
     connect(dbname="payroll", user="ann", password="pw").execute("""
@@ -388,6 +393,7 @@ def test_a_script_is_split_with_the_comments_that_the_parser_sees(connect):
     assert session.execute("SELECT 1 /* a /* b */; SELECT 2 */ + 2").fetchall() == [(3,)]
 
 
+@pytest.mark.long
 def test_column_keeps_the_key_that_it_was_made_for(cluster, connect, tmp_path):
     session, dsn, path = connect(dbname="keyed"), cluster.nodes[0].dsn, tmp_path / "a.json"
     path.write_text('{"a.*/": "dotted", "a_*/": "plain"}\n')

@@ -129,6 +129,7 @@ def test_dump_of_own_features_restores_them_with_every_acknowledged_row(cluster,
     session.execute("DROP SCHEMA own CASCADE")
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize(
     "flags",
     [
@@ -153,6 +154,7 @@ def test_dump_with_table_patterns_restores_exactly(cluster, connect, flags):
     session.execute("DROP SCHEMA chosen CASCADE")
 
 
+@pytest.mark.long
 def test_postgresql_restores_the_rows_of_types_that_it_lacks(postgres, cluster, connect):
     session = connect(dbname="lacking")
     session.execute("""

@@ -16,6 +16,7 @@ TEXTS = st.none() | st.text(' a,"\\(){}\nNUL')
 KEYS = st.tuples(st.floats(allow_nan=False) | st.integers(), st.text(max_size=3), st.lists(st.integers(-11, 11)))
 
 
+@pytest.mark.long
 @given(st.lists(KEYS))
 def test_sort_strings_order_like_their_keys(keys):
     assert sorted(keys, key=encode_sort_key) == sorted(keys)

@@ -42,6 +42,7 @@ def session(tmp_path_factory: pytest.TempPathFactory) -> Iterator[psycopg.Connec
         yield connection
 
 
+@pytest.mark.long
 def test_repeated_queries_agree_with_duckdb_as_rows_change(session: psycopg.Connection) -> None:
     chance, duck, rows = random.Random(0), duckdb.connect(), 0
 

@@ -479,6 +479,7 @@ def read_export(page, button):
     return download.value.path().read_bytes().decode("utf-8-sig")
 
 
+@pytest.mark.long
 def test_a_spike_of_errors_leads_to_a_record_its_context_its_trace_and_the_slow_span(page, node, shop):
     logs = sorted((log for tick in shop for log in tick.logs), key=lambda log: log.span.end_us)
     explore(page, node, schema="otel", table="logs")
@@ -544,6 +545,7 @@ def test_logs_are_searched_filtered_and_zoomed(page, node, shop):
     expect(page.locator(".record")).to_have_count(node.sql(shown)["rowcount"])
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("column", ['a"b', "plain"])
 def test_explored_names_and_text_stay_text(page, node, shop, column):
     explore(page, node, schema="doc", table="it's", text=column, search="img", filter="not JSON")
@@ -598,6 +600,7 @@ def create_events(node):
     node.sql("DROP TABLE IF EXISTS events")
 
 
+@pytest.mark.long
 def test_explore_follows_new_tables_and_renamed_columns(page, node, create_events):
     explore(page, node)
     sees(page, "Metrics in SQL")
@@ -627,6 +630,7 @@ def test_a_click_on_any_value_finds_its_record(page, node, create_events):
     expect(page.locator(".record time")).to_have_text(["2026-01-01 00:00:30.000"])
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("index", ["", "INDEX USING FULLTEXT"])
 def test_a_search_mixes_phrases_and_words_and_shows_a_late_match(page, node, create_events, index):
     texts = ("disk full on db", "full disk on db", "disk full -> api", "wordy " * 200 + "needle")

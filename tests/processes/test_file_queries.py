@@ -123,6 +123,7 @@ def test_the_engine_decodes_parquet_as_the_general_reader_does(node, tmp_path, n
     assert _query_with_both_readers(node, joined)[1] is is_for_engine
 
 
+@pytest.mark.long
 def test_large_text_files_are_grouped_as_they_are_read(node, tmp_path):
     lines = "".join(f"{n},site {n % 7},{'x' * 40}\n" for n in range(200_000))
     (tmp_path / "a.csv").write_text(f"n,site,more\n{lines}")

@@ -32,6 +32,7 @@ def upload_lists(node, lengths):
     return request(node, "POST", "/_upload/t?refresh", body, Content_Type="application/vnd.apache.arrow.stream")
 
 
+@pytest.mark.long
 def test_the_errors_of_many_wrong_lines_take_little_memory(node):
     assert request(node, "POST", "/write?db=wrong", b"m v=1")[0] == 204
     with peak_memory_mib(node) as peak:

@@ -162,6 +162,7 @@ def test_a_new_data_directory_is_private_and_an_existing_one_keeps_its_mode(tmp_
     assert path.stat().st_mode & 0o777 == 0o750
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can become another user")
 @pytest.mark.parametrize("is_portable", [False, True])
 def test_another_system_user_needs_a_password_and_cannot_join(is_portable, monkeypatch):

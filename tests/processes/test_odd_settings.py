@@ -166,6 +166,7 @@ def try_value(node: Node, target: Target, value: str) -> bool:
     return True
 
 
+@pytest.mark.long
 def test_odd_values_of_every_setting(own_cluster):
     node, chance = own_cluster.nodes[0], random.Random(effort.seed(63))
     with S3Server() as store:

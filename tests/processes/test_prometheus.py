@@ -122,6 +122,7 @@ def test_the_first_of_two_values_of_one_sample_stays_and_the_reply_warns(cluster
     node.sql(f"DROP TABLE {schema}.samples")
 
 
+@pytest.mark.long
 def test_label_names_beyond_the_limit_on_columns_are_kept_and_found(cluster):
     first, second, third = cluster.nodes
     series = [{"__name__": "m", **{f"l{name}": f"v{name}" for name in range(n, n + 10)}} for n in range(0, 5_000, 10)]

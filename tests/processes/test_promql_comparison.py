@@ -64,6 +64,7 @@ def datasets(prometheus: str) -> dict[int, samples.Dataset]:
     return generated
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("size", ["_one_node", "_three_nodes"])
 def test_random_queries_get_the_answers_of_prometheus(

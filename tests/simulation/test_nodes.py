@@ -14,6 +14,7 @@ def test_whole_nodes_neither_lose_nor_duplicate_writes_and_recover() -> None:
     assert " 0 restores" not in tally.figures
 
 
+@pytest.mark.long
 def test_a_mutant_is_detected() -> None:
     """Nearly every history detects this one. ``make sim ARGS=nodes-mutants`` checks them all."""
     tally = find_nodes_mutants(["a write is acknowledged before the replicas have it"], seeds=20)

@@ -63,6 +63,7 @@ def test_every_mutant_is_found() -> None:
     assert tally.passed >= 18
 
 
+@pytest.mark.long
 def test_seeds_replay_bit_for_bit_in_another_process_with_another_hash_seed() -> None:
     tally = replay_elsewhere(effort.choose(short=4, long=50))
     assert tally.failures == []

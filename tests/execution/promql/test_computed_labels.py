@@ -78,6 +78,7 @@ async def _list(run, matchers, period, option=""):
     return sorted(tuple(sorted(labels.items())) for (labels,) in await run(sql))
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("table", _TABLES)
 @pytest.mark.parametrize("seed", effort.seeds(short=1, long=20))
 def test_lists_have_the_series_with_a_live_row_in_their_period(tmp_path, table, seed):

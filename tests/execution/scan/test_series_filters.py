@@ -273,6 +273,7 @@ def measure(directory: Path, *, pods: int, scrapes: int) -> list[tuple[int, int]
     return costs
 
 
+@pytest.mark.long
 def test_ten_times_the_series_or_the_history_cost_little_more(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "SEGMENT_BLOCK_ROWS", 768)
     monkeypatch.setattr(limits, "RUN_ROWS_PER_SERIES", 8)

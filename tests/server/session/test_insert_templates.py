@@ -71,6 +71,7 @@ async def write_all(session, kind, values):
     return [one[:2] for one in outcomes], sum(one[2] for one in outcomes)
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "setting", ["compatibility = cratedb", "compatibility = postgres", "TIME ZONE 'Europe/Berlin'"]
