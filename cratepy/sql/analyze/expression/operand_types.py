@@ -97,7 +97,11 @@ def _fit_numbers(
     """Apply :func:`fit_operands` to operands whose common type is a number."""
     numbers = [one for one in operands if innermost(one.type).is_numeric]
     if is_comparison and (narrow := _find_type_without_literals(numbers)) is not None:
-        common = narrow if not context.is_postgres or _reads_strings(narrow, operands) else common
+        has_parameter = any(isinstance(one, Parameter) and _is_untyped(one) for one in operands)
+        keeps_width = (has_parameter and common.is_integer) or (
+            context.is_postgres and not _reads_strings(narrow, operands)
+        )
+        common = common if keeps_width else narrow
     elif common == REAL and is_comparison and any(_may_round(one, REAL) for one in numbers):
         common = DOUBLE
     if common == DOUBLE and _needs_exact_digits(operands, is_comparison=is_comparison):
