@@ -41,6 +41,8 @@ _DIFFERENCES = (
     r"regexp_(count|instr)\(.* => \[.* => .*(\"global\" option|\"endoption\")",
     r"(jsonb_set|jsonb_insert|#-).* => \[.* => .*path element at position",
     r"overlay\(.* => \[.* => .*integer out of range",
+    r"power\(.* => \[.* => .*value overflows numeric format",
+    r"to_char\(.*V.* => \[\('[ -]?#+',\)\] => .*(bigint|integer) out of range",
     r"nth_value\(.* => \[.* => .*must be greater than zero",
     r"date_bin\(.* => \[.* => .*stride must be greater",
     r"extract\(.* => \[.* => .*not supported for type date",
@@ -69,6 +71,12 @@ _DIFFERENCES = (
     r"make_interval\(.*'-?1e\d+'",
     # The average of intervals has days in place of months.
     r"avg\(.*1 year 2 months",
+    # A case conversion can change the length, as in CrateDB.
+    r"upper\(.*[ßﬁ]",
+    # A scalar is no array of one element.
+    r"SELECT \('[^\[{]*'::jsonb\) ->>? \('(0|-1)'::int4\) => \[\(None,\)\]",
+    # The marks for an infinite number end at the decimal point.
+    r"to_char\('-?Infinity'.* => \[\('[ -]?#+\.',\)\]",
     # These need their columns, and so stand only in FROM.
     r"_to_record.*only in FROM",
     # pg_size_pretty rounds to whole bytes.

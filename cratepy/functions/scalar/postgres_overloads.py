@@ -17,7 +17,7 @@ from cratepy.functions.scalar.operators import array_depth, make_comparator
 from cratepy.functions.scalar.text.standard_strings import overlay
 from cratepy.functions.scalar.text.strings import ENCODERS
 from cratepy.functions.signatures import Declaration, signatures
-from cratepy.model.settings.client_encodings import find_client_encoding
+from cratepy.model.settings.client_encodings import find_client_encoding, is_sql_ascii
 from cratepy.types import intervals
 from cratepy.types.canonical_strings import bytea_bytes, bytea_text, time_micros, time_text
 from cratepy.types.data_types import BYTEA, TIME, DataType, TypeKind, innermost
@@ -101,6 +101,16 @@ def _convert_encoding(value: str | bytes, encoding: str) -> str | bytes:
         raise NotUtf8(str(error)) from error
 
 
+def _convert_bytes(data: bytes, source: str, target: str) -> str | bytes:
+    """Implement convert. From or to SQL_ASCII, the bytes are only checked against the other encoding."""
+    known = [name for name in (source, target) if not is_sql_ascii(name)]
+    if len(known) == 2:
+        return _convert_encoding(_convert_encoding(data, source), target)
+    for name in known:
+        _convert_encoding(data, name)
+    return data
+
+
 def _time_plus(micros: int, other: list[int] | int) -> int:
     """Add to a time of day either an interval, giving a time in microseconds, or a date, giving a timestamp.
 
@@ -172,11 +182,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
     _declare("get_bit", "bytea,bigint -> integer", _get_bit),
     _declare("set_bit", "bytea,bigint,integer -> bytea", _set_bit),
     _declare("set_byte", "bytea,integer,integer -> bytea", _set_byte),
-    _declare(
-        "convert",
-        "bytea,text,text -> bytea",
-        lambda data, source, target: _convert_encoding(_convert_encoding(data, source), target),
-    ),
+    _declare("convert", "bytea,text,text -> bytea", _convert_bytes),
     _declare("get_byte", "bytea,integer -> integer", _get_byte),
     _declare("convert_from", "bytea,text -> text", _convert_encoding),
     _declare("convert_to", "text,text -> bytea", _convert_encoding),

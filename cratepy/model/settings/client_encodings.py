@@ -97,12 +97,20 @@ _ALIASES: Final = {
 _UNCONVERTED: Final = frozenset({"UTF8", "UNICODE", "SQLASCII", "EUCTW", "MULEINTERNAL"})
 
 
+def is_sql_ascii(name: str) -> bool:
+    return _normalize_name(name) == "SQLASCII"
+
+
+def _normalize_name(name: str) -> str:
+    return re.sub(r"[\W_]", "", name.upper())
+
+
 def find_client_encoding(name: str) -> Encoding | None:
     """Return the encoding for a value of ``client_encoding``, or None if the client gets UTF-8.
 
     Raise BadRequest for an unknown name. Case and punctuation are ignored, including the quotes that asyncpg sends.
     """
-    key = re.sub(r"[\W_]", "", name.upper())
+    key = _normalize_name(name)
     if key in _UNCONVERTED:
         return None
     if (found := _BY_NAME.get(_ALIASES.get(key, key))) is None:
@@ -115,7 +123,7 @@ def find_copy_encoding(name: str) -> Encoding | None:
 
     Raise LookupError for an unknown name, and UnsupportedFeature for an encoding in which a line end is not one byte.
     """
-    key = re.sub(r"[\W_]", "", name.upper())
+    key = _normalize_name(name)
     if key in ("UNICODE", "SQLASCII"):
         return None
     if (found := _BY_NAME.get(_ALIASES.get(key, key))) is not None:
