@@ -46,5 +46,7 @@ if __name__ == "__main__":
         mock.patch.object(ColumnCache, "schedule_build", _build_at_once),
         # The size of a table arrives up to a second after its rows, and would outdate the plans of that second.
         mock.patch.object(row_counts, "_needs_replanning", return_value=False),
+        # A change of less than a tenth would not be reported, so the size would depend on when it was first counted.
+        mock.patch.object(row_counts, "_PUBLISH_MIN_CHANGE", 0),
     ):
         sys.exit(main())

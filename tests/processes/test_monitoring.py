@@ -189,7 +189,7 @@ def test_wait_reports_its_progress_and_why_it_gave_up(node):
     node.sql("CREATE TABLE short (a int) WITH (number_of_replicas = 2)")
     done = command("wait", "--url", node.url, "--timeout", "4")
     assert done.returncode == 1
-    assert re.search(r"of \d+ copies.*doc.short is missing", done.stderr, re.DOTALL)
+    assert re.search(r"of \d+ copies.*a table is missing replicas: see sys.health", done.stderr, re.DOTALL)
     node.sql("DROP TABLE short")
     assert command("wait", "--url", node.url).returncode == 0
 

@@ -190,6 +190,8 @@ def test_odd_values_of_every_setting(own_cluster):
                 own_cluster.stop()
                 own_cluster.start()
                 run_work(own_cluster)
+            # A filter that cannot be used is accepted with a notice, and the check rightly names it.
+            node.sql("RESET GLOBAL stats.jobs_log_filter, stats.jobs_log_persistent_filter")
             assert node.sql(CHECK)["rows"] == []
             for target in targets:
                 if target.kind == "cluster" and "routing" in target.name:

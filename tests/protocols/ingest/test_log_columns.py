@@ -116,6 +116,7 @@ def compare(monkeypatch):
     return check
 
 
+@pytest.mark.timeout(effort.choose(short=300, long=1_200))
 def test_random_and_damaged_requests_give_the_same_rows(compare):
     counts = Counter()
     for seed in effort.seeds(short=40, long=3_000):

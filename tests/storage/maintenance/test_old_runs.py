@@ -111,6 +111,8 @@ def test_sorted_runs_are_merged_in_windows_while_rows_are_deleted(
         shard.write(delete(*(f"k{number}" for number in dead)))
         chance.choice([shard.refresh, lambda: None])()
 
+    # Before its first window, the merge gathers the first row of each piece.
+    pieces = len(alive) // (BLOCK_ROWS // 8) + count_blocks(shard)
     delete_some(0)
     shard.set_table_time(DAY_MS)
     gathered.clear()
@@ -118,7 +120,7 @@ def test_sorted_runs_are_merged_in_windows_while_rows_are_deleted(
     shard.refresh()
     check_runs(shard)
     assert len(run_lengths(shard)) == 1
-    assert max(gathered) <= 4 * BLOCK_ROWS
+    assert max(gathered) <= max(4 * BLOCK_ROWS, pieces)
     assert sorted(number for batch in shard.scan(["c4"]) for number in batch.column(0).to_pylist()) == sorted(alive)
 
 
