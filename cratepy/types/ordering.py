@@ -7,17 +7,19 @@ to itself; strings by UTF-8 bytes, which is code point order; false before true;
 
 from __future__ import annotations
 
-from typing import Any
+from decimal import Decimal
+from typing import Any, Final
 
 from cratepy.types.data_types import DataType
 from cratepy.types.registry import DEFINITIONS
+from cratepy.types.values import EXACT_CONTEXT
+
+#: A longer number stays a decimal in a key, because Python refuses to print very long integers.
+_INTEGER_DIGITS_MAX: Final = 1_000
 
 
 def order_key(value: Any, data_type: DataType) -> Any:
-    """Return a key that Python compares as SQL compares the value. The value itself must not be NULL.
-
-    The keys of equal floats also have the same ``repr``, by which callers hash keys.
-    """
+    """Return a key that Python compares as SQL compares the value. The value itself must not be NULL."""
     if (sort_key := DEFINITIONS[data_type.kind].sort_key) is not None:
         return sort_key(value)
     if (element := data_type.element) is not None:
@@ -28,3 +30,18 @@ def order_key(value: Any, data_type: DataType) -> Any:
 
         return user_type_order_key(value, data_type)
     return value
+
+
+def equality_key(value: Any, data_type: DataType) -> str:
+    """Return a hashable key that is the same for values that are equal in SQL, such as the numerics 9 and 9.0."""
+    return repr(_normalize_numbers(order_key(value, data_type)))
+
+
+def _normalize_numbers(key: Any) -> Any:
+    """Give the equal numbers of a sort key the same ``repr``. JSON can have the same number in several types."""
+    if isinstance(key, Decimal):
+        is_integer = key.adjusted() < _INTEGER_DIGITS_MAX and key == key.to_integral_value()
+        return int(key) if is_integer else key.normalize(EXACT_CONTEXT)
+    if isinstance(key, float) and key.is_integer():
+        return int(key)
+    return [_normalize_numbers(part) for part in key] if isinstance(key, list | tuple) else key

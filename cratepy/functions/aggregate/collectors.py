@@ -19,7 +19,7 @@ from cratepy.functions.scalar.arithmetic import decimal_quotient, truncated_divi
 from cratepy.types import intervals
 from cratepy.types.casts import to_document_value, to_json_value
 from cratepy.types.data_types import DataType, TypeKind
-from cratepy.types.ordering import order_key
+from cratepy.types.ordering import equality_key, order_key
 from cratepy.types.values import DECIMAL_CONTEXT, decimal_of, exact_sum, numeric_text
 
 Collector = Callable[..., Any]
@@ -50,7 +50,7 @@ def _group_equal_values(values: list[Any], data_type: DataType) -> dict[Any, lis
     """Group values that are equal in SQL, keeping the order of first appearance."""
     groups: dict[Any, list[Any]] = {}
     for value in values:
-        groups.setdefault(repr(order_key(value, data_type)), []).append(value)
+        groups.setdefault(equality_key(value, data_type), []).append(value)
     return groups
 
 

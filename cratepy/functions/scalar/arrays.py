@@ -18,7 +18,7 @@ from cratepy.functions.scalar.array_kernels import array_length_kernel, lengths,
 from cratepy.functions.scalar.operators import array_depth
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.types.data_types import DataType, TypeKind
-from cratepy.types.ordering import order_key
+from cratepy.types.ordering import equality_key, order_key
 from cratepy.types.values import checked_integer, decimal_of, exact_sum, numeric_text
 
 _INDEX_MAX: Final = 2_147_483_647
@@ -27,7 +27,7 @@ _NULL_KEY: Final = ("null",)
 
 def item_key(value: Any, data_type: DataType) -> Any:
     """Return a hashable key for comparing array elements, under which NULL equals NULL."""
-    return _NULL_KEY if value is None else (repr(order_key(value, data_type)),)
+    return _NULL_KEY if value is None else (equality_key(value, data_type),)
 
 
 def _unique(arrays: tuple[list[Any] | None, ...], element: DataType) -> list[Any]:

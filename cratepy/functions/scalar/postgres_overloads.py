@@ -21,7 +21,7 @@ from cratepy.model.settings.client_encodings import find_client_encoding, is_sql
 from cratepy.types import intervals
 from cratepy.types.canonical_strings import bytea_bytes, bytea_text, time_micros, time_text
 from cratepy.types.data_types import BYTEA, TIME, DataType, TypeKind, innermost
-from cratepy.types.ordering import order_key
+from cratepy.types.ordering import equality_key, order_key
 from cratepy.types.temporal import (
     MICROS_PER_DAY,
     MICROS_PER_TICK,
@@ -134,7 +134,7 @@ def _contains_row(arguments: tuple[DataType, ...], _result: DataType) -> Callabl
 
     def key(item: Any) -> Any:
         return (
-            repr(order_key(item, leaf))
+            equality_key(item, leaf)
             if isinstance(item, dict | list) or leaf.kind == TypeKind.JSONB
             else order_key(item, leaf)
         )
