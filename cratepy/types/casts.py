@@ -17,7 +17,7 @@ import msgspec
 
 from cratepy import limits
 from cratepy.errors import CircuitBreaking, CrateError, Fault, RelationUnknown, ValueConversionError
-from cratepy.types import parsing, shapes
+from cratepy.types import intervals, parsing, shapes
 from cratepy.types.canonical_strings import (
     json_text,
     jsonb_text,
@@ -398,6 +398,8 @@ def cast_json_value(value: Any, target: DataType, *, is_implicit: bool = False) 
             raise conversion_error(value, source, target)
         return [cast_json_value(item, target.element, is_implicit=is_implicit) for item in value]
     if target.kind == TypeKind.INTERVAL and isinstance(value, list):
+        if not intervals.is_interval(value):
+            raise conversion_error(value, source, target)
         return value
     if isinstance(value, dict) and target.kind not in _OBJECTS and target.kind not in CHARACTER_KINDS:
         raise conversion_error(value, source, target)

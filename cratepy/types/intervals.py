@@ -46,6 +46,15 @@ def unpack(interval: Interval) -> tuple[int, int, int]:
     return interval[0], interval[1], interval[2] * 1000 + (interval[3] if len(interval) > 3 else 0)
 
 
+def is_interval(fields: list[object]) -> bool:
+    """Return True if a list is the SQL value of an interval."""
+    numbers = [one for one in fields if type(one) is int]
+    if len(numbers) != len(fields) or len(numbers) not in (3, 4):
+        return False
+    months, days, micros = unpack(numbers)
+    return all(-(2**31) <= one < 2**31 for one in (months, days)) and abs(micros) <= TIME_MICROS_MAX
+
+
 def has_micros(interval: Interval) -> bool:
     """Return True if the interval's time is not a whole number of milliseconds."""
     return len(interval) > 3

@@ -92,3 +92,17 @@ def test_accepted_rows_can_be_flushed_and_merged(node, seed):
         assert node.sql("SELECT description FROM sys.checks WHERE id = 119")["rows"] == []
     except SqlError as error:
         pytest.fail("\n".join([declared, *script, error.message]))
+
+
+@pytest.mark.parametrize("value", [[1], ["a", "b", "c"], [2**40, 0, 0]])
+def test_an_array_is_refused_for_a_key_of_intervals(node, value):
+    node.sql("CREATE TABLE IF NOT EXISTS spans (o object AS (k interval)) CLUSTERED INTO 1 SHARDS")
+    with pytest.raises(SqlError, match="to type `interval`"):
+        node.sql("INSERT INTO spans VALUES (?)", [{"k": value}])
+
+
+def test_many_fractions_are_refused_for_an_inferred_array(node):
+    node.sql("CREATE TABLE lists (id int) CLUSTERED INTO 1 SHARDS WITH (column_policy = 'dynamic')")
+    node.sql("INSERT INTO lists (x) VALUES ([1])")
+    results = node.sql("INSERT INTO lists (x) VALUES (?)", bulk_args=[[1.5]] * 150)["results"]
+    assert {one["error"]["code"] for one in results} == {4000}

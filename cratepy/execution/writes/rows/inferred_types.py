@@ -223,6 +223,8 @@ def raw_values(values: TargetValues, source_type: DataType | None, column_type: 
     """
     if isinstance(values, list):
         return values
+    if source_type is not None and source_type.element is not None and pa.types.is_primitive(values.type):
+        source_type = None  # The plan has the widened type of an array column, which these numbers do not fit.
     if source_type is None or source_type.kind == TypeKind.UNDEFINED:
         if values.type not in (stored_type(column_type), arrow_type(column_type)):
             return list(values.to_pylist())
