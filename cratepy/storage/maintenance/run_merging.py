@@ -82,7 +82,8 @@ def merge_runs(parts: Sequence[RunPart], schema: pa.Schema, key: Sequence[str], 
         blocks * limits.SEGMENT_BLOCK_ROWS - (len(parts) + 1) * piece_rows, limits.SEGMENT_BLOCK_ROWS // 2
     )
     windows = -(-int(totals[-1]) // window_rows)
-    for end in (totals.searchsorted(totals[-1] * np.arange(1, windows + 1) // windows) + 1).tolist():
+    window_ends = totals.searchsorted(totals[-1] * np.arange(1, windows + 1) // windows) + 1
+    for end in dict.fromkeys(window_ends.tolist()):  # Two windows can end in the same piece.
         ends = np.bincount(owners[:end], lengths[:end], len(parts)).astype(np.int64)
         ends[owners[end : end + 1]] += 1
         starts, rows = np.array([cursor.position for cursor in cursors]), GatheredRows()
