@@ -277,8 +277,9 @@ def cast_to_common_type(
 def _cast_compared(context: Context, operands: Sequence[Expression], target: DataType) -> tuple[Expression, ...]:
     """Cast the operands of a comparison. Where numerics stand in for floats, a constant may be infinite or NaN."""
     types = [one.type for one in operands]
-    common = adjust_common_type(context, find_common_type(types), types)
-    replaces_floats = target == NUMERIC and common.kind in FLOAT_KINDS
+    replaces_floats = (
+        target == NUMERIC and adjust_common_type(context, find_common_type(types), types).kind in FLOAT_KINDS
+    )
     return tuple(
         _cast_to_extended_numeric(context, one)
         if replaces_floats and _may_be_infinite(one)
