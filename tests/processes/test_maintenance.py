@@ -2,10 +2,20 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 import pytest
 
 from harness.processes import Cluster, Node, SqlError
 from tests.processes.waiting import wait_until_green
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _no_rebalancing(cluster: Cluster) -> Iterator[None]:
+    """A copy that moves during OPTIMIZE is not optimized: its new node has the latest rows in a write buffer."""
+    cluster.nodes[0].sql("SET GLOBAL TRANSIENT cluster.routing.rebalance.enable = 'none'")
+    yield
+    cluster.nodes[0].sql("RESET GLOBAL cluster.routing.rebalance.enable")
 
 
 def _value(node: Node, statement: str) -> object:
