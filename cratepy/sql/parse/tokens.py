@@ -39,7 +39,7 @@ _SPECIAL: Final = {
     TokenType.BIT_STRING: BITS,
 }
 _NUMBER: Final = re.compile(r"\d+(?:_\d+)*(?:\.\d*)?(?:[eE][+-]?\d+)?")
-_ATTACHED_OPERATOR: Final = re.compile(r"@(?<=\w@)(?:[>?]|@')")
+_ATTACHED_OPERATOR: Final = re.compile(r"@(?<=\S@)(?:[>?]|@')")
 _DOLLAR_QUOTE: Final = re.compile(r"\$(?:[^\W\d]\w*)?\$")
 #: Matches dollar-quoted strings, and the things that can hide a dollar quote: strings, quoted identifiers and comments.
 _PIECES: Final = re.compile(

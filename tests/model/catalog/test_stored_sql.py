@@ -111,5 +111,10 @@ def test_comments_nest_unless_the_text_is_valid_without_that(text: str, meaning:
     assert is_same_syntax(parse(text)[0].tree, parse(meaning)[0].tree)
 
 
+@pytest.mark.parametrize("name", ["a", "a$", "é€", "a@"])
+def test_an_operator_with_an_at_sign_ends_any_name(name: str) -> None:
+    assert is_same_syntax(parse(f"SELECT {name}@>b")[0].tree, parse(f"SELECT {name} @> b")[0].tree)
+
+
 def test_a_nested_comment_does_not_hide_a_secret_from_masking() -> None:
     assert "hush" not in mask_secrets("CREATE USER u /* /* */ ' */ WITH (password = $$hush$$) -- '")
