@@ -26,7 +26,8 @@ Window = list[tuple[int, float]]
 
 def _extrapolate(window: Window, start: int, end: int, *, is_counter: bool) -> float:
     (first_ms, first), (last_ms, last) = window[0], window[-1]
-    change = last - first + sum(old for (_, old), (_, new) in itertools.pairwise(window) if is_counter and new < old)
+    resets = [old for (_, old), (_, new) in itertools.pairwise(window) if is_counter and new < old]
+    change = last - first + exact_sum(resets)
     sampled = (last_ms - first_ms) / 1000
     interval = sampled / (len(window) - 1)
     before, after = (
