@@ -111,8 +111,16 @@ def test_sorted_runs_are_merged_in_windows_while_rows_are_deleted(
         shard.write(delete(*(f"k{number}" for number in dead)))
         chance.choice([shard.refresh, lambda: None])()
 
-    # Before its first window, the merge gathers the first row of each piece.
-    pieces = len(alive) // (BLOCK_ROWS // 8) + count_blocks(shard)
+    order_pieces, pieces_max = run_merging._order_pieces, len(alive) // (BLOCK_ROWS // 8) + count_blocks(shard)
+
+    def count_pieces_apart(*arguments):
+        """Before its first window, the merge gathers the first row of each piece."""
+        first, ordered = len(gathered), order_pieces(*arguments)
+        assert max(gathered[first:]) <= pieces_max
+        del gathered[first:]
+        return ordered
+
+    monkeypatch.setattr(run_merging, "_order_pieces", count_pieces_apart)
     delete_some(0)
     shard.set_table_time(DAY_MS)
     gathered.clear()
@@ -120,7 +128,7 @@ def test_sorted_runs_are_merged_in_windows_while_rows_are_deleted(
     shard.refresh()
     check_runs(shard)
     assert len(run_lengths(shard)) == 1
-    assert max(gathered) <= max(4 * BLOCK_ROWS, pieces)
+    assert max(gathered) <= 4 * BLOCK_ROWS
     assert sorted(number for batch in shard.scan(["c4"]) for number in batch.column(0).to_pylist()) == sorted(alive)
 
 
