@@ -275,17 +275,12 @@ def cast_to_common_type(
 
 
 def _cast_compared(context: Context, operands: Sequence[Expression], target: DataType) -> tuple[Expression, ...]:
-    """Cast the operands of a comparison. Where numerics stand in for floats, a constant may be infinite or NaN."""
+    """Cast the operands of a comparison."""
     types = [one.type for one in operands]
     replaces_floats = (
         target == NUMERIC and adjust_common_type(context, find_common_type(types), types).kind in FLOAT_KINDS
     )
-    return tuple(
-        _cast_to_extended_numeric(context, one)
-        if replaces_floats and _may_be_infinite(one)
-        else _cast_operand(context, one, target)
-        for one in operands
-    )
+    return tuple(_cast_operand(context, one, target, replaces_floats=replaces_floats) for one in operands)
 
 
 def _may_be_infinite(operand: Expression) -> bool:
@@ -305,8 +300,15 @@ def _cast_to_extended_numeric(context: Context, constant: Expression) -> Express
     return Case(tuple(branches), Literal(None, NUMERIC), NUMERIC)
 
 
-def _cast_operand(context: Context, operand: Expression, target: DataType) -> Expression:
-    """Cast an operand. A float literal is converted from its written digits, which a double may not hold."""
+def _cast_operand(
+    context: Context, operand: Expression, target: DataType, *, replaces_floats: bool = False
+) -> Expression:
+    """Cast an operand. A float literal is converted from its written digits, which a double may not hold.
+
+    ``replaces_floats`` says that a comparison uses numerics in place of floats, so a constant may be infinite or NaN.
+    """
+    if replaces_floats and target == NUMERIC and _may_be_infinite(operand):
+        return _cast_to_extended_numeric(context, operand)
     if isinstance(operand, Literal) and operand.written is not None and operand.type == DOUBLE and target.is_integer:
         return Literal(convert(operand.written, NUMERIC, target), target)
     return cast_to(context, operand, target)
@@ -357,13 +359,10 @@ def cast_shared_arguments(
     element = fit_operands(context, common, operands, is_comparison=is_comparison)
     if element == common:
         return None
-    cast = list(arguments)
+    cast, replaces_floats = list(arguments), is_comparison and common.kind in FLOAT_KINDS
     for at in chosen.shared:
         target = with_element(chosen.argument_types[at], element)
-        if is_comparison and target == NUMERIC and common.kind in FLOAT_KINDS and _may_be_infinite(arguments[at]):
-            cast[at] = _cast_to_extended_numeric(context, arguments[at])
-        else:
-            cast[at] = _cast_operand(context, arguments[at], target)
+        cast[at] = _cast_operand(context, arguments[at], target, replaces_floats=replaces_floats)
     return cast
 
 
