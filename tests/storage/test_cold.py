@@ -391,6 +391,19 @@ def test_a_cleanup_deletes_only_what_its_owner_has_released(tmp_path: Path) -> N
     assert store.list_files() == others
 
 
+def test_a_release_that_is_repeated_after_the_cleanup_is_removed(tmp_path: Path) -> None:
+    store, holder = FaultyStore(tmp_path), id_of("restored")
+    _upload(store, COLD_ID)
+    cold_files.release(store, COLD_ID, holder)
+    _clean(store)
+    assert len(list(store.names("released"))) == 1  # The hold may still arrive.
+    cold_files.add_holder(store, COLD_ID, holder)
+    for releasing in (COLD_ID, holder):
+        cold_files.release(store, COLD_ID, releasing)
+        _clean(store)
+        assert (store.list_files(), list(store.names("released"))) == ([], [])
+
+
 def test_a_stored_list_of_files_frees_those_that_listings_omit(tmp_path: Path) -> None:
     unpack(Path(__file__).parents[1] / "processes" / "fixtures" / "nodes_21.tar.gz", tmp_path)
     store = FaultyStore(tmp_path / "node-1" / "repos" / "store")

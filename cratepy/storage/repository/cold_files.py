@@ -224,6 +224,10 @@ def list_unused(
         try:
             holders = {cold_id, *_list_holders(store, cold_id), *_read_index(store, cold_id)}
             if not all(_is_released(store, cold_id, holder) for holder in sorted(holders)):
+                # A master that fails can leave a release for the next one to repeat, after the files are deleted.
+                repeated = [found for holder, found in marks.get(cold_id, {}).items() if holder not in holders]
+                if repeated and holders == {cold_id} and not _list_folder(store, f"{COLD}/{cold_id}", _FILE, ()):
+                    yield repeated
                 continue
         except ObjectDamaged as error:
             damage = error
