@@ -52,7 +52,7 @@ test-portable: $(COMPILED)  ## the tests with real processes, whose nodes use th
 	@CRATEPY_PORTABLE=1 $(PYTEST) -n $(or $(WORKERS),3) $(or $(ARGS),tests/processes)
 
 # exec lets the runner receive the signal that ends make, so that it stops its parts.
-nightly: $(COMPILED)  ## every long suite with fresh seeds, for almost six hours; resumes (PARTS="fuzz chaos" MINUTES=30 SEED=n ARGS=--help)
+nightly: $(COMPILED)  ## every long suite with fresh seeds, for over seven hours; resumes (PARTS="fuzz chaos" MINUTES=30 SEED=n ARGS=--help)
 	@exec $(BIN)/python -m tests.nightly $(PARTS) $(if $(MINUTES),--minutes $(MINUTES)) $(if $(SEED),--seed $(SEED)) $(ARGS)
 
 # Measuring slows everything down, so a test that fails here does not prevent the report.

@@ -18,11 +18,11 @@ from tests.netns.network import unavailable
 
 ROOT: Final = Path(__file__).parents[2]
 CORES: Final = 2
-RUN_MINUTES_MAX: Final = 350
+RUN_MINUTES_MAX: Final = 450
 #: A part that takes longer is stopped, and has failed.
 PART_MINUTES_MAX: Final = 40
 
-_TEST_SHARES: Final = 4
+_TEST_SHARES: Final = 8
 _CORPUS_SHARES: Final = 6
 _ROLLUP_SHARES: Final = 4
 #: The tests that have parts of their own.
@@ -32,8 +32,8 @@ _FUZZ: Final = (
     *[("cratedb", 1, 15_000), ("cratedb", 3, 9_000)] * 3,
     *[("postgres", 1, 14_000)] * 2,
 )
-#: The number of histories and the options of each part of the model of the whole database.
-_HISTORIES: Final = ((1_200, ""), (500, "--steps 40"), (300, "--nodes 3 --steps 20"))
+#: The number of histories, the options and the minutes of each part of the model of the whole database.
+_HISTORIES: Final = ((1_200, "", 17), (500, "--steps 40", 18), (300, "--nodes 3 --steps 20", 12))
 #: Together, the fuzzer's parts must take each access path of reads so often.
 _PATH_TAKEN_MIN: Final = 100
 
@@ -132,7 +132,7 @@ def _tests(sizes: _Sizes) -> Iterator[Part]:
     others = " ".join(f"--ignore {path}" for path in (_CLIENTS, _COSTS, _ROLLUP_MODEL))
     for share in range(1, _TEST_SHARES + 1):
         selection = f"{others} --share {share}/{_TEST_SHARES} -n 3 --dist loadfile --no-loadscope-reorder"
-        yield sizes.pytest(f"tests-{share}", selection, minutes=13)
+        yield sizes.pytest(f"tests-{share}", selection, minutes=14)
 
 
 def _corpus(sizes: _Sizes) -> Iterator[Part]:
@@ -150,9 +150,9 @@ def _rollup_model(sizes: _Sizes) -> Iterator[Part]:
 def _histories(sizes: _Sizes) -> Iterator[Part]:
     """Yield the histories of the whole database, each part with its report of pairs, and then the mutants."""
     module, directory = "tests.simulation.database", f"build/nightly/{sizes.run_seed}/histories-at-{sizes.scale:g}"
-    for number, (count, options) in enumerate(_HISTORIES, 1):
+    for number, (count, options, minutes) in enumerate(_HISTORIES, 1):
         command = f"{module} run --histories {sizes.count(count)} {options} --processes {CORES}"
-        yield sizes.program(f"histories-{number}", f"{command} --directory {directory}-{number}", minutes=8)
+        yield sizes.program(f"histories-{number}", f"{command} --directory {directory}-{number}", minutes=minutes)
     yield Part(name="histories-mutants", arguments=("-m", module, "mutants"), minutes=3, cores=1)
 
 
@@ -163,7 +163,7 @@ def _fuzz(sizes: _Sizes) -> Iterator[Part]:
         reports.append(f"build/nightly/{sizes.run_seed}/fuzz-{number}.counts-at-{sizes.scale:g}.json")
         total += sizes.count(queries)
         command = f"tests.fuzz --queries {sizes.count(queries)} --compatibility {compatibility} --nodes {nodes}"
-        yield sizes.program(f"fuzz-{number}", f"{command} --report {reports[-1]}", minutes=8, needs=(_needs_postgres,))
+        yield sizes.program(f"fuzz-{number}", f"{command} --report {reports[-1]}", minutes=9, needs=(_needs_postgres,))
     for compatibility in ("cratedb", "postgres"):
         command = f"tests.fuzz --grammar scalars --queries {sizes.count(10_000)} --compatibility {compatibility}"
         yield sizes.program(f"fuzz-scalars-{compatibility}", command, minutes=3, needs=(_needs_postgres,))
