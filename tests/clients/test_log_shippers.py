@@ -82,7 +82,8 @@ class Scene:
         before = [shipper.count_retries() for shipper in self.shippers]
         self.append()
         for one, retries in zip(self.shippers, before, strict=True):
-            one.wait_until(lambda one=one, retries=retries: one.count_retries() > retries, "a retry")
+            # Shards leave the first node that reports its disk, which lifts the block until the next one reports.
+            one.wait_until(lambda one=one, retries=retries: one.count_retries() > retries or self.append(1), "a retry")
         self.append(BACKLOG_LINES)
         time.sleep(BACKLOG_S)
         self.second.sql(f"RESET GLOBAL {', '.join(names)}")
