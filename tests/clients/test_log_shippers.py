@@ -82,11 +82,19 @@ class Scene:
         before = [shipper.count_retries() for shipper in self.shippers]
         self.append()
         for one, retries in zip(self.shippers, before, strict=True):
-            # Shards leave the first node that reports its disk, which lifts the block until the next one reports.
-            one.wait_until(lambda one=one, retries=retries: one.count_retries() > retries or self.append(1), "a retry")
+            self._send_until_retried(one, retries)
         self.append(BACKLOG_LINES)
         time.sleep(BACKLOG_S)
         self.second.sql(f"RESET GLOBAL {', '.join(names)}")
+
+    def _send_until_retried(self, shipper, earlier_retries):
+        """Shards leave the first node that reports its disk, which lifts the block until the next one reports."""
+
+        def send_and_check():
+            self.append(1)
+            return shipper.count_retries() > earlier_retries
+
+        shipper.wait_until(send_and_check, "a retry")
 
     def restart(self, node):
         node.start()
