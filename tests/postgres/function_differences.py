@@ -41,7 +41,7 @@ _DIFFERENCES = (
     r"regexp_(count|instr)\(.* => \[.* => .*(\"global\" option|\"endoption\")",
     r"(jsonb_set|jsonb_insert|#-).* => \[.* => .*path element at position",
     r"overlay\(.* => \[.* => .*integer out of range",
-    r"power\(.* => \[.* => .*value overflows numeric format",
+    r"(pow(er)?\(|\) \^ \().* => \[.* => .*value overflows numeric format",
     r"to_char\(.*V.* => \[\('[ -]?#+',\)\] => .*(bigint|integer) out of range",
     r"nth_value\(.* => \[.* => .*must be greater than zero",
     r"date_bin\(.* => \[.* => .*stride must be greater",
@@ -62,6 +62,7 @@ _DIFFERENCES = (
     r"A JSON path must not have a NULL",
     r"'\[\]'::jsonb.*is not an index of a JSON array",
     r"(extract|date_part|log)\(.*NULL::.* => Failure.* => \[\(None,\)\]",
+    r"timezone\(.*::interval, NULL::.* => Failure.*must not have months or days.* => \[\(None,\)\]",
     r"format\('%\*s'",
     r"to_char\(.*interval.*invalid format specification",
     # A number without a template for numbers is a timestamp, as in CrateDB.
