@@ -43,6 +43,7 @@ _DIFFERENCES = (
     r"overlay\(.* => \[.* => .*integer out of range",
     r"(pow(er)?\(|\) \^ \().* => \[.* => .*value overflows numeric format",
     r"to_char\(.*V.* => \[\('[ -]?#+',\)\] => .*(bigint|integer) out of range",
+    r"to_char\('NaN'.*(th|TH).* => \[.* => .*is not a number",
     r"nth_value\(.* => \[.* => .*must be greater than zero",
     r"date_bin\(.* => \[.* => .*stride must be greater",
     r"extract\(.* => \[.* => .*not supported for type date",
@@ -70,6 +71,8 @@ _DIFFERENCES = (
     # PostgreSQL overflows silently on these, and psycopg reads such long intervals inexactly.
     r"(make_interval|right)\(.*'-?214748364[78]'",
     r"make_interval\(.*'-?1e\d+'",
+    # PostgreSQL 15 rounds a value of the last bucket out of the range, if it is very close to the bound.
+    r"width_bucket\(.*(1e-?300|[0-9]{30}).*'(?P<count>\d+)'::int4\) => \[\((?P=count),\)\] => \[",
     # The average of intervals has days in place of months.
     r"avg\(.*1 year 2 months",
     # A case conversion can change the length, as in CrateDB.

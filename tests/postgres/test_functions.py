@@ -102,6 +102,7 @@ QUERIES = (
     "SELECT jsonb_set('{}', '{a}', '1', create_if_missing => false)",
     "SELECT * FROM jsonb_path_query('1', 'strict $.a', silent => true)",
     "SELECT convert('\\xe4', 'LATIN9', 'SQL_ASCII'), convert('\\xe4', 'sql_ascii', 'LATIN1')",
+    "SELECT regexp_like('(?i)a', '(?i)a', 'q'), regexp_like('A', '(?i)a', 'q'), regexp_like('A.', '(?iq)a.')",
     "SELECT * FROM stored ORDER BY 1, 2",
     "SELECT set_bit(B'0101', 0, 1) = B'1101', trim(BOTH 'a'::bytea FROM 'aba'::bytea)",
 )

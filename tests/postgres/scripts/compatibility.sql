@@ -62,6 +62,8 @@ SELECT regexp_match(s, '\y(.)(x)?'), regexp_match(s, 'O+', 'i'), decode('YWI=', 
 --> [(['f', None], ['oo'], b'ab', '|t'), (['a', None], None, b'ab', '|f'), (['t', None], None, b'ab', '|')]
 SELECT jsonb_build_object('a', 1.5, 'd', d, 'day', day, 's', s), json_build_object('n', NULL) ->> 'n', jsonb_build_object('a', 1) || '{"b": 2}' FROM m ORDER BY id
 --> [({'a': 1.5, 'd': 2.5, 's': 'foobar', 'day': '2024-01-07'}, None, {'a': 1, 'b': 2}), ({'a': 1.5, 'd': -0.25, 's': 'a b', 'day': '2024-01-01'}, None, {'a': 1, 'b': 2}), ({'a': 1.5, 'd': None, 's': 'true', 'day': None}, None, {'a': 1, 'b': 2})]
+SELECT a || a, a || ARRAY[1], a || NULL::int, 0 || a FROM (SELECT CASE WHEN id = 1 THEN ARRAY[n] END AS a, id FROM m WHERE id < 3) t ORDER BY id
+--> [([3, 3], [3, 1], [3, None], [0, 3]), (None, [1], [None], [0])]
 -- Dates and times
 SELECT date(at), date(z), date('2024-01-07') FROM m ORDER BY id
 --> [(datetime.date(2024, 1, 7), datetime.date(2024, 1, 7), datetime.date(2024, 1, 7)), (datetime.date(2023, 1, 15), datetime.date(2024, 6, 1), datetime.date(2024, 1, 7)), (None, None, datetime.date(2024, 1, 7))]

@@ -31,7 +31,7 @@ def translate_pattern(pattern: str, flags: str = "") -> str:
 
     Unless a flag says otherwise, a dot matches a newline, and ``$`` matches only at the very end.
     """
-    if leading := _LEADING_FLAGS.match(pattern):
+    if "q" not in flags and (leading := _LEADING_FLAGS.match(pattern)):
         pattern, flags = pattern[leading.end() :], flags + leading[1]
     lines = next((letter for letter in reversed(flags) if letter in "mnpsw"), "s")
     letters = {"m": "m", "n": "m", "p": "", "s": "s", "w": "sm"}[lines]

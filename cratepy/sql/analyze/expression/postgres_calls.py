@@ -289,6 +289,14 @@ def _adapt_cardinality(calls: _Calls, _name: str, arguments: list[Expression]) -
     return calls.call("_postgres_cardinality", *arguments) if is_available else None
 
 
+def _adapt_concat_operator(calls: _Calls, name: str, arguments: list[Expression]) -> Expression | None:
+    """Adapt ``||``, which gives NULL for two NULL arrays, as ``array_cat`` does."""
+    found = calls.call(name, *arguments)
+    if not isinstance(found, Call) or found.type.element is None or calls.context.has_stored_results:
+        return found
+    return replace(found, function="array_cat") if all(one.type == found.type for one in found.arguments) else found
+
+
 def _adapt_concat(calls: _Calls, name: str, arguments: list[Expression]) -> Expression | None:
     """Adapt ``concat`` and ``concat_ws``, which write a boolean as a client receives it and not as a cast does."""
     if any(one.type.element is None for one in arguments):  # CrateDB's concat of arrays is an array.
@@ -413,6 +421,7 @@ _ADAPTERS: Final[dict[str, _Adapter]] = {
     "decode": _adapt_decode,
     "log": _adapt_log,
     "nullif": _adapt_nullif,
+    "op_||": _adapt_concat_operator,
     "pg_typeof": _adapt_typeof,
     "split_part": _adapt_split_part,
     "timezone": _adapt_timezone,
