@@ -40,6 +40,7 @@ _DIFFERENCES = (
     # Some arguments that PostgreSQL refuses are accepted.
     r"regexp_(count|instr)\(.* => \[.* => .*(\"global\" option|\"endoption\")",
     r"(jsonb_set|jsonb_insert|#-).* => \[.* => .*path element at position",
+    r"generate_subscripts\(.*NULL::bool",
     r"overlay\(.* => \[.* => .*integer out of range",
     r"(pow(er)?\(|\) \^ \().* => \[.* => .*value overflows numeric format",
     r"to_char\(.*V.* => \[\('[ -]?#+',\)\] => .*(bigint|integer) out of range",
@@ -57,7 +58,8 @@ _DIFFERENCES = (
     r"@[?@] .*could not find jsonpath variable",
     # A combining mark belongs to its word in a regular expression.
     r"e\u0301.*'\\[ymw]|e\u0301.*\(\\w\)",
-    r"generate_subscripts\(.*NULL::bool",
+    # Where case is ignored, a class of one case does not include the letters without case.
+    r"語.*\[\[:(upper|lower):\]\]'::text(, '[^']*'::\w+)*, '\w*i\w*'::text|語.*~\* .*\[\[:(upper|lower):\]\]",
     # Some arguments that PostgreSQL accepts are refused.
     r"regexp_replace\(.*No group",
     r"A JSON path must not have a NULL",
@@ -70,9 +72,10 @@ _DIFFERENCES = (
     r"to_char\(.*, ''::text\)",
     # PostgreSQL overflows silently on these, and psycopg reads such long intervals inexactly.
     r"(make_interval|right)\(.*'-?214748364[78]'",
+    r"to_char\('-2147483648'::int4, '9+V9+'.* => \[\('-#+',\)\] => \[\(' +0',\)\]",
     r"make_interval\(.*'-?1e\d+'",
     # PostgreSQL 15 rounds a value of the last bucket out of the range, if it is very close to the bound.
-    r"width_bucket\(.*(1e-?300|[0-9]{30}).*'(?P<count>\d+)'::int4\) => \[\((?P=count),\)\] => \[",
+    r"width_bucket\(.*(1e-?300|[0-9]{30}).*'(?P<count>\d+)'::int4\) => \[\((?P=count),\)\] => ",
     # The average of intervals has days in place of months.
     r"avg\(.*1 year 2 months",
     # A case conversion can change the length, as in CrateDB.
@@ -80,7 +83,7 @@ _DIFFERENCES = (
     # A scalar is no array of one element.
     r"SELECT \('[^\[{]*'::jsonb\) ->>? \('(0|-1)'::int4\) => \[\(None,\)\]",
     # The marks for an infinite number end at the decimal point.
-    r"to_char\('-?Infinity'.* => \[\('[ -]?#+\.',\)\]",
+    r"to_char\('-?Infinity'.* => \[\('[ -]?[#,]+\.',\)\]",
     # These need their columns, and so stand only in FROM.
     r"_to_record.*only in FROM",
     # pg_size_pretty rounds to whole bytes.
