@@ -33,6 +33,8 @@ _PAYLOAD_BYTES_MAX: Final = 16_384
 FIRST_WINDOW_BYTES: Final = 65_535
 _CONNECTION_WINDOW_BYTES: Final = 2**30
 _DATA, _CONTINUATION = 0, 9
+#: A type of frame that no extension uses. All types after CONTINUATION belong to extensions.
+_UNASSIGNED: Final = 0xFF
 
 Headers = Sequence[tuple[str, str]]
 
@@ -122,6 +124,9 @@ class Http2Server:
             if len(self._input) < _FRAME_HEADER_BYTES + payload_bytes:
                 return
             self._charge(kind, payload_bytes)
+            if kind > _CONTINUATION:
+                # These must be ignored (RFC 9113 §5.5), but h2 fails on some that its parser knows.
+                self._input[3] = _UNASSIGNED
             yield self._receive(_FRAME_HEADER_BYTES + payload_bytes)
 
     def allow(self, stream_id: int, size_bytes: int) -> None:

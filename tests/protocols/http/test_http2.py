@@ -164,6 +164,17 @@ def test_what_is_too_large_ends_the_connection_without_being_buffered(frames):
     assert read_goaway(server) != ErrorCodes.NO_ERROR
 
 
+@pytest.mark.parametrize("stream_id", [0, 1])
+@pytest.mark.parametrize("payload", [b"", b"\0\0\0\1u=1"])
+def test_the_frames_of_extensions_are_ignored_except_inside_a_head(stream_id, payload):
+    for kind in range(CONTINUATION + 1, 256):
+        client, server = connect()
+        frame = encode_frame(kind, stream_id, payload)
+        assert [event.stream_id for event in feed(server, client.data_to_send() + frame + _open(1) + frame)] == [1]
+        with pytest.raises(ConnectionEnded, match="header block"):
+            feed(server, encode_frame(HEADERS, 3, RAW_HEAD) + frame)
+
+
 def _draw_frame(chance):
     """Return a frame that is plausible for its type, on one of a few streams."""
     number = chance.choice([0, 1, 5, 16_384, 2**31 - 1]).to_bytes(4)
@@ -177,7 +188,7 @@ def _draw_frame(chance):
             (RESET, number),
             (WINDOW_UPDATE, number),
             (SETTINGS, chance.randint(1, 9).to_bytes(2) + number),
-            (chance.randrange(12), chance.randbytes(chance.choice([0, 4, 5, 8, 12]))),
+            (chance.randrange(20), chance.randbytes(chance.choice([0, 4, 5, 8, 12]))),
         ]
     )
     flags = chance.choice([END_HEADERS] * 6 + [END_HEADERS | 1] * 3 + [chance.randrange(64)])
