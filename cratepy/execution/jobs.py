@@ -29,7 +29,7 @@ from cratepy.execution.jobs_log import JobsLog
 from cratepy.execution.local_view import JobEntry, JobLogEntry, OperationEntry, OperationLogEntry
 from cratepy.model.catalog.names import SUPERUSER
 from cratepy.model.masking import mask_error
-from cratepy.model.plan.plans import StatementContext
+from cratepy.model.plan.plans import CompiledStatement, StatementContext
 from cratepy.model.settings.access_paths import PathNotes, add_notes
 
 if TYPE_CHECKING:
@@ -69,6 +69,7 @@ class Job:
         "materialized",
         "started",
         "started_ms",
+        "statement",
         "writes_since",
         "written_tables",
     )
@@ -89,6 +90,8 @@ class Job:
         self.error: CrateError | None = None
         self.is_stopped = False
         self.is_finished = False
+        #: The plan of the current attempt, once the statement runs in a task.
+        self.statement: CompiledStatement | None = None
         #: True once a query of this statement has produced rows. The statement can then no longer be retried as a
         #: whole.
         self.has_read = False

@@ -1,7 +1,7 @@
 """Retries statements whose plan has stale shard routing, by recompiling them against a newer cluster state.
 
-The number of retries is bounded. StaleRouting is raised only before a statement has returned or written any row, so a
-retry repeats no work.
+The number of retries is bounded. A statement starts again only before it has returned or written any row, so a retry
+repeats no work. After that, only a query that has not returned rows is repeated.
 """
 
 from __future__ import annotations
@@ -9,10 +9,13 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Collection
 from typing import TYPE_CHECKING, Final, TypeVar
 
+from msgspec.structs import replace
+
 from cratepy import limits
 from cratepy.errors import RelationUnknown, ShardUnavailable, StaleRouting
 from cratepy.execution.distributed.unroutable import Unroutable, unroutable_error
 from cratepy.execution.jobs import Job
+from cratepy.execution.later_queries import find_counterpart, list_later_queries
 from cratepy.model.plan.plans import (
     CompiledStatement,
     KeyUpdatePlan,
@@ -57,6 +60,7 @@ class RoutingRetrier:
         is_key_update = isinstance(compiled.plan, KeyUpdatePlan)
         attempts = limits.KEY_UPDATE_ATTEMPTS_MAX if is_key_update else limits.ROUTING_RETRIES_MAX
         for _ in range(attempts):
+            job.statement = compiled
             try:
                 return await attempt(compiled)
             except StaleRouting as stale:
@@ -72,6 +76,28 @@ class RoutingRetrier:
                 with job.scope():
                     compiled = await self.recompile(compiled, context, ())
         raise ShardUnavailable(f"routing kept changing; gave up after {attempts} attempts")
+
+    async def run_query_with_retries(
+        self, job: Job, query: QueryPlan, attempt: Callable[[QueryPlan], Awaitable[_T]]
+    ) -> _T:
+        """Call ``attempt`` with a query of a running statement, and return its result.
+
+        If the statement may have written rows by then, the query alone is planned again and repeated after
+        StaleRouting. That exception is passed on for any other query, and if the schema has changed.
+        """
+        compiled = job.statement
+        for _ in range(limits.ROUTING_RETRIES_MAX):
+            try:
+                return await attempt(query)
+            except StaleRouting as stale:
+                if compiled is None or not compiled.may_recompile or query not in list_later_queries(compiled.plan):
+                    raise
+                # The error about a changed result type would make drivers run the whole statement again.
+                again = await self._recompile_for_new_routing(replace(compiled, is_described=False), job.context, stale)
+                if (counterpart := find_counterpart(query, compiled.plan, again.plan)) is None:
+                    raise
+                compiled, query = again, counterpart
+        raise ShardUnavailable(f"routing kept changing; gave up after {limits.ROUTING_RETRIES_MAX} attempts")
 
     async def _recompile_for_new_routing(
         self, compiled: CompiledStatement, context: StatementContext, stale: StaleRouting

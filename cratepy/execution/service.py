@@ -488,10 +488,14 @@ class ExecutionService:
         assert job is not None, f"job {context.job_id} is not running here"
         if plan.tables_to_refresh:
             await self.refresh_best_effort(plan.tables_to_refresh)
-        try:
-            result = await self._queries.query(
-                job, plan, context, state_version=self._cluster.state.version, on_end=lambda error, rows: None
+
+        async def start(query: QueryPlan) -> Result:
+            return await self._queries.query(
+                job, query, context, state_version=self._cluster.state.version, on_end=lambda error, rows: None
             )
+
+        try:
+            result = await self.rerouting.run_query_with_retries(job, plan, start)
         except StaleRouting as stale:
             if job.has_read and not job.is_bulk:
                 raise unroutable_error(stale) from stale

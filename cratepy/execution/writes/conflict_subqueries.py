@@ -33,7 +33,7 @@ async def run_conflict_query(
     try:
         result = await run_query(changes.query, context.with_parameters((*context.parameters, records)))
     except StaleRouting as error:  # Other rows are already written, so the statement must not start again.
-        raise ShardUnavailable("A shard that a subquery of ON CONFLICT reads has moved") from error
+        raise ShardUnavailable("A table that a subquery of ON CONFLICT reads has changed") from error
     batches: list[pa.RecordBatch] = []
     try:
         while (batch := await result.receive()) is not None:

@@ -1,0 +1,49 @@
+"""Finds the queries that a statement runs after it may have written rows, and their counterparts in a newer plan.
+
+Such a statement must not start again when a shard has moved. Its query only reads, so it can be repeated alone.
+"""
+
+from __future__ import annotations
+
+from cratepy.model.plan.plans import DeletePlan, InsertPlan, MultiStepPlan, Plan, QueryPlan, UpdatePlan
+
+
+def list_later_queries(plan: Plan) -> list[QueryPlan]:
+    """Return the queries of a multi-step write, or the query with the subqueries of ON CONFLICT."""
+    if isinstance(plan, MultiStepPlan):
+        return [query for step in plan.steps for query in (_source_query(step), *list_later_queries(step)) if query]
+    if isinstance(plan, InsertPlan) and plan.conflict is not None and plan.conflict.query is not None:
+        return [plan.conflict.query]
+    return []
+
+
+def find_counterpart(query: QueryPlan, old: Plan, new: Plan) -> QueryPlan | None:
+    """Return the query of the new plan that takes the place of a later query of the old plan.
+
+    Return None if the schema has changed, so that the query would not fit the parts of the old plan around it.
+    """
+    before, after = list_later_queries(old), list_later_queries(new)
+    if _interface(old) != _interface(new) or list(map(_interface, before)) != list(map(_interface, after)):
+        return None
+    return after[before.index(query)]
+
+
+def _source_query(step: QueryPlan | InsertPlan | UpdatePlan | DeletePlan) -> QueryPlan | None:
+    if isinstance(step, QueryPlan):
+        return step
+    return step.query if isinstance(step, InsertPlan) else step.find
+
+
+def _interface(plan: Plan) -> object:
+    """Return the tables and columns through which the parts of a plan pass rows, without the nodes that they run on."""
+    match plan:
+        case QueryPlan():
+            return plan.columns, plan.tables, [(one.slot, one.kind, _interface(one.plan)) for one in plan.subplans]
+        case MultiStepPlan():
+            return plan.first_parameter, [_interface(step) for step in plan.steps]
+        case InsertPlan():
+            return plan.table_uuid, plan.returning, plan.conflict and plan.conflict.query_inputs
+        case UpdatePlan() | DeletePlan():
+            return plan.table_uuid, plan.returning
+        case _:
+            return None
