@@ -35,15 +35,23 @@ def _source_query(step: QueryPlan | InsertPlan | UpdatePlan | DeletePlan) -> Que
 
 
 def _interface(plan: Plan) -> object:
-    """Return the tables and columns through which the parts of a plan pass rows, without the nodes that they run on."""
+    """Return the tables and columns through which the parts of a plan pass rows, without the nodes that they run on.
+
+    The ids of a plan's columns change whenever a table gets a column, so they count only where they are oids.
+    """
     match plan:
         case QueryPlan():
-            return plan.columns, plan.tables, [(one.slot, one.kind, _interface(one.plan)) for one in plan.subplans]
+            columns = [(one.name, one.type) for one in plan.columns]
+            return columns, plan.tables, [(one.slot, one.kind, _interface(one.plan)) for one in plan.subplans]
         case MultiStepPlan():
             return plan.first_parameter, [_interface(step) for step in plan.steps]
         case InsertPlan():
-            return plan.table_uuid, plan.returning, plan.conflict and plan.conflict.query_inputs
+            return plan.table_uuid, _returned(plan), plan.conflict and plan.conflict.query_inputs
         case UpdatePlan() | DeletePlan():
-            return plan.table_uuid, plan.returning
+            return plan.table_uuid, _returned(plan), plan.find.columns
         case _:
             return None
+
+
+def _returned(plan: InsertPlan | UpdatePlan | DeletePlan) -> object:
+    return [(one.name, one.expression) for one in plan.returning]

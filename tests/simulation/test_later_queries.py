@@ -115,3 +115,48 @@ def test_a_subquery_whose_type_has_changed_is_not_repeated() -> None:
         assert await fetch(node, "SELECT k, v FROM t ORDER BY k") == [(1, 1), (2, 2)]
 
     run_script(script, nodes=3)
+
+
+def test_a_subquery_is_repeated_after_the_statement_has_added_a_column() -> None:
+    async def script(node, other, _third) -> None:
+        await create_tables(node)
+        await node.sql("ALTER TABLE t SET (column_policy = 'dynamic')")
+        upsert = UPSERT.format("(k, v, added) VALUES (2, 2, 5), (1, 0, 6)")
+        with before_each_query(lambda: move_shard(other, "s")):
+            assert sorted(await fetch(node, f"{upsert} RETURNING k, v")) == BOTH
+
+    run_script(script, nodes=3)
+
+
+def test_a_repeated_step_reads_the_kept_rows_of_a_with_query_after_its_table_has_got_a_column() -> None:
+    async def script(node, other, _third) -> None:
+        async def add_column() -> None:
+            if find_table(node, "s").definition.column("added") is not None:
+                return
+            await move_shard(other, "s")
+            await other.sql("ALTER TABLE s ADD COLUMN added INT")
+            await other.sql("UPDATE s SET n = n + 1")
+            await other.sql("REFRESH TABLE s")
+
+        await create_tables(node)
+        steps = "WITH w AS MATERIALIZED (SELECT k, n FROM s), a AS (INSERT INTO done SELECT k FROM w) "
+        with before_each_query(move_after_first(add_column)):
+            assert await fetch(node, steps + "SELECT w.n, s.n FROM w JOIN s USING (k) WHERE k = 2") == [(20, 21)]
+
+    run_script(script, nodes=3)
+
+
+def test_an_update_is_not_repeated_with_another_column_of_the_same_name() -> None:
+    async def script(node, other, _third) -> None:
+        async def swap_names() -> None:
+            await move_shard(other, "t")
+            for old, new in (("v", "spare"), ("w", "v"), ("spare", "w")):
+                await other.sql(f"ALTER TABLE t RENAME COLUMN {old} TO {new}")
+
+        await create_tables(node)
+        await node.sql("ALTER TABLE t ADD COLUMN w BIGINT DEFAULT 100")
+        with before_each_query(swap_names), pytest.raises(ShardUnavailable):
+            await node.sql(ONCE + "UPDATE t SET v = v + 1")
+        assert await fetch(node, "SELECT w, v FROM t WHERE k = 1") == [(1, 100)]
+
+    run_script(script, nodes=3)
