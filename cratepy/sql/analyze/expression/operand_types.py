@@ -26,7 +26,7 @@ from cratepy.model.plan.expressions import (
     Parameter,
     is_null_literal,
 )
-from cratepy.model.plan.walk import has_columns
+from cratepy.model.plan.walk import has_columns, subexpressions
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.coercion import cast_to, find_common_type, floats_to_numerics, is_untyped_string
 from cratepy.sql.analyze.expression.session_zone import adjust_common_type
@@ -161,8 +161,8 @@ def _needs_exact_digits(operands: Sequence[Expression], *, is_comparison: bool) 
         return are_written and any(_may_round(one, DOUBLE) for one in numbers) and all(map(_is_finite, floats))
     if len(floats) == len(numbers) or any(has_columns(one) or not _is_finite(one) for one in floats):
         return False
-    if any(isinstance(one, Parameter | Cast) and one.type.element is not None for one in floats):
-        return False  # The array may hold infinities or NaN, which an array of numerics cannot.
+    if any(one.type.element is not None and _may_hold_infinity(one) for one in floats):
+        return False  # An array of numerics cannot hold infinities or NaN.
     is_long = any(isinstance(one, Literal) and one.written is not None for one in floats)
     if is_long or any(_may_round(one, DOUBLE) and not has_columns(one) for one in numbers):
         return True
@@ -172,7 +172,8 @@ def _needs_exact_digits(operands: Sequence[Expression], *, is_comparison: bool) 
 
 def _may_round_strings(strings: Sequence[Expression], numbers: Sequence[Expression]) -> bool:
     """Return True if reading constant strings as doubles could change how they compare with the numbers."""
-    values = [value for one in strings if isinstance(one, Literal) for value in _list_values(one)]
+    literals = [one for one in strings if isinstance(one, Literal) and not _spells_infinity(one)]
+    values = [value for one in literals for value in _list_values(one)]
     texts = [try_convert(str(value), TEXT, NUMERIC) for value in values]
     exact = [Decimal(text) for text in texts if text is not None]
     if len(exact) < len(texts) or not all(one.is_finite() for one in exact):
@@ -180,6 +181,19 @@ def _may_round_strings(strings: Sequence[Expression], numbers: Sequence[Expressi
     if any(abs(one) >= EXACT_INTEGER_LIMITS[DOUBLE.kind] or one != Decimal(repr(float(one))) for one in exact):
         return True
     return not all(isinstance(one, Literal) for one in strings) and any(_may_round(one, DOUBLE) for one in numbers)
+
+
+def _spells_infinity(string: Literal) -> bool:
+    """Return True for a string such as ``'Infinity'`` or ``'NaN'``, which a double can read and a numeric cannot."""
+    return _may_be_infinite(string) and try_convert(string.value, TEXT, DOUBLE) is not None
+
+
+def _may_hold_infinity(array: Expression) -> bool:
+    """Return True if a cast, a parameter or a string may put an infinity or NaN into a constant array of floats."""
+    return isinstance(array, Cast) or any(
+        isinstance(one, Parameter) or (isinstance(one, Literal) and _may_be_infinite(one))
+        for one in subexpressions(array)
+    )
 
 
 def _is_finite(number: Expression) -> bool:
