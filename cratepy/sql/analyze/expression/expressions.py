@@ -32,6 +32,7 @@ from cratepy.model.plan.relations import Item, Relation
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.records import dataclass
 from cratepy.sql.analyze.context import Context
+from cratepy.sql.analyze.expression.at_signs import attach_at_sign
 from cratepy.sql.analyze.expression.casts import analyze_cast
 from cratepy.sql.analyze.expression.coercion import (
     cast_to,
@@ -315,7 +316,7 @@ def _analyze_unary(a: ExpressionAnalyzer, node: tree.Unary) -> Expression:
 
 
 def _analyze_binary(a: ExpressionAnalyzer, node: tree.Binary) -> Expression:
-    node = _read_at_sign(a, node) if node.operator == "@>" else node
+    node = attach_at_sign(node, a.scope)
     operator = node.operator
     if operator == "overlaps":
         return analyze_overlaps(a, node)
@@ -353,16 +354,6 @@ def _expand_sides(a: ExpressionAnalyzer, node: tree.Binary | tree.IsDistinct) ->
         expand_stars(a.context, left, a.scope) if isinstance(left, tree.RowNode) else left,
         expand_stars(a.context, right, a.scope) if isinstance(right, tree.RowNode) else right,
     )
-
-
-def _read_at_sign(a: ExpressionAnalyzer, node: tree.Binary) -> tree.Binary:
-    """Return ``x@>1`` as a comparison if there is a column called ``x@``, which is how CrateDB reads that text."""
-    if not isinstance(node.left, tree.Name):
-        return node
-    *qualifier, name = node.left.parts
-    if not any(f"{name}@" in names and name not in names for names in (set(one.names()) for one in a.scope.sources)):
-        return node
-    return tree.Binary(">", tree.Name((*qualifier, f"{name}@"), node.left.start), node.right)
 
 
 def _call_on_bits(a: ExpressionAnalyzer, name: str, arguments: list[Expression], node: Node) -> Expression:
@@ -542,6 +533,7 @@ def _analyze_quantified(a: ExpressionAnalyzer, node: tree.Quantified) -> Express
     """Analyze ``left OP ANY (…)`` or ``left OP ALL (…)`` over an array or a subquery."""
     from cratepy.sql.analyze.query.subqueries import analyze_quantified_subquery  # avoids an import cycle
 
+    node = attach_at_sign(node, a.scope)
     if isinstance(node.right, tree.Query):
         return analyze_quantified_subquery(a, node, node.right)
     left = a.analyze(node.left)
