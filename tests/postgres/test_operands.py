@@ -196,6 +196,16 @@ def test_untyped_parameters_are_described_by_kind_and_keep_their_digits(cluster)
     with_asyncpg(cluster.nodes[0], work)
 
 
+def test_a_fraction_in_a_list_does_not_round_an_untyped_long_integer(cluster):
+    async def work(connection):
+        await connection.execute("CREATE TEMP TABLE t (big BIGINT PRIMARY KEY)")
+        await connection.execute(f"INSERT INTO t VALUES ({2**53}), ({2**53 + 1})")
+        rows = await connection.fetch("SELECT big FROM t WHERE big IN ($1, $2, -0.4)", 10**20, 2**53 + 1)
+        assert [row["big"] for row in rows] == [2**53 + 1]
+
+    with_asyncpg(cluster.nodes[0], work)
+
+
 def test_a_double_finds_by_key_the_bigints_that_a_scan_finds(connect):
     session = connect()
     session.execute("CREATE TEMP TABLE t (id BIGINT PRIMARY KEY)")

@@ -47,6 +47,7 @@ from cratepy.types.data_types import (
     NUMERIC,
     REAL,
     TEXT,
+    UNDEFINED,
     DataType,
     Field,
     TypeKind,
@@ -166,6 +167,9 @@ def _needs_exact_digits(operands: Sequence[Expression], *, is_comparison: bool) 
     is_long = any(isinstance(one, Literal) and one.written is not None for one in floats)
     if is_long or any(_may_round(one, DOUBLE) and not has_columns(one) for one in numbers):
         return True
+    if any(isinstance(one, Parameter) and one.type == UNDEFINED for one in operands):
+        if any(_may_round(one, DOUBLE) for one in numbers):
+            return True  # A client that is told of a double would round a long integer before sending it.
     strings = [one for one in operands if innermost(one.type).kind in CHARACTER_KINDS and not has_columns(one)]
     return _may_round_strings(strings, numbers)
 
