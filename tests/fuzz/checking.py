@@ -108,6 +108,8 @@ class Checker:
         column = _COLD_COLUMNS[number % len(_COLD_COLUMNS)] if self._has_repository else ""
         for database, (_, shards) in zip(self.ours[1:], _SESSIONS[1:], strict=True):
             self._partition_tables(database, shards, "series" if column and is_time else column)
+        if self.postgres:
+            self._match_keys(self.postgres, has_keys=not column)
         zoned = [database for database in self.databases if database is not self.duckdb]
         for database in zoned:
             database.do(f"SET TIME ZONE '{times.setting(number)[0] if is_time else 'UTC'}'")
@@ -130,6 +132,14 @@ class Checker:
                 layout = f"CLUSTERED INTO 1 SHARDS PARTITIONED BY ({column})"
             database.do(f"DROP TABLE {name}")
             database.do(f"{statement} {layout} WITH ({TABLE_SETTINGS.format(0)})")
+
+    @staticmethod
+    def _match_keys(postgres: Database, *, has_keys: bool) -> None:
+        """Give the reference keys only if all other tables have them, since grouping by one allows any column."""
+        for name in NAMES:
+            statement = create_statement(name)
+            postgres.do(f"DROP TABLE {name}")
+            postgres.do(statement if has_keys else statement.replace(" PRIMARY KEY", ""))
 
     def _comparisons(self, seed: int, reference: Database | None, templates: Sequence[str]) -> Iterator[Comparison]:
         ours = self.ours[seed // len(GENERATORS) % len(self.ours)]
