@@ -23,8 +23,10 @@ _WRITES_IN_WITH = re.compile(r"\s*with\b.*\bas\s*\(\s*(insert|update|delete)\b",
 #: Where the rows of a setup are when the records run. Merged segments are sorted and packed. With "both", the rows of
 #: the last statement are buffered and the others are merged.
 _STORAGE = ("segments", "buffer", "both", "merged")
-#: Statements that neither create, rename nor drop a relation.
-_KEEPS_RELATIONS = re.compile(r"[(\s]*(select|with|values|insert|update|delete|refresh)\b", re.IGNORECASE)
+#: Statements that neither create, rename nor drop a relation. SELECT INTO creates one.
+_KEEPS_RELATIONS = re.compile(
+    r"[(\s]*((select|with)(?!.*\binto\b)|values|insert|update|delete|refresh)\b", re.IGNORECASE | re.DOTALL
+)
 #: Statements that change session state. They are replayed on each session that is used, which is then discarded.
 _SESSION_STATEMENT = re.compile(
     (
