@@ -56,14 +56,14 @@ def print_claims(claims: Sequence[Claim]) -> None:
 
 
 @contextlib.contextmanager
-def cratepy_node() -> Iterator[Node]:
+def cratepy_node(*, extra: str | None = None) -> Iterator[Node]:
     """Run one cratepy node with an empty data directory.
 
-    Repositories are allowed in ``repos`` next to that directory.
+    Repositories are allowed in ``repos`` next to that directory. ``extra`` names optional dependencies to install.
     """
     with (
         tempfile.TemporaryDirectory(prefix="bench-") as directory,
-        InstalledCluster(Path(directory), size=1, settings=(f"path.repo={directory}/repos",)) as cluster,
+        InstalledCluster(Path(directory), size=1, settings=(f"path.repo={directory}/repos",), extra=extra) as cluster,
     ):
         yield cluster.nodes[0]
 

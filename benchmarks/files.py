@@ -31,7 +31,7 @@ def run() -> list[Claim]:
     claims = []
     with tempfile.TemporaryDirectory(prefix="bench-files-") as directory:
         _write(Path(directory))
-        with cratepy_node() as node:
+        with cratepy_node(extra="javascript") as node:
 
             def rows(sql: str) -> Any:
                 return node.sql(sql, timeout_s=600)["rows"]

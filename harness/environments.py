@@ -28,9 +28,13 @@ class InstallFailed(Exception):
 
 
 @functools.cache
-def install(commit: str | None) -> Path:
-    """Return the Python of an environment that has this commit, or the working tree, and its dependencies."""
+def install(commit: str | None, extra: str | None = None) -> Path:
+    """Return the Python of an environment that has this commit, or the working tree, and its dependencies.
+
+    An installation with an extra has its own environment, so that the plain one never gets that extra's packages.
+    """
     name = "working-tree" if commit is None else _run("git", "rev-parse", "--short=12", f"{commit}^{{commit}}").strip()
+    name += f"-{extra}" if extra else ""
     environment = INSTALLS / name
     INSTALLS.mkdir(parents=True, exist_ok=True)
     with (INSTALLS / f"{name}.lock").open("w") as lock, tempfile.TemporaryDirectory(prefix="install-") as temporary:
@@ -38,7 +42,7 @@ def install(commit: str | None) -> Path:
         # pip builds in the source directory, and would pack the deleted modules that an earlier build has left there.
         source = Path(temporary) / "source"
         _copy_sources(commit, source)
-        _update(environment, source)
+        _update(environment, source, extra)
     return environment / "bin" / "python"
 
 
@@ -56,7 +60,7 @@ def _copy_sources(commit: str | None, directory: Path) -> None:
             shutil.copy(ROOT / name, directory)
 
 
-def _update(environment: Path, source: Path) -> None:
+def _update(environment: Path, source: Path, extra: str | None) -> None:
     """Install the source unless the environment has it. Start afresh if the dependencies may have changed."""
     stamp, python = environment / "installed.txt", environment / "bin" / "python"
     base = hashlib.sha256(f"{sys.version} {environment}".encode() + (source / "pyproject.toml").read_bytes())
@@ -68,7 +72,7 @@ def _update(environment: Path, source: Path) -> None:
     stamp.unlink(missing_ok=True)
     if found[:1] != wanted[:1]:
         _run(sys.executable, "-m", "venv", "--clear", environment)
-    _run(python, "-P", "-m", "pip", "install", "--disable-pip-version-check", source)
+    _run(python, "-P", "-m", "pip", "install", "--disable-pip-version-check", f"{source}[{extra}]" if extra else source)
     stamp.write_text("\n".join(wanted))
 
 

@@ -33,8 +33,10 @@ class InstalledCluster(Cluster):
 
     #: The version to run. The default is the working tree.
     commit: str | None = None
+    #: The name of optional dependencies that are installed too.
+    extra: str | None = None
 
     def __post_init__(self) -> None:
         super().__post_init__()
         for node in self.nodes:
-            node.python = install(self.commit)
+            node.python = install(self.commit, self.extra)
