@@ -6,6 +6,7 @@ version is installed with the dependencies that it declares.
 
 from __future__ import annotations
 
+import os
 import statistics
 import tempfile
 import time
@@ -17,10 +18,11 @@ import duckdb
 
 from benchmarks import clicks, copy_csv, engines, tpch
 from benchmarks.common import Claim
-from benchmarks.series.report import EARLIER
 from harness.installs import InstalledCluster
 from harness.processes import Cluster, Node
 
+#: Release 0.2.0.
+EARLIER = os.environ.get("BENCH_COMMIT", "006f5d27")
 ROUNDS = 7
 LOADED_ROWS = 300_000
 SLOWDOWN_MAX = 1.05
