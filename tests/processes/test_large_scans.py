@@ -219,10 +219,20 @@ def test_a_grouped_with_query_used_twice_is_computed_once_per_statement(session)
     assert figure(session, sql.format(0), "read") > 500_000
 
 
-def test_a_view_with_sums_of_floats_equals_itself_within_a_statement(session):
+@pytest.mark.parametrize("table", ["facts", "parts"])
+def test_a_view_with_sums_of_floats_equals_itself_within_a_statement(session, table):
     """Two computations would add the floats in different orders."""
-    session.execute("CREATE VIEW sums AS SELECT k % 100 AS k, sum(x * 0.93) AS total FROM facts GROUP BY 1")
+    if table == "parts":
+        session.execute(
+            "CREATE TABLE parts (k int, x double precision, p int GENERATED ALWAYS AS k % 2) PARTITIONED BY (p)"
+        )
+        session.execute("INSERT INTO parts (k, x) SELECT k, x FROM facts")
+        session.execute("REFRESH TABLE parts")
+    session.execute(
+        f"CREATE OR REPLACE VIEW sums AS SELECT k % 100 AS k, sum(x * 0.93) AS total FROM {table} GROUP BY 1"
+    )
     sql = "SELECT count(*), count(*) FILTER (WHERE a.total = b.total) FROM sums a JOIN sums b USING (k)"
+    assert "Path shared_groups: taken" in session.execute(f"EXPLAIN ANALYZE {sql}").fetchall()[-1][0]
     for _ in range(5):
         assert session.execute(sql).fetchall() == [(199, 199)]
 

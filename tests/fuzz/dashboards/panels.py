@@ -9,7 +9,7 @@ from typing import Final
 
 from tests.fuzz.dashboards.conditions import RACK, SLOT, Conditions
 from tests.fuzz.dashboards.tables import FLAT_COLUMNS, SQUARE, Tables
-from tests.fuzz.marks import differing, optional, value
+from tests.fuzz.marks import differing, inline_values, optional, value
 from tests.fuzz.queries import SORTED
 
 #: A prefix that marks a query without an equivalent in PostgreSQL. Its reference is cratepy without access paths.
@@ -148,6 +148,9 @@ class Panels:
         first = self.conditions.where(_METRICS)
         self.shape.setstate(state)
         second = self.shape.choice((self.conditions.where(_METRICS), first, first))
+        # Two parameters are never the same, and a scan of few rows is not worth sharing.
+        if self.shape.random() < 0.5:
+            first = second = self.shape.choice(("", inline_values(first)))
         one, other = (f"(SELECT {key} AS k, {total} AS n FROM metrics{where} GROUP BY 1)" for where in (first, second))
         return self.shape.choice(
             (

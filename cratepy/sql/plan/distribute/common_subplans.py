@@ -20,6 +20,7 @@ from cratepy.model.plan.relations import (
     Aggregation,
     Item,
     OutputColumn,
+    PartitionColumn,
     Relation,
     Scan,
     ScanColumn,
@@ -92,9 +93,12 @@ def _fingerprint(groups: Aggregation, phase: Phase) -> int:
 def _canonical_tokens(value: Any, numbers: dict[int, int]) -> Iterator[object]:
     """Flatten a plan value into tokens for hashing.
 
-    Columns are numbered in order of appearance, in place of ids and names.
+    Columns are numbered in order of appearance, in place of ids and names. The expression of a partition column stays
+    as it is, because its ids are those of the table, which may coincide with those of the plan.
     """
-    if isinstance(value, tuple):
+    if isinstance(value, PartitionColumn):
+        yield value
+    elif isinstance(value, tuple):
         yield len(value)
         for item in value:
             yield from _canonical_tokens(item, numbers)
