@@ -45,7 +45,7 @@ demo: $(DEMO_STAMP)  ## three nodes with live metrics, logs and traces, until Ct
 demo-check: $(DEMO_STAMP)  ## both tours, with every answer checked; prints N passed, N failed
 	@$(BIN)/python -m demo --check
 
-test: $(COMPILED)  ## the gate for every change: 18 to 24 minutes on two cores, in three processes (WORKERS=0: in one; ARGS="--share 2/4")
+test: $(COMPILED)  ## the gate for every change: 18 to 28 minutes on two cores, in three processes (WORKERS=0: in one; ARGS="--share 2/4")
 	@$(PYTEST) -n $(or $(WORKERS),3) $(ARGS)
 
 test-portable: $(COMPILED)  ## the tests with real processes, whose nodes use the forms of system calls that macOS needs
