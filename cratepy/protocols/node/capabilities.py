@@ -74,6 +74,8 @@ class Capability(IntEnum):
     LEVEL_14_FUNCTIONS = 14  # Has the built-in functions that are in none of the lists in ``functions/``.
     AUDIT_LOG = 15  # Records its part of the audit log, and keeps users from changing that table.
     EXACT_ROLLUPS = 15  # Analyzes the query of a rollup with ``has_exact_values`` like any other query.
+    REPOSITORY_IDENTITIES = 16  # Checks the identity of a repository, and keeps the record of its damaged files.
+    RETENTION_BY_SIZE = 16  # As master, drops or moves the oldest partitions of a table that exceeds its size.
 
 
 #: The protocol level of this node.

@@ -19,10 +19,11 @@ from cratepy.clock import Clock
 from cratepy.cluster.metadata.cold_moves import find_next_phase
 from cratepy.cluster.service import until_state
 from cratepy.errors import StoreUnavailable
-from cratepy.model.catalog.cold_tier import CACHE_SIZE, ColdRelease
+from cratepy.model.catalog.cold_tier import ColdRelease
 from cratepy.model.cluster.commands import AdvanceMoves
 from cratepy.model.cluster.state import ClusterState, TableState
 from cratepy.model.cluster.table_changes import TableFindings
+from cratepy.shards.cold.cache_maintenance import CacheMaintenance
 from cratepy.shards.cold.copy_checks import CopyChecks
 from cratepy.shards.cold.transfers import ShardTransfers
 from cratepy.shards.lifecycle.workers import Workers
@@ -45,16 +46,13 @@ class ColdService:
     ) -> None:
         self._cluster = cluster
         self._reader = store.cold
-        self._workers = workers
         self._repositories, self._cleaner = snapshots.repositories, snapshots.cleaner
         self._copies = CopyChecks(cluster=cluster, repositories=snapshots.repositories, clock=clock)
         self._transfers = ShardTransfers(
             cluster=cluster, store=store, workers=workers, snapshots=snapshots, copies=self._copies
         )
         self._moving = TableFindings(_is_moving)
-        self._cold_ids = TableFindings(_find_cold_id)
-        #: The ids and the size of the cache that it was last tidied for.
-        self._tidied: tuple[frozenset[str], int] | None = None
+        self._cache = CacheMaintenance(cluster=cluster, store=store, workers=workers)
         self._reader.read_range = self._read_range
         self._reader.while_waiting = workers.replace_waiting_thread
 
@@ -66,7 +64,7 @@ class ColdService:
             nursery.start_soon(tasks.repeat, Task.COLD_MOVES, self._advance_moves)
             nursery.start_soon(tasks.repeat, Task.COLD_RELEASES, self._release_files)
             nursery.start_soon(tasks.repeat, Task.COLD_COPY_CHECK, self._copies.check_due)
-            await tasks.repeat(Task.COLD_CACHE, self._tidy_cache)
+            await self._cache.run()
 
     def _read_range(self, repository: str, name: str, start: int, size: int) -> bytes:
         try:
@@ -114,24 +112,6 @@ class ColdService:
         await self._cleaner.clean(repository)
         await self._cluster.submit(AdvanceMoves(released=tuple(own)))
 
-    async def _tidy_cache(self) -> Pause:
-        state, cache = self._cluster.state, self._reader.cache
-        size = state.setting(CACHE_SIZE)
-        cache.configured_bytes = limits.COLD_CACHE_BYTES if size is None else max(int(size), 0)
-        wanted = frozenset(self._cold_ids.update(state.tables).values()), cache.configured_bytes
-        if state.version and wanted != self._tidied:
-            await self._workers.run_file_io(cache.keep_only, lambda: _list_cold_ids(self._cluster.state))
-            self._tidied = wanted
-        return until_state(self._cluster, other_than(state))
-
 
 def _is_moving(table: TableState) -> bool:
     return table.definition.cold is not None and table.definition.cold.phase != "cold"
-
-
-def _find_cold_id(table: TableState) -> str:
-    return "" if table.definition.cold is None else table.definition.cold.id
-
-
-def _list_cold_ids(state: ClusterState) -> set[str]:
-    return set(map(_find_cold_id, state.tables.values()))

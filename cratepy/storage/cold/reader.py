@@ -101,6 +101,8 @@ class ColdReader:
         #: The node replaces these two. The second is entered while a thread waits for a repository.
         self.read_range: ReadRange = _read_nothing
         self.while_waiting: Callable[[], AbstractContextManager[object]] = contextlib.nullcontext
+        #: Called, on any thread, with a file whose bytes from the repository have failed their checksum repeatedly.
+        self.on_damage: Callable[[ColdFile], None] = lambda _file: None
         self._has_threads = has_threads
         self._lock = threading.Lock()
         self._pools: dict[str, RequestPool] = {}
@@ -121,7 +123,7 @@ class ColdReader:
         self._announce_miss(wanted.file)
         future = self._request(wanted, () if self._get_pool(wanted.file).is_failing else list_ahead())
         if (data := self._wait(wanted.file, future).get(key)) is None:
-            raise self._unavailable(wanted.file, f"its bytes at {wanted.offset} do not match their checksum")
+            raise self._damaged(wanted.file, f"its bytes at {wanted.offset} do not match their checksum")
         return data
 
     def read_head(self, file: ColdFile, measure: Callable[[pa.Buffer], tuple[int, bool]]) -> pa.Buffer:
@@ -137,7 +139,7 @@ class ColdReader:
             if measure(data := pa.py_buffer(head[:size]))[1]:
                 self.cache.put(key, head[:size])
                 return data
-        raise self._unavailable(file, "its first bytes do not match their checksum")
+        raise self._damaged(file, "its first bytes do not match their checksum")
 
     def _read_cached(self, key: CacheKey, size: int, is_intact: Callable[[pa.Buffer], bool]) -> pa.Buffer | None:
         self._load_cache()
@@ -210,7 +212,7 @@ class ColdReader:
             try:
                 with self.cache.writing(file.cache_key, file.size) as temporary:
                     if not any(self._download(file, temporary) for _ in range(limits.COLD_READ_ATTEMPTS)):
-                        raise self._unavailable(file, "it does not match its checksum")
+                        raise self._damaged(file, "it does not match its checksum")
                     return use(temporary)
             except OSError as error:
                 raise self._unavailable(file, f"the cache on this node's disk cannot take it: {error}") from error
@@ -324,6 +326,10 @@ class ColdReader:
             return future.result()
         except CrateError as error:
             raise self._unavailable(file, error.message) from None
+
+    def _damaged(self, file: ColdFile, reason: str) -> ColdUnavailable:
+        self.on_damage(file)
+        return self._unavailable(file, reason)
 
     def _unavailable(self, file: ColdFile, reason: str) -> ColdUnavailable:
         self.counts.failures += 1
