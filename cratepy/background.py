@@ -98,7 +98,7 @@ class Task(Enum):
     SNAPSHOT_UPLOAD = "Uploads shards to repositories"
 
     # Cold partitions
-    COLD_CACHE = "Removes the partitions that are no longer cold from the cache on disk"
+    COLD_CACHE = "Keeps the cache on disk within its limits, and removes the partitions that are no longer cold"
     COLD_COPY_CHECK = "Checks that no copy of the cluster uses the same cold files"
     COLD_MOVES = "Advances the moves of partitions to their next phase"
     COLD_RELEASES = "Tells repositories which cold files are no longer used"

@@ -975,6 +975,10 @@ HANDOVER_DRAIN_S: Final = 0.5
 HANDOVER_POLL_S: Final = 0.002
 #: How often a node checks its disk usage, and how often it checks for shard copies that are no longer needed.
 DISK_WATCH_S: Final = 2.0
+#: Before a node reports a higher watermark, it waits this long for the cold caches of other processes to give their
+#: space back. It waits again while the free space grows, up to this many times.
+DISK_YIELD_WAIT_S: Final = 0.75
+DISK_YIELD_WAITS_MAX: Final = 10
 LEFTOVERS_WATCH_S: Final = 1.0
 #: The shortest pause between two checks whether a shard has lost its primary, so that this node searches its disk.
 FOUND_COPIES_WATCH_S: Final = 0.5
@@ -1395,6 +1399,15 @@ PUBLISHER_REQUEST_S: Final = 60.0
 #: The default of ``cluster.cold.cache_size``. The cache also takes at most one part in this many of its disk.
 COLD_CACHE_BYTES: Final = 10 * 1024 * MIB
 COLD_CACHE_DISK_PARTS: Final = 10
+#: How often the cache yields to the watermarks, and after how many such sweeps an unused entry counts as idle.
+COLD_SWEEP_S: Final = 0.5
+COLD_IDLE_SWEEPS: Final = 20
+#: The memory for ranges of cold files that the disk has no room for. It is also at most one part in this many of all.
+COLD_RANGES_MEMORY_BYTES_MAX: Final = 64 * MIB
+COLD_RANGES_MEMORY_PARTS: Final = 32
+#: Indexes that the disk has no room for take at most one part in this many of the memory, and this many descriptors.
+COLD_INDEXES_MEMORY_PARTS: Final = 4
+COLD_MEMORY_FILES_MAX: Final = 256
 #: The files in the cache of cold partitions. Each takes about 300 bytes of memory.
 COLD_CACHE_FILES_MAX: Final = 250_000
 #: A node's concurrent range requests to one repository, and the largest size of one that joins several chunks.
