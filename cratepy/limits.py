@@ -1808,6 +1808,10 @@ TRIM_INTERVAL_S: Final = 2.0
 TRIM_CHANGE_BYTES: Final = 96 * MIB
 #: How often a node sweeps its caches and returns free memory, whatever its load.
 SWEEP_INTERVAL_S: Final = 20.0
+#: How often a node drops what keeps deleted files mapped, if there are any.
+FILE_RELEASE_INTERVAL_S: Final = 5.0
+#: A deleted file that stays in use for this long starts a full garbage collection. None follows any sooner.
+FILE_CYCLE_CHECK_S: Final = 300.0
 #: The C library's allocator gets an arena for each thread that can compute, but at least this many.
 MALLOC_ARENAS_MIN: Final = 2
 #: A node with at most this much memory returns freed memory immediately, which slows large aggregations and joins.

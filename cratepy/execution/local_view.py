@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import field
+from functools import partial
 from typing import TYPE_CHECKING
 
 from cratepy.background import Task, TaskStatus
@@ -20,6 +21,7 @@ from cratepy.model.cluster.state import ClusterState, NodeInfo
 from cratepy.model.plan.plans import PreparePlan
 from cratepy.records import dataclass
 from cratepy.shards.replication.replicas import RecoveryProgress
+from cratepy.storage.io.tracked_files import DeletedFiles
 
 if TYPE_CHECKING:
     from cratepy.cluster.missing_nodes import MissingNode
@@ -184,6 +186,8 @@ class LocalView:
     audit_problems: Callable[[], Sequence[str]] = field(default_factory=lambda: tuple)
     #: The reader of cold partitions, for its counters and its cache.
     cold_reader: ColdReader | None = None
+    #: The files of shards that are deleted, but still open or mapped.
+    deleted_files: Callable[[], DeletedFiles] = field(default_factory=lambda: partial(DeletedFiles, (), 0))
     #: True if the statement queries no other node, so this node answers for the whole cluster.
     is_only_node_queried: bool = False
 

@@ -548,6 +548,7 @@ class ExecutionService:
             progress=self.progress,
             data_path=str(self._store.path),
             cold_reader=self._store.cold,
+            deleted_files=self._store.list_deleted_files,
             recoveries=self._shards.replicator.recoveries,
             build_problems=self._shards.build_problems.list_all,
             disk_problem=lambda: self._cluster.problem,

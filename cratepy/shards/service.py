@@ -9,6 +9,7 @@ from cratepy.cluster.service import ClusterService
 from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.shards.cold.cold_service import ColdService
 from cratepy.shards.lifecycle.build_problems import BuildProblems
+from cratepy.shards.lifecycle.file_release import FileReleaser
 from cratepy.shards.lifecycle.indexing import build_requested_indexes
 from cratepy.shards.lifecycle.lifecycle import ShardLifecycle
 from cratepy.shards.lifecycle.refresh import Refresher
@@ -71,6 +72,7 @@ class ShardServices:
             on_round=self.build_problems.update,
         )
         self._scrubber = Scrubber(tasks=cluster.tasks, store=store, clock=clock)
+        self._file_releaser = FileReleaser(tasks=cluster.tasks, store=store, clock=clock)
 
     def start(self, nursery: trio.Nursery) -> None:
         """Start the background tasks of all services in ``nursery``."""
@@ -82,4 +84,5 @@ class ShardServices:
         nursery.start_soon(self.mirrors.run)
         nursery.start_soon(self._refresher.run)
         nursery.start_soon(self._scrubber.run)
+        nursery.start_soon(self._file_releaser.run)
         nursery.start_soon(build_requested_indexes, self._tasks, self.store.column_indexes)

@@ -138,6 +138,13 @@ class Shard:
                     core.health.fail(error)
         core.release_caches(core.open_segments)
 
+    def release_segments(self) -> None:
+        """Let go of the segments of a closed copy, so that whatever still refers to the copy keeps no file mapped.
+
+        Running scans keep the segments that they have.
+        """
+        self._core.release_segments()
+
     def make_idle(self) -> bool:
         """Release the copy's files and memory until it is next used, and return True. Call on a worker thread.
 
@@ -486,6 +493,12 @@ class Shard:
             except FileNotFoundError as error:
                 if attempt + 1 == _STATE_ATTEMPTS or core.state.segments is segments:
                     raise core.health.fail_with(error) from error
+            finally:
+                # The search may have opened its view after a merge or the closing of the copy had removed the last.
+                if core.health.is_closed:
+                    core.text.close()
+                elif (current := core.open_segments) is not segments:
+                    core.text.forget(_list_numbers(segments) - _list_numbers(current))
         raise AssertionError("the last attempt returns or raises")
 
     def row_count(self) -> int:
@@ -534,6 +547,10 @@ class Shard:
         """
         self._core.raise_if_failed_or_closed()
         return self._core.change_tracker.pin(sources)
+
+    def release_expired_snapshots(self) -> None:
+        """Let go of the snapshots whose time is over. A copy that is not written has no refresh that would."""
+        self._core.change_tracker.release_expired_snapshots()
 
     def as_of(self, seq_no: int) -> Shard | None:
         """Return this copy with :meth:`scan`, :meth:`blocks` and :meth:`bounds` fixed to a pinned snapshot.
@@ -956,3 +973,7 @@ class Shard:
     def stats(self) -> ShardStats:
         """Return the current statistics. Also works on a failed or closed shard."""
         return shard_stats(self._core)
+
+
+def _list_numbers(segments: Sequence[LiveSegment]) -> set[int]:
+    return {live.segment.number for live in segments}

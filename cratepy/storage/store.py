@@ -24,6 +24,7 @@ from cratepy.storage.chunks.column_cache import ColumnCache
 from cratepy.storage.cold.cache import DiskCache
 from cratepy.storage.cold.reader import ColdReader
 from cratepy.storage.io.filesystem import FileSystem, RealFileSystem
+from cratepy.storage.io.tracked_files import DeletedFiles, TrackedFiles
 from cratepy.storage.manifest import Manifest
 from cratepy.storage.recovery import read_last_seq_no
 from cratepy.storage.replica.follower import PrimaryHistory
@@ -47,7 +48,7 @@ class ShardStore:
         self._path = path / _DIRECTORY
         self._memory_quota = None if memory_bytes is None else memory_bytes // 8
         self._clock = clock
-        self._files = RealFileSystem() if files is None else files
+        self._files = TrackedFiles(RealFileSystem() if files is None else files)
         self._cache = ColumnCache(self._cap_to_memory_quota(limits.COLUMN_CACHE_BYTES_MAX))
         #: Reads the files of cold partitions. On a simulated disk it uses no threads, whose order would vary.
         self.cold = ColdReader(DiskCache(self._files, path / _COLD_CACHE), has_threads=files is None)
@@ -64,6 +65,9 @@ class ShardStore:
         self._opening: dict[tuple[str, int], threading.Lock] = {}
         #: The copies whose files are being received, by table uuid, shard and directory name.
         self._incoming = weakref.WeakValueDictionary[tuple[str, int, str], IncomingCopy]()
+        #: The closed copies that something still refers to: those that were closed since the last call of
+        #: :meth:`release_deleted_files`, and those from before it.
+        self._closed, self._closed_earlier = weakref.WeakSet[Shard](), weakref.WeakSet[Shard]()
         #: The cached result of :meth:`shards`, reset when a copy is opened or closed.
         self._sorted: list[Shard] | None = None
         self._buffer_quota = 0
@@ -274,6 +278,8 @@ class ShardStore:
         if found is not None:
             self._update_activity((table_uuid, shard))
             found.close()
+            with self._lock:
+                self._closed.add(found)
 
     def remove_copy(self, table_uuid: str, shard: int, allocation_id: str) -> bool:
         """Close a copy and delete its directory, identified as in :meth:`copies_on_disk`.
@@ -374,6 +380,27 @@ class ShardStore:
     def on_commit(self, listener: Callable[[], None]) -> None:
         """Register a listener that is called on the committer's thread once after each group of ``done`` callbacks."""
         self._committer.listeners.append(listener)
+
+    @property
+    def has_deleted_files(self) -> bool:
+        """Return True if :meth:`list_deleted_files` would find any."""
+        return self._files.has_deleted
+
+    def release_deleted_files(self) -> None:
+        """Drop the references to replaced segments that do not belong to a reader. Call on a worker thread."""
+        with self._lock:
+            # A request that was under way when its copy was closed has until the next call to finish with it.
+            closed = list(self._closed_earlier)
+            self._closed_earlier, self._closed = self._closed, weakref.WeakSet()
+        for shard in closed:
+            shard.release_segments()
+        for shard in self.active_shards():
+            shard.release_expired_snapshots()
+        self._cache.drop_retired()
+
+    def list_deleted_files(self) -> DeletedFiles:
+        """Return the files of shard copies and of the cache on disk that are deleted, but still mapped or open."""
+        return self._files.list_deleted()
 
     @property
     def column_indexes(self) -> ColumnCache:

@@ -105,6 +105,7 @@ class FakeBlock:
 
 class FakeStore:
     path = Path("/")
+    has_deleted_files = False
 
     def __init__(self) -> None:
         self.opened: dict[tuple[str, int], FakeShard] = {}

@@ -142,7 +142,13 @@ def _file_systems(local: LocalView) -> dict[str, Any]:
             "bytes_written": counters.write_bytes,
         }
     disk = {"dev": device, "size": usage.total, "used": usage.used, "available": usage.free}
-    return {"total": total, "disks": [disk], "data": [{"dev": device, "path": local.data_path}]}
+    deleted = local.deleted_files()
+    return {
+        "total": total,
+        "disks": [disk],
+        "data": [{"dev": device, "path": local.data_path}],
+        "deleted_open": {"files": len(deleted.paths), "size": deleted.size_bytes},
+    }
 
 
 def _device(path: str) -> str:

@@ -248,6 +248,9 @@ class Metrics:
         disk = shutil.disk_usage(self._services.store.path.parent)
         yield "disk_free_bytes", "Free space on the data disk", disk.free
         yield "disk_total_bytes", "Used and free space on the data disk", disk.used + disk.free
+        deleted = self._services.store.list_deleted_files()
+        yield "deleted_open_files", "Deleted files that are still open or mapped", len(deleted.paths)
+        yield "deleted_open_bytes", "Disk space of the deleted files that are still open or mapped", deleted.size_bytes
 
 
 def _collect_client_memory(memory: ClientMemory) -> Iterator[Any]:

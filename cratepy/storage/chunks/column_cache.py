@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import functools
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from typing import Any, Final, Protocol
 
 import numpy as np
@@ -22,6 +22,16 @@ from cratepy.types.fixed_width import from_numpy, is_fixed_width, view_numbers
 
 #: The size of one string view. A string that does not fit inline adds its own bytes.
 VIEW_BYTES: Final = 16
+
+
+class SegmentKey:
+    """The first part of the keys of a segment's cache entries. Unlike a segment's number, it is never reused."""
+
+    __slots__ = ("is_retired",)
+
+    def __init__(self) -> None:
+        #: True once the segment's copy no longer has it open. Scans that began before may still add entries.
+        self.is_retired = False
 
 
 class ColumnCache:
@@ -79,6 +89,19 @@ class ColumnCache:
         with self._lock:
             self._scheduled_builds = {key: make for key, make in self._scheduled_builds.items() if not is_dead(key)}
         self._entries.remove_where(is_dead)
+
+    def retire(self, keys: Collection[object]) -> None:
+        """Remove the columns, indexes and unpacked chunks of the segments, stored or buffered, with these keys."""
+        for key in keys:
+            if isinstance(key, SegmentKey):
+                key.is_retired = True
+        for cache in (self, self.indexes, self.unpacked):
+            cache.drop(lambda key: key[0] in keys)
+
+    def drop_retired(self) -> None:
+        """Remove the entries that scans have added for segments after those were retired."""
+        for cache in (self, self.indexes, self.unpacked):
+            cache.drop(lambda key: isinstance(key[0], SegmentKey) and key[0].is_retired)
 
 
 class BlockStarts(Protocol):

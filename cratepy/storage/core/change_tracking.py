@@ -105,6 +105,12 @@ class ChangeTracker:
         """Stop keeping the segments of earlier snapshots."""
         self._pinned = ()
 
+    def release_expired_snapshots(self) -> None:
+        """Stop keeping the segments of the earlier snapshots that are no longer pinned."""
+        now = self._clock.monotonic()
+        with self.lock:
+            self._pinned = tuple(snapshot for snapshot in self._pinned if snapshot.pinned_until > now)
+
     def release_buffer(self, buffer: WriteBuffer, live_rows: np.ndarray, segment: Segment | None) -> None:
         """Let the pinned snapshots read the segment that was built from a buffer's ``live_rows``, to free its memory.
 

@@ -190,6 +190,16 @@ class ShardCore:
         self.health.on_change()
         self.release_caches(segments)
 
+    def release_segments(self) -> None:
+        """Replace the state of a closed copy with that of an idle one, which cannot be woken."""
+        assert self.health.is_closed
+        with self._wake_lock:
+            segments = self.open_segments
+            if not self.is_idle:
+                self.held = IdleState(tuple(describe_segment(live, is_committed=True) for live in segments))
+        self.change_tracker.release_snapshots()
+        self.release_caches(segments)
+
     def wake(self) -> ShardState:
         """Open and verify the segments if the copy is idle, as a restart would, and return the state.
 
@@ -302,8 +312,7 @@ class ShardCore:
 
     def evict_columns(self, keys: set[object]) -> None:
         """Evict the cached columns and column indexes of the segments with these keys."""
-        for cache in (self.cache, self.cache.indexes, self.cache.unpacked):
-            cache.drop(lambda key: key[0] in keys)
+        self.cache.retire(keys)
 
     def raise_if_unusable(self) -> None:
         """Raise ShardFailed or StaleRouting if the copy has failed, is closed or has truncated files.

@@ -38,7 +38,7 @@ from cratepy.decoders import make_msgpack_decoder
 from cratepy.errors import ShardFailed
 from cratepy.model.catalog.schema import NEWEST_SEGMENT_FORMAT, OLDEST_SEGMENT_FORMAT
 from cratepy.records import dataclass
-from cratepy.storage.chunks.column_cache import ColumnCache
+from cratepy.storage.chunks.column_cache import ColumnCache, SegmentKey
 from cratepy.storage.chunks.encoding import ColumnChunk
 from cratepy.storage.chunks.numeric_take import BlockPositions, NumberColumn
 from cratepy.storage.chunks.packed_numbers import decompress
@@ -164,6 +164,7 @@ class Segment:
         filters: pa.Buffer | None = None,
         cold: ColdColumns | None = None,
     ) -> None:
+        self.key = SegmentKey()
         self.entry = entry
         self.number = entry.number
         self._measured: tuple[SegmentEntry | None, int] = None, 0
@@ -178,8 +179,6 @@ class Segment:
         #: By source: each vector index file with its map or its cold index, and each opened local index with its map.
         self.vector_files: dict[str, tuple[FileEntry, pa.Buffer | MappedIndex[tuple[object, pa.Buffer]]]] = {}
         self.vector_indexes: dict[str, tuple[object, pa.Buffer]] = {}
-        #: The cache key of this segment. Unlike the segment number, it is never reused after a crash.
-        self.key = object()
         schema = pa.ipc.read_schema(pa.py_buffer(meta.schema))
         self._columns = StoredColumns(
             columns,
@@ -228,6 +227,7 @@ class Segment:
         self.key_search = None if recipe is None else KeySearch(self.blocks, self.runs, recipe, cache, self.key)
 
     def __del__(self) -> None:
+        self.key.is_retired = True  # Nobody has retired a segment that was never published.
         # The readers of derived columns refer to their block. That cycle would keep the file mapped, and so its space
         # on the disk in use, until a full garbage collection.
         for block in getattr(self, "blocks", ()):
