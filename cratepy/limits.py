@@ -1406,7 +1406,7 @@ COLD_IDLE_SWEEPS: Final = 20
 COLD_RANGES_MEMORY_BYTES_MAX: Final = 64 * MIB
 COLD_RANGES_MEMORY_PARTS: Final = 32
 #: Indexes that the disk has no room for take at most one part in this many of the memory, and this many descriptors.
-COLD_INDEXES_MEMORY_PARTS: Final = 4
+COLD_INDEXES_MEMORY_PARTS: Final = 8
 COLD_MEMORY_FILES_MAX: Final = 256
 #: The files in the cache of cold partitions. Each takes about 300 bytes of memory.
 COLD_CACHE_FILES_MAX: Final = 250_000

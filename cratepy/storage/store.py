@@ -51,7 +51,9 @@ class ShardStore:
         self._files = TrackedFiles(RealFileSystem() if files is None else files)
         self._cache = ColumnCache(self._cap_to_memory_quota(limits.COLUMN_CACHE_BYTES_MAX))
         #: Reads the files of cold partitions. On a simulated disk it uses no threads, whose order would vary.
-        self.cold = ColdReader(DiskCache(self._files, path / _COLD_CACHE), has_threads=files is None)
+        self.cold = ColdReader(
+            DiskCache(self._files, path / _COLD_CACHE, memory_bytes=memory_bytes), has_threads=files is None
+        )
         self._committer = Committer()
         self._shards: dict[tuple[str, int], Shard] = {}
         #: The copies that need attention. Periodic work looks only at these, however many idle copies there are.

@@ -172,18 +172,13 @@ def test_a_cache_that_is_too_small_only_costs_requests(cold: ColdShard, cache_by
     assert sum(path.stat().st_size for path in cold.cache_path.rglob("*") if path.is_file()) <= cache_bytes
 
 
-def test_the_cache_makes_room_before_it_writes(tmp_path: Path) -> None:
-    cache = DiskCache(RealFileSystem(), tmp_path)
-    cache.configured_bytes = limit = 4 * (block := 4096)
-    for number in range(4):
-        cache.put(("a", f"range-{number}"), bytes(block))
-    with cache.writing(("a", "index"), limit) as path:
-        path.write_bytes(bytes(limit))
-        cache.put(("a", "late"), bytes(block))
-        assert list((tmp_path / "a").iterdir()) == [path]
-    with cache.writing(("a", "huge"), limit + 1) as path:
-        path.write_bytes(bytes(limit + 1))
-    assert [path.name for path in (tmp_path / "a").iterdir()] == [f"index.{limit}"]
+def test_a_disk_above_its_watermarks_gets_no_file_and_a_scan_still_reads_ahead(cold: ColdShard) -> None:
+    copy = cold.open()
+    cold.reader.cache.list_watermarks = lambda disk_bytes: [disk_bytes]
+    assert scanned(copy, ["c1"]) == [row[1:2] for row in cold.rows]
+    assert cold.reader.counts.requests <= 3
+    assert (scanned(copy), copy.get(["7"], ["c1"])) == (cold.rows, [(7,)])
+    assert not cold.cache_path.exists()
 
 
 def test_concurrent_lookups_fetch_an_index_once_and_let_it_go_when_it_is_evicted(cold: ColdShard) -> None:
@@ -207,9 +202,28 @@ def test_a_search_survives_the_eviction_of_its_index(tmp_path: Path, cache_bytes
         query = match(" ".join(hashlib.sha256(row).hexdigest() for row in (b"5", b"7")))
         for _ in range(2):
             assert found(copy, query) == found(copy, query, limit=5) == ["7"]
-            assert bool(list(cold.directory.glob("view/*/*.idx"))) == bool(cache_bytes)
+            assert [path.is_symlink() for path in cold.directory.glob("view/*/*.idx")] == [not cache_bytes]
             cold.reader.cache.keep_only(tuple)
             assert not list(cold.directory.glob("view/*/*.idx"))
+
+
+def test_a_text_index_leaves_a_disk_that_fills_and_stays_in_memory_while_it_is_searched(tmp_path: Path) -> None:
+    with contextlib.closing(ColdShard(tmp_path, fulltext())) as cold:
+        copy, query = cold.open(), match(hashlib.sha256(b"7").hexdigest())
+        cache = cold.reader.cache
+        assert found(copy, query) == ["7"]
+        cache.list_watermarks = lambda disk_bytes: [disk_bytes]
+        cache.sweep()
+        assert not list(cold.directory.glob("view/*/*.idx"))
+        for _ in range(limits.COLD_IDLE_SWEEPS + 2):
+            assert found(copy, query) == ["7"]
+            cache.sweep()
+        assert sum(".idx" in name for name, _ in cold.store.ranges) == 2
+        assert not [path for path in cold.cache_path.rglob("*") if path.is_file()]
+        assert [path.is_symlink() for path in cold.directory.glob("view/*/*.idx")] == [True]
+        for _ in range(limits.COLD_IDLE_SWEEPS + 1):
+            cache.sweep()
+        assert (cache.memory_bytes, list(cold.directory.glob("view/*/*.idx"))) == (0, [])
 
 
 @pytest.mark.parametrize("fails", [False, True])
@@ -226,7 +240,7 @@ def test_a_thread_that_waits_for_another_to_open_a_file_fails_only_with_it(
     with ThreadPoolExecutor(1) as threads:
         others = []
 
-        def use_slowly(_path: Path) -> None:
+        def use_slowly(_copy: object) -> None:
             others.append(threads.submit(reader.map, file))
             assert is_waiting.wait(10)
             wait(others, 0.05)

@@ -7,6 +7,8 @@ the disk must also be low on free bytes, because a tenth of a large disk is plen
 
 from __future__ import annotations
 
+import math
+import sys
 from collections.abc import Iterator
 from typing import Final
 
@@ -24,27 +26,30 @@ LEVELS: Final = {
 
 
 def levels_reached(state: ClusterState, *, total: int, free: int) -> Iterator[str]:
-    """Yield the names of the watermarks that a disk exceeds, lowest first, or none if thresholds are disabled.
+    """Yield the names of the watermarks that a disk exceeds, lowest first, or none if thresholds are disabled."""
+    return (level for level, free_bytes in list_free_bytes(state, total).items() if free < free_bytes)
 
-    A watermark that is not configured counts only if both its default percentage is exceeded and the free bytes are
-    below its default minimum.
-    """
+
+def find_default_free_bytes(level: str, total: int) -> int:
+    """Return the bytes that a watermark keeps free if it is not configured: its percentage, up to its minimum."""
+    _, percent, free_bytes_min = LEVELS[level]
+    return min(to_free_bytes(f"{percent}%", total=total), free_bytes_min)
+
+
+def list_free_bytes(state: ClusterState, total: int) -> dict[str, int]:
+    """Return the free bytes below which a disk of this size exceeds each watermark that is in force."""
     if state.setting("cluster.routing.allocation.disk.threshold_enabled") is False:
-        return
-    for level, (name, percent, free_bytes_min) in LEVELS.items():
-        setting = state.setting(name)
-        is_reached = (
-            is_above(f"{percent}%", total=total, free=free) and free < free_bytes_min
-            if setting is None
-            else is_above(str(setting), total=total, free=free)
-        )
-        if is_reached:
-            yield level
+        return {}
+    found = {}
+    for level, (name, _, _) in LEVELS.items():
+        if (setting := state.setting(name)) is None:
+            found[level] = find_default_free_bytes(level, total)
+        else:
+            found[level] = to_free_bytes(str(setting), total=total)
+    return found
 
 
-def is_above(watermark: str, *, total: int, free: int) -> bool:
-    """Return True if a disk exceeds a watermark, given as a used fraction (``85%``, ``0.85``) or as free bytes
-    (``5gb``).
-    """
+def to_free_bytes(watermark: str, *, total: int) -> int:
+    """Return the bytes that a watermark keeps free. It is a used fraction (``85%``, ``0.85``) or a size (``5gb``)."""
     amount, is_percent = parse_share("watermark", watermark)
-    return 100 * (total - free) > amount * total if is_percent else free < amount
+    return total - int(amount * total // 100) if is_percent else math.ceil(min(amount, sys.maxsize))

@@ -92,7 +92,8 @@ _DECLARATIONS: Final = (
     ),
     _declare(
         "cluster.cold.cache_size", "size", "10gb",
-        "The disk space on each node for what it has read of cold partitions. It is at most a tenth of the disk.",
+        "The disk space on each node for what it has read of cold partitions. It is at most a tenth of the disk, "
+        "and at most half of the space that is left below the watermarks.",
     ),
     _declare(
         "cluster.cold.copy_check_interval", "time", "1m",

@@ -1,8 +1,13 @@
-"""Sets the size of the node's cache of cold files, and removes the files of partitions that are no longer cold."""
+"""Keeps the node's cache of cold files within its size and below the watermarks, and removes the files of partitions
+that are no longer cold.
+"""
 
 from __future__ import annotations
 
+import sys
 from typing import TYPE_CHECKING
+
+import trio
 
 from cratepy import limits
 from cratepy.background import Pause, Task
@@ -10,6 +15,7 @@ from cratepy.cluster.service import until_state
 from cratepy.model.catalog.cold_tier import CACHE_SIZE
 from cratepy.model.cluster.state import ClusterState, TableState
 from cratepy.model.cluster.table_changes import TableFindings
+from cratepy.model.cluster.watermarks import find_default_free_bytes, list_free_bytes
 from cratepy.shards.lifecycle.workers import Workers
 from cratepy.shards.snapshots.creation import other_than
 
@@ -26,22 +32,56 @@ class CacheMaintenance:
         self._reader = store.cold
         self._workers = workers
         self._cold_ids = TableFindings(_find_cold_id)
-        #: The ids and the size of the cache that it was last tidied for.
-        self._tidied: tuple[frozenset[str], int] | None = None
+        #: The ids of the cold files and the limits that the cache was last tidied for.
+        self._tidied: tuple[frozenset[str], int, tuple[int, ...]] | None = None
+        self._reader.cache.list_watermarks = self._list_watermarks
 
     async def run(self) -> None:
         """Maintain the cache until cancelled."""
-        await self._cluster.tasks.repeat(Task.COLD_CACHE, self._tidy_cache)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._cluster.tasks.repeat, Task.COLD_CACHE, self._tidy_cache)
+            await self._cluster.tasks.repeat(Task.COLD_CACHE, self._sweep_cache, subject="the disk")
+
+    def _list_watermarks(self, disk_bytes: int) -> tuple[int, ...]:
+        """Return what each watermark keeps free. Any thread may call this, so a new setting applies immediately.
+
+        A node that has not joined does not know the settings. It must not lose its cache to defaults that are not in
+        force, but it cannot join with a full disk, so it yields to the default of the flood stage alone.
+        """
+        state = self._cluster.state
+        if not state.version:
+            return (find_default_free_bytes("flood_stage", disk_bytes),)
+        return tuple(list_free_bytes(state, disk_bytes).values())
 
     async def _tidy_cache(self) -> Pause:
         state, cache = self._cluster.state, self._reader.cache
-        size = state.setting(CACHE_SIZE)
-        cache.configured_bytes = limits.COLD_CACHE_BYTES if size is None else max(int(size), 0)
-        wanted = frozenset(self._cold_ids.update(state.tables).values()), cache.configured_bytes
+        cache.configured_bytes = _read_cache_size(state)
+        cold_ids = frozenset(self._cold_ids.update(state.tables).values())
+        wanted = cold_ids, cache.configured_bytes, self._list_watermarks(cache.disk_bytes)
         if state.version and wanted != self._tidied:
             await self._workers.run_file_io(cache.keep_only, lambda: _list_cold_ids(self._cluster.state))
             self._tidied = wanted
         return until_state(self._cluster, other_than(state))
+
+    async def _sweep_cache(self) -> Pause:
+        """Give back the space that other files have come to need. Without cold partitions, there is none to give."""
+        cache = self._reader.cache
+        cache.configured_bytes = _read_cache_size(self._cluster.state)
+        await self._workers.run_file_io(cache.sweep)
+        if cache.file_bytes or cache.memory_bytes or self._has_cold_partitions(self._cluster.state):
+            return Pause(limits.COLD_SWEEP_S)
+        return until_state(self._cluster, self._has_cold_partitions)
+
+    def _has_cold_partitions(self, state: ClusterState) -> bool:
+        return bool(self._cold_ids.update(state.tables))
+
+
+def _read_cache_size(state: ClusterState) -> int:
+    """Return the configured size. It is unlimited until the node has joined, because it may be above the default."""
+    if not state.version:
+        return sys.maxsize
+    size = state.setting(CACHE_SIZE)
+    return limits.COLD_CACHE_BYTES if size is None else max(int(size), 0)
 
 
 def _find_cold_id(table: TableState) -> str:

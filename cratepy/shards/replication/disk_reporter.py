@@ -1,34 +1,39 @@
 """Reports to the master when this node's disk usage crosses a watermark.
 
-It polls the disk and submits ``DiskFilled`` when the level differs from the one in the cluster state.
+It polls the disk and submits ``DiskFilled`` when the level differs from the one in the cluster state. The
+caches of cold partitions give their space back first, so they never cause a block or a relocation.
 """
 
 from __future__ import annotations
 
 import logging
-import shutil
-from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
+
+import trio
 
 from cratepy import limits
 from cratepy.background import Task
 from cratepy.model.cluster.commands import DiskFilled
-from cratepy.model.cluster.watermarks import levels_reached
+from cratepy.model.cluster.watermarks import LEVELS, levels_reached
 from cratepy.shards.lifecycle.workers import Workers
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
+    from cratepy.storage.store import ShardStore
 
 logger = logging.getLogger(__name__)
+
+#: The levels of a disk, from the emptiest to the fullest.
+_ORDER: Final = ("", *LEVELS)
 
 
 class DiskReporter:
     """The background task that compares a data node's disk usage with the cluster's watermarks."""
 
-    def __init__(self, *, cluster: ClusterService, workers: Workers, path: Path) -> None:
+    def __init__(self, *, cluster: ClusterService, workers: Workers, store: ShardStore) -> None:
         self._cluster = cluster
         self._workers = workers
-        self._path = path
+        self._store = store
 
     async def run(self) -> None:
         """Poll the disk usage and report changes of the watermark level, until cancelled."""
@@ -39,9 +44,30 @@ class DiskReporter:
         me, state = self._cluster.node_id, self._cluster.state
         if me not in state.nodes or not state.nodes[me].is_data or not self._cluster.has_master:
             return
-        usage = await self._workers.run_file_io(shutil.disk_usage, self._path)
-        # Space reserved for root counts as neither used nor free, as in df's percentage.
-        level = ["", *levels_reached(state, total=usage.used + usage.free, free=usage.free)][-1]
-        if level != state.full_disks.get(me, ""):
+        level, free = await self._measure()
+        for _ in range(limits.DISK_YIELD_WAITS_MAX):
+            if _ORDER.index(level) <= _ORDER.index(self._get_reported_level()):
+                break
+            # Other processes on this disk may have caches too, and a large file frees its space with a delay.
+            await trio.sleep(limits.DISK_YIELD_WAIT_S)
+            free_before = free
+            level, free = await self._measure()
+            if free <= free_before:
+                break
+        if level != self._get_reported_level():
             logger.warning("the disk is %s", f"above the {level} watermark" if level else "below all watermarks again")
             await self._cluster.submit(DiskFilled(me, level))
+
+    def _get_reported_level(self) -> str:
+        return self._cluster.state.full_disks.get(self._cluster.node_id, "")
+
+    async def _measure(self) -> tuple[str, int]:
+        """Return the highest watermark that the disk exceeds, or "", and its free bytes."""
+        free, total = await self._workers.run_file_io(self._measure_after_trimming)
+        return ["", *levels_reached(self._cluster.state, total=total, free=free)][-1], free
+
+    def _measure_after_trimming(self) -> tuple[int, int]:
+        cache = self._store.cold.cache
+        cache.load()
+        cache.trim()
+        return cache.files.space(self._store.path)

@@ -128,7 +128,7 @@ class Replicator:
             nursery.start_soon(self._reports.run)
             nursery.start_soon(DelayedAllocator(cluster=self._cluster, clock=self._clock).run)
             nursery.start_soon(Balancer(cluster=self._cluster, workers=self._workers).run)
-            nursery.start_soon(DiskReporter(cluster=self._cluster, workers=self._workers, path=self._store.path).run)
+            nursery.start_soon(DiskReporter(cluster=self._cluster, workers=self._workers, store=self._store).run)
             nursery.start_soon(self._stale_copy_cleaner.run)
             nursery.start_soon(FoundCopyReporter(cluster=self._cluster, store=self._store, workers=self._workers).run)
             nursery.start_soon(tasks.run_every, Task.REPLICA_WATCH, limits.REPLICA_WATCH_S, self._check_slow_replicas)

@@ -89,7 +89,7 @@ class ReadAhead:
         first, cache = self._blocks.index(block), block[0].reader.cache
         count = len(self._blocks) if self._is_certain else _GROWTH ** self._misses[source]
         self._misses[source] += 1
-        found, left = list[Extent](), min(limits.COLD_READ_AHEAD_BYTES_MAX, cache.bytes_max // 4)
+        found, left = list[Extent](), cache.read_ahead_bytes_max
         for columns, index in self._blocks[first : first + count]:
             for extent in columns.list_extents(index, (source, *self._sources)):
                 if extent.cache_key not in cache:

@@ -26,8 +26,9 @@ import pyarrow as pa
 from cratepy import limits
 from cratepy.errors import ColdUnavailable, Condition, CrateError
 from cratepy.records import dataclass
-from cratepy.storage.cold.cache import CacheKey, DiskCache
+from cratepy.storage.cold.cache import CacheKey, DiskCache, Place
 from cratepy.storage.cold.request_pool import RequestPool
+from cratepy.storage.cold.whole_files import WholeFile
 from cratepy.storage.io.hashing import checksum_of
 from cratepy.work_budget import TOO_SLOW, spend_bytes
 
@@ -88,6 +89,10 @@ class Extent(NamedTuple):
         return folder, f"{name}-at-{self.offset}"
 
 
+class _Mismatch(Exception):
+    """A download does not match its checksum."""
+
+
 def _read_nothing(repository: str, _name: str, _start: int, _size: int) -> bytes:
     raise CrateError(f"this node cannot open repository [{repository}]")
 
@@ -143,6 +148,9 @@ class ColdReader:
 
     def _read_cached(self, key: CacheKey, size: int, is_intact: Callable[[pa.Buffer], bool]) -> pa.Buffer | None:
         self._load_cache()
+        if (kept := self.cache.find_in_memory(key)) is not None:
+            self._count_hit()
+            return pa.py_buffer(kept)
         if (path := self.cache.find(key)) is None:
             return None
         spend_bytes(_OPENING_COST_BYTES + size)
@@ -195,27 +203,45 @@ class ColdReader:
 
     def map(self, file: ColdFile) -> pa.Buffer:
         """Return a whole file as a memory map of its copy in the cache."""
-        return self.use_file(file, self.cache.files.map)
+        return self.use_file(file, lambda copy: copy.map())
 
-    def use_file(self, file: ColdFile, use: Callable[[Path], _T]) -> _T:
-        """Return what ``use`` makes of the path of a verified copy of a file. The path may be gone afterwards."""
+    def link(self, file: ColdFile, target: Path) -> object:
+        """Make a whole file available at a path of the operating system, for as long as the result is kept."""
+
+        def link_copy(copy: WholeFile) -> WholeFile:
+            target.unlink(missing_ok=True)  # An earlier copy may have been linked before the disk refused it.
+            copy.link(target)
+            return copy
+
+        return self.use_file(file, link_copy)
+
+    def use_file(self, file: ColdFile, use: Callable[[WholeFile], _T]) -> _T:
+        """Return what ``use`` makes of a verified copy of a file. The copy may be evicted afterwards."""
         spend_bytes(TOO_SLOW)
         self._load_cache()
         with self._using_alone(file):
-            if (path := self.cache.find(file.cache_key)) is not None:
+            if (copy := self.cache.find_whole(file.cache_key)) is not None:
                 with contextlib.suppress(OSError):
-                    if _has_checksum(self.cache.files.map(path), size=file.size, checksum=file.checksum):
+                    if _has_checksum(copy.map(), size=file.size, checksum=file.checksum):
                         self._count_hit()
-                        return use(path)
+                        return use(copy)
                 self.cache.discard(file.cache_key)
             self._announce_miss(file)
-            try:
-                with self.cache.writing(file.cache_key, file.size) as temporary:
-                    if not any(self._download(file, temporary) for _ in range(limits.COLD_READ_ATTEMPTS)):
-                        raise self._damaged(file, "it does not match its checksum")
-                    return use(temporary)
-            except OSError as error:
-                raise self._unavailable(file, f"the cache on this node's disk cannot take it: {error}") from error
+            refusal = ""
+            for place in self.cache.list_places(file.size):
+                try:
+                    return self._use_download(file, place, use)
+                except OSError as error:
+                    refusal = error.strerror or str(error)
+            raise self._unavailable(file, f"this node cannot keep it: {refusal}")
+
+    def _use_download(self, file: ColdFile, place: Place, use: Callable[[WholeFile], _T]) -> _T:
+        """Fetch a file into a place of the cache, and use it before anything can evict it. Raises OSError."""
+        for _ in range(limits.COLD_READ_ATTEMPTS):
+            with contextlib.suppress(_Mismatch), place(file.cache_key, file.size) as new:
+                self._download(file, new.write)
+                return use(new.copy)
+        raise self._damaged(file, "it does not match its checksum")
 
     @contextlib.contextmanager
     def _using_alone(self, file: ColdFile) -> Iterator[None]:
@@ -240,18 +266,20 @@ class ColdReader:
             self._opening.pop(file.cache_key, None)
             own.set_result(failure)
 
-    def _download(self, file: ColdFile, target: Path) -> bool:
-        """Fetch a file with several requests at a time, write it, and return True if it is intact."""
-        step, checksum = limits.COLD_REQUEST_BYTES_MAX, 0
+    def _download(self, file: ColdFile, write: Callable[[bytes], object]) -> None:
+        """Fetch a file with several requests at a time, and write it. Raise _Mismatch unless it is intact."""
+        step, size, checksum = limits.COLD_REQUEST_BYTES_MAX, 0, 0
         starts, running = deque(range(0, file.size, step)), deque[Future[bytes]]()
-        with contextlib.closing(self.cache.files.create(target)) as written:
-            while starts or running:
-                while starts and len(running) * step < limits.COLD_READ_AHEAD_BYTES_MAX:
-                    start = starts.popleft()
-                    running.append(self._request_piece(file, start, min(step, file.size - start)))
-                written.write(piece := self._wait(file, running.popleft()))
-                checksum = google_crc32c.extend(checksum, piece)
-        return (self.cache.files.size(target), checksum) == (file.size, file.checksum)
+        while starts or running:
+            while starts and len(running) * step < limits.COLD_READ_AHEAD_BYTES_MAX:
+                start = starts.popleft()
+                running.append(self._request_piece(file, start, min(step, file.size - start)))
+            piece = self._wait(file, running.popleft())
+            write(piece)
+            size += len(piece)
+            checksum = google_crc32c.extend(checksum, piece)
+        if (size, checksum) != (file.size, file.checksum):
+            raise _Mismatch
 
     def _request_piece(self, file: ColdFile, start: int, size: int) -> Future[bytes]:
         self._count_request(size)

@@ -205,6 +205,7 @@ class ShardText:
         if usual is None:
             return None
         self.searched = next(_searches)
+        self._maker.touch()
         return ShortSearch(*usual, segments, request, layout, cost, damaged)
 
     def estimate_hits(self, segments: tuple[LiveSegment, ...], query: TextQuery, layout: Layout) -> int:
@@ -229,6 +230,7 @@ class ShardText:
         Creating a view may close those of the least recently searched shards.
         """
         self.searched = next(_searches)
+        self._maker.touch()
         view = self._view
         if view is not None and view.segments is segments:
             return view

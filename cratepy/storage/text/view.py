@@ -21,7 +21,6 @@ import itertools
 import os
 import shutil
 from collections.abc import Callable, Sequence
-from functools import partial
 from pathlib import Path
 from typing import Any, Final
 from weakref import WeakMethod
@@ -33,6 +32,7 @@ from cratepy import limits
 from cratepy.caches import Cache, CacheName
 from cratepy.functions.analysis.index_analyzers import get_analyzer
 from cratepy.records import dataclass
+from cratepy.storage.cold.cache import CacheKey
 from cratepy.storage.io.filesystem import FileSystem
 from cratepy.storage.segment.cold_segments import ColdSegments
 from cratepy.storage.segment.segment import LiveSegment, Segment, segment_name
@@ -104,6 +104,8 @@ class ViewMaker:
         self.cold: tuple[ColdSegments, WeakMethod[Callable[[], None]]] | None = None
         #: The reason why the last call fell back to per-segment searchers, or None.
         self.view_failure: str | None = None
+        #: The cache's keys of the cold files that were linked since the last :meth:`close`.
+        self._cold_keys: tuple[CacheKey, ...] = ()
 
     def make(self, segments: tuple[LiveSegment, ...]) -> TextView:
         """Open the segments' text indexes for searching, with a single searcher if possible.
@@ -136,8 +138,15 @@ class ViewMaker:
         for number in numbers:
             self._checked.pop(number, None)
 
+    def touch(self) -> None:
+        """Tell the cache that the view's cold files are in use, so that it keeps them. Any thread may call this."""
+        if (cold := self.cold) is not None:
+            for key in self._cold_keys:
+                cold[0].reader.cache.touch(key)
+
     def close(self) -> None:
         """Release the combined tantivy index and delete its directory of links. The maker remains usable."""
+        self._cold_keys = ()
         if self._view_directory is not None:
             self._view_directory.close()
             self._view_directory = None
@@ -164,16 +173,18 @@ class ViewMaker:
             self._checked[segment.number] = meta
         return meta
 
-    def _link(self, segment: Segment, name: str, target: Path) -> None:
-        """Make a file of a segment available at the operating system's path ``target``."""
+    def _link(self, segment: Segment, name: str, target: Path) -> object:
+        """Make a file of a segment available at the operating system's path ``target``, while the result is kept."""
         if segment.cold is None or self.cold is None:
             link_or_copy(self._files, self._directory / segment_name(segment.number) / name, target)
-            return
+            return None
         files, reference = self.cold
         file = files.find_file(segment.entry, name)
-        files.reader.use_file(file, partial(link_or_copy, self._files, target=target))
+        linked = files.reader.link(file, target)
+        self._cold_keys += (file.cache_key,)
         if (on_evicted := reference()) is not None:
             files.reader.cache.watch(file.cache_key, on_evicted)
+        return linked
 
     def _open_combined(self, segments: Sequence[LiveSegment], metas: dict[int, TextMeta]) -> SearchableGroup:
         """Open all indexed segments with a single searcher that skips deleted rows."""
@@ -260,10 +271,12 @@ class _ViewDirectory:
     """The directory of a view and the tantivy index opened on it."""
 
     def __init__(
-        self, files: FileSystem, directory: Path, widest: TextMeta, link: Callable[[Segment, str, Path], None]
+        self, files: FileSystem, directory: Path, widest: TextMeta, link: Callable[[Segment, str, Path], object]
     ) -> None:
         self.fields = widest.fields
         self._link = link
+        #: What keeps the links to cold files valid.
+        self._link_targets: list[object] = []
         self._directory = directory
         self._widest = widest
         self._path = view_directory(files, directory)
@@ -303,7 +316,9 @@ class _ViewDirectory:
             one = ViewSegment(segment.number, segment.rows, live.deleted, 0)
             if segment.number not in self._linked:
                 for extension in EXTENSIONS:
-                    self._link(segment, f"{PREFIX}{extension}", self._path / f"{one.stem}.{extension}")
+                    kept = self._link(segment, f"{PREFIX}{extension}", self._path / f"{one.stem}.{extension}")
+                    if kept is not None:
+                        self._link_targets.append(kept)
             generation, opstamp = self._linked.get(segment.number, (-1, 0))
             if live.deletes is not None and live.deleted and generation != live.generation:
                 # Never reuse a file name, because tantivy caches memory maps by path.
@@ -342,6 +357,7 @@ class _ViewDirectory:
         """Release the index and delete the view's directory, and its parent if that is then empty."""
         self._index = None
         shutil.rmtree(self._path, ignore_errors=True)
+        self._link_targets.clear()
         parent = self._path.parent
         if parent.is_dir() and not any(parent.iterdir()):
             parent.rmdir()

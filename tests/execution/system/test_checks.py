@@ -13,7 +13,7 @@ from cratepy.execution.system.checks import cluster_checks, node_checks, redunda
 from cratepy.model.cluster.commands import CreatePartitions, CreateTable, NewPartition, SetClusterSettings
 from cratepy.model.cluster.state import ClusterState, Coordination, ShardCopy, ShardRouting, TableState
 from cratepy.model.cluster.table_health import tolerated_node_failures
-from cratepy.model.cluster.watermarks import is_above
+from cratepy.model.cluster.watermarks import to_free_bytes
 from tests.cluster.states import THREE, created, definition, node, with_nodes
 
 replace = msgspec.structs.replace
@@ -128,7 +128,7 @@ def test_watermark_checks_follow_the_cluster_settings() -> None:
     ],
 )
 def test_a_watermark_is_a_used_fraction_or_free_bytes(watermark: str, free: int, is_over: bool) -> None:
-    assert is_above(watermark, total=100, free=free) is is_over
+    assert (free < to_free_bytes(watermark, total=100)) is is_over
 
 
 def test_a_node_near_its_shard_limit_is_reported() -> None:
