@@ -157,14 +157,14 @@ def with_remaining_scans(relation: Relation, inputs: Sequence[FragmentInput]) ->
     """
     if all(given.remaining_scan is None for given in inputs):
         return relation
-    rests = (given.remaining_scan for given in inputs)
+    return _replace_leaves(relation, iter(inputs))
 
-    def replace_leaves(operator: Relation) -> Relation:
-        if isinstance(operator, Scan | SystemScan | ExchangeInput):
-            return next(rests) or operator
-        return with_children(operator, [replace_leaves(child) for child in children(operator)])
 
-    return replace_leaves(relation)
+def _replace_leaves(operator: Relation, inputs: Iterator[FragmentInput]) -> Relation:
+    # As a nested function, this would refer to itself, and keep the inputs' files mapped until a garbage collection.
+    if isinstance(operator, Scan | SystemScan | ExchangeInput):
+        return next(inputs).remaining_scan or operator
+    return with_children(operator, [_replace_leaves(child, inputs) for child in children(operator)])
 
 
 def unread_bytes(given: EngineInput) -> int:
