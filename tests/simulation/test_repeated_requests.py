@@ -14,6 +14,7 @@ import trio
 from cratepy import limits
 from tests import effort
 from tests.simulation.database.cluster import Cluster
+from tests.simulation.database.disks import Disks
 from tests.simulation.database.layouts import DAY_MS
 from tests.simulation.nodes import faults
 from tests.simulation.nodes.node import ConnectionLost
@@ -43,7 +44,7 @@ async def count_lines(cluster: Cluster, table: str = "otel.logs") -> dict[str, i
 
 def run(script: Callable[[Cluster], Awaitable[None]], *, nodes: int = 1, seed: int = 1) -> None:
     async def start_and_run(world: World) -> None:
-        await (cluster := Cluster(world)).start()
+        await (cluster := Cluster(world, Disks())).start()
         await cluster.sql("SET GLOBAL ingest.number_of_shards = 2, ingest.partition_interval = day")
         await script(cluster)
 

@@ -7,8 +7,8 @@ from typing import Any, Final
 
 import trio
 
-from cratepy.model.cluster.commands import DiskFilled
 from cratepy.model.cluster.state import ClusterState
+from tests.simulation.database.disks import Disks
 from tests.simulation.database.model import SUPERUSER
 from tests.simulation.nodes.ledger import Violation
 from tests.simulation.nodes.protocol_clients import HttpClient, PostgresClient
@@ -23,11 +23,9 @@ _POLL_S: Final = 0.05
 class Cluster:
     """The nodes of one history. Every request goes to a node that the seed chooses."""
 
-    def __init__(self, world: World) -> None:
-        self.world = world
+    def __init__(self, world: World, disks: Disks) -> None:
+        self.world, self.disks = world, disks
         self.chance = world.chance.stream("clients")
-        #: The watermark that all disks exceed, or "".
-        self.disk_level = ""
         self._idle: dict[tuple[str, str], HttpClient] = {}
 
     @property
@@ -44,14 +42,16 @@ class Cluster:
         for name in self.world.names:
             self.world.start(name)
         await self.wait_until(self._has_formed, "the nodes form no cluster")
-        await self.report_disks()
+        await self.wait_for_disk_reports()
         await self.wait_until_settled()
 
-    async def report_disks(self) -> None:
-        """Report the level of every disk to the master, as each node's watcher of a real disk does."""
-        for process in self.processes:
-            if self.state.full_disks.get(process.cluster.node_id, "") != self.disk_level:
-                await process.cluster.submit(DiskFilled(process.cluster.node_id, self.disk_level))
+    async def wait_for_disk_reports(self) -> None:
+        """Wait until every node has reported the level that its disk has."""
+
+        def has_reported(process: ServingProcess) -> bool:
+            return self.state.full_disks.get(process.cluster.node_id, "") == self.disks.level
+
+        await self.wait_until(lambda: all(map(has_reported, self.processes)), "a node does not report its disk")
 
     async def wait_until(self, condition: Callable[[], object], otherwise: str) -> None:
         with trio.move_on_after(_WAIT_S):

@@ -19,9 +19,10 @@ import trio
 import cratepy
 from cratepy import limits
 from cratepy.errors import first_cause
-from tests.simulation.database import checks
+from tests.simulation.database import checks, leftovers
 from tests.simulation.database.choices import Choices
 from tests.simulation.database.cluster import Cluster
+from tests.simulation.database.disks import Disks
 from tests.simulation.database.generator import Generator, Setup
 from tests.simulation.database.model import Database
 from tests.simulation.database.pairs import Touch, find_touch
@@ -31,13 +32,14 @@ from tests.simulation.database.steps.step import Inapplicable, MustRefuse, Step
 from tests.simulation.nodes.ledger import Violation
 from tests.simulation.nodes.node import IS_ALIVE, PROCESS
 from tests.simulation.nodes.protocol_clients import Refused
-from tests.simulation.nodes.serving import ServingProcess
 from tests.simulation.nodes.world import World
 
 #: In simulated seconds.
 _STEP_S_MAX: Final = 600.0
 #: On a slow network, the nodes' periodic tasks would take most of the processor time.
 _NETWORK_DELAY_S: Final = (0.0002, 0.005)
+#: The nodes watch their disks more often than real ones, so that shards are not idle by the time that one is full.
+_DISK_WATCH_S: Final = 0.5
 _SMALL_BUFFERS: Final = {"REFRESHED_BUFFER_ROWS_MAX": 0, "MERGE_SEGMENTS": 2}
 #: The packages whose modules nodes import on first use, and that have threads or locks.
 _LAZY_PACKAGES: Final = ("execution", "storage", "shards", "protocols")
@@ -85,9 +87,10 @@ class _Run:
         self._history = History(setup)
         self._choices = choices
         self._database = Database(nodes=setup.nodes)
-        self._world = World(setup.seed, nodes=setup.nodes, story_length=100_000, make_process=ServingProcess)
+        disks = Disks()
+        self._world = World(setup.seed, nodes=setup.nodes, story_length=100_000, make_process=disks.make_process)
         self._world.network.delay_s = _NETWORK_DELAY_S
-        self._cluster = Cluster(self._world)
+        self._cluster = Cluster(self._world, disks)
 
     def run(self, steps: Iterable[Step], *, logs: bool) -> History:
         _import_product()
@@ -104,6 +107,7 @@ class _Run:
         return history
 
     async def _run_steps(self, steps: Iterable[Step]) -> None:
+        limits.DISK_WATCH_S = _DISK_WATCH_S  # type: ignore[misc]  # The world has patched it, and restores it.
         await self._cluster.start()
         shards = min(2, self._database.nodes)
         await self._cluster.sql(
@@ -113,7 +117,7 @@ class _Run:
             await self._take(step, is_closing=False)
         for step in self._list_closing_steps():
             await self._take(step, is_closing=True)
-        await cold.check_for_orphans(self._cluster, self._database)
+        await leftovers.check_for_leftovers(self._cluster, self._database)
 
     def _list_closing_steps(self) -> Iterator[Step]:
         """Yield the steps that expose what the checks could not see: locked rollups, stale rows and the buffers."""
@@ -173,6 +177,7 @@ class _Run:
                 await checks.check_table(cluster, database, name)
         if table in database.tables and columns:
             await checks.check_filter(cluster, database, table, columns[0])
+        cluster.disks.check_caches(self._world)
 
 
 @functools.cache

@@ -65,4 +65,4 @@ def test_a_faulty_store_changes_no_answer_and_keeps_no_orphan(fault: str, share:
 @pytest.mark.long
 def test_the_check_finds_orphans() -> None:
     with mock.patch.object(cold_files, "release"):
-        assert "cold files stay" in replay(Setup(1), [*OPENING, MOVES[0]]).signature
+        assert "objects stay" in replay(Setup(1), [*OPENING, MOVES[0]]).signature

@@ -15,7 +15,6 @@ import trio
 from cratepy import limits
 from cratepy.errors import first_cause
 from cratepy.model.cluster.state import ClusterState
-from tests.crash.disk import DIRECTORY
 from tests.simulation.database import checks
 from tests.simulation.database.choices import Choices
 from tests.simulation.database.cluster import Cluster
@@ -36,9 +35,9 @@ from tests.simulation.database.steps import (
     writes,
 )
 from tests.simulation.database.steps.step import Step, require, require_table
-from tests.simulation.database.store_faults import COLD_FOLDERS, STORE_FAULTS, intercepting, make_fault
+from tests.simulation.database.store_faults import STORE_FAULTS, intercepting, make_fault
 from tests.simulation.nodes.ledger import Violation
-from tests.simulation.nodes.node import HOME, ConnectionLost
+from tests.simulation.nodes.node import ConnectionLost
 from tests.simulation.nodes.protocol_clients import Refused
 
 _DELAYS_MS: Final = (0, 2, 5, 10, 20, 30, 40, 60, 80, 120, 200)
@@ -48,8 +47,6 @@ MOVE_STEPS_MAX: Final = 64
 KILLED_AFTER_MOVE: Final = "the move has ended before the kill"
 #: The simulated time for which the store still fails after the statements, and for a failure to reach the master.
 _FAULT_S: Final = 1.0
-#: A killed node may leave a claim in the repository, which holds up the cleanup until it expires.
-_CLEANUP_S: Final = 2 * limits.REPOSITORY_CLAIM_S
 
 
 async def _move(cluster: Cluster, table: str, start_ms: int, target: str) -> None:
@@ -247,7 +244,7 @@ class WriteDuringMove(overlaps.Overlap):
 #: The steps that work on cold partitions.
 _LEAVE_COLD: Final = (
     *(MoveToRepository, KillDuringMove, _DisturbedMove),
-    *(faults.Restart, deletes.DeleteDay, dumps.Dump, tables.DropTable),
+    *(faults.Restart, faults.NearlyFillDisks, deletes.DeleteDay, dumps.Dump, tables.DropTable),
     *(columns.AddColumn, columns.DropColumn, columns.RenameColumn, columns.AddKey, tables.CreateTable),
     *(maintenance.Refresh, maintenance.Flush, maintenance.Optimize, maintenance.Idle, maintenance.SetSortKey),
     *(retention.SetRetention, retention.PassDays, retention.Expire),
@@ -293,29 +290,6 @@ async def _wait_for_releases(cluster: Cluster) -> None:
                 waiting.deadline = trio.current_time() + checks_s
             await trio.sleep(0.1)
     await cluster.wait_until(is_done, "cold files are never released")
-
-
-async def check_for_orphans(cluster: Cluster, database: Database) -> None:
-    """Drop all snapshots and tables, and check that no file of a cold partition stays in the repository."""
-    if not _list_cold_objects(cluster):
-        return
-    for name in database.snapshots:
-        await cluster.sql(f"DROP SNAPSHOT backups.{name}")
-    for name in reversed(database.rollups):
-        await cluster.sql(f"DROP MATERIALIZED VIEW IF EXISTS {name} CASCADE")
-    for name in database.tables:
-        await cluster.sql(f"DROP TABLE {name} CASCADE")
-    with trio.move_on_after(_CLEANUP_S):
-        while _list_cold_objects(cluster):  # noqa: ASYNC110 - the disk announces nothing
-            await trio.sleep(0.1)
-        return
-    raise Violation(f"cold files stay without their partition: {_list_cold_objects(cluster)}")
-
-
-def _list_cold_objects(cluster: Cluster) -> list[str]:
-    folders = tuple(f"{HOME}/repositories/backups/{folder}/" for folder in COLD_FOLDERS)
-    names = cluster.world.shared_disk._names
-    return [path for path, inode in names.items() if inode != DIRECTORY and path.startswith(folders)]
 
 
 def _has_cold_partitions(cluster: Cluster) -> bool:

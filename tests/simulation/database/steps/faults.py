@@ -3,12 +3,18 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import ClassVar
+from typing import ClassVar, Final
 
+import trio
+
+from cratepy import limits
 from tests.simulation.database.choices import Choices
 from tests.simulation.database.cluster import Cluster
+from tests.simulation.database.disks import BLOCK_BYTES, DISK_BYTES
 from tests.simulation.database.model import Database
 from tests.simulation.database.steps.step import Step, require
+
+_WATERMARK: Final = "cluster.routing.allocation.disk.watermark"
 
 
 class FillDisks(Step):
@@ -24,8 +30,8 @@ class FillDisks(Step):
         database.is_disk_full = bool(self.level)
 
     async def run(self, cluster: Cluster, database: Database) -> None:
-        cluster.disk_level = self.level
-        await cluster.report_disks()
+        cluster.disks.is_full = bool(self.level)
+        await cluster.wait_for_disk_reports()
 
 
 class FreeDisks(FillDisks):
@@ -33,6 +39,43 @@ class FreeDisks(FillDisks):
 
     weight = 10.0
     level = ""
+
+
+@dataclass(frozen=True)
+class NearlyFillDisks(Step):
+    """Leaves only so many blocks below the watermarks for the rest of the history. No write may be blocked by that.
+
+    The watermarks are a block apart, so that the small caches of a history can take a disk above all three.
+    """
+
+    blocks: int
+    #: Whether the watermarks move towards the free space. Otherwise other files take the space.
+    is_setting: bool = False
+    #: Whether all nodes turn out to be on one disk.
+    is_shared: bool = False
+
+    weight = 3.0
+
+    @classmethod
+    def draw(cls, choices: Choices) -> Step:
+        is_shared = choices.database.nodes > 1 and choices.happens(0.7)
+        return cls(choices.pick((0, 0, 2, 5, 12, 40)), choices.happens(0.5), is_shared)
+
+    def apply(self, database: Database) -> None:
+        require(database.tables and not database.is_disk_full)
+
+    async def run(self, cluster: Cluster, database: Database) -> None:
+        disks, spare_bytes = cluster.disks, self.blocks * BLOCK_BYTES
+        disks.free_bytes, disks.is_shared = DISK_BYTES, self.is_shared
+        disks.low_bytes = DISK_BYTES - spare_bytes if self.is_setting else DISK_BYTES // 8
+        settings = (
+            f"{_WATERMARK}.{level} = '{disks.low_bytes - number * BLOCK_BYTES}b'"
+            for number, level in enumerate(("low", "high", "flood_stage"))
+        )
+        await cluster.sql(f"SET GLOBAL PERSISTENT {', '.join(settings)}")
+        await cluster.wait_until_settled()
+        disks.free_bytes = disks.low_bytes + spare_bytes
+        await trio.sleep(2 * limits.COLD_SWEEP_S)
 
 
 @dataclass(frozen=True)

@@ -61,7 +61,7 @@ SUBJECTS: Final[dict[str, tuple[type[Step], ...]]] = {
     ),
     "dumps": (dumps.Dump, overlaps.ExpireDuringDump),
     "users": (users.CreateUser, users.DropUser, users.Grant, users.Revoke, users.Deny),
-    "disks": (faults.FillDisks, faults.FreeDisks),
+    "disks": (faults.FillDisks, faults.FreeDisks, faults.NearlyFillDisks),
     "restarts": (faults.Restart, faults.Kill, faults.CutPower),
     "overlaps": (overlaps.KillDuring, overlaps.WriteDuring, overlaps.WorkDuringExpiry),
 }
