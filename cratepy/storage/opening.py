@@ -65,7 +65,6 @@ def open_copy(
         if cold_reader is None or tier is None or tier.id != manifest.cold_id:
             raise ShardFailed(f"{directory} is the copy of a cold partition, and the table does not have its files")
         core.cold = ColdSegments(cold_reader, manifest, tier.repository, data_names(manifest))
-        core.text.read_from(core.cold)
     elif not core.counters.was_created:
         # A killed process may have left unsynced names. Sync them, so that the removals below are final.
         files.sync_directory(directory)
@@ -81,7 +80,7 @@ def open_copy(
         read_tombstones(files, directory, manifest.tombstones), known_from=manifest.deletes_known_from
     )
     core.update_tombstone_retention()
-    segments = () if manifest.cold_id else recovery.open_segments(files, directory, manifest, core.cache)
+    segments = () if manifest.cold_id else recovery.open_segments(core.source, manifest, core.cache)
     core.state = ShardState(WriteBuffer(), None, segments)
     rows = sum(entry.rows - entry.deleted for entry in manifest.segments)
     core.change_tracker = ChangeTracker(core.clock, manifest.max_seq_no, rows)

@@ -24,6 +24,7 @@ from cratepy.storage.io.filesystem import FileSystem
 from cratepy.storage.manifest import Manifest
 from cratepy.storage.segment import segment as segments
 from cratepy.storage.segment.segment import LiveSegment
+from cratepy.storage.segment.sources import SegmentSource
 from cratepy.storage.translog import translog_file as translogs
 from cratepy.storage.translog.records import (
     decode_record,
@@ -125,15 +126,13 @@ def _read_creation_record(files: FileSystem, directory: Path) -> Manifest | None
     raise ShardFailed(f"{path} is damaged: its first record is not there, and there is no manifest")
 
 
-def open_segments(
-    files: FileSystem, directory: Path, manifest: Manifest, cache: ColumnCache
-) -> tuple[LiveSegment, ...]:
+def open_segments(source: SegmentSource, manifest: Manifest, cache: ColumnCache) -> tuple[LiveSegment, ...]:
     """Open the segments that the manifest lists, each with its deleted rows."""
     opened = []
     for entry in manifest.segments:
-        deletes = segments.read_deletes(files, directory, entry)
+        segment = segments.open_segment(source, entry, cache)
         generation = 0 if entry.deletes is None else deletes_generation(entry.deletes.name)
-        opened.append(LiveSegment(segments.open_segment(files, directory, entry, cache), deletes, generation))
+        opened.append(LiveSegment(segment, segments.read_deletes(source, entry), generation))
     return tuple(opened)
 
 

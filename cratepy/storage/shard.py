@@ -954,8 +954,8 @@ class Shard:
         core = self._core
         with core.maintenance_lock:
             core.raise_if_unusable()
-            for entry in core.manifest.segments if core.cold is None else ():
-                verify_segment(core.files, core.directory, entry)
+            for entry in core.manifest.segments:
+                verify_segment(core.source, entry)
             read_tombstones(core.files, core.directory, core.manifest.tombstones)
 
     def scrub(self, *, pause: Pause = no_pause) -> int:

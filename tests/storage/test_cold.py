@@ -352,6 +352,16 @@ def test_reading_the_files_of_a_deleted_copy_is_no_fault(tmp_path: Path) -> None
         list(local.replication.file_chunks(file.name, 2**20))
 
 
+def test_segments_that_were_opened_cold_need_no_repository_after_a_download(cold: ColdShard) -> None:
+    copy = cold.open()
+    blocks, (segment,) = copy.blocks(), copy.segments()
+    copy.download(cold.read_file)
+    cold.store.is_refusing = True
+    assert sum(block.batch(["c1", "c2"]).num_rows for block in blocks) == len(cold.rows)
+    assert segment.id_file is not None
+    assert not segment.id_file.find(0)
+
+
 def test_a_download_that_cannot_fit_does_not_fill_the_disk(cold: ColdShard, monkeypatch: pytest.MonkeyPatch) -> None:
     copy, size = cold.open(), sum(file.entry.size for file in shard_files(cold.manifest))
     monkeypatch.setattr(RealFileSystem, "space", lambda _files, _path: (size - 1, 2**40))

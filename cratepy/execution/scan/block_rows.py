@@ -82,7 +82,8 @@ class BlockRows(msgspec.Struct, frozen=True):
             piece = stored.chunk_metadata(column.source)
             made = 4 * stored.raw_bytes if column.source in ("_doc", "_raw") else 0
             if piece is not None:
-                made = piece.count if piece.encoding is Encoding.OBJECT else piece.raw_size
+                cached = piece.raw_size or (0 if self.block.live.segment.is_mapped else piece.size)
+                made = piece.count if piece.encoding is Encoding.OBJECT else cached
             total += self.row_count * width + made
         return total
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -20,6 +21,7 @@ from cratepy.model.plan.relations import (
     Scan,
 )
 from cratepy.model.settings.access_paths import AccessPath, is_forced, may_try
+from cratepy.storage.operations import ColumnRange
 from cratepy.storage.read.scanning import expect_reads
 from cratepy.storage.read.time_slices import TimeSlicer
 
@@ -64,7 +66,7 @@ class BlockScan:
             self.series = SeriesFilter(program, self.bounds, context)
         self._schema = program.whole.schema
         #: The shards whose files are in a repository.
-        self.cold_shards = [shard for shard in shards if shard.cold is not None]
+        self._cold_shards = _list_cold_shards(shards)
 
     @property
     def is_filtered(self) -> bool:
@@ -75,7 +77,7 @@ class BlockScan:
         """Return the rows that the steps so far have kept, in scan order."""
         if self.kept is None:
             self.kept = [block for index in range(len(self.shards)) for block in self.list_shard(index)]
-            if self.cold_shards:
+            if self._cold_shards:
                 expect_reads([one.block for one in self.kept], (), is_certain=not self._may_stop_early)
         return self.kept
 
@@ -84,7 +86,16 @@ class BlockScan:
         is_limited = self.plan.limit is not None or any(isinstance(one, Limit) for one in self.program.parents)
         return is_limited and not self.program.is_aggregated
 
-    def expect_kept_rows(self) -> None:
+    def run_steps(self, run: Callable[[BlockScan], Sequence[BlockRows]]) -> Sequence[BlockRows]:
+        """Return the rows that ``run`` keeps. The requests that this takes for cold shards are made concurrently."""
+        if not self._cold_shards:
+            return run(self)
+        with _reading_ahead(self._cold_shards, self._list_for_nothing):
+            blocks = run(self)
+        self._expect_kept_rows()
+        return blocks
+
+    def _expect_kept_rows(self) -> None:
         """Say which cold blocks and columns are left to read, so that they are fetched together."""
         blocks = self.list_blocks()
         is_small = row_count(blocks) <= limits.EAGER_SCAN_ROWS_MAX
@@ -93,10 +104,6 @@ class BlockScan:
         expected = expect_reads([one.block for one in blocks], sources, is_certain=is_certain)
         if expected is not None and sources and not is_small:
             expected.begin()
-
-    def list_cold_reads(self) -> list[Callable[[], object]]:
-        """Return a call for each cold shard that fetches what listing its blocks needs. Any thread may run them."""
-        return [partial(self._list_for_nothing, shard) for shard in self.cold_shards[1:]]
 
     def _list_for_nothing(self, shard: Shard) -> None:
         if (series := self.series) is None or not series.has_work:
@@ -144,6 +151,25 @@ class BlockScan:
         for block in blocks if expected is not None else ():
             block.read_ahead = expected
         return [BlockRows(block, columns, self._schema, number) for number, block in enumerate(blocks)]
+
+
+def choose_shards_to_search(shards: Sequence[Shard], ranges: Sequence[ColumnRange]) -> Sequence[Shard]:
+    """Leave out the cold shards that statistics and filters rule out, because a text index is fetched whole."""
+    if not (cold := _list_cold_shards(shards)):
+        return shards
+    with _reading_ahead(cold, lambda shard: shard.blocks(ranges)):
+        return [shard for shard in shards if shard.cold is None or shard.blocks(ranges)]
+
+
+def _list_cold_shards(shards: Sequence[Shard]) -> list[Shard]:
+    return [shard for shard in shards if shard.cold is not None]
+
+
+def _reading_ahead(shards: Sequence[Shard], read: Callable[[Shard], object]) -> AbstractContextManager[None]:
+    """Call ``read`` for the later cold shards on other threads, as soon as the block has to wait for a repository."""
+    if (files := shards[0].cold) is None:
+        return nullcontext()  # It has just been downloaded.
+    return files.reader.reading_ahead(lambda: [partial(read, shard) for shard in shards[1:]])
 
 
 def narrow_blocks(rest: Scan, schema: pa.Schema, blocks: Sequence[BlockRows]) -> Sequence[BlockRows]:

@@ -124,12 +124,7 @@ _FRAGMENT_STEPS: Final[Sequence[_FragmentStep]] = (
 
 def choose_blocks(scan: BlockScan) -> Sequence[BlockRows]:
     """Run the steps that need only the shards, and return the rows that they keep. Call it on a worker thread."""
-    if not scan.cold_shards or (cold := scan.cold_shards[0].cold) is None:
-        return _run_scan_steps(scan)
-    with cold.reader.reading_ahead(scan.list_cold_reads):
-        blocks = _run_scan_steps(scan)
-    scan.expect_kept_rows()
-    return blocks
+    return scan.run_steps(_run_scan_steps)
 
 
 def _run_scan_steps(scan: BlockScan) -> Sequence[BlockRows]:

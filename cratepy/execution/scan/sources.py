@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import field, replace
-from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import numpy as np
@@ -29,7 +28,7 @@ from cratepy.execution.scan.block_rows import (
     row_count,
     select_unsearched_rows,
 )
-from cratepy.execution.scan.block_scan import BlockScan, narrow_blocks
+from cratepy.execution.scan.block_scan import BlockScan, choose_shards_to_search, narrow_blocks
 from cratepy.execution.scan.index_scans import ScanReader, build_scan_reader
 from cratepy.execution.scan.materialized_rows import MaterializedRows
 from cratepy.execution.scan.nearest import build_knn_reader
@@ -55,7 +54,6 @@ from cratepy.model.plan.relations import (
 from cratepy.model.plan.walk import referenced_column_ids
 from cratepy.model.settings.access_paths import pays
 from cratepy.records import dataclass
-from cratepy.storage.operations import ColumnRange
 from cratepy.storage.read.scanning import expect_reads
 from cratepy.types.arrow import arrow_type
 from cratepy.work_budget import leave_event_loop, spend_work
@@ -175,7 +173,7 @@ def _read_by_index(
     # With a filter, only the engine can decide how many rows are enough.
     limit = scan.limit if scan.filter is None else None
     if (request := reader.match_request) is not None:
-        shards = _skip_cold_shards(shards, ranges)
+        shards = choose_shards_to_search(shards, ranges)
         matches = [shard.matches(request) for shard in shards]
         if request.sources and not has_peers:
             state = BlockScan(program, shards, context, matches=matches)
@@ -186,15 +184,6 @@ def _read_by_index(
     if not all(map(reader.bypasses_index, shards)):
         return FragmentInput(output_columns(scan), [_read_shards(scan, reader, shards, limit)])
     return None
-
-
-def _skip_cold_shards(shards: Sequence[Shard], ranges: Sequence[ColumnRange]) -> Sequence[Shard]:
-    """Leave out the cold shards that statistics and filters rule out, because a text index is fetched whole."""
-    cold = [shard for shard in shards if shard.cold is not None]
-    if not cold or (files := cold[0].cold) is None:
-        return shards
-    with files.reader.reading_ahead(lambda: [partial(shard.blocks, ranges) for shard in cold[1:]]):
-        return [shard for shard in shards if shard.cold is None or shard.blocks(ranges)]
 
 
 def count_late_values(phase: Phase, context: StatementContext) -> int | None:

@@ -81,7 +81,7 @@ def estimate_column_statistics(
 
 
 def _read_metadata(block: StoredBlock | BufferedBlock, source: str, leaf: Subcolumn | None) -> ColumnChunk | None:
-    if isinstance(block, StoredBlock) and block.is_cold:
+    if isinstance(block, StoredBlock) and block.file.mapped is None:
         return block.chunk_metadata(source)  # Planning never waits for a repository.
     try:
         return block.chunk_metadata(source) if leaf is None else key_metadata(block, leaf)

@@ -237,7 +237,7 @@ class BufferedSegment:
     has_directory: Final = False
     directory: Final = None
     filters: Final = None
-    cold: Final = None
+    is_mapped: Final = True
     vector_files: Final[Mapping[str, object]] = {}
 
     def __init__(self, block: BufferedBlock) -> None:

@@ -49,8 +49,9 @@ class NumberColumn:
         "_chunks",
         "_data",
         "_dtype",
+        "_is_any_cached",
         "_is_bool",
-        "_is_packed",
+        "_is_cached",
         "_method",
         "_methods",
         "_step",
@@ -61,27 +62,29 @@ class NumberColumn:
 
     def __init__(
         self,
-        data: pa.Buffer,
+        mapped: pa.Buffer | None,
         chunks: Sequence[tuple[ColumnChunk, int]],
         storage_type: pa.DataType,
         unpack: Callable[[ColumnChunk], pa.Buffer],
     ) -> None:
         """Prepare the column from the mapped file and the (column chunk, row count) of each block.
 
-        ``unpack`` returns the bytes of a packed chunk.
+        ``unpack`` returns the bytes of a packed chunk, and of any chunk if the file is not mapped.
         """
-        self._data, self._unpack = data, unpack
+        self._data, self._unpack = mapped, unpack
         self._chunks = [chunk for chunk, _ in chunks]
-        self._is_packed = any(chunk.raw_size for chunk in self._chunks)
+        #: For each block, whether its chunk comes from ``unpack``.
+        self._is_cached = [mapped is None or chunk.raw_size > 0 for chunk in self._chunks]
+        self._is_any_cached = any(self._is_cached)
         self._is_bool = pa.types.is_boolean(storage_type)
         kind = "f" if pa.types.is_floating(storage_type) else "i"
         self._dtype = np.dtype(np.int64 if self._is_bool else f"{kind}{storage_type.bit_width // 8}")
         #: Per block: its read method (an index into ``_methods``) and that method's parameters. Offsets are in bytes,
         #: from the start of the file or of the unpacked chunk.
         self._methods: list[_ReadMethod] = []
+        parameters = [self._read_parameters(block, rows) for block, (_, rows) in enumerate(chunks)]
         self._method, self._valid_at, self._base, self._step, self._x_at, self._bases_at = (
-            np.array(numbers, dtype=np.int64)
-            for numbers in zip(*(self._read_parameters(chunk, rows) for chunk, rows in chunks), strict=True)
+            np.array(numbers, dtype=np.int64) for numbers in zip(*parameters, strict=True)
         )
 
     @staticmethod
@@ -89,13 +92,14 @@ class NumberColumn:
         """Return True if columns of this Arrow type can be read by this class."""
         return is_fixed_width(storage_type) or pa.types.is_boolean(storage_type)
 
-    def _read_parameters(self, chunk: ColumnChunk, rows: int) -> tuple[int, int, int, int, int, int]:
+    def _read_parameters(self, block: int, rows: int) -> tuple[int, int, int, int, int, int]:
         """Return a chunk's read parameters: method index, validity offset, base, step, data offset, and offset of bases
         or dictionary.
         """
+        chunk = self._chunks[block]
         if chunk.encoding is Encoding.NULL:
             return self._method_index((_LINEAR, 0)), _ALL_NULL, 0, 0, 0, 0
-        at, valid_at = 0 if chunk.raw_size else chunk.offset, _NO_NULLS
+        at, valid_at = 0 if self._is_cached[block] else chunk.offset, _NO_NULLS
         if chunk.null_count:
             at, valid_at = at + _align_to_8((rows + 7) // 8), at
         method, bases_at = (_LINEAR, 0), 0
@@ -176,15 +180,15 @@ class NumberColumn:
     def _read_words(self, dtype: Any, offsets: np.ndarray, blocks: np.ndarray, at: Any) -> np.ndarray:
         """Read element ``at`` of the arrays that start at each block's 8-aligned byte offset, as int64 or float64."""
         dtype = np.dtype(dtype)
-        words = np.frombuffer(self._data, dtype, self._data.size // dtype.itemsize)
+        data = self._data
+        words = np.empty(0, dtype) if data is None else np.frombuffer(data, dtype, data.size // dtype.itemsize)
         places = offsets[blocks] // dtype.itemsize + at
-        if self._is_packed and len(blocks):
+        if self._is_any_cached and len(blocks):
             ends, parts, start = ((blocks[1:] != blocks[:-1]).nonzero()[0] + 1).tolist(), [], 0
             for end in (*ends, len(blocks)):
-                chunk = self._chunks[blocks[start]]
-                parts.append(
-                    (np.frombuffer(self._unpack(chunk), dtype) if chunk.raw_size else words)[places[start:end]]
-                )
+                block = blocks[start]
+                stored = np.frombuffer(self._unpack(self._chunks[block]), dtype) if self._is_cached[block] else words
+                parts.append(stored[places[start:end]])
                 start = end
             chosen: np.ndarray = np.concatenate(parts)
         else:

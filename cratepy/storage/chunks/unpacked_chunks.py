@@ -1,4 +1,5 @@
 """Keeps packed column chunks unpacked in a cache of their own, which is to them what the page cache is to the others.
+It also keeps the chunks of a file that is not mapped, whether or not they are packed.
 
 A lookup by key must not pay for a cache access in every column. The reader of an unpacked chunk is therefore lent to
 its block, and is taken back when the cache evicts the chunk. Likewise, a decoded column that points into an unpacked
@@ -8,7 +9,7 @@ chunk leaves the column cache with it, so that its memory need not be counted tw
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Collection
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
@@ -36,6 +37,7 @@ _RANGE_SHARE_MAX: Final = 1 / 4
 _RANGE_READS_MAX: Final = 2
 #: Unpacking any chunk takes at least as long as unpacking this many bytes.
 _FIXED_COST_BYTES: Final = 32 * limits.KIB
+_EMPTY: Final = pa.py_buffer(b"")
 
 
 class _Unpacked:
@@ -61,35 +63,51 @@ class _Unpacked:
 
 
 class UnpackedChunks:
-    """The packed chunks of one segment, whose checksums the caller must have verified. Thread-safe."""
+    """The chunks of one segment that cannot be read in place. Thread-safe."""
 
-    __slots__ = ("_cache", "_columns", "_fetch", "_file", "_key", "_locks", "_plain_offsets")
+    __slots__ = ("_cache", "_columns", "_key", "_locks", "_mapped", "_read_range")
 
-    def __init__(self, file: pa.Buffer, cache: ColumnCache, key: object) -> None:
-        self._file, self._columns, self._cache, self._key = file, cache, cache.unpacked, key
+    def __init__(
+        self,
+        mapped: pa.Buffer | None,
+        read_range: Callable[[int, int, int], pa.Buffer],
+        cache: ColumnCache,
+        key: object,
+    ) -> None:
+        """The caller must verify a chunk's checksum in ``mapped`` before it asks for the chunk.
+
+        Without a map, ``read_range`` returns verified bytes, given their offset, size and checksum.
+        """
+        self._mapped, self._read_range = mapped, read_range
+        self._columns, self._cache, self._key = cache, cache.unpacked, key
         #: A lock for each large chunk that has been unpacked, by its offset.
         self._locks: dict[int, threading.Lock] = {}
-        self._fetch: Callable[[ColumnChunk], pa.Buffer] | None = None
-        self._plain_offsets: Collection[int] = ()
 
-    def read_through(self, fetch: Callable[[ColumnChunk], pa.Buffer], plain_offsets: Collection[int]) -> None:
-        """Get the chunks from ``fetch`` instead of the file. Those at ``plain_offsets`` are cached as they come."""
-        self._fetch, self._plain_offsets = fetch, plain_offsets
+    def measure(self, chunk: ColumnChunk) -> int:
+        """Return the bytes that a chunk takes in the cache, which are 0 if it is read in place."""
+        return chunk.raw_size or (chunk.size if self._mapped is None else 0)
+
+    def read_stored(self, chunk: ColumnChunk) -> pa.Buffer:
+        """Return the bytes of a chunk as they are in the file."""
+        if self._mapped is None:
+            return self._read_range(chunk.offset, chunk.size, chunk.checksum)
+        return self._mapped.slice(chunk.offset, chunk.size)
 
     def get(self, chunk: ColumnChunk) -> pa.Buffer:
         """Return the unpacked bytes of a chunk, and keep them in the cache."""
-        return self._entry(chunk).data
+        # An empty chunk has the offset of the next one, and so no key of its own.
+        return self._entry(chunk).data if chunk.size else _EMPTY
 
     def get_once(self, chunk: ColumnChunk) -> pa.Buffer:
         """Return the unpacked bytes of a chunk without adding them to the cache, as a merge needs them."""
-        entry: _Unpacked | None = self._cache.peek((self._key, chunk.offset))
+        entry: _Unpacked | None = self._cache.peek((self._key, chunk.offset)) if chunk.size else None
         return self._unpack(chunk) if entry is None else entry.data
 
     def open_ranges(self, chunk: ColumnChunk, rows: int) -> ReadStrings | None:
         """Return a reader of a chunk's strings that bypasses the cache, or None if the chunk is cached or has none."""
         is_cached = self._cache.peek((self._key, chunk.offset)) is not None
-        is_whole = is_cached or chunk.offset in self._plain_offsets
-        return None if is_whole else open_string_ranges(chunk, self._stored(chunk), rows)
+        is_whole = is_cached or not chunk.raw_size
+        return None if is_whole else open_string_ranges(chunk, self.read_stored(chunk), rows)
 
     def read_range(self, chunk: ColumnChunk, wanted: range, *, rows: int, storage_type: pa.DataType) -> pa.Array | None:
         """Return a few adjacent values of a chunk without caching them, or None if the whole chunk is better used.
@@ -106,7 +124,7 @@ class UnpackedChunks:
                 return None
             spend_bytes(chunk.raw_size - characters.size * (rows - len(wanted)) // rows + 2 * characters.page_bytes)
             reads[0] += 1
-            read = open_string_ranges(chunk, self._stored(chunk), rows)
+            read = open_string_ranges(chunk, self.read_stored(chunk), rows)
             return None if read is None else read(wanted.start, wanted.stop)
         spend_bytes(chunk.size + len(wanted) * storage_type.byte_width + _FIXED_COST_BYTES)
         reads[0] += 1
@@ -117,9 +135,10 @@ class UnpackedChunks:
 
         They are 0 if the chunk is mapped, or if it is cached and takes the entry with it when it is evicted.
         """
-        entry: _Unpacked | None = self._cache.peek((self._key, chunk.offset)) if chunk.raw_size else None
+        size = self.measure(chunk)
+        entry: _Unpacked | None = self._cache.peek((self._key, chunk.offset)) if size else None
         if entry is None or cache_key is None:
-            return chunk.raw_size
+            return size
         if len(entry.sharers) >= limits.UNPACKED_CHUNK_SHARERS_MAX:
             # Each delete gives the column a new key, so most of these entries are outdated.
             outdated, entry.sharers = entry.sharers, set()
@@ -170,14 +189,14 @@ class UnpackedChunks:
         def make() -> tuple[_Unpacked, int]:
             if (reads := self._cache.peek((self._key, chunk.offset, "ranges"))) is not None:
                 reads[0] = 0
-            return _Unpacked(self._unpack(chunk), released), chunk.raw_size + _ENTRY_BYTES
+            return _Unpacked(self._unpack(chunk), released), self.measure(chunk) + _ENTRY_BYTES
 
         key = (self._key, chunk.offset)
-        if chunk.raw_size < limits.SHARED_UNPACKING_BYTES_MIN or self._cache.peek(key) is not None:
+        if (chunk.raw_size or chunk.size) < limits.SHARED_UNPACKING_BYTES_MIN or self._cache.peek(key) is not None:
             entry: _Unpacked = self._cache.get(key, make)
         else:
             # Concurrent queries would otherwise each hold a copy of their own for as long as they run.
-            spend_bytes(chunk.raw_size)  # The event loop must not wait for the lock.
+            spend_bytes(self.measure(chunk))  # The event loop must not wait for the lock.
             with self._locks.setdefault(chunk.offset, threading.Lock()):
                 entry = self._cache.get(key, make)
         if released:
@@ -187,15 +206,12 @@ class UnpackedChunks:
         return entry
 
     def _unpack(self, chunk: ColumnChunk) -> pa.Buffer:
-        spend_bytes(chunk.raw_size + _FIXED_COST_BYTES)
-        stored = self._stored(chunk)
-        return stored if chunk.offset in self._plain_offsets else unpack_chunk(chunk, stored)
+        spend_bytes(self.measure(chunk) + _FIXED_COST_BYTES)
+        stored = self.read_stored(chunk)
+        return unpack_chunk(chunk, stored) if chunk.raw_size else stored
 
     def _read_sections(self, chunk: ColumnChunk) -> list[Section] | None:
-        return None if chunk.offset in self._plain_offsets else read_sections(self._stored(chunk))
-
-    def _stored(self, chunk: ColumnChunk) -> pa.Buffer:
-        return self._file.slice(chunk.offset, chunk.size) if self._fetch is None else self._fetch(chunk)
+        return read_sections(self.read_stored(chunk)) if chunk.raw_size else None
 
     def _page_reader(
         self, chunk: ColumnChunk, rows: int, read_whole: Callable[[], CellReader], *, is_json: bool
@@ -225,7 +241,7 @@ class UnpackedChunks:
             text = characters.read(*span)
             return msgspec.json.decode(text) if is_json else text.decode()
 
-        return read, data.size + _ENTRY_BYTES + (0 if self._fetch is None else chunk.size)
+        return read, data.size + _ENTRY_BYTES + (chunk.size if self._mapped is None else 0)
 
 
 def _string_locator(chunk: ColumnChunk, head: pa.Buffer, rows: int) -> Callable[[int], tuple[int, int] | None]:

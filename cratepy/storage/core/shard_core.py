@@ -40,7 +40,9 @@ from cratepy.storage.manifest import Manifest
 from cratepy.storage.read.lookup import ShardState
 from cratepy.storage.segment.blocks import Layout
 from cratepy.storage.segment.cold_segments import ColdSegments
+from cratepy.storage.segment.mapped_segments import MappedSegments
 from cratepy.storage.segment.segment import LiveSegment, Segment
+from cratepy.storage.segment.sources import SegmentSource
 from cratepy.storage.segment.stored_blocks import SegmentDamaged
 from cratepy.storage.text.shard_text import ShardText
 from cratepy.storage.tombstones import Tombstones
@@ -174,6 +176,11 @@ class ShardCore:
         self.held = state
 
     @property
+    def source(self) -> SegmentSource:
+        """Return the place that has the files of the manifest's segments."""
+        return self.cold or MappedSegments(self.files, self.directory)
+
+    @property
     def is_idle(self) -> bool:
         return type(self.held) is IdleState
 
@@ -206,20 +213,20 @@ class ShardCore:
         Raises ShardFailed or StaleRouting if the copy is damaged or closed. Raises DiskFull, and leaves the copy idle,
         if the process cannot open or map more files.
         """
-        cold, fetched = self.cold, None
+        manifest, cold, fetched = self.manifest, self.cold, None
         if cold is not None and self.is_idle:
             # This may wait for the repository, so it holds no lock. Two threads share their requests.
             self.raise_if_failed_or_closed()
-            fetched = cold.open_all(self.cache)
+            fetched = recovery.open_segments(cold, manifest, self.cache)
         with self._wake_lock:
             if isinstance(self.held, ShardState):
                 return self.held
             self.raise_if_failed_or_closed()
             try:
-                if self.cold is None:
-                    segments = recovery.open_segments(self.files, self.directory, self.manifest, self.cache)
+                if fetched is None or self.cold is None:
+                    segments = recovery.open_segments(self.source, self.manifest, self.cache)
                 else:
-                    segments = self.cold.open_all(self.cache) if fetched is None else fetched
+                    segments = fetched
             except (ShardFailed, OSError) as error:
                 self.raise_if_failed_or_closed()  # The files of a copy that was closed meanwhile may be gone.
                 if isinstance(error, OSError) and (is_disk_full(error) or error.errno in (None, errno.ENOMEM)):
@@ -352,6 +359,6 @@ class ShardCore:
         """
         try:
             for segment in segments:
-                segment.check_sizes(self.files)
+                segment.check_sizes()
         except SegmentDamaged as error:
             raise self.health.fail_with(error) from error

@@ -168,6 +168,11 @@ class TrackedFiles:
         self._files.begin_writing(path)
 
 
+def mark_in_use(files: FileSystem, path: Path) -> object:
+    """Return an object that marks a file as in use for as long as it lives, if the file system keeps track of that."""
+    return files.hold(path) if isinstance(files, TrackedFiles) else None
+
+
 class _TrackedFile:
     """An :class:`AppendFile` that is in use until it is closed."""
 

@@ -18,7 +18,8 @@ from cratepy.storage.cold.reader import ColdFile
 from cratepy.storage.core.shard_core import ShardCore
 from cratepy.storage.io.filesystem import is_disk_full
 from cratepy.storage.manifest import write_manifest
-from cratepy.storage.segment.segment import COLUMNS, files_of, segment_name
+from cratepy.storage.segment.mapped_segments import MappedSegments
+from cratepy.storage.segment.segment import files_of, segment_name
 
 #: Yields a file from its repository, and raises before the last piece if it does not match its checksum.
 ReadFile = Callable[[ColdFile], Iterator[bytes]]
@@ -45,11 +46,11 @@ def download_segments(core: ShardCore, read_file: ReadFile) -> None:
         with core.maintenance_lock:
             core.raise_if_failed_or_closed()
             manifest = msgspec.structs.replace(core.manifest, cold_id="", revision=core.manifest.revision + 1)
-            segments = recovery.open_segments(files, core.directory, manifest, core.cache)
-            for live in core.open_segments:
-                if live.segment.cold is not None:
-                    live.segment.cold.local = files.map(core.directory / segment_name(live.segment.number) / COLUMNS)
+            local = MappedSegments(files, core.directory)
+            segments = recovery.open_segments(local, manifest, core.cache)
+            replacements = cold.open_replacements(local)
             write_manifest(files, core.directory, manifest)
+            cold.hand_over(replacements)
             core.become_local(manifest, segments)
     except OSError as error:
         core.raise_if_failed_or_closed()

@@ -30,6 +30,7 @@ from cratepy.storage.manifest import FileEntry, Manifest, SegmentEntry, write_ma
 from cratepy.storage.recovery import deletes_generation
 from cratepy.storage.segment.blocks import ID, Layout
 from cratepy.storage.segment.derived_ids import can_derive_ids
+from cratepy.storage.segment.mapped_segments import MappedSegments
 from cratepy.storage.segment.segment import LiveSegment, Segment, open_segment, segment_name
 from cratepy.storage.segment.segment_writing import sync_segment, write_deletes, write_segment
 from cratepy.storage.segment.shredding import shred_batches, with_subcolumn_fields
@@ -60,7 +61,7 @@ def write_buffer(
         return stored_hashes(buffer.hashes()[live])
 
     entry = write_segment(files, directory, number=number, schema=schema, batches=batches, hashes=hashes, layout=layout)
-    return open_segment(files, directory, entry, cache)
+    return open_segment(MappedSegments(files, directory), entry, cache)
 
 
 def write_merged(
@@ -90,7 +91,7 @@ def write_merged(
         runs=lambda: plan.runs,
         codec=layout.merge_codec,
     )
-    return open_segment(files, directory, entry, cache)
+    return open_segment(MappedSegments(files, directory), entry, cache)
 
 
 def remove_segment(files: FileSystem, directory: Path, number: int) -> None:

@@ -28,13 +28,13 @@ from cratepy.storage.buffer.buffered_segment import BufferedBlock, SearchableSeg
 from cratepy.storage.chunks.column_cache import VIEW_BYTES, ColumnCache, live_rows, take_rows
 from cratepy.storage.chunks.dictionary_codes import Codes
 from cratepy.storage.chunks.encoding import ColumnChunk, Encoding
-from cratepy.storage.cold.read_ahead import ReadAhead
 from cratepy.storage.operations import ColumnRange
 from cratepy.storage.read.lookup import ShardState
 from cratepy.storage.rows.missing_values import repeat_value
 from cratepy.storage.segment.blocks import ID, Layout, make_batch
 from cratepy.storage.segment.derived_chunks import DERIVATIONS
 from cratepy.storage.segment.object_keys import key_codes, key_column, key_metadata
+from cratepy.storage.segment.read_ahead import ReadAhead
 from cratepy.storage.segment.runs import Run, find_run
 from cratepy.storage.segment.shredding import shred
 from cratepy.storage.segment.stored_blocks import SegmentDamaged, StoredBlock
@@ -113,7 +113,7 @@ class LiveBlock:
     fail_as_corrupt: Callable[[SegmentDamaged], Exception]
     #: Set if the rows are not a block of the segment. ``index`` then only names them, and ``first`` has no meaning.
     time_slice: TimeSlice | None = None
-    #: Keeps alive what the scan has said about the cold blocks that it will read.
+    #: Keeps alive what the scan has said about the blocks that it will read.
     read_ahead: ReadAhead | None = None
 
     @property
@@ -462,12 +462,16 @@ def live_blocks(
 
 
 def expect_reads(blocks: Sequence[LiveBlock], sources: Sequence[str], *, is_certain: bool) -> ReadAhead | None:
-    """Say that a scan will read these blocks, so that the cold ones are fetched together. Return None if none is."""
-    cold = [(columns, one) for one in blocks if (columns := one.live.segment.cold) is not None and not one.time_slice]
-    if not cold:
+    """Say that a scan will read these blocks, so that those without a map are fetched together, or return None."""
+    unmapped = [
+        (block, stored)
+        for block in blocks
+        if not block.live.segment.is_mapped and isinstance(stored := block.stored, StoredBlock)
+    ]
+    if not unmapped:
         return None
-    expected = ReadAhead([(columns, block.index) for columns, block in cold], sources, is_certain=is_certain)
-    for _, block in cold:
+    expected = ReadAhead([stored for _, stored in unmapped], sources, is_certain=is_certain)
+    for block, _ in unmapped:
         block.read_ahead = expected
     return expected
 

@@ -18,9 +18,7 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy import limits
-from cratepy.storage.cold.mapped_index import MappedIndex
 from cratepy.storage.io.filesystem import FileSystem
-from cratepy.storage.io.hashing import checksum_of
 from cratepy.storage.read.scanning import LiveBlock
 from cratepy.storage.segment.blocks import Layout
 from cratepy.storage.segment.segment import VECTORS_PREFIX, Segment, segment_name
@@ -83,7 +81,7 @@ def add_vector_indexes(
                 index.add(positions[part] + first, matrix[part], threads=1)
         file = write_file(files, path, VECTORS_PREFIX + source, (index.save(),))
         segment.entry = msgspec.structs.replace(segment.entry, files=(*segment.entry.files, file))
-    segment.map_vector_files(files, path)
+    segment.open_vector_files()
 
 
 def find_nearest(
@@ -174,15 +172,10 @@ def _open_index(block: LiveBlock, source: str, length: int) -> tuple[Any, pa.Buf
 
     segment = block.live.segment
     assert isinstance(segment, Segment), "buffered rows have no index"
-    if source not in segment.vector_indexes:
-        file, data = segment.vector_files[source]
-        if isinstance(data, MappedIndex):
-            return data.open(view)
-        if checksum_of(data) != file.checksum:
-            name = f"{segment_name(segment.number)}/{file.name}"
-            raise block.fail_as_corrupt(SegmentDamaged(f"{name} is damaged: its checksum does not match"))
-        segment.vector_indexes.setdefault(source, view(data))
-    return segment.vector_indexes[source]
+    try:
+        return segment.vector_files[source].load(view)
+    except SegmentDamaged as error:
+        raise block.fail_as_corrupt(error) from error
 
 
 def _empty_index(length: int) -> Any:

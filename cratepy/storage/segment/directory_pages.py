@@ -24,10 +24,9 @@ from cratepy.decoders import make_msgpack_decoder
 from cratepy.storage.chunks.column_cache import ColumnCache
 from cratepy.storage.chunks.packed_numbers import Planes, compress, decompress, pack_integers, unpack_numbers
 from cratepy.storage.chunks.packing import BALANCED
-from cratepy.storage.cold.reader import ColdFile, ColdReader, Extent
 from cratepy.storage.io.hashing import checksum_of
 from cratepy.storage.segment.json_members import string_buffers
-from cratepy.storage.segment.stored_blocks import SegmentDamaged
+from cratepy.storage.segment.sources import SegmentFile
 from cratepy.types.string_arrays import take_strings, view_strings
 from cratepy.work_budget import spend_bytes
 
@@ -118,30 +117,25 @@ class PageWriter:
 
 
 class PageFile:
-    """A mapped file of pages. Its methods raise SegmentDamaged. Thread-safe."""
+    """A file of pages. Its methods raise the errors of the file. Thread-safe."""
 
-    __slots__ = ("_cache", "_check_size", "_data", "_key", "_path", "_start")
+    __slots__ = ("_cache", "_file", "_key", "_path", "_start")
 
-    def __init__(
-        self, data: pa.Buffer, *, path: str, check_size: Callable[[], None], cache: ColumnCache, key: object
-    ) -> None:
-        """Read nothing yet. ``key`` is that of the segment, whose cache entries are dropped with it.
-
-        ``check_size`` raises if the file was truncated, in which case reading its map would kill the process.
-        """
-        self._data, self._path, self._check_size, self._cache, self._key = data, path, check_size, cache, key
+    def __init__(self, file: SegmentFile, *, cache: ColumnCache, key: object) -> None:
+        """Read nothing yet. ``key`` is that of the segment, whose cache entries are dropped with it."""
+        self._file, self._path, self._cache, self._key = file, file.path, cache, key
         self._start = 0
 
     def read_contents(self) -> memoryview:
         """Return the verified contents. Call this before reading any page."""
-        self._check_size()
-        header = self._data.slice(0, min(_HEADER.size, self._data.size)).to_pybytes().ljust(_HEADER.size)
-        magic, number, size, checksum = _HEADER.unpack(header)
-        if (magic, number) != (_MAGIC, _FORMAT) or _HEADER.size + size > self._data.size:
-            raise SegmentDamaged(f"{self._path} is damaged: it does not begin with {_MAGIC!r} and format {_FORMAT}")
-        contents = self._verify(_HEADER.size, size, checksum)
-        self._start = _HEADER.size + size
-        return contents
+        if self._file.is_best_read_whole:
+            head = self._read_whole()
+            head = head.slice(0, _measure_head(head)[0])
+        else:
+            head = self._file.read_head(_measure_head)
+        spend_bytes(_PAGE_COST_BYTES + _BYTE_COST * head.size)
+        self._start = head.size
+        return memoryview(head).cast("B")[_HEADER.size :]
 
     def read(self, page: Page, unpack: Callable[[memoryview], tuple[_T, int]]) -> _T:
         """Return what ``unpack`` makes of a page, through the cache. It also returns the size of that."""
@@ -154,54 +148,17 @@ class PageFile:
         return found
 
     def _unpack(self, page: Page, unpack: Callable[[memoryview], tuple[_T, int]]) -> tuple[_T, int]:
-        self._check_size()
-        value, size = unpack(self._verify(self._start + page.offset, page.size, page.checksum))
-        return value, size + _ENTRY_BYTES
-
-    def _verify(self, offset: int, size: int, checksum: int) -> memoryview:
-        spend_bytes(_PAGE_COST_BYTES + _BYTE_COST * size)
-        data = self._data.slice(offset, size)
-        if checksum_of(data) != checksum:
-            raise SegmentDamaged(f"{self._path} is damaged: the checksum of its page at {offset} does not match")
-        return memoryview(data).cast("B")
-
-
-class ColdPageFile(PageFile):
-    """A file of pages in a repository. Its methods raise ColdUnavailable."""
-
-    __slots__ = ("_file", "_reader")
-
-    def __init__(self, reader: ColdReader, file: ColdFile, *, cache: ColumnCache, key: object) -> None:
-        super().__init__(pa.py_buffer(b""), path=file.object_name, check_size=lambda: None, cache=cache, key=key)
-        self._reader, self._file = reader, file
-
-    def read_contents(self) -> memoryview:
-        """Return the verified contents. Call this before reading any page."""
-        if self._is_small:
-            head = self._read_whole()
-            head = head.slice(0, _measure_head(head)[0])
+        spend_bytes(_PAGE_COST_BYTES + _BYTE_COST * page.size)
+        if self._file.is_best_read_whole:
+            data = self._read_whole().slice(self._start + page.offset, page.size)
         else:
-            head = self._reader.read_head(self._file, _measure_head)
-        self._start = head.size
-        return memoryview(head).cast("B")[_HEADER.size :]
-
-    def _verify(self, offset: int, size: int, checksum: int) -> memoryview:
-        spend_bytes(_PAGE_COST_BYTES + _BYTE_COST * size)
-        if self._is_small:
-            return memoryview(self._read_whole()).cast("B")[offset : offset + size]
-        return memoryview(self._reader.read(Extent(self._file, offset, size, checksum))).cast("B")
-
-    @property
-    def _is_small(self) -> bool:
-        return self._file.size <= limits.COLD_WHOLE_PAGES_BYTES_MAX
+            data = self._file.read_range(self._start + page.offset, page.size, page.checksum)
+        value, size = unpack(memoryview(data).cast("B"))
+        return value, size + _ENTRY_BYTES
 
     def _read_whole(self) -> pa.Buffer:
         """Return the file, verified by the checksum in its manifest. Its pages then need no request and no check."""
-
-        def fetch() -> tuple[pa.Buffer, int]:
-            return self._reader.read(Extent(self._file, 0, self._file.size, self._file.checksum)), self._file.size
-
-        return self.cached("whole", fetch)
+        return self.cached("whole", lambda: (data := self._file.read(), data.size))
 
 
 def _measure_head(head: pa.Buffer) -> tuple[int, bool]:

@@ -10,13 +10,15 @@ from __future__ import annotations
 import bisect
 import math
 import struct
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Final
 
 import numpy as np
 import pyarrow as pa
 
-from cratepy.storage.cold.mapped_index import MappedIndex
+from cratepy.errors import ShardFailed
+from cratepy.storage.segment.sources import SegmentFile
 
 _MAGIC: Final = b"CRPYIDS2"
 _HEADER: Final = struct.Struct("<8sQ")
@@ -33,10 +35,16 @@ def encode_id_file(hashes: np.ndarray) -> tuple[bytes, ...]:
     return _HEADER.pack(_MAGIC, len(hashes)), ordered.tobytes(), rows.tobytes()
 
 
-def is_id_file(data: pa.Buffer, rows: int) -> bool:
-    """Return True if the data has the header and the size of the file for this many rows."""
-    header = _HEADER.pack(_MAGIC, rows)
-    return bool(data.size == len(header) + 8 * rows and data.slice(0, len(header)).to_pybytes() == header)
+def open_id_file(file: SegmentFile, rows: int) -> IdFile | LazyIdFile:
+    """Verify and open a mapped file now, and any other at the first lookup. Raises ShardFailed."""
+
+    def make(data: pa.Buffer) -> IdFile:
+        header = _HEADER.pack(_MAGIC, rows)
+        if data.size != len(header) + 8 * rows or data.slice(0, len(header)).to_pybytes() != header:
+            raise ShardFailed(f"{file.path} is damaged: the segment's files disagree about the number of rows")
+        return IdFile(data, rows)
+
+    return LazyIdFile(partial(file.load, make)) if file.mapped is None else file.load(make)
 
 
 class IdFile:
@@ -95,21 +103,18 @@ class IdFile:
 
 
 class LazyIdFile:
-    """The ``ids`` file of a cold segment, which is fetched when the first id is looked up."""
+    """An ``ids`` file that is loaded when an id is looked up, and may be evicted between two lookups."""
 
-    __slots__ = ("_file", "_rows")
+    __slots__ = ("_open",)
 
-    def __init__(self, file: MappedIndex[IdFile], rows: int) -> None:
-        self._file, self._rows = file, rows
+    def __init__(self, load: Callable[[], IdFile]) -> None:
+        self._open = load
 
     def find(self, id_hash: int) -> Sequence[int]:
         return self._open().find(id_hash)
 
     def find_many(self, sorted_hashes: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
         return self._open().find_many(sorted_hashes)
-
-    def _open(self) -> IdFile:
-        return self._file.open(lambda data: IdFile(data, self._rows))
 
 
 def _hash_filter(hashes: np.ndarray) -> tuple[int, bytes]:

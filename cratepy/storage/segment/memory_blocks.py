@@ -12,6 +12,7 @@ from cratepy.storage.chunks.sketches import build_sketch
 from cratepy.storage.chunks.statistics import value_bounds
 from cratepy.storage.io.hashing import checksum_of
 from cratepy.storage.segment.blocks import ID, SYSTEM_TYPES
+from cratepy.storage.segment.mapped_segments import MappedFile
 from cratepy.storage.segment.stored_blocks import StoredBlock, StoredColumns
 
 
@@ -23,7 +24,6 @@ def encode_in_memory(column: pa.Field, array: pa.Array, cache: ColumnCache, key:
     # Readers take an immutable buffer for a mapped file, whose memory they do not count.
     stored = pa.py_buffer(bytearray(data))
     chunk = msgspec.structs.replace(chunk, size=len(data), checksum=checksum_of(stored), sketch=sketch)
-    columns = StoredColumns(
-        stored, pa.schema([column]), path="a block in memory", cache=cache, key=key, has_sound_texts=True
-    )
+    file = MappedFile(stored, path="a block in memory", checksum=chunk.checksum)
+    columns = StoredColumns(file, pa.schema([column]), cache=cache, key=key, has_sound_texts=True)
     return StoredBlock(columns, 0, len(array), [chunk])

@@ -232,7 +232,7 @@ def _make_reader(block: SourceBlock, source: str, _data_type: DataType) -> CellR
     kept = _arrange_readers(block, names, block.lasting_reader) if len(names) <= limits.BLOCK_READERS_MAX else None
 
     def make_all() -> tuple[_Readers, int]:
-        size = sum(chunk.raw_size + _READER_BYTES for chunk in map(block.chunk_metadata, names) if chunk)
+        size = sum(map(block.cached_bytes, names)) + _READER_BYTES * len(names)
         return _arrange_readers(block, names, block.reader), size
 
     def read(row: int) -> Any:

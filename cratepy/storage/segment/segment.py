@@ -1,4 +1,4 @@
-"""Opens and reads segments. A segment is a set of immutable rows in a directory that is written once and memory-mapped.
+"""Opens and reads segments. A segment is a set of immutable rows in a directory that is written once.
 
   columns        magic (8) | format (u32) | zero (u32) | column chunks, each of which is one column of one block,
                  encoded, and either packed or aligned to 64 bytes
@@ -14,8 +14,9 @@
 Other components, such as the text index, are further files in the manifest entry. A segment does not know which rows
 are deleted; that changes, and each reader holds its own version.
 
-Opening checks the sizes of all files and the checksums of ``meta``, ``ids`` and the deletes. The checksum of a column
-chunk, or of a page of the directory or the filters, is checked when it is first read.
+All files are read through a :class:`~cratepy.storage.segment.sources.SegmentSource`. Opening reads ``meta`` and the
+deletes. Of mapped files, it also checks all sizes and the checksum of ``ids``. The checksum of a column chunk, or of a
+page of the directory or the filters, is checked when it is first read.
 """
 
 from __future__ import annotations
@@ -26,7 +27,6 @@ import re
 import struct
 from collections.abc import Iterator, Sequence
 from functools import partial
-from pathlib import Path
 from typing import Final
 
 import msgspec
@@ -43,21 +43,18 @@ from cratepy.storage.chunks.encoding import ColumnChunk
 from cratepy.storage.chunks.numeric_take import BlockPositions, NumberColumn
 from cratepy.storage.chunks.packed_numbers import decompress
 from cratepy.storage.chunks.statistics import BlockStatistics, combine_bounds, may_match, value_bounds
-from cratepy.storage.cold.mapped_index import MappedIndex
-from cratepy.storage.cold.read_ahead import ColdColumns
-from cratepy.storage.io.filesystem import FileSystem
-from cratepy.storage.io.hashing import checksum_of
 from cratepy.storage.manifest import FileEntry, Manifest, SegmentEntry
 from cratepy.storage.operations import Bounds, ColumnRange
 from cratepy.storage.segment.block_filters import BlockFilters
 from cratepy.storage.segment.blocks import ID, Layout
 from cratepy.storage.segment.directory_pages import PageFile
-from cratepy.storage.segment.id_file import IdFile, LazyIdFile, is_id_file
+from cratepy.storage.segment.id_file import open_id_file
 from cratepy.storage.segment.key_search import KeySearch, find_common_recipe
 from cratepy.storage.segment.object_keys import KeyStatistics
 from cratepy.storage.segment.runs import RunMeta, locate_runs
 from cratepy.storage.segment.series_directory import SeriesDirectory
-from cratepy.storage.segment.stored_blocks import SegmentDamaged, StoredBlock, StoredColumns
+from cratepy.storage.segment.sources import SegmentFile, SegmentSource
+from cratepy.storage.segment.stored_blocks import StoredBlock, StoredColumns
 from cratepy.storage.segment.wanted_keys import WantedIds
 from cratepy.types.data_types import TEXT
 
@@ -73,6 +70,8 @@ VECTORS_PREFIX: Final = "vectors-"
 COLUMNS_MAGIC: Final = b"CRPYCOLS"
 META_MAGIC: Final = b"CRPYMETA"
 HEADER: Final = struct.Struct("<8sII")
+#: The files that every open segment has open, if it has them.
+_OPENED_FILES: Final = frozenset({COLUMNS, IDS, DIRECTORY, FILTERS})
 _IS_TABLE_COLUMN: Final = re.compile("c[0-9]+").fullmatch
 
 
@@ -127,43 +126,30 @@ class Segment:
 
     __slots__ = (
         "_bounds",
+        "_checked_files",
         "_columns",
         "_directory",
         "_measured",
         "_numbers",
-        "_sizes",
         "_starts",
         "_statistics",
         "blocks",
         "codec",
-        "cold",
         "entry",
         "filters",
         "id_file",
+        "is_mapped",
         "key",
         "key_search",
         "number",
         "rows",
         "runs",
+        "source",
         "starts",
         "vector_files",
-        "vector_indexes",
     )
 
-    def __init__(
-        self,
-        entry: SegmentEntry,
-        meta: SegmentMeta,
-        *,
-        columns: pa.Buffer,
-        ids: pa.Buffer | None,
-        directory: pa.Buffer | None,
-        path: Path,
-        files: FileSystem,
-        cache: ColumnCache,
-        filters: pa.Buffer | None = None,
-        cold: ColdColumns | None = None,
-    ) -> None:
+    def __init__(self, entry: SegmentEntry, meta: SegmentMeta, *, source: SegmentSource, cache: ColumnCache) -> None:
         self.key = SegmentKey()
         self.entry = entry
         self.number = entry.number
@@ -171,32 +157,24 @@ class Segment:
         self.rows = entry.rows
         #: The codec that the segment was written with.
         self.codec = meta.codec
-        #: The path and size of each mapped file, precomputed because building paths is expensive. The directory and
-        #: the filters are checked only when a page of them is read.
-        self._sizes = [(path / one.name, one.size) for one in entry.files if one.name in (COLUMNS, IDS)]
-        #: Set if the files are in a repository (:mod:`cratepy.storage.segment.cold_segments`).
-        self.cold = cold
-        #: By source: each vector index file with its map or its cold index, and each opened local index with its map.
-        self.vector_files: dict[str, tuple[FileEntry, pa.Buffer | MappedIndex[tuple[object, pa.Buffer]]]] = {}
-        self.vector_indexes: dict[str, tuple[object, pa.Buffer]] = {}
+        self.source = source
+        opened = {file.name: source.open(entry.number, file) for file in entry.files if file.name in _OPENED_FILES}
+        #: The files that :meth:`check_sizes` covers. The directory and the filters are checked before each page.
+        self._checked_files = [opened[name] for name in (COLUMNS, IDS) if name in opened]
+        #: False if reading a chunk may have to wait for a request.
+        self.is_mapped = opened[COLUMNS].mapped is not None
+        #: The file of each vector index, by source.
+        self.vector_files: dict[str, SegmentFile] = {}
+        self.open_vector_files()
         schema = pa.ipc.read_schema(pa.py_buffer(meta.schema))
         self._columns = StoredColumns(
-            columns,
-            schema,
-            path=str(path / COLUMNS),
-            cache=cache,
-            key=self.key,
-            has_sound_texts=meta.has_sound_texts,
-            cold=cold,
+            opened[COLUMNS], schema, cache=cache, key=self.key, has_sound_texts=meta.has_sound_texts
         )
         extended = {own: self._columns.extend(own) for own in {block.own_schema for block in meta.blocks}}
         self.blocks = tuple(
             StoredBlock(extended[block.own_schema], index, block.rows, block.pieces)
             for index, block in enumerate(meta.blocks)
         )
-        if cold is not None:
-            cold.blocks = [(extended[block.own_schema].column_indexes, block.pieces) for block in meta.blocks]
-            self._sizes = []
         #: The runs of blocks, oldest rows first, each with the order of its rows.
         self.runs = locate_runs(meta.runs, len(self.blocks))
         starts = [0]
@@ -211,17 +189,13 @@ class Segment:
         #: The results of :meth:`statistics` and of :meth:`bounds` so far, by source.
         self._statistics: dict[str, Sequence[BlockStatistics] | None] = {}
         self._bounds: dict[str, Bounds | None] = {}
-        if starts[-1] != self.rows or not (ids is None or is_id_file(ids, self.rows)):
-            raise ShardFailed(f"{path} is damaged: its files disagree about the number of rows")
+        if starts[-1] != self.rows:
+            raise ShardFailed(f"{source.locate(self.number)} is damaged: its files disagree about the number of rows")
         #: The stored index of the ids. Without one, rows are found through ``key_search``.
-        self.id_file: IdFile | LazyIdFile | None = None if ids is None else IdFile(ids, self.rows)
-
-        def open_pages(name: str, data: pa.Buffer) -> PageFile:
-            check = partial(_check_size, files, path / name, data.size)
-            return PageFile(data, path=str(path / name), check_size=check, cache=cache.indexes, key=self.key)
-
-        self._directory = None if directory is None else SeriesDirectory(open_pages(DIRECTORY, directory))
-        self.filters = None if filters is None else BlockFilters(open_pages(FILTERS, filters), self.blocks)
+        self.id_file = open_id_file(opened[IDS], self.rows) if IDS in opened else None
+        open_pages = partial(PageFile, cache=cache.indexes, key=self.key)
+        self._directory = SeriesDirectory(open_pages(opened[DIRECTORY])) if DIRECTORY in opened else None
+        self.filters = BlockFilters(open_pages(opened[FILTERS]), self.blocks) if FILTERS in opened else None
         recipe = find_common_recipe(self.blocks)
         #: None if some ids are stored, or blocks derive them in different ways.
         self.key_search = None if recipe is None else KeySearch(self.blocks, self.runs, recipe, cache, self.key)
@@ -254,31 +228,20 @@ class Segment:
         """Return the directory of series, if the segment has one. Raises SegmentDamaged."""
         return None if self._directory is None or self._directory.entry is None else self._directory
 
-    def attach_pages(self, name: str, pages: PageFile) -> None:
-        """Give an unpublished segment its ``directory`` or its ``filters`` file."""
-        if name == DIRECTORY:
-            self._directory = SeriesDirectory(pages)
-        else:
-            self.filters = BlockFilters(pages, self.blocks)
-
-    def map_vector_files(self, files: FileSystem, path: Path) -> None:
-        """Memory-map the vector index files.
+    def open_vector_files(self) -> None:
+        """Open the vector index files that the entry has gained.
 
         Call before the segment is published, because a merge may remove them at any time after.
         """
         for file in self.entry.files:
-            if file.name.startswith(VECTORS_PREFIX):
-                data = files.map(path / file.name)
-                self.vector_files[file.name.removeprefix(VECTORS_PREFIX)] = (file, data)
-                self._sizes.append((path / file.name, file.size))
+            if (column := file.name.removeprefix(VECTORS_PREFIX)) != file.name and column not in self.vector_files:
+                self.vector_files[column] = self.source.open(self.number, file)
+                self._checked_files.append(self.vector_files[column])
 
-    def check_sizes(self, files: FileSystem) -> None:
-        """Raise SegmentDamaged if a mapped file was truncated.
-
-        A missing file is fine: it was merged away and its map stays valid.
-        """
-        for path, written in self._sizes:
-            _check_size(files, path, written)
+    def check_sizes(self) -> None:
+        """Raise SegmentDamaged if a mapped file was truncated."""
+        for file in self._checked_files:
+            file.check_size()
 
     def locate(self, row: int) -> tuple[StoredBlock, int]:
         """Return the block that holds a row, and the row's position in that block."""
@@ -449,9 +412,8 @@ class Segment:
         if not NumberColumn.supports(storage_type):
             return None
         chunks = [(block.chunks[position], block.row_count) for block in self.blocks]
-        return NumberColumn(self._columns.data, chunks, storage_type, self._columns.unpacked.get), np.zeros(
-            len(self.blocks), dtype=bool
-        )
+        column = NumberColumn(self._columns.mapped, chunks, storage_type, self._columns.unpacked.get)
+        return column, np.zeros(len(self.blocks), dtype=bool)
 
     def group_by_block(self, rows: Sequence[int]) -> Iterator[tuple[int, int, int]]:
         """Group ascending ``rows`` by block, yielding (block index, start, end) for each slice of ``rows``."""
@@ -496,86 +458,44 @@ class LiveSegment:
 # --- reading ---------------------------------------------------------------------------------------------------------
 
 
-def open_segment(files: FileSystem, directory: Path, entry: SegmentEntry, cache: ColumnCache) -> Segment:
+def open_segment(source: SegmentSource, entry: SegmentEntry, cache: ColumnCache) -> Segment:
     """Open the segment of a manifest entry. Raises ShardFailed if it is corrupt or has an unsupported format."""
-    target = directory / segment_name(entry.number)
-    check_format(entry, target)
-    for file in entry.files:
-        path = target / file.name
-        if not files.exists(path) or files.size(path) != file.size:
-            raise ShardFailed(f"{path} is damaged: it is missing or not {file.size} bytes long")
-    by_name = {file.name: file for file in entry.files}
-    columns = files.map(target / COLUMNS)
-    ids = _map_checked(files, target, by_name[IDS]) if IDS in by_name else None
-    series = files.map(target / DIRECTORY) if DIRECTORY in by_name else None
-    filters = files.map(target / FILTERS) if FILTERS in by_name else None
-    encoded = _map_checked(files, target, by_name[META])
+    place = source.locate(entry.number)
+    if not OLDEST_SEGMENT_FORMAT <= entry.format <= NEWEST_SEGMENT_FORMAT:
+        known = f"formats {OLDEST_SEGMENT_FORMAT} to {NEWEST_SEGMENT_FORMAT}"
+        raise ShardFailed(f"{place} has format {entry.format}; this version reads {known}")
+    source.check_presence(entry)
+    meta_file = source.open(entry.number, next(file for file in entry.files if file.name == META))
+    encoded = meta_file.read()
     meta_size = HEADER.unpack_from(encoded)[2] if encoded.size >= HEADER.size else 0
-    for name, data, magic, size in ((COLUMNS, columns, COLUMNS_MAGIC, 0), (META, encoded, META_MAGIC, meta_size)):
-        if data.slice(0, HEADER.size).to_pybytes() != HEADER.pack(magic, entry.format, size):
-            raise ShardFailed(f"{target / name} is damaged: it does not begin with {magic!r} and format {entry.format}")
+    _check_header(meta_file.path, encoded, META_MAGIC, entry.format, meta_size)
     try:
         stored = memoryview(encoded).cast("B")[HEADER.size :]
         meta = decode_meta(decompress(stored, meta_size or len(stored)))
-        segment = Segment(
-            entry,
-            meta,
-            columns=columns,
-            ids=ids,
-            directory=series,
-            filters=filters,
-            path=target,
-            files=files,
-            cache=cache,
-        )
-        if segment.id_file is None and segment.key_search is None:
-            raise ShardFailed(f"{target / IDS} is missing")
-        segment.map_vector_files(files, target)
-        return segment
+        segment = Segment(entry, meta, source=source, cache=cache)
     except (pa.ArrowException, msgspec.MsgspecError) as error:
-        raise ShardFailed(f"{target} is damaged: {error}") from error
+        raise ShardFailed(f"{place} is damaged: {error}") from error
+    if (columns := segment.blocks[0].file).mapped is not None:
+        _check_header(columns.path, columns.mapped, COLUMNS_MAGIC, entry.format, 0)
+    if segment.id_file is None and segment.key_search is None:
+        raise ShardFailed(f"{place}/{IDS} is missing")
+    return segment
 
 
-def check_format(entry: SegmentEntry, target: Path) -> None:
-    """Raise ShardFailed if this version cannot read the segment."""
-    if not OLDEST_SEGMENT_FORMAT <= entry.format <= NEWEST_SEGMENT_FORMAT:
-        known = f"formats {OLDEST_SEGMENT_FORMAT} to {NEWEST_SEGMENT_FORMAT}"
-        raise ShardFailed(f"{target} has format {entry.format}; this version reads {known}")
+def _check_header(path: str, data: pa.Buffer, magic: bytes, format_number: int, size: int) -> None:
+    if data[: HEADER.size].to_pybytes() != HEADER.pack(magic, format_number, size):
+        raise ShardFailed(f"{path} is damaged: it does not begin with {magic!r} and format {format_number}")
 
 
-def read_deletes(files: FileSystem, directory: Path, entry: SegmentEntry) -> BitMap | None:
-    """Read the positions of a segment's deleted rows, or return None if it has no deletes file.
-
-    Raises ShardFailed if the file is missing or corrupt.
-    """
+def read_deletes(source: SegmentSource, entry: SegmentEntry) -> BitMap | None:
+    """Read the positions of a segment's deleted rows, or return None if it has no deletes file."""
     if entry.deletes is None:
         return None
-    data = _map_checked(files, directory / segment_name(entry.number), entry.deletes)
-    return BitMap.deserialize(data.to_pybytes())
+    return BitMap.deserialize(source.open(entry.number, entry.deletes).read().to_pybytes())
 
 
-def verify_segment(files: FileSystem, directory: Path, entry: SegmentEntry) -> None:
+def verify_segment(source: SegmentSource, entry: SegmentEntry) -> None:
     """Verify the checksum of every file of a segment. Raises ShardFailed naming the first file that does not match."""
-    target = directory / segment_name(entry.number)
+    source.check_presence(entry)
     for file in entry.all_files:
-        _map_checked(files, target, file)
-
-
-def _map_checked(files: FileSystem, directory: Path, entry: FileEntry) -> pa.Buffer:
-    """Memory-map a file. Raise ShardFailed if it is missing or its size or checksum differs from the entry."""
-    path = directory / entry.name
-    if not files.exists(path):
-        raise ShardFailed(f"{path} is missing")
-    data = files.map(path)
-    if data.size != entry.size or checksum_of(data) != entry.checksum:
-        raise ShardFailed(f"{path} is damaged: its checksum does not match")
-    return data
-
-
-def _check_size(files: FileSystem, path: Path, written: int) -> None:
-    try:
-        size = files.size(path)
-    except FileNotFoundError:
-        return
-    if size < written:
-        raise SegmentDamaged(f"{path} is damaged: of {written} bytes {size} are left")
+        source.verify(entry.number, file)

@@ -34,6 +34,7 @@ from cratepy.storage.segment.directory_writing import build_directory
 from cratepy.storage.segment.filter_writing import build_filters
 from cratepy.storage.segment.id_file import encode_id_file
 from cratepy.storage.segment.key_scatter import hash_stored_ids, needs_id_file
+from cratepy.storage.segment.mapped_segments import MappedSegments
 from cratepy.storage.segment.object_storage import arrange_objects
 from cratepy.storage.segment.runs import RunMeta
 from cratepy.storage.segment.segment import (
@@ -148,13 +149,12 @@ def write_segment(
     meta_file = write_file(files, target, META, _meta_file(msgspec.msgpack.encode(meta), layout, codec))
     entries = [column_file.entry(COLUMNS), meta_file]
     entry = SegmentEntry(number=number, rows=rows, files=tuple(entries), format=layout.segment_format)
-    columns = files.map(target / COLUMNS)
-    reopen = partial(Segment, entry, meta, columns=columns, ids=None, path=target, files=files, cache=ColumnCache(0))
-    written = reopen(directory=None)
+    reopen = partial(Segment, meta=meta, source=MappedSegments(files, directory), cache=ColumnCache(0))
+    written = reopen(entry)
     if entry.format >= DIRECTORY_SEGMENT_FORMAT:
         if parts := build_directory(written.blocks, written.runs, layout):
             entries.append(write_file(files, target, DIRECTORY, parts))
-            written = reopen(directory=files.map(target / DIRECTORY))
+            written = reopen(msgspec.structs.replace(entry, files=tuple(entries)))
         if parts := build_filters(written, layout, is_merged=is_merged):
             entries.append(write_file(files, target, FILTERS, parts))
     if needs_id_file(written):

@@ -1,4 +1,4 @@
-"""Reads the blocks of a segment from its memory-mapped ``columns`` file, as arrays or cell by cell.
+"""Reads the blocks of a segment from its ``columns`` file, as arrays or cell by cell.
 
 A column chunk's checksum is verified before its first use, so corruption raises :class:`SegmentDamaged` and never
 produces a wrong result. Segments from earlier versions may contain invalid UTF-8, which is repaired on read and
@@ -8,7 +8,7 @@ place is not cached.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from typing import Final, TypeVar
 
 import numpy as np
@@ -24,10 +24,10 @@ from cratepy.storage.chunks.dictionary_codes import Codes, has_codes, read_codes
 from cratepy.storage.chunks.encoding import ColumnChunk, Encoding
 from cratepy.storage.chunks.string_ranges import ReadStrings
 from cratepy.storage.chunks.unpacked_chunks import UnpackedChunks
-from cratepy.storage.cold.read_ahead import ColdColumns
 from cratepy.storage.io.hashing import checksum_of
 from cratepy.storage.rows.cells import CellReader, cast_stored_column, cell_reader, read_null
 from cratepy.storage.segment.derived_chunks import DERIVATIONS
+from cratepy.storage.segment.sources import SegmentFile
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import arrow_type, stored_type
 from cratepy.types.data_types import DataType
@@ -49,42 +49,29 @@ class SegmentDamaged(ShardFailed):
 
 
 class StoredColumns:
-    """The mapped ``columns`` file of a segment and its schema, shared by all its blocks."""
+    """The ``columns`` file of a segment and its schema, shared by all its blocks."""
 
     __slots__ = (
         "cache",
-        "cold",
         "column_indexes",
-        "data",
+        "file",
         "has_valid_utf8",
         "key",
+        "mapped",
         "own_schema",
-        "path",
         "schema",
         "unpacked",
     )
 
     def __init__(
-        self,
-        data: pa.Buffer,
-        schema: pa.Schema,
-        *,
-        path: str,
-        cache: ColumnCache,
-        key: object,
-        has_sound_texts: bool,
-        cold: ColdColumns | None = None,
+        self, file: SegmentFile, schema: pa.Schema, *, cache: ColumnCache, key: object, has_sound_texts: bool
     ) -> None:
-        self.data = data
+        self.file, self.mapped = file, file.mapped
         self.schema = schema
-        self.path = path
         self.cache = cache
         self.key = key
-        self.unpacked = UnpackedChunks(data, cache, key)
-        #: Set if the file is in a repository. ``data`` is then empty, and all chunks come through ``unpacked``.
-        self.cold = cold
-        if cold is not None:
-            self.unpacked.read_through(cold.read, cold.plain_offsets)
+        #: Has the chunks that cannot be read in place: the packed ones, and all those of a file that is not mapped.
+        self.unpacked = UnpackedChunks(file.mapped, file.read_range, cache, key)
         self.has_valid_utf8 = has_sound_texts
         #: The index of each source among a block's column chunks.
         self.column_indexes: Mapping[str, int] = {name: column_index for column_index, name in enumerate(schema.names)}
@@ -96,15 +83,7 @@ class StoredColumns:
         if not own_schema:
             return self
         schema = pa.schema([*self.schema, *pa.ipc.read_schema(pa.py_buffer(own_schema))])
-        extended = StoredColumns(
-            self.data,
-            schema,
-            path=self.path,
-            cache=self.cache,
-            key=self.key,
-            has_sound_texts=self.has_valid_utf8,
-            cold=self.cold,
-        )
+        extended = StoredColumns(self.file, schema, cache=self.cache, key=self.key, has_sound_texts=self.has_valid_utf8)
         extended.own_schema = own_schema
         return extended
 
@@ -141,8 +120,8 @@ class StoredBlock:
         #: The cell readers that read in place, by source. Beyond ``BLOCK_READERS_MAX``, readers go into the node's
         #: cache. The reader of a packed chunk is here only while the chunk is cached.
         self.readers: dict[str, CellReader] = {}
-        #: 1 for each column chunk whose checksum has been verified. A cold one is verified whenever it is fetched.
-        self._checked = bytearray([columns.cold is not None]) * len(chunks)
+        #: 1 for each column chunk whose checksum has been verified. Without a map, the file verifies each read.
+        self._checked = bytearray([columns.mapped is None]) * len(chunks)
         #: Cached UTF-8 validity by column index. Used only for segments that do not guarantee it.
         self._valid_utf8: dict[int, bool] = {}
 
@@ -151,9 +130,17 @@ class StoredBlock:
         return self._columns.schema
 
     @property
-    def is_cold(self) -> bool:
-        """Return True if reading a chunk may have to wait for a repository."""
-        return self._columns.cold is not None
+    def file(self) -> SegmentFile:
+        return self._columns.file
+
+    def list_chunks(self) -> Iterator[tuple[str, ColumnChunk]]:
+        """Yield the source and the metadata of each column chunk."""
+        return zip(self._columns.column_indexes, self.chunks, strict=True)
+
+    def cached_bytes(self, source: str) -> int:
+        """Return the memory that a column's chunk takes while it is read, which is 0 if it is read in place."""
+        chunk = self.chunk_metadata(source)
+        return 0 if chunk is None else self._columns.unpacked.measure(chunk)
 
     @property
     def raw_bytes(self) -> int:
@@ -341,7 +328,7 @@ class StoredBlock:
         codes = read_codes(chunk, self._bytes(chunk), self.row_count, storage_type)
         codes = codes if live is None else codes.take(live)
         made = codes.numbers.nbytes if codes.numbers.flags.owndata else 0
-        return codes, made + chunk.raw_size + VIEW_BYTES * chunk.count + _ENTRY_BYTES
+        return codes, made + self._columns.unpacked.measure(chunk) + VIEW_BYTES * chunk.count + _ENTRY_BYTES
 
     def _decode_column(self, column_index: int, *, is_once: bool = False) -> pa.Array:
         """Decode the column at an index in storage representation, escaping any bytes that are invalid UTF-8."""
@@ -381,12 +368,10 @@ class StoredBlock:
         """Return the column chunk at an index, verifying its checksum on first use. Raises SegmentDamaged."""
         chunk = self.chunks[column_index]
         if not self._checked[column_index]:
-            data = self._columns.data.slice(chunk.offset, chunk.size)
-            if checksum_of(data) != chunk.checksum:
+            if checksum_of(self._columns.unpacked.read_stored(chunk)) != chunk.checksum:
                 name = self.schema.names[column_index]
                 raise SegmentDamaged(
-                    f"{self._columns.path} is damaged: the checksum of column {name} of block {self.index} does "
-                    "not match"
+                    f"{self.file.path} is damaged: the checksum of column {name} of block {self.index} does not match"
                 )
             self._checked[column_index] = 1
         return chunk
@@ -401,16 +386,17 @@ class StoredBlock:
 
     def _bytes(self, chunk: ColumnChunk, *, is_once: bool = False) -> pa.Buffer:
         """Return a column chunk's encoded bytes. What has to be unpacked is cached, unless it is read just once."""
-        if chunk.raw_size:
-            return self._columns.unpacked.get_once(chunk) if is_once else self._columns.unpacked.get(chunk)
-        return self._columns.data.slice(chunk.offset, chunk.size)
+        columns = self._columns
+        if chunk.raw_size or columns.mapped is None:
+            return columns.unpacked.get_once(chunk) if is_once else columns.unpacked.get(chunk)
+        return columns.mapped.slice(chunk.offset, chunk.size)
 
     def as_encoded(self) -> EncodedBlock:
         """Return the block's verified on-disk bytes, for copying into another segment with the same
         schema and codec.
         """
         chunks = [self._verified_chunk(column_index) for column_index in range(len(self.chunks))]
-        stored = [(chunk, self._columns.data.slice(chunk.offset, chunk.size)) for chunk in chunks]
+        stored = [(chunk, self._columns.unpacked.read_stored(chunk)) for chunk in chunks]
         return EncodedBlock(self.row_count, stored, self._columns.own_schema)
 
     # --- cells -------------------------------------------------------------------------------------------------------
@@ -435,7 +421,7 @@ class StoredBlock:
             reader = self.readers[source] = derivation.reader(self, source, data_type)
             return reader
         is_sound = self._is_valid_utf8(column_index)
-        if is_sound and chunk.raw_size:
+        if is_sound and self._columns.unpacked.measure(chunk):
             unpacked = self._columns.unpacked.reader(
                 chunk,
                 rows=self.row_count,
@@ -466,13 +452,14 @@ class StoredBlock:
     def _find_cached_reader(self, source: str, column_index: int) -> CellReader | None:
         """Return a reader that had no room in ``readers``. A row of a wide table needs hundreds of these."""
         chunk, columns = self.chunks[column_index], self._columns
-        found = columns.unpacked.find_reader(chunk) if chunk.raw_size else None
+        is_cached = chunk.raw_size or (columns.mapped is None and chunk.size)
+        found = columns.unpacked.find_reader(chunk) if is_cached else None
         return found or columns.cache.find((columns.key, source, self.index, "cells"))
 
     def lasting_reader(self, source: str, data_type: DataType) -> CellReader:
         """Return a cell reader like :meth:`reader`, which holds no memory that the cache should be able to evict."""
-        chunk, readers = self.chunk_metadata(source), self.readers
-        if chunk is None or not chunk.raw_size:
+        readers = self.readers
+        if not self.cached_bytes(source):
             read = self.reader(source, data_type)
             if source in readers:
                 return read

@@ -65,21 +65,6 @@ def view_directory(files: FileSystem, directory: Path) -> Path:
     return path
 
 
-def link_or_copy(files: FileSystem, source: Path, target: Path) -> None:
-    """Make the FileSystem file ``source`` available at the operating system path ``target``, as a hard link or else a
-    copy.
-    """
-    real = files.real_path(source)
-    if real is not None:
-        try:
-            os.link(real, target)
-            return
-        except OSError:
-            # A different device, or no hard link support. The copy below reports any other problem.
-            pass
-    target.write_bytes(files.map(source))
-
-
 def remove_left_overs(files: FileSystem, directory: Path) -> None:
     """Remove the build and view directories that an earlier process left in the shard's directory."""
     real = files.real_path(directory)

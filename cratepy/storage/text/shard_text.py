@@ -14,7 +14,6 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any, Final
 
-import google_crc32c
 import msgspec
 import pyarrow as pa
 
@@ -23,19 +22,17 @@ from cratepy.model.catalog.full_text import TextQuery
 from cratepy.storage.io.filesystem import FileSystem
 from cratepy.storage.operations import SearchRequest
 from cratepy.storage.segment.blocks import BEST_COMPRESSION, Layout
-from cratepy.storage.segment.cold_segments import ColdSegments
-from cratepy.storage.segment.segment import LiveSegment, Segment, segment_name
-from cratepy.storage.segment.stored_blocks import SegmentDamaged
+from cratepy.storage.segment.segment import LiveSegment, Segment
 from cratepy.storage.text.building import build_text_index
 from cratepy.storage.text.failures import TextIndexFailed, translate_error, translating_errors
 from cratepy.storage.text.fields import text_fields
-from cratepy.storage.text.formats import META, FieldMeta, decode_meta
+from cratepy.storage.text.formats import FieldMeta
 from cratepy.storage.text.matches import Matches
 from cratepy.storage.text.queries import UNKNOWN_COST
 from cratepy.storage.text.scratch import remove_left_overs
 from cratepy.storage.text.searching import QueryBuilders, find_matches, query_builders, search_segments, top_k_values
 from cratepy.storage.text.top_k import CorruptionHandler, ShortSearch, read_hit_values, top_k_hits, top_k_query
-from cratepy.storage.text.view import TextView, ViewMaker, has_text_index
+from cratepy.storage.text.view import TextView, ViewMaker, has_text_index, read_text_meta
 
 _searches: Final = itertools.count(1)
 _open_lock: Final = threading.Lock()
@@ -62,7 +59,7 @@ class ShardText:
         self._files = files
         self._directory = directory
         self._lock = threading.Lock()
-        self._maker = ViewMaker(files, directory)
+        self._maker = ViewMaker(files, directory, on_evicted=self._on_evicted)
         #: The cached fields of each segment, by segment number.
         self._fields: dict[int, tuple[FieldMeta, ...]] = {}
         #: The value of a process-wide search counter at this shard's last search.
@@ -70,18 +67,13 @@ class ShardText:
         self._view: TextView | None = None
         #: The cached query builders, with the view and the layout that they were made for.
         self._cached_builders: tuple[TextView, Layout, QueryBuilders] | None = None
-        #: True if the view links a cold file that the cache no longer counts.
+        #: True if the view links a file that has been evicted from the node's disk.
         self._has_evicted_files = False
         remove_left_overs(files, directory)
 
-    def read_from(self, cold: ColdSegments) -> None:
-        """Take the text indexes of cold segments from the cache. A view is closed when one of its files is evicted."""
-        # The reference is weak, so that a closed copy is freed without a garbage collection.
-        self._maker.cold = cold, weakref.WeakMethod(self._on_evicted)
-
     @property
     def is_opening(self) -> bool:
-        """Return True while a view is being made, which for a cold copy may wait for the repository."""
+        """Return True while a view is being made, which may wait for its files to be fetched."""
         return self._lock.locked()
 
     def _on_evicted(self) -> None:
@@ -140,12 +132,7 @@ class ShardText:
         """Read a segment's index fields, verifying the file's checksum because they are copied into
         the next segment.
         """
-        path = self._directory / segment_name(segment.number) / META
-        data = self._files.read(path)
-        known = next(entry for entry in segment.entry.files if entry.name == META)
-        if len(data) != known.size or google_crc32c.value(data) != known.checksum:
-            raise SegmentDamaged(f"{path} is damaged: its checksum does not match")
-        return decode_meta(data, str(path)).fields
+        return read_text_meta(segment).fields
 
     def search(self, segments: tuple[LiveSegment, ...], request: SearchRequest, layout: Layout) -> list[pa.RecordBatch]:
         """Search the given segments and return record batches.

@@ -25,17 +25,16 @@ from pathlib import Path
 from typing import Any, Final
 from weakref import WeakMethod
 
-import google_crc32c
 import tantivy
 
 from cratepy import limits
 from cratepy.caches import Cache, CacheName
 from cratepy.functions.analysis.index_analyzers import get_analyzer
 from cratepy.records import dataclass
-from cratepy.storage.cold.cache import CacheKey
 from cratepy.storage.io.filesystem import FileSystem
-from cratepy.storage.segment.cold_segments import ColdSegments
-from cratepy.storage.segment.segment import LiveSegment, Segment, segment_name
+from cratepy.storage.manifest import FileEntry
+from cratepy.storage.segment.segment import LiveSegment, Segment
+from cratepy.storage.segment.sources import Link
 from cratepy.storage.segment.stored_blocks import SegmentDamaged
 from cratepy.storage.text.failures import TextIndexFailed, translating_errors
 from cratepy.storage.text.formats import (
@@ -50,7 +49,7 @@ from cratepy.storage.text.formats import (
     encode_deletes_file,
     encode_view_meta,
 )
-from cratepy.storage.text.scratch import link_or_copy, view_directory
+from cratepy.storage.text.scratch import view_directory
 
 _META_JSON: Final = "meta.json"
 
@@ -61,6 +60,8 @@ class SearchableGroup:
 
     searcher: Any
     schema: Any
+    #: The files that the searcher has mapped, which count as in use for as long as it lives.
+    links: tuple[Link, ...]
     #: The metadata, including the analyzer, of each indexed source.
     fields: dict[str, FieldMeta]
     #: The positions of the segments in the shard's segment list.
@@ -94,18 +95,17 @@ class TextView:
 class ViewMaker:
     """Creates and updates the text views of one shard. Not thread-safe."""
 
-    def __init__(self, files: FileSystem, directory: Path) -> None:
+    def __init__(self, files: FileSystem, directory: Path, *, on_evicted: Callable[[], None]) -> None:
+        """``on_evicted`` is a method that closes the view. It is called when a linked file has been evicted."""
+        # The reference is weak, so that a closed copy is freed without a garbage collection.
+        self._on_evicted = WeakMethod(on_evicted)
         self._files = files
         self._directory = directory
         #: The index metadata of each segment whose files have been verified, by segment number.
         self._checked: dict[int, TextMeta] = {}
         self._view_directory: _ViewDirectory | None = None
-        #: For a cold copy, its files, and what to call when the cache evicts one that a view has linked.
-        self.cold: tuple[ColdSegments, WeakMethod[Callable[[], None]]] | None = None
         #: The reason why the last call fell back to per-segment searchers, or None.
         self.view_failure: str | None = None
-        #: The cache's keys of the cold files that were linked since the last :meth:`close`.
-        self._cold_keys: tuple[CacheKey, ...] = ()
 
     def make(self, segments: tuple[LiveSegment, ...]) -> TextView:
         """Open the segments' text indexes for searching, with a single searcher if possible.
@@ -139,14 +139,13 @@ class ViewMaker:
             self._checked.pop(number, None)
 
     def touch(self) -> None:
-        """Tell the cache that the view's cold files are in use, so that it keeps them. Any thread may call this."""
-        if (cold := self.cold) is not None:
-            for key in self._cold_keys:
-                cold[0].reader.cache.touch(key)
+        """Delay the eviction of the view's files. Any thread may call this."""
+        if (directory := self._view_directory) is not None:
+            for touch in directory.touches:
+                touch()
 
     def close(self) -> None:
         """Release the combined tantivy index and delete its directory of links. The maker remains usable."""
-        self._cold_keys = ()
         if self._view_directory is not None:
             self._view_directory.close()
             self._view_directory = None
@@ -155,36 +154,12 @@ class ViewMaker:
         """Return a segment's index metadata, verifying the checksums of its text files on first use."""
         segment = live.segment
         meta = self._checked.get(segment.number)
-        if meta is None and segment.cold is not None and self.cold is not None:
-            meta = self._checked[segment.number] = decode_meta(
-                self.cold[0].read_file(segment.entry, META).to_pybytes(), META
-            )
         if meta is None:
-            target = self._directory / segment_name(segment.number)
             for entry in segment.entry.files:
                 if entry.name.startswith(PREFIX):
-                    path = target / entry.name
-                    data = self._files.map(path)
-                    if len(data) != entry.size or google_crc32c.value(data) != entry.checksum:
-                        raise SegmentDamaged(f"{path} is damaged: its checksum does not match")
-            meta = decode_meta(self._files.read(target / META), str(target / META))
-            if meta.rows != segment.rows:
-                raise SegmentDamaged(f"{target / META} is damaged: {meta.rows} rows are not {segment.rows}")
-            self._checked[segment.number] = meta
+                    segment.source.verify(segment.number, entry)
+            meta = self._checked[segment.number] = read_text_meta(segment)
         return meta
-
-    def _link(self, segment: Segment, name: str, target: Path) -> object:
-        """Make a file of a segment available at the operating system's path ``target``, while the result is kept."""
-        if segment.cold is None or self.cold is None:
-            link_or_copy(self._files, self._directory / segment_name(segment.number) / name, target)
-            return None
-        files, reference = self.cold
-        file = files.find_file(segment.entry, name)
-        linked = files.reader.link(file, target)
-        self._cold_keys += (file.cache_key,)
-        if (on_evicted := reference()) is not None:
-            files.reader.cache.watch(file.cache_key, on_evicted)
-        return linked
 
     def _open_combined(self, segments: Sequence[LiveSegment], metas: dict[int, TextMeta]) -> SearchableGroup:
         """Open all indexed segments with a single searcher that skips deleted rows."""
@@ -192,28 +167,41 @@ class ViewMaker:
         if self._view_directory is not None and self._view_directory.fields != widest.fields:
             self.close()
         if self._view_directory is None:
-            self._view_directory = _ViewDirectory(self._files, self._directory, widest, self._link)
+            self._view_directory = _ViewDirectory(self._files, self._directory, widest, self._on_evicted)
         try:
             searcher = self._view_directory.update([segments[ordinal] for ordinal in metas])
         except BaseException:
             # The directory may be half updated, so the next view starts from scratch.
             self.close()
             raise
-        return _group(searcher, self._view_directory.schema, widest, segments, metas, honours_deletes=True)
+        return _group(searcher, self._view_directory, widest, segments, metas, honours_deletes=True)
 
     def _open_single_segment(self, live: LiveSegment, ordinal: int, meta: TextMeta) -> SearchableGroup:
         """Open one segment with its own searcher, which does not skip deleted rows."""
-        view_files = _ViewDirectory(self._files, self._directory, meta, self._link)
+        view_files = _ViewDirectory(self._files, self._directory, meta, self._on_evicted)
         try:
             searcher = view_files.update([LiveSegment(live.segment, None, 0)])
+            return _group(searcher, view_files, meta, {ordinal: live}, {ordinal: meta}, honours_deletes=False)
         finally:
             # The searcher keeps its memory maps; the index and its thread are released.
             view_files.close()
-        return _group(searcher, view_files.schema, meta, {ordinal: live}, {ordinal: meta}, honours_deletes=False)
 
 
 def has_text_index(live: LiveSegment) -> bool:
     return any(entry.name == META for entry in live.segment.entry.files)
+
+
+def read_text_meta(segment: Segment) -> TextMeta:
+    """Read and verify the metadata of a segment's text index. Raises FileNotFoundError if it was merged away."""
+    file = segment.source.open(segment.number, _find_entry(segment, META))
+    meta = decode_meta(file.read().to_pybytes(), file.path)
+    if meta.rows != segment.rows:
+        raise SegmentDamaged(f"{file.path} is damaged: {meta.rows} rows are not {segment.rows}")
+    return meta
+
+
+def _find_entry(segment: Segment, name: str) -> FileEntry:
+    return next(entry for entry in segment.entry.files if entry.name == name)
 
 
 def _are_compatible(metas: Sequence[TextMeta]) -> bool:
@@ -224,7 +212,7 @@ def _are_compatible(metas: Sequence[TextMeta]) -> bool:
 
 def _group(
     searcher: Any,
-    schema: Any,
+    directory: _ViewDirectory,
     widest: TextMeta,
     segments: Any,
     metas: dict[int, TextMeta],
@@ -236,7 +224,8 @@ def _group(
     tie_bases = _tie_bases(searcher, rows)
     return SearchableGroup(
         searcher=searcher,
-        schema=schema,
+        schema=directory.schema,
+        links=directory.list_links(),
         fields={field.source: field for field in widest.fields},
         ordinals=tuple(metas),
         tie_bases=tie_bases,
@@ -271,12 +260,14 @@ class _ViewDirectory:
     """The directory of a view and the tantivy index opened on it."""
 
     def __init__(
-        self, files: FileSystem, directory: Path, widest: TextMeta, link: Callable[[Segment, str, Path], object]
+        self, files: FileSystem, directory: Path, widest: TextMeta, on_evicted: WeakMethod[Callable[[], None]]
     ) -> None:
         self.fields = widest.fields
-        self._link = link
-        #: What keeps the links to cold files valid.
-        self._link_targets: list[object] = []
+        self._on_evicted = on_evicted
+        #: The links to the files of each segment, by segment number.
+        self._links: dict[int, list[Link]] = {}
+        #: A call for each linked file that can be evicted, which delays that.
+        self.touches: tuple[Callable[[], None], ...] = ()
         self._directory = directory
         self._widest = widest
         self._path = view_directory(files, directory)
@@ -315,10 +306,7 @@ class _ViewDirectory:
             segment = live.segment
             one = ViewSegment(segment.number, segment.rows, live.deleted, 0)
             if segment.number not in self._linked:
-                for extension in EXTENSIONS:
-                    kept = self._link(segment, f"{PREFIX}{extension}", self._path / f"{one.stem}.{extension}")
-                    if kept is not None:
-                        self._link_targets.append(kept)
+                self._link_files(segment, one.stem)
             generation, opstamp = self._linked.get(segment.number, (-1, 0))
             if live.deletes is not None and live.deleted and generation != live.generation:
                 # Never reuse a file name, because tantivy caches memory maps by path.
@@ -330,6 +318,18 @@ class _ViewDirectory:
             listed.append(ViewSegment(segment.number, segment.rows, live.deleted, opstamp))
         self._linked = shown
         return listed
+
+    def _link_files(self, segment: Segment, stem: str) -> None:
+        on_evicted = self._on_evicted()
+        assert on_evicted is not None, "its object is making this view"
+        links = self._links[segment.number] = []
+        for extension in EXTENSIONS:
+            file, target = _find_entry(segment, f"{PREFIX}{extension}"), self._path / f"{stem}.{extension}"
+            links.append(link := segment.source.link(segment.number, file, target, on_evicted))
+            self.touches += () if link.touch is None else (link.touch,)
+
+    def list_links(self) -> tuple[Link, ...]:
+        return tuple(itertools.chain.from_iterable(self._links.values()))
 
     def _searcher(self) -> Any:
         """Reload the tantivy index, opening it on first use, and return a searcher."""
@@ -348,6 +348,7 @@ class _ViewDirectory:
         for number, (_, opstamp) in before.items():
             stem = f"{number:032x}"
             if number not in self._linked:
+                del self._links[number]
                 for extension in EXTENSIONS:
                     (self._path / f"{stem}.{extension}").unlink()
             if opstamp and (number not in self._linked or self._linked[number][1] != opstamp):
@@ -357,7 +358,7 @@ class _ViewDirectory:
         """Release the index and delete the view's directory, and its parent if that is then empty."""
         self._index = None
         shutil.rmtree(self._path, ignore_errors=True)
-        self._link_targets.clear()
+        self._links, self.touches = {}, ()
         parent = self._path.parent
         if parent.is_dir() and not any(parent.iterdir()):
             parent.rmdir()

@@ -17,7 +17,7 @@ from cratepy import limits
 from cratepy.execution.multi_step import collect_rows
 from cratepy.server.session.session import Session
 from cratepy.storage.chunks.column_cache import ColumnCache
-from cratepy.storage.segment.directory_pages import PageFile
+from cratepy.storage.segment.mapped_segments import MappedFile
 from cratepy.storage.segment.segment import Segment
 from cratepy.storage.segment.stored_blocks import StoredBlock
 from tests import effort
@@ -231,16 +231,21 @@ def measure(directory: Path, *, pods: int, scrapes: int) -> list[tuple[int, int]
     """Return the blocks and the bytes, of columns and of directories, that each question reads with empty caches."""
     blocks: set[int] = set()
     sizes: dict[tuple[int, int], int] = {}
-    costs, read_chunk, read_page = [], StoredBlock._verified_chunk, PageFile._verify
+    costs, read_chunk, read_page = [], StoredBlock._verified_chunk, MappedFile.read_range
+    read_head = MappedFile.read_head
 
     def count_chunk(block: StoredBlock, index: int) -> Any:
         blocks.add(id(block))
         sizes[id(block), index] = block.chunks[index].size
         return read_chunk(block, index)
 
-    def count_page(file: PageFile, offset: int, size: int, checksum: int) -> Any:
+    def count_page(file: MappedFile, offset: int, size: int, checksum: int) -> Any:
         sizes[id(file), offset] = size
         return read_page(file, offset, size, checksum)
+
+    def count_head(file: MappedFile, measure: Any) -> Any:
+        sizes[id(file), 0] = (head := read_head(file, measure)).size
+        return head
 
     async def script(node: LocalNode) -> None:
         await (run := connect(node))(_CREATE.format(shards=1))
@@ -252,7 +257,8 @@ def measure(directory: Path, *, pods: int, scrapes: int) -> list[tuple[int, int]
         await run("OPTIMIZE TABLE prometheus.samples WITH (max_num_segments = 1)")
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(StoredBlock, "_verified_chunk", count_chunk)
-            patch.setattr(PageFile, "_verify", count_page)
+            patch.setattr(MappedFile, "read_range", count_page)
+            patch.setattr(MappedFile, "read_head", count_head)
             for question in (*_QUESTIONS, *_LISTS):
                 for cache in (one for made in caches for one in (made, made.indexes, made.unpacked)):
                     cache.drop(lambda _: True)

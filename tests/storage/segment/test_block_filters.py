@@ -13,7 +13,7 @@ import pytest
 from cratepy import limits
 from cratepy.errors import ShardFailed
 from cratepy.storage.operations import ColumnRange, WriteBatch
-from cratepy.storage.segment.directory_pages import PageFile
+from cratepy.storage.segment.mapped_segments import MappedFile
 from cratepy.storage.segment.segment import COLUMNS, FILTERS
 from cratepy.storage.segment.stored_blocks import StoredBlock
 from cratepy.storage.shard import Shard
@@ -113,13 +113,13 @@ def make_events(count: int) -> list[tuple[Any, ...]]:
 def test_a_probe_after_a_restart_reads_few_pages_and_no_chunk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "FILTER_BLOCKS_MAX", 64)
     write(tmp_path, _EVENTS, events := make_events(128 * 40)).close()
-    shard, pages, verify = open_shard(tmp_path, definition=table(_EVENTS), create=False), list[Any](), PageFile._verify
+    shard, pages = open_shard(tmp_path, definition=table(_EVENTS), create=False), list[Any]()
 
-    def count_page(*arguments: Any) -> memoryview:
-        pages.append(arguments)
-        return verify(*arguments)
+    def count_pages(read: Any) -> Any:
+        return lambda *arguments: pages.append(arguments) or read(*arguments)
 
-    monkeypatch.setattr(PageFile, "_verify", count_page)
+    for name in ("read_head", "read_range"):
+        monkeypatch.setattr(MappedFile, name, count_pages(getattr(MappedFile, name)))
     monkeypatch.setattr(StoredBlock, "_verified_chunk", None)
     assert find_blocks(shard, "c1", events[1000][0]) == [1000 // 128]
     assert len(pages) == 3  # The contents, the list of pages, and one of them.

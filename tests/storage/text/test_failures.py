@@ -13,6 +13,7 @@ import pytest
 import tantivy
 
 from cratepy.errors import DiskFull, SegmentBuildFailed, ShardFailed
+from cratepy.storage.segment.mapped_segments import MappedSegments
 from cratepy.storage.segment.segment import segment_name
 from cratepy.storage.shard import Shard
 from cratepy.storage.text import building, formats, scratch, view
@@ -208,18 +209,18 @@ def test_a_search_is_retried_if_a_merge_removes_a_segment_while_the_view_is_buil
     """The view is then half updated, and later searches must not use it."""
     shard = several_segments(tmp_path)
     assert len(found(shard, match("x"))) == 27
-    real = scratch.link_or_copy
+    real = MappedSegments.link
     merged: list[bool] = []
 
-    def expose(files: Any, source: Path, target: Path) -> None:
-        if not merged and source.name == "text.term":
+    def expose(source: MappedSegments, number: int, file: Any, *others: Any) -> Any:
+        if not merged and file.name == "text.term":
             merged.append(True)
             shard.optimize(max_num_segments=1)
-        real(files, source, target)
+        return real(source, number, file, *others)
 
     shard.write(insert({"new": (1, "fresh")}))
     shard.refresh()
-    monkeypatch.setattr(view, "link_or_copy", expose)
+    monkeypatch.setattr(MappedSegments, "link", expose)
     # A merge would drop the view and wait for the view lock, which this thread holds, so skip that step.
     monkeypatch.setattr(ShardText, "forget", lambda text, numbers: None)
     assert found(shard, match("fresh")) == ["new"]
