@@ -1468,6 +1468,8 @@ RETENTION_TABLES_AT_ONCE_MAX: Final = 8
 RETENTION_RETRIES_AT_ONCE_MAX: Final = 2
 #: How long retention works on one table before it is shown as running.
 RETENTION_SLOW_S: Final = 10.0
+#: The dropped and moved partitions of one table that ``sys.retention_log`` lists. They are in the cluster state.
+RETENTION_LOG_ENTRIES_MAX: Final = 20
 
 #: How often a node looks for materialized views that are due, and for refreshes that were interrupted.
 VIEW_WATCH_S: Final = 0.5

@@ -20,6 +20,7 @@ from cratepy.functions.generated_partitions import GeneratedPartition, describe_
 from cratepy.functions.restrictions import AllOf, AnyOf, Restriction, Term, restrictions_of
 from cratepy.functions.volatility import is_foldable, is_volatile
 from cratepy.model.catalog.schema import ColumnDefinition
+from cratepy.model.catalog.size_limits import Period
 from cratepy.model.catalog.table_blocks import check_blocks
 from cratepy.model.cluster.partitions import parse_key_string, partitions_of
 from cratepy.model.cluster.state import ClusterState
@@ -86,19 +87,54 @@ def partitions_before(
 
     Returns None if the partition values imply nothing about that column.
     """
-    bounds, ticks = {}, bound_ms * time.type.unit.per_millisecond
-    for index, column in enumerate(columns):
-        if column.source == f"c{time.oid}":
-            bounds[index] = ticks
-        elif (derived := describe_generated(column)) and derived.is_monotone and derived.column.id == time.oid:
-            bounds[index] = derived.bound(ticks, is_lower=True)
-    if not bounds:
+    if not (bounds := _bound_partition_values(columns, time, bound_ms, is_lower=True)):
         return None
     return [
         entry[-1]
         for entry in _partition_entries(state, table_uuid, columns)
         if any(None not in (entry[index], bound) and entry[index] < bound for index, bound in bounds.items())
     ]
+
+
+def group_by_period(
+    state: ClusterState, table_uuid: str, columns: Sequence[PartitionColumn], time: ColumnDefinition, now_ms: int
+) -> list[Period] | None:
+    """Group the uuids of the partitions by the period of the ``time`` column that they cover, oldest first.
+
+    Partitions whose time is NULL are left out. Returns None if the partition values imply nothing about the column.
+    """
+    lower = _bound_partition_values(columns, time, now_ms, is_lower=True)
+    upper = _bound_partition_values(columns, time, now_ms, is_lower=False)
+    if not lower:
+        return None
+    groups: dict[tuple[Any, ...], list[str]] = {}
+    for entry in _partition_entries(state, table_uuid, columns):
+        if None not in (key := tuple(entry[index] for index in lower)):
+            groups.setdefault(key, []).append(entry[-1])
+    return [
+        Period(
+            partitions=tuple(groups[key]),
+            has_begun=all(now is not None and value <= now for value, now in zip(key, upper.values(), strict=True)),
+            has_ended=any(now is not None and value < now for value, now in zip(key, lower.values(), strict=True)),
+        )
+        for key in sorted(groups)
+    ]
+
+
+def _bound_partition_values(
+    columns: Sequence[PartitionColumn], time: ColumnDefinition, bound_ms: int, *, is_lower: bool
+) -> dict[int, Any]:
+    """Return the least values of the rows from ``bound_ms`` on, or the greatest of those up to it, or None if unknown.
+
+    The keys are the indexes of the partition columns that never decrease as the ``time`` column grows.
+    """
+    bounds, ticks = {}, bound_ms * time.type.unit.per_millisecond
+    for index, column in enumerate(columns):
+        if column.source == f"c{time.oid}":
+            bounds[index] = ticks
+        elif (derived := describe_generated(column)) and derived.is_monotone and derived.column.id == time.oid:
+            bounds[index] = derived.bound(ticks, is_lower=is_lower)
+    return bounds
 
 
 def order_partitions(

@@ -4,8 +4,10 @@ makes old partitions read-only or cold.
 If the partition values determine the time, a whole partition is dropped once its newest possible row is too old.
 Otherwise a DELETE is run, which appears in ``sys.jobs`` like any other. Either way, rollups keep what is removed
 (:mod:`cratepy.server.views.downsampling`). Work that is left unfinished is in the cluster state, so a new master
-simply continues.
-What was removed and what has to wait is recorded in the cluster state, for ``sys.retention``.
+simply continues. What was removed and what has to wait is recorded there too, for ``sys.retention``.
+
+A limit on a table's size only chooses partitions (:mod:`cratepy.model.catalog.size_limits`). They are then dropped or
+moved in the same way as old ones.
 
 Tables are handled one after another, but one that takes long goes on beside the next. Those whose last attempt has
 failed wait for places of their own, so that no number of broken tables delays the others.
@@ -16,10 +18,10 @@ from __future__ import annotations
 import logging
 import math
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import aclosing
 from functools import partial
-from typing import Final
+from typing import Final, Literal
 
 import trio
 from msgspec.structs import replace
@@ -28,24 +30,40 @@ from cratepy import limits
 from cratepy.background import Pause, Task, describe_error
 from cratepy.cluster.metadata.cold_moves import find_obstacle
 from cratepy.cluster.service import ClusterService, lowest_protocol_level
-from cratepy.errors import CrateError, SQLParseError, UnsupportedFeature, VersionConflict
+from cratepy.errors import CrateError, SQLParseError, UnsupportedFeature, VersionConflict, upgrade_needed
 from cratepy.execution.engine.constants import fold
-from cratepy.functions.partition_pruning import partitions_before
+from cratepy.functions.partition_pruning import group_by_period, partitions_before
 from cratepy.model.catalog.expiry import Boundary, Removal
 from cratepy.model.catalog.names import SUPERUSER, RelationName, quoted_name
-from cratepy.model.catalog.retention import COLD_AFTER, PERIOD, READ_ONLY_AFTER, RetentionPolicy, retention_policy
+from cratepy.model.catalog.retention import (
+    COLD_AFTER,
+    MAX_LOCAL_SIZE,
+    MAX_SIZE,
+    PERIOD,
+    RetentionPolicy,
+    has_policy,
+    retention_policy,
+)
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
+from cratepy.model.catalog.size_limits import find_excess
 from cratepy.model.catalog.table_blocks import check_blocks
 from cratepy.model.cluster.commands import AlterTableSettings, MovePartition, RecordRetention
 from cratepy.model.cluster.dump_holds import is_held_by_dump
 from cratepy.model.cluster.partitions import tables_with_shards, typed_values
-from cratepy.model.cluster.retention_progress import RetentionCause, RetentionDelay, RetentionProgress
+from cratepy.model.cluster.retention_progress import (
+    RetentionCause,
+    RetentionDelay,
+    RetentionLogEntry,
+    RetentionProgress,
+)
 from cratepy.model.cluster.rollup_sources import find_relation
 from cratepy.model.cluster.state import ClusterState, TableState
 from cratepy.model.cluster.table_changes import TableFindings
 from cratepy.model.cluster.view_dependencies import find_awaited_rollups, find_locked_out_rollups, find_rollups_above
 from cratepy.model.plan.plans import DeletePlan
 from cratepy.protocols.node.capabilities import Capability
+from cratepy.records import dataclass
+from cratepy.server.partition_sizes import ShardSizes, TableSize, add_up_partitions, measure_shards
 from cratepy.server.quiet_partitions import QuietPartitions
 from cratepy.server.session.session import Session, SessionServices
 from cratepy.server.views.downsampling import WRITE_BLOCK, Downsampler
@@ -64,6 +82,18 @@ _EXEMPTIONS: Final[dict[RetentionCause, str]] = {
 }
 _NOT_UPGRADED: Final = "Rollups can keep these rows only once all nodes are upgraded"
 
+#: The cause and the description of what retention waits for.
+_Wait = tuple[RetentionCause, str]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Excess:
+    """A table's sizes, and the partitions that are above ``retention.max_size`` and ``retention.max_local_size``."""
+
+    size: TableSize
+    to_drop: Sequence[TableDefinition]
+    to_move: Sequence[TableDefinition]
+
 
 class RetentionSchedule:
     """The background task that enforces retention policies while this node is the master."""
@@ -77,6 +107,8 @@ class RetentionSchedule:
         self._progress: dict[str, RetentionProgress] = {}
         self._progress_term = -1
         self._quiet = QuietPartitions(services)
+        #: The latest measurement of this round. It serves all tables, but only to find those that are within limits.
+        self._shard_sizes: ShardSizes | None = None
         self._unfinished = TableFindings(_has_unfinished_expiry)
         self._seals_checked_at = -math.inf
         self._last_round_at = self._clock.monotonic()
@@ -186,7 +218,7 @@ class RetentionSchedule:
         else:
             await self._downsampler.delete_rows(table, removal)
 
-    def _find_wait(self, table: TableDefinition) -> tuple[RetentionCause, str] | None:
+    def _find_wait(self, table: TableDefinition) -> _Wait | None:
         """Return why rows cannot move from a relation into its rollups now, or None if they can."""
         state = self._cluster.state
         for view in find_locked_out_rollups(state, table.name):
@@ -202,9 +234,8 @@ class RetentionSchedule:
         """Start to apply the retention policy of every table, and record the progress."""
         state = self._cluster.state
         tables = [table.definition for table in state.tables.values() if table.definition.is_relation]
-        retained = [
-            table for table in tables if not table.settings.keys().isdisjoint((PERIOD, READ_ONLY_AFTER, COLD_AFTER))
-        ]
+        retained = [table for table in tables if has_policy(table.settings)]
+        self._shard_sizes = None
         oids = {str(table.oid) for table in retained}
         self._quiet.keep_only({table.uuid for table in retained})
         self._load_progress()
@@ -245,29 +276,109 @@ class RetentionSchedule:
                 nursery.cancel_scope.cancel()
             self._set_delay(table, delay)
 
-    async def _enforce(self, table: TableDefinition, policy: RetentionPolicy) -> tuple[RetentionCause, str] | None:
+    async def _enforce(self, table: TableDefinition, policy: RetentionPolicy) -> _Wait | None:
         """Apply a table's policy. Return the cause and the description of what is left to do, if anything is."""
-        delay = None
-        if policy.period_ms is not None:
-            try:
+        delay, excess = None, None
+        try:
+            if policy.period_ms is not None:
                 delay = await self._remove_old_rows(table, policy, self._clock.wall_ms() - policy.period_ms)
-            except VersionConflict:  # A dump or a snapshot may have begun during the handover.
-                if (delay := self._find_wait(table)) is None:
-                    raise
+            excess, size_delay = await self._limit_size(table, policy)
+            delay = delay or size_delay
+        except VersionConflict:  # A dump or a snapshot may have begun during the handover.
+            if (delay := self._find_wait(table)) is None:
+                raise
         if policy.read_only_after_ms is not None and table.rollup is None:
             await self._block_old_partitions(table, policy, self._clock.wall_ms() - policy.read_only_after_ms)
-        if policy.cold_after_ms is not None:
-            await self._move_old_partitions(table, policy, self._clock.wall_ms() - policy.cold_after_ms)
+        if policy.cold_after_ms is not None or policy.max_local_bytes is not None:
+            await self._move_partitions(table, policy, excess)
         return delay
 
-    async def _move_old_partitions(self, table: TableDefinition, policy: RetentionPolicy, bound_ms: int) -> None:
-        """Start moving the partitions older than ``bound_ms`` to the policy's repository, once they are not written."""
-        partitions = self._find_old_partitions(table, policy.column, bound_ms)
-        if partitions is None:
+    async def _limit_size(self, table: TableDefinition, policy: RetentionPolicy) -> tuple[_Excess | None, _Wait | None]:
+        """Drop the partitions above a table's ``retention.max_size``. Return what was found, and what is left to do."""
+        if not policy.limits_size:
+            self._note_size(table, None)
+            return None, None
+        if lowest_protocol_level(self._cluster) < Capability.RETENTION_BY_SIZE:
+            return None, ("error", upgrade_needed("Limits on the size of tables").message)
+        try:
+            excess = None if self._shard_sizes is None else self._find_excess(table, policy, self._shard_sizes)
+            if excess is None or any(_find_exemption(part) is None for part in (*excess.to_drop, *excess.to_move)):
+                self._shard_sizes = await measure_shards(self._services)
+                excess = self._find_excess(table, policy, self._shard_sizes)
+        except CrateError as error:  # The rules by age need no sizes, and still apply.
+            return None, ("error", describe_error(error)[: limits.RECORDED_ERROR_CHARS_MAX])
+        if excess is None:
+            return None, None
+        self._note_size(table, excess.size)
+        wait = await self._drop_excess(table, policy, excess)
+        self._note_size(table, excess.size)
+        return excess, wait or _explain_size(policy, excess)
+
+    def _find_excess(self, table: TableDefinition, policy: RetentionPolicy, shards: ShardSizes) -> _Excess | None:
+        """Compare a table with its limits. Return None if it was dropped or altered since its policy was read."""
+        state = self._cluster.state
+        if (entry := state.tables.get(table.uuid)) is None or entry.definition.settings != table.settings:
+            return None
+        columns = compile_partition_columns(table, state=state, fold=fold, new_id=self._clock.new_id)
+        periods = group_by_period(state, table.uuid, columns, policy.column, self._clock.wall_ms())
+        if periods is None:
+            raise SQLParseError(
+                f"The size cannot be limited: the partition values do not determine the time in {policy.column.name}"
+            )
+        size = add_up_partitions(state, table.uuid, shards)
+
+        def find(sizes: Mapping[str, int], bytes_max: int | None) -> list[TableDefinition]:
+            if bytes_max is None:
+                return []
+            uuids = find_excess(periods, sizes=sizes, with_rows=size.with_rows, bytes_max=bytes_max)
+            return [state.tables[uuid].definition for uuid in uuids]
+
+        to_move = [partition for partition in find(size.local_bytes, policy.max_local_bytes) if _may_move(partition)]
+        return _Excess(size=size, to_drop=find(size.stored_bytes, policy.max_bytes), to_move=to_move)
+
+    async def _drop_excess(self, table: TableDefinition, policy: RetentionPolicy, excess: _Excess) -> _Wait | None:
+        """Drop the partitions above ``retention.max_size`` as if they had expired. Return what that waits for."""
+        if not excess.to_drop:
+            return None
+        arguments = self._cluster.state, table, policy.column, excess.to_drop, self._clock.wall_ms()
+        end_ms = (await trio.to_thread.run_sync(find_end_of_partitions, *arguments)).to_ticks(MILLIS)
+        bound_ms = wait_for_whole_buckets(self._cluster.state, table, policy.column.name, end_ms)
+        uuids = {partition.uuid for partition in excess.to_drop}
+        old = self._find_old_partitions(table, policy.column, bound_ms) or ()
+        expired = [partition for partition in old if partition.uuid in uuids]
+        wait = await self._drop_partitions(table, policy, expired, bound_ms, excess.size)
+        if wait is None and bound_ms < end_ms and len(expired) < len(uuids):
+            return "size", f"Partitions above {MAX_SIZE} stay until a rollup can take over their whole bucket"
+        return wait
+
+    def _note_size(self, table: TableDefinition, size: TableSize | None) -> None:
+        """Note the size of the partitions that a table still has, or that it has no limit."""
+        known, tables = self._progress.get(str(table.oid), RetentionProgress()), self._cluster.state.tables
+        progress = replace(known, size_bytes=None, local_bytes=None)
+        if size is not None:
+            uuids = [uuid for uuid in size.stored_bytes if uuid in tables]
+            progress = replace(
+                known,
+                size_bytes=sum(size.stored_bytes[uuid] for uuid in uuids),
+                local_bytes=sum(size.local_bytes[uuid] for uuid in uuids),
+            )
+        if progress != known:
+            self._progress[str(table.oid)] = progress
+
+    async def _move_partitions(self, table: TableDefinition, policy: RetentionPolicy, excess: _Excess | None) -> None:
+        """Start moving the old and the excess partitions to the policy's repository, once they are not written."""
+        old: list[TableDefinition] | None = []
+        if policy.cold_after_ms is not None:
+            old = self._find_old_partitions(table, policy.column, self._clock.wall_ms() - policy.cold_after_ms)
+        if old is None:
             raise SQLParseError(
                 f"No partition can become cold: the partition values do not determine the time in {policy.column.name}"
             )
-        local = [one for one in partitions if one.cold is None and not one.stays_local and _find_exemption(one) is None]
+        settings = {partition.uuid: MAX_LOCAL_SIZE for partition in (excess.to_move if excess else ())}
+        settings |= {partition.uuid: COLD_AFTER for partition in old}
+        tables = self._cluster.state.tables
+        partitions = [tables[uuid].definition for uuid in settings if uuid in tables]
+        local = [partition for partition in partitions if _may_move(partition) and _find_exemption(partition) is None]
         for partition in await self._quiet.find(table, local):
             state = self._cluster.state
             if partition.uuid in state.tables and not find_obstacle(state, partition):
@@ -280,7 +391,34 @@ class RetentionSchedule:
                         is_policy=True,
                     )
                 )
-                logger.info("partition %s of %s is becoming cold", dict(typed_values(table, partition)), table.name)
+                self._report(table, partition, "move", settings[partition.uuid], excess.size if excess else None)
+
+    def _report(
+        self,
+        table: TableDefinition,
+        partition: TableDefinition,
+        action: Literal["drop", "move"],
+        setting: str,
+        size: TableSize | None,
+    ) -> None:
+        """Write a drop or a move to the log, the audit log and ``sys.retention_log``."""
+        assert partition.partition is not None
+        entry = RetentionLogEntry(
+            at_ms=self._clock.wall_ms(),
+            action=action,
+            setting=setting,
+            value=str(table.settings[setting]),
+            values=partition.partition.values,
+            size_bytes=None if size is None else size.stored_bytes.get(partition.uuid),
+        )
+        progress = self._progress.get(str(table.oid), RetentionProgress())
+        log = (*progress.log, entry)[-limits.RETENTION_LOG_ENTRIES_MAX :]
+        self._progress[str(table.oid)] = replace(progress, log=log)
+        subject = f"partition {dict(typed_values(table, partition))} of {table.name}"
+        text = f"retention has dropped {subject}" if action == "drop" else f"{subject} is becoming cold"
+        text += f" ({setting} = '{entry.value}'" + (")" if entry.size_bytes is None else f", {entry.size_bytes} bytes)")
+        logger.info("%s", text)
+        self._services.audit.record_retention(text)
 
     async def _report_if_slow(self, table: TableDefinition) -> None:
         """Show the table as being worked on after a while, unless it has an earlier error or wait to show."""
@@ -291,7 +429,7 @@ class RetentionSchedule:
             self._set_delay(table, ("working", reason))
         await self._record_progress()
 
-    def _set_delay(self, table: TableDefinition, found: tuple[RetentionCause, str] | None) -> None:
+    def _set_delay(self, table: TableDefinition, found: _Wait | None) -> None:
         """Note what the table waits for. The start of the wait stays as long as its cause does."""
         progress = self._progress.get(str(table.oid), RetentionProgress())
         delay, known = None, progress.delay
@@ -339,9 +477,7 @@ class RetentionSchedule:
         uuids = partitions_before(state, table.uuid, columns, time, bound_ms)
         return None if uuids is None else [state.tables[uuid].definition for uuid in uuids]
 
-    async def _remove_old_rows(
-        self, table: TableDefinition, policy: RetentionPolicy, bound_ms: int
-    ) -> tuple[RetentionCause, str] | None:
+    async def _remove_old_rows(self, table: TableDefinition, policy: RetentionPolicy, bound_ms: int) -> _Wait | None:
         """Remove the rows older than ``bound_ms``, by dropping partitions if possible and with a DELETE otherwise.
 
         If the partitioning determines the time, only whole partitions are dropped, so old rows remain in a partition
@@ -356,6 +492,20 @@ class RetentionSchedule:
         bound_ms = wait_for_whole_buckets(self._cluster.state, table, policy.column.name, bound_ms)
         if (expired := self._find_old_partitions(table, policy.column, bound_ms)) is None:
             return await self._remove_by_rows(table, policy, bound_ms)
+        return await self._drop_partitions(table, policy, expired, bound_ms, None)
+
+    async def _drop_partitions(
+        self,
+        table: TableDefinition,
+        policy: RetentionPolicy,
+        expired: Sequence[TableDefinition],
+        bound_ms: int,
+        size: TableSize | None,
+    ) -> _Wait | None:
+        """Drop partitions whose rows are all older than ``bound_ms``, and return why some have to stay.
+
+        ``size`` is given if they go because of the table's size, and not because of their age.
+        """
         if partitions := [partition for partition in expired if _find_exemption(partition) is None]:
             if (wait := self._find_wait(table)) is not None:
                 return wait
@@ -365,15 +515,11 @@ class RetentionSchedule:
             await self._downsampler.drop_partitions(table, partitions, removal)
             self._count_removal(table, partitions=len(partitions))
             for partition in partitions:
-                logger.info(
-                    "retention has dropped partition %s of %s", dict(typed_values(table, partition)), table.name
-                )
+                self._report(table, partition, "drop", PERIOD if size is None else MAX_SIZE, size)
         cause = next(filter(None, map(_find_exemption, expired)), None)
         return None if cause is None else (cause, f"An expired partition {_EXEMPTIONS[cause]}")
 
-    async def _remove_by_rows(
-        self, table: TableDefinition, policy: RetentionPolicy, bound_ms: int
-    ) -> tuple[RetentionCause, str] | None:
+    async def _remove_by_rows(self, table: TableDefinition, policy: RetentionPolicy, bound_ms: int) -> _Wait | None:
         """Remove the old rows of a table that has no partitions by their age. Return what that waits for."""
         state, downsampler = self._cluster.state, self._downsampler
         above = find_rollups_above(state, table.name)
@@ -441,6 +587,26 @@ class RetentionSchedule:
                     AlterTableSettings(name=table.name, settings={WRITE_BLOCK: True}, partition=partition.uuid)
                 )
                 logger.info("partition %s of %s is read-only now", dict(typed_values(table, partition)), table.name)
+
+
+def _explain_size(policy: RetentionPolicy, excess: _Excess) -> _Wait | None:
+    """Return why a table may stay above a limit although its excess partitions go."""
+    size = excess.size
+    for setting, bytes_max, sizes, going in (
+        (MAX_SIZE, policy.max_bytes, size.stored_bytes, excess.to_drop),
+        (MAX_LOCAL_SIZE, policy.max_local_bytes, size.local_bytes, (*excess.to_drop, *excess.to_move)),
+    ):
+        gone = {partition.uuid for partition in going}
+        if bytes_max is not None and sum(sizes[uuid] for uuid in sizes.keys() - gone) > bytes_max:
+            return "size", f"The newest partition and the others that have to stay are larger than {setting}"
+    if size.unknown_shards:
+        return "size", "Some shards have no started primary, so their size is unknown and does not count"
+    return None
+
+
+def _may_move(partition: TableDefinition) -> bool:
+    """Return True if a partition is on the nodes' disks alone, and a policy may move it from there."""
+    return partition.cold is None and not partition.stays_local
 
 
 def _read_interval_s(state: ClusterState) -> float:

@@ -7,7 +7,7 @@ from typing import Final
 from cratepy import limits
 from cratepy.errors import BadRequest
 from cratepy.model.catalog.names import AUDIT_LOG
-from cratepy.model.catalog.retention import PERIOD
+from cratepy.model.catalog.retention import removes_rows
 from cratepy.model.cluster import commands
 from cratepy.model.cluster.schema_shards import count_schema_shards, find_shard_limit, has_shard_limits
 from cratepy.model.cluster.state import ClusterState
@@ -51,7 +51,7 @@ def _may_hold_back_retention(state: ClusterState, table_uuid: str) -> bool:
     """Return True for a rollup whose source has rows that expire. They are kept until the rollup has counted them."""
     view = find_filled_view(state, table_uuid)
     while view is not None and view.rollup is not None and (source := state.table(view.sources[0].name)) is not None:
-        if source.definition.settings.get(PERIOD) is not None:
+        if removes_rows(source.definition.settings):
             return True
         view = source.definition.materialized
     return False

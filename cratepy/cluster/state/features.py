@@ -13,6 +13,7 @@ from cratepy.cluster.metadata.segment_formats import has_format
 from cratepy.cluster.state.diff import StateDiff
 from cratepy.functions.analysis.analyzers import has_log_words
 from cratepy.model.catalog.names import AUDIT_LOG
+from cratepy.model.catalog.retention import MAX_LOCAL_SIZE, MAX_SIZE
 from cratepy.model.catalog.roles import has_agent_credentials
 from cratepy.model.catalog.rollup_history import stores_documents
 from cratepy.model.catalog.schema import has_missing_values
@@ -21,7 +22,12 @@ from cratepy.model.cluster.rollup_sources import has_new_history
 from cratepy.model.cluster.schema_shards import has_shard_limits
 from cratepy.model.cluster.state import ClusterState, TableState
 from cratepy.model.cluster.view_dependencies import has_materialized_views, list_materialized_views
-from cratepy.model.settings.cluster_settings import AUDIT_ENABLED, PROMOTED_ATTRIBUTES
+from cratepy.model.settings.cluster_settings import (
+    AUDIT_ENABLED,
+    INGEST_MAX_LOCAL_SIZE,
+    INGEST_MAX_SIZE,
+    PROMOTED_ATTRIBUTES,
+)
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.records import dataclass
 
@@ -46,6 +52,18 @@ def _uses_log_words(state: ClusterState) -> bool:
             [one.analyzer for one in table.columns] + [one.analyzer for one in table.indexes], table.analyzers
         )
         for table in tables
+    )
+
+
+def _limits_sizes(state: ClusterState) -> bool:
+    """Return True if a table has a limit on its size or is still shown as waiting for one, or if new tables get one."""
+    return (
+        any(
+            not table.definition.settings.keys().isdisjoint((MAX_SIZE, MAX_LOCAL_SIZE))
+            for table in state.tables.values()
+        )
+        or any(progress.delay is not None and progress.delay.cause == "size" for progress in state.retention.values())
+        or any(state.setting(name) is not None for name in (INGEST_MAX_SIZE, INGEST_MAX_LOCAL_SIZE))
     )
 
 
@@ -156,6 +174,7 @@ FEATURES: Final = (
         "the audit log",
         lambda state: state.setting(AUDIT_ENABLED) is True or state.table(AUDIT_LOG) is not None,
     ),
+    StateFeature(Capability.RETENTION_BY_SIZE, "retention by size", _limits_sizes),
 )
 
 

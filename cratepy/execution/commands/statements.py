@@ -38,7 +38,7 @@ from cratepy.execution.jobs import REPLICATION, JobRegistry
 from cratepy.execution.results import UNKNOWN_ROWS, Result
 from cratepy.execution.writes.schema_evolution import has_older_nodes
 from cratepy.model.catalog.kept_conflicts import KEEP_CONFLICTS
-from cratepy.model.catalog.retention import COLD_AFTER, COLD_REPOSITORY
+from cratepy.model.catalog.retention import COLD_AFTER, COLD_REPOSITORY, MAX_LOCAL_SIZE, MAX_SIZE
 from cratepy.model.catalog.roles import Role
 from cratepy.model.cluster.commands import (
     AbortSnapshot,
@@ -152,6 +152,7 @@ from cratepy.model.plan.plans import (
     SubscribePlan,
     UpdatePlan,
 )
+from cratepy.model.settings.cluster_settings import INGEST_MAX_LOCAL_SIZE, INGEST_MAX_SIZE
 from cratepy.model.settings.no_effect import find_no_effect_warnings
 from cratepy.protocols.node.capabilities import Capability
 
@@ -161,6 +162,7 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 _COLD_SETTINGS: Final = (COLD_AFTER, COLD_REPOSITORY, "ingest.cold_after", "ingest.cold_repository")
+_SIZE_SETTINGS: Final = (MAX_SIZE, MAX_LOCAL_SIZE, INGEST_MAX_SIZE, INGEST_MAX_LOCAL_SIZE)
 _UUID: Final = re.compile(r"[0-9a-fA-F]{8}-(?:[0-9a-fA-F]{4}-){3}[0-9a-fA-F]{12}")
 
 
@@ -213,6 +215,9 @@ def _check_supported_by_all_nodes(command: Command, cluster: ClusterService) -> 
     if any(_list_settings(command).get(name) is not None for name in _COLD_SETTINGS):
         if lowest_protocol_level(cluster) < Capability.COLD_PARTITIONS:
             raise upgrade_needed("Cold partitions")
+    if any(_list_settings(command).get(name) is not None for name in _SIZE_SETTINGS):
+        if lowest_protocol_level(cluster) < Capability.RETENTION_BY_SIZE:
+            raise upgrade_needed("Limits on the size of tables")
     if isinstance(command, CreateTable):
         is_set = KEEP_CONFLICTS in command.definition.settings
     else:

@@ -10,7 +10,7 @@ from typing import Final, Literal
 
 from cratepy.cluster.metadata.resizes import describe_resize_wait
 from cratepy.execution.system.information_schema import entries_with_shards
-from cratepy.model.catalog.retention import COLD_AFTER, PERIOD, READ_ONLY_AFTER
+from cratepy.model.catalog.retention import has_policy
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.publications import Subscription
 from cratepy.model.cluster.retention_progress import RetentionProgress
@@ -89,9 +89,7 @@ def list_retention(state: ClusterState) -> Iterator[tuple[TableDefinition, Reten
     """Yield each table that has retention settings, with its progress."""
     for table in state.tables.values():
         definition = table.definition
-        if definition.is_relation and any(
-            definition.settings.get(name) for name in (PERIOD, READ_ONLY_AFTER, COLD_AFTER)
-        ):
+        if definition.is_relation and has_policy(definition.settings):
             yield definition, state.retention.get(str(definition.oid), RetentionProgress())
 
 

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping
 from typing import Final
 
 from cratepy.execution.system.view import Provider, Row, SystemView
-from cratepy.model.catalog.retention import COLD_AFTER
+from cratepy.model.catalog.retention import COLD_AFTER, MAX_LOCAL_SIZE
 from cratepy.model.catalog.roles import Access
 from cratepy.model.cluster.partitions import ident_of, typed_values
 
@@ -29,7 +29,8 @@ def _partition_tiers(view: SystemView) -> Iterator[Row]:
             "tier": "COLD" if own.is_remote else "LOCAL",
         }
         if (cold := own.cold) is None:
-            yield {**row, "reason": _STAYS_LOCAL if own.stays_local and COLD_AFTER in table.settings else None}
+            has_moves = COLD_AFTER in table.settings or MAX_LOCAL_SIZE in table.settings
+            yield {**row, "reason": _STAYS_LOCAL if own.stays_local and has_moves else None}
         else:
             yield {
                 **row,

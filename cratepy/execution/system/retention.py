@@ -1,4 +1,4 @@
-"""Provides ``sys.retention``: what retention has removed from each table, and what it waits for."""
+"""Provides ``sys.retention`` and ``sys.retention_log``: what retention has removed, and what it waits for."""
 
 from __future__ import annotations
 
@@ -7,8 +7,9 @@ from typing import Final
 
 from cratepy.execution.system.background_work import list_retention
 from cratepy.execution.system.view import Provider, Row, SystemView
-from cratepy.model.catalog.retention import PERIOD
+from cratepy.model.catalog.retention import MAX_LOCAL_SIZE, MAX_SIZE, PERIOD
 from cratepy.model.catalog.roles import Access
+from cratepy.model.cluster.partitions import decode_values, partition_ident
 
 #: An error can name the views above the table, or quote their rows.
 _HIDDEN_ERROR: Final = "Retention has failed. Users with AL can see the error"
@@ -23,6 +24,10 @@ def _retention(view: SystemView) -> Iterator[Row]:
             "table_schema": table.name.schema,
             "table_name": table.name.name,
             "period": table.settings.get(PERIOD),
+            "max_size": table.settings.get(MAX_SIZE),
+            "max_local_size": table.settings.get(MAX_LOCAL_SIZE),
+            "size": progress.size_bytes,
+            "local_size": progress.local_bytes,
             "last_removal": progress.removed_ms,
             "rows_deleted": progress.rows_deleted,
             "partitions_dropped": progress.partitions_dropped,
@@ -39,4 +44,19 @@ def _retention(view: SystemView) -> Iterator[Row]:
             yield {**row, "state": state, "since": delay.since_ms, "reason": delay.reason}
 
 
-PROVIDERS: Final[Mapping[str, Provider]] = {"retention": _retention}
+def _retention_log(view: SystemView) -> Iterator[Row]:
+    for table, progress in list_retention(view.state):
+        for entry in progress.log:
+            yield {
+                "table_schema": table.name.schema,
+                "table_name": table.name.name,
+                "ts": entry.at_ms,
+                "action": entry.action.upper(),
+                "partition_ident": partition_ident(entry.values),
+                "values": dict(decode_values(table, entry.values)),
+                "size": entry.size_bytes,
+                "reason": f"{entry.setting} = '{entry.value}'",
+            }
+
+
+PROVIDERS: Final[Mapping[str, Provider]] = {"retention": _retention, "retention_log": _retention_log}

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Mapping
 from typing import Final
 
 from cratepy.errors import SQLParseError
@@ -15,6 +16,10 @@ PERIOD: Final = "retention.period"
 READ_ONLY_AFTER: Final = "retention.read_only_after"
 COLD_AFTER: Final = "retention.cold_after"
 COLD_REPOSITORY: Final = "retention.cold_repository"
+MAX_SIZE: Final = "retention.max_size"
+MAX_LOCAL_SIZE: Final = "retention.max_local_size"
+#: A table has a policy if it has one of these settings.
+RULES: Final = (PERIOD, READ_ONLY_AFTER, COLD_AFTER, MAX_SIZE, MAX_LOCAL_SIZE)
 
 _DAY_S: Final = 86_400
 #: Months and years have their maximum length, so that nothing is deleted early.
@@ -29,13 +34,18 @@ _UNIT_S: Final = {
 }
 #: The unit must be spelled out, so that ``30`` or ``6m`` cannot delete rows that were meant to stay for days or months.
 _AGE: Final = re.compile(rf"\s*([1-9][0-9]{{0,4}})\s*({'|'.join(_UNIT_S)})s?\s*", re.IGNORECASE | re.ASCII)
+_UNIT_BYTES: Final = {"b": 1, "kb": 1 << 10, "mb": 1 << 20, "gb": 1 << 30, "tb": 1 << 40}
+#: A size needs its unit too: ``50`` would keep 50 bytes where gigabytes were meant.
+_SIZE: Final = re.compile(
+    rf"\s*([0-9]{{1,18}}(?:\.[0-9]{{1,6}})?)\s*({'|'.join(_UNIT_BYTES)})\s*", re.IGNORECASE | re.ASCII
+)
 
 
 @dataclass(frozen=True, slots=True)
 class RetentionPolicy:
     """The ages, measured by the timestamp in ``column``, at which rows expire, become read-only and become cold.
 
-    None means never.
+    The oldest partitions also expire or become cold while the table is above a size. None means never.
     """
 
     column: ColumnDefinition
@@ -43,6 +53,13 @@ class RetentionPolicy:
     read_only_after_ms: int | None
     cold_after_ms: int | None = None
     cold_repository: str = ""
+    max_bytes: int | None = None
+    max_local_bytes: int | None = None
+
+    @property
+    def limits_size(self) -> bool:
+        """True if the policy depends on the sizes of the partitions."""
+        return self.max_bytes is not None or self.max_local_bytes is not None
 
 
 def retention_policy(table: TableDefinition) -> RetentionPolicy | None:
@@ -52,7 +69,9 @@ def retention_policy(table: TableDefinition) -> RetentionPolicy | None:
     """
     period_ms, read_only_after_ms = parse_period_ms(table, PERIOD), parse_period_ms(table, READ_ONLY_AFTER)
     cold_after_ms = parse_period_ms(table, COLD_AFTER)
-    if (period_ms is None and read_only_after_ms is None and cold_after_ms is None) or not table.is_relation:
+    max_bytes = parse_size_limit(MAX_SIZE, table.settings.get(MAX_SIZE))
+    max_local_bytes = parse_size_limit(MAX_LOCAL_SIZE, table.settings.get(MAX_LOCAL_SIZE))
+    if not has_policy(table.settings) or not table.is_relation:
         return None
     name = table.settings.get(COLUMN)
     if name is None:
@@ -67,9 +86,49 @@ def retention_policy(table: TableDefinition) -> RetentionPolicy | None:
     repository = str(table.settings.get(COLD_REPOSITORY) or "")
     if cold_after_ms is not None and (not table.partitioned_by or table.materialized is not None):
         raise SQLParseError(f'"{COLD_AFTER}" is for tables that are partitioned by time')
-    if cold_after_ms is not None and not repository:
-        raise SQLParseError(f'"{COLD_AFTER}" needs "{COLD_REPOSITORY}": the repository that old partitions move to')
-    return RetentionPolicy(column, period_ms, read_only_after_ms, cold_after_ms, repository)
+    for rule, value in ((MAX_SIZE, max_bytes), (MAX_LOCAL_SIZE, max_local_bytes)):
+        if value is not None and table.materialized is not None:
+            raise SQLParseError(f'"{rule}" is for tables, and not for materialized views')
+        if value is not None and not _may_be_partitioned_by(table, column):
+            raise SQLParseError(
+                f'"{rule}" is for tables that are partitioned by their "{COLUMN}", or by a column generated from it'
+            )
+    for rule, value in ((COLD_AFTER, cold_after_ms), (MAX_LOCAL_SIZE, max_local_bytes)):
+        if value is not None and not repository:
+            raise SQLParseError(f'"{rule}" needs "{COLD_REPOSITORY}": the repository that old partitions move to')
+    return RetentionPolicy(column, period_ms, read_only_after_ms, cold_after_ms, repository, max_bytes, max_local_bytes)
+
+
+def _may_be_partitioned_by(table: TableDefinition, time: ColumnDefinition) -> bool:
+    """Return False if no partition column can follow from the time. Only the compiler can tell whether one does."""
+    return any(
+        column.name in table.partitioned_by and (column.name == time.name or column.generated_sql is not None)
+        for column in table.columns
+    )
+
+
+def has_policy(settings: Mapping[str, object]) -> bool:
+    """Return True if a table with these settings has a retention policy, whether or not that is valid."""
+    return any(settings.get(name) is not None for name in RULES)
+
+
+def removes_rows(settings: Mapping[str, object]) -> bool:
+    """Return True if retention removes rows from a table with these settings."""
+    return settings.get(PERIOD) is not None or settings.get(MAX_SIZE) is not None
+
+
+def parse_size_limit(name: str, value: object) -> int | None:
+    """Parse the value of the setting ``name``, a size such as ``'50gb'`` or None, into bytes. Raises SQLParseError."""
+    if value is None:
+        return None
+    found = _SIZE.fullmatch(str(value))
+    size_bytes = 0 if found is None else int(float(found[1]) * _UNIT_BYTES[found[2].lower()])
+    if not 0 < size_bytes < 2**63:
+        raise SQLParseError(
+            f"Failed to parse value [{value}] for setting [{name}]: write it like '50gb', "
+            f"a number above 0 and one of {', '.join(_UNIT_BYTES)}"
+        )
+    return size_bytes
 
 
 def parse_period_ms(table: TableDefinition, name: str) -> int | None:

@@ -319,5 +319,10 @@ def parse_key_string(text: str | None, data_type: DataType) -> Any:
 def typed_values(table: TableDefinition, own: TableDefinition) -> Iterator[tuple[str, Any]]:
     """Yield the name of each partition column with its value as in an object, for ``own`` of ``table``."""
     assert own.partition is not None
-    for column, text in zip(partition_columns(table), own.partition.values, strict=True):
+    return decode_values(table, own.partition.values)
+
+
+def decode_values(table: TableDefinition, texts: Sequence[str | None]) -> Iterator[tuple[str, Any]]:
+    """Yield the name of each partition column with its value as in an object, given the values as strings."""
+    for column, text in zip(partition_columns(table), texts, strict=True):
         yield column.name, to_json_value(parse_key_string(text, column.type), column.type)

@@ -11,7 +11,7 @@ from typing import Final
 
 from cratepy.model.catalog.materialized_views import MaterializedView
 from cratepy.model.catalog.names import RelationName
-from cratepy.model.catalog.retention import PERIOD
+from cratepy.model.catalog.retention import MAX_SIZE, PERIOD
 from cratepy.model.catalog.roles import Access
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.cluster.view_dependencies import list_materialized_views
@@ -25,17 +25,20 @@ _OUTDATED_REASON: Final = re.compile(
 
 @dataclass(frozen=True, slots=True)
 class RetentionLoss:
-    """A view that is not incremental, and a relation below it whose rows expire after ``period``."""
+    """A view that is not incremental, and a relation below it whose rows expire.
+
+    ``rule`` says when they do, as in "after 30 days" or "above 50gb".
+    """
 
     view: RelationName
     reason: str
     source: RelationName
-    period: str
+    rule: str
 
     def describe(self, access: Access) -> str:
         """Return a sentence about the loss and its cause, which names only what the user may see."""
         sees_source = access.sees(self.source.schema, self.source.name)
-        source = f"'{self.source}' after {self.period}" if sees_source else "a table that it reads"
+        source = f"'{self.source}' {self.rule}" if sees_source else "a table that it reads"
         loss = f"loses, at each refresh, the rows that retention has removed from {source}"
         if not access.sees(self.view.schema, self.view.name):
             return f"A materialized view of another user {loss}, because it is not incremental"
@@ -51,10 +54,10 @@ class RetentionLoss:
 def list_retention_losses(state: ClusterState) -> list[RetentionLoss]:
     """Return a loss for each view that is not incremental and each relation whose retention takes rows from it."""
     return [
-        RetentionLoss(table.name, view.not_incremental_reason, source, period)
+        RetentionLoss(table.name, view.not_incremental_reason, source, rule)
         for table, view in list_materialized_views(state)
         if view.rollup is None
-        for source, period in _find_expiring_sources(state, view)
+        for source, rule in _find_expiring_sources(state, view)
     ]
 
 
@@ -70,7 +73,7 @@ def warn_of_new_losses(before: ClusterState, after: ClusterState, access: Access
 
 
 def _find_expiring_sources(state: ClusterState, view: MaterializedView) -> Iterator[tuple[RelationName, str]]:
-    """Yield each relation with a retention period whose expired rows a view's query misses, and that period.
+    """Yield each relation whose expired rows a view's query misses, and when its rows expire.
 
     A rollup keeps what expires in the relation that it aggregates, but not what expires in the tables that it joins.
     """
@@ -83,6 +86,8 @@ def _find_expiring_sources(state: ClusterState, view: MaterializedView) -> Itera
             pending += (source.name for source in plain.sources)
         elif (table := state.table(name)) is not None:
             if period := table.definition.settings.get(PERIOD):
-                yield name, str(period)
+                yield name, f"after {period}"
+            elif size := table.definition.settings.get(MAX_SIZE):
+                yield name, f"above {size}"
             if (lower := table.definition.materialized) is not None:
                 pending += (source.name for source in lower.sources[lower.rollup is not None :])

@@ -20,6 +20,7 @@ class AuditEvent(StrEnum):
     PRIVILEGES = "privileges"
     SETTINGS = "settings"
     ADMINISTRATION = "administration"
+    RETENTION = "retention"
     SLOW = "slow"
     LOG_CHANGE = "log_change"
     START = "start"

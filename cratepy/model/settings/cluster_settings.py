@@ -24,6 +24,8 @@ from cratepy.settings import (
 SHARDS_PER_SCHEMA: Final = "cluster.max_shards_per_schema"
 #: The name of a schema follows.
 SHARDS_OF_SCHEMA: Final = "cluster.max_shards_of_schema."
+INGEST_MAX_SIZE: Final = "ingest.retention_max_size"
+INGEST_MAX_LOCAL_SIZE: Final = "ingest.max_local_size"
 TIME_AHEAD: Final = "ingest.max_time_ahead"
 RECOGNIZE_RETRIES: Final = "ingest.recognize_retries"
 SCHEMA_ORDER: Final = "promql.schema_order"
@@ -227,6 +229,11 @@ _DECLARATIONS: Final = (
         "The retention.cold_repository of the tables that data from agents creates.",
     ),
     _declare(
+        INGEST_MAX_LOCAL_SIZE, "size with unit", None,
+        "The retention.max_local_size, such as '10gb', of each table that data from agents creates. It needs "
+        "ingest.cold_repository.",
+    ),
+    _declare(
         "ingest.max_tables_per_schema", "integer", "1000",
         "Data from agents creates no table in a schema that has this many. With 0, agents create no tables.", minimum=0,
     ),
@@ -250,6 +257,10 @@ _DECLARATIONS: Final = (
     _declare(
         RECOGNIZE_RETRIES, "boolean", "true",
         "Whether log records that a sender repeats are stored only once, if their ids or times show that.",
+    ),
+    _declare(
+        INGEST_MAX_SIZE, "size with unit", None,
+        "The retention.max_size, such as '50gb', of each table that data from agents creates.",
     ),
     _declare(
         "ingest.retention_period", "age", None,

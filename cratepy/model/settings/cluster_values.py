@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from cratepy import limits
 from cratepy.errors import SQLParseError, suggest_name
-from cratepy.model.catalog.retention import parse_age_ms
+from cratepy.model.catalog.retention import parse_age_ms, parse_size_limit
 from cratepy.model.catalog.schema import SettingValue
 from cratepy.model.settings.cluster_settings import CLUSTER_PREFIXES, CLUSTER_SETTINGS, SHARDS_OF_SCHEMA
 from cratepy.model.settings.values import (
@@ -87,6 +87,9 @@ def parse_cluster_value(name: str, value: Any) -> SettingValue:
             return parse_replicas(value)
         case "age":
             parse_age_ms(name, value)
+            return value if value is None else text_value(value)
+        case "size with unit":
+            parse_size_limit(name, value)
             return value if value is None else text_value(value)
         case _:
             return value if value is None else text_value(value)

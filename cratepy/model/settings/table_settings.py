@@ -102,6 +102,14 @@ _DECLARATIONS: Final = (
         "The timestamp column that gives a row's age for the retention policy.",
     ),
     _declare(
+        "retention.max_local_size", "text", None,
+        "The size, such as '10gb', above which the oldest local partitions move to retention.cold_repository.",
+    ),
+    _declare(
+        "retention.max_size", "text", None,
+        "The size of the primaries, such as '50gb', above which the oldest partitions are dropped. Cold ones count.",
+    ),
+    _declare(
         "retention.period", "text", None,
         "The age, such as '13 months', after which rows are removed.",
     ),

@@ -99,6 +99,12 @@ class AuditRecorder:
             shown = _shorten(mask_tokens(text), limits.STATEMENT_CHARS_MAX)
             self._add(AuditEvent.SCHEMA, actor, statement=shown, error=None if change.is_confirmed else _INTERRUPTED)
 
+    def record_retention(self, text: str) -> None:
+        """Record that retention has dropped a partition, or has begun to move one."""
+        if self.is_enabled:
+            shown = _shorten(mask_tokens(text), limits.STATEMENT_CHARS_MAX)
+            self._add(AuditEvent.RETENTION, Actor(protocol="retention"), statement=shown)
+
     @contextlib.contextmanager
     def record_change(self, event: AuditEvent, actor: Actor, text: str, parameters: Sequence[Any]) -> Iterator[None]:
         """Record the statement that the block runs, however it ends, even if it switches the log on or off."""

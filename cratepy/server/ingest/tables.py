@@ -20,7 +20,7 @@ from cratepy.errors import (
 )
 from cratepy.functions.analysis.analyzers import LOGS_ANALYZER
 from cratepy.model.catalog.names import RelationName, check_relation_name, quoted_name
-from cratepy.model.catalog.retention import COLD_AFTER, COLD_REPOSITORY, COLUMN, PERIOD
+from cratepy.model.catalog.retention import COLD_AFTER, COLD_REPOSITORY, COLUMN, MAX_LOCAL_SIZE, MAX_SIZE, PERIOD
 from cratepy.model.catalog.roles import Access
 from cratepy.model.catalog.schema import SettingValue, TableDefinition
 from cratepy.model.catalog.sql_text import quote_literal
@@ -129,11 +129,8 @@ def create_statement(name: RelationName, template: TableTemplate, state: Cluster
         start = f"date_trunc('{_setting(state, 'partition_interval')}', {quoted_name(template.time_column)})"
         elements.append(f"{PARTITION_COLUMN} TIMESTAMPTZ GENERATED ALWAYS AS {start}")
         key, partitioning = key and (*key, PARTITION_COLUMN), f" PARTITIONED BY ({PARTITION_COLUMN})"
-        if period := _setting(state, "retention_period"):
-            settings |= {COLUMN: template.time_column, PERIOD: period}
-        age, repository = _setting(state, "cold_after"), _setting(state, "cold_repository")
-        if age and repository:
-            settings |= {COLUMN: template.time_column, COLD_AFTER: age, COLD_REPOSITORY: repository}
+        if policy := _read_retention_settings(state):
+            settings |= {COLUMN: template.time_column, **policy}
     if template.sort_key:
         settings["sort_key"] = ", ".join(template.sort_key)
     if key:
@@ -147,6 +144,15 @@ def create_statement(name: RelationName, template: TableTemplate, state: Cluster
         f"CREATE TABLE IF NOT EXISTS {quoted_name(name.schema, name.name)} ({', '.join(elements)})"
         f" CLUSTERED{routing} INTO {count_new_shards(state)} SHARDS{partitioning} WITH ({options})"
     )
+
+
+def _read_retention_settings(state: ClusterState) -> dict[str, SettingValue]:
+    """Return the retention settings of a new table, apart from its column. Moves need a repository."""
+    policy = {PERIOD: _setting(state, "retention_period"), MAX_SIZE: _setting(state, "retention_max_size")}
+    moves = {COLD_AFTER: _setting(state, "cold_after"), MAX_LOCAL_SIZE: _setting(state, "max_local_size")}
+    if any(moves.values()) and (repository := _setting(state, "cold_repository")):
+        policy |= {**moves, COLD_REPOSITORY: repository}
+    return {name: value for name, value in policy.items() if value}
 
 
 def count_new_shards(state: ClusterState) -> int:

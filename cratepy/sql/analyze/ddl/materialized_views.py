@@ -15,7 +15,7 @@ from cratepy.errors import (
 )
 from cratepy.model.catalog.materialized_views import MaterializedView, SourceReference, ViewSource
 from cratepy.model.catalog.names import AUDIT_LOG, SYSTEM_SCHEMAS, RelationName, check_relation_name
-from cratepy.model.catalog.retention import PERIOD
+from cratepy.model.catalog.retention import removes_rows
 from cratepy.model.catalog.rollups import RollupProgress
 from cratepy.model.catalog.schema import SettingValue, TableDefinition
 from cratepy.model.catalog.stored_compatibility import is_postgres_sql
@@ -121,7 +121,7 @@ def _must_keep_rows(context: Context, view: TableDefinition) -> bool:
     if source is None:
         return False
     lower = source.definition.materialized
-    return PERIOD in source.definition.settings if lower is None else lower.is_populated
+    return removes_rows(source.definition.settings) if lower is None else lower.is_populated
 
 
 def _settings_of_query(context: Context) -> dict[str, SettingValue]:
