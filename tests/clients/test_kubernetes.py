@@ -10,7 +10,7 @@ from harness.processes import Cluster
 from tests.clients.agents.processes import Agent, Collector, now_ms
 from tests.clients.conftest import INSTALLED
 from tests.processes.guides import sql_blocks
-from tests.processes.kubelet import MANIFESTS, build_environment, mount_volumes, read_manifest
+from tests.processes.kubelet import MANIFESTS, build_environment, mount_volumes, prepare_for_logs, read_manifest
 
 #: Prints the violations in the objects on its input. An object without a schema makes it fail.
 VALIDATE = """
@@ -32,7 +32,7 @@ def find_violations(objects, version):
 
 
 @pytest.mark.parametrize("version", ["1.25", "1.37"])
-@pytest.mark.parametrize("manifest", sorted(file.name for file in MANIFESTS.iterdir()))
+@pytest.mark.parametrize("manifest", sorted(file.name for file in MANIFESTS.glob("*.yml")))
 def test_a_manifest_passes_the_strict_schemas(manifest, version):
     assert find_violations(read_manifest(manifest), version) == []
 
@@ -75,12 +75,10 @@ class PodLogCollector(Agent):
 
 
 def test_the_collector_stores_each_line_of_the_pods_once(tmp_path):
-    (*statements, create_token), (query,) = sql_blocks("operations/kubernetes.md")[2:]
+    ((query,),) = sql_blocks("operations/kubernetes.md")[2:]
     with Cluster(tmp_path / "cluster", size=1) as cluster:
         (node,) = cluster.nodes
-        for statement in statements:
-            node.sql(statement)
-        with PodLogCollector(tmp_path / "collector", node, node.sql(create_token)["rows"][0][0]) as collector:
+        with PodLogCollector(tmp_path / "collector", node, prepare_for_logs(node)) as collector:
             began_ms, bodies = now_ms(), []
 
             def write(*texts):

@@ -24,7 +24,7 @@ from typing import Any
 import psutil
 import yaml
 
-from harness.processes import SqlError, free_ports, polls, tail, wait_until_ended
+from harness.processes import Node, SqlError, free_ports, polls, tail, wait_until_ended
 
 MANIFESTS = Path(__file__).parents[2] / "deploy/kubernetes"
 #: The address from which the kubelet and clients connect. The manifest trusts only 127.0.0.1.
@@ -229,3 +229,13 @@ class Pod:
         """Run a subcommand of ``cratepy`` as ``kubectl exec`` does, from 127.0.0.1, and return its output."""
         command = ["cratepy", *arguments, "--url", f"http://{self.address}:{self._owner.ports['http']}"]
         return subprocess.run(command, env=self.environment, capture_output=True, text=True, check=True).stdout
+
+
+def prepare_for_logs(node: Node) -> str:
+    """Give ``logs.sql`` to the shell as the manual does, and return the token that it prints."""
+    command = [sys.executable, "-m", "cratepy", "shell", "--url", node.url]
+    done = subprocess.run(
+        command, input=(MANIFESTS / "logs.sql").read_text(), capture_output=True, text=True, check=True
+    )
+    (token,) = re.findall(r"cratepy_token_[\w-]+", done.stdout)
+    return token

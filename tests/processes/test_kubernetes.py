@@ -80,7 +80,7 @@ def test_the_objects_of_the_manifests_fit_each_other_and_the_image():
 
 def test_the_secrets_are_empty_and_the_manual_fills_every_key():
     commands = "".join(blocks(PAGE, "sh"))
-    for file in MANIFESTS.iterdir():
+    for file in MANIFESTS.glob("*.yml"):
         (secret,) = (one for (kind, _), one in read_manifest(file.name).items() if kind == "Secret")
         assert secret.keys() == {"apiVersion", "kind", "metadata"}
         for name, key in re.findall(r"secretKeyRef: \{name: (\S+), key: (\S+?)\}", file.read_text()):

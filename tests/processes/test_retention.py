@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import json
 import time
+import urllib.request
 
+import psycopg
 import pytest
 
-from harness.processes import SqlError
+from harness.processes import Cluster, SqlError
+from tests.processes.kubelet import prepare_for_logs
 from tests.processes.waiting import wait_for
 
 DAY_MS = 86_400_000
@@ -79,3 +83,27 @@ def test_settings_that_could_delete_too_much_are_refused(node):
         with pytest.raises(SqlError, match=words):
             node.sql(f"ALTER TABLE aging {change}")
     assert """"retention.period" = '30 days'""" in node.sql("SHOW CREATE TABLE aging")["rows"][0][0]
+
+
+def test_the_logs_of_pods_have_a_limit_whose_drops_are_audited_and_visible_only_to_readers_of_the_table(tmp_path):
+    with Cluster(tmp_path, size=1) as cluster:
+        (node,) = cluster.nodes
+        prepare_for_logs(node)
+        node.sql("SET GLOBAL cluster.retention.interval = '200ms', audit.enabled = true")
+        node.sql("SET GLOBAL ingest.max_local_size = '1tb', ingest.cold_repository = 'archive'")
+        records = [{"timeUnixNano": str(day * DAY_MS * 10**6), "body": {"stringValue": f"day {day}"}} for day in (1, 2)]
+        body = json.dumps({"resourceLogs": [{"scopeLogs": [{"logRecords": records}]}]}).encode()
+        request = urllib.request.Request(f"{node.url}/v1/logs", body, {"Content-Type": "application/json"})
+        urllib.request.urlopen(request).close()
+        limits = "SELECT max_size, max_local_size FROM sys.retention WHERE table_name = 'logs'"
+        assert node.sql(limits)["rows"] == [["50gb", "1tb"]]
+        node.sql("OPTIMIZE TABLE otel.logs")
+        node.sql("""ALTER TABLE otel.logs SET ("retention.max_size" = '1b')""")
+        wait_for(node, "SELECT body FROM otel.logs", [["day 2"]])
+        entry = f"retention has dropped partition %{DAY_MS}% of otel.logs (retention.max_size = ''1b'', % bytes)"
+        wait_for(node, f"SELECT stmt LIKE '{entry}' FROM sys.audit_log WHERE event = 'retention'", [[True]])
+        wait_for(node, "SELECT table_name FROM sys.retention_log", [["logs"]])
+        node.sql("CREATE USER stranger")
+        node.sql("GRANT DQL ON TABLE sys.retention_log TO stranger")
+        with psycopg.connect(node.dsn, user="stranger", autocommit=True) as connection:
+            assert connection.execute("SELECT * FROM sys.retention_log").fetchall() == []

@@ -10,6 +10,7 @@ from cratepy.cluster.state.features import find_reader_level, find_unknown_featu
 from cratepy.errors import CrateError, ShardUnavailable
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.server import retention_schedule
+from cratepy.storage import shard_stats
 from tests.simulation.nodes.scenarios import find_master, wait_all_started, wait_members, wait_until
 from tests.simulation.nodes.scripts import fetch
 from tests.simulation.nodes.serving import ServingProcess
@@ -154,6 +155,23 @@ def test_the_translog_deleted_rows_and_an_emptied_partition_cost_no_partition_it
         await limit(node, 1)
         await run_rounds(node)
         assert await list_ages(node) == [1]
+
+    run_script(script)
+
+
+def test_segments_do_not_count_while_they_are_being_merged():
+    async def script(node):
+        await create(node)
+        await write(node, 0, 1)
+        await limit(node, 1)
+        describe = shard_stats.describe_segment
+
+        def describe_as_merging(live, **options):
+            return describe(live, **{**options, "merging": {live.segment.number}})
+
+        with mock.patch.object(shard_stats, "describe_segment", describe_as_merging):
+            await run_rounds(node)
+        assert await list_ages(node) == [0, 1]
 
     run_script(script)
 
