@@ -103,7 +103,7 @@ def test_the_logs_of_pods_have_a_limit_whose_drops_are_audited_and_visible_only_
         entry = f"retention has dropped partition %{DAY_MS}% of otel.logs (retention.max_size = ''1b'', % bytes)"
         wait_for(node, f"SELECT stmt LIKE '{entry}' FROM sys.audit_log WHERE event = 'retention'", [[True]])
         wait_for(node, "SELECT table_name FROM sys.retention_log", [["logs"]])
-        node.sql("CREATE USER stranger")
+        node.sql("CREATE USER stranger WITH (password = 'secret')")
         node.sql("GRANT DQL ON TABLE sys.retention_log TO stranger")
-        with psycopg.connect(node.dsn, user="stranger", autocommit=True) as connection:
+        with psycopg.connect(node.dsn, user="stranger", password="secret", autocommit=True) as connection:
             assert connection.execute("SELECT * FROM sys.retention_log").fetchall() == []

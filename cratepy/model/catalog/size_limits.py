@@ -1,7 +1,7 @@
 """Decides which partitions are above a limit on the size of their table.
 
-The sizes are added up from the newest period to the oldest, and a period is in excess once the sum is above the limit.
-Two things follow from that order. A size that is too small, or missing, can only spare a partition. And an old
+A period is in excess if it and all newer ones together are above the limit, whatever becomes of the older ones.
+Two things follow from that. A size that is too small, or missing, can only spare a partition. And an old
 partition that has to stay, for example because it is closed, never costs a newer one its place.
 """
 
@@ -30,7 +30,8 @@ def find_excess(
     period because their time is NULL. ``with_rows`` has the partitions that are known not to be empty.
     """
     candidates = periods[: _count_candidates(periods, with_rows)]
-    total_bytes, excess = sum(sizes.values()), []
+    total_bytes = sum(sizes.values())
+    excess: list[str] = []
     for period in candidates:
         if total_bytes <= bytes_max:
             break
