@@ -90,6 +90,7 @@ class Task(Enum):
     POLICY_SCHEDULE = "Starts and stops the work for snapshot policies and repositories"
     POLICY_SNAPSHOTS = "Begins the snapshots of policies"
     POLICY_UPKEEP = "Verifies and drops the snapshots of policies"
+    REPOSITORY_ADOPTION = "Gives the repositories of earlier versions their identities"
     REPOSITORY_CLEANUP = "Deletes the files that no snapshot uses"
     REPOSITORY_SURVEY = "Checks the records of the last good snapshots against the repositories"
     RESTORE_DOWNLOAD = "Downloads the shards of restores"
@@ -101,9 +102,11 @@ class Task(Enum):
     # Cold partitions
     COLD_CACHE = "Keeps the cache on disk within its limits, and removes the partitions that are no longer cold"
     COLD_COPY_CHECK = "Checks that no copy of the cluster uses the same cold files"
+    COLD_DAMAGE = "Reads the cold files again that a query has found damaged, and records the damage"
     COLD_MOVES = "Advances the moves of partitions to their next phase"
     COLD_RELEASES = "Tells repositories which cold files are no longer used"
     COLD_SCHEDULE = "Starts and stops the uploads and downloads of cold partitions"
+    COLD_SCRUB = "Verifies the checksums of cold files"
     COLD_TRANSFER = "Uploads shards that become cold, and downloads those that are brought back"
     # Retention and materialized views
     RETENTION = "Removes expired rows and partitions"
@@ -126,6 +129,7 @@ MASTER_TASKS: Final = frozenset(
         Task.COLD_RELEASES,
         Task.POLICY_SNAPSHOTS,
         Task.POLICY_UPKEEP,
+        Task.REPOSITORY_ADOPTION,
         Task.REPOSITORY_SURVEY,
         Task.RESIZES,
         Task.RESTORE_WATCH,

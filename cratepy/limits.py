@@ -1217,6 +1217,10 @@ SNAPSHOT_POLICY_CLEANUP_WAIT_S: Final = 60.0
 SNAPSHOT_POLICY_UPKEEP_MAX_MS: Final = 15 * 60_000
 #: How often the master lists a repository's snapshots to keep the age of the last good one true.
 REPOSITORY_SURVEY_S: Final = 60.0
+#: The cold shards of which one must be in a repository of an earlier version before it gets its identity, and the pause
+#: before that is tried again.
+REPOSITORY_ADOPTION_SHARDS_MAX: Final = 8
+REPOSITORY_ADOPTION_RETRY_S: Final = 10.0
 #: A subscription that lags by more than this is reported.
 SUBSCRIPTION_LAG_WARNING_MS: Final = 60_000
 #: How long a failed snapshot is reported if no other follows it.
@@ -1439,6 +1443,17 @@ COLD_COPY_CHECK_MS: Final = 60_000
 COLD_COPY_CHECKS: Final = 3
 #: The earlier masters whose stamps a cluster still recognizes as its own.
 COLD_STAMP_WRITERS_MAX: Final = 32
+#: The earlier ids that a cluster remembers after it has been moved or copied. Older ones count as other clusters.
+COLD_PREDECESSORS_MAX: Final = 32
+#: RELEASE LOST CLUSTER leaves files that no roster names until they are this old, as a new cluster may be writing them.
+COLD_UNCLAIMED_AGE_S: Final = 600.0
+#: The default of ``cluster.cold.scrub_interval``, and how often a node looks for a scrub that is due.
+COLD_SCRUB_MS: Final = 7 * 86_400_000
+COLD_SCRUB_LOOK_S: Final = 10.0
+#: The damaged files that the cluster state names for one partition. The repository has a mark for each of them.
+COLD_DAMAGED_FILES_MAX: Final = 16
+#: The files that wait on a node to be read again because a query has found them damaged.
+COLD_SUSPECTS_MAX: Final = 256
 #: The default of ``cluster.retention.interval``, and how often a node checks whether the interval has passed.
 RETENTION_INTERVAL_MS: Final = 60_000
 RETENTION_WATCH_S: Final = 1.0

@@ -95,6 +95,31 @@ def find_external_address() -> str:
     return "127.0.0.1"
 
 
+def identify_boot(root: Path = _ROOT) -> str:
+    """Return a text that changes whenever the machine is started."""
+    import psutil
+
+    return "".join(_read_lines(root / "proc/sys/kernel/random/boot_id")) or str(psutil.boot_time())
+
+
+def list_network_cards(root: Path = _ROOT) -> list[str]:
+    """Return the permanent hardware addresses of the machine's network cards. A container usually has none.
+
+    Source: the kernel's Documentation/ABI/testing/sysfs-class-net, where an ``addr_assign_type`` of 0 is permanent.
+    """
+    cards = (device.parent for device in (root / "sys/class/net").glob("*/device"))
+    permanent = (card for card in cards if _read_lines(card / "addr_assign_type") == ["0"])
+    return sorted(address for card in permanent for address in _read_lines(card / "address"))
+
+
+def list_addresses() -> list[str]:
+    """Return the machine's IP addresses."""
+    import psutil
+
+    found = (address for addresses in psutil.net_if_addrs().values() for address in addresses)
+    return sorted(address.address for address in found if address.family == socket.AF_INET)
+
+
 def raise_descriptor_limit() -> int:
     """Raise the soft limit on open files as far as the system allows, and return it.
 

@@ -122,6 +122,7 @@ class ClusterService:
         if voters is not None:
             logger.warning("the voting configuration is %s now, as %s said", ", ".join(voters), RECOVERY_FILE)
         self.node_id = self._directory.node_id
+        self.location = self._directory.location
         #: Decides, on the master, how long to wait for shard copies after a full restart.
         self.gateway = Gateway(options.gateway)
         self.transport = Transport(
@@ -330,6 +331,7 @@ class ClusterService:
             version=options.version,
             attributes=dict(options.attributes),
             protocol_level=PROTOCOL_LEVEL,
+            location=self.location.fingerprint,
         )
 
     def _build_components(self, me: NodeInfo) -> tuple[Driver, Discovery]:

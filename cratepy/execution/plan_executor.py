@@ -14,9 +14,10 @@ from cratepy.clock import Clock
 from cratepy.cluster.service import lowest_protocol_level
 from cratepy.errors import CrateError, RequestTimeout, StaleRouting, VersionConflict
 from cratepy.execution.commands.alter_cluster import AlterClusterExecutor
-from cratepy.execution.commands.cold_moves import run_move, wait_for_releases
+from cratepy.execution.commands.cold_moves import run_move
 from cratepy.execution.commands.key_updates import run_key_update
 from cratepy.execution.commands.passwords import run_role_command
+from cratepy.execution.commands.repositories import RepositoryStatements
 from cratepy.execution.commands.resizes import run_resize, run_rewrite
 from cratepy.execution.commands.snapshots import SnapshotStatements
 from cratepy.execution.commands.statements import KillExecutor, find_error_if_rows, run_command
@@ -34,6 +35,7 @@ from cratepy.model.cluster.commands import (
     CreateTable,
     DropRepository,
     EnableSubscription,
+    ForgetDeletions,
     MovePartition,
     PutObjects,
     SetClusterSettings,
@@ -81,6 +83,7 @@ from cratepy.model.plan.plans import (
     ReadPublicationPlan,
     RefreshPlan,
     RefreshViewPlan,
+    ReleaseLostClusterPlan,
     ResetPlan,
     ResizePlan,
     RestoreSnapshotPlan,
@@ -165,6 +168,7 @@ class PlanExecutor:
         self._snapshots = SnapshotStatements(
             cluster=cluster, snapshots=snapshots, clock=clock, keep_late_rows=self._keep_late_rows
         )
+        self._repositories = RepositoryStatements(cluster=cluster, snapshots=snapshots, clock=clock)
         self._mirrors = mirrors
         self._run_query = run_query
         self._count = count
@@ -238,9 +242,10 @@ class PlanExecutor:
                 return await run_command(command, self._cluster)
             case CommandPlan(command=MovePartition() as move):
                 return await run_move(move, self._cluster, self._clock)
-            case CommandPlan(command=DropRepository(name=name)):
-                await wait_for_releases(name, self._cluster)
-                return await self._run_command(plan)
+            case CommandPlan(command=DropRepository() as drop):
+                return await self._repositories.drop(drop)
+            case CommandPlan(command=ForgetDeletions() as forget):
+                return await self._repositories.forget_deletions(forget)
             case CommandPlan(command=SetClusterSettings(settings=settings)) if settings.get(AUDIT_ENABLED):
                 result = await self._run_command(plan)
                 with contextlib.suppress(RequestTimeout):  # The next statement may grant a privilege on the table.
@@ -269,13 +274,11 @@ class PlanExecutor:
                 return await self.history.extend(plan)
             case ClusterPlan():
                 return await self._alter_cluster.run(plan, context)
-            case (
-                PutRepositoryPlan()
-                | CreateSnapshotPlan()
-                | DropSnapshotPlan()
-                | VerifySnapshotPlan()
-                | RestoreSnapshotPlan()
-            ):
+            case PutRepositoryPlan():
+                return await self._repositories.put(plan)
+            case ReleaseLostClusterPlan():
+                return await self._repositories.release_lost_cluster(plan)
+            case CreateSnapshotPlan() | DropSnapshotPlan() | VerifySnapshotPlan() | RestoreSnapshotPlan():
                 return await self._snapshots.execute(plan, context)
             case ResizePlan():
                 return await run_resize(plan, self._cluster, self._clock)

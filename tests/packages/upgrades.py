@@ -16,7 +16,9 @@ import pytest
 from harness.processes import Cluster, SqlError, checked_out, polls
 from harness.prometheus import encode_series
 from harness.shippers import encode_lines
+from tests.processes import cold_tables
 from tests.processes.promql_api import START, Api, write_samples
+from tests.processes.test_cold_copies import BEFORE_IDENTITIES
 from tests.processes.test_repeated_requests import FINE_NS, count_lines, send
 from tests.processes.web import request
 
@@ -472,3 +474,28 @@ def test_a_node_that_would_ignore_nologin_delays_it_and_cannot_join_afterwards(t
         upgrade(cluster, [old])
         assert old.sql("SELECT can_login FROM sys.users WHERE name = 'u'")["rows"] == [[False]]
         assert "limits of users" in _downgrade(old, prefix)
+
+
+def test_cold_partitions_work_through_a_rolling_upgrade_and_their_repository_gets_its_identity(tmp_path):
+    store = tmp_path / "repos" / "r"
+    with written_cluster(BEFORE_IDENTITIES, tmp_path, f"path.repo={store.parent}") as (cluster, goes_on):
+        first = cluster.nodes[0]
+        first.sql("SET GLOBAL PERSISTENT cluster.cold.copy_check_interval = '300ms'")
+        first.sql("CREATE REPOSITORY r TYPE fs WITH (location = 'r')")
+        cold_tables.create_logs(first, days=4, per_day=50)
+        before = cold_tables.answers(first)
+        cold_tables.move(first, 0, "REPOSITORY r")
+        for day, node in enumerate(cluster.nodes, start=1):
+            upgrade(cluster, [node])
+            goes_on()
+            cold_tables.move(first, day, "REPOSITORY r")
+            cluster.nodes[-1].sql(f"ALTER REPOSITORY r SET (max_restore_bytes_per_sec = '{day}gb')")
+            first.sql(f"ALTER REPOSITORY r SET (max_snapshot_bytes_per_sec = '{day}gb')")
+            first.sql(f"CREATE SNAPSHOT r.s{day} TABLE logs {cold_tables.WAIT}")
+            first.sql(f"VERIFY SNAPSHOT r.s{day}")
+            first.sql(f"DROP SNAPSHOT r.s{day}")
+            assert [cold_tables.answers(asked) for asked in cluster.nodes] == [before] * 3
+        assert first.sql("SELECT id FROM sys.checks WHERE id IN (121, 124, 125) AND NOT passed")["rows"] == []
+        first.sql("DROP TABLE logs")
+        first.sql("DROP REPOSITORY r")
+        assert cold_tables.list_kinds(store) == ["identity", "index"]

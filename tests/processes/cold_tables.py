@@ -77,6 +77,11 @@ def list_files(directory: Path, pattern: str = "*") -> list[Path]:
         return list_files(directory, pattern)
 
 
+def list_kinds(store: Path) -> list[str]:
+    """Return for each object of a repository its topmost folder, or its name if it is in none."""
+    return [path.relative_to(store).parts[0] for path in list_files(store)]
+
+
 def wait_until_empty(directory: Path, pattern: str = "*") -> None:
     for _ in polls(30):
         if not list_files(directory, pattern):

@@ -17,6 +17,7 @@ from tests.processes.cold_tables import (
     answers,
     create_logs,
     list_files,
+    list_kinds,
     move,
     refusal,
     rows,
@@ -29,6 +30,8 @@ pytestmark = pytest.mark.processes
 
 #: A release that knows no cold partitions.
 BEFORE_COLD = "006f5d27350c58ecc0c94ce2a12a835d0ed7ab00"
+#: A release that has cold partitions, but records neither identities nor where its data directories are.
+BEFORE_IDENTITIES = "013ce313bff4a3fb53574aa74c7192e270709e55"
 
 
 def _make_cluster(path: Path, name: str) -> Cluster:
@@ -47,7 +50,9 @@ def _create_cold_logs(node: Node, *, interval: str = "300ms", days: int = 1) -> 
 def _drop_and_release(node: Node) -> None:
     wait_until_green(node)
     node.sql("DROP TABLE logs")
-    node.sql("DROP REPOSITORY r")  # This waits for the releases and their cleanup.
+    # This waits for the releases and their cleanup, and then stops reporting the files that stay for the other cluster.
+    node.sql("ALTER REPOSITORY r FORGET DELETIONS")
+    node.sql("DROP REPOSITORY r")
 
 
 def _wait_for_holders(store: Path) -> None:
@@ -93,7 +98,7 @@ def test_cold_files_stay_until_a_cluster_and_its_copy_have_dropped_them(tmp_path
             wait_until_green(keeper.nodes[0])
             assert answers(keeper.nodes[0]) == before
             _drop_and_release(keeper.nodes[0])
-            assert [path.name for path in list_files(store)] == ["index"]
+            assert list_kinds(store) == ["identity", "index"]
 
 
 @pytest.mark.long
@@ -177,3 +182,28 @@ def test_no_statement_of_another_cluster_or_of_a_release_deletes_cold_files(tmp_
         assert (tiers(node, "kept"), answers(node, "kept")) == (["COLD"], before)
         node.sql("DROP TABLE kept")
         wait_until_empty(store / "cold")
+
+
+@pytest.mark.long
+def test_after_an_upgrade_a_copy_keeps_the_files_of_its_silent_original_and_the_original_deletes_them(
+    tmp_path: Path,
+) -> None:
+    store = tmp_path / "repos" / "r"
+    original, clone = _make_cluster(tmp_path, "original"), _make_cluster(tmp_path, "clone")
+    (node,) = original.nodes
+    node.prefix = checked_out(BEFORE_IDENTITIES, tmp_path / "source")
+    with original:
+        before = _create_cold_logs(node)
+        node.stop()
+        assert "identity" not in list_kinds(store)
+        shutil.copytree(node.data, clone.nodes[0].data)
+        with clone:
+            _drop_and_release(clone.nodes[0])
+        node.prefix = ()
+        node.start()
+        original.wait_ready()
+        wait_until_green(node)
+        assert answers(node) == before
+        node.sql("DROP TABLE logs")
+        node.sql("DROP REPOSITORY r")
+        assert list_kinds(store) == ["identity", "index"]

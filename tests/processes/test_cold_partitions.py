@@ -28,6 +28,7 @@ from tests.processes.cold_tables import (
     answers,
     create_logs,
     list_files,
+    list_kinds,
     move,
     refusal,
     rows,
@@ -127,7 +128,7 @@ def test_cold_partitions_give_the_same_answers_and_come_back(node: Node, tmp_pat
     wait_until_empty(_store(node) / "cold")
     wait_until_empty(node.data / "nodes" / "0" / "cold-cache")
     node.sql("DROP REPOSITORY r")
-    assert [path.name for path in list_files(_store(node))] == ["index"]
+    assert list_kinds(_store(node)) == ["identity", "index"]
 
 
 @pytest.mark.long
@@ -294,6 +295,25 @@ def test_a_query_makes_few_requests_to_choose_its_blocks(node: Node) -> None:
         node.sql("DROP REPOSITORY s3")
 
 
+def test_an_endpoint_must_lead_to_the_identity_and_the_files_of_a_repository(node: Node) -> None:
+    create_logs(node, days=1, per_day=50, shards=1)
+    before = answers(node)
+    with S3Server(has_bulk_deletes=False) as server, S3Server(has_bulk_deletes=False) as other:
+        _create_s3_repository(node, server)
+        move(node, 0, "REPOSITORY s3")
+        alter = f"ALTER REPOSITORY s3 SET (endpoint = '{other.endpoint}')"
+        assert "lacks the repository's identity" in refusal(node, alter).message
+        assert other.objects == {}
+        other.objects.update({name: found for name, found in server.objects.items() if "/columns-" not in name})
+        assert "whose files are not at this location" in refusal(node, alter).message
+        other.objects.update(server.objects)
+        node.sql(alter)
+        assert answers(node) == before
+        node.sql("DROP TABLE logs")
+        node.sql("DROP REPOSITORY s3")
+        assert sorted(name.partition("/")[0] for name in other.objects) == ["identity", "index"]
+
+
 @pytest.mark.long
 def test_an_outage_fails_only_cold_reads_and_a_node_starts_during_it(running: Cluster, node: Node) -> None:
     create_logs(node)
@@ -331,7 +351,7 @@ def test_an_outage_fails_only_cold_reads_and_a_node_starts_during_it(running: Cl
         assert answers(node) == before
         node.sql("DROP TABLE logs")
         node.sql("DROP REPOSITORY s3")
-        assert list(server.objects) == ["index"]
+        assert sorted(name.partition("/")[0] for name in server.objects) == ["identity", "index"]
 
 
 @pytest.mark.long

@@ -254,7 +254,7 @@ def test_an_s3_repository_survives_server_errors_and_its_secrets_stay_hidden(nod
         assert _rows(node, "SELECT count(*), sum(a) FROM t") == [[1000, 500500]]
         node.sql("DROP SNAPSHOT r.s")
         node.sql("DROP SNAPSHOT r.again")
-        assert list(server.objects) == ["index"]
+        assert sorted(name.partition("/")[0] for name in server.objects) == ["identity", "index"]
         node.sql("ALTER REPOSITORY r SET (secret_key = 'another-secret')")
         shown = [
             _rows(node, f"SELECT * FROM sys.{table}") for table in ("repositories", "jobs_log", "jobs", "sessions")
@@ -299,7 +299,7 @@ def test_a_server_without_range_requests_can_be_used_and_a_wait_for_a_server_is_
             f"endpoint = '{server.endpoint}', max_retries = 1"
         )
         node.sql(f"CREATE REPOSITORY r {options})")
-        assert server.objects == {}
+        assert [name.partition("/")[0] for name in server.objects] == ["identity"]
         node.sql("CREATE TABLE unranged (n INT) CLUSTERED INTO 1 SHARDS")
         node.sql("INSERT INTO unranged VALUES (7)")
         node.sql(f"CREATE SNAPSHOT r.s ALL {WAIT}")
@@ -334,7 +334,7 @@ def test_a_running_snapshot_is_stopped_and_leaves_nothing(node: Node) -> None:
     node.sql("DROP SNAPSHOT slow.s")
     assert _rows(node, "SELECT count(*) FROM sys.snapshots") == [[0]]
     left = [path for path in (_repository_root(node) / "slow").rglob("*") if path.is_file()]
-    assert [path.name for path in left if path.name != "index"] == []
+    assert [path.name for path in left if path.name != "index" and path.parent.name != "identity"] == []
     node.sql("DROP REPOSITORY slow")
 
 

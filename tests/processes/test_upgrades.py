@@ -38,6 +38,7 @@ All fixtures were made by killing the nodes.
 from __future__ import annotations
 
 import hashlib
+import os
 from pathlib import Path
 
 import psycopg
@@ -46,6 +47,7 @@ import pytest
 from cratepy.storage.manifest import decode_manifest
 from harness.processes import Cluster, Node, SqlError
 from tests.archives import unpack
+from tests.processes.cold_tables import list_files, list_kinds
 from tests.processes.test_repeated_requests import FINE_NS, PROTOCOLS, Lines, count_lines, send
 from tests.processes.waiting import wait_for, wait_until_green
 from tests.processes.web import request
@@ -541,6 +543,7 @@ def test_cold_partitions_and_their_snapshot_survive_an_upgrade(tmp_path: Path) -
 
 @pytest.mark.long
 def test_a_cluster_recognizes_its_stamp_and_deletes_its_cold_files_after_an_upgrade(tmp_path: Path) -> None:
+    """The unpacked directory is a copy, so the files stay until the test has declared the original lost."""
     cluster, _ = _cluster_of(FIXTURES / "nodes_21.tar.gz", tmp_path)
     del cluster.nodes[1:]
     (node,), store = cluster.nodes, tmp_path / "node-1/repos/store"
@@ -550,8 +553,18 @@ def test_a_cluster_recognizes_its_stamp_and_deletes_its_cold_files_after_an_upgr
         assert node.sql("SELECT sum(id) FROM restored")["rows"] == [[6]]
         node.sql("SET GLOBAL cluster.cold.copy_check_interval = '50ms'")
         node.sql("DROP TABLE restored")
-        node.sql("DROP REPOSITORY store")
-        assert [path.name for path in store.rglob("*") if path.is_file()] == ["index"]
+        _release_the_original(node, store)
+
+
+def _release_the_original(node: Node, store: Path) -> None:
+    """Check that a fixture's cold files stay for the cluster that it was copied from, until that is declared lost."""
+    wait_for(node, "SELECT description LIKE '%moved or copied%' FROM sys.checks WHERE id = 125", [[True]])
+    assert "cold" in list_kinds(store)
+    for path in list_files(store / "owners"):
+        os.utime(path, (0, 0))
+    node.sql("ALTER REPOSITORY store RELEASE LOST CLUSTER")
+    node.sql("DROP REPOSITORY store")
+    assert list_kinds(store) == ["identity", "index"]
 
 
 def test_tables_that_a_dropped_column_turned_red_open_with_all_rows(tmp_path: Path) -> None:

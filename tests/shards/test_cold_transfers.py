@@ -21,7 +21,7 @@ from tests.storage.repository.manifests import id_of
 def test_the_files_of_a_cancelled_upload_are_released_once_the_repository_answers(tmp_path: Path) -> None:
     outage, cleaned, cold_id = [StoreUnavailable("503")] * 3, list[str](), id_of("cold")
 
-    def get_library(_name: str) -> SimpleNamespace:
+    async def open_repository(_name: str) -> SimpleNamespace:
         if outage:
             raise outage.pop()
         return SimpleNamespace(store=DirectoryStore(tmp_path, writer=id_of("writer")))
@@ -40,7 +40,9 @@ def test_the_files_of_a_cancelled_upload_are_released_once_the_repository_answer
             workers=None,
             copies=SimpleNamespace(is_in_doubt=lambda _: False, may_release=lambda _: True),
             snapshots=SimpleNamespace(
-                repositories=SimpleNamespace(get_library=get_library, run_read=call, run_in_thread=call),
+                repositories=SimpleNamespace(run_read=call, run_in_thread=call),
+                identities=SimpleNamespace(open=open_repository),
+                damage=None,
                 cleaner=SimpleNamespace(clean=clean),
                 verifier=None,
             ),

@@ -8,17 +8,18 @@ from __future__ import annotations
 
 import msgspec
 
+from cratepy import limits
 from cratepy.cluster.allocation import allocation
 from cratepy.cluster.allocation.deciders import Deciders
 from cratepy.cluster.allocation.shard_copies import assign_remote_copy
+from cratepy.cluster.metadata.cold_releases import record_progress
 from cratepy.cluster.metadata.snapshots import get_repository
 from cratepy.cluster.metadata.table_commands import with_definitions
 from cratepy.errors import OperationOnInaccessibleRelation, PartitionUnknown, RepositoryFailed, upgrade_needed
-from cratepy.model.catalog.cold_tier import ColdPhase, ColdRelease, ColdTier
+from cratepy.model.catalog.cold_tier import ColdPhase, ColdTier
 from cratepy.model.catalog.schema import TableDefinition
-from cratepy.model.cluster.commands import AdvanceMoves, MovePartition, ReportShardMove
+from cratepy.model.cluster.commands import AdvanceMoves, MovePartition, RecordColdFiles, ReportShardMove
 from cratepy.model.cluster.state import ClusterState, TableState
-from cratepy.model.cluster.table_changes import compare_tables
 from cratepy.model.cluster.table_health import read_max_retries
 from cratepy.protocols.node.capabilities import Capability
 
@@ -110,8 +111,7 @@ def advance_moves(state: ClusterState, command: AdvanceMoves) -> ClusterState:
     """Take each of the moves to its next phase if that is due, and forget the releases that are recorded."""
     for uuid in command.table_uuids:
         state = _advance(state, uuid) if uuid in state.tables else state
-    releases = {holder: one for holder, one in state.cold_releases.items() if holder not in command.released}
-    return state if len(releases) == len(state.cold_releases) else replace(state, cold_releases=releases)
+    return record_progress(state, command)
 
 
 def find_next_phase(state: ClusterState, table: TableState) -> ColdPhase | None:
@@ -166,15 +166,18 @@ def _enter(state: ClusterState, uuid: str, phase: ColdPhase | None) -> ClusterSt
     return allocation.reroute(state, table_uuids=(uuid,))
 
 
-def record_releases(before: ClusterState, after: ClusterState) -> ClusterState:
-    """Note the cold files that a command has left without their partition, in whichever way it did that."""
-    if after.tables is before.tables or not before.repositories:
-        return after
-    changes, released = compare_tables(before.tables, after.tables), {}
-    for uuid in (*changes.removed, *changes.changed):
-        if uuid in before.tables and (cold := before.tables[uuid].definition.cold) is not None:
-            kept = after.tables[uuid].definition.cold if uuid in after.tables else None
-            if kept is None or kept.holder != cold.holder:
-                uploaded = tuple(filter(None, cold.manifests)) if cold.holder == cold.id else ()
-                released[cold.holder] = ColdRelease(cold.repository, cold.id, uploaded)
-    return replace(after, cold_releases=after.cold_releases | released) if released else after
+def record_findings(state: ClusterState, command: RecordColdFiles) -> ClusterState:
+    """Record which cold files are damaged, and when they were scrubbed, in the partitions that use them."""
+    changed = []
+    for table in state.tables.values():
+        cold = table.definition.cold
+        if cold is not None and (cold.repository, cold.id) == (command.repository, command.cold_id):
+            damaged = sorted({*cold.damaged, *command.damaged}.difference(command.intact))
+            found = replace(
+                cold,
+                damaged=tuple(damaged[: limits.COLD_DAMAGED_FILES_MAX]),
+                scrubbed_ms=command.scrubbed_ms or cold.scrubbed_ms,
+            )
+            if found != cold:
+                changed.append(replace(table.definition, cold=found))
+    return with_definitions(state, changed) if changed else state

@@ -7,6 +7,7 @@ import uuid
 from msgspec.structs import replace
 
 from cratepy import limits
+from cratepy.cluster.metadata.cold_releases import prune_former
 from cratepy.cluster.metadata.table_commands import with_definitions
 from cratepy.model.catalog.cold_tier import COPY_CHECK_INTERVAL, ColdTier
 from cratepy.model.cluster.commands import UpdateColdOwner
@@ -21,12 +22,13 @@ def read_check_interval_s(state: ClusterState) -> float:
 def update_owner(state: ClusterState, command: UpdateColdOwner) -> ClusterState:
     """Replace or remove a repository's record, unless it has changed since the master looked."""
     name, old, new = command.repository, command.expected, command.changed
-    if name not in state.repositories or state.cold_owners.get(name) != old:
+    is_known = name in state.repositories or name in state.former_repositories
+    if not is_known or state.cold_owners.get(name) != old:
         return state
     others = {key: one for key, one in state.cold_owners.items() if key != name}
     state = replace(state, cold_owners=others if new is None else others | {name: new})
     if old is None or new is None or old.id == new.id:
-        return state
+        return prune_former(state)
     # The old holders now belong to the other cluster, which alone may release them.
     releases = {holder: one for holder, one in state.cold_releases.items() if one.repository != name}
     changed = tuple(

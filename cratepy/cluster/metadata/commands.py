@@ -16,6 +16,7 @@ from cratepy.cluster.allocation import allocation, full_disks, rerouting
 from cratepy.cluster.metadata import (
     cold_moves,
     cold_owners,
+    cold_releases,
     expiry,
     materialized_views,
     resizes,
@@ -98,11 +99,13 @@ from cratepy.model.cluster.commands import (
     EndSnapshot,
     EndVerification,
     ExpireRows,
+    ForgetDeletions,
     GrantRoles,
     MoveCopies,
     MovePartition,
     PutObjects,
     PutRepository,
+    RecordColdFiles,
     RecordRetention,
     RecordUpkeep,
     RenameTable,
@@ -158,7 +161,7 @@ def apply(state: ClusterState, command: Command, avoided: Collection[str] = ()) 
     if isinstance(command, _DROPS_OF_RELATIONS):
         changed = role_identities.remember_denials(state, changed)
     if not isinstance(command, UpdateColdOwner):  # It leaves the holders that it replaces to another cluster.
-        changed = cold_moves.record_releases(state, changed)
+        changed = cold_releases.record_releases(state, changed)
     changed = allocation.reroute_after_change(state, changed, avoided)
     return full_disks.unblock_relocated_tables(state, changed)
 
@@ -281,6 +284,10 @@ def _dispatch(state: ClusterState, command: Command, avoided: Collection[str]) -
             return cold_moves.advance_moves(state, command)
         case UpdateColdOwner():
             return cold_owners.update_owner(state, command)
+        case RecordColdFiles():
+            return cold_moves.record_findings(state, command)
+        case ForgetDeletions(name):
+            return cold_releases.forget_deletions(state, name)
         case ReportMirrors(reports):
             return resizes.record_mirror_checkpoints(state, reports)
         case CreatePublication() | AlterPublication() | DropPublication():

@@ -6,11 +6,12 @@ node that submits the command has already done that.
 
 from __future__ import annotations
 
-from typing import Final, TypeVar, assert_never
+from typing import TypeVar, assert_never
 
 import msgspec
 
 from cratepy import limits
+from cratepy.cluster.metadata.cold_releases import detach_deletions
 from cratepy.errors import (
     RepositoryAlreadyExists,
     RepositoryFailed,
@@ -33,7 +34,6 @@ from cratepy.model.cluster.snapshots import RunningRestore, RunningSnapshot
 from cratepy.model.cluster.state import ClusterState
 
 replace = msgspec.structs.replace
-_LOCATION_SETTINGS: Final = ("location", "bucket", "base_path", "container", "account")
 SnapshotOperation = TypeVar("SnapshotOperation", RunningSnapshot, RunningRestore)
 
 
@@ -46,15 +46,11 @@ def change_snapshots(
         case PutRepository():
             return _put_repository(state, command)
         case DropRepository(name):
-            get_repository(state, name)
+            dropped = get_repository(state, name)
             _check_unused(state, name)
-            _check_no_cold_partitions(state, name, "dropped")
-            return replace(
-                state,
-                repositories={key: r for key, r in state.repositories.items() if key != name},
-                cold_releases={key: one for key, one in state.cold_releases.items() if one.repository != name},
-                cold_owners={key: one for key, one in state.cold_owners.items() if key != name},
-            )
+            check_no_cold_partitions(state, name, "dropped")
+            kept = {key: repository for key, repository in state.repositories.items() if key != name}
+            return replace(detach_deletions(state, dropped), repositories=kept)
         case BeginSnapshot(snapshot, whole_tables):
             return _begin_snapshot(state, snapshot, whole_tables)
         case AbortSnapshot(snapshot_id):
@@ -82,19 +78,28 @@ def get_repository(state: ClusterState, name: str) -> Repository:
 
 def _put_repository(state: ClusterState, command: PutRepository) -> ClusterState:
     """Add or replace a repository. Raise VersionConflict if the one to replace was changed concurrently."""
-    name = command.repository.name
-    known = state.repositories.get(name)
-    if command.replaced is None:
-        if known is not None:
+    new, expected = command.repository, command.replaced
+    name = new.name
+    if expected is None:
+        if name in state.repositories:
             raise RepositoryAlreadyExists(f"Repository '{name}' already exists")
-    else:
-        if get_repository(state, name) != command.replaced:
-            raise VersionConflict(f"Repository '{name}' was changed by another statement at the same time")
+        return replace(state, repositories={**state.repositories, name: new})
+    old = get_repository(state, name)
+    # A repository or a command of an earlier version has no identity, and takes that of the other.
+    identity = old.identity or expected.identity
+    old = replace(old, identity=identity)
+    if old != replace(expected, identity=expected.identity or identity):
+        raise VersionConflict(f"Repository '{name}' was changed by another statement at the same time")
+    if not new.identity and new.location == old.location:
+        new = replace(new, identity=identity)
+    if new != old:
         _check_unused(state, name)
-        old, new = command.replaced, command.repository
-        if new.is_read_only or any(old.settings.get(key) != new.settings.get(key) for key in _LOCATION_SETTINGS):
-            _check_no_cold_partitions(state, name, "given another location or made read-only")
-    return replace(state, repositories={**state.repositories, name: command.repository})
+    is_elsewhere = new.identity != old.identity
+    if new.is_read_only or is_elsewhere or new.location != old.location:
+        check_no_cold_partitions(state, name, "given another location or made read-only")
+    if new.is_read_only or is_elsewhere or (not identity and new.location != old.location):
+        state = detach_deletions(state, old)
+    return replace(state, repositories={**state.repositories, name: new})
 
 
 def _check_unused(state: ClusterState, name: str) -> None:
@@ -113,7 +118,7 @@ def _check_unused(state: ClusterState, name: str) -> None:
         )
 
 
-def _check_no_cold_partitions(state: ClusterState, name: str, change: str) -> None:
+def check_no_cold_partitions(state: ClusterState, name: str, change: str) -> None:
     """Raise RepositoryInUse if the repository has the rows of a partition, or is receiving them."""
     tiers = (table.definition.cold for table in state.tables.values())
     if count := sum(cold is not None and cold.repository == name for cold in tiers):

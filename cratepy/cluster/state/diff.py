@@ -15,7 +15,7 @@ from typing import Any, TypeVar
 import msgspec
 
 from cratepy.model.catalog.catalog_objects import CatalogObject
-from cratepy.model.catalog.cold_tier import ColdOwner, ColdRelease
+from cratepy.model.catalog.cold_tier import ColdOwner, ColdRelease, FormerRepository
 from cratepy.model.catalog.full_text import AnalyzerDefinition
 from cratepy.model.catalog.roles import Role
 from cratepy.model.catalog.schema import SettingValue, TableDefinition, ViewDefinition
@@ -85,6 +85,7 @@ class StateDiff(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     removed_retention: tuple[str, ...] = ()
     cold_releases: dict[str, ColdRelease] | None = None
     cold_owners: dict[str, ColdOwner] | None = None
+    former_repositories: dict[str, FormerRepository] | None = None
     dump_holds: dict[str, tuple[DumpHold, ...]] | None = None
     publications: dict[str, Publication] = {}
     removed_publications: tuple[str, ...] = ()
@@ -154,6 +155,7 @@ def diff(old: ClusterState, new: ClusterState) -> StateDiff:
         retention=_changed_entries(old.retention, new.retention),
         cold_releases=_if_changed(old.cold_releases, new.cold_releases),
         cold_owners=_if_changed(old.cold_owners, new.cold_owners),
+        former_repositories=_if_changed(old.former_repositories, new.former_repositories),
         dump_holds=_if_changed(old.dump_holds, new.dump_holds),
         removed_retention=_removed_keys(old.retention, new.retention),
         publications=_changed_entries(old.publications, new.publications),
@@ -205,6 +207,9 @@ def patch(old: ClusterState, change: StateDiff) -> ClusterState:
         backups=_patch_dict(old.backups, change.backups, change.removed_backups),
         cold_releases=old.cold_releases if change.cold_releases is None else change.cold_releases,
         cold_owners=old.cold_owners if change.cold_owners is None else change.cold_owners,
+        former_repositories=old.former_repositories
+        if change.former_repositories is None
+        else change.former_repositories,
         dump_holds=old.dump_holds if change.dump_holds is None else change.dump_holds,
         retention=_patch_dict(old.retention, change.retention, change.removed_retention),
         publications=_patch_dict(old.publications, change.publications, change.removed_publications),

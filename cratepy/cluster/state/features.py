@@ -162,6 +162,11 @@ FEATURES: Final = (
             bool(state.cold_releases or state.cold_owners) or any(one.definition.cold for one in state.tables.values())
         ),
     ),
+    StateFeature(
+        Capability.REPOSITORY_IDENTITIES,
+        "pending deletions in repositories that were dropped",
+        lambda state: bool(state.former_repositories),
+    ),
     StateFeature(Capability.SCHEMA_ISOLATION, "limits on the shards of schemas", has_shard_limits, marks_log=False),
     StateFeature(
         Capability.PROMOTED_ATTRIBUTES,
@@ -190,5 +195,10 @@ def find_reader_level(record: ClusterState | StateDiff) -> int:
             uuid: TableState(one.definition, ()) for uuid, one in record.changed_tables.items() if one.definition
         }
         tables = record.new_tables | changed
-        record = ClusterState(tables=tables, roles=record.roles, snapshot_policies=record.snapshot_policies)
+        record = ClusterState(
+            tables=tables,
+            roles=record.roles,
+            snapshot_policies=record.snapshot_policies,
+            former_repositories=record.former_repositories or {},
+        )
     return max((int(one.capability) for one in FEATURES if one.marks_log and one.is_in(record)), default=0)

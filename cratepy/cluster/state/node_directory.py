@@ -17,6 +17,7 @@ from pathlib import Path
 import msgspec
 
 from cratepy import portability
+from cratepy.cluster.state.location import find_location
 from cratepy.cluster.state.state_log import STATE_FILE, StateDamaged, StateLog
 from cratepy.decoders import make_json_decoder
 from cratepy.storage.io.filesystem import FileSystem, RealFileSystem
@@ -54,6 +55,7 @@ class NodeDirectory:
             self.files.sync_directory(above)
         self._lock = _lock_directory(path, self.files.real_path(path / "node.lock"))
         try:
+            self.location = find_location(self.files.real_path(path / "node.lock"))
             record = self._load_record(new_node_id, version)
             if version and parse_version(record.version) > parse_version(version):
                 raise StateDamaged(

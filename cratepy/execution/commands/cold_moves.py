@@ -10,7 +10,6 @@ import msgspec
 
 from cratepy import limits
 from cratepy.clock import Clock
-from cratepy.cluster.metadata.cold_owners import read_check_interval_s
 from cratepy.cluster.service import lowest_protocol_level
 from cratepy.errors import ColdUnavailable, PartitionUnknown, RequestTimeout, VersionConflict, upgrade_needed
 from cratepy.execution.results import UNKNOWN_ROWS, Result
@@ -55,20 +54,3 @@ async def run_move(command: MovePartition, cluster: ClusterService, clock: Clock
     with contextlib.suppress(RequestTimeout):  # The next query waits again.
         await cluster.wait_for(is_served, timeout_s=limits.SHARDS_STARTED_WAIT_S)
     return Result(rowcount=UNKNOWN_ROWS)
-
-
-async def wait_for_releases(repository: str, cluster: ClusterService) -> None:
-    """Give the master some time to delete the files of dropped partitions, before their repository is dropped."""
-
-    def is_done(state: ClusterState) -> bool:
-        tiers = (table.definition.cold for table in state.tables.values())
-        if any(cold is not None and cold.repository == repository for cold in tiers):
-            return True  # The statement will be refused.
-        is_released = all(one.repository != repository for one in state.cold_releases.values())
-        return is_released and repository not in state.cold_owners
-
-    state, wait_s = cluster.state, limits.COLD_RELEASE_WAIT_S
-    if (owner := state.cold_owners.get(repository)) is None or owner.confirmed_term != state.coordination.term:
-        wait_s += (limits.COLD_COPY_CHECKS + 1) * read_check_interval_s(state)
-    with contextlib.suppress(RequestTimeout):
-        await cluster.wait_for(is_done, timeout_s=wait_s)

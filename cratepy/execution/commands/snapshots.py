@@ -1,8 +1,7 @@
-"""Executes repository and snapshot statements on the handler node.
+"""Executes snapshot statements on the handler node.
 
-A statement is validated before the cluster state changes: it fails on names that are taken, locations that nodes cannot
-use, and tables that the snapshot lacks. Snapshots and restores then run independently of the statement, which may wait
-for them.
+A statement is validated before the cluster state changes: it fails on names that are taken, and on tables that the
+snapshot lacks. Snapshots and restores then run independently of the statement, which may wait for them.
 """
 
 from __future__ import annotations
@@ -19,7 +18,6 @@ from cratepy.cluster.metadata.snapshots import get_repository, running_snapshot
 from cratepy.cluster.service import lowest_protocol_level
 from cratepy.errors import (
     MissingPrivilege,
-    RepositoryAlreadyExists,
     RepositoryFailed,
     RepositoryInUse,
     RestoredSnapshotUnknown,
@@ -33,8 +31,7 @@ from cratepy.execution.results import Result
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.roles import Role, has_agent_credentials
 from cratepy.model.catalog.schema import has_missing_values
-from cratepy.model.cluster.commands import AbortSnapshot, BeginRestore, BeginSnapshot, EndSnapshot, PutRepository
-from cratepy.model.cluster.repositories import REPOSITORY_TYPES
+from cratepy.model.cluster.commands import AbortSnapshot, BeginRestore, BeginSnapshot, EndSnapshot
 from cratepy.model.cluster.rollup_sources import may_bring_counted_rows
 from cratepy.model.cluster.snapshots import RunningSnapshot
 from cratepy.model.cluster.state import ClusterState
@@ -42,7 +39,6 @@ from cratepy.model.cluster.view_dependencies import list_ownerless_views
 from cratepy.model.plan.plans import (
     CreateSnapshotPlan,
     DropSnapshotPlan,
-    PutRepositoryPlan,
     RestoreSnapshotPlan,
     StatementContext,
     VerifySnapshotPlan,
@@ -58,11 +54,11 @@ from cratepy.storage.repository.object_store import ObjectDamaged, ObjectMissing
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
 
-SnapshotPlan = PutRepositoryPlan | CreateSnapshotPlan | DropSnapshotPlan | VerifySnapshotPlan | RestoreSnapshotPlan
+SnapshotPlan = CreateSnapshotPlan | DropSnapshotPlan | VerifySnapshotPlan | RestoreSnapshotPlan
 
 
 class SnapshotStatements:
-    """Executes CREATE and ALTER REPOSITORY, and CREATE, DROP, VERIFY and RESTORE SNAPSHOT."""
+    """Executes CREATE, DROP, VERIFY and RESTORE SNAPSHOT."""
 
     def __init__(
         self,
@@ -80,10 +76,8 @@ class SnapshotStatements:
         self._clock = clock
 
     async def execute(self, plan: SnapshotPlan, context: StatementContext) -> Result:
-        """Execute a repository or snapshot statement. Raises CrateError."""
+        """Execute a snapshot statement. Raises CrateError."""
         match plan:
-            case PutRepositoryPlan():
-                return await self._put_repository(plan)
             case CreateSnapshotPlan():
                 return await self._create_snapshot(plan)
             case DropSnapshotPlan():
@@ -92,20 +86,6 @@ class SnapshotStatements:
                 return await self._verify_snapshot(plan)
             case RestoreSnapshotPlan():
                 return await self._restore_snapshot(plan, context)
-
-    async def _put_repository(self, plan: PutRepositoryPlan) -> Result:
-        """Execute CREATE or ALTER REPOSITORY, after verifying that all nodes can use the repository.
-
-        Raises RepositoryAlreadyExists, RepositoryFailed, RepositoryUnverified or RepositoryInUse.
-        """
-        repository = plan.repository
-        if plan.replaced is None and repository.name in self._cluster.state.repositories:
-            raise RepositoryAlreadyExists(f"Repository '{repository.name}' already exists")
-        await self._snapshots.verifier.verify(repository)
-        await self._cluster.submit(PutRepository(repository=repository, replaced=plan.replaced))
-        known = REPOSITORY_TYPES[repository.type]
-        unused = [name for name in repository.settings if not known[name].has_effect]
-        return Result(rowcount=1, warnings=tuple(f'Setting "{name}" has no effect in this version' for name in unused))
 
     async def _create_snapshot(self, plan: CreateSnapshotPlan) -> Result:
         """Start a snapshot, and wait for it if the statement asks for that.

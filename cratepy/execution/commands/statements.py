@@ -94,11 +94,13 @@ from cratepy.model.cluster.commands import (
     EndSnapshot,
     EndVerification,
     ExpireRows,
+    ForgetDeletions,
     GrantRoles,
     MoveCopies,
     MovePartition,
     PutObjects,
     PutRepository,
+    RecordColdFiles,
     RecordRetention,
     RecordUpkeep,
     RenameTable,
@@ -144,6 +146,7 @@ from cratepy.model.plan.plans import (
     QueryPlan,
     ReadPublicationPlan,
     RefreshViewPlan,
+    ReleaseLostClusterPlan,
     ResizePlan,
     RestoreSnapshotPlan,
     RewritePlan,
@@ -354,6 +357,7 @@ def command_rowcount(command: Command, before: ClusterState, after: ClusterState
             | DropAnalyzer()
             | SetClusterSettings()
             | DropRepository()
+            | ForgetDeletions()
             | AlterSnapshotPolicy()
             | AlterPublication()
             | CreatePublication()
@@ -406,6 +410,7 @@ def command_rowcount(command: Command, before: ClusterState, after: ClusterState
             | ReportShardMove()
             | AdvanceMoves()
             | UpdateColdOwner()
+            | RecordColdFiles()
             | ReportMirrors()
         ):
             return UNKNOWN_ROWS
@@ -502,6 +507,7 @@ def classify_plan(plan: Plan) -> str:
             | RewritePlan()
             | SubscribePlan()
             | PutRepositoryPlan()
+            | ReleaseLostClusterPlan()
             | CreateSnapshotPlan()
             | DropSnapshotPlan()
             | RestoreSnapshotPlan()

@@ -19,6 +19,7 @@ from cratepy import limits
 from cratepy.background import Task, TaskStatus
 from cratepy.cluster.missing_nodes import MissingNode
 from cratepy.execution.system.background_work import list_resizes, list_retention, list_subscriptions
+from cratepy.execution.system.cold_checks import list_damaged_tables, list_waiting_deletions
 from cratepy.execution.system.information_schema import entries_with_shards
 from cratepy.execution.system.invalid_settings import find_invalid_settings
 from cratepy.execution.system.view import Provider, Row, SystemView
@@ -241,6 +242,13 @@ def background_checks(state: ClusterState, visible: ClusterState, now_ms: int) -
     if tiers := [(one.definition.name, cold) for one in visible.tables.values() if (cold := one.definition.cold)]:
         stuck = sorted({str(name) for name, cold in tiers if cold.problem})
         yield _report(121, MEDIUM, "Partitions should be able to move between tiers; see sys.partition_tiers.", stuck)
+        rule = "The files of cold partitions should be intact; see sys.partition_tiers."
+        yield _report(124, HIGH, rule, list_damaged_tables(visible))
+    if state.cold_owners or state.cold_releases:
+        rule = (
+            "The files of dropped cold partitions should be deleted. ALTER REPOSITORY … FORGET DELETIONS gives that up."
+        )
+        yield _report(125, MEDIUM, rule, list_waiting_deletions(state))
     yield from _check_owners(state, visible, [table for table, _ in retained])
     if resizes := [one for one in list_resizes(state, visible) if one.percent is not None]:
         listed = [f"{one.definition.name} ({one.percent:.0f} % copied, {one.cause})" for one in resizes]
@@ -522,10 +530,12 @@ def _check_tasks(statuses: Mapping[Task, TaskStatus]) -> Check:
 
 
 def _check_cold_files(view: SystemView) -> Iterator[Check]:
-    """Check what the scrubs of this node's cold copies have found, if it has any."""
-    if cold := [files for shard in view.local.shards() if (files := shard.cold) is not None]:
+    """Check the files of the cold partitions that this node serves, if it has any, and that they can be scrubbed."""
+    if tiers := [cold for shard in view.local.shards() if (cold := shard.definition.cold) and cold.is_remote]:
+        failing = view.local.task_statuses()[Task.COLD_SCRUB].failing
+        names = {cold.repository for cold in tiers if cold.damaged or f"repository [{cold.repository}]" in failing}
         rule = "The repositories should have all files of cold partitions; see the node's log."
-        yield _report(105, HIGH, rule, sorted({files.repository for files in cold if files.problem}))
+        yield _report(105, HIGH, rule, sorted(names))
 
 
 def _node_check_rows(view: SystemView) -> Iterable[Row]:

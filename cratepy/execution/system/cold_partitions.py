@@ -39,6 +39,8 @@ def _partition_tiers(view: SystemView) -> Iterator[Row]:
                 "move": None if cold.phase == "cold" else cold.phase.upper(),
                 "since": cold.since_ms,
                 "reason": (cold.problem if sees_errors else _HIDDEN_ERROR) if cold.problem else None,
+                "damaged_files": list(cold.damaged),
+                "scrubbed": cold.scrubbed_ms or None,
             }
 
 

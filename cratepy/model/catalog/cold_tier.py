@@ -18,6 +18,7 @@ ColdPhase = Literal["uploading", "cold", "downloading", "replicating"]
 
 CACHE_SIZE: Final = "cluster.cold.cache_size"
 COPY_CHECK_INTERVAL: Final = "cluster.cold.copy_check_interval"
+SCRUB_INTERVAL: Final = "cluster.cold.scrub_interval"
 INGEST_COLD_REPOSITORY: Final = "ingest.cold_repository"
 
 
@@ -39,6 +40,10 @@ class ColdTier(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_default
     #: When the latest move began, and why it does not get on.
     since_ms: int = 0
     problem: str = ""
+    #: The names of the files that are known to be damaged or missing in the repository, up to a limit.
+    damaged: tuple[str, ...] = ()
+    #: When a scrub has last read all files, or 0.
+    scrubbed_ms: int = 0
 
     @property
     def is_remote(self) -> bool:
@@ -49,10 +54,20 @@ class ColdTier(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_default
 class ColdRelease(msgspec.Struct, frozen=True, gc=False):
     """Cold files that a partition no longer uses, which the master still has to tell their repository."""
 
+    #: The name of the repository, or the key of a :class:`FormerRepository`.
     repository: str
     id: str
     #: The encoded manifests of the uploaded shards, if this partition has uploaded them.
     manifests: tuple[bytes, ...] = ()
+    #: True once an attempt to delete the files has failed.
+    is_stalled: bool = False
+
+
+class FormerRepository(msgspec.Struct, frozen=True, gc=False):
+    """A repository that was dropped, made read-only or given another location before its deletions were done."""
+
+    name: str
+    identity: str
 
 
 class ColdOwner(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=True):
@@ -66,3 +81,10 @@ class ColdOwner(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaul
     has_new_holders: bool = False
     #: The latest term whose master has found that no copy of the cluster uses this id.
     confirmed_term: int = 0
+    #: Where the nodes' data directories were at the last such check (:mod:`cratepy.cluster.state.location`), and the
+    #: interval of the checks at that time.
+    locations: tuple[str, ...] = ()
+    interval_ms: int = 0
+    #: The ids that this cluster has left to another one. Files stay for that cluster until it drops them too, or until
+    #: an operator declares it lost.
+    predecessors: tuple[str, ...] = ()

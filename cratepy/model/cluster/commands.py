@@ -443,7 +443,8 @@ class GrantRoles(msgspec.Struct, frozen=True, tag_field="$", tag="grant_roles", 
 class PutRepository(msgspec.Struct, frozen=True, tag_field="$", tag="put_repository", kw_only=True):
     """Creates a repository, or changes the settings of ``replaced``.
 
-    Fails with VersionConflict if ``replaced`` is not the current definition.
+    Fails with VersionConflict if ``replaced`` is not the current definition. If the current one has no identity yet,
+    it gets that of ``replaced``.
     """
 
     repository: Repository
@@ -452,6 +453,12 @@ class PutRepository(msgspec.Struct, frozen=True, tag_field="$", tag="put_reposit
 
 class DropRepository(msgspec.Struct, frozen=True, tag_field="$", tag="drop_repository"):
     """Unregisters a repository. Its contents are not deleted."""
+
+    name: str
+
+
+class ForgetDeletions(msgspec.Struct, frozen=True, tag_field="$", tag="forget_deletions"):
+    """Gives up deleting the files of dropped cold partitions in a current or former repository."""
 
     name: str
 
@@ -651,7 +658,20 @@ class AdvanceMoves(msgspec.Struct, frozen=True, tag_field="$", tag="advance_move
     """Takes the moves of these partitions to their next phase if it is due, and forgets the finished releases."""
 
     table_uuids: tuple[str, ...] = ()
+    #: The holders whose files are deleted, and those for which that has failed.
     released: tuple[str, ...] = ()
+    stalled: tuple[str, ...] = ()
+
+
+class RecordColdFiles(msgspec.Struct, frozen=True, tag_field="$", tag="record_cold_files", kw_only=True):
+    """Records what reading the cold files with this id has shown, for all partitions that use them."""
+
+    repository: str
+    cold_id: str
+    damaged: tuple[str, ...] = ()
+    intact: tuple[str, ...] = ()
+    #: The time at which a scrub has finished reading all of the files, or 0.
+    scrubbed_ms: int = 0
 
 
 class UpdateColdOwner(msgspec.Struct, frozen=True, tag_field="$", tag="update_cold_owner", kw_only=True):
@@ -817,6 +837,7 @@ Command = (
     | GrantRoles
     | PutRepository
     | DropRepository
+    | ForgetDeletions
     | BeginSnapshot
     | AbortSnapshot
     | ReportRepositoryWait
@@ -838,6 +859,7 @@ Command = (
     | ReportShardMove
     | AdvanceMoves
     | UpdateColdOwner
+    | RecordColdFiles
     | ReportMirrors
     | PublicationCommand
     | SubscriptionCommand

@@ -27,6 +27,8 @@ Authority = Literal["user", "administrator", "superuser"]
 ADDRESS_SETTINGS: Final = frozenset(
     {"endpoint", "endpoint_suffix", "account", "region", "protocol", "url", "proxy_type", "proxy_host", "proxy_port"}
 )
+#: The settings that choose the place of a repository's files at that address.
+LOCATION_SETTINGS: Final = frozenset({"location", "bucket", "base_path", "container", "account"})
 
 
 class RepositorySetting(msgspec.Struct, frozen=True, kw_only=True):
@@ -161,6 +163,18 @@ class Repository(msgspec.Struct, frozen=True, kw_only=True):
     #: The kind of user who set the address. Repositories from earlier versions have no record of it and keep their
     #: access.
     named_by: Authority = "superuser"
+    #: The uuid that the location has as a mark. It is empty until a repository of an earlier version is adopted.
+    identity: str = ""
+
+    @property
+    def location(self) -> dict[str, SettingValue]:
+        """The settings that name the directory or the bucket."""
+        return {name: value for name, value in self.settings.items() if name in LOCATION_SETTINGS}
+
+    @property
+    def address(self) -> dict[str, SettingValue]:
+        """All settings that decide which files the repository has."""
+        return self.location | {name: value for name, value in self.settings.items() if name in ADDRESS_SETTINGS}
 
     @property
     def shown_settings(self) -> dict[str, SettingValue]:

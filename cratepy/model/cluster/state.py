@@ -17,7 +17,7 @@ import msgspec
 
 from cratepy.errors import ResourceUnknown
 from cratepy.model.catalog.catalog_objects import CatalogObject, ForeignServer, ForeignTable, UserType, user_types_in
-from cratepy.model.catalog.cold_tier import ColdOwner, ColdRelease
+from cratepy.model.catalog.cold_tier import ColdOwner, ColdRelease, FormerRepository
 from cratepy.model.catalog.full_text import AnalyzerDefinition
 from cratepy.model.catalog.mirrors import MirrorCheckpoint
 from cratepy.model.catalog.names import RelationName
@@ -55,6 +55,8 @@ class NodeInfo(msgspec.Struct, frozen=True, gc=False, kw_only=True):
     attributes: dict[str, str] = {}
     #: The protocol level that the node announces in handshakes. Earlier versions leave it out, and drop it as masters.
     protocol_level: int = 0
+    #: The fingerprint of the place of its data directory (:mod:`cratepy.cluster.state.location`).
+    location: str = ""
 
 
 def format_address(host: str, port: int) -> str:
@@ -185,6 +187,8 @@ class ClusterState(msgspec.Struct, frozen=True, kw_only=True):
     cold_releases: dict[str, ColdRelease] = {}
     #: By the name of each repository that has cold files of this cluster.
     cold_owners: dict[str, ColdOwner] = {}
+    #: The repositories that are gone but still have releases, by the key that takes the place of their name above.
+    former_repositories: dict[str, FormerRepository] = {}
     #: The running dumps, by the ephemeral id of their process.
     dump_holds: dict[str, tuple[DumpHold, ...]] = {}
     #: Logical replication, by name.

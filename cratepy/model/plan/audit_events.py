@@ -33,7 +33,7 @@ _PRIVILEGE_COMMANDS: Final = (
     *(commands.CreateToken, commands.DropToken),
 )
 _ADMINISTRATION_COMMANDS: Final = (
-    *(commands.DropRepository, commands.CreateSnapshotPolicy, commands.AlterSnapshotPolicy),
+    *(commands.DropRepository, commands.ForgetDeletions, commands.CreateSnapshotPolicy, commands.AlterSnapshotPolicy),
     *(commands.DropSnapshotPolicy, commands.CreatePublication, commands.AlterPublication, commands.DropPublication),
     *(commands.EnableSubscription, commands.DropSubscription, commands.RerouteShard, commands.MovePartition),
 )
@@ -52,7 +52,7 @@ EVENTS_BY_PLAN: Final[dict[type, AuditEvent]] = {
     **dict.fromkeys(
         (
             *(plans.PutRepositoryPlan, plans.CreateSnapshotPlan, plans.DropSnapshotPlan, plans.RestoreSnapshotPlan),
-            *(plans.SubscribePlan, plans.ClusterPlan, plans.KillPlan, plans.CopyToPlan),
+            *(plans.SubscribePlan, plans.ClusterPlan, plans.KillPlan, plans.CopyToPlan, plans.ReleaseLostClusterPlan),
         ),
         AuditEvent.ADMINISTRATION,
     ),

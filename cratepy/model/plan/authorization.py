@@ -108,6 +108,9 @@ def authorize_plan(plan: plans.Plan, state: ClusterState, access: Access) -> Non
             _authorize_changed_table(plan.target, state, access)
         case plans.PutRepositoryPlan() | plans.DropSnapshotPlan() | plans.VerifySnapshotPlan():
             access.require("DDL")
+        case plans.ReleaseLostClusterPlan():
+            access.require("DDL")
+            access.require("AL")
         case plans.CreateSnapshotPlan():
             access.require("DDL")
             _require_on_tables(access, "DDL", state, plan.relations)
@@ -194,7 +197,9 @@ def authorize_command(command: commands.Command, state: ClusterState, access: Ac
             _authorize_new_objects(command.objects, access)
         case commands.DropObjects():
             _authorize_drop_objects(command.objects, state, access)
-        case commands.CreateAnalyzer() | commands.DropAnalyzer() | commands.DropRepository():
+        case (
+            commands.CreateAnalyzer() | commands.DropAnalyzer() | commands.DropRepository() | commands.ForgetDeletions()
+        ):
             access.require("DDL")
         case commands.CreateSnapshotPolicy(policy=policy):
             access.require("DDL")
@@ -259,6 +264,7 @@ def authorize_command(command: commands.Command, state: ClusterState, access: Ac
             | commands.ReportShardMove()
             | commands.AdvanceMoves()
             | commands.UpdateColdOwner()
+            | commands.RecordColdFiles()
             | commands.ReportMirrors()
             | commands.CreateSubscription()
             | commands.SyncSubscription()

@@ -518,6 +518,15 @@ class PutRepositoryPlan(msgspec.Struct, frozen=True, tag_field="$", tag="put_rep
 
     repository: Repository
     replaced: Repository | None = None
+    #: True for ``RESET identity``, by which an operator says that the location is the repository despite a lost mark.
+    accepts_location: bool = False
+
+
+class ReleaseLostClusterPlan(msgspec.Struct, frozen=True, tag_field="$", tag="release_lost_cluster", kw_only=True):
+    """The plan of ALTER REPOSITORY … RELEASE LOST CLUSTER. Without ``owner_id``, it means the only other cluster."""
+
+    repository: str
+    owner_id: str | None = None
 
 
 class CreateSnapshotPlan(msgspec.Struct, frozen=True, tag_field="$", tag="create_snapshot", kw_only=True):
@@ -782,6 +791,7 @@ Plan = (
     | SubscribePlan
     | ReadPublicationPlan
     | PutRepositoryPlan
+    | ReleaseLostClusterPlan
     | CreateSnapshotPlan
     | DropSnapshotPlan
     | VerifySnapshotPlan

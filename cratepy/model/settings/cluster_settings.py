@@ -103,6 +103,11 @@ _DECLARATIONS: Final = (
         "waits for three intervals.", minimum=10,
     ),
     _declare(
+        "cluster.cold.scrub_interval", "time", "7d",
+        "How often every file of a cold partition is read and checked against its checksum. 0 only checks the sizes.",
+        minimum=0,
+    ),
+    _declare(
         "cluster.retention.interval", "time", "1m",
         "How often the master applies the retention policies of tables.",
     ),

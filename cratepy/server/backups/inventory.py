@@ -9,6 +9,7 @@ from __future__ import annotations
 import functools
 from collections.abc import Callable
 
+from cratepy.cluster.metadata.snapshots import get_repository
 from cratepy.cluster.service import ClusterService, lowest_protocol_level
 from cratepy.errors import CrateError, RepositoryFailed
 from cratepy.model.cluster.commands import CorrectLastGood
@@ -37,6 +38,7 @@ class Inventory:
 
     def __init__(self, cluster: ClusterService, snapshots: SnapshotService) -> None:
         self._cluster, self._repositories, self._integrity = cluster, snapshots.repositories, snapshots.integrity
+        self._identities = snapshots.identities
         #: For the keys of the last listing, the start of this cluster's complete snapshots, and None for the others.
         self._starts: dict[str, int | None] = {}
 
@@ -44,6 +46,9 @@ class Inventory:
         """Correct the records of the last good snapshots of a repository and of its policies. Raises CrateError."""
         if lowest_protocol_level(self._cluster) < Capability.SNAPSHOT_POLICIES:
             return
+        if not get_repository(self._cluster.state, repository).identity:
+            # Until it has one, the record of a good snapshot is what tells the repository from an empty directory.
+            await self._identities.open(repository)
         state = self._cluster.state
         recorded = state.backups.get(repository, BackupOutcomes()).last_good
         policies = [one for one in state.snapshot_policies.values() if one.repository == repository]
@@ -137,7 +142,7 @@ class Inventory:
     def _make_damage_test(self, repository: str, library: SnapshotLibrary) -> Callable[[str], bool]:
         """Return a function that is true for the key of a snapshot that is not known to be damaged.
 
-        A snapshot is damaged if its last verification failed, or if a verification or restore has marked a file of it.
+        A snapshot is damaged if its last verification failed, or if anything that reads files has marked one of it.
         """
         failed = {one.snapshot_id for one in self._integrity.results(repository).values() if one.failures}
         marks = library.damage_marks()

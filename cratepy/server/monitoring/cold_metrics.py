@@ -20,6 +20,7 @@ def collect_cold_metrics(state: ClusterState, reader: ColdReader) -> Iterator[An
         ("cold_bytes", "Size of the files of cold partitions", sum(one.size_bytes for one in tiers)),
         ("cold_moves", "Partitions that are being moved", sum(one.phase != "cold" for one in tiers)),
         ("cold_moves_failing", "Moves that keep failing", sum(bool(one.problem) for one in tiers)),
+        ("cold_partitions_damaged", "Cold partitions with damaged files", sum(bool(cold.damaged) for cold in tiers)),
         ("cold_releases", "Dropped cold partitions whose files are still to be deleted", len(state.cold_releases)),
         ("cold_cache_bytes", "Disk space of this node's cache of cold partitions", cache.size_bytes),
         ("cold_cache_limit_bytes", "Disk space that the cache of cold partitions may take", cache.bytes_max),

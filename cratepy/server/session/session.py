@@ -81,6 +81,7 @@ from cratepy.model.plan.plans import (
     PutRepositoryPlan,
     QueryPlan,
     RefreshViewPlan,
+    ReleaseLostClusterPlan,
     ResizePlan,
     RestoreSnapshotPlan,
     RewritePlan,
@@ -158,6 +159,7 @@ _WRITE_PLANS: Final = (
     RewritePlan,
     RestoreSnapshotPlan,
     PutRepositoryPlan,
+    ReleaseLostClusterPlan,
     SubscribePlan,
     ImportSchemaPlan,
 )

@@ -8,29 +8,26 @@
 
 from __future__ import annotations
 
-from functools import partial
 from typing import TYPE_CHECKING
 
 import trio
 
-from cratepy import limits
 from cratepy.background import Pause, Task
 from cratepy.clock import Clock
 from cratepy.cluster.metadata.cold_moves import find_next_phase
 from cratepy.cluster.service import until_state
 from cratepy.errors import StoreUnavailable
-from cratepy.model.catalog.cold_tier import ColdRelease
 from cratepy.model.cluster.commands import AdvanceMoves
-from cratepy.model.cluster.state import ClusterState, TableState
+from cratepy.model.cluster.state import TableState
 from cratepy.model.cluster.table_changes import TableFindings
 from cratepy.shards.cold.cache_maintenance import CacheMaintenance
 from cratepy.shards.cold.copy_checks import CopyChecks
+from cratepy.shards.cold.releases import ColdReleases
+from cratepy.shards.cold.scrubbing import ColdScrubber
 from cratepy.shards.cold.transfers import ShardTransfers
 from cratepy.shards.lifecycle.workers import Workers
 from cratepy.shards.snapshots.creation import other_than
 from cratepy.shards.snapshots.snapshot_service import SnapshotService
-from cratepy.storage.manifest import decode_payload
-from cratepy.storage.repository import cold_files
 from cratepy.storage.repository.object_store import ObjectMissing
 
 if TYPE_CHECKING:
@@ -46,14 +43,17 @@ class ColdService:
     ) -> None:
         self._cluster = cluster
         self._reader = store.cold
-        self._repositories, self._cleaner = snapshots.repositories, snapshots.cleaner
-        self._copies = CopyChecks(cluster=cluster, repositories=snapshots.repositories, clock=clock)
+        self._repositories, self._damage = snapshots.repositories, snapshots.damage
+        self._copies = CopyChecks(cluster=cluster, snapshots=snapshots, clock=clock)
+        self._releases = ColdReleases(cluster=cluster, snapshots=snapshots, copies=self._copies)
+        self._scrubber = ColdScrubber(cluster=cluster, snapshots=snapshots, clock=clock)
         self._transfers = ShardTransfers(
             cluster=cluster, store=store, workers=workers, snapshots=snapshots, copies=self._copies
         )
         self._moving = TableFindings(_is_moving)
         self._cache = CacheMaintenance(cluster=cluster, store=store, workers=workers)
         self._reader.read_range = self._read_range
+        self._reader.on_damage = lambda file: self._damage.suspect(file.repository, file.object_name)
         self._reader.while_waiting = workers.replace_waiting_thread
 
     async def run(self) -> None:
@@ -62,7 +62,8 @@ class ColdService:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._transfers.run)
             nursery.start_soon(tasks.repeat, Task.COLD_MOVES, self._advance_moves)
-            nursery.start_soon(tasks.repeat, Task.COLD_RELEASES, self._release_files)
+            nursery.start_soon(tasks.repeat, Task.COLD_RELEASES, self._releases.release_due)
+            nursery.start_soon(tasks.repeat, Task.COLD_SCRUB, self._scrubber.scrub_next)
             nursery.start_soon(tasks.repeat, Task.COLD_COPY_CHECK, self._copies.check_due)
             await self._cache.run()
 
@@ -70,6 +71,7 @@ class ColdService:
         try:
             return self._repositories.get_library(repository).store.read_range(name, start, size)
         except ObjectMissing:
+            self._damage.suspect(repository, name)
             raise StoreUnavailable(f"[{repository}] does not find {name}") from None
 
     async def _advance_moves(self) -> Pause:
@@ -84,33 +86,6 @@ class ColdService:
         if due:
             await self._cluster.submit(AdvanceMoves(table_uuids=due))
         return until_state(self._cluster, other_than(state))
-
-    def _list_releases(self, state: ClusterState) -> dict[str, ColdRelease]:
-        """Return the releases that no copy of the cluster can be harmed by."""
-        return {holder: one for holder, one in state.cold_releases.items() if not self._copies.is_in_doubt(holder)}
-
-    async def _release_files(self) -> Pause:
-        releases, tasks = self._list_releases(self._cluster.state), self._cluster.tasks
-        subjects = {f"repository [{one.repository}]": one.repository for one in releases.values()}
-        tasks.forget_other_subjects(Task.COLD_RELEASES, subjects)
-        errors = [
-            await tasks.try_once(Task.COLD_RELEASES, partial(self._release_in, name), subject)
-            for subject, name in subjects.items()
-        ]
-        if any(error is not None for error in errors):
-            return Pause(limits.REPOSITORY_OUTAGE_PAUSE_MAX_S)
-        return until_state(self._cluster, lambda state: bool(self._list_releases(state)))
-
-    async def _release_in(self, repository: str) -> None:
-        """Record the releases in a repository and clean it up. A postponed cleanup finds them there later."""
-        releases = self._list_releases(self._cluster.state)
-        own = {holder: one for holder, one in releases.items() if one.repository == repository}
-        library = await self._repositories.run_read(self._repositories.get_library, repository)
-        for holder, one in own.items():
-            manifests = list(map(decode_payload, one.manifests))
-            await self._repositories.run_in_thread(cold_files.release, library.store, one.id, holder, manifests)
-        await self._cleaner.clean(repository)
-        await self._cluster.submit(AdvanceMoves(released=tuple(own)))
 
 
 def _is_moving(table: TableState) -> bool:

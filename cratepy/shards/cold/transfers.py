@@ -35,7 +35,7 @@ from cratepy.storage.cold.reader import ColdFile
 from cratepy.storage.manifest import Manifest, decode_payload, encode_payload
 from cratepy.storage.repository import cold_files
 from cratepy.storage.repository.layout import shard_folder
-from cratepy.storage.repository.object_store import ObjectStore
+from cratepy.storage.repository.object_store import ObjectDamaged, ObjectStore
 from cratepy.storage.repository.transfer import FileReader, ShardFile, shard_files
 
 if TYPE_CHECKING:
@@ -74,7 +74,7 @@ class ShardTransfers:
         self._workers = workers
         self._repositories, self._cleaner = snapshots.repositories, snapshots.cleaner
         self._copies = copies
-        self._verifier = snapshots.verifier
+        self._verifier, self._identities, self._damage = snapshots.verifier, snapshots.identities, snapshots.damage
         self._findings = TableFindings(self._list_transfers)
         self._running: dict[_Transfer, trio.CancelScope] = {}
         #: Somebody is usually waiting for a download, so those do not queue behind a policy's uploads.
@@ -138,7 +138,7 @@ class ShardTransfers:
         copy = self._store.shard(transfer.table_uuid, transfer.shard)
         if copy is None or copy.allocation_id != transfer.allocation_id:
             raise StaleRouting("the primary is not open on this node")
-        library = await self._repositories.run_read(self._repositories.get_library, transfer.repository)
+        library = await self._identities.open(transfer.repository)
         report = _make_report(transfer)
         if transfer.is_upload:
             manifest = await self._upload(transfer, copy, library.store)
@@ -184,8 +184,12 @@ class ShardTransfers:
         finally:
             with trio.CancelScope(shield=True), contextlib.suppress(OSError):
                 await self._workers.run_file_io(copy.replication.unpin_files)
+        # The local rows are deleted on this report, so the files must be in the repository as it is now. A share may
+        # have been unmounted, or the endpoint changed, during the upload.
+        store = (await self._identities.open(name)).store
+        await self._repositories.run_read(cold_files.check_files, store, manifest)
         if (repository := get_repository(self._cluster.state, name)).type == "fs":
-            # Where the shared directory is not mounted, the files are on this node's own disk, and read back intact.
+            # A node that has joined since CREATE REPOSITORY may not see the directory, and could not serve the shard.
             await self._verifier.verify_shared(repository, description)
         return manifest
 
@@ -194,9 +198,13 @@ class ShardTransfers:
 
         def read(file: ColdFile) -> Iterator[bytes]:
             reader = FileReader(store, file.object_name, size=file.size, checksum=file.checksum, is_needed=True)
-            while not reader.is_done:
-                pace(len(piece := reader.read()))
-                yield piece
+            try:
+                while not reader.is_done:
+                    pace(len(piece := reader.read()))
+                    yield piece
+            except ObjectDamaged:
+                self._damage.suspect(transfer.repository, file.object_name)
+                raise
 
         await self._repositories.run_transfer(transfer.repository, copy.download, read)
 
@@ -209,7 +217,7 @@ class ShardTransfers:
         repository = self._cluster.state.repositories.get(transfer.repository)
         if repository is None or repository.is_read_only or not self._copies.may_release(transfer.cold_id):
             return
-        store = (await self._repositories.run_read(self._repositories.get_library, transfer.repository)).store
+        store = (await self._identities.open(transfer.repository)).store
         if cold is None or cold.id != transfer.cold_id:
             # The master's cleanup may have run before this node's last file arrived.
             await self._repositories.run_in_thread(cold_files.release, store, transfer.cold_id, transfer.cold_id)

@@ -92,12 +92,7 @@ class Scrubber:
 
         name, number = shard.definition.name, shard.shard
         try:
-            # The scrub of a cold copy only asks its repository, which may hang.
-            read = await trio.to_thread.run_sync(
-                lambda: shard.scrub(pause=pause), limiter=self._thread, abandon_on_cancel=shard.cold is not None
-            )
-            if (cold := shard.cold) is not None and cold.problem:
-                logger.error("scrubbing cold shard [%s][%d]: %s", name, number, cold.problem)
+            read = await trio.to_thread.run_sync(lambda: shard.scrub(pause=pause), limiter=self._thread)
             logger.debug("scrubbed shard [%s][%d]: %d bytes are intact", name, number, read)
         except (ShardFailed, StaleRouting) as error:
             if not shard.is_closing:

@@ -22,6 +22,7 @@ from cratepy.clock import Clock
 from cratepy.errors import CrateError
 from cratepy.model.cluster.state import ClusterState
 from cratepy.records import dataclass
+from cratepy.shards.snapshots.identities import RepositoryIdentities
 from cratepy.shards.snapshots.repositories import Repositories
 from cratepy.storage.repository.claims import Claim
 from cratepy.storage.repository.cleaning import CleanupResult, clean, is_cleanup_due
@@ -55,7 +56,10 @@ class _Schedule:
 class RepositoryCleaner:
     """Runs this node's cleanups, one at a time for each repository."""
 
-    def __init__(self, *, cluster: ClusterService, repositories: Repositories, clock: Clock) -> None:
+    def __init__(
+        self, *, cluster: ClusterService, repositories: Repositories, identities: RepositoryIdentities, clock: Clock
+    ) -> None:
+        self._identities = identities
         self._cluster = cluster
         self._repositories = repositories
         self._clock = clock
@@ -74,7 +78,7 @@ class RepositoryCleaner:
             old.master_id != new.master_id
             or old.nodes.keys() != new.nodes.keys()
             or old.repositories != new.repositories
-            or bool(_running_snapshots(old) - _running_snapshots(new))
+            or bool(list_running_snapshots(old) - list_running_snapshots(new))
         )
         for schedule in self._schedules.values():
             if (has_changed and schedule.postponed_since is not None) or (
@@ -111,7 +115,7 @@ class RepositoryCleaner:
 
         Raises RepositoryFailed if they could not be dropped.
         """
-        library = await self._repositories.run_in_thread(self._repositories.get_library, name)
+        library = await self._identities.open(name)
         try:
             await self._repositories.run_in_thread(library.drop, keys)
             return await self.clean(name)
@@ -169,6 +173,10 @@ class RepositoryCleaner:
     async def find_obstacle(self, name: str) -> str:
         """Clean up the repository if that is due. Return what prevents it, other than a running snapshot, or ""."""
         await self.clean(name)
+        return self.get_obstacle(name)
+
+    def get_obstacle(self, name: str) -> str:
+        """Return what has prevented the repository's latest cleanup, other than a running snapshot, or ""."""
         schedule = self._schedules.get(name)
         return "" if schedule is None else schedule.obstacle
 
@@ -197,7 +205,7 @@ class RepositoryCleaner:
             if claim in schedule.claims:
                 schedule.claims.remove(claim)
         if aborted := sorted(schedule.aborted):
-            await ask(library.drop, aborted)
+            await ask((await self._identities.open(name)).drop, aborted)
             schedule.aborted.difference_update(aborted)
         if not await read(is_cleanup_due, library):
             return CleanupResult(0, 0)
@@ -205,6 +213,7 @@ class RepositoryCleaner:
             # Its claim may have expired during an outage, but it will continue with the files that it has uploaded.
             if (snapshot.repository, snapshot.state) == (name, "IN_PROGRESS"):
                 return CleanupResult(0, 0, f"snapshot [{snapshot.name}] is being made")
+        library = await self._identities.open(name)
         claim = Claim(library.store, "cleaning", id=self._clock.new_id(), clock=self._clock)
         try:
             result = await ask(clean, library, claim)
@@ -215,5 +224,5 @@ class RepositoryCleaner:
         return result
 
 
-def _running_snapshots(state: ClusterState) -> set[str]:
+def list_running_snapshots(state: ClusterState) -> set[str]:
     return {snapshot.id for snapshot in state.snapshots.values() if snapshot.is_running}

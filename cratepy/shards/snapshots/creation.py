@@ -35,6 +35,7 @@ from cratepy.model.cluster.state import ClusterState
 from cratepy.records import dataclass
 from cratepy.shards.snapshots.cleanups import RepositoryCleaner
 from cratepy.shards.snapshots.contents import SnapshotHistory, gather_contents
+from cratepy.shards.snapshots.identities import RepositoryIdentities
 from cratepy.shards.snapshots.outages import Outages
 from cratepy.shards.snapshots.repositories import Repositories
 from cratepy.shards.snapshots.sending import SEND_ACTION, SendShard, ShardSent
@@ -74,6 +75,7 @@ class SnapshotCreator:
         *,
         cluster: ClusterService,
         repositories: Repositories,
+        identities: RepositoryIdentities,
         outages: Outages,
         cleaner: RepositoryCleaner,
         clock: Clock,
@@ -82,6 +84,7 @@ class SnapshotCreator:
         self._cleaner = cleaner
         self._cluster = cluster
         self._repositories = repositories
+        self._identities = identities
         self._clock = clock
         #: The cancel scopes of the running tasks, by snapshot id and state. Aborting a snapshot starts a different
         #: task.
@@ -219,12 +222,16 @@ class SnapshotCreator:
         """Call a function that uses the snapshot's repository on a thread, and repeat it during an outage."""
         return await self._outages.retries_of(snapshot.id).run(self._repositories.run_in_thread, function)
 
+    async def _open(self, snapshot: RunningSnapshot) -> SnapshotLibrary:
+        """Return the snapshot's repository after checking its identity, for which it waits during an outage."""
+        return await self._outages.retries_of(snapshot.id).run(self._identities.open, snapshot.repository)
+
     async def _try_create(self, snapshot: RunningSnapshot, history: SnapshotHistory) -> tuple[SnapshotState, str]:
         """Make one attempt to create the snapshot. Return its final state and a description of any failures.
 
         Raises RepositoryFailed if the attempt may be retried, and another CrateError otherwise.
         """
-        library = await self._repositories.run_in_thread(self._repositories.get_library, snapshot.repository)
+        library = await self._open(snapshot)
         head = await self._ask(snapshot, lambda: _find_own_head(library, snapshot))
         if head is not None:
             return ("PARTIAL" if head.failures else "SUCCESS"), "; ".join(head.failures)
@@ -380,8 +387,10 @@ class SnapshotCreator:
             claim.renew()
             library.write(contents, snapshot_id=snapshot.id, attempt=attempt, describe=describe, check=claim.check)
 
+        await self._open(snapshot)
         await self._ask(snapshot, write)
         await self._ask(snapshot, lambda: library.write_index(added=[head_key(snapshot.name, snapshot.id)]))
+        await self._open(snapshot)  # The share may have gone while the head was written.
         return ("PARTIAL" if failures else "SUCCESS"), reason
 
 

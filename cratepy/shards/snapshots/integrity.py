@@ -19,6 +19,7 @@ from cratepy.cluster.metadata.snapshots import get_repository
 from cratepy.cluster.service import lowest_protocol_level
 from cratepy.errors import CrateError, PeerUnavailable, RepositoryFailed, RequestTimeout, SnapshotUnknown
 from cratepy.protocols.node.capabilities import Capability
+from cratepy.shards.snapshots.cold_damage import ColdDamage
 from cratepy.shards.snapshots.outages import OutageRetries
 from cratepy.shards.snapshots.repositories import Repositories
 from cratepy.storage.repository.layout import SnapshotLibrary, Verification, damage_mark, snapshot_id_of
@@ -44,7 +45,10 @@ class SnapshotVerified(msgspec.Struct, frozen=True):
 class SnapshotVerifier:
     """Executes VERIFY SNAPSHOT, and provides its results for ``sys.snapshots``."""
 
-    def __init__(self, *, cluster: ClusterService, repositories: Repositories, clock: Clock) -> None:
+    def __init__(
+        self, *, cluster: ClusterService, repositories: Repositories, damage: ColdDamage, clock: Clock
+    ) -> None:
+        self._damage = damage
         self._cluster = cluster
         self._repositories = repositories
         self._clock = clock
@@ -89,7 +93,7 @@ class SnapshotVerifier:
     ) -> tuple[str, ...]:
         """Return what is wrong with the files of the snapshot that has this head.
 
-        The damaged data files are marked, and the intact ones lose their marks.
+        The damaged files are marked, and the intact ones lose their marks.
         """
         read = self._repositories.run_read
         try:
@@ -121,11 +125,13 @@ class SnapshotVerifier:
                     unnamed += 1
                 mark = self._repositories.mark_damaged
                 await retries.run(self._repositories.run_in_thread, mark, repository, file.object)
+                await self._damage.examine_for_partitions(file.object)
             elif damage_mark(file.object) in marks:
                 try:
                     await retries.run(self._repositories.run_in_thread, library.unmark_damaged, file.object)
                 except RepositoryFailed as error:
                     logger.warning("cannot record that %s is intact again: %s", file.object, error.message)
+                await self._damage.examine_for_partitions(file.object)
 
         await self._repositories.transfer_all(check, (file for shard in contents.shards for file in shard_files(shard)))
         return (*sorted(failures), *([f"and {unnamed} more files"] if unnamed else []))

@@ -21,13 +21,16 @@ from cratepy.clock import Clock
 from cratepy.cluster.metadata.restores import find_unassigned_shard, restore_outcome
 from cratepy.cluster.service import until_state
 from cratepy.errors import RepositoryFailed, StaleRouting
+from cratepy.model.catalog.cold_tier import ColdTier
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.commands import EndRestore
 from cratepy.model.cluster.snapshots import RunningRestore
 from cratepy.model.cluster.state import ClusterState
 from cratepy.shards.lifecycle.early_copies import Assignment
 from cratepy.shards.lifecycle.workers import Workers
+from cratepy.shards.snapshots.cold_damage import ColdDamage
 from cratepy.shards.snapshots.creation import other_than
+from cratepy.shards.snapshots.identities import RepositoryIdentities
 from cratepy.shards.snapshots.outages import Outages
 from cratepy.shards.snapshots.repositories import Repositories
 from cratepy.storage.manifest import Manifest, decode_payload
@@ -53,6 +56,8 @@ class ShardFetcher:
         store: ShardStore,
         workers: Workers,
         repositories: Repositories,
+        identities: RepositoryIdentities,
+        damage: ColdDamage,
         outages: Outages,
         clock: Clock,
     ) -> None:
@@ -61,6 +66,8 @@ class ShardFetcher:
         self._store = store
         self._workers = workers
         self._repositories = repositories
+        self._identities = identities
+        self._damage = damage
         self._clock = clock
         self._slots = trio.CapacityLimiter(limits.REPOSITORY_THREADS_MAX)
         #: The snapshot contents that were read last, with the snapshot's key. All shards of a restore need the same
@@ -79,17 +86,21 @@ class ShardFetcher:
             restore = self._cluster.state.restores.get(source.restore_id)
             if restore is None or not restore.is_running:
                 raise StaleRouting(f"restore {source.restore_id} has ended")
-            library = await self._repositories.run_in_thread(self._repositories.get_library, restore.repository)
             if (cold := definition.cold) is not None:
-                # The partition stays cold, so its files only have to exist and to outlive the snapshot.
-                store, key, retries = library.store, restore.snapshot_key, self._outages.retries_of(restore.id)
-                hold = partial(cold_files.hold_from_snapshot, store, cold.id, cold.holder, snapshot_key=key)
-                await retries.run(self._repositories.run_in_thread, hold)
-                check = partial(cold_files.check_files, store, decode_payload(cold.manifests[assignment.shard]))
-                await retries.run(self._repositories.run_read, check)
+                await self._hold_cold_files(restore, cold, decode_payload(cold.manifests[assignment.shard]))
                 return
+            library = await self._repositories.run_in_thread(self._repositories.get_library, restore.repository)
             manifest = await self._find_manifest(library, restore, source.table_uuid, assignment.shard)
             await self._download(library, restore, manifest, assignment)
+
+    async def _hold_cold_files(self, restore: RunningRestore, cold: ColdTier, manifest: Manifest) -> None:
+        """Restore a shard that stays cold, whose files only have to be usable and to outlive the snapshot."""
+        retries = self._outages.retries_of(restore.id)
+        store = (await retries.run(self._identities.open, restore.repository)).store
+        hold = partial(cold_files.hold_from_snapshot, store, cold.id, cold.holder, snapshot_key=restore.snapshot_key)
+        await retries.run(self._repositories.run_in_thread, hold)
+        await retries.run(self._repositories.run_read, cold_files.check_files, store, manifest)
+        await retries.run(self._damage.check_shard, restore.repository, manifest)
 
     async def _find_manifest(
         self, library: SnapshotLibrary, restore: RunningRestore, table_uuid: str, shard: int
@@ -134,6 +145,7 @@ class ShardFetcher:
             except ObjectDamaged:
                 mark = self._repositories.mark_damaged
                 await retries.run(self._repositories.run_in_thread, mark, restore.repository, file.object)
+                await self._damage.examine_for_partitions(file.object)
                 raise
 
         try:

@@ -22,9 +22,12 @@ from cratepy.errors import CrateError, RequestTimeout
 from cratepy.model.cluster.state import ClusterState
 from cratepy.records import dataclass
 from cratepy.shards.lifecycle.workers import Workers
+from cratepy.shards.snapshots.cold_damage import ColdDamage
+from cratepy.shards.snapshots.identities import RepositoryIdentities
 from cratepy.shards.snapshots.outages import Outages
 from cratepy.shards.snapshots.repositories import Repositories
 from cratepy.storage.manifest import Manifest
+from cratepy.storage.repository.object_store import ObjectDamaged
 from cratepy.storage.repository.transfer import ShardFile, missing_files, open_file, send_file, shard_files
 
 if TYPE_CHECKING:
@@ -75,6 +78,8 @@ class ShardSender:
         store: ShardStore,
         workers: Workers,
         repositories: Repositories,
+        identities: RepositoryIdentities,
+        damage: ColdDamage,
         outages: Outages,
     ) -> None:
         self._outages = outages
@@ -82,6 +87,8 @@ class ShardSender:
         self._store = store
         self._workers = workers
         self._repositories = repositories
+        self._identities = identities
+        self._damage = damage
         self._nursery: trio.Nursery | None = None
         self._uploads: dict[SendShard, _Upload] = {}
         cluster.add_applier(self._on_state)
@@ -146,15 +153,18 @@ class ShardSender:
         if shard is None or not shard.is_primary:
             raise CrateError("the primary is not on this node")
         name = self._cluster.state.snapshots[request.snapshot_id].repository
-        library = await self._repositories.run_in_thread(self._repositories.get_library, name)
         retries = self._outages.retries_of(request.snapshot_id)
+        library = await retries.run(self._identities.open, name)
         await self._workers.run_file_io(shard.flush)
         manifest = await self._workers.run_file_io(shard.replication.pin_files)
         try:
             missing = await retries.run(self._repositories.run_read, missing_files, library.store, manifest)
             # The snapshot lists cold files that its repository has. Another repository gets a copy of its own.
             originals = {file.name: file for file in shard_files(manifest) if manifest.cold_id}
-            if originals and missing:
+            if originals and all(file.is_marked for file in missing):
+                await retries.run(self._damage.check_shard, name, manifest)
+                missing = []
+            elif originals:
                 manifest = msgspec.structs.replace(manifest, cold_id="")
                 missing = await retries.run(self._repositories.run_read, missing_files, library.store, manifest)
             size = sum(file.entry.size for file in missing)
@@ -172,6 +182,8 @@ class ShardSender:
                 await retries.run(self._repositories.run_transfer, name, send, file)
 
             await self._repositories.transfer_all(send_with_retries, missing)
+            if missing:
+                await retries.run(self._identities.open, name)  # This node's share may have gone meanwhile.
         finally:
             with trio.CancelScope(shield=True):
                 await self._workers.run_file_io(_release, shard)
@@ -182,8 +194,12 @@ class ShardSender:
         if (cold := shard.definition.cold) is None:
             raise CrateError("the partition was brought back from its repository meanwhile")
         reader = open_file(self._repositories.get_library(cold.repository).store, file)
-        while not reader.is_done:
-            yield reader.read()
+        try:
+            while not reader.is_done:
+                yield reader.read()
+        except ObjectDamaged:
+            self._damage.suspect(cold.repository, file.object)
+            raise
 
 
 def _release(shard: Shard) -> None:

@@ -15,11 +15,14 @@ from typing import TYPE_CHECKING
 
 import trio
 
+from cratepy.background import Task
 from cratepy.clock import Clock
 from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.shards.lifecycle.workers import Workers
 from cratepy.shards.snapshots.cleanups import RepositoryCleaner
+from cratepy.shards.snapshots.cold_damage import ColdDamage
 from cratepy.shards.snapshots.creation import SnapshotCreator
+from cratepy.shards.snapshots.identities import RepositoryIdentities
 from cratepy.shards.snapshots.integrity import SnapshotVerifier
 from cratepy.shards.snapshots.locations import RepositoryLocations
 from cratepy.shards.snapshots.outages import Outages
@@ -48,20 +51,41 @@ class SnapshotService:
         places: RepositoryLocations,
         outside: ExternalAccessPolicy,
     ) -> None:
-        self.repositories = Repositories(cluster=cluster, clock=clock, places=places, outside=outside)
-        self.verifier = RepositoryVerifier(cluster=cluster, repositories=self.repositories, clock=clock)
-        self.integrity = SnapshotVerifier(cluster=cluster, repositories=self.repositories, clock=clock)
-        self.cleaner = RepositoryCleaner(cluster=cluster, repositories=self.repositories, clock=clock)
+        self.repositories = repositories = Repositories(cluster=cluster, clock=clock, places=places, outside=outside)
+        self.verifier = RepositoryVerifier(cluster=cluster, repositories=repositories, clock=clock)
+        self.identities = identities = RepositoryIdentities(cluster=cluster, repositories=repositories, clock=clock)
+        self.damage = damage = ColdDamage(cluster=cluster, repositories=repositories, identities=identities)
+        self.integrity = SnapshotVerifier(cluster=cluster, repositories=repositories, damage=damage, clock=clock)
+        self.cleaner = RepositoryCleaner(cluster=cluster, repositories=repositories, identities=identities, clock=clock)
+        self._tasks = cluster.tasks
         outages = Outages(cluster)
         self._sender = ShardSender(
-            cluster=cluster, store=store, workers=workers, repositories=self.repositories, outages=outages
+            cluster=cluster,
+            store=store,
+            workers=workers,
+            repositories=repositories,
+            identities=identities,
+            damage=damage,
+            outages=outages,
         )
         self._creator = SnapshotCreator(
-            cluster=cluster, repositories=self.repositories, outages=outages, cleaner=self.cleaner, clock=clock
+            cluster=cluster,
+            repositories=repositories,
+            identities=identities,
+            outages=outages,
+            cleaner=self.cleaner,
+            clock=clock,
         )
         self._watcher = RestoreWatcher(cluster=cluster)
         self.fetcher = ShardFetcher(
-            cluster=cluster, store=store, workers=workers, repositories=self.repositories, outages=outages, clock=clock
+            cluster=cluster,
+            store=store,
+            workers=workers,
+            repositories=repositories,
+            identities=identities,
+            damage=damage,
+            outages=outages,
+            clock=clock,
         )
 
     async def run(self) -> None:
@@ -73,6 +97,8 @@ class SnapshotService:
             nursery.start_soon(self._creator.run)
             nursery.start_soon(self._watcher.run)
             nursery.start_soon(self.cleaner.run)
+            nursery.start_soon(self.damage.run)
+            nursery.start_soon(self._tasks.repeat, Task.REPOSITORY_ADOPTION, self.identities.adopt_all)
 
     def list_snapshots(self, repository: str) -> Iterator[tuple[str, SnapshotHead | CrateError]]:
         """Return the snapshots of a repository for the system tables, each with its head or the error from reading it.

@@ -475,6 +475,9 @@ class AlterRepositoryNode(msgspec.Struct, frozen=True, kw_only=True):
     name: str
     settings: tuple[tuple[str, Node], ...] = ()
     resets: tuple[str, ...] = ()
+    action: Literal["change", "forget deletions", "release lost cluster"] = "change"
+    #: The id of the lost cluster, if the statement names one.
+    owner_id: str | None = None
 
 
 class DropRepositoryNode(msgspec.Struct, frozen=True):

@@ -15,12 +15,11 @@ import contextlib
 import google_crc32c
 
 from cratepy import limits
-from cratepy.errors import CrateError, DiskFull, ShardFailed
+from cratepy.errors import DiskFull, ShardFailed
 from cratepy.storage.core.shard_core import ShardCore
 from cratepy.storage.io.filesystem import is_disk_full
 from cratepy.storage.maintenance.merger import Pause
 from cratepy.storage.manifest import FileEntry, read_manifest
-from cratepy.storage.segment.cold_segments import ColdSegments
 from cratepy.storage.segment.segment import files_of
 from cratepy.storage.translog.translog_file import TranslogReader, translog_name
 
@@ -40,32 +39,13 @@ def scrub(core: ShardCore, *, pause: Pause) -> int:
             if core.manifest.revision > 1:  # The first manifest is a translog record.
                 read_manifest(core.files, core.directory)
         manifest = core.manifest
-        cold = core.cold
-    if cold is not None:
-        return _scrub_cold_files(core, cold)
+        if core.cold is not None:
+            return 0  # Its files are in a repository, where the scrub of cold partitions reads them.
     total = sum(_scrub_file(core, name, file, pause) for name, file in files_of(manifest))
     generation, synced = core.log.durable_end()
     for older in range(core.manifest.translog_generation, generation):
         total += _scrub_translog(core, older, None, pause)
     return total + _scrub_translog(core, generation, synced, pause)
-
-
-def _scrub_cold_files(core: ShardCore, cold: ColdSegments) -> int:
-    """Ask the repository for the last byte of each file, since the cache would hide the loss of one.
-
-    A problem is only noted, and never fails the copy.
-    """
-    files = [file for file in cold.list_files() if file.size]
-    try:
-        for file in files:
-            core.health.raise_if_stopping()
-            if len(cold.reader.read_range(file.repository, file.object_name, file.size - 1, 1)) != 1:
-                raise CrateError(f"{file.object_name} is too short")
-    except CrateError as error:
-        cold.problem = error.message
-        return 0
-    cold.problem = ""
-    return len(files)
 
 
 def _checksum_file(core: ShardCore, name: str, pause: Pause) -> tuple[int, int]:

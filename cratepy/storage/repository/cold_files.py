@@ -6,7 +6,7 @@
   holds/<id>/files                                       names the files, as a check on listings when they are deleted
   released/<id>.<holder>                                 says that a holder will never read them again
   dropped/cold-<holder>                                  says that a cleanup is due
-  owners/<owner>                                         a cluster's latest stamp, by which it notices a copy of itself
+  damaged/cold/<id>/…                                    says that the file of the same path was found damaged
 
 The partition that was moved is a holder too, under the ``<id>`` itself. Files are deleted only if *every* holder has
 released them and no snapshot lists them. A listing that omits something therefore keeps files, and never frees them.
@@ -17,6 +17,7 @@ into these folders.
 from __future__ import annotations
 
 import contextlib
+import itertools
 import re
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from typing import Final, NamedTuple
@@ -32,9 +33,11 @@ from cratepy.storage.manifest import Manifest, encode_payload
 from cratepy.storage.repository.envelope import decode_envelope, encode_envelope
 from cratepy.storage.repository.layout import (
     COLD,
+    DAMAGED,
     DROPPED,
     ID,
     MARK,
+    damage_mark,
     data_names,
     encode_cold_contents,
     note_name,
@@ -48,11 +51,10 @@ from cratepy.storage.repository.object_store import (
     StoredObject,
     confirm_missing,
 )
-from cratepy.storage.repository.transfer import Pace, ShardFile, open_file, send_file, shard_files
+from cratepy.storage.repository.transfer import FileReader, Pace, ShardFile, open_file, send_file, shard_files
 
 HOLDS: Final = "holds"
 RELEASED: Final = "released"
-OWNERS: Final = "owners"
 #: The name of a mark that asks for a cleanup.
 CLEANUP_MARK: Final = re.compile(f"{DROPPED}/cold-{ID}")
 
@@ -60,19 +62,18 @@ _RELEASE: Final = re.compile(rf"{RELEASED}/(?P<id>{ID})\.(?P<holder>{ID})")
 _FILE: Final = re.compile(
     rf"{COLD}/{ID}/\d+/(?:contents|[0-9a-f]{{8}}(?:-[0-9a-f]{{8}})*/[^/]+-\d+)-[0-9a-f]{{8}}(?:\.tmp-{ID}-\d+)?"
 )
+_DAMAGE_MARK: Final = re.compile(f"{DAMAGED}/{_FILE.pattern}")
 _HOLD: Final = re.compile(rf"{HOLDS}/{ID}/(?:(?P<holder>{ID})|index|files)(?P<unfinished>\.tmp-{ID}-\d+)?")
 _HOLDERS: Final = b"CRPYHOLD"
 _FILES: Final = b"CRPYCOLD"
-_STAMP: Final = b"CRPYSTMP"
 _decode_names: Final = make_msgpack_decoder(tuple[str, ...])
-_decode_stamp: Final = make_msgpack_decoder(tuple[str, int])
 
 
-class Stamp(NamedTuple):
-    """The mark of one check by one master (:mod:`cratepy.shards.cold.copy_checks`)."""
+class Holding(NamedTuple):
+    """The files that a holder uses, and the time of its last write by the store's clock."""
 
-    writer: str
-    number: int
+    cold_id: str
+    written_s: float
 
 
 def to_cold_manifest(manifest: Manifest, cold_id: str) -> Manifest:
@@ -153,12 +154,18 @@ def hold_from_snapshot(store: ObjectStore, cold_id: str, holder: str, *, snapsho
     A cleanup reads the snapshots before the holders, and this does the reverse, so at least one sees the other.
     """
     add_holder(store, cold_id, holder)
-    if _exists(store, note_name(DROPPED, snapshot_id_of(snapshot_key))) or not _exists(store, snapshot_key):
+    if exists(store, note_name(DROPPED, snapshot_id_of(snapshot_key))) or not exists(store, snapshot_key):
         raise RepositoryFailed(f"{snapshot_key} is not in the repository any more")
 
 
 def check_files(store: ObjectStore, manifest: Manifest) -> None:
-    """Raise RepositoryFailed unless the repository has every file of a cold shard at its full size.
+    """Raise ObjectDamaged unless the repository has every file of a cold shard at its full size."""
+    for _, problem in find_lost_files(store, manifest):
+        raise ObjectDamaged(problem)
+
+
+def find_lost_files(store: ObjectStore, manifest: Manifest) -> Iterator[tuple[str, str]]:
+    """Yield the name of each file of a cold shard that is missing or too short, with a message that says so.
 
     A file that the listing omits is asked for directly, so only two wrong replies could fail an intact shard.
     """
@@ -166,12 +173,28 @@ def check_files(store: ObjectStore, manifest: Manifest) -> None:
     for file in shard_files(manifest):
         if (size := file.entry.size) and sizes.get(file.object) != size:
             try:
-                last = store.read_range(file.object, size - 1, 1)
+                if not store.read_range(file.object, size - 1, 1):
+                    yield file.object, f"{file.object} is damaged: it is shorter than {size} bytes"
             except ObjectMissing:
                 confirm_missing(store, file.object)
-                raise ObjectDamaged(f"{file.object} is missing from the repository") from None
-            if not last:
-                raise ObjectDamaged(f"{file.object} is damaged: it is shorter than {size} bytes")
+                yield file.object, f"{file.object} is missing from the repository"
+
+
+def list_marked(store: ObjectStore, manifest: Manifest) -> list[str]:
+    """Return the names of the files of a cold shard that any cluster has marked as damaged."""
+    marks = {found.name for found in store.names(damage_mark(shard_folder(manifest)))}
+    return [name for name in data_names(manifest).values() if damage_mark(name) in marks]
+
+
+def find_cold_id(name: str) -> str | None:
+    """Return the id of the move that has uploaded an object, or None if it is not a cold file."""
+    return name.split("/")[1] if _FILE.fullmatch(name) else None
+
+
+def open_by_name(store: ObjectStore, name: str) -> FileReader:
+    """Return a reader for a segment's cold file, whose name ends with its size and its checksum."""
+    _, size, checksum = name.rsplit("-", 2)
+    return FileReader(store, name, size=int(size), checksum=int(checksum, 16), is_needed=True)
 
 
 def release(store: ObjectStore, cold_id: str, holder: str, uploaded: Sequence[Manifest] = ()) -> None:
@@ -186,23 +209,22 @@ def release(store: ObjectStore, cold_id: str, holder: str, uploaded: Sequence[Ma
     store.put(f"{DROPPED}/cold-{holder}", [MARK], len(MARK))
 
 
-def read_stamp(store: ObjectStore, owner_id: str) -> Stamp | None:
-    """Return an owner's latest stamp, or None if it is missing or damaged, which proves nothing."""
-    name, bytes_max = f"{OWNERS}/{owner_id}", limits.KIB
-    try:
-        data = store.get(name, bytes_max=bytes_max)
-        return Stamp(*decode_envelope(_STAMP, data, _decode_stamp, name=name, bytes_max=bytes_max))
-    except (ObjectMissing, ObjectDamaged):
-        return None
-
-
-def write_stamp(store: ObjectStore, owner_id: str, stamp: Stamp) -> None:
-    data = encode_envelope(_STAMP, tuple(stamp), is_compressed=False)
-    store.put(f"{OWNERS}/{owner_id}", [data], len(data))
-
-
-def remove_stamp(store: ObjectStore, owner_id: str) -> None:
-    store.delete([f"{OWNERS}/{owner_id}"])
+def list_holders(store: ObjectStore) -> dict[str, Holding]:
+    """Return the holders of all clusters that have not been released, as far as the listings show them."""
+    holdings: dict[str, Holding] = {}
+    for found in itertools.chain(store.names(COLD), store.names(HOLDS)):
+        if _FILE.fullmatch(found.name):
+            holder = found.name.split("/")[1]
+        elif (match := _HOLD.fullmatch(found.name)) and match["holder"]:
+            holder = match["holder"]
+        else:
+            continue
+        written_s = max(found.modified_s, holdings[holder].written_s if holder in holdings else 0.0)
+        holdings[holder] = Holding(found.name.split("/")[1], written_s)
+    for found in store.names(RELEASED):
+        if match := _RELEASE.fullmatch(found.name):
+            holdings.pop(match["holder"], None)
+    return holdings
 
 
 def list_unused(
@@ -238,6 +260,7 @@ def list_unused(
         for _ in range(limits.COLD_READ_ATTEMPTS):  # Only listings find what failed uploads have left.
             yield _list_folder(store, f"{COLD}/{cold_id}", _FILE, known)
             known = ()
+        yield _list_folder(store, damage_mark(f"{COLD}/{cold_id}"), _DAMAGE_MARK, ())
         restored = sorted(holders - {cold_id})
         known = [_files_name(cold_id), _index_name(cold_id), *(f"{HOLDS}/{cold_id}/{one}" for one in restored)]
         yield _list_folder(store, f"{HOLDS}/{cold_id}", _HOLD, known)
@@ -285,7 +308,7 @@ def _is_released(store: ObjectStore, cold_id: str, holder: str) -> bool:
     return True
 
 
-def _exists(store: ObjectStore, name: str) -> bool:
+def exists(store: ObjectStore, name: str) -> bool:
     try:
         store.get(name, bytes_max=limits.SNAPSHOT_HEAD_BYTES_MAX)
     except ObjectMissing:

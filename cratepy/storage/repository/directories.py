@@ -49,6 +49,10 @@ class DirectoryStore:
         self._attempts = itertools.count()
         self._files = RealFileSystem() if files is None else files
 
+    def exists(self) -> bool:
+        """Return True if the directory itself exists. Writing an object would create it."""
+        return self._files.exists(self._path)
+
     def put(self, name: str, pieces: Iterable[bytes], size: int) -> None:
         """Store an object of ``size`` bytes atomically and durably, by writing a temporary file and renaming it."""
         target = self._path / name

@@ -5,9 +5,12 @@
   data/<table uuid>/<shard>/<segment>/<file>-<size>-<checksum>
                            unchanged segment files, shared by all snapshots that contain them
   cold/, holds/, released/ the files of cold partitions, and who uses them; see ``cold_files.py``
+  owners/…                 the clusters that keep cold partitions here; see ``owners.py``
+  identity/<uuid>          says which repository this location is; see ``identity.py``
   claims/…                 running snapshots and cleanups; see ``claims.py``
   dropped/snapshot-<id>    says that a snapshot was dropped on purpose, and that its cleanup has not finished
   damaged/<table uuid>/…   says that the data file of the same path was found damaged, and must be uploaded again
+  damaged/cold/<id>/…      says the same of a cold file, which keeps snapshots that would list it from succeeding
   verified/snapshot-<id>   the result of the snapshot's latest verification
   index                    the names of all heads, for locations that cannot be listed (``url``) and to check listings
 
@@ -167,8 +170,8 @@ def note_name(folder: str, snapshot_id: str) -> str:
 
 
 def damage_mark(name: str) -> str:
-    """Return the name in ``damaged`` that corresponds to an object or folder in ``data``."""
-    return DAMAGED + name.removeprefix(DATA)
+    """Return the name in ``damaged`` that corresponds to an object or folder in ``data`` or ``cold``."""
+    return f"{DAMAGED}/{name.removeprefix(f'{DATA}/')}"
 
 
 def snapshot_name_of(key: str) -> str:
@@ -349,9 +352,8 @@ class SnapshotLibrary:
         return True
 
     def mark_damaged(self, name: str) -> None:
-        """Record that a data file is damaged or missing, so that the next snapshot that needs it uploads it again."""
-        if name.startswith(DATA):  # No snapshot can upload a cold file again.
-            self.store.put(damage_mark(name), [MARK], len(MARK))
+        """Record that a file is damaged or missing, so that no further snapshot relies on it."""
+        self.store.put(damage_mark(name), [MARK], len(MARK))
 
     def unmark_damaged(self, name: str) -> None:
         """Record that a data file which was marked as damaged is intact again."""

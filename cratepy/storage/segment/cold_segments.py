@@ -29,8 +29,6 @@ class ColdSegments:
     def __init__(self, reader: ColdReader, manifest: Manifest, repository: str, objects: Mapping[str, str]) -> None:
         """``objects`` has the name in the repository of each file of the manifest."""
         self.reader, self.repository, self._manifest, self._objects = reader, repository, manifest, objects
-        #: What the last scrub has found wrong with the files in the repository.
-        self.problem = ""
         #: The files from :meth:`hand_over`, by the names of the objects that they replace.
         self._replacements: dict[str, SegmentFile] = {}
 

@@ -21,7 +21,7 @@ from cratepy.errors import (
     SQLParseError,
 )
 from cratepy.model.catalog.schema import SettingValue
-from cratepy.model.cluster.commands import DropRepository
+from cratepy.model.cluster.commands import DropRepository, ForgetDeletions
 from cratepy.model.cluster.partitions import tables_with_shards
 from cratepy.model.cluster.repositories import (
     ADDRESS_SETTINGS,
@@ -40,11 +40,13 @@ from cratepy.model.plan.plans import (
     DropSnapshotPlan,
     Plan,
     PutRepositoryPlan,
+    ReleaseLostClusterPlan,
     Renaming,
     RestoreSnapshotPlan,
     VerifySnapshotPlan,
 )
 from cratepy.model.settings.values import boolean_value, text_value
+from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.expression.option_values import evaluate_constant
@@ -62,6 +64,8 @@ _Node = (
     | statement_tree.VerifySnapshotNode
     | statement_tree.RestoreSnapshotNode
 )
+#: It is reset like a setting, but cannot be set.
+_IDENTITY = "identity"
 _CREATE_OPTIONS = frozenset({"wait_for_completion", "ignore_unavailable"})
 _RENAMINGS = ("schema_rename_pattern", "schema_rename_replacement", "table_rename_pattern", "table_rename_replacement")
 
@@ -78,6 +82,13 @@ def _build_plan(context: Context, node: _Node) -> tuple[Plan, str]:
     match node:
         case statement_tree.CreateRepositoryNode():
             return _create_repository(context, node), "CREATE"
+        case statement_tree.AlterRepositoryNode(action="forget deletions"):
+            context.require(Capability.REPOSITORY_IDENTITIES, "FORGET DELETIONS")
+            return CommandPlan(command=ForgetDeletions(node.name)), "ALTER"
+        case statement_tree.AlterRepositoryNode(action="release lost cluster"):
+            _get_repository(context, node.name)
+            context.require(Capability.REPOSITORY_IDENTITIES, "RELEASE LOST CLUSTER")
+            return ReleaseLostClusterPlan(repository=node.name, owner_id=node.owner_id), "ALTER"
         case statement_tree.AlterRepositoryNode():
             return _alter_repository(context, node), "ALTER"
         case statement_tree.DropRepositoryNode(name):
@@ -117,7 +128,8 @@ def _alter_repository(context: Context, node: statement_tree.AlterRepositoryNode
     known = _get_repository(context, node.name)
     changes = _parse_repository_settings(context, known.type, node.settings)
     for name in node.resets:
-        get_setting_definition(known.type, name)
+        if name != _IDENTITY:
+            get_setting_definition(known.type, name)
     kept = {name: value for name, value in known.settings.items() if name not in node.resets}
     settings, named_by = {**kept, **changes}, known.named_by
     if any(settings.get(name) != known.settings.get(name) for name in ADDRESS_SETTINGS):
@@ -126,7 +138,9 @@ def _alter_repository(context: Context, node: statement_tree.AlterRepositoryNode
             # The new address would receive credentials that this user did not supply.
             context.catalog.access.require("AL")
     changed = Repository(name=known.name, type=known.type, settings=settings, named_by=named_by)
-    return PutRepositoryPlan(repository=_check_required_settings(changed), replaced=known)
+    return PutRepositoryPlan(
+        repository=_check_required_settings(changed), replaced=known, accepts_location=_IDENTITY in node.resets
+    )
 
 
 def _authority(context: Context) -> Authority:

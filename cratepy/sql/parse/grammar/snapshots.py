@@ -8,7 +8,7 @@ from __future__ import annotations
 from cratepy.sql.parse import statement_tree, tree
 from cratepy.sql.parse.grammar.queries import parse_qualified_name
 from cratepy.sql.parse.grammar.table_elements import parse_setting_name, parse_settings, parse_tables
-from cratepy.sql.parse.tokens import Cursor
+from cratepy.sql.parse.tokens import STRING, Cursor
 
 _SETTINGS = tuple[tuple[str, tree.Node], ...]
 
@@ -21,8 +21,19 @@ def parse_create_repository(cursor: Cursor) -> statement_tree.CreateRepositoryNo
 
 
 def parse_alter_repository(cursor: Cursor) -> statement_tree.AlterRepositoryNode:
-    """Parse ``name SET (…)``, ``name RESET setting`` or ``name RESET (setting, …)`` after ALTER REPOSITORY."""
+    """Parse ``name SET (…)``, ``name RESET setting`` or ``name RESET (setting, …)`` after ALTER REPOSITORY.
+
+    CrateDB does not have the other two forms, ``name FORGET DELETIONS`` and ``name RELEASE LOST CLUSTER ['id']``.
+    """
     name = cursor.name()
+    if cursor.take("forget"):
+        cursor.expect("deletions")
+        return statement_tree.AlterRepositoryNode(name=name, action="forget deletions")
+    if cursor.take("release"):
+        cursor.expect("lost")
+        cursor.expect("cluster")
+        owner_id = cursor.string() if cursor.key == STRING else None
+        return statement_tree.AlterRepositoryNode(name=name, action="release lost cluster", owner_id=owner_id)
     if cursor.take("set"):
         return statement_tree.AlterRepositoryNode(name=name, settings=parse_settings(cursor))
     if not cursor.take("reset"):

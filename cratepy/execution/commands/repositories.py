@@ -1,0 +1,113 @@
+"""Executes CREATE, ALTER and DROP REPOSITORY on the handler node.
+
+The location is checked before the cluster state changes, and its identity before anything is written to it.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
+
+from cratepy import limits
+from cratepy.clock import Clock
+from cratepy.cluster.metadata.cold_owners import read_check_interval_s
+from cratepy.cluster.metadata.cold_releases import find_repository
+from cratepy.cluster.metadata.snapshots import check_no_cold_partitions
+from cratepy.errors import RepositoryAlreadyExists, RequestTimeout
+from cratepy.execution.results import Result
+from cratepy.model.cluster.commands import DropRepository, ForgetDeletions, PutRepository
+from cratepy.model.cluster.repositories import REPOSITORY_TYPES
+from cratepy.model.cluster.state import ClusterState
+from cratepy.model.plan.plans import PutRepositoryPlan, ReleaseLostClusterPlan
+from cratepy.shards.cold.lost_clusters import release_lost_cluster
+from cratepy.shards.snapshots.snapshot_service import SnapshotService
+
+if TYPE_CHECKING:
+    from cratepy.cluster.service import ClusterService
+
+
+class RepositoryStatements:
+    """Executes the statements about repositories."""
+
+    def __init__(self, *, cluster: ClusterService, snapshots: SnapshotService, clock: Clock) -> None:
+        self._cluster, self._snapshots, self._clock = cluster, snapshots, clock
+
+    async def put(self, plan: PutRepositoryPlan) -> Result:
+        """Execute CREATE or ALTER REPOSITORY, after verifying that all nodes can use the repository.
+
+        Raises RepositoryAlreadyExists, RepositoryFailed, RepositoryUnverified or RepositoryInUse.
+        """
+        new, old, identities = plan.repository, plan.replaced, self._snapshots.identities
+        if old is None and new.name in self._cluster.state.repositories:
+            raise RepositoryAlreadyExists(f"Repository '{new.name}' already exists")
+        if old is not None and (new.is_read_only or new.location != old.location):
+            check_no_cold_partitions(self._cluster.state, new.name, "given another location or made read-only")
+        is_same = old is not None and await identities.is_same(old, new, accepts_location=plan.accepts_location)
+        await self._snapshots.verifier.verify(new)
+        identity = old.identity if old is not None and is_same else ""
+        new = replace(new, identity=identity if new.is_read_only else await identities.mark(new, identity))
+        if old is not None and is_same:
+            old = replace(old, identity=new.identity)
+        if old is not None and (new.is_read_only or not is_same):
+            await self._wait_for_releases(new.name)
+        before = self._cluster.state
+        after = await self._cluster.submit(PutRepository(repository=new, replaced=old))
+        known = REPOSITORY_TYPES[new.type]
+        warnings = [
+            f'Setting "{name}" has no effect in this version' for name in new.settings if not known[name].has_effect
+        ]
+        if old is not None and not is_same and not new.is_read_only and new.location == old.location:
+            warnings.append(f"The new address leads to another repository, without the snapshots of [{new.name}]")
+        return Result(rowcount=1, warnings=(*warnings, *_describe_pending(new.name, before, after)))
+
+    async def drop(self, command: DropRepository) -> Result:
+        """Execute DROP REPOSITORY. Raises RepositoryInUse or DependentObjects."""
+        check_no_cold_partitions(self._cluster.state, command.name, "dropped")
+        await self._wait_for_releases(command.name)
+        before = self._cluster.state
+        after = await self._cluster.submit(command)
+        return Result(rowcount=1, warnings=_describe_pending(command.name, before, after))
+
+    async def forget_deletions(self, command: ForgetDeletions) -> Result:
+        """Execute FORGET DELETIONS. Those that merely have not had their turn yet are done first."""
+        await self._wait_for_releases(command.name)
+        await self._cluster.submit(command)
+        return Result(rowcount=1)
+
+    async def release_lost_cluster(self, plan: ReleaseLostClusterPlan) -> Result:
+        """Execute RELEASE LOST CLUSTER, whose row count is the number of partitions that it has released."""
+        result = await release_lost_cluster(
+            plan.repository, plan.owner_id, cluster=self._cluster, snapshots=self._snapshots, clock=self._clock
+        )
+        return Result(rowcount=result.partitions, warnings=result.warnings)
+
+    async def _wait_for_releases(self, name: str) -> None:
+        """Give the master some time to delete the files of dropped partitions, before it loses the way to them."""
+
+        def is_done(state: ClusterState) -> bool:
+            if any(release.repository == name for release in state.cold_releases.values()):
+                return False
+            tiers = (table.definition.cold for table in state.tables.values())
+            is_used = any(cold is not None and cold.repository == name for cold in tiers)
+            owner = state.cold_owners.get(name)
+            return is_used or owner is None or bool(owner.predecessors)  # Otherwise its stamp is about to be removed.
+
+        state, wait_s = self._cluster.state, limits.COLD_RELEASE_WAIT_S
+        if (owner := state.cold_owners.get(name)) is None or owner.confirmed_term != state.coordination.term:
+            wait_s += (limits.COLD_COPY_CHECKS + 1) * read_check_interval_s(state)
+        with contextlib.suppress(RequestTimeout):
+            await self._cluster.wait_for(is_done, timeout_s=wait_s)
+
+
+def _describe_pending(name: str, before: ClusterState, after: ClusterState) -> tuple[str, ...]:
+    """Return a warning if a statement has left deletions without a repository in which they could be done."""
+    left = after.former_repositories.keys() - before.former_repositories.keys()
+    if all(after.former_repositories[key].name != name or find_repository(after, key) for key in left):
+        return ()
+    warning = (
+        f"Repository [{name}] still has files of dropped cold partitions. They stay until its location is registered "
+        "again as a writable repository; see check 125 of sys.checks"
+    )
+    return (warning,)

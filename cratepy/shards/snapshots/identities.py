@@ -1,0 +1,197 @@
+"""Makes sure that a repository's location still is that repository, before anything is written to it or deleted.
+
+A share that is not mounted looks like an empty directory, takes every upload, and returns it intact. Only the missing
+mark (:mod:`cratepy.storage.repository.identity`) shows that the files would vanish when the share comes back.
+
+A repository that version 0.3.0 or earlier has registered has no mark. It is *adopted*: it gets one as soon as its
+location shows what the cluster state expects there, such as the files of a cold partition.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+from collections.abc import Iterator
+from functools import partial
+from typing import TYPE_CHECKING
+from weakref import WeakValueDictionary
+
+import trio
+from msgspec.structs import replace
+
+from cratepy import limits
+from cratepy.background import Pause, Task
+from cratepy.clock import Clock
+from cratepy.cluster.metadata.snapshots import get_repository
+from cratepy.cluster.service import until_state
+from cratepy.errors import CrateError, RepositoryFailed, VersionConflict
+from cratepy.model.catalog.cold_tier import ColdTier
+from cratepy.model.cluster.commands import PutRepository
+from cratepy.model.cluster.repositories import Repository
+from cratepy.model.cluster.state import ClusterState
+from cratepy.protocols.node.capabilities import Capability
+from cratepy.shards.snapshots.repositories import Repositories
+from cratepy.storage.manifest import Manifest, decode_payload
+from cratepy.storage.repository import cold_files
+from cratepy.storage.repository.directories import DirectoryStore
+from cratepy.storage.repository.identity import has_identity, list_identities, write_identity
+from cratepy.storage.repository.layout import COLD, HEADS, INDEX, SnapshotLibrary, shard_folder
+from cratepy.storage.repository.object_store import ObjectDamaged, ObjectStore
+
+if TYPE_CHECKING:
+    from cratepy.cluster.service import ClusterService
+
+
+class RepositoryIdentities:
+    """Checks and establishes the identities of repositories. Its methods raise RepositoryFailed."""
+
+    def __init__(self, *, cluster: ClusterService, repositories: Repositories, clock: Clock) -> None:
+        self._cluster, self._repositories, self._clock = cluster, repositories, clock
+        #: Keeps two tasks from writing a mark each.
+        self._adopting = WeakValueDictionary[str, trio.Lock]()
+
+    async def open(self, name: str) -> SnapshotLibrary:
+        """Return the library of a repository whose location has just proved to be that repository.
+
+        Whoever relies on a write calls this again afterwards, since the share may have gone in between.
+        """
+        repository, library = await self._check(name)
+        if name in _list_unmarked(self._cluster.state):
+            # A repository that is full cannot take the mark, and must still let snapshots be dropped.
+            with contextlib.suppress(CrateError):
+                await self._adopt(repository, library)
+        return library
+
+    async def _check(self, name: str) -> tuple[Repository, SnapshotLibrary]:
+        repository = get_repository(self._cluster.state, name)
+        library = await self._repositories.run_read(self._repositories.get_library, name)
+        if not repository.is_read_only and not await self._recognizes(repository, library):
+            raise _describe_stranger(name)
+        return repository, library
+
+    async def _adopt(self, repository: Repository, library: SnapshotLibrary) -> None:
+        async with self._adopting.setdefault(repository.name, trio.Lock()):
+            if self._cluster.state.repositories.get(repository.name) == repository:
+                adopted = replace(repository, identity=await self._establish(library.store))
+                with contextlib.suppress(VersionConflict):  # Another node was faster.
+                    await self._cluster.submit(PutRepository(repository=adopted, replaced=adopted))
+
+    async def adopt_all(self) -> Pause:
+        """Give the repositories of earlier versions their identities. This is a round of the master's task."""
+
+        async def adopt(name: str) -> None:
+            await self._adopt(*await self._check(name))
+
+        tasks = self._cluster.tasks
+        subjects = {f"repository [{name}]": name for name in _list_unmarked(self._cluster.state)}
+        tasks.forget_other_subjects(Task.REPOSITORY_ADOPTION, subjects)
+        for subject, name in subjects.items():
+            await tasks.try_once(Task.REPOSITORY_ADOPTION, partial(adopt, name), subject)
+        waiting = _list_unmarked(self._cluster.state)
+        wait_s = limits.REPOSITORY_ADOPTION_RETRY_S if waiting else float("inf")
+        return until_state(self._cluster, lambda state: _list_unmarked(state) != waiting, wait_s)
+
+    # --- CREATE and ALTER REPOSITORY ---
+
+    async def is_same(self, old: Repository, new: Repository, *, accepts_location: bool) -> bool:
+        """Return True if the changed settings lead to the same repository, and False if they lead to another one.
+
+        Raise RepositoryFailed if an unchanged address has lost its mark, unless the operator ``accepts_location``, or
+        if the new one lacks files of cold partitions.
+        """
+        has_moved = old.address != new.address
+        if new.is_read_only:
+            return not has_moved
+        library = await self._repositories.run_read(self._repositories.open, new)
+        is_known = await self._recognizes(old, library)
+        has_rows = bool(_list_tiers(self._cluster.state, old.name))
+        if not is_known and not accepts_location:
+            if has_moved and not has_rows:
+                return False
+            raise _describe_stranger(old.name)
+        if has_moved or not is_known:
+            for manifest in _list_manifests(self._cluster.state, old.name):
+                try:
+                    await self._repositories.run_read(cold_files.check_files, library.store, manifest)
+                except ObjectDamaged as error:
+                    raise RepositoryFailed(
+                        f"[{old.name}] has cold partitions whose files are not at this location: {error.message}. "
+                        "Copy the files there, or drop those partitions"
+                    ) from error
+        return True
+
+    async def mark(self, repository: Repository, identity: str) -> str:
+        """Make sure that a writable repository's location has a mark, and return its identity.
+
+        If ``identity`` is empty, that is the identity which the location has, or else a new one.
+        """
+        store = (await self._repositories.run_read(self._repositories.open, repository)).store
+        if not identity:
+            return await self._establish(store)
+        if not await self._repositories.run_read(has_identity, store, identity):
+            await self._repositories.run_in_thread(write_identity, store, identity)
+        return identity
+
+    async def _establish(self, store: ObjectStore) -> str:
+        """Return the identity of a location, which gets one if it has none. Pending deletions decide among several."""
+        state = self._cluster.state
+        known = {former.identity for former in state.former_repositories.values()}
+        known.update(repository.identity for repository in state.repositories.values())
+        if found := await self._repositories.run_read(list_identities, store):
+            return next((identity for identity in found if identity in known), found[0])
+        identity = self._clock.new_id()
+        await self._repositories.run_in_thread(write_identity, store, identity)
+        return identity
+
+    async def _recognizes(self, repository: Repository, library: SnapshotLibrary) -> bool:
+        if repository.identity:
+            return await self._repositories.run_read(has_identity, library.store, repository.identity)
+        return await self._repositories.run_read(_has_expected_files, self._cluster.state, repository, library)
+
+
+def _has_expected_files(state: ClusterState, repository: Repository, library: SnapshotLibrary) -> bool:
+    """Return True if a location can be that of a repository without a mark, by what the cluster has stored in it."""
+    name, store = repository.name, library.store
+    if repository.is_read_only:
+        return True
+    if isinstance(store, DirectoryStore) and not store.exists():
+        return False  # CREATE REPOSITORY has made the directory.
+    # The oldest partitions decide, since an earlier version may have moved the latest ones to an empty mount point.
+    if shards := list(itertools.islice(_list_manifests(state, name), limits.REPOSITORY_ADOPTION_SHARDS_MAX)):
+        return any(any(store.names(shard_folder(manifest))) for manifest in shards)
+    outcomes = state.backups.get(name)
+    has_snapshot = outcomes is not None and outcomes.last_good is not None
+    has_uploaded = any(release.repository == name and release.manifests for release in state.cold_releases.values())
+    if has_snapshot or has_uploaded:
+        return cold_files.exists(store, INDEX) or any(any(store.names(folder)) for folder in (HEADS, COLD))
+    return True
+
+
+def _list_tiers(state: ClusterState, name: str) -> list[ColdTier]:
+    tiers = (table.definition.cold for table in state.tables.values())
+    return [cold for cold in tiers if cold is not None and cold.repository == name]
+
+
+def _list_manifests(state: ClusterState, name: str) -> Iterator[Manifest]:
+    """Yield the manifests of the uploaded shards in a repository, starting with the partition that was moved first."""
+    for cold in sorted(_list_tiers(state, name), key=lambda cold: cold.since_ms):
+        yield from map(decode_payload, filter(None, cold.manifests))
+
+
+def _list_unmarked(state: ClusterState) -> list[str]:
+    """Return the names of the repositories that can be adopted now."""
+    writable = (repository for repository in state.repositories.values() if not repository.is_read_only)
+    names = [repository.name for repository in writable if not repository.identity]
+    return names if names and _is_upgraded(state) else []
+
+
+def _is_upgraded(state: ClusterState) -> bool:
+    return all(node.protocol_level >= Capability.REPOSITORY_IDENTITIES for node in state.nodes.values())
+
+
+def _describe_stranger(name: str) -> RepositoryFailed:
+    return RepositoryFailed(
+        f"[{name}] is not at its location, which lacks the repository's identity. A share may not be mounted, or the "
+        "address may lead to another bucket. If the location was emptied on purpose, run ALTER REPOSITORY … RESET "
+        "identity"
+    )
