@@ -196,6 +196,12 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} cannot write to the audit log. See sys.checks."
+      - alert: CratepyColdPartitionDamaged
+        expr: max by (job) (cratepy_cold_partitions_damaged) > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: "A file of a cold partition is damaged or missing. See sys.partition_tiers."
       - alert: CratepyViewRefreshFailed
         expr: max by (job, oid) (cratepy_view_refresh_failed) == 1
         for: 10m
