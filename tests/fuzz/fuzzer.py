@@ -12,6 +12,7 @@ from tests.fuzz.checking import GENERATORS, Checker
 from tests.fuzz.comparing import Failure
 from tests.fuzz.dashboards.checking import DashboardChecker
 from tests.fuzz.databases import Refused
+from tests.fuzz.large.checking import LargeChecker
 from tests.fuzz.operands.checking import OperandChecker
 from tests.fuzz.path_counts import PathCounts
 from tests.fuzz.sampling import SamplingChecker
@@ -23,15 +24,17 @@ DASHBOARDS: Final = "dashboards"
 SCALARS: Final = "scalars"
 OPERANDS: Final = "operands"
 SAMPLES: Final = "samples"
-GRAMMARS: Final = ("all", "time", "differing", *GENERATORS, DASHBOARDS, OPERANDS, SAMPLES, SCALARS)
+LARGE: Final = "large"
+GRAMMARS: Final = ("all", "time", "differing", *GENERATORS, DASHBOARDS, OPERANDS, SAMPLES, SCALARS, LARGE)
 #: The turns of the grammar "all", each for one set of tables. In its own turns, the seeds rotate through the grammars
 #: that share the three small tables.
 _TURNS: Final = (
     *("all", DASHBOARDS, OPERANDS, "all", "time", DASHBOARDS, OPERANDS, "all", DASHBOARDS, OPERANDS, "all", SAMPLES),
-    OPERANDS,
+    *(OPERANDS, LARGE),
 )
 _CHECKERS: Final = {
     DASHBOARDS: DashboardChecker,
+    LARGE: LargeChecker,
     OPERANDS: OperandChecker,
     SAMPLES: SamplingChecker,
     SCALARS: ScalarChecker,
