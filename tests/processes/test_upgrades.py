@@ -31,6 +31,8 @@ All fixtures were made by killing the nodes.
   shares them in format 9.
 - ``nodes_21``: a restored cold partition whose owner has released its files and listed them in ``holds``; and the
   cluster's stamp in the repository.
+- ``nodes_22``: repositories with identities and rosters; two scrubbed cold partitions, of which one has a file whose
+  lowest bits were flipped; a pending deletion in a dropped repository; and retention by size, with its log.
 - ``red_tables``: three nodes of release 0.2.0, on which every copy of three tables has used up its allocation retries,
   because a column was widened and dropped before a flush.
 """
@@ -554,6 +556,35 @@ def test_a_cluster_recognizes_its_stamp_and_deletes_its_cold_files_after_an_upgr
         node.sql("SET GLOBAL cluster.cold.copy_check_interval = '50ms'")
         node.sql("DROP TABLE restored")
         _release_the_original(node, store)
+
+
+def test_identities_damage_pending_deletions_and_limits_on_size_survive_an_upgrade(tmp_path: Path) -> None:
+    cluster, _ = _cluster_of(FIXTURES / "nodes_22.tar.gz", tmp_path)
+    del cluster.nodes[1:]
+    (node,), store = cluster.nodes, tmp_path / "node-1/repos/store"
+    node.settings = (*node.settings, f"path.repo={store.parent}")
+    (identity,) = list_files(store / "identity")
+    with cluster:
+        wait_until_green(node)
+        assert node.sql("SELECT v FROM capped")["rows"] == [[3]]
+        assert node.sql("SELECT count(*) FROM sys.retention_log WHERE action = 'DROP'")["rows"] == [[2]]
+        assert "\"retention.max_local_size\" = '1tb'" in node.sql("SHOW CREATE TABLE t")["rows"][0][0]
+        assert "former (it was dropped" in node.sql("SELECT description FROM sys.checks WHERE id = 125")["rows"][0][0]
+
+        identity.rename(tmp_path / "away")
+        with pytest.raises(SqlError, match="lacks the repository's identity"):
+            node.sql("ALTER REPOSITORY store SET (compress = true)")
+        (tmp_path / "away").rename(identity)
+
+        ((name,),) = node.sql("SELECT unnest(damaged_files) FROM sys.partition_tiers WHERE scrubbed > 0")["rows"]
+        (store / name).write_bytes(bytes(byte ^ 1 for byte in (store / name).read_bytes()))
+        node.sql("SET GLOBAL cluster.cold.scrub_interval = '100ms'")
+        wait_for(node, "SELECT passed FROM sys.checks WHERE id = 124", [[True]])
+        assert node.sql("SELECT v FROM t ORDER BY v")["rows"] == [[number**2] for number in range(1, 21)]
+        node.sql("DROP TABLE t")
+        _release_the_original(node, store)
+        node.sql("CREATE REPOSITORY store TYPE fs WITH (location = 'former')")
+        _release_the_original(node, store.with_name("former"))
 
 
 def _release_the_original(node: Node, store: Path) -> None:
