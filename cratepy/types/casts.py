@@ -31,12 +31,12 @@ from cratepy.types.data_types import (
     CHARACTER_KINDS,
     DATETIME_KINDS,
     DOUBLE,
+    FLOAT_KINDS,
     INTEGER,
     INTEGER_KINDS,
     JSON,
     JSON_TEXT_KINDS,
     NUMERIC,
-    NUMERIC_KINDS,
     TEXT,
     DataType,
     TypeKind,
@@ -313,18 +313,32 @@ def _to_document(value: Any, source: DataType, target: DataType, *, is_implicit:
 
 def _cast_object_field(part: Any, source: DataType | None, target: DataType, *, is_implicit: bool) -> Any:
     """Cast the value of one object key to its target type, in the form in which an object holds it."""
-    if source == target == ANY_JSON:
+    if source == target == ANY_JSON or (source == target and not _has_other_form(source)):
         return part
-    if source is not None and has_time_form(source):
+    if source is None or source.kind == TypeKind.UNDEFINED or source == ANY_JSON:
+        return to_json_value(cast_json_value(part, target, is_implicit=is_implicit), target)
+    if _is_conflict(part, source):
+        return _cast_conflict(part, source, target, is_implicit=is_implicit)
+    if has_time_form(source):
         part = cast_json_value(part, source)
-    if (
-        source is not None
-        and source.kind != TypeKind.UNDEFINED
-        and source != ANY_JSON
-        and (source == target or not _is_conflict(part, source))
-    ):
-        return to_json_value(convert(part, source, target, is_implicit=is_implicit), target)
-    return to_json_value(cast_json_value(part, target, is_implicit=is_implicit), target)
+    return to_json_value(convert(part, source, target, is_implicit=is_implicit), target)
+
+
+def _cast_conflict(part: Any, source: DataType, target: DataType, *, is_implicit: bool) -> Any:
+    """Cast a value that a table has kept although it does not have the type of its key.
+
+    Comparing or combining objects widens their keys implicitly. That must neither fail for such a value nor change it:
+    ``{n = 'a'}`` and ``{n = '5'}`` stay as they are when ``n`` goes from bigint to numeric.
+    """
+    old, new = innermost(source), innermost(target)
+    if source == target or (is_implicit and (old.kind == new.kind or (old.is_numeric and new.is_numeric))):
+        return part
+    try:
+        return to_json_value(cast_json_value(part, target, is_implicit=is_implicit), target)
+    except ValueConversionError:
+        if is_implicit:
+            return part
+        raise
 
 
 def _is_conflict(part: Any, declared: DataType) -> bool:
@@ -340,9 +354,17 @@ def _is_conflict(part: Any, declared: DataType) -> bool:
         return not isinstance(part, str)
     if declared.kind == TypeKind.BOOLEAN:
         return not isinstance(part, bool)
-    if declared.kind in INTEGER_KINDS or declared.kind in DATETIME_KINDS:
+    if declared.kind in INTEGER_KINDS or (declared.kind in DATETIME_KINDS and not has_time_form(declared)):
         return type(part) is not int
-    return declared.kind in NUMERIC_KINDS and isinstance(part, bool | list | dict)
+    if declared.kind == TypeKind.OBJECT:
+        return not isinstance(part, dict)
+    if declared.kind in FLOAT_KINDS:
+        return type(part) not in (int, float) and part not in ("NaN", "Infinity", "-Infinity")
+    try:
+        cast_json_value(part, declared)
+    except ValueConversionError:
+        return True
+    return False
 
 
 def to_json_value(value: Any, data_type: DataType) -> Any:

@@ -74,7 +74,21 @@ def read_codes(chunk: ColumnChunk, data: pa.Buffer, rows: int, storage_type: pa.
     values = values.cast(pa.string_view()) if storage_type == pa.string() else values
     if validity is not None:
         is_null = np.unpackbits(np.frombuffer(validity, np.uint8), count=rows, bitorder="little") == 0
-        numbers = numbers.astype(np.min_scalar_type(chunk.count))
-        numbers[is_null] = chunk.count
-        values = pa.concat_arrays([values, pa.nulls(1, values.type)])
+        numbers, values = _add_null_code(numbers, values, is_null)
     return Codes(numbers, len(values), values.type, values)
+
+
+def _add_null_code(numbers: np.ndarray, values: pa.Array, is_null: np.ndarray) -> tuple[np.ndarray, pa.Array]:
+    """Return new codes, and a dictionary whose last entry is NULL.
+
+    A chunk of strings stores an empty string for each NULL. That entry is dropped unless a row really has it, because
+    conditions are evaluated for every entry, and an empty string is no value of a type such as ``ip``.
+    """
+    numbers = numbers.astype(np.min_scalar_type(len(values)))
+    parts, filler = [values], int(numbers[is_null.argmax()])
+    if is_null.any() and not ((numbers == filler) & ~is_null).any():
+        parts = [values[:filler], values[filler + 1 :]]
+        numbers -= numbers > filler
+    values = pa.concat_arrays([*parts, pa.nulls(1, values.type)])
+    numbers[is_null] = len(values) - 1
+    return numbers, values
