@@ -1793,6 +1793,10 @@ TOP_K_PEER_VALUES_MIN: Final = 2_048
 #: The largest LIMIT for which a scan looks for its leading rows itself, and the most groups that a block may have if
 #: it looks for the first row of each.
 LEADING_ROWS_MAX: Final = 1_000
+#: The largest LIMIT for which a query reads the local partitions before it asks for the cold ones, and the bytes of
+#: the rows that it keeps meanwhile. A larger result is streamed from all partitions.
+LOCAL_FIRST_ROWS_MAX: Final = 100_000
+PARTITION_ROUNDS_BYTES_MAX: Final = 64 * MIB
 LEADING_GROUPS_MAX: Final = 16_384
 #: A runtime filter is a byte table if its keys span at most this range, and a sorted list otherwise.
 JOIN_FILTER_SPAN_MAX: Final = 32 * MIB

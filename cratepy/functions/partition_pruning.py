@@ -24,9 +24,9 @@ from cratepy.model.catalog.size_limits import Period
 from cratepy.model.catalog.table_blocks import check_blocks
 from cratepy.model.cluster.partitions import parse_key_string, partitions_of
 from cratepy.model.cluster.state import ClusterState
-from cratepy.model.plan.expressions import Expression, SortKey
+from cratepy.model.plan.expressions import Column, Expression, SortKey
 from cratepy.model.plan.plans import NO_STATEMENT, StatementContext
-from cratepy.model.plan.relations import PartitionColumn, Scan
+from cratepy.model.plan.relations import Filter, PartitionColumn, Project, Scan, Sort
 from cratepy.model.plan.rollup_reads import as_placeholder
 from cratepy.model.plan.walk import column_ids, subexpressions
 from cratepy.types.data_types import (
@@ -135,6 +135,31 @@ def _bound_partition_values(
         elif (derived := describe_generated(column)) and derived.is_monotone and derived.column.id == time.oid:
             bounds[index] = derived.bound(ticks, is_lower=is_lower)
     return bounds
+
+
+def is_cold(state: ClusterState, uuid: str) -> bool:
+    """Return True if the uuid is that of a partition whose rows are read from a repository."""
+    return (entry := state.tables.get(uuid)) is not None and entry.definition.is_remote
+
+
+def has_cold_partitions(state: ClusterState, table_uuid: str) -> bool:
+    """Return True if some partition of the table :func:`is_cold`."""
+    return state.look_up(_has_cold_partitions, table_uuid)
+
+
+def _has_cold_partitions(state: ClusterState, table_uuid: str) -> bool:
+    return any(is_cold(state, uuid) for uuid in partitions_of(state, table_uuid).by_oid.values())
+
+
+def find_order_source(scan: Scan, sort: Sort) -> str | None:
+    """Return the source of a sort's first key, if that is a column of the scan below it which its partitions follow."""
+    key, step = sort.keys[0].expression, sort.child
+    while isinstance(key, Column) and isinstance(step, Project | Filter):
+        if isinstance(step, Project):
+            key = {item.id: item.expression for item in step.items}[key.id]
+        step = step.child
+    sources = [column.source for column in scan.columns if isinstance(key, Column) and column.id == key.id]
+    return sources[0] if sources and any(_follows_order(part, sources[0]) for part in scan.partition_columns) else None
 
 
 def order_partitions(

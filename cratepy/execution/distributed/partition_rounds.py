@@ -3,6 +3,9 @@
 If a table is partitioned by the day of its time, every row of a later day sorts after all rows of the earlier ones. The
 newest rows of one day are then the answer for the whole year, provided that there are enough. Each round is the query
 itself over fewer shards, so the other shards are neither woken nor searched, and their nodes are not asked.
+
+No round has a cold partition until the local ones before it have proved too few, so a query that they can answer does
+not depend on the repository. For the same reason a LIMIT without an order reads the local partitions first.
 """
 
 from __future__ import annotations
@@ -15,11 +18,10 @@ import pyarrow as pa
 from cratepy import limits
 from cratepy.functions.can_raise import may_fail
 from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression, limit_end
-from cratepy.functions.partition_pruning import order_partitions
+from cratepy.functions.partition_pruning import find_order_source, is_cold, order_partitions
 from cratepy.functions.shard_pruning import keep_partitions
 from cratepy.functions.volatility import is_volatile
 from cratepy.model.cluster.state import ClusterState
-from cratepy.model.plan.expressions import Column
 from cratepy.model.plan.plans import Phase, StatementContext
 from cratepy.model.plan.relations import ExchangeInput, Filter, Limit, Project, Relation, Scan, Sort
 from cratepy.model.plan.walk import expressions_of
@@ -33,24 +35,32 @@ class PartitionRounds:
     """The rounds of one execution, and the rows that they have found."""
 
     def __init__(
-        self, phases: tuple[Phase, ...], ordered: Sequence[Sequence[str]], *, count: int, is_appended: bool
+        self, phases: tuple[Phase, ...], ordered: Sequence[Sequence[str]], *, local: int, count: int, is_appended: bool
     ) -> None:
         """``ordered`` has the uuids of the partitions, in groups of which each sorts before the next.
 
-        Unless a round's rows ``is_appended`` to the earlier ones, it reads their partitions again and replaces them.
+        The first ``local`` groups have no cold partition. Unless a round's rows ``is_appended`` to the earlier ones, it
+        reads their partitions again and replaces them.
         """
-        self._phases, self._ordered, self._is_appended = phases, ordered, is_appended
+        self._phases, self._ordered, self._local, self._is_appended = phases, ordered, local, is_appended
         #: The number of rows that is enough.
         self.count = count
         self.batches: list[pa.RecordBatch] = []
-        self._row_count = 0
+        self._row_count = self._bytes = 0
+
+    @property
+    def is_too_large(self) -> bool:
+        """Return True if the rows take too much memory, so that the query has to stream them from all partitions."""
+        return self._bytes > limits.PARTITION_ROUNDS_BYTES_MAX
 
     def __iter__(self) -> Iterator[tuple[Phase, ...]]:
         """Yield the phases of each round. The caller passes its rows to :meth:`add` before it asks for the next."""
         start, end = 0, 1
         while start < len(self._ordered) and self._row_count < self.count:
             if not self._is_appended:
-                self.batches, self._row_count = [], 0
+                self.batches, self._row_count, self._bytes = [], 0, 0
+            if start < self._local:
+                end = min(end, self._local)
             groups = self._ordered[start if self._is_appended else 0 : end]
             yield keep_partitions(self._phases, {uuid for group in groups for uuid in group})
             start, end = end, end * _GROWTH
@@ -60,26 +70,34 @@ class PartitionRounds:
         if (needed := self.count - self._row_count) > 0 and batch.num_rows:
             self.batches.append(batch.slice(0, needed))
             self._row_count += self.batches[-1].num_rows
+            self._bytes += self.batches[-1].nbytes
 
 
 def plan_rounds(phases: tuple[Phase, ...], state: ClusterState, context: StatementContext) -> PartitionRounds | None:
     """Return the rounds for a query's pruned phases, or None if it has to read all its partitions at once."""
-    if not pays(context, len(phases[0].shards) > _GROWTH) or (chain := _list_chain(phases)) is None:
+    shards = phases[0].shards
+    if len(shards) < 2:
+        return None
+    cold = {source.table_uuid for source in shards if is_cold(state, source.table_uuid)}
+    if not (cold or pays(context, len(shards) > _GROWTH)) or (chain := _list_chain(phases)) is None:
         return None
     scan, *steps = chain
     sorts, caps = [one for one in steps if isinstance(one, Sort)], [one for one in steps if isinstance(one, Limit)]
-    if not (isinstance(scan, Scan) and scan.partition_columns and sorts and caps) or context.calls_user_functions:
+    if not (isinstance(scan, Scan) and scan.partition_columns and caps and (sorts or cold)):
         return None
-    key, end = sorts[0].keys[0], limit_end(caps[-1], context)
-    if not isinstance(key.expression, Column) or not _is_one_top_k(steps, sorts, caps, context):
+    if (context.calls_user_functions and not cold) or not _is_one_top_k(steps, sorts, caps, context):
         return None
-    sources = [column.source for column in scan.columns if column.id == key.expression.id]
-    offset = _evaluate_offset(caps[-1], context)
-    if not sources or end is None or not 0 <= offset < end <= limits.LEADING_ROWS_MAX:
+    offset, end = _evaluate_offset(caps[-1], context), limit_end(caps[-1], context)
+    if end is None or not 0 <= offset < end <= (limits.LOCAL_FIRST_ROWS_MAX if cold else limits.LEADING_ROWS_MAX):
         return None
-    uuids = {source.table_uuid for source in phases[0].shards}
-    ordered = order_partitions(state, scan, uuids, sources[0], key)
-    if ordered is None or not pays(context, len(ordered) > _GROWTH) or len(ordered) < 2:
+    uuids = {source.table_uuid for source in shards}
+    if not sorts:
+        ordered: list[list[str]] | None = [list(group) for group in (uuids - cold, cold) if group]
+    elif (source := find_order_source(scan, sorts[0])) is not None:
+        ordered = order_partitions(state, scan, uuids, source, sorts[0].keys[0])
+    else:
+        return None
+    if ordered is None or len(ordered) < 2 or not (cold or pays(context, len(ordered) > _GROWTH)):
         return None
     if not may_try(AccessPath.LEADING_ROWS, context):
         return None
@@ -87,7 +105,8 @@ def plan_rounds(phases: tuple[Phase, ...], state: ClusterState, context: Stateme
     # A round may return more rows than are still needed, and an expression must not fail for those.
     after = steps[steps.index(caps[0]) :]
     is_appended = not offset and not any(may_fail(one) for step in after for one in expressions_of(step))
-    return PartitionRounds(phases, ordered, count=end - offset, is_appended=is_appended)
+    local = next((index for index, group in enumerate(ordered) if not cold.isdisjoint(group)), len(ordered))
+    return PartitionRounds(phases, ordered, local=local, count=end - offset, is_appended=is_appended)
 
 
 def _list_chain(phases: Sequence[Phase]) -> list[Relation] | None:
@@ -108,11 +127,12 @@ def _list_chain(phases: Sequence[Phase]) -> list[Relation] | None:
 def _is_one_top_k(
     steps: Sequence[Relation], sorts: Sequence[Sort], caps: Sequence[Limit], context: StatementContext
 ) -> bool:
-    """Return True if the operators keep the first rows in one order, and give the same rows whenever they run."""
+    """Return True if the operators keep the first rows in one order or none, and can be run again."""
     kinds = [type(step) for step in steps if not isinstance(step, Project)]
-    if kinds[kinds.index(Sort) :] != [Sort, Limit] * len(sorts) or len(caps) != len(sorts):
+    wanted = ([Sort, Limit] if sorts else [Limit]) * len(caps)
+    if kinds[kinds.index(wanted[0]) :] != wanted:
         return False
-    if any(is_volatile(one) for step in steps for one in expressions_of(step)):
+    if any(is_volatile(one, counts_user_functions=False) for step in steps for one in expressions_of(step)):
         return False
     if any(_evaluate_offset(one, context) for one in caps[:-1]):
         return False

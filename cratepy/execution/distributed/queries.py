@@ -143,7 +143,7 @@ class QueryRunner:
                         phases = plan.phases if plan.snapshots else prune_phases(plan.phases, state, context)
                         if (rounds := plan_rounds(phases, state, context)) is not None:
                             result = await self._run_rounds(job, plan, rounds, context, state_version)
-                        else:
+                        if result.count_rows() is None:
                             query = self._new_execution(job, plan, phases, context, materialized)
                             result = await self._try_short(job, query, state_version) or result
                     except (ShardFailed, ShardUnavailable) as failure:
@@ -186,7 +186,10 @@ class QueryRunner:
     async def _run_rounds(
         self, job: Job, plan: QueryPlan, rounds: PartitionRounds, context: StatementContext, state_version: int
     ) -> OperatorResult:
-        """Run a query over more and more of its partitions until it has enough rows, and return those."""
+        """Run a query over more and more of its partitions until it has enough rows, and return those.
+
+        The result has neither rows nor batches if they are too large to keep.
+        """
         for phases in rounds:
             query = self._new_execution(job, plan, phases, context, {})
             if (result := await self._try_short(job, query, state_version)) is not None:
@@ -196,6 +199,9 @@ class QueryRunner:
             stream = self._start_stream(job, query, state_version, lambda _error, _rows: None)
             while (received := await stream.receive()) is not None:
                 rounds.add(received)
+                if rounds.is_too_large:
+                    await stream.aclose()
+                    return OperatorResult()
         return OperatorResult(batches=rounds.batches)
 
     async def _run_subplans(

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import itertools
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from typing import Any, Final
 
 from cratepy import limits
@@ -21,10 +21,11 @@ from cratepy.execution.engine.engine import Engine
 from cratepy.execution.local_operators import run_operators
 from cratepy.execution.rows.executor import RowInput, try_run_in_python
 from cratepy.execution.scan.row_reader import Row, RowReader
+from cratepy.functions.partition_pruning import has_cold_partitions
 from cratepy.future import Future
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.subcolumns import get_key_column
-from cratepy.model.cluster.partitions import all_shard_keys, shard_key_of_id
+from cratepy.model.cluster.partitions import all_shard_keys, resolve_shard_key, shard_key_of_id
 from cratepy.model.cluster.routing import document_id, key_text, shard_router, shards_of
 from cratepy.model.plan.expressions import Expression, Parameter
 from cratepy.model.plan.parameter_columns import columns_of_rows, values_of_column
@@ -73,6 +74,12 @@ class _Keys:
 
     ids: list[str]
     shards: list[int]
+
+    def select(self, is_kept: Sequence[bool]) -> _Keys:
+        return _Keys(list(itertools.compress(self.ids, is_kept)), list(itertools.compress(self.shards, is_kept)))
+
+    def without(self, ids: Collection[str]) -> _Keys:
+        return self.select([key not in ids for key in self.ids]) if ids else self
 
 
 class KeyReads:
@@ -185,11 +192,15 @@ class KeyReads:
         self, prepared: _PreparedLookup, keys: _Keys, context: StatementContext, *, for_change: bool
     ) -> list[Row]:
         """Fetch the rows with these keys, once each, and apply the lookup's remaining operators."""
-        found = await self._reader.read(
-            prepared.definition, keys.ids, keys.shards, prepared.sources, for_change=for_change
-        )
-        # Deduplicate by id: after a resize, every former shard that was asked for a row returns it.
-        rows = list({key: row for key, row in zip(keys.ids, found, strict=True) if row is not None}.values())
+        by_id: dict[str, Row] = {}
+        for part in self._put_cold_last(prepared, keys):
+            part = part.without(by_id)
+            found = await self._reader.read(
+                prepared.definition, part.ids, part.shards, prepared.sources, for_change=for_change
+            )
+            # Deduplicate by id: after a resize, every former shard that was asked for a row returns it.
+            by_id |= {key: row for key, row in zip(part.ids, found, strict=True) if row is not None}
+        rows = [by_id[key] for key in dict.fromkeys(keys.ids) if key in by_id]
         relation = prepared.relation
         if relation is None:
             return rows
@@ -203,6 +214,14 @@ class KeyReads:
             may_stream=False,
         )
         return ran.as_rows(output_columns(relation))
+
+    def _put_cold_last(self, prepared: _PreparedLookup, keys: _Keys) -> list[_Keys]:
+        """Split a lookup that asks all shards, so that cold ones are asked only for the ids that the others lack."""
+        state, table = self._cluster.state, prepared.definition
+        if not prepared.asks_all_shards or not has_cold_partitions(state, table.uuid):
+            return [keys]
+        cold = {shard for shard in set(keys.shards) if resolve_shard_key(state, table, shard)[0].is_remote}
+        return [keys.select([(shard in cold) is is_last for shard in keys.shards]) for is_last in (False, True)]
 
     def single_id(self, plan: QueryPlan, context: StatementContext) -> str | None:
         """Return the row id that the plan looks up, if it has one single-column key that is an integer or string.

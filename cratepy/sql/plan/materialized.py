@@ -51,8 +51,9 @@ def _phase_relations(plan: QueryPlan) -> list[Relation]:
 
 
 def _find_materialized_scans(relations: Iterable[Relation]) -> list[MaterializedScan]:
-    """Return all MaterializedScan operators in these trees."""
-    return [node for relation in relations for node in operators(relation) if isinstance(node, MaterializedScan)]
+    """Return the scans of WITH queries in these trees. A scan with a negative number has its subplan already."""
+    steps = (step for relation in relations for step in operators(relation))
+    return [step for step in steps if isinstance(step, MaterializedScan) and step.number >= 0]
 
 
 def _with_columns(relation: Relation, sources: set[str]) -> Relation:

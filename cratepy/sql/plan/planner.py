@@ -10,6 +10,8 @@ COPY cannot be explained.
 
 from __future__ import annotations
 
+import itertools
+from collections.abc import Iterator
 from dataclasses import field, replace
 from functools import partial
 from typing import Final, assert_never
@@ -102,6 +104,8 @@ class PlannerContext:
     is_step: bool = False
     #: None if rollups are not to be considered.
     rollups: RollupCatalog | None = None
+    #: The numbers for rows that the planner itself materializes. Those of WITH queries are not negative.
+    slots: Iterator[int] = field(default_factory=lambda: itertools.count(-1, -1))
 
     def with_materialized(self, queries: tuple[Relation, ...]) -> PlannerContext:
         """Return a copy of the context for a statement with these materialized WITH queries."""
@@ -248,6 +252,7 @@ def _plan_phases(
         handler_id=context.handler_id,
         estimates=context.estimates,
         paths=context.paths,
+        slots=None if reads else context.slots,
     )
     if query.scales:
         pairs = zip(columns, query.scales, strict=True)

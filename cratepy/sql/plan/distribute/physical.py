@@ -18,6 +18,7 @@ on CrateDB's ``ExecutionPlan`` building (``Merge.ensureOnHandler``, ``GroupHashA
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from dataclasses import replace
 from typing import assert_never
 
@@ -27,7 +28,7 @@ from cratepy.functions.shard_pruning import prune_phases
 from cratepy.functions.volatility import is_volatile
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.expressions import Column, SortKey
-from cratepy.model.plan.plans import QueryPlan, SubPlan, TopGroups
+from cratepy.model.plan.plans import MATERIALIZED, QueryPlan, SubPlan, TopGroups
 from cratepy.model.plan.relations import (
     Aggregation,
     Apply,
@@ -65,6 +66,7 @@ from cratepy.sql.plan.distribute.aggregations import distribute_aggregation
 from cratepy.sql.plan.distribute.common_subplans import mark_common_aggregations
 from cratepy.sql.plan.distribute.eager_aggregation import apply_eager_aggregation
 from cratepy.sql.plan.distribute.exchanges import prune_exchange_columns
+from cratepy.sql.plan.distribute.first_rows import split_first_rows
 from cratepy.sql.plan.distribute.fragments import Fragment, FragmentBuilder, extend_fragment, merge_shard_sources
 from cratepy.sql.plan.distribute.join_exchanges import add_key_summary
 from cratepy.sql.plan.distribute.joins import distribute_join
@@ -88,9 +90,11 @@ def plan_query(
     handler_id: str,
     estimates: Estimates,
     paths: PlanningScope,
+    slots: Iterator[int] | None = None,
 ) -> QueryPlan:
     """Build the physical plan of an optimized query and of the subqueries that run before it.
 
+    With ``slots``, the first rows of tables with cold partitions get subplans under those numbers.
     Raises ShardUnavailable.
     """
 
@@ -107,13 +111,20 @@ def plan_query(
         phases = prune_exchange_columns(tuple(builder.phases))
         return QueryPlan(phases=prune_phases(phases, state, paths=paths), columns=wanted)
 
-    subplans = tuple(
-        SubPlan(
-            slot=s.slot, kind=s.kind, plan=phases_of(s.relation, output_columns(s.relation)), first_slot=s.first_slot
+    def plan_of(relation: Relation, wanted: tuple[OutputColumn, ...]) -> QueryPlan:
+        rest, parts = (relation, {}) if slots is None else split_first_rows(relation, state, paths, slots)
+        first = tuple(
+            SubPlan(slot=slot, kind=MATERIALIZED, plan=phases_of(part, output_columns(part)))
+            for slot, part in parts.items()
         )
+        return msgspec.structs.replace(phases_of(rest, wanted), subplans=first)
+
+    subplans = tuple(
+        SubPlan(slot=s.slot, kind=s.kind, plan=plan_of(s.relation, output_columns(s.relation)), first_slot=s.first_slot)
         for s in optimized.subqueries
     )
-    plan = msgspec.structs.replace(phases_of(optimized.relation, columns), subplans=subplans, tables=tables)
+    plan = plan_of(optimized.relation, columns)
+    plan = msgspec.structs.replace(plan, subplans=plan.subplans + subplans, tables=tables)
     return mark_common_aggregations(plan, estimates)
 
 

@@ -1,0 +1,126 @@
+"""Gives the first rows of a table with cold partitions a plan of their own, which runs before the rest of the query.
+
+Only a plan that is one LIMIT over one scan can stop before it reaches the cold partitions
+(``execution.distributed.partition_rounds``). A LIMIT below a join, a union or an aggregation is therefore cut out, and
+the query reads its rows like those of a materialized WITH query. ``max(time)`` needs only the row of ``ORDER BY time
+DESC LIMIT 1``, and gets it in the same way.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from cratepy import limits
+from cratepy.functions.can_raise import may_fail
+from cratepy.functions.partition_pruning import find_order_source, has_cold_partitions
+from cratepy.functions.volatility import is_volatile
+from cratepy.model.catalog.names import RelationName
+from cratepy.model.cluster.state import ClusterState
+from cratepy.model.plan.expressions import Aggregate, Column, Literal, SortKey, SubqueryValue
+from cratepy.model.plan.relations import (
+    ROW_POSITION,
+    Aggregation,
+    Filter,
+    Item,
+    Join,
+    Limit,
+    MaterializedScan,
+    Project,
+    ProjectSet,
+    Relation,
+    Scan,
+    ScanColumn,
+    SetOperation,
+    Sort,
+    WindowCalculation,
+    children,
+    output_columns,
+    with_children,
+)
+from cratepy.model.plan.walk import expressions_of, operators, pass_through, reference, subexpressions, unused_ids
+from cratepy.model.settings.access_paths import AccessPath, PlanningScope, may_try
+from cratepy.sql.plan.subqueries import is_self_contained
+from cratepy.types.data_types import BIGINT
+
+#: The operators that evaluate each of their inputs once.
+_PLAIN: Final = (Project, ProjectSet, Filter, Sort, Limit, Aggregation, WindowCalculation, Join, SetOperation)
+
+
+def split_first_rows(
+    query: Relation, state: ClusterState, paths: PlanningScope, slots: Iterator[int]
+) -> tuple[Relation, dict[int, Relation]]:
+    """Return the query without the LIMITs that may spare it a cold partition, and each of those by its slot."""
+    if not any(isinstance(step, Scan) and _has_cold_rows(step, state) for step in operators(query)):
+        return query, {}
+    ids, parts = unused_ids(query), dict[int, Relation]()
+
+    def may_cut(limit: Limit) -> bool:
+        return _may_stop_early(limit, state) and may_try(AccessPath.LEADING_ROWS, paths)
+
+    def cut(limit: Limit) -> Relation:
+        slot, columns = next(slots), output_columns(limit)
+        items = [Item(next(ids), str(index), reference(column)) for index, column in enumerate(columns)]
+        # A batch without columns would lose its row count.
+        parts[slot] = Project(limit, tuple(items) or (Item(next(ids), "0", Literal(0, BIGINT)),))
+        scanned = [ScanColumn(column.id, column.name, column.type, str(index)) for index, column in enumerate(columns)]
+        position = ScanColumn(next(ids), ROW_POSITION, BIGINT, ROW_POSITION)
+        rows = MaterializedScan(table=RelationName("", "first_rows"), columns=(*scanned, position), number=slot)
+        in_order = Sort(rows, (SortKey(Column(position.id, position.name, BIGINT)),))
+        return Project(in_order, tuple(map(pass_through, columns)))
+
+    def visit(step: Relation, *, is_top: bool) -> Relation:
+        if isinstance(step, Limit) and may_cut(step):
+            return step if is_top else cut(step)
+        if isinstance(step, Aggregation) and (key := _find_deciding_order(step)) is not None:
+            first = Limit(Sort(step.child, (key,)), Literal(1, BIGINT))
+            if may_cut(first):
+                return with_children(step, [cut(first)])
+        if not isinstance(step, _PLAIN):
+            return step
+        is_top = is_top and isinstance(step, Project)
+        return with_children(step, [visit(child, is_top=is_top) for child in children(step)])
+
+    rest = visit(query, is_top=True)
+    return (rest if parts else query), parts
+
+
+def _has_cold_rows(scan: Scan, state: ClusterState) -> bool:
+    return bool(scan.partition_columns) and has_cold_partitions(state, scan.table_uuid)
+
+
+def _find_deciding_order(total: Aggregation) -> SortKey | None:
+    """Return the order whose first row decides all aggregates of an aggregation without groups, if there is one."""
+    keys: set[SortKey] = set()
+    for item in () if total.keys else total.aggregates:
+        match item.expression:
+            case Aggregate("min" | "max" | "min_by" | "max_by" as name, (*values, Column() as column), filter=None) if (
+                not item.expression.order_by and not any(may_fail(value) or is_volatile(value) for value in values)
+            ):
+                keys.add(SortKey(column, is_descending=name.startswith("max"), nulls_first=False))
+            case _:
+                return None
+    return keys.pop() if len(keys) == 1 else None
+
+
+def _may_stop_early(limit: Limit, state: ClusterState) -> bool:
+    """Return True for a LIMIT that can run alone, over a table with cold partitions, in no order or in theirs."""
+    if limit.count is None or (isinstance(limit.count, Literal) and not _is_few(limit.count.value)):
+        return False
+    steps: list[Relation] = [limit]
+    while isinstance(step := children(steps[-1])[0], Project | Filter | Sort):
+        steps.append(step)
+    if not isinstance(step, Scan) or not _has_cold_rows(step, state) or not _can_run_first(limit, [*steps, step]):
+        return False
+    sorts = [sort for sort in steps if isinstance(sort, Sort)]
+    return not sorts or find_order_source(step, sorts[0]) is not None
+
+
+def _is_few(count: object) -> bool:
+    return isinstance(count, int) and 0 < count <= limits.LOCAL_FIRST_ROWS_MAX
+
+
+def _can_run_first(limit: Limit, steps: Sequence[Relation]) -> bool:
+    """Return True if the operators need neither a row of an outer query nor the value of a subquery."""
+    parts = (part for step in steps for expression in expressions_of(step) for part in subexpressions(expression))
+    return is_self_contained(limit) and not any(isinstance(part, SubqueryValue) for part in parts)

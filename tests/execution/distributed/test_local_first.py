@@ -1,0 +1,103 @@
+"""Checks that a query which local partitions can answer needs no repository, and that no other gives a part."""
+
+from __future__ import annotations
+
+import shutil
+from pathlib import Path
+from typing import Final
+
+import pytest
+
+from cratepy import limits
+from cratepy.errors import ColdUnavailable
+from tests.execution.distributed.test_partition_rounds import CREATE, INSERT
+from tests.execution.scan.test_series_filters import connect
+from tests.simulation.nodes.scripts import LocalNode, run_local_script
+
+#: Of four days with 600 rows each, the first two are cold. ``n`` is below 1,200 in the local ones.
+COLD_DAYS: Final = (397 * 86_400_000, 398 * 86_400_000)
+_NEWEST: Final = "SELECT n, time FROM logs ORDER BY time DESC"
+LOCAL_QUERIES: Final = (
+    *(f"{_NEWEST} {rest}" for rest in ("LIMIT 1", "LIMIT 601", "LIMIT 1200", "LIMIT 5 OFFSET 1195")),
+    "SELECT time AS t, 1000 / (n + 1) FROM logs WHERE service = 's1' ORDER BY t DESC, n LIMIT 400",
+    "SELECT n, highlight(body) FROM logs WHERE match(body, 'cache') ORDER BY time DESC LIMIT 700",
+    "SELECT n FROM logs ORDER BY day DESC, n LIMIT 3",
+    "SELECT max(time) FROM logs",
+    "SELECT max(day) FROM logs",
+    "SELECT max(time), max_by(nullif(n, n), time) FROM logs WHERE n >= 600",
+    "SELECT coalesce(max(time), 0) > 5 FROM logs HAVING max(time) IS NOT NULL",
+    "SELECT max(t) FROM (SELECT time AS t FROM logs) AS times",
+    "SELECT n FROM logs WHERE time = (SELECT max(time) FROM logs)",
+    "SELECT count(*) FROM logs WHERE time > (SELECT max(time) FROM logs) - INTERVAL '1 hour'",
+    "SELECT n FROM logs WHERE time < (SELECT max(time) FROM logs) ORDER BY time DESC LIMIT 2",
+    "SELECT service FROM logs WHERE service = 's1' LIMIT 600",
+    "SELECT 1 FROM logs LIMIT 2 OFFSET 1100",
+    "SELECT 1 FROM logs LIMIT 0",
+    "SELECT count(*) FROM (SELECT * FROM logs LIMIT 1200) AS sample",
+    "SELECT EXISTS (SELECT 1 FROM logs), NOT EXISTS (SELECT * FROM logs WHERE n = 700)",
+    "SELECT 1 WHERE EXISTS (SELECT 1 FROM logs WHERE body LIKE '%miss 2')",
+    f"SELECT * FROM ({_NEWEST} LIMIT 9) AS newest ORDER BY time",
+    f"SELECT * FROM ({_NEWEST} LIMIT 9) AS newest WHERE n % 2 = 0",
+    f"SELECT * FROM ({_NEWEST} LIMIT 9) AS newest LIMIT 2",
+    f"SELECT avg(n) FROM ({_NEWEST} LIMIT 700) AS newest",
+    f"WITH newest AS MATERIALIZED ({_NEWEST} LIMIT 3) SELECT sum(n), (SELECT max(time) FROM logs) FROM newest",
+    f"SELECT a.n, b.t FROM ({_NEWEST} LIMIT 2) AS a, (SELECT max(time) AS t FROM logs) AS b ORDER BY 1",
+    "SELECT 'a', max(time) FROM logs UNION ALL SELECT 'b', max(time) FROM logs WHERE n > 600 ORDER BY 1",
+)
+COLD_QUERIES: Final = (
+    *(f"{_NEWEST} {rest}" for rest in ("LIMIT 1201", "LIMIT 5 OFFSET 1196")),
+    "SELECT n FROM logs ORDER BY time LIMIT 1",
+    "SELECT n FROM logs ORDER BY n DESC LIMIT 1",
+    "SELECT min(time) FROM logs",
+    "SELECT max(time), min(time) FROM logs",
+    "SELECT max(time), sum(n) FROM logs",
+    "SELECT max(n) FROM logs",
+    "SELECT max(time) FROM logs WHERE n >= 1200",
+    "SELECT max(time) FROM logs WHERE n < 0",
+    "SELECT service, max(time) FROM logs GROUP BY 1 ORDER BY 1",
+    "SELECT service FROM logs WHERE service = 's1' LIMIT 601",
+    "SELECT EXISTS (SELECT 1 FROM logs WHERE n = 2000)",
+    f"SELECT sum(n) FROM ({_NEWEST} LIMIT 1300) AS newest",
+)
+
+
+def list_setup(shards: int) -> list[str]:
+    return [
+        "CREATE REPOSITORY r TYPE fs WITH (location = 'r')",
+        CREATE.format(table="logs", index="INDEX USING fulltext", unit="'day'", partitions="day", shards=shards),
+        INSERT.format(table="logs", days=4, rows=600),
+        "REFRESH TABLE logs",
+    ]
+
+
+def test_only_queries_that_need_cold_rows_fail_in_an_outage(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def script(node: LocalNode) -> None:
+        run, store = connect(node), tmp_path / "repositories" / "r"
+        for sql in list_setup(shards=2):
+            await run(sql)
+        (local_id,), (cold_id,) = await run("SELECT _id FROM logs WHERE n IN (5, 2000) ORDER BY n")
+        local = (*LOCAL_QUERIES, f"SELECT n FROM logs WHERE _id = '{local_id}'")
+        cold = (*COLD_QUERIES, f"SELECT n FROM logs WHERE _id IN ('{cold_id}', '{local_id}')")
+        wanted = {sql: await run(sql) for sql in (*local, *cold)}
+        for day in COLD_DAYS:
+            await run(f"ALTER TABLE logs PARTITION (day = {day}) MOVE TO REPOSITORY r")
+        await run("SET GLOBAL cluster.cold.cache_size = '0b'")
+        shutil.move(store, tmp_path / "away")
+        failed = []
+        for sql in wanted:
+            for _ in range(2):
+                try:
+                    assert await run(sql) == wanted[sql], sql
+                except ColdUnavailable:
+                    failed.append(sql)
+        assert failed == [sql for sql in cold for _ in range(2)]
+        assert "first_rows" in str(await run("EXPLAIN SELECT max(time) FROM logs"))
+        assert await run("EXPLAIN ANALYZE SELECT (SELECT max(time) FROM logs)")
+        shutil.move(tmp_path / "away", store)
+        assert {sql: await run(sql) for sql in wanted} == wanted
+        monkeypatch.setattr(limits, "PARTITION_ROUNDS_BYTES_MAX", 100)
+        await run("SET closed_access_paths = 'short_fragments'")
+        for sql in (f"{_NEWEST} LIMIT 601", f"SELECT avg(n) FROM ({_NEWEST} LIMIT 700) AS newest"):
+            assert await run(sql) == wanted[sql]
+
+    run_local_script(script, tmp_path)
