@@ -19,18 +19,20 @@ from tests.fuzz.sampling import SamplingChecker
 from tests.fuzz.scalars import ScalarChecker
 from tests.fuzz.servers import Servers
 from tests.fuzz.tables import SEEDS_PER_TABLES
+from tests.fuzz.typed.checking import TypedChecker
 
 DASHBOARDS: Final = "dashboards"
 SCALARS: Final = "scalars"
 OPERANDS: Final = "operands"
 SAMPLES: Final = "samples"
 LARGE: Final = "large"
-GRAMMARS: Final = ("all", "time", "differing", *GENERATORS, DASHBOARDS, OPERANDS, SAMPLES, SCALARS, LARGE)
+TYPED: Final = "typed"
+GRAMMARS: Final = ("all", "time", "differing", *GENERATORS, DASHBOARDS, OPERANDS, SAMPLES, SCALARS, LARGE, TYPED)
 #: The turns of the grammar "all", each for one set of tables. In its own turns, the seeds rotate through the grammars
 #: that share the three small tables.
 _TURNS: Final = (
     *("all", DASHBOARDS, OPERANDS, "all", "time", DASHBOARDS, OPERANDS, "all", DASHBOARDS, OPERANDS, "all", SAMPLES),
-    *(OPERANDS, LARGE),
+    *(OPERANDS, LARGE, "all", DASHBOARDS, TYPED),
 )
 _CHECKERS: Final = {
     DASHBOARDS: DashboardChecker,
@@ -38,6 +40,7 @@ _CHECKERS: Final = {
     OPERANDS: OperandChecker,
     SAMPLES: SamplingChecker,
     SCALARS: ScalarChecker,
+    TYPED: TypedChecker,
 }
 
 

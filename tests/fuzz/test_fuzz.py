@@ -13,7 +13,7 @@ from cratepy.model.settings.access_paths import AccessPath
 from tests import effort
 from tests.fuzz import scalars, small_blocks
 from tests.fuzz.dashboards.checking import DashboardChecker
-from tests.fuzz.fuzzer import DASHBOARDS, OPERANDS, SAMPLES, SCALARS, Fuzzer
+from tests.fuzz.fuzzer import DASHBOARDS, OPERANDS, SAMPLES, SCALARS, TYPED, Fuzzer
 from tests.fuzz.report import COLD_STATEMENTS
 from tests.fuzz.sampling import find_problem
 from tests.fuzz.servers import postgres_dsn
@@ -79,6 +79,12 @@ def test_values_mean_the_same_however_they_are_sent(fuzzer: Fuzzer, postgres: st
     assert_no_failures(fuzzer, OPERANDS, range(count))
     assert fuzzer.counts["answers compared"] > count // 2
     assert {AccessPath.PLAN_TEMPLATES, AccessPath.KEY_READS} <= (fuzzer.count_paths() - before).keys()
+
+
+def test_every_type_is_found_in_old_and_fresh_rows(fuzzer: Fuzzer) -> None:
+    count = effort.choose(short=200, long=4_000)
+    assert_no_failures(fuzzer, TYPED, range(count))
+    assert fuzzer.counts["answers compared"] > count // 2
 
 
 def test_volatile_filters_draw_once_for_each_row(fuzzer: Fuzzer) -> None:
