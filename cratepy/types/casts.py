@@ -38,6 +38,7 @@ from cratepy.types.data_types import (
     JSON_TEXT_KINDS,
     NUMERIC,
     TEXT,
+    UNDEFINED,
     DataType,
     TypeKind,
     array_of,
@@ -307,7 +308,10 @@ def _to_document(value: Any, source: DataType, target: DataType, *, is_implicit:
     for name, part in document.items():
         wanted = known.get(name)
         if wanted is not None and (name in old or JSON_SCALAR_TYPES.get(type(part)) != wanted):
-            converted[name] = _cast_object_field(part, old.get(name), wanted, is_implicit=is_implicit)
+            if source.policy == "ignored" and old.get(name, UNDEFINED) == UNDEFINED:
+                converted[name] = _cast_if_it_fits(part, wanted, is_implicit=is_implicit)
+            else:
+                converted[name] = _cast_object_field(part, old.get(name), wanted, is_implicit=is_implicit)
     return converted
 
 
@@ -333,6 +337,11 @@ def _cast_conflict(part: Any, source: DataType, target: DataType, *, is_implicit
     old, new = innermost(source), innermost(target)
     if source == target or (is_implicit and (old.kind == new.kind or (old.is_numeric and new.is_numeric))):
         return part
+    return _cast_if_it_fits(part, target, is_implicit=is_implicit)
+
+
+def _cast_if_it_fits(part: Any, target: DataType, *, is_implicit: bool) -> Any:
+    """Cast the value of a key that may hold anything. An implicit cast leaves it as it is if it does not fit."""
     try:
         return to_json_value(cast_json_value(part, target, is_implicit=is_implicit), target)
     except ValueConversionError:

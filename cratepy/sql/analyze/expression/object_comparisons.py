@@ -7,11 +7,12 @@ arrays and unions use it too and must leave each value as it is.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from functools import partial
 from typing import Final
 
 from cratepy.errors import CrateError
+from cratepy.model.catalog.schema import Keys
 from cratepy.model.plan.expressions import Call, Cast, Expression, Literal
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.coercion import cast_to
@@ -42,7 +43,50 @@ def align_object_keys(context: Context, left: Expression, *others: Expression) -
             untyped = _replace_keys(other.type, known, lambda _kind: UNDEFINED)
             other = share_operands([other], partial(_cast_if_possible, wanted, untyped), uses=2)
         aligned.append(other)
-    return (left, *aligned)
+    return _untype_other_shapes(context, (left, *aligned))
+
+
+def _untype_other_shapes(context: Context, operands: tuple[Expression, ...]) -> tuple[Expression, ...]:
+    """Compare a key as JSON if it is an array or an object in one operand, and has another shape in the first.
+
+    Such operands can be equal, because a table may keep ``{n = [1]}`` although ``n`` is a number in its other rows.
+    """
+    first = innermost(operands[0].type)
+    paths = {path for other in operands[1:] for path in _find_other_shapes(first, innermost(other.type))}
+    if not paths or first.policy == "strict":
+        return operands
+    return tuple(cast_to(context, operand, _untype_keys(operand.type, paths)) for operand in operands)
+
+
+def _find_other_shapes(first: DataType, other: DataType) -> Iterator[Keys]:
+    """Yield the paths of the keys that have different shapes in two types of objects."""
+    for key in first.fields:
+        given = other.field(key.name) or UNDEFINED
+        if TypeKind.UNDEFINED in (innermost(key.type).kind, innermost(given).kind):
+            continue
+        if key.type.kind == given.kind == TypeKind.OBJECT:
+            yield from ((key.name, *path) for path in _find_other_shapes(key.type, given))
+        elif key.type.kind != given.kind and _has_plain_shape(key.type) and _has_plain_shape(given):
+            if {key.type.kind, given.kind} & {TypeKind.OBJECT, TypeKind.ARRAY}:
+                yield (key.name,)
+
+
+def _has_plain_shape(kind: DataType) -> bool:
+    """Return True for a type that a table infers from JSON. A point, in contrast, may be written as an array."""
+    return kind.is_numeric or kind.kind in (TypeKind.TEXT, TypeKind.BOOLEAN, TypeKind.OBJECT, TypeKind.ARRAY)
+
+
+def _untype_keys(kind: DataType, paths: Collection[Keys]) -> DataType:
+    """Return a type of objects, or of arrays of them, in which the keys at these paths have no type."""
+    if () in paths:
+        return UNDEFINED
+    if kind.element is not None:
+        return array_of(_untype_keys(kind.element, paths))
+    fields = tuple(
+        Field(key.name, _untype_keys(key.type, [path[1:] for path in paths if path[0] == key.name]))
+        for key in kind.fields
+    )
+    return kind if fields == kind.fields else object_of(fields, kind.policy)
 
 
 def _try_cast_literal(context: Context, literal: Literal, target: DataType) -> Expression:
@@ -60,7 +104,7 @@ def _cast_if_possible(wanted: DataType, untyped: DataType, operands: Sequence[Ex
 
 def _replace_keys(own: DataType, other: DataType, choose: Callable[[DataType], DataType]) -> DataType:
     """Return the type ``own`` with ``choose(other type)`` for each key that ``other`` has as another sort of scalar."""
-    if own.element is not None:
+    if own.element is not None and other.kind in (TypeKind.ARRAY, TypeKind.OBJECT):
         return array_of(_replace_keys(own.element, other.element or other, choose))
     if own.kind == other.kind == TypeKind.OBJECT:
         fields = (
