@@ -33,6 +33,7 @@ from cratepy.execution.engine.engine import Engine
 from cratepy.execution.sequences import Sequences
 from cratepy.execution.writes.destinations import check_destinations
 from cratepy.execution.writes.object_conflicts import ConflictCounts
+from cratepy.execution.writes.refused_rows import find_refused_inserts, has_refusing_partition, raise_passing_refusal
 from cratepy.execution.writes.returning import WrittenRows
 from cratepy.execution.writes.routing.router import StartedWrite, WriteReport, WriteRouter
 from cratepy.execution.writes.routing.shard_batches import RowWrites
@@ -45,6 +46,7 @@ from cratepy.execution.writes.rows.row_block import RowBlock, TargetValues
 from cratepy.execution.writes.rows.steps import SequenceValuesNeeded, add_sequence_values
 from cratepy.execution.writes.schema_evolution import (
     SchemaEvolution,
+    check_planned_keys,
     create_partitions,
     definition_of,
     has_older_nodes,
@@ -174,11 +176,13 @@ class BlockWriter:
         definition = definition_of(self._cluster, program.table_uuid, program.table)
         is_small = count <= limits.WRITE_INLINE_ROWS and count * len(program.targets) <= limits.BULK_INLINE_VALUES
         numbers: dict[str, list[int]] = {}
+        refused: dict[int, CrateError] | None = None
         wanted = {name: count for name, _ in program.numbered if name not in program.targets}
         for _ in range(limits.DYNAMIC_ROUNDS_MAX):
             layout = self._layouts.of(definition)
             if (conflict := program.find_conflict(layout)) is not None:
                 raise conflict
+            check_planned_keys(definition)
             for name, sequence in program.numbered:
                 if missing := wanted.pop(name, 0):
                     assert self._sequences is not None
@@ -188,9 +192,8 @@ class BlockWriter:
                 for name, rows in (absent or {}).items()
                 if name in layout.position_by_name
             }
-            block = RowBlock(
-                layout, count, {}, dict(errors or {}), unnamed, has_older_nodes=has_older_nodes(self._cluster)
-            )
+            block = RowBlock(layout, count, {}, (errors or {}) | (refused or {}), unnamed, refused=refused or {})
+            block.has_older_nodes = has_older_nodes(self._cluster)
             block.may_widen_numerics = may_widen_numerics(self._cluster)
             block.paths = context
             fill = partial(self._fill, block, program, read, numbers, context, is_raw=is_raw)
@@ -211,6 +214,14 @@ class BlockWriter:
                 if started is None:
                     assign_partition_shards(block, self._cluster.state)
                 return block, started
+            if refused is None and has_refusing_partition(self._cluster.state, definition.uuid):
+                blank = RowBlock(layout, count, {}, dict(errors or {}), unnamed)
+                find = partial(self._find_refused, blank, program, read, context, is_raw=is_raw)
+                refused = await trio.to_thread.run_sync(find, limiter=self._threads)
+                if program.checks_blocks_first:
+                    raise_passing_refusal(refused.values())
+                if refused:
+                    continue
             if not program.may_change_schema:
                 raise SchemaChangeNeeded(grown)
             definition = await self._growth.evolve(definition, grown, block.large_integers, author=context.author)
@@ -233,6 +244,7 @@ class BlockWriter:
 
         def build() -> RowBlock:
             state, definition, grown, large_integers = first_state, first, types, set[tuple[str, Keys]]()
+            refused: dict[int, CrateError] | None = None
             for _ in range(limits.DYNAMIC_ROUNDS_MAX):
                 # If another writer has given a column a conflicting type, the rows are tried against that type.
                 with suppress(ColumnValidation):
@@ -242,6 +254,9 @@ class BlockWriter:
                 block.may_widen_numerics = may_widen_numerics(self._cluster)
                 if (conflict := program.find_conflict(block.layout)) is not None:
                     raise conflict
+                if refused is None:
+                    refused = self._find_refused(RowBlock(block.layout, count, {}), program, read, context, is_raw=True)
+                block.errors, block.refused = dict(refused), refused
                 try:
                     grown = self._fill(block, program, read, {}, context, is_raw=True)
                 except SequenceValuesNeeded:
@@ -267,6 +282,14 @@ class BlockWriter:
                 return
             await create_partitions(self._cluster, block.layout.definition, missing, self._clock.new_id)
         raise VersionConflict(f"Partitions of {block.layout.definition.name} were dropped by others again and again")
+
+    def _find_refused(
+        self, blank: RowBlock, program: WriteProgram, read: ReadColumns, context: StatementContext, *, is_raw: bool
+    ) -> dict[int, CrateError]:
+        """Return the errors of the rows that their partitions refuse. The rows are read into the block ``blank``."""
+        if not has_refusing_partition(state := self._cluster.state, blank.layout.definition.uuid):
+            return {}
+        return find_refused_inserts(state, blank, program, read(blank), self._engine, context, is_raw=is_raw)
 
     def _fill(
         self,

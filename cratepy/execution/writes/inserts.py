@@ -158,9 +158,9 @@ class InsertExecutor:
         block, started = await self._blocks.build_and_start_write(
             program, lambda _: columns, count, context, is_raw=plan.rows is not None or bool(plan.computed)
         )
-        if block.errors:
-            restart_if_widened(first_error(block.errors), plan.table_columns, block.layout)
-            raise first_error(block.errors)
+        if invalid := block.invalid:
+            restart_if_widened(first_error(invalid), plan.table_columns, block.layout)
+            raise first_error(invalid)
         outcome = await self._blocks.write(program, block, context, wants_rows=bool(plan.returning), started=started)
         if outcome.errors:
             if not outcome.written:
@@ -203,8 +203,8 @@ class InsertExecutor:
                 block, started = await self._blocks.build_and_start_write(
                     program, read_columns, count, context, is_raw=False
                 )
-                if block.errors:
-                    failures.append(first_error(block.errors))
+                if invalid := block.invalid:
+                    failures.append(first_error(invalid))
                     return
                 outcome = await self._blocks.write(
                     program, block, context, wants_rows=bool(plan.returning), started=started

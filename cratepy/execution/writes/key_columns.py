@@ -7,23 +7,19 @@ from collections.abc import Callable, Mapping
 import trio
 
 from cratepy import limits
-from cratepy.cluster.service import ClusterService
 from cratepy.errors import ColumnValidation, InvalidColumnName, SQLParseError, VersionConflict
-from cratepy.execution.writes.schema_evolution import definition_of, has_source_keys, submit_inferred_columns
-from cratepy.model.catalog.inferred_changes import Author
+from cratepy.execution.writes.early_columns import EarlyColumns
+from cratepy.execution.writes.schema_evolution import has_source_keys
 from cratepy.model.catalog.names import check_column_name
-from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.source_keys import KeyMatch, match_keys
 from cratepy.types.data_types import UNDEFINED, DataType
 
 
 async def assign_columns(
-    cluster: ClusterService,
-    table: TableDefinition,
+    early: EarlyColumns,
     proposed: Mapping[str, str],
     infer_type: Callable[[str], DataType],
     *,
-    author: Author,
     separates_names: bool = False,
 ) -> KeyMatch:
     """Return the columns of the keys as `match_keys` does, after adding to a dynamic table those with other names.
@@ -31,7 +27,7 @@ async def assign_columns(
     The master decides between writers that want one name for different keys, and the loser chooses again.
     ``infer_type`` returns the type of a key's values, and is called on a worker thread.
     """
-    definition, is_recorded = definition_of(cluster, table.uuid, table.name), has_source_keys(cluster)
+    definition, is_recorded = early.read_definition(), has_source_keys(early.cluster)
     warnings: dict[str, str] = {}
     for _ in range(limits.DYNAMIC_ROUNDS_MAX):
         found = match_keys(definition, proposed, has_source_keys=is_recorded, separates_names=separates_names)
@@ -45,10 +41,10 @@ async def assign_columns(
             for name in types:
                 check_column_name(name)
             keys = {name: key for key, name in found.columns.items()}
-            definition = await submit_inferred_columns(cluster, definition, types, author=author, source_keys=keys)
+            definition = await early.add(types, {name: keys[name] for name in types})
         except (ColumnValidation, InvalidColumnName, SQLParseError):
             return found  # The writer meets the same limit, and refuses only the rows that have these keys.
-    raise VersionConflict(f"Other writers changed the columns of {table.name} again and again")
+    raise VersionConflict(f"Other writers changed the columns of {definition.name} again and again")
 
 
 def _infer_new_types(found: KeyMatch, infer_type: Callable[[str], DataType]) -> dict[str, DataType]:

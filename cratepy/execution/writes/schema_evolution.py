@@ -8,6 +8,9 @@ column or key another type.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping, Sequence
+from contextvars import ContextVar
+from types import MappingProxyType
+from typing import Final
 
 import trio
 
@@ -26,6 +29,7 @@ from cratepy.errors import (
     RequestTimeout,
     SQLParseError,
     StaleRouting,
+    VersionConflict,
 )
 from cratepy.model.catalog.full_text import subcolumn_path
 from cratepy.model.catalog.inferred_changes import Author, InferredChange
@@ -40,6 +44,16 @@ from cratepy.shards.primary.write_requests import LARGE_INTEGERS, LargeIntegers
 from cratepy.storage.shard import Shard
 from cratepy.storage.store import ShardStore
 from cratepy.types.data_types import DataType, TypeKind, innermost
+
+#: The key of each column that the running import has planned (:mod:`cratepy.execution.writes.early_columns`).
+PLANNED_KEYS: Final[ContextVar[Mapping[str, str]]] = ContextVar("planned_keys", default=MappingProxyType({}))
+
+
+def check_planned_keys(definition: TableDefinition) -> None:
+    """Raise VersionConflict if another writer has given the name of a planned column to a different key."""
+    for name, key in PLANNED_KEYS.get().items():
+        if (column := definition.column(name)) is not None and column.source_key not in (None, key):
+            raise VersionConflict(f"Another writer has taken the column {name}, which was meant for the key {key}")
 
 
 def definition_of(cluster: ClusterService, table_uuid: str, name: object) -> TableDefinition:
@@ -162,9 +176,11 @@ def preview_change(
     definition: TableDefinition,
     grown: dict[str, DataType],
     large_integers: Collection[tuple[str, Keys]],
+    source_keys: Mapping[str, str | None] | None = None,
 ) -> ClusterState:
     """Return the state that the master would publish for this change of the table. Nothing is submitted."""
-    return add_columns(state, _build_command(definition, grown, _list_widened(definition, grown), large_integers, {}))
+    widened = _list_widened(definition, grown)
+    return add_columns(state, _build_command(definition, grown, widened, large_integers, source_keys or {}))
 
 
 def _stores_large_integer(copy: Shard, source: str) -> bool:
@@ -195,7 +211,7 @@ async def submit_inferred_columns(
     If a concurrent writer chose another type first, its definition is returned. Only `SchemaEvolution` may pass
     ``widened``. ``source_keys`` has the key that each new column is made for, if that is not its name.
     """
-    keys = {name: choose_source_key((source_keys or {}).get(name, name), name) for name in grown}
+    keys = {name: choose_source_key((source_keys or PLANNED_KEYS.get()).get(name, name), name) for name in grown}
     command = _build_command(definition, grown, widened, large_integers, keys if has_source_keys(cluster) else {})
 
     def report(*, is_confirmed: bool) -> None:

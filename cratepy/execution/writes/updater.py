@@ -35,6 +35,7 @@ from cratepy.execution.results import RunQuery
 from cratepy.execution.scan.row_reader import Row, RowReader
 from cratepy.execution.writes.conflict_subqueries import run_conflict_query
 from cratepy.execution.writes.object_conflicts import ConflictCounts
+from cratepy.execution.writes.refused_rows import find_refused_updates
 from cratepy.execution.writes.returning import WrittenRows
 from cratepy.execution.writes.routing.router import WriteRouter
 from cratepy.execution.writes.routing.shard_batches import RowWrites
@@ -217,8 +218,12 @@ class Updater:
                     None if assigned is None else [_take_rows(values, found.positions) for values in assigned],
                 )
                 if grown:
-                    await self._growth.evolve(layout.definition, grown, block.large_integers, author=context.author)
-                    pending = now + pending
+                    shards = {position: candidates.shards[position] for position in found.positions}
+                    if blocked := find_refused_updates(self._cluster.state, layout.definition, shards):
+                        outcome.errors |= blocked
+                    else:
+                        await self._growth.evolve(layout.definition, grown, block.large_integers, author=context.author)
+                    pending = [position for position in now if position not in blocked] + pending
                     stuck_rounds = _count_retry(stuck_rounds, limits.DYNAMIC_ROUNDS_MAX)
                     continue
                 for row, error in block.errors.items():

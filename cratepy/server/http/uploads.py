@@ -14,6 +14,7 @@ from cratepy import limits
 from cratepy.errors import BadRequest, ColumnUnknown, RelationAlreadyExists, RequestTimeout
 from cratepy.execution.multi_step import collect_rows
 from cratepy.execution.results import Result
+from cratepy.execution.writes.early_columns import EarlyColumns
 from cratepy.execution.writes.key_columns import assign_columns
 from cratepy.execution.writes.schema_evolution import has_source_keys
 from cratepy.functions.catalog.pg_functions import split_qualified_name
@@ -79,14 +80,19 @@ async def _load(session: Session, request: Request, parts: tuple[str, ...], warn
     if _CSV_NAME.search(request.path):
         options.setdefault("auto_detect", "true")  # An option of CSV keeps the file from being taken for a log.
     is_preview = has_query_flag(request.query, "preview")
-    services.uploads[uri] = request.body
-    try:
+    with contextlib.ExitStack() as stack:
+        services.uploads[uri] = request.body
+        stack.callback(services.uploads.pop, uri)
         table = None if catalog.find(parts) is None else catalog.table(parts, "INSERT")
         if table is None:
             query = _build_read_query(uri, options, types)
             head, stand_in = f"CREATE TABLE {quoted_name(*parts)} AS", "SELECT 1 AS a"
         else:
-            query, targets, doubts = await _match_columns(session, table, uri, options, types, is_preview=is_preview)
+            early = EarlyColumns(services.execution.cluster, table.uuid, table.name, session.author)
+            stack.enter_context(early.writing())
+            query, targets, doubts = await _match_columns(
+                session, table, uri, options, types, None if is_preview else early
+            )
             warnings += tuple(doubts)
             into = f"{quoted_name(table.name.schema, table.name.name)} ({', '.join(map(quoted_name, targets))})"
             head, stand_in = f"INSERT INTO {into}", f"VALUES ({', '.join('?' * len(targets))})"
@@ -99,8 +105,6 @@ async def _load(session: Session, request: Request, parts: tuple[str, ...], warn
         result = await run_text(session, f"{head} {query}")
         if table is not None:
             await services.execution.refresh_best_effort([table.uuid])
-    finally:
-        del services.uploads[uri]
     return Result(rowcount=result.rowcount, warnings=(*warnings, *result.notices, *result.warnings))
 
 
@@ -126,8 +130,7 @@ async def _match_columns(
     uri: str,
     options: dict[str, str],
     types: dict[str, str],
-    *,
-    is_preview: bool,
+    early: EarlyColumns | None,
 ) -> tuple[str, list[str], list[str]]:
     """Return a query that reads the file's columns as the table's types, the table's column for each, and warnings.
 
@@ -138,7 +141,7 @@ async def _match_columns(
     if files.options["format"] == "lines":
         targets, warnings = await _match_lines(session, table, files, uri, options)
     else:
-        targets, warnings = await _match_keys(session, table, files, is_preview=is_preview)
+        targets, warnings = await _match_keys(session, table, files, early)
     inferred: dict[str, str] = {}
     for name, column in zip(targets, map(table.column, targets.values()), strict=True):
         if column is None or name in types or is_undetermined(column.type):
@@ -165,21 +168,19 @@ async def _describe_file(session: Session, uri: str, options: dict[str, str]) ->
 
 
 async def _match_keys(
-    session: Session, table: TableDefinition, files: FileTable, *, is_preview: bool
+    session: Session, table: TableDefinition, files: FileTable, early: EarlyColumns | None
 ) -> tuple[dict[str, str], list[str]]:
-    """Return the table's column for each column of the file, and warnings. Only a preview adds none to the table."""
+    """Return the table's column for each column of the file, and warnings. A preview has no ``early`` columns."""
     from cratepy.execution.external.files.formats.csv_header import match_table_columns
 
     columns = {column.source: column for column in files.columns if not column.is_hidden}
     names = match_table_columns([one.name for one in columns.values()], [one.name for one in table.columns])
     proposed, cluster = dict(zip(columns, names, strict=True)), session.services.execution.cluster
     separates = files.options["format"] == "json"
-    if is_preview:
+    if early is None:
         found = match_keys(table, proposed, has_source_keys=has_source_keys(cluster), separates_names=separates)
     else:
-        found = await assign_columns(
-            cluster, table, proposed, lambda key: columns[key].type, author=session.author, separates_names=separates
-        )
+        found = await assign_columns(early, proposed, lambda key: columns[key].type, separates_names=separates)
     for key in found.new_keys if table.column_policy != "dynamic" else ():
         if key in found.warnings:
             raise ColumnUnknown(f"The key {key} has no column: {proposed[key]} belongs to another key")

@@ -7,6 +7,7 @@ refused, and is never rounded.
 from __future__ import annotations
 
 import sys
+from contextlib import nullcontext
 from functools import partial
 from typing import Final
 
@@ -14,6 +15,7 @@ import msgspec
 import pyarrow as pa
 
 from cratepy.errors import BadRequest, CrateError
+from cratepy.execution.writes.early_columns import EarlyColumns
 from cratepy.execution.writes.key_columns import assign_columns
 from cratepy.functions.catalog.pg_functions import split_qualified_name
 from cratepy.model.catalog.dump_hints import format_dumped_type, format_hint, format_source_hint
@@ -54,7 +56,9 @@ async def _insert(call: Call) -> Reply:
     if (table := find_table(session, name)) is None:
         check_may_write(session, name.schema)
     rows, warnings = await call.decode(partial(_decode, call=call), predict=None)
-    matched, keys = await _match_columns(call, table, rows), rows.schema.names
+    cluster = session.services.execution.cluster
+    early = None if table is None else EarlyColumns(cluster, table.uuid, name, session.author)
+    matched, keys = await _match_columns(early, rows), rows.schema.names
     rows = rows.rename_columns([matched.columns[key] for key in keys])
     warnings += matched.warnings.values()
     time_column = matched.columns[call.query["time_column"]] if "time_column" in call.query else None
@@ -63,7 +67,8 @@ async def _insert(call: Call) -> Reply:
     batch = TableBatch(
         table=name, build_template=build_template, rows=rows, on_duplicate=OnDuplicate(policy), time_columns=times
     )
-    outcome = await call.write([batch])
+    with nullcontext() if early is None else early.writing():
+        outcome = await call.write([batch])
     if has_query_flag(call.request.query, "refresh") and (table := find_table(session, name)) is not None:
         await session.services.execution.refresh_best_effort([table.uuid])
     if outcome.errors:
@@ -80,17 +85,14 @@ async def _insert(call: Call) -> Reply:
     return Reply(200, body, _JSON)
 
 
-async def _match_columns(call: Call, table: TableDefinition | None, rows: pa.RecordBatch) -> KeyMatch:
+async def _match_columns(early: EarlyColumns | None, rows: pa.RecordBatch) -> KeyMatch:
     """Return the table's column for each column of the stream, whose name may have dots."""
     from cratepy.execution.external.arrow_columns import infer_column_type
 
     proposed = {key: propose_name(key) for key in rows.schema.names}
-    if table is None:
+    if early is None:
         return match_keys(None, proposed)
-    cluster, author = call.session.services.execution.cluster, call.session.author
-    return await assign_columns(
-        cluster, table, proposed, lambda key: infer_column_type(rows.column(key)), author=author
-    )
+    return await assign_columns(early, proposed, lambda key: infer_column_type(rows.column(key)))
 
 
 def _name_column(error: CrateError) -> CrateError:

@@ -47,10 +47,10 @@ from cratepy.execution.external.files.values.log_times import check_time_options
 from cratepy.execution.external.files.values.rounded_times import choose_parsed_layout, round_times
 from cratepy.execution.results import Result
 from cratepy.execution.writes.block_writer import BlockOutcome, BlockWriter
+from cratepy.execution.writes.early_columns import EarlyColumns
 from cratepy.execution.writes.key_columns import assign_columns
 from cratepy.execution.writes.rows.layout import TableLayout, make_layout
 from cratepy.execution.writes.rows.program import insert_program
-from cratepy.execution.writes.schema_evolution import definition_of, submit_inferred_columns
 from cratepy.model.catalog.schema import Keys, TableDefinition
 from cratepy.model.catalog.source_keys import match_keys, propose_name
 from cratepy.model.plan.plans import CopyFromPlan, StatementContext
@@ -104,9 +104,11 @@ class CopyFromExecutor:
         progress = CopyProgress(bytes_total=sum(file.size_bytes for file in files))
         self._running[context.job_id] = progress
         try:
-            copy_state = _CopyFromState(self._cluster, self._blocks, plan, options, context, progress, self._threads)
-            for file in files:
-                await copy_state.copy_file(file)
+            early = EarlyColumns(self._cluster, plan.table_uuid, plan.table, context.author)
+            copy_state = _CopyFromState(early, self._blocks, plan, options, context, progress, self._threads)
+            with early.writing():
+                for file in files:
+                    await copy_state.copy_file(file)
         finally:
             del self._running[context.job_id]
         if plan.returns_summary:
@@ -129,7 +131,7 @@ class _CopyFromState:
 
     def __init__(
         self,
-        cluster: ClusterService,
+        early: EarlyColumns,
         blocks: BlockWriter,
         plan: CopyFromPlan,
         options: CopyOptions,
@@ -137,7 +139,7 @@ class _CopyFromState:
         progress: CopyProgress,
         threads: trio.CapacityLimiter,
     ) -> None:
-        self._cluster = cluster
+        self._early = early
         self._blocks = blocks
         self._plan = plan
         #: The options for the current file, which may complete those of the statement.
@@ -163,7 +165,7 @@ class _CopyFromState:
         self._use_layout(layout)
 
     def _latest_definition(self) -> TableDefinition:
-        return definition_of(self._cluster, self._plan.table_uuid, self._plan.table)
+        return self._early.read_definition()
 
     def _use_layout(self, layout: TableLayout) -> None:
         """Parse subsequent chunks with this version of the table's layout.
@@ -276,7 +278,7 @@ class _CopyFromState:
             if self._unknown != "added":
                 raise ColumnUnknown(f"Column {next(iter(missing))} unknown")
             check_new_columns(tuple(missing), unknown="added")
-            definition = await submit_inferred_columns(self._cluster, definition, missing, author=self._context.author)
+            definition = await self._early.add(missing, {})
         if self._unknown == "added":
             self._use_layout(make_layout(definition))
 
@@ -288,7 +290,7 @@ class _CopyFromState:
         definition = self._latest_definition()
         proposed = {key: key if self._unknown == "ignored" else propose_name(key) for key in keys if key}
         if self._unknown == "added":
-            found = await assign_columns(self._cluster, definition, proposed, infer, author=self._context.author)
+            found = await assign_columns(self._early, proposed, infer)
         else:
             found = match_keys(definition, proposed)
             for key in found.new_keys:
@@ -358,7 +360,7 @@ class _CopyFromState:
         except CrateError:
             return
         if added:
-            definition = await submit_inferred_columns(self._cluster, definition, added, author=self._context.author)
+            definition = await self._early.add(added, {})
             self._use_layout(make_layout(definition))
 
     async def _copy_chunk(
@@ -429,6 +431,7 @@ class _CopyFromState:
             targets=tuple(name for name, _ in kept),
             overwrites=self._options.overwrite_duplicates and bool(self._layout.key),
         )
+        program = replace(program, new_columns=(*program.new_columns, *self._early.list_planned()))
         block = await self._blocks.build(
             program,
             [values for _, values in kept],

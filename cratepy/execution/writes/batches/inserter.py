@@ -23,6 +23,7 @@ from cratepy.execution.column_values import column_of_values, evaluate_constants
 from cratepy.execution.results import BatchResult
 from cratepy.execution.writes.batches.columns import ColumnReader, Convert
 from cratepy.execution.writes.block_writer import BlockWriter, ReadColumns, SchemaChangeNeeded
+from cratepy.execution.writes.refused_rows import raise_passing_refusal
 from cratepy.execution.writes.rows.layout import TableLayout
 from cratepy.execution.writes.rows.object_cache import EncodedObjects, ObjectCache
 from cratepy.execution.writes.rows.program import WriteProgram, insert_program
@@ -44,6 +45,8 @@ class _Trial:
     rows: np.ndarray
     types: dict[str, DataType]
     errors: dict[int, CrateError]
+    #: Those of the errors that come from partitions which take no rows.
+    refusals: set[CrateError]
     #: The rows of the last round, or None if the batch is empty.
     block: RowBlock | None
 
@@ -80,6 +83,8 @@ class BatchInserter:
             except SchemaChangeNeeded as needed:
                 types = needed.types
         trial = await self._drop_invalid_rows(plan, context, batch, flat, types)
+        if self._checks_blocks_first(plan):
+            raise_passing_refusal(trial.refusals)
         rows, types = trial.rows, trial.types
         new_types = {new.name: types[new.name] for new in plan.new_columns if new.name in types}
         await _add_columns(plan, context, new_types, self.cluster)
@@ -108,10 +113,12 @@ class BatchInserter:
     ) -> _Trial:
         """Try the rows against a private copy of the table, whose changes start with ``types``."""
         rows, errors, block = np.arange(batch.num_rows), dict[int, CrateError](), None
+        refusals: set[CrateError] = set()
         for _ in range(limits.DYNAMIC_ROUNDS_MAX if batch.num_rows else 0):
             read = self._make_reader(plan, context, batch, flat, ObjectCache(), {})
             block = await self.blocks.try_rows(_build_program(plan), read, len(rows), context, types)
             found = block.errors
+            refusals.update(block.refused.values())
             # An invalid row may have taken the room for the columns of a valid one, which gets another trial.
             invalid = {row: error for row, error in found.items() if error.obstacle is None} or found
             if invalid:
@@ -121,7 +128,7 @@ class BatchInserter:
                 types = await trio.to_thread.run_sync(self._infer_types, plan, batch)
             if len(invalid) == len(found):
                 break
-        return _Trial(batch=batch, rows=rows, types=types, errors=errors, block=block)
+        return _Trial(batch=batch, rows=rows, types=types, errors=errors, refusals=refusals, block=block)
 
     async def _write(
         self,
@@ -138,15 +145,18 @@ class BatchInserter:
             return BatchResult(0, {}, set(), ())
         warnings: dict[str, str] = {}
         read = self._make_reader(plan, context, batch, flat, self.objects, warnings)
-        # The sender repeats the whole batch after a block, and a table without a key would store its other rows again.
-        has_key = bool(definition_of(self.cluster, plan.table_uuid, plan.table).primary_key)
-        program = _build_program(plan, may_change_schema=may_change_schema, checks_blocks_first=not has_key, ids=ids)
+        checks_first = self._checks_blocks_first(plan)
+        program = _build_program(plan, may_change_schema=may_change_schema, checks_blocks_first=checks_first, ids=ids)
         may_inline = flat is not None and flat.text_bytes <= limits.INGEST_INLINE_BODY_BYTES
         block, started = await self.blocks.build_and_start_write(
             program, read, batch.num_rows, context, is_raw=True, may_inline=may_inline
         )
         outcome = await self.blocks.write(program, block, context, started=started)
         return BatchResult(outcome.written, outcome.errors, outcome.skipped, (*warnings.values(), *context.warnings))
+
+    def _checks_blocks_first(self, plan: InsertPlan) -> bool:
+        """Return True for a table without a key, which would store rows twice when a blocked batch is repeated."""
+        return not definition_of(self.cluster, plan.table_uuid, plan.table).primary_key
 
     def _make_reader(
         self,

@@ -137,7 +137,7 @@ def set_ids(block: RowBlock, take_ids: TakeIds) -> None:
     if layout.partitioned_by:
         if hashes is None and layout.definition.shards > 1:
             hashes = routing_hashes(_routing_values(block))
-        block.partitioned = _group_by_partition(block, hashes)
+        block.partitioned = group_by_partition(block, hashes)
     elif layout.definition.shards == 1:
         block.shards = np.zeros(block.count, dtype=np.int64)
     elif hashes is None:
@@ -164,7 +164,7 @@ def _routing_values(block: RowBlock) -> Sequence[str] | pa.StringArray:
     return [text if is_valid else row_id for text, row_id, is_valid in zip(texts, block.ids, valid, strict=True)]
 
 
-def _group_by_partition(block: RowBlock, hashes: np.ndarray[Any, np.dtype[np.int64]] | None) -> PartitionedRows:
+def group_by_partition(block: RowBlock, hashes: np.ndarray[Any, np.dtype[np.int64]] | None) -> PartitionedRows:
     """Group a block's valid rows by their partition values.
 
     Failed rows are ignored, so that they create no partition.

@@ -76,8 +76,15 @@ class RowBlock:
     warnings: dict[str, None] = field(default_factory=dict)
     #: For each sub-column of a key, by oid and path: the objects that were last parsed for it, and its values.
     key_values: dict[tuple[int, Keys], tuple[pa.Array, pa.Array]] = field(default_factory=dict)
+    #: Those of the errors that come from a partition which takes no rows. They do not make the other rows fail.
+    refused: dict[int, CrateError] = field(default_factory=dict)
     #: How many more columns and keys the table may get; None until a row brings a new one.
     _free_columns: int | None = None
+
+    @property
+    def invalid(self) -> dict[int, CrateError]:
+        """Return the errors of the rows that are wrong in themselves."""
+        return {row: error for row, error in self.errors.items() if row not in self.refused}
 
     def reserve_column(self) -> bool:
         """Count one more column or key against the table's limit. Return False if the limit has been reached."""
