@@ -11,13 +11,14 @@ Modelled on CrateDB's ``PartitionResolver`` and ``GeneratedColumnExpander``.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Sequence
-from typing import Any, assert_never
+from typing import Any, NamedTuple, assert_never
 
 from cratepy.errors import CrateError
 from cratepy.functions.bounds import Domain, compute_bounds
 from cratepy.functions.evaluate import evaluate_expression as evaluated
 from cratepy.functions.generated_partitions import GeneratedPartition, describe_generated
 from cratepy.functions.restrictions import AllOf, AnyOf, Restriction, Term, restrictions_of
+from cratepy.functions.time_buckets import TimeBucket, as_time_bucket
 from cratepy.functions.volatility import is_foldable, is_volatile
 from cratepy.model.catalog.schema import ColumnDefinition
 from cratepy.model.catalog.size_limits import Period
@@ -26,7 +27,7 @@ from cratepy.model.cluster.partitions import parse_key_string, partitions_of
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.expressions import Column, Expression, SortKey
 from cratepy.model.plan.plans import NO_STATEMENT, StatementContext
-from cratepy.model.plan.relations import Filter, PartitionColumn, Project, Scan, Sort
+from cratepy.model.plan.relations import Aggregation, PartitionColumn, Project, Relation, Scan
 from cratepy.model.plan.rollup_reads import as_placeholder
 from cratepy.model.plan.walk import column_ids, subexpressions
 from cratepy.types.data_types import (
@@ -37,6 +38,14 @@ from cratepy.types.data_types import (
 
 #: A partition: its SQL values in the order of the PARTITIONED BY columns, followed by its uuid.
 PartitionEntry = tuple[Any, ...]
+
+
+class PartitionOrder(NamedTuple):
+    """A sort key that is the column ``source``, or a time bucket of it."""
+
+    source: str
+    key: SortKey
+    bucket: TimeBucket | None
 
 
 def remaining_partitions(state: ClusterState, scan: Scan, context: StatementContext | None = None) -> list[str]:
@@ -151,24 +160,36 @@ def _has_cold_partitions(state: ClusterState, table_uuid: str) -> bool:
     return any(is_cold(state, uuid) for uuid in partitions_of(state, table_uuid).by_oid.values())
 
 
-def find_order_source(scan: Scan, sort: Sort) -> str | None:
-    """Return the source of a sort's first key, if that is a column of the scan below it which its partitions follow."""
-    key, step = sort.keys[0].expression, sort.child
-    while isinstance(key, Column) and isinstance(step, Project | Filter):
-        if isinstance(step, Project):
-            key = {item.id: item.expression for item in step.items}[key.id]
-        step = step.child
-    sources = [column.source for column in scan.columns if isinstance(key, Column) and column.id == key.id]
-    return sources[0] if sources and any(_follows_order(part, sources[0]) for part in scan.partition_columns) else None
+def find_partition_order(scan: Scan, steps: Sequence[Relation], key: SortKey) -> PartitionOrder | None:
+    """Trace a sort key through the ``steps`` above a scan, given from the scan upwards, to a column of the scan.
+
+    Return None unless the partitions follow that column. The key must be a key of each aggregation among the steps.
+    """
+    value, bucket = key.expression, None
+    for step in [*reversed(steps), None]:
+        if not isinstance(value, Column):
+            if bucket is not None or (bucket := as_time_bucket(value)) is None or bucket.has_zone:
+                return None
+            value = bucket.column
+        if isinstance(step, Project | Aggregation):
+            items = step.items if isinstance(step, Project) else step.keys
+            if (item := next((item for item in items if item.id == value.id), None)) is None:
+                return None
+            value = item.expression
+    sources = [column.source for column in scan.columns if isinstance(value, Column) and column.id == value.id]
+    if not sources or not any(_follows_order(column, sources[0]) for column in scan.partition_columns):
+        return None
+    return PartitionOrder(sources[0], key, bucket)
 
 
 def order_partitions(
-    state: ClusterState, scan: Scan, uuids: Collection[str], source: str, key: SortKey
+    state: ClusterState, scan: Scan, uuids: Collection[str], order: PartitionOrder
 ) -> list[list[str]] | None:
-    """Group some partitions so that all rows of a group sort before those of the next, by the column ``source``.
+    """Group some partitions so that all rows of a group sort before those of the next, and none ties with them.
 
-    Return None if no partition column follows the order of that column, or if a uuid is not that of a partition.
+    Return None if no partition column follows the order, or if a uuid is not that of a partition.
     """
+    source, key, bucket = order
     indexes = (index for index, column in enumerate(scan.partition_columns) if _follows_order(column, source))
     if (index := next(indexes, None)) is None or scan.table_uuid not in state.tables:
         return None
@@ -183,13 +204,30 @@ def order_partitions(
     derived = None if column.source == source else describe_generated(column)
     ordered: list[list[str]] = []
     for value in sorted(groups):
-        if ordered and derived is not None and derived.may_overlap_earlier(value):
+        may_overlap = derived is not None and derived.may_overlap_earlier(value)
+        if ordered and (may_overlap or (bucket is not None and not _begins_bucket(value, derived, bucket))):
             ordered[-1] += groups[value]
         else:
             ordered.append(groups[value])
     if key.is_descending:
         ordered.reverse()
     return [*nulls, *ordered] if key.nulls_first else [*ordered, *nulls]
+
+
+def _begins_bucket(value: int, derived: GeneratedPartition | None, bucket: TimeBucket) -> bool:
+    """Return True if the first time of the partition with this value is known to be the first of a bucket too."""
+    start = value
+    if derived is not None:
+        start = value * derived.expression.type.unit.micros // derived.column.type.unit.micros
+        before, first = derived.evaluate(start - 1), derived.evaluate(start)
+        if before is None or first != (value,) or before == first:
+            return False
+    try:
+        return (
+            len({evaluated(bucket.expression, {bucket.column.id: at}, NO_STATEMENT) for at in (start - 1, start)}) > 1
+        )
+    except CrateError:
+        return False
 
 
 def _follows_order(column: PartitionColumn, source: str) -> bool:

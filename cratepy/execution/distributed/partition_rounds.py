@@ -5,7 +5,8 @@ newest rows of one day are then the answer for the whole year, provided that the
 itself over fewer shards, so the other shards are neither woken nor searched, and their nodes are not asked.
 
 No round has a cold partition until the local ones before it have proved too few, so a query that they can answer does
-not depend on the repository. For the same reason a LIMIT without an order reads the local partitions first.
+not depend on the repository. For the same reason a LIMIT without an order reads the local partitions first,
+and the newest time buckets of a GROUP BY are found in rounds too.
 """
 
 from __future__ import annotations
@@ -18,12 +19,12 @@ import pyarrow as pa
 from cratepy import limits
 from cratepy.functions.can_raise import may_fail
 from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression, limit_end
-from cratepy.functions.partition_pruning import find_order_source, is_cold, order_partitions
+from cratepy.functions.partition_pruning import find_partition_order, is_cold, order_partitions
 from cratepy.functions.shard_pruning import keep_partitions
 from cratepy.functions.volatility import is_volatile
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.plans import Phase, StatementContext
-from cratepy.model.plan.relations import ExchangeInput, Filter, Limit, Project, Relation, Scan, Sort
+from cratepy.model.plan.relations import Aggregation, ExchangeInput, Filter, Limit, Project, Relation, Scan, Sort
 from cratepy.model.plan.walk import expressions_of
 from cratepy.model.settings.access_paths import AccessPath, may_try, note_path, pays
 
@@ -85,6 +86,9 @@ def plan_rounds(phases: tuple[Phase, ...], state: ClusterState, context: Stateme
     sorts, caps = [one for one in steps if isinstance(one, Sort)], [one for one in steps if isinstance(one, Limit)]
     if not (isinstance(scan, Scan) and scan.partition_columns and caps and (sorts or cold)):
         return None
+    # Groups that a statement shares are computed once, and not again for each round.
+    if any(isinstance(one, Aggregation) and (one.shared or not (sorts and cold)) for one in steps):
+        return None
     if (context.calls_user_functions and not cold) or not _is_one_top_k(steps, sorts, caps, context):
         return None
     offset, end = _evaluate_offset(caps[-1], context), limit_end(caps[-1], context)
@@ -93,8 +97,8 @@ def plan_rounds(phases: tuple[Phase, ...], state: ClusterState, context: Stateme
     uuids = {source.table_uuid for source in shards}
     if not sorts:
         ordered: list[list[str]] | None = [list(group) for group in (uuids - cold, cold) if group]
-    elif (source := find_order_source(scan, sorts[0])) is not None:
-        ordered = order_partitions(state, scan, uuids, source, sorts[0].keys[0])
+    elif (order := find_partition_order(scan, steps[: steps.index(sorts[0])], sorts[0].keys[0])) is not None:
+        ordered = order_partitions(state, scan, uuids, order)
     else:
         return None
     if ordered is None or len(ordered) < 2 or not (cold or pays(context, len(ordered) > _GROWTH)):
@@ -110,11 +114,11 @@ def plan_rounds(phases: tuple[Phase, ...], state: ClusterState, context: Stateme
 
 
 def _list_chain(phases: Sequence[Phase]) -> list[Relation] | None:
-    """Return the operators from the first phase's leaf to the result, or None if any of them combines rows."""
+    """Return the operators from the first phase's leaf to the result, or None if any of them is of another kind."""
     chain: list[Relation] = []
     for phase in reversed(phases):
         step = phase.relation
-        while isinstance(step, Project | Filter | Sort | Limit):
+        while isinstance(step, Project | Filter | Aggregation | Sort | Limit):
             chain.append(step)
             step = step.child
         if phase is phases[0]:

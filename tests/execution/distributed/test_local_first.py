@@ -17,11 +17,17 @@ from tests.simulation.nodes.scripts import LocalNode, run_local_script
 #: Of four days with 600 rows each, the first two are cold. ``n`` is below 1,200 in the local ones.
 COLD_DAYS: Final = (397 * 86_400_000, 398 * 86_400_000)
 _NEWEST: Final = "SELECT n, time FROM logs ORDER BY time DESC"
+_BINS: Final = "SELECT date_bin('{}'::interval, time, 0), count(*) AS c FROM logs GROUP BY 1 ORDER BY 1 DESC"
 LOCAL_QUERIES: Final = (
     *(f"{_NEWEST} {rest}" for rest in ("LIMIT 1", "LIMIT 601", "LIMIT 1200", "LIMIT 5 OFFSET 1195")),
     "SELECT time AS t, 1000 / (n + 1) FROM logs WHERE service = 's1' ORDER BY t DESC, n LIMIT 400",
     "SELECT n, highlight(body) FROM logs WHERE match(body, 'cache') ORDER BY time DESC LIMIT 700",
     "SELECT n FROM logs ORDER BY day DESC, n LIMIT 3",
+    "SELECT n FROM logs ORDER BY date_trunc('hour', time) DESC, n LIMIT 700",
+    "SELECT DISTINCT day FROM logs ORDER BY day DESC LIMIT 2",
+    "SELECT date_trunc('hour', time), service, avg(n) FROM logs GROUP BY 1, 2 ORDER BY 1 DESC, 2 LIMIT 96",
+    "SELECT time::date, count(DISTINCT n), sum(n) FROM logs GROUP BY 1 HAVING min(n) > 0 ORDER BY 1 DESC LIMIT 1",
+    f"SELECT sum(c) FROM ({_BINS.format('6 hours')} LIMIT 8) AS bins",
     "SELECT max(time) FROM logs",
     "SELECT max(day) FROM logs",
     "SELECT max(time), max_by(nullif(n, n), time) FROM logs WHERE n >= 600",
@@ -48,6 +54,12 @@ COLD_QUERIES: Final = (
     *(f"{_NEWEST} {rest}" for rest in ("LIMIT 1201", "LIMIT 5 OFFSET 1196")),
     "SELECT n FROM logs ORDER BY time LIMIT 1",
     "SELECT n FROM logs ORDER BY n DESC LIMIT 1",
+    f"{_BINS.format('6 hours')} LIMIT 9",
+    f"{_BINS.format('2 days')} LIMIT 2",
+    f"{_BINS.format('5 hours')} LIMIT 11",
+    "SELECT date_trunc('month', day), count(*) FROM logs GROUP BY 1 ORDER BY 1 DESC LIMIT 1",
+    "SELECT service, max(time), count(*) FROM logs GROUP BY 1 ORDER BY 2 DESC LIMIT 1",
+    "SELECT count(*) FROM logs GROUP BY service LIMIT 1",
     "SELECT min(time) FROM logs",
     "SELECT max(time), min(time) FROM logs",
     "SELECT max(time), sum(n) FROM logs",

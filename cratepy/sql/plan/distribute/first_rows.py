@@ -13,7 +13,7 @@ from typing import Final
 
 from cratepy import limits
 from cratepy.functions.can_raise import may_fail
-from cratepy.functions.partition_pruning import find_order_source, has_cold_partitions
+from cratepy.functions.partition_pruning import find_partition_order, has_cold_partitions
 from cratepy.functions.volatility import is_volatile
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.cluster.state import ClusterState
@@ -108,12 +108,14 @@ def _may_stop_early(limit: Limit, state: ClusterState) -> bool:
     if limit.count is None or (isinstance(limit.count, Literal) and not _is_few(limit.count.value)):
         return False
     steps: list[Relation] = [limit]
-    while isinstance(step := children(steps[-1])[0], Project | Filter | Sort):
+    while isinstance(step := children(steps[-1])[0], Project | Filter | Aggregation | Sort):
         steps.append(step)
     if not isinstance(step, Scan) or not _has_cold_rows(step, state) or not _can_run_first(limit, [*steps, step]):
         return False
     sorts = [sort for sort in steps if isinstance(sort, Sort)]
-    return not sorts or find_order_source(step, sorts[0]) is not None
+    if not sorts:
+        return not any(isinstance(other, Aggregation) for other in steps)
+    return find_partition_order(step, steps[: steps.index(sorts[0]) : -1], sorts[0].keys[0]) is not None
 
 
 def _is_few(count: object) -> bool:
