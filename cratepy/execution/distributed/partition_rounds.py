@@ -134,7 +134,7 @@ def _is_one_top_k(
     """Return True if the operators keep the first rows in one order or none, and can be run again."""
     kinds = [type(step) for step in steps if not isinstance(step, Project)]
     wanted = ([Sort, Limit] if sorts else [Limit]) * len(caps)
-    if kinds[kinds.index(wanted[0]) :] != wanted:
+    if kinds[kinds.index(Sort if sorts else Limit) :] != wanted:
         return False
     if any(is_volatile(one, counts_user_functions=False) for step in steps for one in expressions_of(step)):
         return False
