@@ -8,10 +8,13 @@ from __future__ import annotations
 import json
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
+from pathlib import Path
 from typing import Any, Final
 
 from cratepy.model.catalog.names import RelationName
-from tests.simulation.database.cluster import Cluster
+from cratepy.storage.manifest import decode_payload
+from cratepy.storage.repository.layout import data_names
+from tests.simulation.database.cluster import REPOSITORY_PATH, Cluster
 from tests.simulation.database.layouts import RowKey
 from tests.simulation.database.model import COLUMN_NAMES, Database, Rollup, Row, Table
 from tests.simulation.database.values import NUMBERS, TYPE_IDS, make_comparable
@@ -85,6 +88,20 @@ async def check_catalog(cluster: Cluster, database: Database) -> None:
             may_read = False
         if may_read != database.may(user, "DQL"):
             raise Violation(f"a user's access differs from the model: {user} {'can' if may_read else 'cannot'} read")
+
+
+def check_cold_files(cluster: Cluster) -> None:
+    """Check that the repository has every file of the cold partitions. A query may get a lost one from a cache."""
+    if lost := [path for path in list_cold_files(cluster) if not cluster.world.shared_disk.exists(path)]:
+        raise Violation(f"a cold partition has lost files: {lost}")
+
+
+def list_cold_files(cluster: Cluster, table: str = "") -> list[Path]:
+    """Return the paths of the files that the cold partitions of a table need, or those of all tables."""
+    definitions = (state.definition for state in cluster.state.tables.values())
+    tiers = (found.cold for found in definitions if found.cold and found.is_remote and table in ("", found.name.name))
+    manifests = (decode_payload(manifest) for tier in tiers for manifest in tier.manifests)
+    return sorted(REPOSITORY_PATH / name for manifest in manifests for name in data_names(manifest).values())
 
 
 # --- rows ------------------------------------------------------------------------------------------------------------

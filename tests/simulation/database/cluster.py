@@ -11,10 +11,12 @@ from cratepy.model.cluster.state import ClusterState
 from tests.simulation.database.disks import Disks
 from tests.simulation.database.model import SUPERUSER
 from tests.simulation.nodes.ledger import Violation
+from tests.simulation.nodes.node import HOME
 from tests.simulation.nodes.protocol_clients import HttpClient, PostgresClient
 from tests.simulation.nodes.serving import ServingProcess
 from tests.simulation.nodes.world import World
 
+REPOSITORY_PATH: Final = HOME / "repositories" / "backups"
 #: The simulated time after which a condition counts as never met.
 _WAIT_S: Final = 90.0
 _POLL_S: Final = 0.05
@@ -94,6 +96,14 @@ class Cluster:
     async def sql(self, statement: str, *, user: str = SUPERUSER, **arguments: Any) -> list[list[Any]]:
         """Return the rows of a statement. Raise Refused or ConnectionLost."""
         return (await self.ask(statement, user=user, **arguments)).get("rows", [])
+
+    async def sql_with_size(self, statement: str, size_bytes: int) -> None:
+        """Run a statement with a size in the place of ``{size}``. Raise Refused or ConnectionLost.
+
+        The size is left out of the history's digest, because text indexes differ by a few bytes from run to run.
+        """
+        self.world.record_event(SUPERUSER, statement)
+        await self._request(SUPERUSER, lambda client: client.sql(statement.format(size=f"'{size_bytes}b'")))
 
     async def _request(self, user: str, send: Callable[[HttpClient], Any]) -> Any:
         process = self.chance.choice(self.processes)

@@ -170,6 +170,7 @@ class _Run:
     async def _check(self, table: str, columns: tuple[str, ...]) -> None:
         cluster, database = self._cluster, self._database
         await cluster.wait_until_settled()
+        checks.check_cold_files(cluster)
         if not table:
             await checks.check_catalog(cluster, database)
         for name in database.tables:

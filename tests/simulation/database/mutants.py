@@ -7,11 +7,42 @@ from contextlib import ExitStack, contextmanager
 from typing import Any, Final
 from unittest import mock
 
+from msgspec.structs import replace
+
 from cratepy.cluster.allocation import deciders, full_disks
+from cratepy.cluster.metadata import snapshots
+from cratepy.execution.engine import inputs
+from cratepy.model.catalog import size_limits
 from cratepy.model.cluster import view_dependencies
+from cratepy.model.cluster.repositories import Repository
+from cratepy.model.cluster.state import ClusterState
+from cratepy.shards.cold.cache_maintenance import CacheMaintenance
+from cratepy.shards.snapshots.cold_damage import ColdDamage
+from cratepy.shards.snapshots.identities import RepositoryIdentities
 from cratepy.storage.segment import blocks
 from tests.simulation.database.generator import STEPS, draw_setup
 from tests.simulation.database.history import History, explore, replay
+
+_REPLACE_LEAVES: Final = inputs._replace_leaves
+
+
+async def _agree(*_arguments: Any) -> bool:
+    return True
+
+
+def _forget_deletions(state: ClusterState, repository: Repository) -> ClusterState:
+    return replace(
+        state,
+        cold_releases={key: kept for key, kept in state.cold_releases.items() if kept.repository != repository.name},
+        cold_owners={name: owner for name, owner in state.cold_owners.items() if name != repository.name},
+    )
+
+
+def _replace_leaves_in_cycle(operator: Any, given: Iterator[Any]) -> Any:
+    cycle: list[Any] = []
+    cycle.append(cycle)
+    return _REPLACE_LEAVES(operator, (cycle.append(fragment_input) or fragment_input for fragment_input in given))
+
 
 #: The (object, attribute, replacement) patches of each mutant.
 MUTANTS: Final[dict[str, tuple[tuple[Any, str, Any], ...]]] = {
@@ -22,6 +53,14 @@ MUTANTS: Final[dict[str, tuple[tuple[Any, str, Any], ...]]] = {
     "a full disk blocks the handover to a rollup": (
         (full_disks, "stores_rollup", lambda state, definition: False),
         (deciders, "stores_rollup", lambda state, definition: False),
+    ),
+    "an empty directory is taken for the repository": ((RepositoryIdentities, "_recognizes", _agree),),
+    "pending deletions are forgotten with their repository": ((snapshots, "detach_deletions", _forget_deletions),),
+    "a snapshot ignores that a cold file is damaged": ((ColdDamage, "check_shard", _agree),),
+    "the cold cache ignores the watermarks": ((CacheMaintenance, "_list_watermarks", lambda self, disk_bytes: ()),),
+    "a reference cycle keeps deleted files mapped": ((inputs, "_replace_leaves", _replace_leaves_in_cycle),),
+    "retention by size takes the newest partition": (
+        (size_limits, "_count_candidates", lambda periods, with_rows: len(periods)),
     ),
 }
 

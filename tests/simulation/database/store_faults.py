@@ -46,6 +46,13 @@ def intercepting(intercept: Intercept) -> Iterator[None]:
         yield
 
 
+def refuse_cold_requests(_method: str, subject: Any, call: Callable[[], Any]) -> Any:
+    """Refuse the requests for ``COLD_FOLDERS``, and answer all others."""
+    if _is_cold(subject):
+        raise StoreUnavailable("the store does not answer")
+    return call()
+
+
 def make_fault(world: World, kind: str, share: float) -> Intercept:
     """Return a fault that hits this share of the requests, or of the names in the listings of ``COLD_FOLDERS``."""
     chance = world.chance.stream("store")
@@ -57,7 +64,7 @@ def make_fault(world: World, kind: str, share: float) -> Intercept:
         return data[:at] if kind == "truncated" else data[:at] + bytes([data[at] ^ 1]) + data[at + 1 :]
 
     def intercept(method: str, subject: Any, call: Callable[[], Any]) -> Any:
-        is_cold = isinstance(subject, str) and subject.partition("/")[0] in COLD_FOLDERS
+        is_cold = _is_cold(subject)
         if kind == "short_listings":
             return [one for one in call() if chance.random() >= share] if method == "names" and is_cold else call()
         if chance.random() >= share:
@@ -74,3 +81,7 @@ def make_fault(world: World, kind: str, share: float) -> Intercept:
         return list(map(spoil, call())) if method == "pieces" else spoil(call())
 
     return intercept
+
+
+def _is_cold(subject: Any) -> bool:
+    return isinstance(subject, str) and subject.partition("/")[0] in COLD_FOLDERS

@@ -8,13 +8,15 @@ from unittest import mock
 
 import pytest
 
+from cratepy import limits
 from cratepy.storage.repository import cold_files
 from tests import effort
 from tests.simulation.database.generator import Setup
 from tests.simulation.database.history import History, replay
+from tests.simulation.database.mutants import broken
 from tests.simulation.database.scripts import format_script
-from tests.simulation.database.steps import cold
-from tests.simulation.database.steps.faults import CutPower, Kill
+from tests.simulation.database.steps import cold, repositories
+from tests.simulation.database.steps.faults import CutPower, Kill, NearlyFillDisks
 from tests.simulation.database.steps.step import Step
 from tests.simulation.database.steps.tables import CreateTable
 from tests.simulation.database.steps.writes import Insert
@@ -60,6 +62,26 @@ def test_a_kill_at_any_step_of_a_move_loses_no_row_and_leaves_no_orphan(
 )
 def test_a_faulty_store_changes_no_answer_and_keeps_no_orphan(fault: str, share: float) -> None:
     _run([cold.MoveOnFaultyStore(move, fault, share) for move in MOVES], nodes=1)
+
+
+@pytest.mark.parametrize("delay_ms", effort.choose(short=[20], long=[None, *cold.DELAYS_MS]))
+def test_a_repository_that_is_unmounted_during_a_move_loses_no_row(delay_ms: int | None) -> None:
+    _run([repositories.MoveWhileUnmounted(move, delay_ms) for move in MOVES], nodes=1)
+
+
+@pytest.mark.long
+def test_the_checks_find_rows_that_were_moved_to_an_empty_directory() -> None:
+    with broken("an empty directory is taken for the repository"):
+        history = replay(Setup(1), [*OPENING, repositories.MoveWhileUnmounted(MOVES[0])])
+    assert "has lost files" in history.signature
+
+
+def test_nodes_on_one_disk_wait_for_each_others_caches_before_they_report_it() -> None:
+    steps = [MOVES[0], NearlyFillDisks(0, is_shared=True)]
+    _run(steps, nodes=3)
+    if effort.is_long:
+        with mock.patch.object(limits, "DISK_YIELD_WAITS_MAX", 0):
+            assert "above a watermark" in replay(Setup(1, 3), [*OPENING, *steps]).signature
 
 
 @pytest.mark.long

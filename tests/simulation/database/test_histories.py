@@ -10,7 +10,7 @@ from tests import effort
 from tests.simulation.database import pairs
 from tests.simulation.database.generator import STEPS, Setup, draw_setup
 from tests.simulation.database.history import History, explore, replay
-from tests.simulation.database.mutants import MUTANTS, broken
+from tests.simulation.database.mutants import MUTANTS, broken, find_mutant
 from tests.simulation.database.results import Results
 from tests.simulation.database.scripts import format_script, parse_script
 from tests.simulation.database.shrinking import shrink
@@ -21,7 +21,11 @@ from tests.simulation.database.steps.writes import Insert
 
 SCRIPTS = Path(__file__).parent / "regressions"
 #: Each of these scripts is the shrunk history that first found a mutant.
-MUTANT_SCRIPTS = dict(zip(MUTANTS, ("dropped_wide_column", "locked_out_owner", "handover_on_full_disk"), strict=True))
+_SCRIPT_NAMES = (
+    *("dropped_wide_column", "locked_out_owner", "handover_on_full_disk", "empty_repository", "forgotten_deletions"),
+    *("damaged_cold_file", "cache_above_watermarks", "mapped_in_cycle", "newest_partition"),
+)
+MUTANT_SCRIPTS = dict(zip(MUTANTS, _SCRIPT_NAMES, strict=True))
 
 
 def _require_success(history: History) -> None:
@@ -50,6 +54,12 @@ def test_a_script_that_once_failed_passes(name: str) -> None:
 def test_the_checks_detect_a_mutant(mutant: str) -> None:
     with broken(mutant):
         assert replay(*_read_script(MUTANT_SCRIPTS[mutant])).failure is not None
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("mutant", [name for name in MUTANTS if "repository" in name or "watermarks" in name])
+def test_random_histories_find_a_mutant(mutant: str) -> None:
+    assert find_mutant(mutant, range(200)) is not None
 
 
 def test_the_script_of_a_history_repeats_it_exactly() -> None:

@@ -40,7 +40,7 @@ from tests.simulation.nodes.ledger import Violation
 from tests.simulation.nodes.node import ConnectionLost
 from tests.simulation.nodes.protocol_clients import Refused
 
-_DELAYS_MS: Final = (0, 2, 5, 10, 20, 30, 40, 60, 80, 120, 200)
+DELAYS_MS: Final = (0, 2, 5, 10, 20, 30, 40, 60, 80, 120, 200)
 #: No move of a history's small partitions has more steps.
 MOVE_STEPS_MAX: Final = 64
 #: The event of a kill that comes after all steps of its move.
@@ -92,7 +92,7 @@ class KillDuringMove(overlaps.KillDuring):
     @classmethod
     def draw(cls, choices: Choices) -> Step:
         fault = choices.pick((faults.Kill, faults.CutPower, faults.Restart)).draw(choices)
-        return cls(choices.pick((MoveToRepository, MoveToLocal)).draw(choices), fault, choices.pick(_DELAYS_MS))
+        return cls(choices.pick((MoveToRepository, MoveToLocal)).draw(choices), fault, choices.pick(DELAYS_MS))
 
     async def run(self, cluster: Cluster, database: Database) -> None:
         await snapshots.create_repository(cluster)
@@ -103,7 +103,7 @@ class KillDuringMove(overlaps.KillDuring):
 
 
 @dataclass(frozen=True)
-class _DisturbedMove(Step):
+class DisturbedMove(Step):
     """A move in either direction that something happens to. The client then repeats it, which has to succeed."""
 
     move: MoveToRepository
@@ -134,7 +134,7 @@ class _DisturbedMove(Step):
 
 
 @dataclass(frozen=True)
-class KillAtStepOfMove(_DisturbedMove):
+class KillAtStepOfMove(DisturbedMove):
     """Kills nodes after so many steps of a move and its cleanup: new cluster states, and requests to the store."""
 
     kill: Step
@@ -186,7 +186,7 @@ class KillAtStepOfMove(_DisturbedMove):
 
 
 @dataclass(frozen=True)
-class MoveOnFaultyStore(_DisturbedMove):
+class MoveOnFaultyStore(DisturbedMove):
     """Reads a table and moves a partition while a share of the store's replies is late or wrong.
 
     Each statement gives the right answer, or says to try again.
@@ -225,7 +225,7 @@ class WriteDuringMove(overlaps.Overlap):
 
     @classmethod
     def draw(cls, choices: Choices) -> Step:
-        return cls(MoveToRepository.draw(choices), writes.Upsert.draw(choices), choices.pick(_DELAYS_MS[:5]))
+        return cls(MoveToRepository.draw(choices), writes.Upsert.draw(choices), choices.pick(DELAYS_MS[:5]))
 
     async def run(self, cluster: Cluster, database: Database) -> None:
         is_written = False
@@ -237,13 +237,13 @@ class WriteDuringMove(overlaps.Overlap):
                 await self.other.run(cluster, database)
                 is_written = True
         if not is_written:
-            await _bring_back(cluster)
+            await bring_back(cluster)
             await self.other.run(cluster, database)
 
 
 #: The steps that work on cold partitions.
 _LEAVE_COLD: Final = (
-    *(MoveToRepository, KillDuringMove, _DisturbedMove),
+    *(MoveToRepository, KillDuringMove, DisturbedMove),
     *(faults.Restart, faults.NearlyFillDisks, deletes.DeleteDay, dumps.Dump, tables.DropTable),
     *(columns.AddColumn, columns.DropColumn, columns.RenameColumn, columns.AddKey, tables.CreateTable),
     *(maintenance.Refresh, maintenance.Flush, maintenance.Optimize, maintenance.Idle, maintenance.SetSortKey),
@@ -258,12 +258,12 @@ async def prepare_for(step: Step, cluster: Cluster) -> None:
     """Bring back the cold partitions that the step may need to change."""
     write = step.write if isinstance(step, writes.OddWrite) else step
     if isinstance(write, writes.Write) and not isinstance(write, writes.Update | writes.Merge):
-        await _bring_back(cluster, {find_start_ms(day) for _, day, _, _ in write.points})
+        await bring_back(cluster, {find_start_ms(day) for _, day, _, _ in write.points})
     elif not isinstance(step, _LEAVE_COLD) or isinstance(step, columns.DropKey | columns.RenameKey):
-        await _bring_back(cluster)
+        await bring_back(cluster)
 
 
-async def _bring_back(cluster: Cluster, starts_ms: Collection[int] | None = None) -> None:
+async def bring_back(cluster: Cluster, starts_ms: Collection[int] | None = None) -> None:
     """Bring back the partitions of all tables that begin at these times, or all partitions."""
     if not _has_cold_partitions(cluster):
         return
@@ -275,6 +275,17 @@ async def _bring_back(cluster: Cluster, starts_ms: Collection[int] | None = None
     await cluster.wait_until_settled()
     if starts_ms is None and _has_cold_partitions(cluster):
         raise Violation("a partition stays cold")
+
+
+async def wait_for_recovery(cluster: Cluster) -> None:
+    """Wait until the moves that a fault has held up have ended by themselves."""
+
+    def is_moving() -> bool:
+        tiers = (table.definition.cold for table in cluster.state.tables.values())
+        return any(tier is not None and tier.phase != "cold" for tier in tiers)
+
+    await cluster.wait_until(lambda: not is_moving(), "a move does not go on after its fault")
+    await cluster.wait_until_settled()
 
 
 async def _wait_for_releases(cluster: Cluster) -> None:

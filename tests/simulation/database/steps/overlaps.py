@@ -12,7 +12,7 @@ from cratepy.errors import first_cause
 from tests.simulation.database.choices import Choices
 from tests.simulation.database.cluster import Cluster
 from tests.simulation.database.model import Database, is_key
-from tests.simulation.database.steps import columns, deletes, maintenance, rollups, tables, writes
+from tests.simulation.database.steps import columns, deletes, maintenance, rollups, size_limits, tables, writes
 from tests.simulation.database.steps.dumps import read_dump
 from tests.simulation.database.steps.faults import CutPower, Kill, Restart
 from tests.simulation.database.steps.retention import RESUME_RETENTION, Expire, list_old_keys, wait_for_round
@@ -80,7 +80,8 @@ class KillDuring(Overlap):
         fault = choices.pick((Kill, CutPower, Restart))
         if choices.happens(0.3):
             return cls(choices.pick(_SHORT_WORK).draw(choices), fault.draw(choices), choices.pick(_DELAYS_MS[:4]))
-        return cls(choices.pick(_WORK).draw(choices), fault.draw(choices), choices.pick(_DELAYS_MS))
+        work = choices.pick((*_WORK, size_limits.ExpireBySize, size_limits.ExpireBySize)).draw(choices)
+        return cls(work, fault.draw(choices), choices.pick(_DELAYS_MS))
 
     async def run(self, cluster: Cluster, database: Database) -> None:
         async with trio.open_nursery() as nursery:

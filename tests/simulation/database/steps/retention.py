@@ -5,6 +5,7 @@ Retention is paused except during ``Expire``, so the model always knows whether 
 
 from __future__ import annotations
 
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
@@ -37,6 +38,21 @@ def list_old_keys(database: Database, table: Table) -> list[RowKey]:
 def is_held_back(database: Database, table: str) -> bool:
     """Return True if retention has to wait for a rollup whose owner cannot read the table."""
     return not all(database.owner_may(rollup, "DQL") for rollup in database.find_rollups(table).values())
+
+
+def remove_expired(database: Database, old: Mapping[str, Sequence[RowKey]]) -> None:
+    """Remove these rows of each table and hand them over to its rollups, unless the table is held back."""
+    for name, table in database.tables.items():
+        if is_held_back(database, name):
+            continue
+        # Retention finds single rows with a scan. Once it has found one, a rollup has to get them all.
+        is_found = database.find_rollups(name) and any(key not in table.unrefreshed for key in old[name])
+        require(table.is_partitioned or is_found or not set(old[name]) & set(table.unrefreshed), Refresh(name))
+        for view, rollup in database.find_rollups(name).items():
+            expired = tuple(rollup.describe_row(table, key, table.rows[key]) for key in old[name])
+            database.rollups[view] = replace(rollup, expired=rollup.expired + expired)
+        for key in old[name]:
+            table.store(key, None)
 
 
 @dataclass(frozen=True)
@@ -85,17 +101,7 @@ class Expire(Step):
         old = {name: list_old_keys(database, table) for name, table in database.tables.items()}
         can_age = any(table.retention_days and table.rows for table in database.tables.values())
         require(any(old.values()), PassDays() if can_age else None)
-        for name, table in database.tables.items():
-            if is_held_back(database, name):
-                continue
-            # Retention finds single rows with a scan. Once it has found one, a rollup has to get them all.
-            is_found = database.find_rollups(name) and any(key not in table.unrefreshed for key in old[name])
-            require(table.is_partitioned or is_found or not set(old[name]) & set(table.unrefreshed), Refresh(name))
-            for view, rollup in database.find_rollups(name).items():
-                expired = tuple(rollup.describe_row(table, key, table.rows[key]) for key in old[name])
-                database.rollups[view] = replace(rollup, expired=rollup.expired + expired)
-            for key in old[name]:
-                table.store(key, None)
+        remove_expired(database, old)
 
     async def run(self, cluster: Cluster, database: Database) -> None:
         await cluster.sql(RESUME_RETENTION)

@@ -18,11 +18,12 @@ from tests.simulation.nodes.ledger import Violation
 
 _WAIT: Final = "wait_for_completion = true"
 COPY_SUFFIX: Final = "_copy"
+CREATE_REPOSITORY: Final = "CREATE REPOSITORY backups TYPE fs WITH (location = 'backups')"
 
 
 async def create_repository(cluster: Cluster) -> None:
     if not cluster.state.repositories:
-        await cluster.sql("CREATE REPOSITORY backups TYPE fs WITH (location = 'backups')")
+        await cluster.sql(CREATE_REPOSITORY)
 
 
 @dataclass(frozen=True)
