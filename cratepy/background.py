@@ -23,7 +23,7 @@ import trio
 
 from cratepy import limits
 from cratepy.clock import Clock
-from cratepy.errors import Condition, CrateError, first_cause
+from cratepy.errors import Condition, CrateError, drop_tracebacks, first_cause
 from cratepy.records import dataclass
 
 logger = logging.getLogger(__name__)
@@ -326,6 +326,7 @@ class TaskSupervisor:
                 raise
             caught.append(first_cause(errors))
             self.record_failure(task, caught[0], subject)
+            drop_tracebacks(errors)
             if others is not None:
                 raise others from None
 

@@ -99,6 +99,12 @@ class CrateError(Exception):
         """Return an error of the same class, fault and subject, for adding context to the message."""
         return type(self)(message, fault=self.fault, subject=self.subject)
 
+    def copy(self) -> Self:
+        """Return an equal error without a traceback or causes, which can be kept while this one is still raised."""
+        copied = type(self).__new__(type(self), *self.args)
+        copied.__dict__.update(self.__dict__)
+        return copied
+
     def as_refusal(self) -> Self:
         """Mark the error as caused by a missing privilege, and return it."""
         self.is_refusal = True
@@ -846,6 +852,21 @@ def first_cause(raised: BaseException) -> BaseException:
         return raised
     causes = [first_cause(member) for member in raised.exceptions]
     return next((cause for cause in causes if isinstance(cause, CrateError)), causes[0])
+
+
+def drop_tracebacks(raised: BaseException) -> None:
+    """Remove the tracebacks of an exception that has been dealt with, and of its causes.
+
+    Their frames hold requests and mapped segments, and often the exception too, so all that would live until the next
+    collection of cycles.
+    """
+    pending, seen = [raised], set[int]()
+    while pending:
+        if id(error := pending.pop()) not in seen:
+            seen.add(id(error))
+            error.__traceback__ = None
+            pending += filter(None, (error.__cause__, error.__context__))
+            pending += error.exceptions if isinstance(error, BaseExceptionGroup) else ()
 
 
 def suggest_name(name: str, known: Iterable[str]) -> str:

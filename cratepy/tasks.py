@@ -1,13 +1,20 @@
-"""Runs concurrent tasks whose first error reaches the caller as it is, and not wrapped in an exception group."""
+"""Runs concurrent tasks and threads whose first error reaches the caller as it is.
+
+The error is not wrapped in an exception group, and is part of no reference cycle. Its frames, and the segments that
+they hold, therefore end with it.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Sequence
-from typing import TypeVar
+from typing import TypeVar, TypeVarTuple
 
 import trio
 
+from cratepy.errors import drop_tracebacks
+
 _T = TypeVar("_T")
+_Args = TypeVarTuple("_Args")
 
 
 async def run_concurrently(items: Sequence[_T], work: Callable[[_T], Awaitable[None]]) -> None:
@@ -21,14 +28,18 @@ async def run_concurrently(items: Sequence[_T], work: Callable[[_T], Awaitable[N
         try:
             await work(item)
         except Exception as failure:
-            failures.append(failure)
+            if not failures:
+                failures.append(failure)
             nursery.cancel_scope.cancel()
 
-    async with trio.open_nursery() as nursery:
-        for item in items:
-            nursery.start_soon(guarded, item)
-    if failures:
-        raise failures[0]
+    try:
+        async with trio.open_nursery() as nursery:
+            for item in items:
+                nursery.start_soon(guarded, item)
+        if failures:
+            raise failures[0]
+    finally:
+        failures.clear()
 
 
 async def run_in_turns(items: Iterable[_T], work: Callable[[_T], Awaitable[None]], *, tasks: int) -> None:
@@ -40,3 +51,44 @@ async def run_in_turns(items: Iterable[_T], work: Callable[[_T], Awaitable[None]
             await work(item)
 
     await run_concurrently(range(tasks), take_turns)
+
+
+async def run_in_thread(
+    function: Callable[[*_Args], _T],
+    *args: *_Args,
+    limiter: trio.CapacityLimiter | None = None,
+    abandon_on_cancel: bool = False,
+) -> _T:
+    """Like ``trio.to_thread.run_sync``, which puts every error of a function into a cycle with the function's frames.
+
+    Use this for a function that reads a shard.
+    """
+    errors: list[Exception] = []
+    is_awaited = True
+
+    def call() -> tuple[_T] | None:
+        try:
+            return (function(*args),)
+        except Exception as error:
+            errors.append(error)
+            if not is_awaited:
+                _discard(errors)
+            return None
+
+    call.__name__ = getattr(function, "__name__", "call")  # Trio names the thread after it.
+    try:
+        result = await trio.to_thread.run_sync(call, limiter=limiter, abandon_on_cancel=abandon_on_cancel)
+        if result is None:
+            raise errors.pop()
+        return result[0]
+    finally:
+        is_awaited = False
+        if errors:
+            _discard(errors)
+
+
+def _discard(errors: list[Exception]) -> None:
+    """Forget the error of an abandoned thread, which the function may also have stored somewhere."""
+    for error in errors.copy():
+        drop_tracebacks(error)
+    errors.clear()

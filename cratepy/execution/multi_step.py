@@ -10,7 +10,6 @@ from typing import Any
 
 import msgspec
 import pyarrow as pa
-import trio
 
 from cratepy import limits
 from cratepy.errors import CardinalityViolation, CircuitBreaking, CrateError, ShardUnavailable, StaleRouting
@@ -26,6 +25,7 @@ from cratepy.model.plan.plans import (
     UpdatePlan,
 )
 from cratepy.model.plan.relations import OutputColumn
+from cratepy.tasks import run_in_thread
 from cratepy.types.data_types import DataType, Field, TypeKind, array_of
 
 RunStep = Callable[[Plan, StatementContext], Awaitable[Result]]
@@ -92,7 +92,7 @@ async def collect_rows(result: Result) -> list[tuple[Any, ...]]:
     size = 0
     try:
         while (batch := await result.receive()) is not None:
-            part, part_size = await trio.to_thread.run_sync(_decode_batch, batch, result.columns)
+            part, part_size = await run_in_thread(_decode_batch, batch, result.columns)
             rows += part
             size += part_size
             if len(rows) > limits.STEP_ROWS_MAX or size > limits.STEP_BYTES_MAX:

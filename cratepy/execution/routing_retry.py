@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 from msgspec.structs import replace
 
 from cratepy import limits
-from cratepy.errors import RelationUnknown, ShardUnavailable, StaleRouting
+from cratepy.errors import RelationUnknown, ShardUnavailable, StaleRouting, drop_tracebacks
 from cratepy.execution.distributed.unroutable import Unroutable, unroutable_error
 from cratepy.execution.jobs import Job
 from cratepy.execution.later_queries import find_counterpart, list_later_queries
@@ -67,11 +67,12 @@ class RoutingRetrier:
                 job.materialized.clear()  # The new plan may produce different columns.
                 with job.scope():
                     compiled = await self._recompile_for_new_routing(compiled, context, stale)
-            except RelationUnknown:
+            except RelationUnknown as unknown:
                 # A rewrite gives a table another uuid. If the table was dropped, compiling fails in the same way.
                 is_outdated = self._cluster.state.version > compiled.state_version and compiled.may_recompile
                 if self.recompile is None or not is_outdated or not isinstance(compiled.plan, _REPEATABLE_PLANS):
                     raise
+                drop_tracebacks(unknown)
                 job.materialized.clear()
                 with job.scope():
                     compiled = await self.recompile(compiled, context, ())
@@ -107,6 +108,7 @@ class RoutingRetrier:
 
         Raises CrateError if no newer state arrives in time.
         """
+        drop_tracebacks(stale)
         if self.recompile is None or not compiled.may_recompile:
             raise unroutable_error(stale)
         if isinstance(stale, Unroutable) and stale.nodes:

@@ -86,6 +86,7 @@ from cratepy.model.plan.relations import RowCount
 from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.shards.lifecycle.searchable_copies import SearchableCopies
 from cratepy.shards.service import ShardServices
+from cratepy.tasks import run_in_thread
 
 if TYPE_CHECKING:
     from cratepy.execution.writes.batches.inserter import BatchInserter
@@ -400,7 +401,7 @@ class ExecutionService:
     ) -> BatchResult:
         """Execute an INSERT for the rows of an Arrow batch. See :mod:`~cratepy.execution.writes.batches`."""
         if self._batch_inserts is None:
-            self._batch_inserts = await trio.to_thread.run_sync(self._load_batch_inserts)
+            self._batch_inserts = await run_in_thread(self._load_batch_inserts)
         insert = self._batch_inserts.try_insert if is_trial else partial(self._batch_inserts.insert, ids=ids)
         await self._check_master(compiled.plan)
         job = self._jobs.start(context, classification=classify_plan(compiled.plan), timeout_s=timeout_s)
@@ -442,11 +443,14 @@ class ExecutionService:
         """Call ``run`` with the plan, again while its routing is stale, and fail the job if it raises."""
         try:
             return await self.rerouting.run_with_retries(job, compiled, context, run)
-        except BaseException as raised:
+        except Exception as raised:
             error = self._fail_job(job, raised)
             if error is raised:
                 raise
             raise error from raised
+        except BaseException as raised:
+            self._fail_job(job, raised)  # A variable for the result would make a cycle that no reply ends.
+            raise
 
     async def _check_master(self, plan: Plan) -> None:
         """Require an elected master if the plan writes, or if it reads tables while the node refuses reads. Raises

@@ -39,6 +39,7 @@ from cratepy.errors import (
     PeerUnavailable,
     RequestTimeout,
     StaleRouting,
+    drop_tracebacks,
     error_from_wire,
     error_to_wire,
 )
@@ -485,13 +486,13 @@ class IncomingConnection:
 
     def _reply_error(self, number: int, error: BaseException, action: str = "") -> None:
         """Send an error as the reply, unless the request was a notice. Report an unexpected exception as a bug."""
-        if isinstance(error, ExceptionGroup):
-            error = first_cause(error)
-        if not isinstance(error, (CrateError, Condition)):
-            assert isinstance(error, Exception)
-            error = report_bug(action, error)
+        cause = first_cause(error) if isinstance(error, ExceptionGroup) else error
+        if not isinstance(cause, (CrateError, Condition)):
+            assert isinstance(cause, Exception)
+            cause = report_bug(action, cause)
+        drop_tracebacks(error)
         if number > 0:
-            self._held_replies.send(Kind.ERROR, number, encode_error(error))
+            self._held_replies.send(Kind.ERROR, number, encode_error(cause))
 
     def _send_quietly(self, kind: Kind, number: int, body: bytes | pa.Buffer = b"") -> None:
         """Send a frame and ignore a broken connection, which the reader task detects."""

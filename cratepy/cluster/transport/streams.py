@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
+from functools import partial
 from typing import TypeAlias
 
 import pyarrow as pa
@@ -34,7 +35,8 @@ class StreamSender:
         self._credits = limits.STREAM_CREDITS
         self._has_credit = trio.Event()
         self._is_finished = False
-        self._failure: Exception | None = None
+        #: Makes the error. A stored error would keep the frames through which it was raised, and their batches.
+        self._failure: Callable[[], Exception] | None = None
 
     async def send(self, batch: Batch) -> None:
         """Wait for a credit and send a batch.
@@ -45,7 +47,7 @@ class StreamSender:
         while self._credits == 0 and self._failure is None:
             await self._has_credit.wait()
         if self._failure is not None:
-            raise self._failure
+            raise self._failure()
         self._credits -= 1
         if self._credits == 0:
             self._has_credit = trio.Event()
@@ -74,13 +76,13 @@ class StreamSender:
 
     def on_close(self) -> None:
         """Record that the receiver has closed the stream, so that sends fail."""
-        self._fail(trio.BrokenResourceError("the receiver closed the stream"))
+        self._fail(partial(trio.BrokenResourceError, "the receiver closed the stream"))
 
     def on_lost(self, node_id: str) -> None:
         """Record that the connection broke, so that sends raise PeerUnavailable."""
-        self._fail(PeerUnavailable(node_id, sent=True))
+        self._fail(partial(PeerUnavailable, node_id, sent=True))
 
-    def _fail(self, failure: Exception) -> None:
+    def _fail(self, failure: Callable[[], Exception]) -> None:
         """Record the stream's first failure and wake a sender that is waiting for credit."""
         if self._failure is None:
             self._failure = failure
@@ -101,7 +103,8 @@ class StreamReceiver:
         self._batches: deque[Batch] = deque()
         self._is_ended = False
         self._is_closed = False
-        self._failure: CrateError | PeerUnavailable | None = None
+        #: Makes the error, like that of a sender.
+        self._failure: Callable[[], CrateError | PeerUnavailable] | None = None
         self._changed = trio.Event()
 
     async def receive(self) -> pa.RecordBatch | None:
@@ -113,7 +116,7 @@ class StreamReceiver:
             self._changed = trio.Event()
             await self._changed.wait()
         if self._failure is not None:
-            raise self._failure
+            raise self._failure()
         if not self._batches:
             return None
         item = self._batches.popleft()
@@ -161,14 +164,14 @@ class StreamReceiver:
         """Record the end of the stream. An error is raised by the next receive, ahead of any buffered batches."""
         self._is_ended = True
         if error is not None:
-            self._failure = error_from_wire(*error)
+            self._failure = partial(error_from_wire, *error)
         self._changed.set()
 
     def on_lost(self, node_id: str) -> None:
         """Fail the stream because its connection broke, unless it has already ended."""
         if not self._is_ended:
             self._is_ended = True
-            self._failure = PeerUnavailable(node_id, sent=True)
+            self._failure = partial(PeerUnavailable, node_id, sent=True)
             self._changed.set()
 
 

@@ -21,6 +21,7 @@ from cratepy.errors import (
     ShardFailed,
     ShardUnavailable,
     StaleRouting,
+    drop_tracebacks,
 )
 from cratepy.execution.distributed.fragment_host import FragmentHost
 from cratepy.execution.distributed.inline_phases import InlinePhases
@@ -299,6 +300,7 @@ class QueryRunner:
             error = None
         except Exception as raised:
             error = self._to_client_error(raised, job)
+            drop_tracebacks(raised)  # The client may never read the stream again.
         finally:
             stream.end(error)
 

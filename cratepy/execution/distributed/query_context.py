@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, TypeVar
 import trio
 
 from cratepy import limits
-from cratepy.errors import CrateError
+from cratepy.errors import CrateError, drop_tracebacks
 from cratepy.execution.distributed.messages import RunPlan
 from cratepy.execution.distributed.unroutable import node_lost_error
 from cratepy.execution.engine.inputs import FragmentInput
@@ -76,7 +76,8 @@ class QueryContext:
         self.is_stopped = True
 
     def fail(self, error: CrateError) -> None:
-        """Stop the query with this error, unless it has already been stopped."""
+        """Stop the query with this error, unless it has already been stopped. A bug must have been logged."""
+        drop_tracebacks(error)
         if not self.is_stopped:
             self.error = error
         self.stop()
@@ -106,7 +107,7 @@ class QueryRegistry:
         self._running.pop(query.id, None)
         _remember(self._tombstones, query.id, None)
         if query.error is not None:
-            _remember(self._failures, query.id, query.error)
+            _remember(self._failures, query.id, query.error.copy())
         self._one_ended.set()
         self._one_ended = trio.Event()
 

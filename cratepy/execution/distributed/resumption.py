@@ -14,7 +14,7 @@ from typing import Final
 import pyarrow as pa
 
 from cratepy import limits
-from cratepy.errors import CrateError, JobKilled, NodeUnavailable, ShardFailed, ShardUnavailable
+from cratepy.errors import CrateError, JobKilled, NodeUnavailable, ShardFailed, ShardUnavailable, drop_tracebacks
 from cratepy.execution.batches import batch_bytes, batch_of_rows, select_and_rename
 from cratepy.execution.distributed.delivered_rows import DeliveredRows, ResultChanged, find_order
 from cratepy.execution.distributed.phases import NodeServices, to_client_error
@@ -122,7 +122,7 @@ class ResumableQuery:
                     raise
                 if self._delivered is None:
                     raise type(error)(f"{error.message}. Too many rows were sent to run the query again") from error
-                lost = error
+                drop_tracebacks(lost := error)
                 self._resumes += 1
 
     async def _receive_renamed(self) -> pa.RecordBatch | None:

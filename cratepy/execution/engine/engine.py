@@ -68,6 +68,7 @@ from cratepy.model.plan.walk import referenced_columns, substitute
 from cratepy.model.settings.access_paths import AccessPath, Declined, may_try, note_path, run_path, take_path
 from cratepy.model.settings.session_settings import OPERATION_LIMIT
 from cratepy.records import dataclass
+from cratepy.tasks import run_in_thread
 from cratepy.types.arrow import arrow_schema, arrow_type, from_arrow
 from cratepy.work_budget import leave_event_loop
 
@@ -285,9 +286,7 @@ class Engine:
         """Run a fragment that is known to be small in one call on a worker thread, and return all its batches."""
         status = FragmentStatus()
         try:
-            return await trio.to_thread.run_sync(
-                self._collect, relation, inputs, context, status, abandon_on_cancel=True
-            )
+            return await run_in_thread(self._collect, relation, inputs, context, status, abandon_on_cancel=True)
         except trio.Cancelled:
             status.stop()
             raise

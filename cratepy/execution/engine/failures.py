@@ -99,7 +99,7 @@ def translate_error(
     ``kernel_error`` is the error that a kernel raised, if any.
     """
     if kernel_error is not None:
-        return kernel_error
+        return kernel_error.copy()  # Once raised, it would hold the engine, whose cycles no collector can see.
     if isinstance(error, CrateError):
         return error
     text = str(error)

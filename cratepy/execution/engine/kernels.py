@@ -72,7 +72,7 @@ class FragmentStatus:
             return function(*arguments)
         except CrateError as error:
             if self.error is None:
-                self.error = error
+                self.error = error.copy()  # The frames of the original refer back to this status.
             raise
         finally:
             if token is not None:

@@ -21,9 +21,10 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 import pyarrow as pa
 import trio
 
-from cratepy.errors import CrateError
+from cratepy.errors import CrateError, drop_tracebacks
 from cratepy.execution.batches import fills_read_ahead
 from cratepy.execution.engine.partitioning import Split
+from cratepy.tasks import run_in_thread
 
 if TYPE_CHECKING:
     import asyncio
@@ -103,7 +104,7 @@ class FragmentStream:
             await turn.acquire_on_behalf_of(self)
             self._limiter = turn
         try:
-            loop, stream = await trio.to_thread.run_sync(begin, abandon_on_cancel=True)
+            loop, stream = await run_in_thread(begin, abandon_on_cancel=True)
         except trio.Cancelled:
             self.close()
             raise
@@ -128,8 +129,10 @@ class FragmentStream:
         self._release_slot()
         self._stop()
         self._ready.clear()
-        if self._cancel is not None:
-            self._cancel()
+        # The cancelled task has an error whose frames refer back to this stream.
+        cancel, self._cancel = self._cancel, None
+        if cancel is not None:
+            cancel()
 
     async def receive(self) -> tuple[int, pa.RecordBatch] | None:
         """Return the next (partition, batch), or None at the end. Raise the fragment's CrateError if it fails."""
@@ -215,9 +218,10 @@ class FragmentStream:
 
 
 def _strip_traceback(error: BaseException) -> BaseException:
-    """Return the error without its traceback.
+    """Return the error without its traceback and those of its causes.
 
     The traceback's frames keep the stream, and so its memory in the engine's pool, alive until the next garbage
     collection. After one statement ran out of memory, the node would refuse all larger statements.
     """
-    return error.with_traceback(None)
+    drop_tracebacks(error)
+    return error

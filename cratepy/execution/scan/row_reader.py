@@ -36,6 +36,7 @@ from cratepy.shards.primary.primary_routing import any_opening, primary_of, wait
 from cratepy.shards.primary.write_requests import GET, ShardGet, ShardRows
 from cratepy.storage.shard import Shard
 from cratepy.storage.store import ShardStore
+from cratepy.tasks import run_in_thread
 
 Row = tuple[Any, ...]
 _RowsRead = tuple[list[Row | None], list[tuple[Shard, int]]]
@@ -209,7 +210,7 @@ class RowReader:
         if len(ids) <= limits.GET_INLINE_KEYS:
             read_here(ShardRead.read_nowait)
         else:
-            await trio.to_thread.run_sync(read_here, ShardRead.read)
+            await run_in_thread(read_here, ShardRead.read)
         if remote:
             async with trio.open_nursery() as nursery:
                 failures: list[Exception] = []
@@ -258,7 +259,7 @@ class RowReader:
                 copy = self._local_primary(definition, shard)
                 if copy is None:
                     return await self._read_remote(primary_of(state, definition.uuid, shard, definition.name), wanted)
-                rows, unsynced = wanted.read_nowait(copy) or await trio.to_thread.run_sync(wanted.read, copy)
+                rows, unsynced = wanted.read_nowait(copy) or await run_in_thread(wanted.read, copy)
                 await self._durability.wait(unsynced)
                 return rows
             except (StaleRouting, PeerUnavailable, RequestTimeout) as error:
@@ -362,7 +363,7 @@ class RowReader:
         if copy.is_sealed:
             return ShardRows(status="stale")
         wanted = _shard_read_of(copy, request)
-        rows, unsynced = wanted.read_nowait(copy) or await trio.to_thread.run_sync(wanted.read, copy)
+        rows, unsynced = wanted.read_nowait(copy) or await run_in_thread(wanted.read, copy)
         await self._durability.wait(unsynced)
         return _build_reply(copy, rows)
 

@@ -24,6 +24,7 @@ from cratepy.errors import (
     SessionLost,
     TooManyRequests,
     Unauthorized,
+    drop_tracebacks,
 )
 from cratepy.execution.ingest_counts import IngestCounts
 from cratepy.model.catalog.roles import Access
@@ -60,7 +61,7 @@ from cratepy.server.ingest.calls import IngestLoad
 from cratepy.server.ingest.counting import count_failure
 from cratepy.server.ingest.endpoint import Endpoint, Reply, serve, turn_away
 from cratepy.server.ingest.unsupported import count_unserved
-from cratepy.server.net.failures import drop_tracebacks, explain_failure
+from cratepy.server.net.failures import explain_failure
 from cratepy.server.net.open_connections import OpenConnections
 from cratepy.server.net.sockets import ClientGone, ClientSocket
 from cratepy.server.session.saved_sessions import restore_session, save_session

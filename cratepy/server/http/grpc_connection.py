@@ -17,7 +17,7 @@ from typing import Final, assert_never
 import trio
 
 from cratepy import limits
-from cratepy.errors import CrateError, StatementTimeout, TooManyRequests, Unauthorized
+from cratepy.errors import CrateError, StatementTimeout, TooManyRequests, Unauthorized, drop_tracebacks
 from cratepy.protocols.http.http2 import (
     FIRST_WINDOW_BYTES,
     BodyEnded,
@@ -38,7 +38,7 @@ from cratepy.server.http.connection import HttpSettings
 from cratepy.server.http.login import HttpLogin
 from cratepy.server.ingest import grpc
 from cratepy.server.ingest.endpoint import Endpoint, Reply, serve, turn_away
-from cratepy.server.net.failures import drop_tracebacks, explain_failure
+from cratepy.server.net.failures import explain_failure
 from cratepy.server.net.open_connections import OpenConnections
 from cratepy.server.net.sockets import ClientGone, ClientSocket
 from cratepy.server.session.session import SessionServices

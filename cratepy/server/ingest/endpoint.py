@@ -11,7 +11,16 @@ from collections.abc import Awaitable, Callable
 import trio
 
 from cratepy import limits
-from cratepy.errors import BadRequest, BodyTooLarge, CrateError, InternalError, JobKilled, TooManyRequests, first_cause
+from cratepy.errors import (
+    BadRequest,
+    BodyTooLarge,
+    CrateError,
+    InternalError,
+    JobKilled,
+    TooManyRequests,
+    drop_tracebacks,
+    first_cause,
+)
 from cratepy.execution.ingest_counts import IngestCounts
 from cratepy.protocols.http import replies
 from cratepy.protocols.http.requests import BodyRefused, Request, is_forged
@@ -20,7 +29,6 @@ from cratepy.records import dataclass
 from cratepy.server.ingest.calls import Call, IngestLoad
 from cratepy.server.ingest.counting import count_failure, count_rows
 from cratepy.server.ingest.statuses import defuse_message, drops_when_denied, status_of
-from cratepy.server.net.failures import drop_tracebacks
 from cratepy.server.session.session import Session
 
 _log = logging.getLogger(__name__)

@@ -20,16 +20,3 @@ def explain_failure(raised: Exception, job_id: str | None = None) -> CrateError:
         case _:
             _log.error("statement failed unexpectedly, job %s", job_id or "none", exc_info=raised)
             return InternalError(f"internal error, job {job_id or 'none'}").with_traceback(raised.__traceback__)
-
-
-def drop_tracebacks(raised: BaseException) -> None:
-    """Remove the tracebacks of an exception that has been answered, and of its causes.
-
-    Their frames hold the request, and often the exception too, so they would live until the next collection of cycles.
-    """
-    pending = [raised]
-    while pending:
-        if (error := pending.pop()).__traceback__ is not None:
-            error.__traceback__ = None
-            pending += filter(None, (error.__cause__, error.__context__))
-            pending += error.exceptions if isinstance(error, BaseExceptionGroup) else ()

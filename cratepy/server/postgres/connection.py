@@ -33,6 +33,7 @@ from cratepy.errors import (
     TemporaryRelationLost,
     TooManyRequests,
     UnsupportedFeature,
+    drop_tracebacks,
 )
 from cratepy.execution.results import Result
 from cratepy.model.masking import mask_secrets
@@ -68,7 +69,7 @@ from cratepy.protocols.postgres.messages import (
 )
 from cratepy.protocols.postgres.rows import RowEncoder
 from cratepy.server.client_memory import KeptMemory
-from cratepy.server.net.failures import drop_tracebacks, explain_failure
+from cratepy.server.net.failures import explain_failure
 from cratepy.server.net.open_connections import OpenConnections
 from cratepy.server.net.sockets import ClientGone, ClientSocket
 from cratepy.server.postgres.batches import ExecuteBatch, is_batchable

@@ -12,6 +12,7 @@ import trio
 from cratepy.background import Pause, Task, TaskSupervisor
 from cratepy.errors import ColdUnavailable, ShardFailed
 from cratepy.storage.chunks.column_cache import ColumnCache
+from cratepy.tasks import run_in_thread
 
 logger = logging.getLogger(__name__)
 
@@ -30,7 +31,7 @@ async def build_requested_indexes(tasks: TaskSupervisor, indexes: ColumnCache) -
         nonlocal requested
         requested = trio.Event()
         try:
-            if not await trio.to_thread.run_sync(indexes.build_next, limiter=own_thread):
+            if not await run_in_thread(indexes.build_next, limiter=own_thread):
                 return Pause(until=requested.wait)
         except (ShardFailed, ColdUnavailable) as error:
             logger.debug("skipped building an index for a block that cannot be read: %s", error)

@@ -44,6 +44,7 @@ from cratepy.model.settings.table_values import read_table_setting
 from cratepy.records import dataclass
 from cratepy.shards.lifecycle.aging import PartitionAges
 from cratepy.shards.lifecycle.workers import Workers
+from cratepy.tasks import run_in_thread
 
 if TYPE_CHECKING:
     from cratepy.storage.shard import Shard
@@ -330,10 +331,10 @@ class Refresher:
         await self._workers.run_file_io(shard.flush)
 
     async def _make_idle(self, shard: Shard) -> None:
-        await trio.to_thread.run_sync(shard.make_idle, limiter=self._idle_changes)
+        await run_in_thread(shard.make_idle, limiter=self._idle_changes)
 
     async def _wake(self, shard: Shard) -> None:
-        await trio.to_thread.run_sync(shard.wake, limiter=self._idle_changes)
+        await run_in_thread(shard.wake, limiter=self._idle_changes)
 
     async def _merge_small(self, shard: Shard, *, is_quiet: bool = False) -> None:
         """Merge the shard's small segments until no such merge is left."""
@@ -342,7 +343,7 @@ class Refresher:
             return shard.merge(bytes_max=limits.MERGE_SMALL_BYTES_MAX, is_quiet=is_quiet)
 
         # The merged segment may immediately qualify for another merge.
-        while await trio.to_thread.run_sync(merge, limiter=self._small_merges):
+        while await run_in_thread(merge, limiter=self._small_merges):
             continue
 
     async def _merge_leftovers(self, shard: Shard) -> None:
@@ -368,7 +369,7 @@ class Refresher:
         def merge() -> bool:
             return shard.merge(bytes_min=limits.MERGE_SMALL_BYTES_MAX, pause=pause)
 
-        if is_merged := await trio.to_thread.run_sync(merge, limiter=self._big_merges):
+        if is_merged := await run_in_thread(merge, limiter=self._big_merges):
             # The replaced files stay on disk until a new manifest omits them.
             await self._workers.run_file_io(shard.flush)
         return is_merged
@@ -389,6 +390,6 @@ async def prepare_for_search(shard: Shard) -> None:
     Call on the event loop.
     """
     if shard.is_search_idle and not shard.is_idle:
-        await trio.to_thread.run_sync(shard.prepare_for_search)
+        await run_in_thread(shard.prepare_for_search)
     else:
         shard.prepare_for_search()

@@ -16,6 +16,7 @@ from typing import Final, TypeVar, TypeVarTuple
 import trio
 
 from cratepy import limits, machine
+from cratepy.tasks import run_in_thread
 
 _R = TypeVar("_R")
 _T = TypeVar("_T")
@@ -55,7 +56,7 @@ class Workers:
         self._urgent += is_urgent
         self._computing += 1
         try:
-            return await trio.to_thread.run_sync(function, *args, limiter=self._compute, abandon_on_cancel=True)
+            return await run_in_thread(function, *args, limiter=self._compute, abandon_on_cancel=True)
         finally:
             self._computing -= 1
             self._urgent -= is_urgent
@@ -106,11 +107,11 @@ class Workers:
 
     async def run_file_io(self, function: Callable[[*_Args], _R], *args: *_Args) -> _R:
         """Run a function on a file I/O thread. A cancelled caller still waits for it to finish."""
-        return await trio.to_thread.run_sync(function, *args, limiter=self._files)
+        return await run_in_thread(function, *args, limiter=self._files)
 
     async def run_shard_opener(self, function: Callable[[*_Args], _R], *args: *_Args) -> _R:
         """Run a function that opens shards.
 
         It mostly waits for the disk, so it has its own pool and does not delay other file I/O.
         """
-        return await trio.to_thread.run_sync(function, *args, limiter=self._openers)
+        return await run_in_thread(function, *args, limiter=self._openers)

@@ -30,6 +30,7 @@ from cratepy.shards.primary.local_primary import may_decide_writes, primary_nowa
 from cratepy.shards.primary.write_requests import encode_rows
 from cratepy.storage.replica.change_feed import DOUBLE_SUBCOLUMNS, find_rows_in_range
 from cratepy.storage.translog.log_batches import HistoryTrimmed
+from cratepy.tasks import run_in_thread
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
@@ -118,7 +119,7 @@ class ChangeRequests:
         try:
             if copy is not None:
                 await self._copies.wait_until_replicated((copy,))
-                page = await trio.to_thread.run_sync(_read_page, copy, request, self._convert, limiter=self._threads)
+                page = await run_in_thread(_read_page, copy, request, self._convert, limiter=self._threads)
                 # A node that was frozen or cut off may have an outdated primary, whose rows would set a mirror back.
                 if copy.is_primary and may_decide_writes(self._cluster, copy):
                     return page

@@ -13,7 +13,6 @@ import base64
 from typing import TYPE_CHECKING, Final
 
 import msgspec
-import trio
 
 from cratepy.decoders import make_json_decoder
 from cratepy.errors import BadRequest, RelationUnknown
@@ -24,6 +23,7 @@ from cratepy.model.cluster.partitions import full_definition, partitions_of
 from cratepy.model.cluster.publications import PublishedTables
 from cratepy.model.cluster.state import ClusterState
 from cratepy.shards.mirroring.change_requests import ChangeRequests, ReadChanges, ShardChanges
+from cratepy.tasks import run_in_thread
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
@@ -58,9 +58,9 @@ class Publisher:
         await self._cluster.require_master()
         state = self._cluster.state
         if isinstance(request, ListTables):
-            return await trio.to_thread.run_sync(lambda: _encode_reply(_list_published_tables(state, request, user)))
+            return await run_in_thread(lambda: _encode_reply(_list_published_tables(state, request, user)))
         _check_readable(state, request, user)
-        return await trio.to_thread.run_sync(_encode_reply, await self._changes.read(request))
+        return await run_in_thread(_encode_reply, await self._changes.read(request))
 
 
 def _encode_reply(answer: PublishedTables | ShardChanges | None) -> str:

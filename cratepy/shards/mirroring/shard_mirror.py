@@ -41,6 +41,7 @@ from cratepy.storage.replica.change_feed import DOUBLE_SUBCOLUMNS
 from cratepy.storage.rows.ids import IdArray
 from cratepy.storage.segment.blocks import ID, VERSION
 from cratepy.storage.shard import Shard
+from cratepy.tasks import run_in_thread
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import stored_type
 from cratepy.types.data_types import DOUBLE, innermost
@@ -230,7 +231,7 @@ class ShardMirror:
         step = min(step for step in steps if step is not None)
         if step > self.checkpoint.caught_up:
             # Queries that switch to this shard must see at least what queries on the source saw.
-            await trio.to_thread.run_sync(self.copy.refresh)
+            await run_in_thread(self.copy.refresh)
             if not await self._services.wait_visible_on_replicas(self.copy):
                 raise StaleRouting(f"{self.copy} is no longer the primary")
             self.checkpoint = replace(self.checkpoint, caught_up=step)
@@ -254,7 +255,7 @@ class ShardMirror:
             raise StaleRouting(f"the rollups of {self.copy.definition.name} have yet to take over its expired rows")
         await self._apply_deletes(shard, page.deleted, page.cursor)
         if page.rows is not None:
-            rows = await trio.to_thread.run_sync(self._decode_rows, page.rows)
+            rows = await run_in_thread(self._decode_rows, page.rows)
             if self._moves_rows:
                 rows = await self._resolve_duplicates(rows)
             if rows.num_rows:
@@ -306,7 +307,7 @@ class ShardMirror:
         The cursor is saved before rows are written: if that fails halfway, later deletes of them must still arrive.
         """
         if deleted and self._moves_rows:
-            deleted = await trio.to_thread.run_sync(find_ids_by_origin, self.copy, deleted)
+            deleted = await run_in_thread(find_ids_by_origin, self.copy, deleted)
         if deleted:
             await self._write(self._make_batch("delete", deleted))
         known = self.checkpoint.cursors.get(shard)
@@ -319,7 +320,7 @@ class ShardMirror:
         The other row may have been deleted or updated since it was copied, so the deletes of all source shards are
         applied first. If both rows remain, they had the same key when the page was read.
         """
-        if await trio.to_thread.run_sync(find_duplicate, self.copy, rows) is None:
+        if await run_in_thread(find_duplicate, self.copy, rows) is None:
             return rows
         for shard in list(self.checkpoint.cursors):
             is_last = False
@@ -330,7 +331,7 @@ class ShardMirror:
                 await self._apply_deletes(shard, page.deleted, page.cursor)
                 rows = rows.filter(pc.invert(pc.is_in(rows.column(ORIGIN), pa.array(page.deleted, pa.string()))))
                 is_last = page.is_last
-        position = await trio.to_thread.run_sync(find_duplicate, self.copy, rows) if rows.num_rows else None
+        position = await run_in_thread(find_duplicate, self.copy, rows) if rows.num_rows else None
         if position is not None:
             raise _RewriteFailed(error_to_wire(duplicate_key_error(self.copy.definition, rows.slice(position, 1))))
         return rows
@@ -381,7 +382,7 @@ class ShardMirror:
         """Delete the rows that a full copy did not overwrite, because the source no longer has them."""
         until = self.checkpoint.stale_until
         if until >= 0:
-            while ids := await trio.to_thread.run_sync(lambda: self.copy.changes.oldest_ids(until=until)):
+            while ids := await run_in_thread(lambda: self.copy.changes.oldest_ids(until=until)):
                 await self._write(self._make_batch("delete", ids))
             self.checkpoint = replace(self.checkpoint, stale_until=-1)
 

@@ -32,6 +32,7 @@ from cratepy.storage.operations import WriteBatch, WriteResult
 from cratepy.storage.rows.tuple_rows import TupleRow
 from cratepy.storage.shard import Shard
 from cratepy.storage.store import ShardStore
+from cratepy.tasks import run_in_thread
 from cratepy.work_budget import run_if_warm
 
 #: The number of small writes, or of their bytes, between two checks of the write buffer's size.
@@ -154,7 +155,7 @@ class PrimaryWriter:
         # A write that has started is never abandoned, because its outcome would be unknown.
         with trio.CancelScope(shield=bool(done)):
             write = _write_cold if is_small else Shard.write
-            done += await trio.to_thread.run_sync(_write_each, rest, self._begin_sync, write, limiter=self._threads)
+            done += await run_in_thread(_write_each, rest, self._begin_sync, write, limiter=self._threads)
         return done
 
     @property
@@ -240,9 +241,7 @@ class PrimaryWriter:
             with trio.move_on_after(limits.WRITE_BUFFER_WAIT_S):
                 while is_first or _is_far_over_quota(copy):
                     is_first = False
-                    await trio.to_thread.run_sync(
-                        _build_or_flush, copy, limiter=self._build_limiter, abandon_on_cancel=True
-                    )
+                    await run_in_thread(_build_or_flush, copy, limiter=self._build_limiter, abandon_on_cancel=True)
                     if copy.is_build_deferred:
                         # The write itself will find out whether there is space for the row.
                         return
@@ -260,9 +259,7 @@ class PrimaryWriter:
         """
         with trio.move_on_after(limits.WRITE_BUFFER_WAIT_S):
             while self._is_full():
-                await trio.to_thread.run_sync(
-                    self._build_largest_buffer, limiter=self._build_limiter, abandon_on_cancel=True
-                )
+                await run_in_thread(self._build_largest_buffer, limiter=self._build_limiter, abandon_on_cancel=True)
                 await trio.sleep(limits.WRITE_BUFFER_POLL_S)
             return
         raise _overload_error("[write_buffer] Rows that wait for a refresh", self._store.buffered_bytes_max)

@@ -46,6 +46,7 @@ from cratepy.storage.replica.follower import Diverged, OutOfOrder, PrimaryHistor
 from cratepy.storage.replica.incoming import INCOMING_SUFFIX, IncomingCopy
 from cratepy.storage.translog.log_batches import LogBatch
 from cratepy.storage.translog.records import uncompressed_record_size
+from cratepy.tasks import run_in_thread
 from cratepy.work_budget import run_if_warm
 
 if TYPE_CHECKING:
@@ -319,18 +320,18 @@ class ReplicaHost:
                 return Reply("stale", reason=f"version {replica.definition_version} of the table is not known here")
             try:
                 if copy.is_over_quota:
-                    await trio.to_thread.run_sync(copy.enforce_limits, limiter=self._threads)
+                    await run_in_thread(copy.enforce_limits, limiter=self._threads)
                 position = None
                 if not is_logged and _is_quick(copy, frame):
                     position, is_logged = run_if_warm(_log_operations, copy, request), True
                 if position is None:
                     rest = msgspec.structs.replace(request, frame=None) if is_logged else request
-                    position = await trio.to_thread.run_sync(_log_operations, copy, rest, limiter=self._threads)
+                    position = await run_in_thread(_log_operations, copy, rest, limiter=self._threads)
                 if frame is not None:
                     await self._durability.wait(((copy, position),))
                 if copy.needs_refresh and self._ends_recovery(request):
                     # A copy that cannot make its rows visible must not be reported as started.
-                    await trio.to_thread.run_sync(copy.catch_up, limiter=self._threads)
+                    await run_in_thread(copy.catch_up, limiter=self._threads)
             except _REPLICATION_ERRORS as error:
                 return _make_error_reply(replica, error)
             return _make_acknowledgement(copy, copy.replication.logged_seq_no)

@@ -40,6 +40,7 @@ from cratepy.model.plan.relations import OutputColumn
 from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.protocols.http.replies import JsonLines
 from cratepy.protocols.postgres.copy_output import LineOutput
+from cratepy.tasks import run_in_thread
 from cratepy.types.arrow import from_arrow
 
 _GZIP_LEVEL: Final = 6
@@ -69,11 +70,11 @@ class CopyToExecutor:
 
         if directory.partition("://")[0] not in BUCKET_SCHEMES:
             return await self._write(plan, local_path(directory), context)
-        bucket = await trio.to_thread.run_sync(Bucket, directory, plan.bucket, self._outside, limiter=self._threads)
+        bucket = await run_in_thread(Bucket, directory, plan.bucket, self._outside, limiter=self._threads)
         with tempfile.TemporaryDirectory(dir=self._outside.scratch_path) as scratch:
             result = await self._write(plan, scratch, context)
             for path in await trio.Path(scratch).iterdir():
-                await trio.to_thread.run_sync(bucket.put, Path(path), limiter=self._threads, abandon_on_cancel=True)
+                await run_in_thread(bucket.put, Path(path), limiter=self._threads, abandon_on_cancel=True)
                 await path.unlink()
         return result
 
@@ -82,19 +83,19 @@ class CopyToExecutor:
         files = self._make_output_files(plan, directory, job_id=context.job_id)
         rows = 0
         try:
-            await trio.to_thread.run_sync(files.create, limiter=self._threads)
+            await run_in_thread(files.create, limiter=self._threads)
             result = await self._run_query(plan.query, context)
             try:
                 while (batch := await result.receive()) is not None:
-                    await trio.to_thread.run_sync(files.append, batch, limiter=self._threads)
+                    await run_in_thread(files.append, batch, limiter=self._threads)
                     rows += batch.num_rows
             finally:
                 await result.aclose()
-            await trio.to_thread.run_sync(files.publish, limiter=self._threads)
+            await run_in_thread(files.publish, limiter=self._threads)
         finally:
             # Remove the temporary files even if the statement was cancelled. This takes only a few unlinks.
             with trio.CancelScope(shield=True):
-                await trio.to_thread.run_sync(files.discard)
+                await run_in_thread(files.discard)
         return Result(rowcount=rows, notices=files.notices, warnings=result.warnings)
 
     def _make_output_files(self, plan: CopyToPlan, directory: str, *, job_id: str) -> _OutputFiles:
