@@ -111,6 +111,7 @@ def _hang_up(node: Node) -> None:
 def _query_prometheus(node: Node) -> None:
     for path in (
         "query_range?query=sum+by+(pod)(rate(m0[1m]))&start=0&end=200&step=10",
+        "query_range?query=m0*scalar(max(m1))&start=0&end=200&step=10",
         "query?query=topk(3,m1)&time=100",
         "series?match[]=m0&start=0&end=200",
         "label/pod/values?start=0&end=200",

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
+from functools import partial
 from typing import Final, Protocol, TypeAlias, TypeVar, assert_never
 
 import numpy as np
@@ -98,19 +99,11 @@ class Evaluator:
                 known[id(node)] = self.evaluate(node, steps)
             return known[id(node)]
 
-        def evaluate_series(node: Node, selected: Vector) -> Value:
-            if node is part.reader:
-                return _announce_use(selected)
-            if type_of(node) != VECTOR:
-                return evaluate_once(node)
-            return _announce_use(self._compute(node, steps, lambda operand: evaluate_series(operand, selected)))
-
         results: list[Vector] = []
         for samples, mask in chunks:
             selected = self._read_samples(part, samples, steps, evaluate_once)
-            vector = _as_vector(
-                evaluate_series(part.top, selected if mask is None else series.restrict(selected, mask))
-            )
+            selected = selected if mask is None else series.restrict(selected, mask)
+            vector = _as_vector(self._evaluate_series(part, steps, selected, evaluate_once, part.top))
             if (aggregate := part.aggregate) is None:
                 results.append(series.compact(vector))
             else:
@@ -124,6 +117,20 @@ class Evaluator:
                     ]
             self._context.reserve(sum([one.values.size for one in results]) * series.CELL_BYTES)  # to join them
         return results
+
+    def _evaluate_series(
+        self, part: Part, steps: Steps, selected: Vector, evaluate_once: Callable[[Node], Value], node: Node
+    ) -> Value:
+        """Evaluate a node of a part for the selected series.
+
+        As a nested function it would refer to itself, and that cycle would keep the query's segments mapped.
+        """
+        if node is part.reader:
+            return _announce_use(selected)
+        if type_of(node) != VECTOR:
+            return evaluate_once(node)
+        evaluate_operand = partial(self._evaluate_series, part, steps, selected, evaluate_once)
+        return _announce_use(self._compute(node, steps, evaluate_operand))
 
     def _finish_part(self, part: Part, steps: Steps) -> Vector:
         aggregate = part.aggregate

@@ -23,6 +23,7 @@ from cratepy.errors import (
     RequestTimeout,
     ShardUnavailable,
     StaleRouting,
+    drop_tracebacks,
 )
 from cratepy.future import Future
 from cratepy.model.catalog.schema import TableDefinition
@@ -268,6 +269,7 @@ class RowReader:
                 if not any_opening(state, pending):
                     raise
                 last = error
+            drop_tracebacks(last)
             await wait_until_opened(self._cluster, state.version, pending, timeout_s=limits.WRITE_RETRY_MAX_S)
             if self._cluster.is_cut_off:
                 raise NoMaster(f"{NO_MASTER}, but not by key from [{definition.name}][{shard}]: {last}") from last

@@ -23,6 +23,7 @@ from cratepy.errors import (
     SegmentBuildFailed,
     StaleRouting,
     TooManyRequests,
+    drop_tracebacks,
 )
 from cratepy.future import OnDone
 from cratepy.model.catalog.schema import TableDefinition
@@ -362,6 +363,7 @@ def _write_each(
             results.append(result)
             begin_sync(copy, result.position)
         except (CrateError, StaleRouting) as error:
+            drop_tracebacks(error)
             results.append(error)
     return results
 
