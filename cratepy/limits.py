@@ -979,6 +979,8 @@ DISK_WATCH_S: Final = 2.0
 #: space back. It waits again while the free space grows, up to this many times.
 DISK_YIELD_WAIT_S: Final = 0.75
 DISK_YIELD_WAITS_MAX: Final = 10
+#: After a node has joined a cluster with cold partitions, it waits this long for the processes that are still starting.
+DISK_YIELD_START_S: Final = 15.0
 LEFTOVERS_WATCH_S: Final = 1.0
 #: The shortest pause between two checks whether a shard has lost its primary, so that this node searches its disk.
 FOUND_COPIES_WATCH_S: Final = 0.5

@@ -34,6 +34,8 @@ class DiskReporter:
         self._cluster = cluster
         self._workers = workers
         self._store = store
+        #: Until this time, processes on the same disk may still be starting, with caches that they have not trimmed.
+        self._starting_until: float | None = None
 
     async def run(self) -> None:
         """Poll the disk usage and report changes of the watermark level, until cancelled."""
@@ -44,9 +46,14 @@ class DiskReporter:
         me, state = self._cluster.node_id, self._cluster.state
         if me not in state.nodes or not state.nodes[me].is_data or not self._cluster.has_master:
             return
+        if self._starting_until is None:
+            has_cold = any(table.definition.cold is not None for table in state.tables.values())
+            self._starting_until = trio.current_time() + (limits.DISK_YIELD_START_S if has_cold else 0)
         level, free = await self._measure()
+        if self._is_above_reported(level) and trio.current_time() < self._starting_until:
+            return
         for _ in range(limits.DISK_YIELD_WAITS_MAX):
-            if _ORDER.index(level) <= _ORDER.index(self._get_reported_level()):
+            if not self._is_above_reported(level):
                 break
             # Other processes on this disk may have caches too, and a large file frees its space with a delay.
             await trio.sleep(limits.DISK_YIELD_WAIT_S)
@@ -57,6 +64,9 @@ class DiskReporter:
         if level != self._get_reported_level():
             logger.warning("the disk is %s", f"above the {level} watermark" if level else "below all watermarks again")
             await self._cluster.submit(DiskFilled(me, level))
+
+    def _is_above_reported(self, level: str) -> bool:
+        return _ORDER.index(level) > _ORDER.index(self._get_reported_level())
 
     def _get_reported_level(self) -> str:
         return self._cluster.state.full_disks.get(self._cluster.node_id, "")

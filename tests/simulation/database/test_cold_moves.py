@@ -76,11 +76,12 @@ def test_the_checks_find_rows_that_were_moved_to_an_empty_directory() -> None:
     assert "has lost files" in history.signature
 
 
-def test_nodes_on_one_disk_wait_for_each_others_caches_before_they_report_it() -> None:
-    steps = [MOVES[0], NearlyFillDisks(0, is_shared=True)]
+@pytest.mark.parametrize("is_while_down", [False, True])
+def test_nodes_on_one_disk_wait_for_each_others_caches_before_they_report_it(is_while_down: bool) -> None:
+    steps = [MOVES[0], NearlyFillDisks(0, is_shared=True, is_while_down=is_while_down)]
     _run(steps, nodes=3)
     if effort.is_long:
-        with mock.patch.object(limits, "DISK_YIELD_WAITS_MAX", 0):
+        with mock.patch.object(limits, "DISK_YIELD_START_S" if is_while_down else "DISK_YIELD_WAITS_MAX", 0):
             assert "above a watermark" in replay(Setup(1, 3), [*OPENING, *steps]).signature
 
 

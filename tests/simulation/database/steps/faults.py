@@ -15,6 +15,7 @@ from tests.simulation.database.model import Database
 from tests.simulation.database.steps.step import Step, require
 
 _WATERMARK: Final = "cluster.routing.allocation.disk.watermark"
+_LATE_START_S: Final = 5.0
 
 
 class FillDisks(Step):
@@ -53,13 +54,16 @@ class NearlyFillDisks(Step):
     is_setting: bool = False
     #: Whether all nodes turn out to be on one disk.
     is_shared: bool = False
+    #: Whether the nodes are down while other files take the space. One of several then starts late.
+    is_while_down: bool = False
 
     weight = 3.0
 
     @classmethod
     def draw(cls, choices: Choices) -> Step:
         is_shared = choices.database.nodes > 1 and choices.happens(0.7)
-        return cls(choices.pick((0, 0, 2, 5, 12, 40)), choices.happens(0.5), is_shared)
+        is_setting = choices.happens(0.4)
+        return cls(choices.pick((0, 0, 2, 5, 12, 40)), is_setting, is_shared, not is_setting and choices.happens(0.4))
 
     def apply(self, database: Database) -> None:
         require(database.tables and not database.is_disk_full)
@@ -75,6 +79,13 @@ class NearlyFillDisks(Step):
         await cluster.sql(f"SET GLOBAL PERSISTENT {', '.join(settings)}")
         await cluster.wait_until_settled()
         disks.free_bytes = disks.low_bytes + spare_bytes
+        if self.is_while_down:
+            for name in cluster.world.names:
+                cluster.world.crash(name, is_power_cut=False)
+            for name in cluster.world.names[1:]:
+                cluster.world.start(name)
+            await trio.sleep(_LATE_START_S)
+            await cluster.start()
         await trio.sleep(2 * limits.COLD_SWEEP_S)
 
 
