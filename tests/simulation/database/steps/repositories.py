@@ -251,6 +251,7 @@ async def _take_snapshot(cluster: Cluster, name: str) -> bool:
     """Take a snapshot of everything, and return True if it has succeeded."""
     with suppress(Refused):
         await cluster.sql(f"CREATE SNAPSHOT backups.{name} ALL WITH (wait_for_completion = true)")
+    await cluster.wait_until_settled()  # A node that lags refuses to verify or drop it, because it seems to run.
     return await cluster.sql("SELECT state FROM sys.snapshots WHERE name = ?", args=[name]) == [["SUCCESS"]]
 
 
