@@ -87,7 +87,8 @@ def plan_rounds(phases: tuple[Phase, ...], state: ClusterState, context: Stateme
     if not (isinstance(scan, Scan) and scan.partition_columns and caps and (sorts or cold)):
         return None
     # Groups that a statement shares are computed once, and not again for each round.
-    if any(isinstance(one, Aggregation) and (one.shared or not (sorts and cold)) for one in steps):
+    groupings = [step for step in steps if isinstance(step, Aggregation)]
+    if any(step.shared or not cold or (step.aggregates and not sorts) for step in groupings):
         return None
     if (context.calls_user_functions and not cold) or not _is_one_top_k(steps, sorts, caps, context):
         return None
@@ -109,6 +110,8 @@ def plan_rounds(phases: tuple[Phase, ...], state: ClusterState, context: Stateme
     # A round may return more rows than are still needed, and an expression must not fail for those.
     after = steps[steps.index(caps[0]) :]
     is_appended = not offset and not any(may_fail(one) for step in after for one in expressions_of(step))
+    # Without an order, a later partition may repeat a row of DISTINCT.
+    is_appended = is_appended and (bool(sorts) or not groupings)
     local = next((index for index, group in enumerate(ordered) if not cold.isdisjoint(group)), len(ordered))
     return PartitionRounds(phases, ordered, local=local, count=end - offset, is_appended=is_appended)
 

@@ -48,7 +48,7 @@ from cratepy.execution.scan.materialized_rows import MaterializedRows
 from cratepy.execution.scan.sources import resolve_shards
 from cratepy.execution.scan.table_counts import TableCounts
 from cratepy.functions.shard_pruning import prune_phases
-from cratepy.model.plan.plans import MATERIALIZED_FOR_STEPS, Phase, QueryPlan, StatementContext, direct_leaf
+from cratepy.model.plan.plans import MATERIALIZED_FOR_STEPS, Phase, QueryPlan, StatementContext, SubPlan, direct_leaf
 from cratepy.model.plan.relations import KeyRead, RowCount
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.shards.lifecycle.searchable_copies import SearchableCopies
@@ -220,9 +220,8 @@ class QueryRunner:
             self.query, job, state_version=state_version, on_end=lambda _error, _rows: None, materialized=materialized
         )
         services = self._services
-        for subplan in plan.subplans:
-            if not subplan.is_materialized:
-                continue
+
+        async def keep_rows(subplan: SubPlan, context: StatementContext) -> None:
             kept = job.materialized if subplan.kind == MATERIALIZED_FOR_STEPS else materialized
             if subplan.slot not in kept:
                 # All WITH queries of a statement share one memory limit.
@@ -232,7 +231,16 @@ class QueryRunner:
                 )
                 kept[subplan.slot] = await materialize(await execute(subplan.plan, context), buffer)
             materialized[subplan.slot] = kept[subplan.slot]
-        return await evaluate_subqueries(plan, context, execute)
+
+        with_rows = [subplan for subplan in plan.subplans if subplan.is_materialized]
+        for subplan in with_rows:
+            if subplan.slot >= 0:
+                await keep_rows(subplan, context)
+        context = await evaluate_subqueries(plan, context, execute)
+        for subplan in with_rows:
+            if subplan.slot < 0:  # The planner has cut it out of the query, so it may use the subqueries' values.
+                await keep_rows(subplan, context)
+        return context
 
     async def _read_directly(self, plan: QueryPlan, context: StatementContext) -> list[tuple[Any, ...]] | None:
         """Execute a key lookup or a table row count, which need no phases, and return its rows.

@@ -8,7 +8,7 @@ DESC LIMIT 1``, and gets it in the same way.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from typing import Final
 
 from cratepy import limits
@@ -17,7 +17,7 @@ from cratepy.functions.partition_pruning import find_partition_order, has_cold_p
 from cratepy.functions.volatility import is_volatile
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.cluster.state import ClusterState
-from cratepy.model.plan.expressions import Aggregate, Column, Literal, SortKey, SubqueryValue
+from cratepy.model.plan.expressions import Aggregate, Column, Literal, SortKey
 from cratepy.model.plan.relations import (
     ROW_POSITION,
     Aggregation,
@@ -38,7 +38,7 @@ from cratepy.model.plan.relations import (
     output_columns,
     with_children,
 )
-from cratepy.model.plan.walk import expressions_of, operators, pass_through, reference, subexpressions, unused_ids
+from cratepy.model.plan.walk import operators, pass_through, reference, unused_ids
 from cratepy.model.settings.access_paths import AccessPath, PlanningScope, may_try
 from cratepy.sql.plan.subqueries import is_self_contained
 from cratepy.types.data_types import BIGINT
@@ -94,10 +94,10 @@ def _find_deciding_order(total: Aggregation) -> SortKey | None:
     keys: set[SortKey] = set()
     for item in () if total.keys else total.aggregates:
         match item.expression:
-            case Aggregate("min" | "max" | "min_by" | "max_by" as name, (*values, Column() as column), filter=None) if (
-                not item.expression.order_by and not any(may_fail(value) or is_volatile(value) for value in values)
+            case Aggregate("min" | "max" | "min_by" | "max_by" as name, values, filter=None) if (
+                not item.expression.order_by and not any(may_fail(value) or is_volatile(value) for value in values[:-1])
             ):
-                keys.add(SortKey(column, is_descending=name.startswith("max"), nulls_first=False))
+                keys.add(SortKey(values[-1], is_descending=name.startswith("max"), nulls_first=False))
             case _:
                 return None
     return keys.pop() if len(keys) == 1 else None
@@ -110,19 +110,13 @@ def _may_stop_early(limit: Limit, state: ClusterState) -> bool:
     steps: list[Relation] = [limit]
     while isinstance(step := children(steps[-1])[0], Project | Filter | Aggregation | Sort):
         steps.append(step)
-    if not isinstance(step, Scan) or not _has_cold_rows(step, state) or not _can_run_first(limit, [*steps, step]):
+    if not isinstance(step, Scan) or not _has_cold_rows(step, state) or not is_self_contained(limit):
         return False
     sorts = [sort for sort in steps if isinstance(sort, Sort)]
     if not sorts:
-        return not any(isinstance(other, Aggregation) for other in steps)
+        return not any(isinstance(other, Aggregation) and other.aggregates for other in steps)
     return find_partition_order(step, steps[: steps.index(sorts[0]) : -1], sorts[0].keys[0]) is not None
 
 
 def _is_few(count: object) -> bool:
     return isinstance(count, int) and 0 < count <= limits.LOCAL_FIRST_ROWS_MAX
-
-
-def _can_run_first(limit: Limit, steps: Sequence[Relation]) -> bool:
-    """Return True if the operators need neither a row of an outer query nor the value of a subquery."""
-    parts = (part for step in steps for expression in expressions_of(step) for part in subexpressions(expression))
-    return is_self_contained(limit) and not any(isinstance(part, SubqueryValue) for part in parts)
