@@ -123,6 +123,9 @@ class ClusterService:
             logger.warning("the voting configuration is %s now, as %s said", ", ".join(voters), RECOVERY_FILE)
         self.node_id = self._directory.node_id
         self.location = self._directory.location
+        earlier = self._log.state.nodes.get(self.node_id)
+        #: True if the node had another address when it last ran.
+        self.has_new_address = earlier is not None and earlier.host != options.publish_host
         #: Decides, on the master, how long to wait for shard copies after a full restart.
         self.gateway = Gateway(options.gateway)
         self.transport = Transport(

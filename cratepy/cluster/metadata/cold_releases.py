@@ -2,7 +2,7 @@
 
 A :class:`ColdRelease` and a :class:`ColdOwner` are filed under the name of their repository. When that name stops
 leading to the files, through DROP or ALTER REPOSITORY, both are filed under the key of a :class:`FormerRepository`
-instead. The work continues as soon as any writable repository has the same identity, whatever its name is.
+instead. The work continues as soon as any writable repository has the same identity and location, whatever its name is.
 """
 
 from __future__ import annotations
@@ -47,8 +47,11 @@ def find_repository(state: ClusterState, key: str) -> str | None:
     """Return the name of the repository in which the work that is filed under ``key`` can be done now, if any."""
     if (former := state.former_repositories.get(key)) is None:
         return key if key in state.repositories else None
-    writable = (repository for repository in state.repositories.values() if not repository.is_read_only)
-    return next((repository.name for repository in writable if repository.identity == former.identity), None)
+    for repository in state.repositories.values():
+        is_same = repository.identity == former.identity and former.place in ("", repository.place)
+        if is_same and not repository.is_read_only:
+            return repository.name
+    return None
 
 
 def get_shown_name(state: ClusterState, key: str) -> str:
@@ -89,7 +92,8 @@ def detach_deletions(state: ClusterState, repository: Repository) -> ClusterStat
             for holder, release in state.cold_releases.items()
         },
         cold_owners=owners if owner is None else owners | {key: owner},
-        former_repositories=state.former_repositories | {key: FormerRepository(name, repository.identity)},
+        former_repositories=state.former_repositories
+        | {key: FormerRepository(name, repository.identity, repository.place)},
     )
 
 

@@ -15,7 +15,7 @@ from cratepy.clock import Clock
 from cratepy.cluster.metadata.cold_owners import read_check_interval_s
 from cratepy.cluster.metadata.cold_releases import find_repository
 from cratepy.cluster.metadata.snapshots import check_no_cold_partitions
-from cratepy.errors import RepositoryAlreadyExists, RequestTimeout
+from cratepy.errors import CrateError, RepositoryAlreadyExists, RequestTimeout
 from cratepy.execution.results import Result
 from cratepy.model.cluster.commands import DropRepository, ForgetDeletions, PutRepository
 from cratepy.model.cluster.repositories import REPOSITORY_TYPES
@@ -23,6 +23,7 @@ from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.plans import PutRepositoryPlan, ReleaseLostClusterPlan
 from cratepy.shards.cold.lost_clusters import release_lost_cluster
 from cratepy.shards.snapshots.snapshot_service import SnapshotService
+from cratepy.storage.repository.owners import list_owners
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
@@ -60,7 +61,22 @@ class RepositoryStatements:
         ]
         if old is not None and not is_same and not new.is_read_only and new.location == old.location:
             warnings.append(f"The new address leads to another repository, without the snapshots of [{new.name}]")
+        if old is None and not new.is_read_only and await self._has_other_clusters(new.name):
+            warnings.append(
+                f"Another cluster keeps cold partitions in repository [{new.name}]. If it is lost, its files stay "
+                "until ALTER REPOSITORY … RELEASE LOST CLUSTER"
+            )
         return Result(rowcount=1, warnings=(*warnings, *_describe_pending(new.name, before, after)))
+
+    async def _has_other_clusters(self, name: str) -> bool:
+        """Return True if the repository says that another cluster has cold files in it."""
+        repositories = self._snapshots.repositories
+        own_ids = {owner.id for owner in self._cluster.state.cold_owners.values()}
+        try:
+            found = await repositories.run_read(lambda: list_owners(repositories.get_library(name).store))
+        except CrateError:
+            return False  # The repository is registered by now, and a warning is no reason to fail.
+        return not own_ids.issuperset(found)
 
     async def drop(self, command: DropRepository) -> Result:
         """Execute DROP REPOSITORY. Raises RepositoryInUse or DependentObjects."""
@@ -79,7 +95,7 @@ class RepositoryStatements:
     async def release_lost_cluster(self, plan: ReleaseLostClusterPlan) -> Result:
         """Execute RELEASE LOST CLUSTER, whose row count is the number of partitions that it has released."""
         result = await release_lost_cluster(
-            plan.repository, plan.owner_id, cluster=self._cluster, snapshots=self._snapshots, clock=self._clock
+            plan.repository, plan.owner_ids, cluster=self._cluster, snapshots=self._snapshots, clock=self._clock
         )
         return Result(rowcount=result.partitions, warnings=result.warnings)
 
@@ -108,6 +124,6 @@ def _describe_pending(name: str, before: ClusterState, after: ClusterState) -> t
         return ()
     warning = (
         f"Repository [{name}] still has files of dropped cold partitions. They stay until its location is registered "
-        "again as a writable repository; see check 125 of sys.checks"
+        "again, in the same words and writable; see check 125 of sys.checks"
     )
     return (warning,)

@@ -245,9 +245,7 @@ def background_checks(state: ClusterState, visible: ClusterState, now_ms: int) -
         rule = "The files of cold partitions should be intact; see sys.partition_tiers."
         yield _report(124, HIGH, rule, list_damaged_tables(visible))
     if state.cold_owners or state.cold_releases:
-        rule = (
-            "The files of dropped cold partitions should be deleted. ALTER REPOSITORY … FORGET DELETIONS gives that up."
-        )
+        rule = "The files of dropped cold partitions should be deleted."
         yield _report(125, MEDIUM, rule, list_waiting_deletions(state))
     yield from _check_owners(state, visible, [table for table, _ in retained])
     if resizes := [one for one in list_resizes(state, visible) if one.percent is not None]:

@@ -17,14 +17,18 @@ def list_waiting_deletions(state: ClusterState) -> list[str]:
     waiting = set[str]()
     for key, former in state.former_repositories.items():
         if find_repository(state, key) is None and has_pending_deletions(state, key):
-            waiting.add(f"{former.name} (it was dropped or changed: register its location again)")
+            waiting.add(
+                f"{former.name} (it was dropped or changed: register its location again, or give them up with ALTER "
+                "REPOSITORY … FORGET DELETIONS)"
+            )
     for key in {release.repository for release in state.cold_releases.values() if release.is_stalled}:
         if (name := find_repository(state, key)) is not None:
             waiting.add(f"{name} (deleting fails: see sys.background_tasks)")
     for key, owner in state.cold_owners.items():
         if owner.predecessors:
+            ids = ", ".join(f"'{earlier}'" for earlier in owner.predecessors)
             waiting.add(
-                f"{get_shown_name(state, key)} (files are kept for the cluster that this one was moved or copied "
-                "from: if that is gone for good, run ALTER REPOSITORY … RELEASE LOST CLUSTER)"
+                f"{get_shown_name(state, key)} (files are kept for {ids}, from which this cluster was moved or copied: "
+                "run ALTER REPOSITORY … RELEASE LOST CLUSTER if that is gone for good, or FORGET DELETIONS if it lives)"
             )
     return sorted(waiting)

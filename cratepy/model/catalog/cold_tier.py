@@ -68,6 +68,8 @@ class FormerRepository(msgspec.Struct, frozen=True, gc=False):
 
     name: str
     identity: str
+    #: Tells it from a mirror, which has the same identity (:attr:`Repository.place`). Empty means any place.
+    place: str = ""
 
 
 class ColdOwner(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=True):

@@ -7,6 +7,7 @@ canonical form: sizes in bytes, times in milliseconds. Secrets never appear in a
 
 from __future__ import annotations
 
+import hashlib
 import re
 from collections.abc import Mapping
 from typing import Any, Final, Literal
@@ -175,6 +176,12 @@ class Repository(msgspec.Struct, frozen=True, kw_only=True):
     def address(self) -> dict[str, SettingValue]:
         """All settings that decide which files the repository has."""
         return self.location | {name: value for name, value in self.settings.items() if name in ADDRESS_SETTINGS}
+
+    @property
+    def place(self) -> str:
+        """A hash of the location and the endpoint, which can be kept without keeping a secret such as the account."""
+        named = (sorted(self.location.items()), self.settings.get("endpoint"))
+        return hashlib.blake2b(repr(named).encode(), digest_size=8).hexdigest()
 
     @property
     def shown_settings(self) -> dict[str, SettingValue]:

@@ -523,10 +523,10 @@ class PutRepositoryPlan(msgspec.Struct, frozen=True, tag_field="$", tag="put_rep
 
 
 class ReleaseLostClusterPlan(msgspec.Struct, frozen=True, tag_field="$", tag="release_lost_cluster", kw_only=True):
-    """The plan of ALTER REPOSITORY … RELEASE LOST CLUSTER. Without ``owner_id``, it means the only other cluster."""
+    """The plan of ALTER REPOSITORY … RELEASE LOST CLUSTER. Without ids, it means the only other cluster."""
 
     repository: str
-    owner_id: str | None = None
+    owner_ids: tuple[str, ...] = ()
 
 
 class CreateSnapshotPlan(msgspec.Struct, frozen=True, tag_field="$", tag="create_snapshot", kw_only=True):

@@ -202,11 +202,13 @@ class CopyChecks:
     def _compare_locations(self, owner: ColdOwner) -> Likeness:
         """Tell whether the cluster has started where it ran before.
 
-        Version 0.3.0 has recorded no locations. Files that were here before the latest move are no later copy.
+        Version 0.3.0 has recorded no locations. Its directory counts as the original if the node has kept its address,
+        and if its files were here before the latest move, which a later copy of them cannot have been.
         """
         if owner.locations:
             return compare_locations(owner.locations, self._list_locations())
-        return "same machine" if self._cluster.location.since_ms <= self._last_move_ms else "elsewhere"
+        is_older = self._cluster.location.since_ms <= self._last_move_ms
+        return "same machine" if is_older and not self._cluster.has_new_address else "elsewhere"
 
     def _list_locations(self) -> tuple[str, ...]:
         voters = (node for node in self._cluster.state.nodes.values() if node.is_master_eligible)

@@ -56,28 +56,30 @@ class _OtherCluster:
 
 
 async def release_lost_cluster(
-    name: str, owner_id: str | None, *, cluster: ClusterService, snapshots: SnapshotService, clock: Clock
+    name: str, owner_ids: Collection[str], *, cluster: ClusterService, snapshots: SnapshotService, clock: Clock
 ) -> ReleaseResult:
-    """Release the holders of the cluster with this owner id, or with None of the only other cluster.
+    """Release the holders of the clusters with these owner ids, or without ids of the only one that can be meant.
 
-    Raises RepositoryInUse if that cluster may be alive or is not the only one, ResourceUnknown and RepositoryFailed.
+    Raises RepositoryInUse if a cluster may be alive or several could be meant, ResourceUnknown and RepositoryFailed.
     """
     if get_repository(cluster.state, name).is_read_only:
         raise RepositoryFailed(f"[{name}] cannot delete files from a readonly repository")
     read, write = snapshots.repositories.run_read, snapshots.repositories.run_in_thread
     store = (await snapshots.identities.open(name)).store
-    await _wait_for_holders(name, cluster)
+    await _wait_until_settled(name, cluster)
     now_s = await write(_read_store_time_s, store, clock)
     # The files are listed before their owners, so a cluster that appears in between is not missed.
     holdings = await read(cold_files.list_holders, store)
     written_s = await read(owners.list_owners, store)
-    own_ids = {owner.id for owner in cluster.state.cold_owners.values()}
+    # An id that is still in doubt may be that of the original, whose files must not count as unclaimed.
+    own_ids = {owner.id for owner in cluster.state.cold_owners.values() if _is_settled(cluster.state, owner)}
     others = [
         _OtherCluster(other_id, await read(owners.read_roster, store, other_id), now_s - at_s)
         for other_id, at_s in sorted(written_s.items())
         if other_id not in own_ids
     ]
-    lost = _choose_lost(name, others, owner_id)
+    predecessors = {earlier for owner in _find_owners(cluster.state, name).values() for earlier in owner.predecessors}
+    lost = _choose_lost(name, others, owner_ids, predecessors)
     remaining = [other for other in others if other not in lost]
     released = _merge_rosters(lost)
     in_use = {*_list_holders(cluster.state), *_merge_rosters(remaining)}
@@ -101,18 +103,27 @@ async def release_lost_cluster(
     return ReleaseResult(len(released), tuple(warnings))
 
 
-def _choose_lost(name: str, others: list[_OtherCluster], owner_id: str | None) -> list[_OtherCluster]:
-    """Return the clusters that the statement means. A cluster has several ids if it was moved before it was lost."""
-    lost = [other for other in others if owner_id in (None, other.owner_id)]
-    listed = ", ".join(other.describe() for other in others[: limits.CHECK_NAMES_MAX]) or "none"
-    if owner_id is not None and not lost:
+def _choose_lost(
+    name: str, others: list[_OtherCluster], owner_ids: Collection[str], predecessors: Collection[str]
+) -> list[_OtherCluster]:
+    """Return the clusters that the statement means. Without ids, that is this cluster's past if it has moved.
+
+    Two ids are never taken for one cluster, because a copy has the name and the uuid of its original.
+    """
+
+    def describe(clusters: list[_OtherCluster]) -> str:
+        return ", ".join(other.describe() for other in clusters[: limits.COLD_PREDECESSORS_MAX]) or "none"
+
+    if unknown := set(owner_ids).difference(other.owner_id for other in others):
         raise ResourceUnknown(
-            f"Repository [{name}] has no other cluster '{owner_id}'. The other clusters are: {listed}"
+            f"Repository [{name}] has no other cluster '{min(unknown)}'. The other clusters are: {describe(others)}"
         )
-    if len({other.owner_id if other.roster is None else other.roster.cluster_uuid for other in lost}) > 1:
+    meant = owner_ids or predecessors
+    lost = [other for other in others if not meant or other.owner_id in meant]
+    if len(lost) > 1 and not owner_ids:
         raise RepositoryInUse(
-            f"Several other clusters have cold files in repository [{name}]: {listed}. Name the lost one with "
-            "RELEASE LOST CLUSTER 'id'"
+            f"Several other clusters have cold files in repository [{name}]: {describe(lost)}. Name those that are "
+            "lost, as in RELEASE LOST CLUSTER 'id', 'id'"
         )
     for other in lost:
         interval_ms = limits.COLD_COPY_CHECK_MS if other.roster is None else other.roster.interval_ms
@@ -143,17 +154,23 @@ def _find_owners(state: ClusterState, name: str) -> Mapping[str, ColdOwner]:
     return {key: owner for key, owner in state.cold_owners.items() if find_repository(state, key) in names}
 
 
-async def _wait_for_holders(name: str, cluster: ClusterService) -> None:
-    """Wait until the repository knows this cluster's new holders. Until then, only the old ones protect its files."""
+def _is_settled(state: ClusterState, owner: ColdOwner) -> bool:
+    """Return True if an id is known to be this cluster's alone, and the repository has all its holders."""
+    return owner.confirmed_term == state.coordination.term and not owner.has_new_holders
 
-    def is_settled(state: ClusterState) -> bool:
-        return not any(owner.has_new_holders for owner in _find_owners(state, name).values())
+
+async def _wait_until_settled(name: str, cluster: ClusterService) -> None:
+    """Wait until it is clear which files this cluster holds. After a start, it may still turn out to be a copy."""
+
+    def is_clear(state: ClusterState) -> bool:
+        return all(_is_settled(state, owner) for owner in _find_owners(state, name).values())
 
     try:
-        await cluster.wait_for(is_settled, timeout_s=limits.COLD_RELEASE_WAIT_S)
+        await cluster.wait_for(is_clear, timeout_s=limits.COLD_RELEASE_WAIT_S)
     except RequestTimeout:
         raise RepositoryInUse(
-            f"This cluster is still recording in repository [{name}] which files it uses; try again later"
+            f"This cluster is still finding out which files of repository [{name}] are its own; try again in a few "
+            "minutes"
         ) from None
 
 

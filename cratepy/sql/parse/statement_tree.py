@@ -476,8 +476,8 @@ class AlterRepositoryNode(msgspec.Struct, frozen=True, kw_only=True):
     settings: tuple[tuple[str, Node], ...] = ()
     resets: tuple[str, ...] = ()
     action: Literal["change", "forget deletions", "release lost cluster"] = "change"
-    #: The id of the lost cluster, if the statement names one.
-    owner_id: str | None = None
+    #: The ids of the lost clusters, if the statement names any.
+    owner_ids: tuple[str, ...] = ()
 
 
 class DropRepositoryNode(msgspec.Struct, frozen=True):

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import dataclasses
+from unittest import mock
+
 import pytest
 import trio
 from msgspec.structs import replace
@@ -10,6 +13,7 @@ from cratepy import limits
 from cratepy.errors import RepositoryInUse, RepositoryUnknown, ResourceUnknown
 from cratepy.model.cluster.commands import UpdateColdOwner
 from tests.simulation.cold.archive import CREATE_REPOSITORY, ROOT, TOTAL, WAIT, Archive, run, until
+from tests.simulation.nodes.node import Process
 
 RELEASE = "ALTER REPOSITORY r RELEASE LOST CLUSTER"
 RESTORE = f"RESTORE SNAPSHOT r.s TABLE t {WAIT}"
@@ -112,8 +116,8 @@ def test_a_clone_of_the_machine_waits_for_the_original_s_interval_and_not_its_ow
     run(script)
 
 
-@pytest.mark.parametrize("is_copied", [False, True])
-def test_a_state_of_an_earlier_version_counts_as_a_copy_if_its_files_are_newer_than_its_moves(is_copied: bool) -> None:
+@pytest.mark.parametrize("copied", ["", "files", "disk"])
+def test_a_state_of_an_earlier_version_counts_as_a_copy_with_newer_files_or_another_address(copied: str) -> None:
     async def script(archive: Archive) -> None:
         (cold,), cluster = archive.tiers(), archive.node.cluster
         await until(lambda: archive.files("owners"))
@@ -123,9 +127,15 @@ def test_a_state_of_an_earlier_version_counts_as_a_copy_if_its_files_are_newer_t
         await cluster.submit(UpdateColdOwner(repository="r", expected=owner, changed=changed))
         disks = archive.stop()
         archive.disk.unlink(ROOT / "owners" / f"{owner.id}.holders")
-        await archive.start(disks, since_ms=cold.since_ms + (1000 if is_copied else -1000))
+        options = Process._options
+
+        def publish(process: Process):
+            return dataclasses.replace(options(process), publish_host="clone" if copied == "disk" else process.name)
+
+        with mock.patch.object(Process, "_options", publish):
+            await archive.start(disks, since_ms=cold.since_ms + (1000 if copied == "files" else -1000))
         await archive.sql("DROP TABLE t")
-        if is_copied:
+        if copied:
             await trio.sleep(2 * SILENCE_S)
             assert archive.files("cold")
             assert await archive.sql(RELEASE) == 1
@@ -140,10 +150,13 @@ def test_a_moved_cluster_keeps_its_rows_when_it_releases_its_past() -> None:
             await trio.sleep(SILENCE_S)
             await archive.start(archive.stop(), place=place)
         await until(lambda: len(archive.node.cluster.state.cold_owners["r"].predecessors) == 2)
+        first, second = archive.node.cluster.state.cold_owners["r"].predecessors
         with pytest.raises(RepositoryInUse, match="counts as lost only after"):
-            await archive.sql(RELEASE)
+            await archive.sql(f"{RELEASE} '{second}'")
         await trio.sleep(SILENCE_S)
-        assert await archive.sql(RELEASE) == 2
+        with pytest.raises(RepositoryInUse, match="Several other clusters"):
+            await archive.sql(RELEASE)
+        assert await archive.sql(f"{RELEASE} '{first}', '{second}'") == 2
         assert (await archive.total(), archive.failed_checks()) == (TOTAL, {})
         await archive.sql("DROP TABLE t")
         await _wait_until_clean(archive)
@@ -162,7 +175,8 @@ def test_after_a_disaster_one_statement_releases_the_files_of_the_lost_cluster(h
             archive.disk.unlink(roster)
         await trio.sleep(SILENCE_S if has_roster else limits.COLD_UNCLAIMED_AGE_S)
         await archive.start({}, place="new machine:boot")
-        await archive.sql(CREATE_REPOSITORY, RESTORE, "DROP SNAPSHOT r.s")
+        assert "Another cluster keeps cold partitions" in await archive.warnings(CREATE_REPOSITORY)
+        await archive.sql(RESTORE, "DROP SNAPSHOT r.s")
         assert await archive.sql(RELEASE) == 2
         (cold,) = archive.tiers()
         assert {path.relative_to(ROOT).parts[1] for path in archive.files("cold")} == {cold.id}
@@ -194,5 +208,61 @@ def test_of_several_other_clusters_only_the_named_one_is_released() -> None:
         archive.stop()
         await archive.start(neighbour, place="neighbour:boot")
         assert await archive.total() == TOTAL
+
+    run(script)
+
+
+def test_a_copy_that_has_moved_releases_its_own_past_and_not_the_original() -> None:
+    async def script(archive: Archive) -> None:
+        await trio.sleep(SILENCE_S)
+        original = archive.stop()
+        await archive.start(original, place="copy:boot")
+        await until(lambda: 125 in archive.failed_checks())
+        await archive.sql("ALTER REPOSITORY r FORGET DELETIONS")
+        await trio.sleep(SILENCE_S)
+        await archive.start(archive.stop(), place="moved copy:boot")
+        await trio.sleep(SILENCE_S)
+        assert await archive.sql("DROP TABLE t", RELEASE) == 1
+        await trio.sleep(SILENCE_S)
+        archive.stop()
+        await archive.start(original)
+        assert await archive.total() == TOTAL
+
+    run(script)
+
+
+def test_a_copy_releases_nothing_before_it_has_found_out_that_it_is_one() -> None:
+    async def script(archive: Archive) -> None:
+        await archive.sql("SET GLOBAL PERSISTENT cluster.cold.copy_check_interval = '1h'")
+        await trio.sleep(1)
+        early = archive.stop()
+        await archive.start(early)
+        await archive.move(2)
+        await trio.sleep(limits.COLD_UNCLAIMED_AGE_S)
+        archive.stop()
+        files = archive.files("cold")
+        with archive.unmounted():
+            await archive.start(early, place="copy:boot")
+            await trio.sleep(1)
+        with pytest.raises(RepositoryInUse, match="still finding out"):
+            await archive.sql(RELEASE)
+        assert archive.files("cold") == files
+
+    run(script)
+
+
+def test_a_mirror_of_a_dropped_repository_does_not_take_over_its_deletions() -> None:
+    async def script(archive: Archive) -> None:
+        mirror = ROOT.with_name("mirror")
+        for path in archive.files():
+            archive.write(mirror / path.relative_to(ROOT), archive.disk.read(path))
+        await archive.sql("CREATE REPOSITORY mirror TYPE fs WITH (location = 'mirror')")
+        with archive.unmounted():
+            await archive.sql("DROP TABLE t")
+            assert "still has files of dropped cold partitions" in await archive.warnings("DROP REPOSITORY r")
+        await trio.sleep(SILENCE_S)
+        await archive.sql(CREATE_REPOSITORY)
+        await _wait_until_clean(archive)
+        assert archive.files("cold", mirror)
 
     run(script)

@@ -88,7 +88,7 @@ def _build_plan(context: Context, node: _Node) -> tuple[Plan, str]:
         case statement_tree.AlterRepositoryNode(action="release lost cluster"):
             _get_repository(context, node.name)
             context.require(Capability.REPOSITORY_IDENTITIES, "RELEASE LOST CLUSTER")
-            return ReleaseLostClusterPlan(repository=node.name, owner_id=node.owner_id), "ALTER"
+            return ReleaseLostClusterPlan(repository=node.name, owner_ids=node.owner_ids), "ALTER"
         case statement_tree.AlterRepositoryNode():
             return _alter_repository(context, node), "ALTER"
         case statement_tree.DropRepositoryNode(name):

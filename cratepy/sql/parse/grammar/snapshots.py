@@ -23,7 +23,7 @@ def parse_create_repository(cursor: Cursor) -> statement_tree.CreateRepositoryNo
 def parse_alter_repository(cursor: Cursor) -> statement_tree.AlterRepositoryNode:
     """Parse ``name SET (…)``, ``name RESET setting`` or ``name RESET (setting, …)`` after ALTER REPOSITORY.
 
-    CrateDB does not have the other two forms, ``name FORGET DELETIONS`` and ``name RELEASE LOST CLUSTER ['id']``.
+    CrateDB does not have the other two forms, ``name FORGET DELETIONS`` and ``name RELEASE LOST CLUSTER ['id', …]``.
     """
     name = cursor.name()
     if cursor.take("forget"):
@@ -32,8 +32,8 @@ def parse_alter_repository(cursor: Cursor) -> statement_tree.AlterRepositoryNode
     if cursor.take("release"):
         cursor.expect("lost")
         cursor.expect("cluster")
-        owner_id = cursor.string() if cursor.key == STRING else None
-        return statement_tree.AlterRepositoryNode(name=name, action="release lost cluster", owner_id=owner_id)
+        owner_ids = cursor.parse_list(Cursor.string) if cursor.key == STRING else ()
+        return statement_tree.AlterRepositoryNode(name=name, action="release lost cluster", owner_ids=owner_ids)
     if cursor.take("set"):
         return statement_tree.AlterRepositoryNode(name=name, settings=parse_settings(cursor))
     if not cursor.take("reset"):
