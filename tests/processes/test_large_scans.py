@@ -232,7 +232,7 @@ def test_a_view_with_sums_of_floats_equals_itself_within_a_statement(session, ta
         f"CREATE OR REPLACE VIEW sums AS SELECT k % 100 AS k, sum(x * 0.93) AS total FROM {table} GROUP BY 1"
     )
     sql = "SELECT count(*), count(*) FILTER (WHERE a.total = b.total) FROM sums a JOIN sums b USING (k)"
-    assert "Path shared_groups: taken" in session.execute(f"EXPLAIN ANALYZE {sql}").fetchall()[-1][0]
+    assert session.execute(f"EXPLAIN {sql}").fetchall()[0][0].count("MaterializedCollect") >= 2
     for _ in range(5):
         assert session.execute(sql).fetchall() == [(199, 199)]
 

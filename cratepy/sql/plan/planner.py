@@ -79,8 +79,9 @@ from cratepy.sql.plan.explain import (
     tree_text,
 )
 from cratepy.sql.plan.formatting import expression_text
-from cratepy.sql.plan.materialized import plan_materialized
+from cratepy.sql.plan.materialized import Definition, list_in_reading_order, plan_materialized
 from cratepy.sql.plan.optimizer import Optimized, Step, optimize
+from cratepy.sql.plan.repeated_sums import share_repeated_sums
 from cratepy.sql.plan.rollups.reading import RollupCatalog, attach_reads, describe_reads, read_rollups
 from cratepy.sql.plan.rules.constants import Fold
 from cratepy.sql.plan.unique_columns import with_unique_columns
@@ -99,7 +100,7 @@ class PlannerContext:
     #: The session settings that differ from their defaults, and the notes of the statement's access paths.
     paths: PlanningScope = field(default_factory=PlanningScope)
     #: The statement's materialized WITH queries, by their numbers.
-    materialized: tuple[Relation, ...] = ()
+    materialized: tuple[Definition, ...] = ()
     #: True while planning one step of a multi-step statement.
     is_step: bool = False
     #: None if rollups are not to be considered.
@@ -111,7 +112,8 @@ class PlannerContext:
         """Return a copy of the context for a statement with these materialized WITH queries."""
         if not queries:
             return self
-        return replace(self, materialized=queries, estimates=self.estimates.with_materialized(queries))
+        estimates = self.estimates.with_materialized(enumerate(queries))
+        return replace(self, materialized=tuple(map(Definition, queries)), estimates=estimates)
 
 
 @dataclass(frozen=True, slots=True)
@@ -211,6 +213,7 @@ def plan_analyzed_query(
     ``may_be_direct`` allows reads by key and row counts. With ``is_for_change``, rows are read by key whenever
     possible, even if that access path is closed, because a scan would miss the newest writes.
     """
+    query, context = _share_sums(query, context)
     planned = _plan_phases(query, context, may_be_direct=may_be_direct, is_for_change=is_for_change)
     if not context.materialized:
         return planned
@@ -223,6 +226,18 @@ def plan_analyzed_query(
         query.relation, planned.plan, context.materialized, plan_with_query, is_step=context.is_step
     )
     return replace(planned, plan=msgspec.structs.replace(planned.plan, subplans=first + planned.plan.subplans))
+
+
+def _share_sums(query: AnalyzedQuery, context: PlannerContext) -> tuple[AnalyzedQuery, PlannerContext]:
+    """Materialize the sums of floats that the query computes more than once."""
+    is_rollup = context.rollups.reads_groups if context.rollups is not None else lambda _: False
+    relation, definitions = share_repeated_sums(query.relation, context.materialized, is_rollup)
+    if len(definitions) == len(context.materialized):
+        return query, context
+    numbers = list_in_reading_order([relation], definitions)
+    estimates = context.estimates.with_materialized((number, definitions[number].relation) for number in numbers)
+    context = replace(context, materialized=tuple(definitions), estimates=estimates)
+    return msgspec.structs.replace(query, relation=relation), context
 
 
 def _plan_phases(

@@ -11,7 +11,7 @@ an extra hop.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Set
+from collections.abc import Iterable, Mapping, Set
 from dataclasses import field, replace
 from typing import Final
 
@@ -57,11 +57,11 @@ class Estimates:
     #: The upper estimate of rows for each materialized WITH query, by its number.
     materialized_rows: Mapping[int, int | None] = field(default_factory=dict)
 
-    def with_materialized(self, queries: tuple[Relation, ...]) -> Estimates:
-        """Return estimates that also cover the scans of these WITH queries, each of which may read those before it."""
+    def with_materialized(self, queries: Iterable[tuple[int, Relation]]) -> Estimates:
+        """Return estimates that also cover the scans of these numbered queries. Each may read those before it."""
         rows: dict[int, int | None] = {}
         estimates = replace(self, materialized_rows=rows)
-        for number, query in enumerate(queries):
+        for number, query in queries:
             rows[number] = estimates.rows(query)
         return estimates
 

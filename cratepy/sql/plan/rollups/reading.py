@@ -105,6 +105,11 @@ class RollupCatalog:
         table = self.state.tables.get(step.table_uuid) if isinstance(step, Scan) else None
         return table is not None and table.definition.rollup is not None
 
+    def reads_groups(self, scan: Scan) -> bool:
+        """Return True if a scan reads the columns of a rollup as a user sees them, which may take an aggregation."""
+        is_view = self.concerns(scan) and scan.table == self.state.tables[scan.table_uuid].definition.name
+        return is_view and scan.table_uuid != self.maintained_uuid and not has_system_columns(scan)
+
 
 def read_rollups(
     relation: Relation, catalog: RollupCatalog, paths: PlanningScope, fold: Fold
