@@ -425,7 +425,7 @@ class Engine:
         )
         status.batch_rows = kind.batch_rows
         session = self._sessions.take(kind)
-        for kernel in ctx.kernels:
+        for kernel in (*ctx.kernels, hash_function()) if ctx.has_hashes else ctx.kernels:
             session.register_udf(kernel)
         for function in ctx.window_functions:
             session.register_udwf(function)

@@ -271,13 +271,16 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
     _declare_aggregate("grouping", "V... -> integer"),
     # This is covar_pop in a cluster whose nodes can all merge its partial results.
     _declare_aggregate("_covariance", "double,double -> double", sql="covar_pop({0}, {1}){filter}"),
-    _declare_aggregate("_merge_covariance", "bigint,double,double,double -> double"),
+    _declare_aggregate("_merge_covariance", "bigint,double... -> double"),
+    _declare_aggregate("_origin", "double -> double", sql="min({0}){filter}"),
+    _declare_aggregate("_mean_offset", "double -> double", sql="(avg(CAST({0} AS DOUBLE)){filter} - min({0}){filter})"),
+    _declare_aggregate("_merge_mean_offset", "bigint,double,double -> double"),
     _declare_aggregate("_sum_of_logarithms", *_TO_DOUBLE, sql=_sum_of_logarithms_sql),
     _declare_aggregate("_postgres_sum", "interval -> interval"),
     _declare_aggregate("_merge_sets", "E[] -> E[]"),
     _declare_aggregate("_merge_summary_parts", "double[] -> double[]"),
     *(
-        _declare_aggregate(f"_merge_{name}", "bigint,double,double -> double")
+        _declare_aggregate(f"_merge_{name}", "bigint,double... -> double")
         for name in ("variance", "var_samp", "stddev_pop", "stddev_samp")
     ),
     _declare_aggregate(

@@ -291,46 +291,6 @@ def _spread_over_groups(values: Any, is_filled: Any) -> Any:
     return values if is_filled.all() else values.take(pa.array(is_filled.cumsum() - 1, mask=~is_filled))
 
 
-# --- partial moments -------------------------------------------------------------------------------------------------
-
-
-def _merge_covariances(*lists: Any, is_sample: bool = False) -> Any:
-    """Merge each group's partial counts, means of both variables and population covariances, by Chan's formula."""
-    bounds = _list_offsets(lists[0])
-    counts, *means, covariances = (to_numbers(one.flatten()) for one in lists)
-    is_filled = counts > 0
-    groups, counts = np.arange(len(lists[0])).repeat(np.diff(bounds))[is_filled], counts[is_filled]
-
-    def add_up(values: Any) -> Any:
-        return np.bincount(groups, counts * values, minlength=len(lists[0]))
-
-    def deviations(values: Any) -> Any:
-        # Measuring from the group's first mean makes the deviations of equal means exactly 0.
-        values = values - values[groups.searchsorted(groups)]
-        return values - (add_up(values) / totals)[groups]
-
-    with np.errstate(all="ignore"):
-        totals = add_up(1)
-        products = add_up(covariances[is_filled] + deviations(means[0][is_filled]) * deviations(means[1][is_filled]))
-        return pa.array(products / (totals - is_sample), mask=totals - is_sample < 1)
-
-
-def _merge_variances(counts: Any, means: Any, variances: Any, *, is_sample: bool, is_root: bool) -> Any:
-    """Merge each group's partial counts, means and population variances. ``is_root`` gives the standard deviation."""
-    merged = _merge_covariances(counts, means, means, variances, is_sample=is_sample)
-    return pc.sqrt(merged) if is_root else merged
-
-
-#: The aggregates that merge partial moments. Each takes a list array for each of its arguments.
-MOMENT_MERGERS: Final[dict[str, Callable[..., Any]]] = {
-    "_merge_covariance": _merge_covariances,
-    "_merge_variance": partial(_merge_variances, is_sample=False, is_root=False),
-    "_merge_var_samp": partial(_merge_variances, is_sample=True, is_root=False),
-    "_merge_stddev_pop": partial(_merge_variances, is_sample=False, is_root=True),
-    "_merge_stddev_samp": partial(_merge_variances, is_sample=True, is_root=True),
-}
-
-
 # --- equal values ----------------------------------------------------------------------------------------------------
 
 

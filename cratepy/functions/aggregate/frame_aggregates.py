@@ -17,6 +17,7 @@ from typing import Final
 import numpy as np
 import pyarrow as pa
 
+from cratepy.functions.aggregate.moments import split_numbers
 from cratepy.functions.kernel_utils import null_mask, to_numbers
 from cratepy.types.data_types import FLOAT_KINDS, DataType
 
@@ -35,7 +36,7 @@ BITWISE_AGGREGATES: Final[dict[str, tuple[Merge, int]]] = {
     "bool_and": (np.bitwise_and, 1),
     "bool_or": (np.bitwise_or, 0),
 }
-#: Aggregates that take their arguments as doubles.
+#: Aggregates that take their arguments as doubles. Variances and covariances also take bigints.
 FLOAT_AGGREGATES: Final = frozenset(
     {"sum", "avg", "geometric_mean", "variance", "var_samp", "stddev_pop", "stddev_samp"}
     | {"corr", "covar_pop", "covar_samp"}
@@ -86,13 +87,12 @@ def aggregate_ranges(
         merge, neutral = BITWISE_AGGREGATES[function]
         bits = np.where(is_present, to_numbers(arguments[0].cast(pa.int64())), neutral)
         return pa.array(fold(bits[None], merge, neutral)[0], mask=counts == 0)
-    values = np.stack([to_numbers(argument) for argument in arguments])
     if function in ("sum", "avg", "geometric_mean"):
-        terms = np.log(values[0] + 0.0) if function == "geometric_mean" else values[0]
+        terms = np.log(to_numbers(arguments[0]) + 0.0) if function == "geometric_mean" else to_numbers(arguments[0])
         sums = reduce(np.add, (_sum(np.where(is_present, terms, -0.0), *one, check) for one in ranges))
         found = sums if function == "sum" else sums / counts if function == "avg" else np.exp(sums / counts)
         return pa.array(found, mask=counts == 0)
-    moments = fold(_initial_moments(np.where(is_present, values, 0.0), is_present), _merge_moments, 0)
+    moments = fold(_initial_moments(arguments, is_present), _merge_moments, 0)
     if function == "corr":
         squares_x, squares_y, products = moments[-3:]
         found = products / (np.sqrt(squares_x) * np.sqrt(squares_y))
@@ -138,21 +138,24 @@ def _sum(terms: np.ndarray, starts: np.ndarray, ends: np.ndarray, check: Callabl
     return sums
 
 
-def _initial_moments(values: np.ndarray, is_present: np.ndarray) -> States:
-    """Return each row's count, means and sums of products of deviations, for one or two variables."""
+def _initial_moments(arguments: Sequence[pa.Array], is_present: np.ndarray) -> States:
+    """Return each row's count, origins, offsets of means and products of deviations, for one or two variables."""
+    parts = [split_numbers(np.where(is_present, to_numbers(argument), 0)) for argument in arguments]
+    origins, offsets = map(np.stack, zip(*parts, strict=True))
     # The deviation of a value from itself is NaN if the value is not finite, and so is the result then.
-    deviations = values - values
-    return np.vstack([is_present, values, *_products(deviations, 1.0)])
+    return np.vstack([is_present, origins, offsets, *_products(origins - origins, 1.0)])
 
 
 def _merge_moments(left: States, right: States) -> States:
-    """Merge two sets of counts, means and sums of squared deviations with Chan's formula."""
-    means = slice(1, 2 if len(left) == 3 else 3)
+    """Merge two sets of moments with Chan's formula. Each mean is an offset from a value of its own rows."""
+    variables = 1 if len(left) == 4 else 2
+    origins, offsets = slice(1, 1 + variables), slice(1 + variables, 1 + 2 * variables)
     merged: States = left + right
     right_share = right[0] / np.maximum(merged[0], 1)
-    distances = right[means] - left[means]
-    merged[means] = left[means] + distances * right_share
-    merged[means.stop :] += _products(distances, left[0] * right_share)
+    merged[origins] = np.where(left[0] > 0, left[origins], right[origins])
+    distances = (right[origins] - merged[origins]) + (right[offsets] - left[offsets])
+    merged[offsets] = left[offsets] + distances * right_share
+    merged[offsets.stop :] += _products(distances, left[0] * right_share)
     return merged
 
 

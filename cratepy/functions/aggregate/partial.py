@@ -17,6 +17,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+from cratepy.functions.aggregate.moments import DISPERSIONS, MEAN_REFINEMENTS
 from cratepy.model.plan.expressions import Aggregate, Call, Cast, Expression, Literal
 from cratepy.model.plan.relations import Item
 from cratepy.model.plan.walk import item_reference
@@ -29,7 +30,6 @@ EXACT_SUM: Final = numeric(38, 0)
 _IDEMPOTENT: Final = frozenset({"min", "max", "any_value", "bool_and", "bool_or", "bit_and", "bit_or"})
 #: The aggregates whose result does not depend on how often a value occurs.
 IGNORE_DUPLICATES: Final = _IDEMPOTENT | {"hyperloglog_distinct"}
-_DISPERSION_FUNCTIONS: Final = frozenset({"variance", "var_samp", "stddev_pop", "stddev_samp"})
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,11 +73,15 @@ def split_aggregate(aggregate: Aggregate, new_id: Callable[[], int]) -> SplitAgg
             return _split_min_max_by(aggregate, new_id)
         case "_covariance":
             return _split_covariance(aggregate, new_id)
+        case "_origin":
+            return _split_simple(aggregate, "min", DOUBLE, new_id)
+        case "_mean_offset":
+            return _split_mean_offset(aggregate, new_id)
         case "hyperloglog" | "percentile_agg" | "histogram" | "rollup" if aggregate.type.element != DOUBLE:
             return _split_simple(aggregate, "rollup", aggregate.type, new_id)
         case "collect_set":
             return _split_simple(aggregate, "_merge_sets", aggregate.type, new_id)
-    return _split_dispersion(aggregate, new_id) if function in _DISPERSION_FUNCTIONS else None
+    return _split_dispersion(aggregate, new_id) if function in DISPERSIONS else None
 
 
 def _partial(aggregate: Aggregate, function: str, arguments: tuple[Expression, ...], result: DataType) -> Aggregate:
@@ -181,7 +185,7 @@ def _split_min_max_by(aggregate: Aggregate, new_id: Callable[[], int]) -> SplitA
 def _split_dispersion(aggregate: Aggregate, new_id: Callable[[], int]) -> SplitAggregate | None:
     """Split a variance or standard deviation into partial counts, means and variances. Return None for a numeric.
 
-    They are merged with Chan's formula, which loses no digits when the mean is large.
+    They are merged with Chan's formula. See :mod:`cratepy.functions.aggregate.moments` for the refined means.
     """
     (argument,) = aggregate.arguments
     if argument.type.kind == TypeKind.NUMERIC:
@@ -190,7 +194,7 @@ def _split_dispersion(aggregate: Aggregate, new_id: Callable[[], int]) -> SplitA
     count = _item(new_id, "count", _partial(aggregate, "count", (argument,), BIGINT))
     mean = _item(new_id, "avg", _partial(aggregate, "avg", (value,), DOUBLE))
     variance = _item(new_id, "variance", _partial(aggregate, "variance", (value,), DOUBLE))
-    parts = (count, mean, variance)
+    parts = (count, mean, variance, *_refine_mean(aggregate, value, new_id))
     merged = _item(
         new_id, aggregate.function, Aggregate(f"_merge_{aggregate.function}", tuple(map(item_reference, parts)), DOUBLE)
     )
@@ -204,6 +208,20 @@ def _split_covariance(aggregate: Aggregate, new_id: Callable[[], int]) -> SplitA
         _item(new_id, "count", _partial(aggregate, "count", (x,), BIGINT)),
         *(_item(new_id, "avg", _partial(aggregate, "avg", (value,), DOUBLE)) for value in (y, x)),
         _item(new_id, "covariance", aggregate),
+        *(item for value in (y, x) for item in _refine_mean(aggregate, value, new_id)),
     )
     merged = _item(new_id, "covariance", Aggregate("_merge_covariance", tuple(map(item_reference, parts)), DOUBLE))
+    return SplitAggregate(parts, (merged,), item_reference(merged))
+
+
+def _refine_mean(aggregate: Aggregate, value: Expression, new_id: Callable[[], int]) -> list[Item]:
+    """Return the partial aggregates that have the mean of a value with more digits than a double."""
+    return [_item(new_id, name[1:], _partial(aggregate, name, (value,), DOUBLE)) for name in MEAN_REFINEMENTS]
+
+
+def _split_mean_offset(aggregate: Aggregate, new_id: Callable[[], int]) -> SplitAggregate:
+    """Split the offset of a mean, which a rollup stores, into partial counts, origins and offsets."""
+    count = _item(new_id, "count", _partial(aggregate, "count", aggregate.arguments, BIGINT))
+    parts = (count, *_refine_mean(aggregate, aggregate.arguments[0], new_id))
+    merged = _item(new_id, "mean_offset", Aggregate("_merge_mean_offset", tuple(map(item_reference, parts)), DOUBLE))
     return SplitAggregate(parts, (merged,), item_reference(merged))

@@ -35,6 +35,7 @@ from cratepy.execution.engine.rendering.expressions import (
     render_direction,
     render_sort_keys,
 )
+from cratepy.execution.engine.rendering.origins import GroupKeys, render_from_origins
 from cratepy.execution.engine.rendering.short_circuit import guard_arguments
 from cratepy.execution.engine.rendering.string_copies import TextCopy
 from cratepy.execution.engine.rewrite.float_keys import key_order
@@ -44,7 +45,6 @@ from cratepy.execution.engine.window.window_stages import EVALUATOR_PREFIX, GATH
 from cratepy.functions.aggregate.aggregates import NATIVE_EQUALITY, NATIVE_ORDER, SUM_AS_DECIMAL, SUM_OF_HALVES
 from cratepy.functions.aggregate.array_collectors import (
     COLLECTORS_OF_ALL_ARGUMENTS,
-    MOMENT_MERGERS,
     ArrayCollector,
     drop_repeated_zeros,
     find_array_collector,
@@ -52,6 +52,7 @@ from cratepy.functions.aggregate.array_collectors import (
 from cratepy.functions.aggregate.collectors import Collector, make_collector
 from cratepy.functions.aggregate.distinct_count import rewrite_as_count_distinct
 from cratepy.functions.aggregate.frame_aggregates import aggregate_frames
+from cratepy.functions.aggregate.moments import MOMENT_MERGERS, SHIFT_INVARIANT, keep_bigint
 from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
 from cratepy.functions.kernel_utils import to_numbers
 from cratepy.functions.registry import aggregate_of, window_of
@@ -59,7 +60,7 @@ from cratepy.functions.scalar.arithmetic import decimal_quotient
 from cratepy.functions.scalar.comparison_keys import SORTED_BY, canonicalize_nan, comparison_key, may_hold_floats
 from cratepy.functions.scalar.engine_casts import arrow_cast, arrow_name
 from cratepy.functions.size_prediction import aggregate_growth_bytes
-from cratepy.functions.volatility import is_constant
+from cratepy.functions.volatility import is_constant, is_volatile
 from cratepy.model.plan.expressions import Aggregate, Expression, FrameBound, Literal, SortKey, Window, WindowFrame
 from cratepy.model.plan.walk import has_columns
 from cratepy.types import intervals
@@ -82,10 +83,15 @@ _LIST_COPIES: Final = 2
 _CHUNK_VALUES: Final = 16_384
 
 
-def render_aggregate(expression: Aggregate, ctx: RenderContext, over: str = "", *, is_grouped: bool = False) -> str:
-    """Render an aggregate as SQL. ``over`` is its OVER clause if it is used as a window function."""
+def render_aggregate(expression: Aggregate, ctx: RenderContext, over: str = "", *, keys: GroupKeys = ()) -> str:
+    """Render an aggregate as SQL. ``over`` is its OVER clause if it is used as a window function.
+
+    ``keys`` are those of its groups or partitions.
+    """
+    if needs_origins := _needs_origins(expression):
+        expression = msgspec.structs.replace(expression, arguments=tuple(map(keep_bigint, expression.arguments)))
     expression = guard_arguments(_rewrite_hyperloglog(expression, ctx), ctx.may_fail)
-    if is_grouped and expression.function in _FLOAT_EXTREMES and expression.type.kind in FLOAT_KINDS:
+    if keys and not over and expression.function in _FLOAT_EXTREMES and expression.type.kind in FLOAT_KINDS:
         return arrow_cast(_FLOAT_EXTREMES[expression.function](expression, ctx), expression.type)
     renderer = _CUSTOM_RENDERERS.get(expression.function)
     if renderer is not None:
@@ -103,14 +109,24 @@ def render_aggregate(expression: Aggregate, ctx: RenderContext, over: str = "", 
     ]
     if template == SUM_OF_HALVES and (expression.is_distinct or is_constant(expression.arguments[0])):
         template = SUM_AS_DECIMAL
-    filled = template.format(
-        *arguments,
-        args=", ".join(arguments),
-        distinct="DISTINCT " if expression.is_distinct else "",
-        order=_render_order(expression.order_by, ctx),
-        filter=f"{_render_filter(expression, ctx)}{over}",
-    )
-    return filled if _has_wanted_type(expression) else arrow_cast(filled, expression.type)
+    condition = None if expression.filter is None else render(expression.filter, ctx)
+    tail = over if condition is None else f" FILTER (WHERE {condition}){over}"
+    distinct, order = "DISTINCT " if expression.is_distinct else "", _render_order(expression.order_by, ctx)
+
+    def fill(values: Sequence[str]) -> str:
+        return template.format(*values, args=", ".join(values), distinct=distinct, order=order, filter=tail)
+
+    if needs_origins:
+        return render_from_origins(expression, arguments, ctx, keys=keys, condition=condition, tail=tail, fill=fill)
+    return fill(arguments) if _has_wanted_type(expression) else arrow_cast(fill(arguments), expression.type)
+
+
+def _needs_origins(expression: Aggregate) -> bool:
+    """Return True for a variance or the like of values that can be large, and that may be evaluated several times."""
+    if expression.function not in SHIFT_INVARIANT or is_volatile(expression):
+        return False
+    is_short = (argument.type.kind in (TypeKind.BYTE, TypeKind.SMALLINT) for argument in expression.arguments)
+    return all(map(has_columns, expression.arguments)) and not all(is_short)
 
 
 def _native_arguments(expression: Aggregate) -> Iterable[Expression]:
@@ -465,8 +481,8 @@ def render_window(expression: Window, ctx: RenderContext) -> str:
 def _render_over_frame(expression: Window, ctx: RenderContext) -> str:
     """Render a window function with its OVER clause for the engine's own window operator."""
     parts: list[str] = []
-    if expression.partition_by:
-        parts.append("PARTITION BY " + ", ".join(render(part, ctx) for part in expression.partition_by))
+    if keys := [(render(part, ctx), part.type) for part in expression.partition_by]:
+        parts.append("PARTITION BY " + ", ".join(sql for sql, _ in keys))
     if expression.order_by:
         parts.append("ORDER BY " + render_sort_keys(expression.order_by, ctx))
     if expression.frame is not None:
@@ -478,7 +494,7 @@ def _render_over_frame(expression: Window, ctx: RenderContext) -> str:
     declaration = window_of(expression.function)
     if declaration is None:
         plain = Aggregate(expression.function, expression.arguments, expression.type, filter=expression.filter)
-        return render_aggregate(plain, ctx, over)
+        return render_aggregate(plain, ctx, over, keys=keys)
     template = declaration.sql
     assert isinstance(template, str)
     arguments = [_render_offset(a, ctx) if i == 1 else render(a, ctx) for i, a in enumerate(expression.arguments)]

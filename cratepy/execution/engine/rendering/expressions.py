@@ -133,6 +133,8 @@ class RenderContext:
     kernels: list[ScalarUDF] = field(default_factory=list)
     #: True if a kernel takes so much time or memory per row that batches should be short.
     has_heavy_kernels: bool = False
+    #: True if the SQL calls ``xxhash64``, which a session has only on request.
+    has_hashes: bool = False
     window_functions: list[WindowUDF] = field(default_factory=list)
     #: The total size of the constants that were evaluated for the fragment.
     constant_bytes: int = 0

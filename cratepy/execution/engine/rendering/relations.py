@@ -408,10 +408,11 @@ class Renderer:
             passed = tuple(Item(c.id, c.name, Column(c.id, c.name, c.type)) for c in output_columns(relation.child))
             child = self._wrap(self._add_projection(child, passed + computed))
         keys = [f"c{k.id}" if k in computed else render(k.expression, self._ctx) for k in relation.keys]
+        typed_keys = [(sql, key.expression.type) for sql, key in zip(keys, relation.keys, strict=True)]
         values: list[str] = []
         for item in relation.aggregates:
             assert isinstance(item.expression, Aggregate)
-            values.append(f"{render_aggregate(item.expression, self._ctx, is_grouped=bool(keys))} AS c{item.id}")
+            values.append(f"{render_aggregate(item.expression, self._ctx, keys=typed_keys)} AS c{item.id}")
         grouping = [f"GROUP BY {', '.join(dict.fromkeys(keys))}"] if keys else []
         rows = " ".join([f"FROM {child.source}", *self._where(child), *grouping])
 

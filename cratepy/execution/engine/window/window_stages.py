@@ -1,7 +1,8 @@
 """Splits off the window functions that the engine cannot compute, or computes wrongly, into a second stage.
 
-These are moving aggregates over floats, frames with EXCLUDE, most uses of IGNORE NULLS, and calls whose offset or
-default differs from row to row. In the first stage the engine numbers the rows of each partition and measures their
+These are moving aggregates over floats, running variances, frames with EXCLUDE, most uses of IGNORE NULLS, and calls
+whose offset or default differs from row to row.
+In the first stage the engine numbers the rows of each partition and measures their
 frames. The second stage is one call of :mod:`cratepy.execution.engine.window.window_evaluators` for all rows, however
 many partitions there are. ::
 
@@ -23,6 +24,7 @@ import msgspec
 
 from cratepy.execution.engine.rewrite.sort_keys import with_key_columns
 from cratepy.functions.aggregate.frame_aggregates import BITWISE_AGGREGATES, FLOAT_AGGREGATES, is_numpy_aggregate
+from cratepy.functions.aggregate.moments import DISPERSIONS, SHIFT_INVARIANT, keep_bigint
 from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
 from cratepy.functions.scalar.comparison_keys import SORTED_BY
 from cratepy.functions.volatility import is_constant
@@ -49,7 +51,7 @@ from cratepy.model.plan.relations import (
     output_columns,
     with_children,
 )
-from cratepy.model.plan.walk import identity_items, unused_ids
+from cratepy.model.plan.walk import identity_items, map_expressions, unused_ids
 from cratepy.types.data_types import BIGINT, BOOLEAN, DOUBLE, FLOAT_KINDS, TypeKind
 
 #: The prefix of the name of a second-stage function.
@@ -78,6 +80,8 @@ def split_windows(relation: Relation, context: StatementContext, *, prefers_stre
     def is_split(item: Item) -> bool:
         window = item.expression
         assert isinstance(window, Window)
+        if _is_running_statistic(window) and not window.exclusion:
+            return not prefers_streaming
         if window.exclusion or _is_moving_aggregate(window) or not _engine_takes_arguments(window, context):
             return True
         is_slow = window.ignores_nulls and window.function in _FRAME_END_FUNCTIONS
@@ -85,6 +89,7 @@ def split_windows(relation: Relation, context: StatementContext, *, prefers_stre
 
     def rewrite(node: Relation) -> Relation:
         node = with_children(node, [rewrite(child) for child in children(node)])
+        node = map_expressions(node, _keep_bigints) if isinstance(node, WindowCalculation) else node
         if isinstance(node, WindowCalculation) and (split := {item.id for item in node.items if is_split(item)}):
             stages = _split_into_stages(with_key_columns(node, ids), split, ids, gathers_frames=prefers_streaming)
             return Project(stages, identity_items(output_columns(node)))
@@ -92,6 +97,13 @@ def split_windows(relation: Relation, context: StatementContext, *, prefers_stre
 
     ids = unused_ids(relation)
     return rewrite(relation)
+
+
+def _keep_bigints(window: Expression) -> Expression:
+    """Remove the casts of a variance's bigints, before its arguments become columns."""
+    if not isinstance(window, Window) or window.function not in SHIFT_INVARIANT:
+        return window
+    return msgspec.structs.replace(window, arguments=tuple(map(keep_bigint, window.arguments)))
 
 
 def can_stream(window: Window) -> bool:
@@ -113,7 +125,15 @@ def _is_moving_aggregate(window: Window) -> bool:
     kind = window.arguments[0].type.kind
     # A double holds the sum of small integers exactly.
     is_exact = window.function == "avg" and kind in (TypeKind.BYTE, TypeKind.SMALLINT, TypeKind.INTEGER)
+    is_exact |= window.function in DISPERSIONS and kind == TypeKind.NUMERIC  # It is computed from decimals.
     return window.type.kind in FLOAT_KINDS and not is_exact
+
+
+def _is_running_statistic(window: Window) -> bool:
+    """Return True for a variance or covariance of a growing frame, whose origin has to be a value of its first rows."""
+    frame = window.frame or (_DEFAULT_FRAME if window.order_by else _WHOLE_PARTITION)
+    is_growing = frame.start.kind == "unbounded_preceding" and frame.end.kind != "unbounded_following"
+    return is_growing and window.function in SHIFT_INVARIANT and window.arguments[0].type.kind != TypeKind.NUMERIC
 
 
 def _moving_arguments(window: Window) -> list[Expression]:
@@ -123,6 +143,8 @@ def _moving_arguments(window: Window) -> list[Expression]:
     arguments = list(window.arguments)
     if window.function in FLOAT_AGGREGATES:
         arguments = [one if one.type == DOUBLE else Cast(one, DOUBLE, is_implicit=True) for one in arguments]
+    if window.function in SHIFT_INVARIANT:
+        arguments = [*map(keep_bigint, arguments)]
     if window.filter is None:
         return arguments
     return [Case((Branch(window.filter, one),), Literal(None, one.type), one.type) for one in arguments]
@@ -168,9 +190,9 @@ def _split_into_stages(
         assert isinstance(window, Window)
         if item.id not in split:
             continue
-        is_aggregate = (
-            is_numpy_aggregate(window.function, window.type) if window.exclusion else _is_moving_aggregate(window)
-        )
+        is_aggregate = _is_moving_aggregate(window) or _is_running_statistic(window)
+        if window.exclusion:
+            is_aggregate = is_numpy_aggregate(window.function, window.type)
         if is_aggregate and gathers_frames and can_stream(window):
             keys = window.partition_by, window.order_by, window.frame
             arguments = (*_moving_arguments(window), measure(Window("count", (), BIGINT, *keys)))

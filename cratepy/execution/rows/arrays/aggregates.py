@@ -44,9 +44,9 @@ from cratepy.execution.rows.executor import NeedsEngine
 from cratepy.functions.aggregate.aggregates import NATIVE_ORDER
 from cratepy.functions.aggregate.array_collectors import (
     COLLECTORS_OF_ALL_ARGUMENTS,
-    MOMENT_MERGERS,
     find_array_collector,
 )
+from cratepy.functions.aggregate.moments import DISPERSIONS, MOMENT_MERGERS, SHIFT_INVARIANT, keep_bigint, split_numbers
 from cratepy.functions.size_prediction import aggregate_growth_bytes
 from cratepy.model.plan.expressions import Aggregate, Expression
 from cratepy.types.arrow import arrow_type
@@ -60,7 +60,6 @@ Reduce = Callable[[Sequence[Vector], Groups, Execution], Vector]
 EXACT_SUM_MAX: Final = 2**53
 _LEAST: Final = frozenset({"min", "any_value", "bool_and"})
 _GREATEST: Final = frozenset({"max", "bool_or"})
-_DISPERSIONS: Final = frozenset({"variance", "var_samp", "stddev_pop", "stddev_samp"})
 _MEASURED_KINDS: Final = INTEGER_KINDS | FLOAT_KINDS
 _COLLECTED: Final = frozenset(
     {"array_agg", "string_agg", "collect_set", "_merge_sets", "mode"}
@@ -113,6 +112,8 @@ def compile_aggregate(aggregate: Aggregate) -> Callable[[VectorBatch, Groups], V
 def _choose_implementation(aggregate: Aggregate) -> tuple[Sequence[Expression], Reduce, int | None]:
     """Return the arguments that vary by row, the function that takes them, and the one whose NULLs drop their rows."""
     name, arguments, result = aggregate.function, aggregate.arguments, aggregate.type
+    if name in SHIFT_INVARIANT:
+        arguments = tuple(map(keep_bigint, arguments))
     if (reduce := find_reduction(name, [one.type for one in arguments], result)) is not None:
         return arguments, lambda vectors, groups, _: reduce(groups, *vectors), len(arguments) - 1 if arguments else None
     if name in _SUMMARIES:
@@ -151,7 +152,11 @@ def find_reduction(name: str, types: Sequence[DataType], result: DataType) -> Ca
         return _sum_integers if kind in INTEGER_KINDS else partial(_sum_floats, dtype=DTYPES[result.kind])
     if name == "avg":
         return _average
-    if name in _DISPERSIONS:
+    if name == "_origin":
+        return partial(_find_extremes, is_greatest=False)
+    if name == "_mean_offset":
+        return _find_mean_offsets
+    if name in DISPERSIONS:
         return partial(_find_dispersions, is_sample=name.endswith("_samp"), is_root=name.startswith("stddev"))
     return None
 
@@ -236,17 +241,25 @@ def _average(groups: Groups, vector: Vector) -> Vector:
 
 def _find_dispersions(groups: Groups, vector: Vector, *, is_sample: bool, is_root: bool) -> Vector:
     """Return variances or standard deviations. Measuring from a value of the group keeps those of equal values 0."""
-    numbers: np.ndarray = vector.values.astype(np.float64)
+    numbers, low = split_numbers(vector.values)
     count = len(groups.sizes)
     origins = np.zeros(count)
     origins[groups.numbers] = numbers
     numbers -= origins.take(groups.numbers)
+    numbers += low
     numbers -= (np.bincount(groups.numbers, numbers, count) / groups.sizes).take(groups.numbers)
     squares = np.bincount(groups.numbers, numbers * numbers, count)
     if not np.isfinite(squares).all():
         raise NeedsEngine
     divisors: np.ndarray = groups.sizes - is_sample
     return Vector(np.sqrt(squares / divisors) if is_root else squares / divisors, divisors > 0)
+
+
+def _find_mean_offsets(groups: Groups, vector: Vector) -> Vector:
+    """Return the distance from the least value of each group, as a double, to its mean."""
+    high, low = split_numbers(vector.values)
+    distances = high - _find_extremes(groups, Vector(high), is_greatest=False).values.take(groups.numbers) + low
+    return Vector(np.bincount(groups.numbers, distances, len(groups.sizes)) / groups.sizes, _mask_filled(groups))
 
 
 def _find_distinct_rows(vector: Vector, groups: Groups) -> np.ndarray:

@@ -36,6 +36,7 @@ from cratepy.execution.rows.arrays.vectors import DTYPES, Vector, VectorBatch, c
 from cratepy.execution.rows.executor import NeedsEngine
 from cratepy.functions.aggregate.aggregates import NATIVE_ORDER
 from cratepy.functions.aggregate.frame_aggregates import FLOAT_AGGREGATES, aggregate_frames, fold_frames
+from cratepy.functions.aggregate.moments import DISPERSIONS
 from cratepy.functions.registry import window_of
 from cratepy.model.plan.expressions import Aggregate, FrameBound, Literal, SortKey, Window, WindowFrame
 from cratepy.model.plan.plans import StatementContext
@@ -362,6 +363,9 @@ def _sum_running_floats(
 def _aggregate_moving_floats(
     name: str, dtype: np.dtype, vector: Vector, starts: np.ndarray, ends: np.ndarray, *_: object
 ) -> Vector:
-    doubles = to_array(Vector(vector.values.astype(np.float64), vector.is_valid), pa.float64())
-    found = from_array(aggregate_frames(name, [doubles], starts, ends, lambda: None))
+    if name in DISPERSIONS and vector.values.dtype == np.int64:
+        numbers = to_array(vector, pa.int64())
+    else:
+        numbers = to_array(Vector(vector.values.astype(np.float64), vector.is_valid), pa.float64())
+    found = from_array(aggregate_frames(name, [numbers], starts, ends, lambda: None))
     return Vector(found.values.astype(dtype), found.is_valid)

@@ -19,6 +19,7 @@ from cratepy.errors import (
     UnsupportedFeature,
     ViewNotPopulated,
 )
+from cratepy.functions.aggregate.moments import is_mean_refinement
 from cratepy.functions.aggregate.partial import EXACT_SUM, split_aggregate
 from cratepy.model.catalog.inferred_types import types_by_keys
 from cratepy.model.catalog.rollup_history import add_columns, name_history_table, read_history_comment
@@ -234,7 +235,7 @@ def list_needed_values(aggregates: Iterable[Expression]) -> list[Expression]:
         assert isinstance(aggregate, Aggregate)
         split = split_aggregate(aggregate, itertools.count().__next__)
         needed += [aggregate] if split is None else [item.expression for item in split.partial]
-    return needed
+    return [value for value in needed if not is_mean_refinement(value)]
 
 
 def _derive(stored: Expression, known: list[tuple[Expression, Expression]]) -> Expression | None:

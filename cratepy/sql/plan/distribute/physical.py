@@ -24,11 +24,12 @@ from typing import assert_never
 
 import msgspec
 
+from cratepy.functions.aggregate.moments import without_refinements
 from cratepy.functions.shard_pruning import prune_phases
 from cratepy.functions.volatility import is_volatile
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.expressions import Column, SortKey
-from cratepy.model.plan.plans import MATERIALIZED, QueryPlan, SubPlan, TopGroups
+from cratepy.model.plan.plans import MATERIALIZED, Phase, QueryPlan, SubPlan, TopGroups
 from cratepy.model.plan.relations import (
     Aggregation,
     Apply,
@@ -58,8 +59,15 @@ from cratepy.model.plan.relations import (
     output_columns,
     with_children,
 )
-from cratepy.model.plan.walk import expressions_of, has_subquery_or_recursion, unused_ids, with_output
+from cratepy.model.plan.walk import (
+    expressions_of,
+    has_subquery_or_recursion,
+    map_all_expressions,
+    unused_ids,
+    with_output,
+)
 from cratepy.model.settings.access_paths import AccessPath, PlanningScope, may_try
+from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.plan.cost.estimates import Estimates
 from cratepy.sql.plan.cost.size_hints import add_size_hints
 from cratepy.sql.plan.distribute.aggregations import distribute_aggregation
@@ -98,6 +106,13 @@ def plan_query(
     Raises ShardUnavailable.
     """
 
+    has_older_nodes = any(node.protocol_level < Capability.MEAN_REFINEMENTS for node in state.nodes.values())
+
+    def adapt_to_nodes(phase: Phase) -> Phase:
+        if not has_older_nodes:
+            return phase
+        return msgspec.structs.replace(phase, relation=map_all_expressions(phase.relation, without_refinements))
+
     def phases_of(relation: Relation, wanted: tuple[OutputColumn, ...]) -> QueryPlan:
         new_id = unused_ids(relation).__next__
         relation = split_mixed_distinct(relation, estimates, new_id, is_single_node=len(state.nodes) == 1)
@@ -108,7 +123,7 @@ def plan_query(
         )
         last = builder.move_to_handler(distribute(relation, builder))
         builder.close(replace(last, relation=with_output(last.relation, wanted)), None)
-        phases = prune_exchange_columns(tuple(builder.phases))
+        phases = prune_exchange_columns(tuple(map(adapt_to_nodes, builder.phases)))
         return QueryPlan(phases=prune_phases(phases, state, paths=paths), columns=wanted)
 
     def plan_of(relation: Relation, wanted: tuple[OutputColumn, ...]) -> QueryPlan:

@@ -14,6 +14,7 @@ import msgspec
 from msgspec.structs import replace
 
 from cratepy import limits
+from cratepy.functions.aggregate.moments import is_mean_refinement
 from cratepy.functions.aggregate.partial import EXACT_SUM, split_aggregate
 from cratepy.functions.bucket_boundaries import Bucketing, find_time_bucket
 from cratepy.functions.scalar.json_texts import FROM_JSON_TEXT, TO_JSON_TEXT
@@ -322,7 +323,8 @@ def define_rollup(
     identity = (
         identify(key.expression for key in keys),
         identify(groups.conditions),
-        identify(aggregates),
+        # Rows without the refinements of their means stay valid.
+        identify(one for one in aggregates if not is_mean_refinement(one)),
         lower and (lower.table.uuid, lower.fingerprint, identify(lower.having), identify(lower.outputs)),
     )
     # The stored summaries of an earlier version have to be computed again before they can be merged.

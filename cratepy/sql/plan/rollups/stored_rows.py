@@ -8,6 +8,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from cratepy.errors import TypeMismatch, UnsupportedFeature
+from cratepy.functions.aggregate.moments import is_mean_refinement
 from cratepy.functions.span_conditions import build_span_condition
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.rollups import BUCKET_COLUMN, EXPIRED_COLUMN, GENERATION_COLUMN
@@ -120,6 +121,8 @@ class StoredRows:
             total, count = (self._read(column, value.label) for column in quotient)
             divisor = cast_if_needed(Call("nullif", (count, Literal(0, BIGINT)), BIGINT), DOUBLE)
             found.append(cast_if_needed(Call("op_/", (cast_if_needed(total, DOUBLE), divisor), DOUBLE), wanted))
+        if not found and is_mean_refinement(value.expression):
+            return Literal(None, wanted)  # An earlier version has made the table.
         if not found:
             raise TypeMismatch(
                 f"Materialized view '{self._shown_name}' has not stored {value.label} as {wanted.name}. "

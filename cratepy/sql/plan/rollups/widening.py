@@ -21,6 +21,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from cratepy.errors import TypeMismatch
+from cratepy.functions.aggregate.moments import is_mean_refinement
 from cratepy.functions.aggregate.partial import split_aggregate
 from cratepy.model.catalog.rollups import BUCKET_COLUMN
 from cratepy.model.catalog.schema import ColumnDefinition
@@ -122,10 +123,14 @@ def _list_roles(rollup: Rollup) -> Iterator[tuple[str, Expression]]:
 
 
 def _list_parts(aggregate: Aggregate) -> list[Aggregate]:
-    """Return the partial aggregates of an aggregate, or itself if it has none. An average always has two."""
+    """Return the partial aggregates of an aggregate, or itself if it has none. An average always has two.
+
+    The refinements of a mean have no role, because a row may lack them.
+    """
     split = split_aggregate(aggregate, itertools.count().__next__)
     if split is not None:
-        return [item.expression for item in split.partial if isinstance(item.expression, Aggregate)]
+        parts = (item.expression for item in split.partial)
+        return [part for part in parts if isinstance(part, Aggregate) and not is_mean_refinement(part)]
     if aggregate.function == "avg":
         return [replace(aggregate, function="sum"), replace(aggregate, function="count", type=BIGINT)]
     return [aggregate]
