@@ -28,6 +28,7 @@ from cratepy.execution.job_metrics import CompletionEvent, DurationHistogram, Pa
 from cratepy.execution.jobs_log import JobsLog
 from cratepy.execution.local_view import JobEntry, JobLogEntry, OperationEntry, OperationLogEntry
 from cratepy.model.catalog.names import SUPERUSER
+from cratepy.model.cluster.state import ClusterState
 from cratepy.model.masking import mask_error
 from cratepy.model.plan.plans import CompiledStatement, StatementContext
 from cratepy.model.settings.access_paths import PathNotes, add_notes
@@ -70,6 +71,7 @@ class Job:
         "started",
         "started_ms",
         "statement",
+        "statement_state",
         "writes_since",
         "written_tables",
     )
@@ -92,6 +94,8 @@ class Job:
         self.is_finished = False
         #: The plan of the current attempt, once the statement runs in a task.
         self.statement: CompiledStatement | None = None
+        #: The cluster state at the start of that attempt.
+        self.statement_state: ClusterState | None = None
         #: True once a query of this statement has produced rows. The statement can then no longer be retried as a
         #: whole.
         self.has_read = False

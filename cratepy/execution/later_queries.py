@@ -47,7 +47,10 @@ def _interface(plan: Plan) -> object:
             return plan.first_parameter, [_interface(step) for step in plan.steps]
         case InsertPlan():
             return plan.table_uuid, _returned(plan), plan.conflict and plan.conflict.query_inputs
-        case UpdatePlan() | DeletePlan():
+        case UpdatePlan():
+            oids = {column.oid for column in plan.table_columns}
+            return plan.table_uuid, _returned(plan), [one.id if one.id in oids else None for one in plan.find.columns]
+        case DeletePlan():
             return plan.table_uuid, _returned(plan), plan.find.columns
         case _:
             return None

@@ -16,6 +16,7 @@ from cratepy.errors import RelationUnknown, ShardUnavailable, StaleRouting, drop
 from cratepy.execution.distributed.unroutable import Unroutable, unroutable_error
 from cratepy.execution.jobs import Job
 from cratepy.execution.later_queries import find_counterpart, list_later_queries
+from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.plans import (
     CompiledStatement,
     KeyUpdatePlan,
@@ -34,8 +35,11 @@ _T = TypeVar("_T")
 #: The plans that may run again however far they have got.
 _REPEATABLE_PLANS: Final = (QueryPlan, RefreshPlan, OptimizePlan, ResizePlan, KeyUpdatePlan)
 
-#: Recompiles a statement against the latest cluster state, avoiding the given nodes. Compilation errors propagate.
-Recompile = Callable[[CompiledStatement, StatementContext, Collection[str]], Awaitable[CompiledStatement]]
+#: Recompiles a statement against the latest cluster state, avoiding the given nodes. If an earlier state is given, the
+#: columns that tables have got since then are left out. Compilation errors propagate.
+Recompile = Callable[
+    [CompiledStatement, StatementContext, Collection[str], ClusterState | None], Awaitable[CompiledStatement]
+]
 
 
 class RoutingRetrier:
@@ -60,7 +64,7 @@ class RoutingRetrier:
         is_key_update = isinstance(compiled.plan, KeyUpdatePlan)
         attempts = limits.KEY_UPDATE_ATTEMPTS_MAX if is_key_update else limits.ROUTING_RETRIES_MAX
         for _ in range(attempts):
-            job.statement = compiled
+            job.statement, job.statement_state = compiled, self._cluster.state
             try:
                 return await attempt(compiled)
             except StaleRouting as stale:
@@ -75,7 +79,7 @@ class RoutingRetrier:
                 drop_tracebacks(unknown)
                 job.materialized.clear()
                 with job.scope():
-                    compiled = await self.recompile(compiled, context, ())
+                    compiled = await self.recompile(compiled, context, (), None)
         raise ShardUnavailable(f"routing kept changing; gave up after {attempts} attempts")
 
     async def run_query_with_retries(
@@ -94,14 +98,20 @@ class RoutingRetrier:
                 if compiled is None or not compiled.may_recompile or query not in list_later_queries(compiled.plan):
                     raise
                 # The error about a changed result type would make drivers run the whole statement again.
-                again = await self._recompile_for_new_routing(replace(compiled, is_described=False), job.context, stale)
+                again = await self._recompile_for_new_routing(
+                    replace(compiled, is_described=False), job.context, stale, job.statement_state
+                )
                 if (counterpart := find_counterpart(query, compiled.plan, again.plan)) is None:
                     raise
                 compiled, query = again, counterpart
         raise ShardUnavailable(f"routing kept changing; gave up after {limits.ROUTING_RETRIES_MAX} attempts")
 
     async def _recompile_for_new_routing(
-        self, compiled: CompiledStatement, context: StatementContext, stale: StaleRouting
+        self,
+        compiled: CompiledStatement,
+        context: StatementContext,
+        stale: StaleRouting,
+        earlier: ClusterState | None = None,
     ) -> CompiledStatement:
         """Recompile a statement after StaleRouting, either avoiding unreachable nodes or after waiting for a newer
         cluster state.
@@ -113,13 +123,13 @@ class RoutingRetrier:
             raise unroutable_error(stale)
         if isinstance(stale, Unroutable) and stale.nodes:
             try:
-                return await self.recompile(compiled, context, self._unreachable_nodes(stale.nodes))
+                return await self.recompile(compiled, context, self._unreachable_nodes(stale.nodes), earlier)
             except ShardUnavailable:
                 pass  # No other shard copy is available, so wait for the master to reroute.
         wanted = stale.shards if isinstance(stale, Unroutable) else ()
         if not await wait_until_opened(self._cluster, compiled.state_version, wanted, timeout_s=limits.ROUTING_WAIT_S):
             raise unroutable_error(stale) from stale
-        return await self.recompile(compiled, context, ())
+        return await self.recompile(compiled, context, (), earlier)
 
     def _unreachable_nodes(self, nodes: Collection[str]) -> set[str]:
         """Return the given nodes plus all other nodes that this node cannot reach."""

@@ -47,6 +47,7 @@ from cratepy.server.audit.saved_entries import SavedEntries
 from cratepy.server.audit_writer import AuditWriter
 from cratepy.server.backups.schedule import BackupSchedule
 from cratepy.server.jobs_log_settings import JobsLogSettings
+from cratepy.server.session.added_columns import hide_added_columns
 from cratepy.server.session.compiling import Compiler, run_compiler
 from cratepy.server.session.created_tables import hide_created, keep_created
 from cratepy.server.session.dump_holds import DumpHolds
@@ -209,9 +210,16 @@ class StatementServices:
         return value
 
     async def _recompile(
-        self, compiled: CompiledStatement, context: StatementContext, without: Collection[str]
+        self,
+        compiled: CompiledStatement,
+        context: StatementContext,
+        without: Collection[str],
+        earlier: ClusterState | None,
     ) -> CompiledStatement:
-        """Compile a statement again against the newest cluster state, as if the nodes in ``without`` had left."""
+        """Compile a statement again against the newest cluster state, as if the nodes in ``without`` had left.
+
+        The columns that were added after the ``earlier`` state are left out.
+        """
         self._check_temporary_relations(compiled, context)
         session = self.for_sessions.sessions.get(context.session_id)
         view = SessionView(
@@ -223,7 +231,7 @@ class StatementServices:
             is_ingest=compiled.is_ingest,
             search_texts=compiled.search_texts,
         )
-        state = self._cluster.state
+        state = self._cluster.state if earlier is None else hide_added_columns(self._cluster.state, earlier)
         if without:
             nodes = {node_id: node for node_id, node in state.nodes.items() if node_id not in without}
             state = msgspec.structs.replace(state, nodes=nodes)

@@ -227,7 +227,7 @@ def test_a_statement_with_stale_routing_is_recompiled_and_retried(tmp_path: Path
         )
         asked: list[CompiledStatement] = []
 
-        async def recompile(compiled: CompiledStatement, context: StatementContext, _: object) -> CompiledStatement:
+        async def recompile(compiled: CompiledStatement, context: StatementContext, *_: object) -> CompiledStatement:
             asked.append(compiled)
             return compiled_statement(right, made[0].cluster.state.version)
 

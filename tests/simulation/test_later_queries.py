@@ -160,3 +160,34 @@ def test_an_update_is_not_repeated_with_another_column_of_the_same_name() -> Non
         assert await fetch(node, "SELECT w, v FROM t WHERE k = 1") == [(1, 100)]
 
     run_script(script, nodes=3)
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [
+        STATEMENTS["update"][0],
+        "UPDATE t SET v = v + (SELECT min(n) FROM s)",
+        "UPDATE t SET v = v + n FROM s WHERE s.k = t.k RETURNING *",
+        ONCE + "UPDATE t SET v = v + n FROM s WHERE s.k = t.k RETURNING *",
+        "WITH u AS (UPDATE t SET v = v + 10 WHERE v > 0 RETURNING *) SELECT * FROM u, s",
+        STATEMENTS["merge"][0].partition(" WHEN NOT")[0],
+    ],
+)
+def test_an_update_succeeds_although_columns_are_added_while_shards_move(statement: str) -> None:
+    async def script(node, other, _third) -> None:
+        numbers = itertools.count()
+
+        async def move_and_add() -> None:
+            if (number := next(numbers)) < 3:
+                for table, home in homes.items():
+                    await move_shard(other, table, avoided=home)
+                    await other.sql(f"ALTER TABLE {table} ADD COLUMN added_{number} INT DEFAULT 7")
+                await trio.sleep(1)
+
+        await create_tables(node)
+        homes = {table: list_holders(node, table)[0] for table in ("s", "t")}
+        with before_each_query(move_and_add):
+            await node.sql(statement)
+        assert await fetch(node, "SELECT v, added_0 FROM t WHERE k = 1") == [(11, 7)]
+
+    run_script(script, nodes=3)

@@ -30,12 +30,12 @@ def test_a_session_ends_when_the_master_dropped_its_temporary_table() -> None:
         recompile = node.statements.execution.rerouting.recompile
         assert recompile is not None
         with pytest.raises(TemporaryRelationLost):
-            await recompile(compiled, context, ())
+            await recompile(compiled, context, (), None)
         with pytest.raises(TemporaryRelationLost):
             await node.sql("DELETE FROM t WHERE id = 1")
         await session.aclose()
         with pytest.raises(TemporaryRelationLost):
-            await recompile(compiled, context, ())
+            await recompile(compiled, context, (), None)
         assert await master.sql("SELECT id FROM t WHERE id = 1") == [(1,)]
 
     run_scenario(script)
