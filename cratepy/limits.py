@@ -1340,6 +1340,9 @@ STATE_LOG_RESERVE_BYTES: Final = 1 * MIB
 STATE_LOG_RETRY_S: Final = 0.5
 #: How long a client's DDL waits for the commit.
 DDL_TIMEOUT_S: Final = 30.0
+#: How long a CREATE TABLE AS that has failed tries to drop its table, and the pause while there is no master.
+UNFILLED_TABLE_DROP_S: Final = 15.0
+UNFILLED_TABLE_RETRY_S: Final = 0.2
 
 #: Longer patterns are refused. Compiling takes a microsecond or more per character and cannot be interrupted.
 REGEX_PATTERN_CHARS_MAX: Final = 32_768

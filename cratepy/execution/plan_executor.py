@@ -328,7 +328,7 @@ class PlanExecutor:
     async def _create_table_as(self, plan: CreateTableAsPlan, context: StatementContext) -> Result:
         """Execute CREATE TABLE AS: create the table, insert the rows, and refresh so that they are visible at once.
 
-        Nothing is inserted if no table was created. If the insert fails, the table remains.
+        Nothing is inserted if no table was created. If the statement fails, the service drops the table.
         """
         if plan.insert.table_uuid not in self._cluster.state.tables:  # Otherwise an earlier attempt has created it.
             created = await run_command(plan.command, self._cluster)

@@ -33,6 +33,7 @@ from cratepy.errors import (
 from cratepy.execution.commands.alter_cluster import AlterClusterExecutor
 from cratepy.execution.commands.key_updates import refuse_bulk_key_update
 from cratepy.execution.commands.statements import KillExecutor, classify_plan
+from cratepy.execution.commands.unfilled_tables import drop_unfilled_table
 from cratepy.execution.commands.verifications import Verifications
 from cratepy.execution.distributed.distributed_copy import DistributedCopy
 from cratepy.execution.distributed.phases import NodeServices, to_client_error
@@ -71,6 +72,7 @@ from cratepy.model.plan.plans import (
     CompiledStatement,
     CopyFromPlan,
     CopyToPlan,
+    CreateTableAsPlan,
     DeletePlan,
     InsertPlan,
     KeyUpdatePlan,
@@ -441,10 +443,17 @@ class ExecutionService:
         run: Callable[[CompiledStatement], Awaitable[_T]],
     ) -> _T:
         """Call ``run`` with the plan, again while its routing is stale, and fail the job if it raises."""
+        before = self._cluster.state
         try:
             return await self.rerouting.run_with_retries(job, compiled, context, run)
         except Exception as raised:
             error = self._fail_job(job, raised)
+            plan = (job.statement or compiled).plan
+            # Each compilation draws a new uuid, so only an earlier execution of this plan can have used it.
+            if isinstance(plan, CreateTableAsPlan) and plan.insert.table_uuid not in before.tables:
+                is_gone = await drop_unfilled_table(plan.command.definition, self._cluster)
+                if not is_gone and isinstance(error, CrateError):
+                    error = error.with_message(f"{error.message} (the incomplete table '{plan.insert.table}' remains)")
             if error is raised:
                 raise
             raise error from raised

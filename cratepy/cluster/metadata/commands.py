@@ -92,6 +92,7 @@ from cratepy.model.cluster.commands import (
     DropSubscription,
     DropTable,
     DropToken,
+    DropUnfilledTable,
     DropView,
     EnableSubscription,
     EndRefresh,
@@ -175,6 +176,9 @@ def _dispatch(state: ClusterState, command: Command, avoided: Collection[str]) -
             if state.table(command.name) is not None:
                 state = materialized_views.drop_dependent_views(state, (command.name,), cascade=command.cascade)
             return table_commands.drop_table(state, command)
+        case DropUnfilledTable(name=name):
+            is_same = (named := state.table(name)) is not None and named.definition.uuid == command.table_uuid
+            return apply(state, DropTable(name=name), avoided) if is_same else state
         case CreatePartitions():
             grown = table_commands.create_partitions(state, command, avoided)
             return resizes.mirror_new_partitions(grown, command.table_uuid, avoided)

@@ -87,6 +87,7 @@ from cratepy.model.cluster.commands import (
     DropSubscription,
     DropTable,
     DropToken,
+    DropUnfilledTable,
     DropView,
     EnableSubscription,
     EndRefresh,
@@ -372,6 +373,7 @@ def command_rowcount(command: Command, before: ClusterState, after: ClusterState
             SwapTables()
             | CreatePartitions()
             | DropPartitions()
+            | DropUnfilledTable()
             | AddColumns()
             | ChangeTable()
             | AlterTableSettings()

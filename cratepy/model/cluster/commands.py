@@ -57,6 +57,13 @@ class DropTable(msgspec.Struct, frozen=True, tag_field="$", tag="drop_table", kw
     cascade: bool = False
 
 
+class DropUnfilledTable(msgspec.Struct, frozen=True, tag_field="$", tag="drop_unfilled_table", kw_only=True):
+    """Drops the table of a failed CREATE TABLE AS. Nothing happens unless this name still belongs to this uuid."""
+
+    name: RelationName
+    table_uuid: str
+
+
 class NewPartition(msgspec.Struct, frozen=True, array_like=True):
     """A partition to create: its uuid, and its partition values as key strings."""
 
@@ -798,6 +805,7 @@ Command = (
     CreateTable
     | DropTable
     | CreatePartitions
+    | DropUnfilledTable
     | DropPartitions
     | AddColumns
     | ChangeTable

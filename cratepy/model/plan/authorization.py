@@ -240,6 +240,7 @@ def authorize_command(command: commands.Command, state: ClusterState, access: Ac
         case (
             commands.CreatePartitions()
             | commands.DropPartitions()
+            | commands.DropUnfilledTable()
             | commands.ReserveNumbers()
             | commands.PutRepository()
             | commands.BeginSnapshot()
