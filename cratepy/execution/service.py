@@ -66,6 +66,7 @@ from cratepy.execution.writes.inserts import StaleInBulk
 from cratepy.execution.writes.write_service import WriteService
 from cratepy.functions.evaluate import evaluate_expression
 from cratepy.model.catalog.names import RelationName
+from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.expressions import Expression
 from cratepy.model.plan.external import FileCall, FileTable
 from cratepy.model.plan.plans import (
@@ -448,18 +449,24 @@ class ExecutionService:
             return await self.rerouting.run_with_retries(job, compiled, context, run)
         except Exception as raised:
             error = self._fail_job(job, raised)
-            plan = (job.statement or compiled).plan
-            # Each compilation draws a new uuid, so only an earlier execution of this plan can have used it.
-            if isinstance(plan, CreateTableAsPlan) and plan.insert.table_uuid not in before.tables:
-                is_gone = await drop_unfilled_table(plan.command.definition, self._cluster)
-                if not is_gone and isinstance(error, CrateError):
-                    error = error.with_message(f"{error.message} (the incomplete table '{plan.insert.table}' remains)")
+            if (name := await self._undo_creation(job, before)) is not None and isinstance(error, CrateError):
+                error = error.with_message(f"{error.message} (the incomplete table '{name}' remains)")
             if error is raised:
                 raise
             raise error from raised
         except BaseException as raised:
             self._fail_job(job, raised)  # A variable for the result would make a cycle that no reply ends.
+            await self._undo_creation(job, before)
             raise
+
+    async def _undo_creation(self, job: Job, before: ClusterState) -> RelationName | None:
+        """Drop the table that a failed CREATE TABLE AS has created since ``before``. Return its name if it remains."""
+        plan = job.statement and job.statement.plan
+        # Each compilation draws a new uuid, so only an earlier execution of this plan can have used it.
+        if not isinstance(plan, CreateTableAsPlan) or plan.insert.table_uuid in before.tables:
+            return None
+        is_gone = await drop_unfilled_table(plan.insert.table, plan.insert.table_uuid, self._cluster)
+        return None if is_gone else plan.insert.table
 
     async def _check_master(self, plan: Plan) -> None:
         """Require an elected master if the plan writes, or if it reads tables while the node refuses reads. Raises

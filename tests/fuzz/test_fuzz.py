@@ -47,6 +47,7 @@ def assert_no_failures(fuzzer: Fuzzer, grammar: str, seeds: Iterable[int]) -> No
         ("nested", effort.choose(short=40, long=200)),
         ("time", effort.choose(short=20, long=200)),
         ("analytical", effort.choose(short=20, long=100)),
+        ("large", effort.choose(short=12, long=150)),
         ("subqueries", effort.choose(short=20, long=200)),
     ],
 )

@@ -33,6 +33,8 @@ All fixtures were made by killing the nodes.
   cluster's stamp in the repository.
 - ``nodes_22``: repositories with identities and rosters; two scrubbed cold partitions, of which one has a file whose
   lowest bits were flipped; a pending deletion in a dropped repository; and retention by size, with its log.
+- ``nodes_23``: a rollup with variances. Release 0.3.0 wrote an expired day and a live one, and a third day has refined
+  means.
 - ``red_tables``: three nodes of release 0.2.0, on which every copy of three tables has used up its allocation retries,
   because a column was widened and dropped before a flush.
 """
@@ -41,6 +43,7 @@ from __future__ import annotations
 
 import hashlib
 import os
+import statistics
 from pathlib import Path
 
 import psycopg
@@ -596,6 +599,20 @@ def _release_the_original(node: Node, store: Path) -> None:
     node.sql("ALTER REPOSITORY store RELEASE LOST CLUSTER")
     node.sql("DROP REPOSITORY store")
     assert list_kinds(store) == ["identity", "index"]
+
+
+def test_variances_of_a_rollup_merge_with_and_without_refined_means(tmp_path: Path) -> None:
+    cluster, _ = _cluster_of(FIXTURES / "nodes_23.tar.gz", tmp_path)
+    del cluster.nodes[1:]
+    (node,) = cluster.nodes
+    exact = statistics.pvariance([number * number % 13 for number in range(180)])
+    query = "SELECT var_pop(ms) FROM t GROUP BY date_trunc('day', at) ORDER BY date_trunc('day', at)"
+    with cluster:
+        wait_until_green(node)
+        node.sql("REFRESH MATERIALIZED VIEW hourly")
+        assert node.sql("SELECT count(spread), count(fit) FROM hourly")["rows"] == [[18, 18]]
+        assert "Rollup[doc.hourly" in node.sql(f"EXPLAIN {query}")["rows"][0][0]
+        assert node.sql(query)["rows"] == [[pytest.approx(exact, rel=1e-4)], [pytest.approx(exact, rel=1e-13)]]
 
 
 def test_tables_that_a_dropped_column_turned_red_open_with_all_rows(tmp_path: Path) -> None:

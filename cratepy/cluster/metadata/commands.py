@@ -178,7 +178,9 @@ def _dispatch(state: ClusterState, command: Command, avoided: Collection[str]) -
             return table_commands.drop_table(state, command)
         case DropUnfilledTable(name=name):
             is_same = (named := state.table(name)) is not None and named.definition.uuid == command.table_uuid
-            return apply(state, DropTable(name=name), avoided) if is_same else state
+            if is_same:
+                return apply(state, DropTable(name=name), avoided)
+            return table_commands.prevent_creation(state, command.table_uuid)
         case CreatePartitions():
             grown = table_commands.create_partitions(state, command, avoided)
             return resizes.mirror_new_partitions(grown, command.table_uuid, avoided)

@@ -78,6 +78,8 @@ def create_table(state: ClusterState, command: CreateTable, avoided: Collection[
     definition = command.definition
     if definition.uuid in state.tables:
         return state
+    if definition.uuid in state.dropped:
+        raise VersionConflict(f"The statement that was to create '{definition.name}' has ended")
     if relation_exists(state, definition.name):
         if command.if_not_exists:
             return state
@@ -90,6 +92,13 @@ def create_table(state: ClusterState, command: CreateTable, avoided: Collection[
     definition = replace(definition, oid=state.next_oid, columns=columns, indexes=indexes, next_column_oid=next_oid)
     (table,) = allocation.allocate_new_tables(state, (definition,), avoided)
     return replace(state, tables={**state.tables, definition.uuid: table}, next_oid=state.next_oid + 1)
+
+
+def prevent_creation(state: ClusterState, uuid: str) -> ClusterState:
+    """Count a table that does not exist as dropped, because a request to create it may still be on its way."""
+    if uuid in state.tables or uuid in state.dropped:
+        return state
+    return replace(state, dropped=(*state.dropped, uuid)[-limits.DROPPED_TABLES_MAX :])
 
 
 def _check_settings(definition: TableDefinition) -> None:

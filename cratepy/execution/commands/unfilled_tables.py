@@ -9,14 +9,14 @@ import trio
 from cratepy import limits
 from cratepy.cluster.service import ClusterService, lowest_protocol_level
 from cratepy.errors import CrateError, NoMaster, PublicationTimeout
-from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.catalog.names import RelationName
 from cratepy.model.cluster.commands import DropUnfilledTable
 from cratepy.protocols.node.capabilities import Capability
 
 log = logging.getLogger(__name__)
 
 
-async def drop_unfilled_table(table: TableDefinition, cluster: ClusterService) -> bool:
+async def drop_unfilled_table(name: RelationName, uuid: str, cluster: ClusterService) -> bool:
     """Drop the table that a statement has tried to create, and return False if it remains.
 
     The command is also sent if this node does not know the table, because the master may have just created it. An
@@ -26,14 +26,14 @@ async def drop_unfilled_table(table: TableDefinition, cluster: ClusterService) -
     with trio.move_on_after(limits.UNFILLED_TABLE_DROP_S, shield=True):
         while lowest_protocol_level(cluster) >= Capability.UNFILLED_TABLES:
             try:
-                await cluster.submit(DropUnfilledTable(name=table.name, table_uuid=table.uuid))
+                await cluster.submit(DropUnfilledTable(name=name, table_uuid=uuid))
             except (NoMaster, PublicationTimeout):
-                if table.uuid in cluster.state.tables:
+                if uuid in cluster.state.tables:
                     await trio.sleep(limits.UNFILLED_TABLE_RETRY_S)
                     continue
             except CrateError as error:
-                log.warning("could not drop table [%s]: %s", table.name, error.message)
+                log.warning("could not drop table [%s]: %s", name, error.message)
             break
-    if remains := table.uuid in cluster.state.tables:
-        log.warning("table [%s] remains although the statement that was to fill it has failed", table.name)
+    if remains := uuid in cluster.state.tables:
+        log.warning("table [%s] remains although the statement that was to fill it has failed", name)
     return not remains

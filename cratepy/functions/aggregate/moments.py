@@ -46,7 +46,7 @@ def split_numbers(numbers: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
     """Return two arrays of doubles whose sum is exactly these numbers. The second is 0 where one double is enough."""
     if numbers.dtype != np.int64:
         return numbers.astype(np.float64), np.zeros(len(numbers))
-    high = numbers.astype(np.float64)
+    high: np.ndarray = numbers.astype(np.float64)
     return high, ((numbers & ~LOW_BITS).astype(np.float64) - high) + (numbers & LOW_BITS)
 
 
@@ -101,7 +101,7 @@ def _merge_covariances(
     with np.errstate(all="ignore"):
         parts = _Parts(counts)
         y, x = parts.find_deviations(y_means, *refinements[:2]), parts.find_deviations(x_means, *refinements[2:])
-        divisors = parts.totals - is_sample
+        divisors: np.ndarray = parts.totals - is_sample
         return pa.array(parts.add_up(parts.read(covariances) + y * x) / divisors, mask=divisors < 1)
 
 

@@ -58,7 +58,10 @@ class DropTable(msgspec.Struct, frozen=True, tag_field="$", tag="drop_table", kw
 
 
 class DropUnfilledTable(msgspec.Struct, frozen=True, tag_field="$", tag="drop_unfilled_table", kw_only=True):
-    """Drops the table of a failed CREATE TABLE AS. Nothing happens unless this name still belongs to this uuid."""
+    """Drops the table of a failed CREATE TABLE AS if this name still belongs to this uuid.
+
+    If the table does not exist yet, it can no longer be created.
+    """
 
     name: RelationName
     table_uuid: str

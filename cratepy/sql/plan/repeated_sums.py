@@ -137,7 +137,8 @@ def _lift_key_conditions(operator: Relation) -> tuple[Relation, Sequence[Express
         for key in operator.keys
         if isinstance(key.expression, Column) and _has_one_form(key.expression)
     }
-    lifted, kept = [], []
+    lifted: list[Expression] = []
+    kept: list[Expression] = []
     for condition in conjuncts(where.predicate):
         ids = column_ids(condition)
         is_of_keys = ids and ids <= keys.keys() and not is_volatile(condition) and not may_fail(condition)
@@ -158,8 +159,8 @@ def _find_repeated(uses: Sequence[_Use]) -> tuple[Relation, list[_Reader]] | Non
     """Return the largest rows that several uses share, and their readers. What is inside them is then read once."""
     by_shape: dict[tuple[object, ...], list[_Use]] = {}
     for use in uses:
-        shape = tuple(step.table_uuid if isinstance(step, Scan) else type(step) for step in operators(use.rows))
-        by_shape.setdefault(shape, []).append(use)
+        steps = (step.table_uuid if isinstance(step, Scan) else type(step) for step in operators(use.rows))
+        by_shape.setdefault(tuple(steps), []).append(use)
     for shape in sorted((shape for shape, alike in by_shape.items() if len(alike) > 1), key=len, reverse=True):
         alike = [use for use in by_shape[shape] if is_self_contained(use.rows) and not is_volatile_relation(use.rows)]
         for index, first in enumerate(alike):

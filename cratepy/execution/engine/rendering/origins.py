@@ -99,7 +99,8 @@ class GroupOrigins:
     def __init__(self, *, groups_max: int) -> None:
         self._lock, self._groups_max, self._count = threading.Lock(), groups_max, 0
         #: The hashes are made odd, so that 0 marks a free slot.
-        self._hashes, self._origins = np.zeros(_FIRST_SLOTS, np.int64), np.zeros(_FIRST_SLOTS)
+        self._hashes: np.ndarray = np.zeros(_FIRST_SLOTS, np.int64)
+        self._origins: np.ndarray = np.zeros(_FIRST_SLOTS)
 
     def find(self, values: Any, hashes: Any = None) -> Any:
         """Return the origin of each row's group, or NULL for a group that came after ``groups_max`` others."""
@@ -113,7 +114,7 @@ class GroupOrigins:
                 self._add(new, numbers[is_new.nonzero()[0][firsts]])
                 slots = self._probe(wanted)
                 is_new.fill(False)
-            origins = self._origins.take(slots)
+            origins: np.ndarray = self._origins.take(slots)
         if hashes is None:
             return pa.array(origins.repeat(len(numbers)))
         return pa.array(origins, mask=is_new if is_new.any() else None)

@@ -30,14 +30,14 @@ TABLES = {
     "by_remainder": f"({COLUMNS}, p int GENERATED ALWAYS AS k % 4) PARTITIONED BY (p)",
 }
 GROUPS = (
-    "SELECT k, sum(x) AS n FROM t GROUP BY 1",
-    "SELECT k, avg(x) AS n FROM t GROUP BY 1",
-    "SELECT k, sum(x) AS n FROM t WHERE ts > '1970-01-01' GROUP BY 1",
-    "SELECT k, sum(x) AS n FROM t WHERE ts > '1970-01-01 01:00' GROUP BY 1",
-    "SELECT o['n'] AS k, sum(x) AS n FROM t GROUP BY 1",
-    "SELECT k, sum(x) AS n FROM t WHERE MATCH(m, 'a') GROUP BY 1",
-    "SELECT k, sum(x) AS n FROM t WHERE MATCH(m, 'b') GROUP BY 1",
-    "SELECT k, sum(x) FILTER (WHERE k > 1) AS n FROM t GROUP BY 1",
+    "SELECT k, max(x) AS n FROM t GROUP BY 1",
+    "SELECT k, min(x) AS n FROM t GROUP BY 1",
+    "SELECT k, max(x) AS n FROM t WHERE ts > '1970-01-01' GROUP BY 1",
+    "SELECT k, max(x) AS n FROM t WHERE ts > '1970-01-01 01:00' GROUP BY 1",
+    "SELECT o['n'] AS k, max(x) AS n FROM t GROUP BY 1",
+    "SELECT k, max(x) AS n FROM t WHERE MATCH(m, 'a') GROUP BY 1",
+    "SELECT k, max(x) AS n FROM t WHERE MATCH(m, 'b') GROUP BY 1",
+    "SELECT k, max(x) FILTER (WHERE k > 1) AS n FROM t GROUP BY 1",
 )
 USES = (
     "SELECT k FROM a WHERE n = (SELECT max(n) FROM b)",
