@@ -225,7 +225,16 @@ async def test_signals_and_the_statements_of_a_revoked_token_are_recorded():
 @in_trio
 async def test_filters_that_programs_for_other_versions_set_are_ignored_with_a_notice():
     async with start_node(SETUP[:1]) as node:
-        for text in ("", "ended - started > 100", "no_such_function(stmt)"):
+        for text in (
+            "",
+            "ended - started > 100",
+            "no_such_function(stmt)",
+            "((",
+            "nosuch = 1",
+            "7",
+            "(SELECT true)",
+            "?",
+        ):
             reply = await node.attempt(f"SET GLOBAL stats.jobs_log_filter = '{text}'", "crate")
             assert ("is ignored" in reply, "ERROR" in reply) == (True, False)
             assert await node.run("SELECT passed FROM sys.checks WHERE id = 116") == [(False,)]

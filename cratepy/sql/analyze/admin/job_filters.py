@@ -11,7 +11,7 @@ from typing import Final
 import msgspec
 
 from cratepy import limits
-from cratepy.errors import CrateError, FunctionUnknown, SQLParseError, StatementTooComplex, UnsupportedFeature
+from cratepy.errors import CrateError, SQLParseError, StatementTooComplex, UnsupportedFeature
 from cratepy.functions.registry import declaration_of
 from cratepy.functions.signatures import Volatility
 from cratepy.model.catalog.names import RelationName
@@ -53,19 +53,16 @@ def compile_job_filter(text: str, fold: Fold) -> JobFilter | bool:
 
 
 def check_job_filter(context: Context, name: str, text: str) -> None:
-    """Raise SQLParseError if the value that SET GLOBAL gives to a filter is invalid.
+    """Add a notice if the value that SET GLOBAL gives to a filter cannot be used.
 
-    Programs for CrateDB or for earlier versions may set an empty filter, or one with functions or operators that are
-    missing or not allowed here. Such a filter only gets a notice, and is ignored.
+    It is not refused, because programs for earlier versions may set any text. The nodes ignore it, and fail a check.
     """
     try:
         if text.strip():
             _analyze(text, context.catalog, context.fold)
-    except FunctionUnknown as error:
+    except CrateError as error:
         context.notices.append(f'Setting "{name}" is ignored, and its default applies: {error.message}')
         return
-    except CrateError as error:
-        raise SQLParseError(f"Invalid filter expression: {text}: {error.message}") from error
     try:
         compile_job_filter(text, context.fold)
     except CrateError:
