@@ -15,7 +15,7 @@ import msgspec
 
 from cratepy.errors import UnsupportedFeature
 from cratepy.functions.can_raise import may_fail
-from cratepy.functions.scalar.comparison_keys import reciprocal
+from cratepy.functions.scalar.comparison_keys import exact_text, has_visible_forms, reciprocal
 from cratepy.functions.subquery_effects import split_outer_equality
 from cratepy.functions.table_functions import ordinality_of
 from cratepy.model.plan.expressions import (
@@ -447,12 +447,13 @@ class DependentJoinPushdown:
 
 
 def sign_items(columns: Sequence[OutputColumn], ids: Iterator[int]) -> tuple[Item, ...]:
-    """Return the reciprocal of each float among the outer columns, as an additional outer value.
+    """Return additional outer values that tell the forms of equal values of the outer columns apart.
 
-    A subquery can distinguish -0.0 from 0.0 although they are equal.
+    A subquery can distinguish -0.0 from 0.0, and ``24 hours`` from ``1 day``, although they are equal.
     """
     floats = (reference(column) for column in columns if column.type.kind in FLOAT_KINDS)
-    return tuple(Item(next(ids), "sign", reciprocal(number)) for number in floats)
+    others = (reference(column) for column in columns if has_visible_forms(column.type))
+    return tuple(Item(next(ids), "sign", form) for form in (*map(reciprocal, floats), *map(exact_text, others)))
 
 
 def default_for_empty_group(value: Column, aggregate: Expression) -> Expression:

@@ -483,6 +483,8 @@ _TIMETZ: Final = TypeDefinition(
         encode=wire.encode_timetz,
     ),
     in_results=ExportForm(pa.string(), time_formatting.timetz_text),
+    # Of two times that are the same in UTC, the one further west is the greater.
+    sort_key=lambda time: (time[0] - time[1] * MICROS.per_second, -time[1]),
     cast=scalar_casts.to_timetz,
     value_types={list},
     to_text=time_formatting.timetz_text,

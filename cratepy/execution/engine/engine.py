@@ -45,7 +45,7 @@ from cratepy.execution.engine.rendering.relations import Renderer
 from cratepy.execution.engine.rendering.repetition import check_nesting
 from cratepy.execution.engine.rewrite.asof_joins import rewrite_asof_joins
 from cratepy.execution.engine.rewrite.decorrelate import decorrelate_subqueries
-from cratepy.execution.engine.rewrite.float_keys import apply_comparison_keys
+from cratepy.execution.engine.rewrite.keyed_operators import apply_comparison_keys
 from cratepy.execution.engine.rewrite.volatile_conditions import pin_volatile_conditions
 from cratepy.execution.engine.sessions import ExecutionMode, SessionOptions, SessionPool, hash_function
 from cratepy.execution.engine.stream import FragmentStream, StreamLoop

@@ -44,7 +44,7 @@ def _sort_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[[A
 
 def _sort_kernel(arguments: tuple[DataType, ...], result: DataType) -> Callable[[Any], Any] | None:
     """Return the kernel that maps values that are held as strings to sortable strings, once per distinct value."""
-    if arguments[0].kind == TypeKind.ARRAY:
+    if arguments[0].kind in (TypeKind.ARRAY, TypeKind.TIMETZ):
         return None
 
     def kernel(values: Any) -> Any:
@@ -79,7 +79,7 @@ def _enum_range(labels: list[str], *ends: str | None) -> list[str]:
 DECLARATIONS: Final[tuple[Declaration, ...]] = (
     Declaration(
         name="_sort_text",
-        signatures=signatures("C -> text", "jsonb -> text", "E[] -> text"),
+        signatures=signatures("C -> text", "jsonb -> text", "timetz -> text", "E[] -> text"),
         row_of=_sort_row,
         arrow=_sort_kernel,
     ),

@@ -261,6 +261,7 @@ _ORDER: Final = signatures(
     *(f"{name},{name} -> boolean" for name in (*PRIMITIVES, *NAMES_ORDERED_AS_TEXT)),
     "C,C -> boolean",
     "regclass,regclass -> boolean",
+    "bit,bit -> boolean",
 )
 _QUANTIFIED: Final = signatures("E,E[] -> boolean", "E,E[][] -> boolean", "E,E[][][] -> boolean")
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from cratepy.functions.scalar.comparison_keys import may_hold_floats
+from cratepy.functions.scalar.comparison_keys import has_several_forms
 from cratepy.functions.volatility import is_volatile
 from cratepy.model.plan.expressions import Call, Expression, conjuncts
 from cratepy.model.plan.relations import Join
@@ -14,13 +14,13 @@ from cratepy.types.data_types import DataType, TypeKind
 KeyPair = tuple[Expression, Expression]
 
 
-#: Kinds that have no hash. Types that contain floats are not partitioned either: equal values may differ in their bits.
+#: Kinds that have no hash. Nor is a type partitioned whose equal values may differ in their bits.
 _UNHASHABLE_KINDS: Final = frozenset({TypeKind.ARRAY, TypeKind.OIDVECTOR})
 
 
 def is_partitionable(data_type: DataType) -> bool:
     """Return True if equal values of the type always have equal hashes, so that rows can be hash-partitioned by it."""
-    return data_type.kind not in _UNHASHABLE_KINDS and not may_hold_floats(data_type)
+    return data_type.kind not in _UNHASHABLE_KINDS and not has_several_forms(data_type)
 
 
 def find_equi_join_keys(join: Join) -> list[KeyPair]:

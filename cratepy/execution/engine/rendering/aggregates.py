@@ -38,7 +38,7 @@ from cratepy.execution.engine.rendering.expressions import (
 from cratepy.execution.engine.rendering.origins import GroupKeys, render_from_origins
 from cratepy.execution.engine.rendering.short_circuit import guard_arguments
 from cratepy.execution.engine.rendering.string_copies import TextCopy
-from cratepy.execution.engine.rewrite.float_keys import key_order
+from cratepy.execution.engine.rewrite.keyed_operators import key_order
 from cratepy.execution.engine.window.window_evaluators import make_window_udf
 from cratepy.execution.engine.window.window_groups import ends_before_current_value
 from cratepy.execution.engine.window.window_stages import EVALUATOR_PREFIX, GATHERING_PREFIX
@@ -57,7 +57,7 @@ from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
 from cratepy.functions.kernel_utils import to_numbers
 from cratepy.functions.registry import aggregate_of, window_of
 from cratepy.functions.scalar.arithmetic import decimal_quotient
-from cratepy.functions.scalar.comparison_keys import SORTED_BY, canonicalize_nan, comparison_key, may_hold_floats
+from cratepy.functions.scalar.comparison_keys import SORTED_BY, canonicalize_nan, comparison_key, has_several_forms
 from cratepy.functions.scalar.engine_casts import arrow_cast, arrow_name
 from cratepy.functions.size_prediction import aggregate_growth_bytes
 from cratepy.functions.volatility import is_constant, is_volatile
@@ -69,7 +69,7 @@ from cratepy.types.arrow import arrow_type, from_arrow, is_text
 from cratepy.types.data_types import FLOAT_KINDS, INTERVAL, NUMERIC, DataType, TypeKind, array_of, decimal_digits
 from cratepy.types.memory_checks import check_result
 from cratepy.types.numeric_bounds import bounded_result
-from cratepy.types.ordering import order_key
+from cratepy.types.ordering import equality_key, order_key
 from cratepy.types.temporal import (
     MICROS,
 )
@@ -350,15 +350,15 @@ def _is_distinct_in_engine(expression: Aggregate) -> bool:
     first, *rest = expression.arguments
     keys = [key.expression for key in expression.order_by if has_columns(key.expression)]
     is_in_order = not keys or (first.type.kind not in SORTED_BY and all(key == first for key in keys))
-    has_nested_floats = may_hold_floats(first.type) and first.type.kind not in FLOAT_KINDS
-    return is_in_order and not has_nested_floats and all(map(is_constant, rest))
+    needs_key = has_several_forms(first.type) and first.type.kind not in FLOAT_KINDS
+    return is_in_order and not needs_key and all(map(is_constant, rest))
 
 
 def _with_distinct_rows(compute: Collector, types: Sequence[DataType]) -> Collector:
     """Wrap a collector so that it sees only the first occurrence of each distinct row."""
 
     def known(row: tuple[Any, ...]) -> str:
-        return repr([None if v is None else order_key(v, kind) for v, kind in zip(row, types, strict=True)])
+        return repr([None if v is None else equality_key(v, kind) for v, kind in zip(row, types, strict=True)])
 
     def once(*columns: list[Any]) -> Any:
         found: dict[str, tuple[Any, ...]] = {}

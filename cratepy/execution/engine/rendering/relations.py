@@ -43,7 +43,7 @@ from cratepy.execution.engine.rendering.expressions import (
 from cratepy.execution.engine.rendering.set_pieces import render_pieces
 from cratepy.execution.engine.rendering.short_circuit import guard_join_conditions
 from cratepy.execution.engine.rendering.window_memory import render_window_memory_check
-from cratepy.execution.engine.rewrite.float_keys import split_off_nan
+from cratepy.execution.engine.rewrite.keyed_operators import split_off_nan
 from cratepy.execution.engine.rewrite.sort_keys import key_columns, with_key_columns, with_order_columns
 from cratepy.execution.engine.window.window_groups import group_by_sort, sort_expressions
 from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression

@@ -12,7 +12,8 @@ from typing import Any, Final
 
 from cratepy.functions.signatures import Declaration, Volatility, signatures
 from cratepy.types import intervals
-from cratepy.types.data_types import DataType, TypeKind
+from cratepy.types.data_types import TIMETZ, DataType, TypeKind
+from cratepy.types.ordering import order_key
 from cratepy.types.temporal import MICROS, MICROS_PER_DAY, MILLIS
 from cratepy.types.time_zones import require_iso_zone
 
@@ -44,11 +45,10 @@ def _to_zone(context: Any, name: str, time: list[int]) -> list[int]:
 
 
 def _declare_comparison(symbol: str, compare: Callable[[Any, Any], bool]) -> Declaration:
-    """Declare a comparison. Of two times that are the same in UTC, the one further west is the greater."""
     return Declaration(
         name=f"_timetz_op_{symbol}",
         signatures=signatures("timetz,timetz -> boolean"),
-        row=lambda *sides: compare(*((_utc_micros(time), -time[1]) for time in sides)),
+        row=lambda *sides: compare(*(order_key(time, TIMETZ) for time in sides)),
     )
 
 

@@ -31,7 +31,7 @@ from cratepy.types.time_spans import EARLIEST, NULL_TIME
 _SUMMARIES: Final = frozenset({"counter_agg", "time_weight"})
 #: The kinds of keys whose equal values, such as 0.0 and -0.0 or objects with their keys in another order, form one
 #: group although functions tell them apart.
-_EQUAL_BUT_DIFFERENT: Final = FLOAT_KINDS | {TypeKind.NUMERIC, TypeKind.INTERVAL, TypeKind.OBJECT}
+_EQUAL_BUT_DIFFERENT: Final = FLOAT_KINDS | {TypeKind.NUMERIC, TypeKind.INTERVAL, TypeKind.OBJECT, TypeKind.JSONB}
 
 
 @dataclass(slots=True)

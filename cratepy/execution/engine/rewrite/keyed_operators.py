@@ -1,7 +1,7 @@
-"""Rewrites a fragment so that its sorts, groups, set operations and windows use the comparison keys of floats.
+"""Rewrites a fragment so that its sorts, groups, set operations and windows use comparison keys.
 
 :mod:`cratepy.functions.scalar.comparison_keys` says why. Comparisons and aggregates get their keys when they are
-rendered. Rows keep their own values, so a -0.0 is returned as -0.0, also as the key of a group.
+rendered. Rows keep their own values, so -0.0 and ``24 hours`` are returned as they are, also as keys of groups.
 """
 
 from __future__ import annotations
@@ -12,8 +12,11 @@ from collections.abc import Iterator, Sequence
 import msgspec
 
 from cratepy.functions.scalar.comparison_keys import (
+    SORTED_BY,
     canonicalize_nan,
     comparison_key,
+    has_several_forms,
+    has_visible_forms,
     may_hold_floats,
     needs_comparison_key,
     reciprocal,
@@ -34,6 +37,7 @@ from cratepy.model.plan.relations import (
     Aggregation,
     Filter,
     Item,
+    Join,
     OutputColumn,
     Project,
     RecursiveQuery,
@@ -45,15 +49,15 @@ from cratepy.model.plan.relations import (
     output_columns,
     with_children,
 )
-from cratepy.model.plan.walk import conjunction, has_columns, identity_items, reference, unused_ids
+from cratepy.model.plan.walk import conjunction, has_columns, identity_items, reference, transform, unused_ids
 from cratepy.types.arrow import is_text
-from cratepy.types.data_types import BOOLEAN, DOUBLE, FLOAT_KINDS, INTEGER, REAL
+from cratepy.types.data_types import BOOLEAN, DOUBLE, FLOAT_KINDS, INTEGER, INTERVAL, REAL, TypeKind
 
 
 def apply_comparison_keys(relation: Relation) -> Relation:
-    """Rewrite sorts, groups, set operations and windows to compare floats by their comparison keys.
+    """Rewrite sorts, groups, set operations and windows to compare values by their comparison keys.
 
-    A comparison key is a normalized value in which all NaNs are equal, as are the two zeros. The output columns stay
+    A comparison key is a normalized value whose bits are equal whenever the values are. The output columns stay
     the same. The tree must not contain subqueries.
     """
 
@@ -62,7 +66,12 @@ def apply_comparison_keys(relation: Relation) -> Relation:
 
 def key_order(keys: Sequence[SortKey]) -> tuple[SortKey, ...]:
     """Return the sort keys with their floats normalized, so that the engine orders NaNs and zeros as SQL does."""
-    return tuple(msgspec.structs.replace(key, expression=comparison_key(key.expression)) for key in keys)
+    return tuple(
+        msgspec.structs.replace(key, expression=comparison_key(key.expression))
+        if may_hold_floats(key.expression.type)
+        else key
+        for key in keys
+    )
 
 
 def split_off_nan(condition: Expression) -> list[Expression]:
@@ -91,7 +100,7 @@ def split_off_nan(condition: Expression) -> list[Expression]:
 
 
 class _Rewriter:
-    """A rewriter that makes the operators of a relation compare floats by their comparison keys."""
+    """A rewriter that makes the operators of a relation compare values by their comparison keys."""
 
     def __init__(self, ids: Iterator[int]) -> None:
         self._ids = ids
@@ -106,10 +115,12 @@ class _Rewriter:
                 return WindowCalculation(relation.child, tuple(map(_rewrite_window, relation.items)))
             case Aggregation() if any(needs_comparison_key(key.expression) for key in relation.keys):
                 return self._group_by_keys(relation)
-            case SetOperation() if relation.kind != "union_all" and _has_floats(relation.columns):
+            case SetOperation() if relation.kind != "union_all" and _need_keys(relation.columns):
                 return self._set_operation_as_groups(relation)
-            case RecursiveQuery() if relation.is_distinct and _has_floats(relation.columns):
-                return with_children(relation, [self._canonicalize_rows(child) for child in children(relation)])
+            case RecursiveQuery() if relation.is_distinct and _need_keys(relation.columns):
+                return self._deduplicate_recursion(relation)
+            case Join() if relation.condition is not None:
+                return msgspec.structs.replace(relation, condition=transform(relation.condition, _compare_lengths))
             case _:
                 return relation
 
@@ -145,7 +156,8 @@ class _Rewriter:
         """
         kind = value.type
         if kind.kind not in FLOAT_KINDS:
-            return self._add(aggregates, Aggregate("min" if is_text(kind) else "any_value", (value,), kind))
+            function = "min" if is_text(kind) and not has_visible_forms(kind) else "any_value"
+            return self._add(aggregates, Aggregate(function, (value,), kind))
         # The key lacks only the sign of a zero. Reciprocals show that sign, and a sum is the cheapest aggregate.
         reciprocals = self._add(aggregates, Aggregate("sum", (reciprocal(value),), kind))
         is_negative = Call("op_<", (reciprocals, Literal(0.0, kind)), BOOLEAN)
@@ -180,6 +192,17 @@ class _Rewriter:
             else groups
         )
 
+    def _deduplicate_recursion(self, recursion: RecursiveQuery) -> Relation:
+        """Return a recursive UNION that has no two equal rows.
+
+        The engine compares the bits of whole rows, and a step must not see ``1 mon`` in place of ``30 days``. Rows that
+        differ only in such forms therefore all take part in the recursion, and are grouped afterwards.
+        """
+        rows = with_children(recursion, [self._canonicalize_rows(child) for child in children(recursion)])
+        if not any(has_visible_forms(column.type) for column in recursion.columns):
+            return rows
+        return self._group_by_keys(Aggregation(rows, identity_items(recursion.columns), ()))
+
     def _canonicalize_rows(self, branch: Relation) -> Relation:
         """Canonicalize the floats in a branch of a recursive UNION, in which the engine compares whole rows.
 
@@ -188,12 +211,25 @@ class _Rewriter:
         """
         items: list[Item] = []
         for column in map(reference, output_columns(branch)):
-            self._add(items, canonicalize_nan(column) if column.type.kind in FLOAT_KINDS else comparison_key(column))
+            is_kept = column.type.kind in FLOAT_KINDS or has_visible_forms(column.type)
+            self._add(items, canonicalize_nan(column) if is_kept else comparison_key(column))
         return Project(branch, tuple(items))
 
 
-def _has_floats(columns: tuple[OutputColumn, ...]) -> bool:
-    return any(may_hold_floats(column.type) for column in columns)
+def _need_keys(columns: tuple[OutputColumn, ...]) -> bool:
+    return any(has_several_forms(column.type) for column in columns)
+
+
+def _compare_lengths(node: Expression) -> Expression:
+    """Turn an equality of intervals into one of their lengths, which the engine can hash. Keep any other node."""
+    match node:
+        case Call("op_=" | "op_is_distinct_from" | "op_is_not_distinct_from", (left, right)) if (
+            left.type == right.type == INTERVAL
+        ):
+            function, length = SORTED_BY[TypeKind.INTERVAL]
+            return Call(node.function, (Call(function, (left,), length), Call(function, (right,), length)), BOOLEAN)
+        case _:
+            return node
 
 
 def _rewrite_window(item: Item) -> Item:
