@@ -31,6 +31,7 @@ from cratepy.functions.scalar import (
     conditional,
     datetimes,
     enums_and_composites,
+    extended_numerics,
     ip_addresses,
     json_functions,
     json_records,
@@ -59,6 +60,7 @@ from cratepy.functions.scalar.text import (
 )
 from cratepy.functions.scalar.time import (
     constructors,
+    digit_strings,
     interval_functions,
     number_parsing,
     number_templates,
@@ -93,6 +95,8 @@ SCALARS: Final[tuple[Declaration, ...]] = (
     *arithmetic.DECLARATIONS,
     *operators.DECLARATIONS,
     *comparison_keys.DECLARATIONS,
+    *extended_numerics.DECLARATIONS,
+    *digit_strings.DECLARATIONS,
     *json_texts.DECLARATIONS,
     *conditional.DECLARATIONS,
     *bitwise.DECLARATIONS,

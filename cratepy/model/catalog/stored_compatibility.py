@@ -8,6 +8,9 @@ SHOW CREATE TABLE, and PostgreSQL ignores it::
 
 Stored SQL without the comment has CrateDB's meaning. A session is shown the comment only if its own compatibility would
 read the text differently.
+
+A second comment, ``/* revised rules */``, marks SQL that relies on a rule which has changed since 0.3.0. Stored SQL
+without it goes on computing what it did (``Context.follows_revised_rule``).
 """
 
 from __future__ import annotations
@@ -21,6 +24,7 @@ from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 
 _FIRST_TOKEN: Final = re.compile(r"(?>\(\s*+)++|\w++|")
 _MARKED: Final = re.compile(rf"({_FIRST_TOKEN.pattern}) ?/\* compatibility=(cratedb|postgres) \*/ ?")
+_REVISED: Final = "/* revised rules */"
 #: Matches what means the same to both: names, integers, strings without digits, and comparisons.
 _NEUTRAL: Final = re.compile(
     r"""(?>"[^"]*+"|'[^'\d]*+'(?:::text|::character varying)?|nextval\('[^']*+'(?:::regclass)?\)|[\s\d(),<>=!]"""
@@ -33,6 +37,23 @@ def is_postgres_sql(sql: str, *, default: bool = False) -> bool:
     """Return True if the SQL is marked as having PostgreSQL's meaning, and ``default`` if it is not marked."""
     found = _MARKED.match(sql)
     return default if found is None else found[2] == "postgres"
+
+
+def is_revised_sql(sql: str) -> bool:
+    """Return True if the SQL is marked as following the revised rules."""
+    return _REVISED in sql
+
+
+def mark_revised_expression(sql: str) -> str:
+    """Return an expression in parentheses with the comment that selects the revised rules."""
+    return sql if is_revised_sql(sql) else f"({_REVISED} {sql})"
+
+
+def mark_revised_query(sql: str) -> str:
+    """Return a query with the comment that selects the revised rules, after its first token and its compatibility."""
+    first = _MARKED.match(sql) or _FIRST_TOKEN.match(sql)
+    assert first is not None
+    return sql if is_revised_sql(sql) else f"{first[0].rstrip(' ')} {_REVISED} {sql[first.end() :].lstrip(' ')}"
 
 
 def find_mark_end(sql: str) -> int:

@@ -78,6 +78,7 @@ class Capability(IntEnum):
     RETENTION_BY_SIZE = 16  # As master, drops or moves the oldest partitions of a table that exceeds its size.
     UNFILLED_TABLES = 16  # Applies the command ``DropUnfilledTable`` as master.
     MEAN_REFINEMENTS = 16  # Computes and merges the partial aggregates ``_origin`` and ``_mean_offset``.
+    REVISED_RULES = 16  # Obeys the comment ``revised rules`` in stored SQL, and has the functions of those rules.
 
 
 #: The protocol level of this node.

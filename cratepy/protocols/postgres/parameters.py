@@ -35,8 +35,18 @@ from cratepy.protocols.postgres.binary import (
 from cratepy.protocols.postgres.oids import BYTEA_OID, JSONB_OID, PARAMETER_TYPES
 from cratepy.protocols.postgres.repeated_binds import RepeatedColumn
 from cratepy.types.arrow import JSON_KINDS, from_arrow
-from cratepy.types.data_types import CATALOG_ID_KINDS, JSON_TEXT_KINDS, TEXT, DataType, TypeKind, array_of, with_micros
+from cratepy.types.data_types import (
+    CATALOG_ID_KINDS,
+    JSON_TEXT_KINDS,
+    TEXT,
+    DataType,
+    TypeKind,
+    array_of,
+    innermost,
+    with_micros,
+)
 from cratepy.types.definition import NumberForm
+from cratepy.types.digit_times import may_have_digit_times, spell_digit_times
 from cratepy.types.input_casts import make_text_reader, read_argument, refusal, try_cast_column
 from cratepy.types.memory_checks import nested_too_deeply, reserve_for_parsing
 from cratepy.types.registry import definition_of, type_oid
@@ -57,6 +67,9 @@ _QUOTED_ITEMS: Final = re.compile(rb'\{"[^"\\]*+"(?>,"[^"\\]*+")*+\}')
 _decode_json: Final = msgspec.json.Decoder().decode
 _SIZE_AT: Final = struct.Struct(">i").unpack_from
 #: The kinds whose values are themselves objects or lists.
+_NON_FINITE: Final = re.compile(rb"nan|inf", re.IGNORECASE)
+#: The values of a binary numeric's sign that stand for no number.
+_NON_FINITE_SIGNS: Final = {b"\xc0\x00": math.nan, b"\xd0\x00": math.inf, b"\xf0\x00": -math.inf}
 _JSON_LIKE: Final = frozenset({TypeKind.OBJECT, TypeKind.GEO_SHAPE, TypeKind.GEO_POINT, TypeKind.FLOAT_VECTOR})
 
 
@@ -116,6 +129,41 @@ def count_dimensions(data: bytes, data_type: DataType, *, is_binary: bool) -> in
     head = data[: 2 * ARRAY_DIMENSIONS_MAX + 2]
     count = int.from_bytes(head[:4]) if is_binary else head.removesuffix(head.lstrip(b"{ ")).count(b"{")
     return count if count <= ARRAY_DIMENSIONS_MAX else 0
+
+
+def is_non_finite_numeric(data: bytes, data_type: DataType, *, is_binary: bool) -> bool:
+    """Return True if a numeric parameter, or an element in the text of an array of them, is infinite or NaN."""
+    if is_binary:
+        return data_type.kind == TypeKind.NUMERIC and data[4:6] in _NON_FINITE_SIGNS
+    return innermost(data_type).kind == TypeKind.NUMERIC and _NON_FINITE.search(data) is not None
+
+
+def decode_non_finite_numeric(data: bytes) -> float:
+    """Decode a binary numeric that is infinite or NaN as a double."""
+    return _NON_FINITE_SIGNS[data[4:6]]
+
+
+def decode_spelled(decode: Decoder, data_type: DataType, data: bytes) -> Any:
+    """Decode the text of a parameter with times, in which a string of digits has PostgreSQL's meaning."""
+    return decode(_spell_digits(data, data_type))
+
+
+def decode_spelled_column(
+    decode: ColumnDecoder, data_type: DataType, column: Sequence[bytes | None] | RepeatedColumn
+) -> ParameterColumn:
+    """Decode a column of such parameters."""
+    items = column.items() if isinstance(column, RepeatedColumn) else column
+    if not may_have_digit_times(pa.array(items, pa.binary()), data_type):
+        return decode(column)
+    return decode([item and _spell_digits(item, data_type) for item in items])
+
+
+def _spell_digits(data: bytes, data_type: DataType) -> bytes:
+    try:
+        text: str = spell_digit_times(data.decode(), data_type)
+    except UnicodeDecodeError:
+        return data  # The decoder reports it.
+    return text.encode()
 
 
 def reads_local_times(data_type: DataType, *, is_binary: bool) -> bool:

@@ -18,10 +18,12 @@ import numpy as np
 from cratepy import limits
 from cratepy.errors import SQLParseError
 from cratepy.model.catalog.cut_keys import has_finer_digits
+from cratepy.model.catalog.stored_compatibility import is_postgres_sql
 from cratepy.model.plan.parameter_columns import ObjectTexts, ParameterColumn, ParameterColumns, values_of_column
 from cratepy.model.plan.plans import CompiledStatement
 from cratepy.protocols.http.statements import column_type, decode_texts, value_type
 from cratepy.server.session.session import check_parameter_count
+from cratepy.server.session.session_settings import SessionSettings
 from cratepy.types.data_types import (
     BIGINT,
     BOOLEAN,
@@ -35,6 +37,7 @@ from cratepy.types.data_types import (
     TypeKind,
     innermost,
 )
+from cratepy.types.digit_times import holds_times, spell_digit_times
 from cratepy.types.input_casts import read_argument
 from cratepy.types.time_zones import TimeZone
 from cratepy.types.zoned_casts import holds_moments, resolve_local_times
@@ -54,12 +57,18 @@ def argument_types(arguments: Sequence[Any]) -> tuple[DataType | None, ...]:
 
 
 def bind_arguments(
-    compiled: CompiledStatement, arguments: Sequence[Any], suggested: Sequence[DataType | None], zone: TimeZone | None
+    compiled: CompiledStatement,
+    arguments: Sequence[Any],
+    suggested: Sequence[DataType | None],
+    settings: SessionSettings,
 ) -> tuple[Any, ...]:
-    """Return the parameters of a statement for the JSON arguments of a session in this time zone. Raises CrateError."""
+    """Return the parameters of a statement for JSON arguments in a session with these settings. Raises CrateError."""
     if suggested == compiled.parameter_types and _UNCONVERTED.issuperset(map(id, suggested)):
         return tuple(arguments)
-    local = attach_offsets(arguments, compiled.parameter_types, zone)
+    if is_postgres_sql(compiled.text, default=settings.is_postgres):
+        pairs = zip(arguments, compiled.parameter_types, strict=False)
+        arguments = [spell_digit_times(value, kind) if holds_times(kind) else value for value, kind in pairs]
+    local = attach_offsets(arguments, compiled.parameter_types, settings.zone)
     return convert_arguments(local, suggested, get_target_types(compiled, suggested))
 
 
@@ -141,6 +150,12 @@ class BulkArguments:
     @property
     def value_count(self) -> int:
         return self._count * len(self.columns)
+
+    def spell_digit_times(self, types: Sequence[DataType]) -> None:
+        """Give PostgreSQL's meaning to the strings of digits for parameters of these types."""
+        for index, (column, kind) in enumerate(zip(self.columns, types, strict=False)):
+            if holds_times(kind) and not isinstance(column, np.ndarray):
+                self.columns[index] = [spell_digit_times(value, kind) for value in values_of_column(column)]
 
     def attach_offsets(self, types: Sequence[DataType], zone: TimeZone) -> None:
         """Apply :func:`attach_offsets` to all rows."""

@@ -116,7 +116,7 @@ class HttpFastPath:
                 return False
             if compiled.numeric_keys:
                 statement = restore_key_digits(statement, compiled.numeric_keys)
-            parameters = bind_arguments(compiled, statement.arguments, types, session.settings.zone)
+            parameters = bind_arguments(compiled, statement.arguments, types, session.settings)
             reply.columns, self._warnings = compiled.columns, ()
             if compiled.key_parameters:
                 self._warnings = find_cut_keys(compiled, [(value,) for value in statement.arguments])

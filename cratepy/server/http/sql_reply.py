@@ -19,6 +19,7 @@ from cratepy.execution.batches import batch_of_rows
 from cratepy.execution.commands.key_updates import refuse_bulk_key_update
 from cratepy.execution.pending_jobs import Answer
 from cratepy.execution.results import BulkItem, Result, run_length_encode
+from cratepy.model.catalog.stored_compatibility import is_postgres_sql
 from cratepy.model.plan.plans import CompiledStatement
 from cratepy.model.plan.relations import OutputColumn
 from cratepy.protocols.http import replies
@@ -95,7 +96,7 @@ class SqlReply:
         compiled = compiled or await session.compile(pieces[0][1], types)
         if compiled.numeric_keys:
             request = await trio.to_thread.run_sync(restore_key_digits, request, compiled.numeric_keys)
-        parameters = bind_arguments(compiled, request.arguments, types, session.settings.zone)
+        parameters = bind_arguments(compiled, request.arguments, types, session.settings)
         result = await session.execute(compiled, parameters, is_refreshed=self.is_refreshed)
         on_result()
         if compiled.key_parameters:
@@ -129,6 +130,8 @@ class SqlReply:
             exact = await trio.to_thread.run_sync(restore_key_digits, request, compiled.numeric_keys)
             if exact is not request:
                 arguments = await trio.to_thread.run_sync(BulkArguments, exact.bulk_rows or (), exact.body)
+        if is_postgres_sql(compiled.text, default=session.settings.is_postgres):
+            await trio.to_thread.run_sync(arguments.spell_digit_times, compiled.parameter_types)
         if session.settings.zone is not None:
             await trio.to_thread.run_sync(arguments.attach_offsets, compiled.parameter_types, session.settings.zone)
         inferred = get_target_types(compiled, arguments.types)

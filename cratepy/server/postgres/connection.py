@@ -466,9 +466,9 @@ class PostgresConnection:
             if not message.portal and is_batchable(compiled) and not message.result_formats[1:]:
                 self._batch = ExecuteBatch(statement, compiled, message)
                 return
-            if (deeper := statement.for_nested_arrays(message)) is not None:
+            if (variant := statement.for_other_types(message)) is not None:
                 statement.forget_declined()
-                statement, compiled = deeper, await statement.prepare_variant(deeper, self.session)
+                statement, compiled = variant, await statement.prepare_variant(variant, self.session)
             check_result_formats(message.result_formats, self.session.get_result_columns(compiled))
         await self._make_portal(message, statement, compiled)
 

@@ -20,6 +20,7 @@ from cratepy.execution.results import Result
 from cratepy.functions.exact_values import ValueChanged, keep_value, read_text
 from cratepy.functions.scalar.operators import array_depth
 from cratepy.model.catalog.inferred_types import is_widening
+from cratepy.model.catalog.stored_compatibility import is_postgres_sql
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.plans import CompiledStatement
 from cratepy.model.plan.relations import OutputColumn
@@ -34,6 +35,10 @@ from cratepy.protocols.postgres.parameters import (
     count_dimensions,
     decode_column_in_zone,
     decode_in_zone,
+    decode_non_finite_numeric,
+    decode_spelled,
+    decode_spelled_column,
+    is_non_finite_numeric,
     is_vectorized_column,
     parameter_decoder,
     reads_local_times,
@@ -48,6 +53,7 @@ from cratepy.server.session.session import Session
 from cratepy.sql.analyze.expression.coercion import deepen_array
 from cratepy.types.data_types import (
     BYTEA,
+    DOUBLE,
     NUMERIC_KINDS,
     OBJECT,
     TEXT,
@@ -57,8 +63,10 @@ from cratepy.types.data_types import (
     array_of,
     innermost,
     is_undetermined,
+    with_element,
     with_micros,
 )
+from cratepy.types.digit_times import holds_times
 from cratepy.types.numeric_keys import quote_long_numbers, restore_from_text
 from cratepy.types.registry import type_oid
 
@@ -144,7 +152,7 @@ class PreparedStatement:
         self.type_oids = type_oids
         self.declared_types: tuple[DataType | None, ...] = tuple(parameter_type(oid, state) for oid in type_oids)
         #: The types of the array parameters with more dimensions than their OIDs say, by position.
-        self._nested_types: dict[int, DataType] = {}
+        self._variant_types: dict[int, DataType] = {}
         #: True once the client has asked for the statement's description, and so relies on its result types.
         self.was_described = False
         self.compiled: CompiledStatement | None = None
@@ -199,7 +207,7 @@ class PreparedStatement:
         state = session.services.cluster.state
         # An enum may have gained labels.
         self.declared_types = tuple(
-            self._nested_types.get(i) or parameter_type(oid, state) for i, oid in enumerate(self.type_oids)
+            self._variant_types.get(i) or parameter_type(oid, state) for i, oid in enumerate(self.type_oids)
         )
         if self._styles != session.settings.styles:
             self._styles = session.settings.styles
@@ -244,33 +252,36 @@ class PreparedStatement:
         types = dict(enumerate(self.declared_types)) | changed
         return tuple(types.get(index) for index in range(len(self._described_types)))
 
-    def for_nested_arrays(self, bind: Bind) -> PreparedStatement | None:
-        """Return a variant of the statement if an array in the Bind has more dimensions than its parameter, else None.
+    def for_other_types(self, bind: Bind) -> PreparedStatement | None:
+        """Return a variant of the statement if a value in the Bind needs another type than its parameter's, else None.
 
-        In PostgreSQL, ``int[]`` stands for an array of any number of dimensions. Here each number is another type.
+        In PostgreSQL, ``int[]`` stands for an array of any number of dimensions. Here each number is another type. A
+        numeric can be infinite or NaN there, which only a double can be here.
         """
         assert self.compiled is not None
-        if all(kind.element is None for kind in self.compiled.parameter_types):
+        if all(kind.element is None and kind.kind != TypeKind.NUMERIC for kind in self.compiled.parameter_types):
             return None
-        nested = {
-            i: deepen_array(kind, depth)
-            for i, ((kind, is_binary), data) in enumerate(
-                zip(self._wire_forms(bind.parameter_formats), bind.parameters, strict=True)
-            )
-            if data and (depth := count_dimensions(data, kind, is_binary=is_binary)) > array_depth(kind)
-        }
-        if not nested:
+        changed: dict[int, DataType] = {}
+        forms = self._wire_forms(bind.parameter_formats)
+        for i, ((kind, is_binary), data) in enumerate(zip(forms, bind.parameters, strict=True)):
+            if data and (depth := count_dimensions(data, kind, is_binary=is_binary)) > array_depth(kind):
+                changed[i] = deepen_array(kind, depth)
+            elif data and is_non_finite_numeric(data, kind, is_binary=is_binary):
+                changed[i] = with_element(kind, DOUBLE)
+        if not changed:
             return None
         variant = PreparedStatement(self.name, self.text, (), warnings=self.warnings)
-        variant.type_oids, variant._nested_types = tuple(self.parameter_oids()), nested
+        variant.type_oids, variant._variant_types = tuple(self.parameter_oids()), changed
         return variant
 
     async def prepare_variant(self, variant: PreparedStatement, session: Session) -> CompiledStatement:
-        """Compile a result of :meth:`for_nested_arrays`. Raise UnsupportedFeature if the client could not read it."""
+        """Compile a result of :meth:`for_other_types`. Raise UnsupportedFeature if the client could not read it."""
         compiled = await variant.prepare(session)
         if self.was_described and _get_client_visible_shape(compiled.columns) != _get_client_visible_shape(
             self._columns
         ):
+            if DOUBLE in variant._variant_types.values():
+                raise UnsupportedFeature("A numeric cannot be infinite or NaN. Cast the parameter to double precision")
             raise UnsupportedFeature("A nested array changes the result type. Cast its parameter, as in $1::int[][]")
         return compiled
 
@@ -299,6 +310,7 @@ class PreparedStatement:
                 for i, (data_type, is_binary) in enumerate(self._wire_forms(formats))
             ]
             found = self._in_zone(found, formats, decode_in_zone)
+            self._spell_digits(found, formats, decode_spelled)
             self._watch_keys(found, formats)
             self._convert_text(found, formats, _decode_converted)
             self._decoders[formats] = found
@@ -347,6 +359,7 @@ class PreparedStatement:
             for i, (data_type, is_binary) in enumerate(self._wire_forms(formats))
         ]
         found = self._in_zone(found, formats, decode_column_in_zone)
+        self._spell_digits(found, formats, decode_spelled_column)
         self._watch_keys(found, formats)
         self._convert_text(found, formats, _decode_converted_column)
         return found
@@ -376,6 +389,13 @@ class PreparedStatement:
             self._cut_keys.add(warning)
             self.warnings.append(warning)
         return decode(data)
+
+    def _spell_digits(self, decoders: list[Any], formats: tuple[int, ...], wrapper: Callable[..., Any]) -> None:
+        """Wrap the decoders of times in text format, if strings of digits have PostgreSQL's meaning."""
+        if is_postgres_sql(self.text, default=self._styles is not None and self._styles.is_postgres):
+            for i, (data_type, is_binary) in enumerate(self._wire_forms(formats)):
+                if not is_binary and holds_times(data_type):
+                    decoders[i] = partial(wrapper, decoders[i], data_type)
 
     def _in_zone(self, decoders: list[Any], formats: tuple[int, ...], wrapper: Callable[..., Any]) -> list[Any]:
         """Wrap the decoders of the parameters that depend on the session's time zone, unless that is UTC."""
@@ -412,6 +432,8 @@ class PreparedStatement:
         or if the type needs no such decoder.
         """
         assert self.compiled is not None
+        if is_binary and self._variant_types.get(position) == DOUBLE:
+            return decode_non_finite_numeric
         if (keys := self.compiled.numeric_keys.get(position)) is not None and data_type.element is None:
             decode = parameter_decoder(data_type, self._declared_oid(position), is_binary=is_binary)
             return partial(_decode_numeric_keys, decode, keys)

@@ -10,7 +10,6 @@ from typing import Any, Final
 from cratepy.model.catalog.cut_keys import has_finer_digits
 from cratepy.model.plan.expressions import Literal
 from cratepy.sql.analyze.expression.literals import number_literal
-from cratepy.sql.analyze.expression.postgres_casts import COMPACT_DATE
 from cratepy.sql.analyze.expression.time_calls import is_interval_string
 from cratepy.sql.parse.literal_slots import Kind, SplitText, kind_of
 from cratepy.sql.plan.generic_plans import is_plain_json
@@ -30,6 +29,7 @@ from cratepy.types.data_types import (
     DataType,
     TypeKind,
 )
+from cratepy.types.digit_times import spell_digit_times
 from cratepy.types.time_zones import UTC, TimeZone
 from cratepy.types.values import EXACT_INTEGER_LIMITS, INTEGER_RANGES
 from cratepy.types.zoned_casts import convert_in_zone
@@ -138,7 +138,9 @@ def _convert_interval(literal: str, zone: TimeZone | None) -> Any:
 
 def _convert_time(text: str, target: DataType, zone: TimeZone | None) -> Any:
     """Convert a string to a timestamp or a date. Return None if its meaning depends on the session's compatibility."""
-    return None if COMPACT_DATE.match(text) else convert_in_zone(text, TEXT, target, zone, is_implicit=True)
+    return (
+        None if spell_digit_times(text, target) != text else convert_in_zone(text, TEXT, target, zone, is_implicit=True)
+    )
 
 
 def _unquote(literal: str) -> str:

@@ -41,7 +41,8 @@ from cratepy.model.plan.plans import (
 )
 from cratepy.sql.analyze.expression.coercion import to_exact_numeric
 from cratepy.types.cast_rules import can_cast
-from cratepy.types.data_types import TEXT, TypeKind
+from cratepy.types.data_types import TEXT, TypeKind, innermost
+from cratepy.types.digit_times import spell_digit_times
 from cratepy.types.zoned_casts import convert_in_zone
 
 if TYPE_CHECKING:
@@ -104,6 +105,8 @@ async def execute(session: Session, compiled: CompiledStatement, parameters: Seq
             raise TypeMismatch(f"parameter ${number} of type {given.type.name} cannot be cast to {wanted.name}")
         exact = to_exact_numeric(given) if isinstance(given, Literal) and wanted.kind == TypeKind.NUMERIC else given
         value = evaluate_expression(exact, NO_COLUMNS, context)
+        if session.settings.is_postgres and innermost(exact.type) == TEXT:
+            value = spell_digit_times(value, wanted)
         values.append(convert_in_zone(value, exact.type, wanted, session.settings.zone, is_implicit=True))
     return await session.execute(inner, values)
 

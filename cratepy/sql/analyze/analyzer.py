@@ -15,7 +15,7 @@ import msgspec
 from cratepy.errors import CrateError, StatementTooComplex, TypeUnknown
 from cratepy.limits import PARAMETERS_MAX
 from cratepy.model.catalog.catalog_objects import user_types_in
-from cratepy.model.catalog.stored_compatibility import is_postgres_sql
+from cratepy.model.catalog.stored_compatibility import is_postgres_sql, is_revised_sql
 from cratepy.model.settings.session_settings import RESTORE
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.admin import sessions, snapshots
@@ -24,7 +24,7 @@ from cratepy.sql.analyze.admin.publications import analyze_replication_statement
 from cratepy.sql.analyze.admin.roles import analyze_role_statement
 from cratepy.sql.analyze.admin.snapshot_policies import analyze_policy_statement
 from cratepy.sql.analyze.catalog import CatalogView
-from cratepy.sql.analyze.context import Context, Fold
+from cratepy.sql.analyze.context import Context, Fold, Stored
 from cratepy.sql.analyze.ddl import dispatch
 from cratepy.sql.analyze.ddl.sequences import plan_truncate_restart
 from cratepy.sql.analyze.dml import copy_from, copy_to, inserts, update_delete
@@ -79,6 +79,8 @@ def analyze(
         for _ in range(2):
             context = Context(catalog, session, fold, new_id, given)
             context.is_postgres = is_postgres
+            if session.maintained_uuid:  # The statement may contain the query of a materialized view.
+                context.stored, context.is_revised = Stored.MATERIALIZED_VIEW, is_revised_sql(parsed.text)
             context.stores_rows = isinstance(parsed.tree, statement_tree.CreateTableNode | statement_tree.InsertNode)
             for reason in parsed.unenforced:
                 context.report_unenforced(reason)

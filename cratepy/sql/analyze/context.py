@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
+from enum import IntEnum
 from typing import TYPE_CHECKING, Final
 
 from cratepy import limits
@@ -11,10 +12,11 @@ from cratepy.errors import SQLParseError, UnsupportedFeature, upgrade_needed
 from cratepy.functions import registry
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.catalog.stored_compatibility import is_postgres_sql, is_revised_sql
 from cratepy.model.plan.expressions import Expression, Parameter
 from cratepy.model.plan.relations import Relation
 from cratepy.model.settings.access_paths import PlanningScope
-from cratepy.model.settings.session_settings import DUMP_MODE, UNENFORCED
+from cratepy.model.settings.session_settings import DUMP_MODE, RESTORE, UNENFORCED
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.catalog import CatalogView
 from cratepy.sql.parse.tree import Select
@@ -30,6 +32,18 @@ if TYPE_CHECKING:
 Fold = Callable[[Sequence[Expression]], list[Expression]]
 #: How deeply views may be nested in views.
 VIEW_DEPTH_MAX: Final = 32
+
+
+class Stored(IntEnum):
+    """The kinds of stored SQL, in the order of how much depends on their analysis staying as it is."""
+
+    NOTHING = 0
+    #: Programs rely on its results.
+    VIEW = 1
+    #: Its results are in rows, and may identify and place them.
+    TABLE_EXPRESSION = 2
+    #: The stored columns of a rollup are also named after its expressions.
+    MATERIALIZED_VIEW = 3
 
 
 class Context:
@@ -57,6 +71,10 @@ class Context:
         #: False for a rollup that must write values as text as earlier versions did, and True once that has mattered.
         self.has_postgres_output = True
         self.uses_postgres_output = False
+        #: What the SQL that is being analyzed is stored as, and whether it has the revised rules.
+        self.stored, self.is_revised = Stored.NOTHING, True
+        #: True once stored SQL has relied on a revised rule, so that a new definition needs the comment that says so.
+        self.uses_revised_rules = False
         self.fold = fold
         self.new_uuid = new_id
         self.parameter_types = [None if kind == MIXED_NUMBERS else kind for kind in parameter_types]
@@ -156,6 +174,32 @@ class Context:
             yield
         finally:
             self.is_postgres = before
+
+    @contextmanager
+    def in_stored_sql(self, stored: Stored, sql: str) -> Iterator[None]:
+        """Analyze SQL from the cluster state with the compatibility and the rules that its comments name."""
+        before = self.stored, self.is_revised, self.uses_revised_rules
+        self.stored, self.is_revised = stored, is_revised_sql(sql)
+        try:
+            with self.with_compatibility(is_postgres=is_postgres_sql(sql)):
+                yield
+        finally:
+            self.stored, self.is_revised, self.uses_revised_rules = before
+
+    def begin_definition(self, stored: Stored, sql: str) -> None:
+        """Choose the rules of a new definition: the revised ones, unless it is from a dump or a node lacks them."""
+        is_earlier = self.dump_mode == RESTORE or not self.all_nodes_have(Capability.REVISED_RULES)
+        self.stored, self.is_revised = stored, is_revised_sql(sql) or not is_earlier
+
+    def follows_revised_rule(self, *, kept_from: Stored) -> bool:
+        """Return True if a rule that has changed since 0.3.0 applies. Call this only where the rule makes a difference.
+
+        ``kept_from`` is the least kind of stored SQL that keeps the earlier rule unless it is marked.
+        """
+        if self.stored < kept_from:
+            return True
+        self.uses_revised_rules |= self.is_revised
+        return self.is_revised
 
     @contextmanager
     def with_exact_times(self, *, are_exact: bool) -> Iterator[None]:

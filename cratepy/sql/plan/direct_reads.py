@@ -18,6 +18,7 @@ import msgspec
 
 from cratepy import limits
 from cratepy.functions.restrictions import AllOf, Restriction, Term, restrictions_of
+from cratepy.functions.scalar.extended_numerics import EXTENDED_NUMERIC
 from cratepy.functions.volatility import is_volatile
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.subcolumns import get_key_column
@@ -297,6 +298,8 @@ def _key_column(term: Term, sources: dict[int, str]) -> Column | None:
     operand, column = term.operand, term.plain_column
     if not term.is_equality or any(innermost(value.type).kind != operand.type.kind for value in term.values):
         return None
+    if isinstance(operand, Call) and operand.function == EXTENDED_NUMERIC:
+        operand = Cast(operand.arguments[0], operand.type)
     if column is None and isinstance(operand, Cast) and not operand.is_try and isinstance(operand.argument, Column):
         column = operand.argument if is_reversible(operand.argument.type, operand.type) else None
     return column if column is not None and column.id in sources else None

@@ -11,14 +11,18 @@ from cratepy.model.settings.access_paths import AccessPath
 from tests.corpus.configurations import READ_STEPS
 from tests.fuzz.comparing import Comparison, Failure
 from tests.fuzz.databases import TABLE_SETTINGS
-from tests.fuzz.large import repeated_sums
+from tests.fuzz.large import equal_keys, repeated_sums
 from tests.fuzz.large.tables import create_tables
 from tests.fuzz.marks import plain
 from tests.fuzz.report import STATEMENTS
 from tests.fuzz.servers import ORDINARY, Servers
 
 #: The seeds rotate through these. Each returns a query that has one right answer, and few rows.
-GENERATORS: Final[tuple[Callable[[random.Random], str], ...]] = (repeated_sums.generate_query,)
+GENERATORS: Final[tuple[Callable[[random.Random], str], ...]] = (
+    repeated_sums.generate_query,
+    equal_keys.generate_interval_query,
+    equal_keys.generate_row_query,
+)
 _SHARDS: Final = (1, 4)
 
 

@@ -31,7 +31,7 @@ _OPTIONS: Final = frozenset(
         "empty_string_as_null", "delimiter", "format", "header", "skip", "encoding", "decimal_separator", "date_order",
         "null_string", "comment", "escape", "auto_detect", "ignore_errors", "filename", "hive_partitioning",
         "unquoted_empty_as_null", "validation", "timezone", "pattern", "multiline", "keep_unmatched", "time_field",
-        "time_unit", "year", *BUCKET_OPTIONS,
+        "time_unit", "year", "digits_as_dates", *BUCKET_OPTIONS,
     }
 )  # fmt: skip
 #: The options that show that a file is CSV, and those that only lines have.
@@ -79,6 +79,8 @@ class CopyOptions:
     inferred_orders: Mapping[str, str] = field(default_factory=dict)
     #: The time zone of the timestamps that have no offset, or None for UTC.
     zone: TimeZone | None = None
+    #: Whether a string of digits is a date, as in PostgreSQL, and never a count of milliseconds.
+    reads_digits_as_dates: bool = False
     #: The strings that mean NULL in CSV files.
     null_strings: tuple[str, ...] = ()
     #: Whether an empty cell is NULL unless it is quoted.
@@ -161,6 +163,7 @@ def parse_copy_options(options: Mapping[str, SettingValue], format: str | None) 
         decimal_separator=_choice_option(options, "decimal_separator", ".", ","),
         zone=None if options.get("timezone") is None else parse_zone_setting(str(options["timezone"])),
         date_order=_choice_option(options, "date_order", "ymd", "dmy", "mdy"),
+        reads_digits_as_dates=_boolean_option(options, "digits_as_dates", default=False),
         null_strings=_null_strings(options),
         unquoted_empty_as_null=_boolean_option(options, "unquoted_empty_as_null", default=False),
         pattern=_parse_pattern(options.get("pattern")),

@@ -85,7 +85,8 @@ def analyze_default_sql(context: Context, name: str, default: tuple[tree.Node, s
             f"Cannot reference columns in DEFAULT expression of `{name}`. "
             f"Maybe you wanted to use a string literal with single quotes instead: '{error.subject}'"
         ) from error
-    cast_to(context, expression, kind)
+    with as_written(context, text):
+        cast_to(context, expression, kind)
     return to_stored_sql(context, text)
 
 

@@ -25,6 +25,7 @@ from cratepy.errors import (
 from cratepy.model.catalog.names import DEFAULT_SCHEMA, SYSTEM_SCHEMAS, RelationName, check_relation_name
 from cratepy.model.catalog.rollup_history import HISTORY_SUFFIX
 from cratepy.model.catalog.schema import ViewDefinition
+from cratepy.model.catalog.stored_compatibility import mark_revised_query
 from cratepy.model.catalog.temporary_schemas import PG_TEMP, is_temporary
 from cratepy.model.cluster.commands import (
     ChangeTable,
@@ -50,7 +51,7 @@ from cratepy.model.settings.session_settings import RESTORE
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.admin.settings import optimize_option
 from cratepy.sql.analyze.catalog import CatalogView, SystemTable, split_name
-from cratepy.sql.analyze.context import Context
+from cratepy.sql.analyze.context import Context, Stored
 from cratepy.sql.analyze.ddl import materialized_views, table_definitions, text_analyzers
 from cratepy.sql.analyze.ddl.alter_tables import alter_table, swap_tables
 from cratepy.sql.analyze.ddl.blob_tables import create_blob_table
@@ -214,7 +215,7 @@ def _create_view(context: Context, node: statement_tree.CreateViewNode) -> Creat
     )
     refuse_view_cycle(context, view, replaces=name)
     # Analyze the query only to validate it. The view stores its SQL text.
-    with as_written(context, node.text):
+    with as_written(context, node.text, Stored.VIEW):
         result = analyze_query(context, node.query, parent=None, with_names={})
     names = [column.name for column in result.columns]
     for column in names:
@@ -228,6 +229,8 @@ def _create_view(context: Context, node: statement_tree.CreateViewNode) -> Creat
     ):
         raise UnsupportedFeature("A view of a temporary table has to be temporary")
     view = replace(view, sql=unquote_widths(context, view.sql))
+    if context.uses_revised_rules:
+        view = replace(view, sql=mark_revised_query(view.sql))
     if context.all_nodes_have(Capability.BOUND_VIEWS):
         view = replace(view, sources=materialized_views.collect_sources(context))
     return CreateView(view=view, or_replace=node.or_replace)

@@ -59,7 +59,8 @@ def analyze_generated_columns(
             kind = expression.type
             check_storable(kind)
         else:
-            cast_to(context, expression, kind)
+            with as_written(context, text):
+                cast_to(context, expression, kind)
         if kind.is_timestamp and expression.type.is_integer:
             # A bucket that is declared a time has a width in seconds, as in the dumps of earlier versions.
             context.integer_buckets.clear()

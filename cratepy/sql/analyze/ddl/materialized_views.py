@@ -18,7 +18,7 @@ from cratepy.model.catalog.names import AUDIT_LOG, SYSTEM_SCHEMAS, RelationName,
 from cratepy.model.catalog.retention import removes_rows
 from cratepy.model.catalog.rollups import RollupProgress
 from cratepy.model.catalog.schema import SettingValue, TableDefinition
-from cratepy.model.catalog.stored_compatibility import is_postgres_sql
+from cratepy.model.catalog.stored_compatibility import is_postgres_sql, mark_revised_query
 from cratepy.model.catalog.temporary_schemas import is_temporary
 from cratepy.model.cluster.commands import CreateTable, DropMaterializedViews
 from cratepy.model.plan.plans import CommandPlan, CreateMaterializedViewPlan, NoOperationPlan, Plan, RefreshViewPlan
@@ -33,7 +33,7 @@ from cratepy.model.settings.session_settings import (
     VIEW_READS,
 )
 from cratepy.protocols.node.capabilities import Capability
-from cratepy.sql.analyze.context import Context
+from cratepy.sql.analyze.context import Context, Stored
 from cratepy.sql.analyze.ddl.table_definitions import define_query_table
 from cratepy.sql.analyze.expression.stored_expressions import qualify_user_objects, to_stored_query, unquote_widths
 from cratepy.sql.analyze.query.bound_texts import drop_schemas_of_columns
@@ -76,11 +76,13 @@ def create_view(context: Context, node: statement_tree.CreateMaterializedViewNod
     text = drop_schemas_of_columns(text, context.catalog)
     context.is_postgres = is_postgres_sql(text)
     context.has_exact_times = context.all_nodes_have(Capability.LOW_PRECISIONS)
+    context.begin_definition(Stored.MATERIALIZED_VIEW, text)
     result = _analyze_text(context, text)
-    if context.integer_buckets:
-        # A column without an alias is named after its text.
+    if context.integer_buckets or context.uses_revised_rules:
+        # A column without an alias is named after its text, and the positions of the names change.
         context.named_relations.clear()
-        result = _analyze_text(context, text := unquote_widths(context, text))
+        text = unquote_widths(context, mark_revised_query(text) if context.uses_revised_rules else text)
+        result = _analyze_text(context, text)
     if context.parameter_types:
         raise SQLParseError("Cannot use parameters in CREATE MATERIALIZED VIEW")
     sources = collect_sources(context)

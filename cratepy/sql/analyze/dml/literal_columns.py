@@ -36,6 +36,7 @@ from cratepy.types.data_types import (
     DataType,
     TypeKind,
 )
+from cratepy.types.digit_times import holds_times, may_have_digit_times
 from cratepy.types.input_casts import try_cast_column
 from cratepy.types.values import INTEGER_RANGES
 from cratepy.types.zoned_casts import convert_in_zone, holds_moments, resolve_local_times
@@ -50,6 +51,10 @@ def needs_analysis(context: Context, types: list[DataType], rows: LiteralRows) -
         if "s" in kinds and target.kind in DATETIME_KINDS:
             short = [value for value in values if type(value) is str and len(value) <= _SPECIAL_TIME_CHARS_MAX]
             if any(prepare_cast_operand(context, one := Literal(text, TEXT), target) is not one for text in short):
+                return True
+        if context.is_postgres and "s" in kinds and holds_times(target):
+            strings = values if kinds == {"s"} else [value for value in values if type(value) is str]
+            if may_have_digit_times(pa.array(strings, pa.string()), target):
                 return True
         if context.is_postgres and target.is_timestamp and not target.has_micros and has_finer_digits(values):
             return True

@@ -2,34 +2,69 @@
 
 from __future__ import annotations
 
-from typing import TypeVar
+from collections.abc import Callable
+from typing import TYPE_CHECKING, TypeVar
 
 from msgspec.structs import replace
 
+from cratepy.errors import ColumnUnknown, ConversionError, CrateError, FunctionUnknown, SQLParseError
+from cratepy.model.plan.expressions import Expression
 from cratepy.sql.analyze.query.scope import Scope
 from cratepy.sql.parse import tree
 from cratepy.sql.parse.tree import Node
 
+if TYPE_CHECKING:
+    from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
+
 _Comparison = TypeVar("_Comparison", tree.Binary, tree.Quantified)
 
 
-def attach_at_sign(node: _Comparison, scope: Scope) -> _Comparison:
-    """Return ``x @> 1`` as ``x@ > 1`` if there is a column called ``x@`` and none called ``x``."""
-    left = _extend_last_name(node.left, scope) if node.operator == "@>" else None
-    return node if left is None else replace(node, operator=">", left=left)
+def analyze_with_at_sign(
+    analyze: Callable[[ExpressionAnalyzer, _Comparison], Expression], a: ExpressionAnalyzer, node: _Comparison
+) -> Expression:
+    """Analyze ``x @> 1`` as ``x@ > 1`` if there is a column ``x@``, and either no ``x`` or no ``@>`` for its type."""
+    if node.operator != "@>" or (extended := _extend_last_name(node.left)) is None:
+        return analyze(a, node)
+    left, name = extended
+    comparison = replace(node, operator=">", left=left)
+    if name is not None and _is_known_only_with_sign(name, a.scope):
+        return analyze(a, comparison)
+    if name is not None and not _is_known(f"{name}@", a.scope):
+        return analyze(a, node)
+    apply_count, parameter_types = len(a.applies), list(a.context.parameter_types)
+    try:
+        return analyze(a, node)
+    except (ColumnUnknown, ConversionError, FunctionUnknown, SQLParseError) as error:
+        del a.applies[apply_count:]
+        a.context.parameter_types[:] = parameter_types + [None] * (
+            len(a.context.parameter_types) - len(parameter_types)
+        )
+        try:
+            return analyze(a, comparison)
+        except CrateError:
+            raise error from None
 
 
-def _extend_last_name(node: Node, scope: Scope) -> Node | None:
-    """Return the expression with an at sign after the name that ends it, or None if that would name no column."""
+def _extend_last_name(node: Node) -> tuple[Node, str | None] | None:
+    """Return the expression with an at sign after the name that ends it, and that name unless it is a field's."""
     match node:
-        case tree.Name(parts=(*qualifier, name)) if _is_known_only_with_sign(name, scope):
-            return replace(node, parts=(*qualifier, f"{name}@"))
-        case tree.Unary() if (operand := _extend_last_name(node.operand, scope)) is not None:
-            return replace(node, operand=operand)
-        case tree.Binary() if (right := _extend_last_name(node.right, scope)) is not None:
-            return replace(node, right=right)
+        case tree.Name(parts=(*qualifier, name)):
+            return replace(node, parts=(*qualifier, f"{name}@")), name
+        case tree.FieldOf(base=tree.Name() | tree.FieldOf()):
+            return replace(node, field=f"{node.field}@"), None
+        case tree.Unary() if (found := _extend_last_name(node.operand)) is not None:
+            return replace(node, operand=found[0]), found[1]
+        case tree.Binary() if (found := _extend_last_name(node.right)) is not None:
+            return replace(node, right=found[0]), found[1]
         case _:
             return None
+
+
+def _is_known(name: str, scope: Scope | None) -> bool:
+    """Return True if a relation of the scope, or of one around it, has a column of this name."""
+    while scope is not None and not any(name in source.names() for source in scope.sources):
+        scope = scope.parent
+    return scope is not None
 
 
 def _is_known_only_with_sign(name: str, scope: Scope | None) -> bool:

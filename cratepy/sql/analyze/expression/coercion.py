@@ -11,7 +11,7 @@ from typing import Any, Final
 
 import msgspec
 
-from cratepy.errors import ConversionError, CrateError, Fault, SQLParseError, UnsupportedFeature
+from cratepy.errors import ConversionError, CrateError, Fault, FunctionUnknown, SQLParseError, UnsupportedFeature
 from cratepy.functions import registry
 from cratepy.functions.scalar.operators import array_depth
 from cratepy.model.plan.expressions import Call, Column, Expression, Literal, Parameter
@@ -251,21 +251,57 @@ def _read_as(expression: Expression, target: DataType) -> Expression:
 
 
 def resolve_overload(
-    resolve: Callable[[list[DataType]], registry.Resolution], arguments: Sequence[Expression]
+    resolve: Callable[[list[DataType]], registry.Resolution],
+    arguments: Sequence[Expression],
+    *,
+    takes_json: bool = False,
 ) -> tuple[registry.Resolution, list[Expression]]:
     """Choose a function's overload with ``resolve``, and return it with the arguments, which are not cast to it.
 
     Float literals become numerics if another argument is a numeric. An untyped subscript that is passed to a parameter
-    of any type becomes ANY_JSON. That can change the result type, for example to an array of JSON values.
+    of any type becomes ANY_JSON. That can change the result type, for example to an array of JSON values. If no
+    overload takes the string constants as text, they are untyped, as in ``coalesce(waited, '0 seconds')``.
     """
     known = floats_to_numerics(arguments)
     types = [UNDEFINED if argument.type == ANY_JSON else argument.type for argument in known]
-    chosen = resolve(types)
+    try:
+        chosen = resolve(types)
+    except FunctionUnknown:
+        if (untyped := _resolve_with_untyped_strings(resolve, known, takes_json=takes_json)) is None:
+            raise
+        return untyped, known
     taken = False
     for index, wanted in enumerate(chosen.argument_types):
         if wanted.kind == TypeKind.UNDEFINED and default_to_any_json(known[index]).type == ANY_JSON:
             known[index], types[index], taken = default_to_any_json(known[index]), ANY_JSON, True
     return (resolve(types) if taken else chosen), known
+
+
+def _resolve_with_untyped_strings(
+    resolve: Callable[[list[DataType]], registry.Resolution], arguments: Sequence[Expression], *, takes_json: bool
+) -> registry.Resolution | None:
+    """Return the overload for a call whose string constants take any type, or None.
+
+    Text is cast implicitly to most types, so this is only for calls with intervals, arrays or JSON. Others keep
+    CrateDB's error.
+    """
+    strings = [
+        index
+        for index, argument in enumerate(arguments)
+        if argument.type == TEXT and isinstance(argument, Literal | Parameter)
+    ]
+    if not strings:
+        return None
+    takes_any = takes_json or any(argument.type.kind == TypeKind.ARRAY for argument in arguments)
+    literals = [index for index in strings if isinstance(arguments[index], Literal)]
+    for untyped in (literals, strings):
+        try:
+            chosen = resolve([UNDEFINED if index in untyped else given.type for index, given in enumerate(arguments)])
+        except FunctionUnknown:
+            continue
+        if takes_any or any(chosen.argument_types[index] == INTERVAL for index in untyped):
+            return chosen
+    return None
 
 
 def floats_to_numerics(expressions: Sequence[Expression]) -> list[Expression]:
@@ -328,7 +364,8 @@ def _cast_literal(context: Context, literal: Literal, target: DataType) -> Expre
     except CrateError as error:
         if error.fault is Fault.WRONG_LENGTH:
             raise SQLParseError(error.message, fault=error.fault) from error
-        raise _conversion_error(literal, target) from error
+        # A string of digits may have gained the reason why it is refused.
+        raise _conversion_error(exact if exact.type == literal.type == TEXT else literal, target) from error
     return keep_scales(context, Literal(value, target), literal)
 
 

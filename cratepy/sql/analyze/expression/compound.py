@@ -7,14 +7,14 @@ object keep their own types.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from decimal import Decimal
 from typing import TYPE_CHECKING, Any
 
 from cratepy import limits
 from cratepy.errors import FunctionUnknown, SQLParseError, StatementTooComplex
 from cratepy.model.plan.expressions import Branch, Call, Case, Expression, InList, Literal
-from cratepy.sql.analyze.expression.coercion import cast_to, default_to_any_json, find_common_type
+from cratepy.sql.analyze.expression.coercion import cast_to, default_to_any_json, find_common_type, is_untyped_string
 from cratepy.sql.analyze.expression.key_numbers import as_json_number, note_key_number
 from cratepy.sql.analyze.expression.object_comparisons import align_object_keys
 from cratepy.sql.analyze.expression.operand_types import cast_list_operands, cast_to_common_type
@@ -114,74 +114,6 @@ def analyze_in_list(a: ExpressionAnalyzer, node: tree.InItems) -> InList:
     return InList(operand, tuple(items))
 
 
-def analyze_row_test(a: ExpressionAnalyzer, test: tree.Node, rows: Sequence[tree.Node], *, uses: int) -> Expression:
-    """Analyze ``test``, which names each value of the rows up to ``uses`` times. A computed value is analyzed once."""
-    written = [value for row in rows for value in _computed_values(row) if id(value) not in a.analyzed]
-
-    def build(shared: Sequence[Expression]) -> Expression:
-        a.analyzed.update(zip(map(id, written), shared, strict=True))
-        expression = a.analyze(test)
-        for value in written:
-            del a.analyzed[id(value)]
-        return expression
-
-    return share_operands([a.analyze(value) for value in written], build, uses=uses)
-
-
-def _computed_values(node: tree.Node) -> Iterator[tree.Node]:
-    """Yield the values of a (nested) row that are not names, parameters, numbers or strings."""
-    if isinstance(node, tree.RowNode):
-        for item in node.items:
-            yield from _computed_values(item)
-    elif not isinstance(node, tree.Name | tree.ParameterNode | tree.NumberLiteral | tree.StringLiteral):
-        yield node
-
-
-def as_rows(left: tree.Node, right: tree.Node) -> tuple[tree.RowNode, tree.RowNode] | None:
-    """Return both operands as rows if they are, or if one is a row and the other a subquery with several columns."""
-    if isinstance(left, tree.RowNode) and isinstance(right, tree.ScalarSubquery) and _has_several_columns(right.query):
-        right = tree.split_subquery(right, len(left.items))
-    elif isinstance(right, tree.RowNode) and isinstance(left, tree.ScalarSubquery) and _has_several_columns(left.query):
-        left = tree.split_subquery(left, len(right.items))
-    return (left, right) if isinstance(left, tree.RowNode) and isinstance(right, tree.RowNode) else None
-
-
-def _has_several_columns(query: tree.QueryBody) -> bool:
-    """Return True if the query lists more than one column, or ``*``."""
-    while isinstance(query, tree.Query | tree.SetNode):
-        query = query.body if isinstance(query, tree.Query) else query.left
-    if isinstance(query, tree.ValuesNode):
-        return len(query.rows[0]) > 1
-    return len(query.items) != 1 or isinstance(query.items[0].expression, tree.Star)
-
-
-def expand_row_in_list(row: tree.RowNode, items: Sequence[tree.Node]) -> tree.Logic:
-    """Rewrite ``(a, b) IN ((1, 2), …)`` as an OR of ANDs that compare the individual values."""
-    alternatives: list[tree.Node] = []
-    for item in items:
-        if not isinstance(item, tree.RowNode) or len(item.items) != len(row.items):
-            raise SQLParseError("All rows of an IN list must have as many values as the left side")
-        pairs = zip(row.items, item.items, strict=True)
-        alternatives.append(tree.Logic("and", tuple(tree.Binary("=", left, right) for left, right in pairs)))
-    return tree.Logic("or", tuple(alternatives))
-
-
-def expand_row_comparison(operator: str, left: tree.RowNode, right: tree.RowNode) -> tree.Node:
-    """Rewrite a row comparison such as ``(a, b) < (1, 2)`` as comparisons of the individual values.
-
-    The first pair that differs decides the result.
-    """
-    if len(left.items) != len(right.items) or not left.items:
-        raise SQLParseError("Rows that are compared must have the same number of values")
-    pairs = list(zip(left.items, right.items, strict=True))
-    if operator in ("=", "<>"):
-        return tree.Logic("and" if operator == "=" else "or", tuple(tree.Binary(operator, *pair) for pair in pairs))
-    rest: tree.Node = tree.Binary(operator, *pairs[-1])
-    for pair in reversed(pairs[:-1]):
-        rest = tree.Logic("or", (tree.Binary(operator[0], *pair), tree.Logic("and", (tree.Binary("=", *pair), rest))))
-    return rest
-
-
 def build_balanced_tree(function: str, operands: list[Expression]) -> Expression:
     """Combine the operands with AND or OR, in a tree of logarithmic depth."""
     while len(operands) > 1:
@@ -201,7 +133,9 @@ def check_common_type(a: ExpressionAnalyzer, expressions: Sequence[Expression], 
         return  # fast path for long lists of constants
     target = find_common_type(types)
     for expression, kind in zip(expressions, types, strict=True):
-        is_string = isinstance(expression, Literal) and kind.kind == TypeKind.TEXT
+        is_string = (isinstance(expression, Literal) and kind.kind == TypeKind.TEXT) or is_untyped_string(
+            expression, target
+        )
         if not is_string and kind != ANY_JSON and not can_cast(kind, target, explicit=False):
             given = ", ".join(kind.name for kind in types)
             raise FunctionUnknown(f"Invalid arguments in: {a.format_node(node)} with ({given}). Valid types: {valid}")

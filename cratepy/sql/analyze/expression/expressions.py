@@ -32,7 +32,7 @@ from cratepy.model.plan.relations import Item, Relation
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.records import dataclass
 from cratepy.sql.analyze.context import Context
-from cratepy.sql.analyze.expression.at_signs import attach_at_sign
+from cratepy.sql.analyze.expression.at_signs import analyze_with_at_sign
 from cratepy.sql.analyze.expression.casts import analyze_cast
 from cratepy.sql.analyze.expression.coercion import (
     cast_to,
@@ -47,11 +47,7 @@ from cratepy.sql.analyze.expression.compound import (
     analyze_in_list,
     analyze_object,
     analyze_row,
-    analyze_row_test,
-    as_rows,
     build_balanced_tree,
-    expand_row_comparison,
-    expand_row_in_list,
 )
 from cratepy.sql.analyze.expression.key_numbers import build_with_key_numbers, keep_key_fractions
 from cratepy.sql.analyze.expression.literals import (
@@ -69,7 +65,9 @@ from cratepy.sql.analyze.expression.literals import (
 from cratepy.sql.analyze.expression.naming import format_syntax_node
 from cratepy.sql.analyze.expression.object_comparisons import align_object_keys
 from cratepy.sql.analyze.expression.operand_types import (
+    as_comparable,
     cast_shared_arguments,
+    cast_to_compared_array,
     coerce_for_comparison,
     fit_operands,
     pad_constant,
@@ -77,6 +75,13 @@ from cratepy.sql.analyze.expression.operand_types import (
 from cratepy.sql.analyze.expression.ordered_types import can_order
 from cratepy.sql.analyze.expression.periods import analyze_overlaps
 from cratepy.sql.analyze.expression.postgres_calls import build_postgres_call, numerics_to_doubles
+from cratepy.sql.analyze.expression.row_comparisons import (
+    analyze_row_test,
+    as_rows,
+    expand_row_between,
+    expand_row_comparison,
+    expand_row_in_list,
+)
 from cratepy.sql.analyze.expression.shared_operands import share_operands
 from cratepy.sql.analyze.expression.subscripts import (
     analyze_field_access,
@@ -117,6 +122,8 @@ from cratepy.work_budget import spend_steps
 
 #: Functions that treat the padding spaces of a ``character(n)`` as part of the string.
 _KEEPS_PADDING: Final = frozenset({"op_like", "op_ilike", "op_~", "op_~*", "_postgres_match", "octet_length"})
+#: The beginnings of the names of functions and operators that read a string constant as a path, a document or an array.
+_JSON_FUNCTIONS: Final = ("op_#>", "op_#-", "op_?", "jsonb_", "json_object", "array_fill")
 #: The kind of a PendingApply that is no subquery. It makes its ``operand`` a column, to which a later subquery refers.
 OUTER_VALUE: Final = "outer value"
 
@@ -207,15 +214,11 @@ class ExpressionAnalyzer:
         types = [argument.type for argument in arguments]
         name = registry.overload(name, types)
         try:
-            chosen, arguments = resolve_overload(partial(registry.resolve, name), arguments)
+            chosen, arguments = resolve_overload(
+                partial(registry.resolve, name), arguments, takes_json=name.startswith(_JSON_FUNCTIONS)
+            )
         except FunctionUnknown as error:
-            loose = _types_with_untyped_strings(name, arguments)
-            if loose == types:
-                raise self.unknown_function(error, types, node) from None
-            try:
-                chosen = registry.resolve(name, loose)
-            except FunctionUnknown:
-                raise self.unknown_function(error, types, node) from None
+            raise self.unknown_function(error, types, node) from None
         if self.context.has_local_times and (moments := as_moments(self.context, arguments, chosen.argument_types)):
             return self._bind(node, name, moments)
         if self.context.is_postgres and (
@@ -273,19 +276,6 @@ class ExpressionAnalyzer:
         return format_syntax_node(node, self.scope.qualify_name)
 
 
-def _types_with_untyped_strings(name: str, arguments: list[Expression]) -> list[DataType]:
-    """Return the argument types, with string literals untyped in calls that take an array or a JSON path.
-
-    That is a call with an array argument, a JSON path or key operator, or a function that needs an array or jsonb. This
-    follows PostgreSQL, and allows for example ``coalesce(names, '{}')``.
-    """
-    if not name.startswith(("op_#>", "op_#-", "op_?", "jsonb_", "json_object", "array_fill")) and not any(
-        e.type.kind == TypeKind.ARRAY for e in arguments
-    ):
-        return [argument.type for argument in arguments]
-    return [UNDEFINED if isinstance(a, Literal) and a.type == TEXT else a.type for a in arguments]
-
-
 # --- operators -------------------------------------------------------------------------------------------------------
 
 #: Operators whose right side is a key or a path. A parameter there does not take the type of the left side.
@@ -316,12 +306,11 @@ def _analyze_unary(a: ExpressionAnalyzer, node: tree.Unary) -> Expression:
 
 
 def _analyze_binary(a: ExpressionAnalyzer, node: tree.Binary) -> Expression:
-    node = attach_at_sign(node, a.scope)
     operator = node.operator
     if operator == "overlaps":
         return analyze_overlaps(a, node)
     if operator in _COMPARISONS and (rows := as_rows(*_expand_sides(a, node))) is not None:
-        test = expand_row_comparison(operator, *rows)
+        test = expand_row_comparison(a.context, operator, *rows)
         return analyze_row_test(a, test, rows, uses=2) if operator in _ORDERINGS else a.analyze(test)
     left = a.analyze(node.left)
     if operator == "#" and left.type == JSONB and isinstance(node.right, tree.Unary) and node.right.operator == "-":
@@ -404,6 +393,7 @@ def _infer_operand_types(
 
 def compare(a: ExpressionAnalyzer, operator: str, left: Expression, right: Expression, node: Node) -> Expression:
     """Build a comparison, casting both sides to a common type."""
+    left, right = as_comparable(left), as_comparable(right)
     if left.type != right.type:
         if operator in _ORDERINGS and (left.type == TEXT) != (right.type == TEXT):
             _refuse_unordered(a, operator, left, right, node)
@@ -488,6 +478,15 @@ def _analyze_is_distinct(a: ExpressionAnalyzer, node: tree.IsDistinct) -> Expres
 
 def _analyze_between(a: ExpressionAnalyzer, node: tree.Between) -> Expression:
     """Analyze BETWEEN into comparisons that evaluate the operand only once."""
+    written = [
+        expand_stars(a.context, side, a.scope) if isinstance(side, tree.RowNode) else side
+        for side in (node.operand, node.low, node.high)
+    ]
+    if (
+        test := expand_row_between(a.context, replace(node, operand=written[0], low=written[1], high=written[2]))
+    ) is not None:
+        rows = [side for side in written if isinstance(side, tree.RowNode)]
+        return negate_if(analyze_row_test(a, test, rows, uses=8 if node.is_symmetric else 4), node.is_negated)
     operand, low, high = a.analyze(node.operand), a.analyze(node.low), a.analyze(node.high)
 
     def within(value: Expression, lower: Expression, upper: Expression) -> Expression:
@@ -507,7 +506,7 @@ def _analyze_between(a: ExpressionAnalyzer, node: tree.Between) -> Expression:
 def _analyze_in_items(a: ExpressionAnalyzer, node: tree.InItems) -> Expression:
     """Analyze ``[NOT] IN (…)`` with a list of values, for a scalar or a row operand."""
     if isinstance(node.operand, tree.RowNode):
-        test = expand_row_in_list(node.operand, node.items)
+        test = expand_row_in_list(a.context, node.operand, node.items)
         return negate_if(analyze_row_test(a, test, (node.operand,), uses=len(node.items)), node.is_negated)
     return negate_if(analyze_in_list(a, node), node.is_negated)
 
@@ -533,7 +532,6 @@ def _analyze_quantified(a: ExpressionAnalyzer, node: tree.Quantified) -> Express
     """Analyze ``left OP ANY (…)`` or ``left OP ALL (…)`` over an array or a subquery."""
     from cratepy.sql.analyze.query.subqueries import analyze_quantified_subquery  # avoids an import cycle
 
-    node = attach_at_sign(node, a.scope)
     if isinstance(node.right, tree.Query):
         return analyze_quantified_subquery(a, node, node.right)
     left = a.analyze(node.left)
@@ -551,8 +549,7 @@ def _analyze_quantified(a: ExpressionAnalyzer, node: tree.Quantified) -> Express
         if right.type.element == TEXT:
             right = pad_constant(a.context, right, left.type)
     if right.type.kind in (TypeKind.UNDEFINED, TypeKind.TEXT):
-        element = TEXT if left.type.kind == TypeKind.UNDEFINED else left.type
-        right = cast_to(a.context, right, fit_operands(a.context, array_of(element), (left, right), is_comparison=True))
+        right = cast_to_compared_array(a.context, left, right)
     if left.type.kind == TypeKind.UNDEFINED and right.type.element is not None:
         left = cast_to(a.context, left, fit_operands(a.context, right.type.element, (left, right), is_comparison=True))
     left, right = align_with_time(a.context, left, right)
@@ -596,7 +593,7 @@ _HANDLERS: Final[dict[type, Callable[[ExpressionAnalyzer, Any], Expression]]] = 
     tree.Name: analyze_column_name,
     tree.Star: analyze_star,
     tree.Unary: _analyze_unary,
-    tree.Binary: _analyze_binary,
+    tree.Binary: partial(analyze_with_at_sign, _analyze_binary),
     tree.Logic: _analyze_and_or,
     tree.IsNull: _analyze_is_null,
     tree.IsTruth: _analyze_boolean_test,
@@ -605,7 +602,7 @@ _HANDLERS: Final[dict[type, Callable[[ExpressionAnalyzer, Any], Expression]]] = 
     tree.InItems: _analyze_in_items,
     tree.InSubquery: _analyze_subquery,
     tree.Like: _analyze_like,
-    tree.Quantified: _analyze_quantified,
+    tree.Quantified: partial(analyze_with_at_sign, _analyze_quantified),
     tree.Function: _analyze_function,
     tree.CastNode: analyze_cast,
     tree.CaseNode: analyze_case,

@@ -15,6 +15,8 @@ from typing import Any, Final
 
 from cratepy.errors import CrateError
 from cratepy.functions.registry import Resolution
+from cratepy.functions.scalar.extended_numerics import EXTENDED_NUMERIC, NUMERICS_BEYOND_DOUBLES, try_extend
+from cratepy.functions.scalar.operators import array_depth
 from cratepy.model.plan.expressions import (
     Branch,
     Call,
@@ -27,7 +29,8 @@ from cratepy.model.plan.expressions import (
     is_null_literal,
 )
 from cratepy.model.plan.walk import has_columns, subexpressions
-from cratepy.sql.analyze.context import Context
+from cratepy.protocols.node.capabilities import Capability
+from cratepy.sql.analyze.context import Context, Stored
 from cratepy.sql.analyze.expression.coercion import cast_to, find_common_type, floats_to_numerics, is_untyped_string
 from cratepy.sql.analyze.expression.session_zone import adjust_common_type
 from cratepy.sql.analyze.expression.timestamp_precision import widen_for_operands
@@ -62,8 +65,6 @@ from cratepy.types.values import EXACT_INTEGER_LIMITS, INTEGER_RANGES
 
 #: The functions that only compare the arguments which share a type, and return none of them.
 _COMPARING_FUNCTIONS: Final = ("op_any_", "op_all_", "_array_op_", "array_overlap", "array_position", "width_bucket")
-#: The doubles that are no numerics, and numerics that sort as they do. No finite double has more than 309 digits.
-_NUMERICS_BEYOND_DOUBLES: Final = ((-math.inf, str(-(10**309))), (math.inf, str(10**309)), (math.nan, str(10**310)))
 
 
 # --- the rule --------------------------------------------------------------------------------------------------------
@@ -187,9 +188,13 @@ def _may_round_strings(strings: Sequence[Expression], numbers: Sequence[Expressi
     return not all(isinstance(one, Literal) for one in strings) and any(_may_round(one, DOUBLE) for one in numbers)
 
 
-def _spells_infinity(string: Literal) -> bool:
+def _spells_infinity(string: Expression) -> bool:
     """Return True for a string such as ``'Infinity'`` or ``'NaN'``, which a double can read and a numeric cannot."""
-    return _may_be_infinite(string) and try_convert(string.value, TEXT, DOUBLE) is not None
+    return (
+        isinstance(string, Literal)
+        and innermost(string.type).kind in CHARACTER_KINDS
+        and any(map(_is_special, _list_values(string)))
+    )
 
 
 def _may_hold_infinity(array: Expression) -> bool:
@@ -222,7 +227,8 @@ def _fit_untyped_number(context: Context, common: DataType, operand: Expression,
             return common  # PostgreSQL refuses a string that is no value of the integer type, and so does the cast.
         for value in _list_values(operand):
             if (text := try_convert(str(value), TEXT, NUMERIC)) is None:
-                return common  # The cast reports it.
+                is_extended = is_comparison and common.kind == TypeKind.NUMERIC and _spells_infinity(operand)
+                return NUMERIC if is_extended else common  # The cast reports any other string.
             if not common.is_integer or try_convert(str(value), TEXT, common) is None:
                 common = common_type(common, numeric_of(text))
         return common
@@ -283,7 +289,9 @@ def cast_to_common_type(
     context: Context, operands: Sequence[Expression], *, is_comparison: bool = False
 ) -> tuple[Expression, ...]:
     """Cast all operands to the type that :func:`choose_operand_type` gives them."""
-    operands = floats_to_numerics(operands if is_comparison else read_decimals_as_reals(context, operands))
+    operands = floats_to_numerics(
+        list(map(as_comparable, operands)) if is_comparison else read_decimals_as_reals(context, operands)
+    )
     if is_comparison and (padded := _pad_character_operands(context, operands)) is not None:
         return padded
     target = choose_operand_type(context, operands, is_comparison=is_comparison)
@@ -292,13 +300,63 @@ def cast_to_common_type(
     return tuple(_cast_operand(context, operand, target) for operand in operands)
 
 
+def as_comparable(operand: Expression) -> Expression:
+    """Return the double for a constant such as ``'NaN'::numeric``, whose cast would fail, and any other as it is."""
+    match operand:
+        case Cast(Literal(str() | float() as value), is_try=False) if (
+            operand.type.kind == TypeKind.NUMERIC and _is_special(value)
+        ):
+            return Literal(float(convert(value, operand.argument.type, DOUBLE)), DOUBLE)
+        case _:
+            return operand
+
+
+def cast_to_compared_array(context: Context, operand: Expression, array: Expression) -> Expression:
+    """Cast the string or the untyped parameter in ``operand = ANY (array)`` to an array that fits the operand."""
+    element = TEXT if operand.type.kind == TypeKind.UNDEFINED else operand.type
+    target = fit_operands(context, array_of(element), (operand, array), is_comparison=True)
+    if target.element == NUMERIC and _spells_infinity(array):
+        return _cast_compared_operand(context, cast_to(context, array, array_of(TEXT)), target, replaces_floats=False)
+    return cast_to(context, array, target)
+
+
 def _cast_compared(context: Context, operands: Sequence[Expression], target: DataType) -> tuple[Expression, ...]:
     """Cast the operands of a comparison."""
     types = [one.type for one in operands]
     replaces_floats = (
         target == NUMERIC and adjust_common_type(context, find_common_type(types), types).kind in FLOAT_KINDS
     )
-    return tuple(_cast_operand(context, one, target, replaces_floats=replaces_floats) for one in operands)
+    return tuple(_cast_compared_operand(context, one, target, replaces_floats=replaces_floats) for one in operands)
+
+
+def _cast_compared_operand(
+    context: Context, operand: Expression, target: DataType, *, replaces_floats: bool
+) -> Expression:
+    """Cast an operand of a comparison. Among numerics, an infinity or NaN becomes a number that sorts as it does.
+
+    ``replaces_floats`` says that the comparison uses numerics only for the digits of its constants.
+    """
+    if replaces_floats and target == NUMERIC and _may_be_infinite(operand):
+        return _cast_to_extended_numeric(context, operand)
+    if innermost(target) != NUMERIC or array_depth(operand.type) != array_depth(target):
+        return _cast_operand(context, operand, target)
+    source = innermost(operand.type)
+    if isinstance(operand, Literal):
+        is_special = source.kind in (*FLOAT_KINDS, TypeKind.TEXT) and any(map(_is_special, _list_values(operand)))
+        if is_special and (found := try_extend(operand.value, operand.type, target)) is not None:
+            return Literal(found, target)
+    elif source.kind in FLOAT_KINDS or (source == TEXT and not has_columns(operand)):
+        if context.all_nodes_have(Capability.REVISED_RULES) and context.follows_revised_rule(
+            kept_from=Stored.MATERIALIZED_VIEW
+        ):
+            return Call(EXTENDED_NUMERIC, (operand,), target)
+    return _cast_operand(context, operand, target)
+
+
+def _is_special(value: float | str) -> bool:
+    """Return True for an infinity or NaN, or for a string that spells one."""
+    number = try_convert(value, TEXT, DOUBLE) if isinstance(value, str) else value
+    return number is not None and not math.isfinite(number)
 
 
 def _may_be_infinite(operand: Expression) -> bool:
@@ -313,20 +371,13 @@ def _cast_to_extended_numeric(context: Context, constant: Expression) -> Express
     """Cast a float or a string to a numeric, in which the infinities and NaN keep their places among the doubles."""
     exact, double = Cast(constant, NUMERIC, is_try=True), cast_to(context, constant, DOUBLE)
     branches = [Branch(Call("op_not", (Call("op_isnull", (exact,), BOOLEAN),), BOOLEAN), exact)]
-    for special, number in _NUMERICS_BEYOND_DOUBLES:
+    for special, number in NUMERICS_BEYOND_DOUBLES:
         branches.append(Branch(Call("op_=", (double, Literal(special, DOUBLE)), BOOLEAN), Literal(number, NUMERIC)))
     return Case(tuple(branches), Literal(None, NUMERIC), NUMERIC)
 
 
-def _cast_operand(
-    context: Context, operand: Expression, target: DataType, *, replaces_floats: bool = False
-) -> Expression:
-    """Cast an operand. A float literal is converted from its written digits, which a double may not hold.
-
-    ``replaces_floats`` says that a comparison uses numerics in place of floats, so a constant may be infinite or NaN.
-    """
-    if replaces_floats and target == NUMERIC and _may_be_infinite(operand):
-        return _cast_to_extended_numeric(context, operand)
+def _cast_operand(context: Context, operand: Expression, target: DataType) -> Expression:
+    """Cast an operand. A float literal is converted from its written digits, which a double may not hold."""
     if isinstance(operand, Literal) and operand.written is not None and operand.type == DOUBLE and target.is_integer:
         return Literal(convert(operand.written, NUMERIC, target), target)
     return cast_to(context, operand, target)
@@ -375,12 +426,18 @@ def cast_shared_arguments(
     operands = [arguments[at] for at in chosen.shared]
     is_comparison = chosen.function.startswith(_COMPARING_FUNCTIONS)
     element = fit_operands(context, common, operands, is_comparison=is_comparison)
-    if element == common:
+    compared = chosen.shared if is_comparison else chosen.shared[1:] if chosen.function == "nullif" else ()
+    if element.kind == TypeKind.NUMERIC and any(_spells_infinity(arguments[at]) for at in compared):
+        element = NUMERIC
+    if element == common and not (element == NUMERIC and compared):
         return None
     cast, replaces_floats = list(arguments), is_comparison and common.kind in FLOAT_KINDS
     for at in chosen.shared:
         target = with_element(chosen.argument_types[at], element)
-        cast[at] = _cast_operand(context, arguments[at], target, replaces_floats=replaces_floats)
+        if at in compared:
+            cast[at] = _cast_compared_operand(context, arguments[at], target, replaces_floats=replaces_floats)
+        else:
+            cast[at] = _cast_operand(context, arguments[at], target)
     return cast
 
 
@@ -399,6 +456,7 @@ def widen_shared_parameters(context: Context, declared: Sequence[DataType | None
 
 def coerce_for_comparison(context: Context, left: Expression, right: Expression) -> tuple[Expression, Expression]:
     """Return both sides of a comparison, cast to a common type if there is one."""
+    left, right = as_comparable(left), as_comparable(right)
     if left.type == right.type:
         return left, right
     if isinstance(right, Parameter) and right.type == BYTEA and _is_text_column(left):

@@ -9,9 +9,10 @@ import re
 import sys
 from typing import Final
 
+from cratepy.functions.scalar.time.digit_strings import SPELL_DIGITS
 from cratepy.model.plan.expressions import Call, Cast, Expression, Literal, Parameter
 from cratepy.protocols.node.capabilities import Capability
-from cratepy.sql.analyze.context import Context
+from cratepy.sql.analyze.context import Context, Stored
 from cratepy.sql.analyze.expression.outputs import as_output
 from cratepy.types.casts import convert
 from cratepy.types.data_types import (
@@ -29,10 +30,11 @@ from cratepy.types.data_types import (
     numeric_of,
     with_element,
 )
+from cratepy.types.digit_times import holds_times, spell_digit_times
 from cratepy.types.temporal import MICROS
 
 #: A date without separators, which CrateDB reads as milliseconds since 1970.
-COMPACT_DATE: Final = re.compile(r"^([0-9]{4})([0-9]{2})([0-9]{2})$")
+_COMPACT_DATE: Final = re.compile(r"^([0-9]{4})([0-9]{2})([0-9]{2})$")
 _OF_FLOATS: Final = frozenset({TypeKind.GEO_POINT, TypeKind.FLOAT_VECTOR})
 _WITH_OWN_TEXT: Final = frozenset({TypeKind.BOOLEAN, TypeKind.INTERVAL, *FLOAT_KINDS})
 
@@ -77,8 +79,10 @@ def adapt_cast_operand(context: Context, operand: Expression, target: DataType) 
     if target.kind in CHARACTER_KINDS and source.kind != TypeKind.TIMESTAMPTZ:
         written = as_output(context, operand)
         return context.fold([written])[0] if written is not operand and isinstance(operand, Literal) else written
+    if innermost(source).kind in (*CHARACTER_KINDS, TypeKind.OBJECT) and holds_times(target):
+        return _spell_digits(context, operand, target)
     if target.kind in DATETIME_KINDS:
-        return _separate_date(operand) if source == TEXT else decimals_as_doubles(context, operand)
+        return decimals_as_doubles(context, operand)
     if innermost(target).kind in _OF_FLOATS and innermost(source).kind == TypeKind.NUMERIC:
         doubles = with_element(source, DOUBLE)
         return decimals_as_doubles(context, operand) if isinstance(operand, Literal) else Cast(operand, doubles)
@@ -109,11 +113,34 @@ def _apply(context: Context, function: str, arguments: tuple[Expression, ...], r
     return call
 
 
+def _spell_digits(context: Context, operand: Expression, target: DataType) -> Expression:
+    """Return the operand of a cast to times, with its strings of digits as PostgreSQL reads them."""
+    earlier = _separate_date(operand) if operand.type == TEXT and target.kind in DATETIME_KINDS else operand
+    spelled: Expression
+    if isinstance(operand, Literal):
+        value = spell_digit_times(operand.value, target)
+        spelled = (
+            operand
+            if value == operand.value
+            else Literal(
+                value,
+                with_element(operand.type, TEXT) if innermost(operand.type).kind in CHARACTER_KINDS else operand.type,
+            )
+        )
+    elif innermost(operand.type).kind in CHARACTER_KINDS and context.all_nodes_have(Capability.REVISED_RULES):
+        strings = with_element(operand.type, TEXT)
+        text = Cast(operand, strings) if innermost(operand.type).kind == TypeKind.CHARACTER else operand
+        spelled = Call(SPELL_DIGITS, (text, Literal(None, target)), strings)
+    else:
+        return earlier
+    return spelled if spelled == earlier or context.follows_revised_rule(kept_from=Stored.VIEW) else earlier
+
+
 def _separate_date(text: Expression) -> Expression:
-    """Insert hyphens into a string such as ``20240107``."""
+    """Insert hyphens into a string such as ``20240107``. This is all that stored SQL with the earlier rules does."""
     if isinstance(text, Literal):
-        found = COMPACT_DATE.match(text.value or "")
+        found = _COMPACT_DATE.match(text.value or "")
         return text if found is None else Literal("-".join(found.groups()), TEXT)
-    if isinstance(text, Parameter):  # A call would hide it from the pruning of partitions.
+    if isinstance(text, Parameter):
         return text
-    return Call("regexp_replace", (text, Literal(COMPACT_DATE.pattern, TEXT), Literal("$1-$2-$3", TEXT)), TEXT)
+    return Call("regexp_replace", (text, Literal(_COMPACT_DATE.pattern, TEXT), Literal("$1-$2-$3", TEXT)), TEXT)

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import functools
 import re
-from collections.abc import Collection
-from contextlib import AbstractContextManager
+from collections.abc import Collection, Iterator
+from contextlib import contextmanager
 from typing import Any, Final
 
 import msgspec
@@ -25,6 +25,7 @@ from cratepy.model.catalog.stored_compatibility import (
     is_postgres_sql,
     mark_expression,
     mark_query,
+    mark_revised_expression,
     unmark_expression,
     unmark_query,
 )
@@ -34,7 +35,7 @@ from cratepy.model.plan.expressions import Expression, Literal
 from cratepy.model.plan.relations import Item, PartitionColumn
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.catalog import CatalogView
-from cratepy.sql.analyze.context import Context
+from cratepy.sql.analyze.context import Context, Stored
 from cratepy.sql.analyze.expression.coercion import cast_to
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.expression.naming import format_syntax_node
@@ -75,6 +76,8 @@ def to_stored_sql(context: Context, text: str, *, is_generated: bool = False) ->
     pieces.append(text[copied_to:])
     query = _SELECT + _without_outer_parentheses("".join(pieces))
     sql = qualify_user_objects(context.catalog, query).removeprefix(_SELECT)
+    if context.uses_revised_rules:
+        sql, context.uses_revised_rules = mark_revised_expression(sql), False
     if not is_postgres or (is_neutral(sql) and not is_generated):
         return sql
     context.require(Capability.POSTGRES_COMPATIBILITY, "An expression of a table with PostgreSQL's meaning")
@@ -123,9 +126,16 @@ def _find_quoted_width(cursor: Cursor, calls: Collection[str]) -> list[int]:
     return strings[:1] if written in calls or f"pg_catalog.{written}" in calls else []
 
 
-def as_written(context: Context, text: str) -> AbstractContextManager[None]:
-    """Return a context manager in which a new expression or query has the meaning with which it will be stored."""
-    return context.with_compatibility(is_postgres=is_postgres_sql(text, default=context.is_postgres))
+@contextmanager
+def as_written(context: Context, text: str, stored: Stored = Stored.TABLE_EXPRESSION) -> Iterator[None]:
+    """Analyze a new expression or query with the meaning with which it will be stored."""
+    before = context.stored, context.is_revised
+    context.begin_definition(stored, text)
+    try:
+        with context.with_compatibility(is_postgres=is_postgres_sql(text, default=context.is_postgres)):
+            yield
+    finally:
+        context.stored, context.is_revised = before
 
 
 def qualify_user_objects(catalog: CatalogView, query: str) -> str:
@@ -241,7 +251,7 @@ def _analyze_stored(a: ExpressionAnalyzer, text: str, target: DataType) -> Expre
     catalog = a.context.catalog
     catalog.is_in_stored_expression = True
     try:
-        with a.context.in_utc(), a.context.with_compatibility(is_postgres=is_postgres_sql(text)):
+        with a.context.in_utc(), a.context.in_stored_sql(Stored.TABLE_EXPRESSION, text):
             return cast_to(a.context, a.analyze(_parse_expression(text)), target)
     finally:
         catalog.is_in_stored_expression = False

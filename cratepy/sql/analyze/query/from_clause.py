@@ -45,7 +45,7 @@ from cratepy.model.settings.session_settings import DUMP, RESTORE
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.records import dataclass
 from cratepy.sql.analyze.catalog import CatalogView
-from cratepy.sql.analyze.context import VIEW_DEPTH_MAX, Context
+from cratepy.sql.analyze.context import VIEW_DEPTH_MAX, Context, Stored
 from cratepy.sql.analyze.expression import stored_expressions
 from cratepy.sql.analyze.expression.calls import analyze_table_arguments
 from cratepy.sql.analyze.expression.coercion import cast_to
@@ -343,7 +343,7 @@ def _expand_view(context: Context, view: ViewDefinition) -> tuple[Relation, tupl
     )
     context.open_views.append(view.name)
     try:
-        with context.with_compatibility(is_postgres=is_postgres):
+        with context.in_stored_sql(Stored.VIEW, view.sql):
             result = analyze_query(context, parsed.tree, parent=None, with_names={})
     finally:
         context.catalog = outside

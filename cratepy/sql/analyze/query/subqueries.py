@@ -7,12 +7,11 @@ from cratepy.functions.volatility import is_constant
 from cratepy.model.plan.expressions import FALSE, TRUE, Aggregate, Branch, Call, Case, Column, Expression, Literal
 from cratepy.model.plan.relations import Aggregation, Item, OutputColumn, Project, Relation, output_columns
 from cratepy.model.plan.walk import reference
-from cratepy.sql.analyze.expression.coercion import cast_to
 from cratepy.sql.analyze.expression.compound import build_row
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer, PendingApply, negate_if
 from cratepy.sql.analyze.expression.naming import format_syntax_node, output_name
 from cratepy.sql.analyze.expression.object_comparisons import align_object_keys
-from cratepy.sql.analyze.expression.operand_types import choose_operand_type
+from cratepy.sql.analyze.expression.operand_types import cast_to_common_type
 from cratepy.sql.analyze.expression.outer_values import add_outer_value
 from cratepy.sql.analyze.expression.scales import find_scales, has_derived_scale, note_scales
 from cratepy.sql.analyze.expression.subscripts import build_attribute_access
@@ -21,7 +20,7 @@ from cratepy.sql.analyze.query.materialization import evaluate_once
 from cratepy.sql.analyze.query.scope import Scope
 from cratepy.sql.parse import tree
 from cratepy.sql.plan.row_subqueries import ROW_OPERAND
-from cratepy.types.data_types import BOOLEAN, INTEGER, DataType, array_of
+from cratepy.types.data_types import BOOLEAN, INTEGER, DataType, TypeKind, array_of
 
 
 def analyze_subquery(
@@ -77,15 +76,15 @@ def _compare_with_subquery(
     if isinstance(written, tree.RowNode) and len(columns) > 1:
         return _compare_row_with_subquery(a, kind, operator, written, relation, name)
     column = _only_column(columns)
-    operand, value = _align_operands(a, written, column)
-    target = choose_operand_type(a.context, (operand, value), is_comparison=True)
+    if isinstance(written, tree.RowNode) and len(written.items) == 1 and column.type.kind != TypeKind.COMPOSITE:
+        written = written.items[0]
+    aligned = _align_operands(a, written, column)
     if operator in ("like", "ilike", "not like", "not ilike"):
         raise UnsupportedFeature(f"{operator.upper()} {kind.upper()} (subquery) is not supported")
-    cast_operand = cast_to(a.context, operand, target)
-    if column.type != target:
-        cast = cast_to(a.context, value, target)
-        relation = Project(relation, (Item(a.context.next_id(), column.name, cast),))
-    return _add_pending_apply(a, kind, relation, name, BOOLEAN, operand=cast_operand, operator=f"op_{operator}")
+    operand, value = cast_to_common_type(a.context, aligned, is_comparison=True)
+    if value != reference(column):
+        relation = Project(relation, (Item(a.context.next_id(), column.name, value),))
+    return _add_pending_apply(a, kind, relation, name, BOOLEAN, operand=operand, operator=f"op_{operator}")
 
 
 def _compare_row_with_subquery(
@@ -99,10 +98,9 @@ def _compare_row_with_subquery(
     values: list[Expression] = []
     items: list[Item] = []
     for written, column in zip(row.items, columns, strict=True):
-        operand, value = _align_operands(a, written, column)
-        target = choose_operand_type(a.context, (operand, value), is_comparison=True)
-        values.append(cast_to(a.context, operand, target))
-        items.append(Item(a.context.next_id(), column.name, cast_to(a.context, value, target)))
+        operand, value = cast_to_common_type(a.context, _align_operands(a, written, column), is_comparison=True)
+        values.append(operand)
+        items.append(Item(a.context.next_id(), column.name, value))
         a.call("op_=", [values[-1], items[-1].expression], row)  # Raises for a type without an equality.
     rows = evaluate_once(a.context, Project(relation, tuple(items)), "IN")
     operands = Call(ROW_OPERAND, tuple(values), BOOLEAN)

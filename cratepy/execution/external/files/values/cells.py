@@ -50,6 +50,7 @@ from cratepy.types.data_types import (
     DataType,
     TypeKind,
 )
+from cratepy.types.digit_times import holds_times, may_have_digit_times, spell_digit_times
 from cratepy.types.input_casts import ARROW_ERRORS, convert_raw, convert_values, try_cast_column
 from cratepy.types.temporal import MILLIS
 from cratepy.types.time_zones import TimeZone
@@ -86,6 +87,8 @@ def convert_strings(
         column, values = layout.find(name), parsed.columns[index]
         if column is None or column.type.kind == TypeKind.TEXT:
             continue
+        if options.reads_digits_as_dates and holds_times(column.type) and not options.date_order:
+            parsed.columns[index] = values = _spell_digits(values, column.type)
         if warning := _doubt_times(column, values, suggests_options=suggests_options):
             parsed.warnings[name] = warning
         if options.zone is not None and holds_moments(column.type):
@@ -113,6 +116,15 @@ def convert_strings(
         parsed.columns[index] = values.to_pylist() if isinstance(values, pa.Array) else values
         if column.type.kind in _NORMALIZED_KINDS:
             _convert_column(parsed, index, column, options, may_widen=may_widen)
+
+
+def _spell_digits(values: Any, target: DataType) -> Any:
+    """Return a column's values with PostgreSQL's meaning for the strings of digits."""
+    if isinstance(values, pa.Array):
+        if not pa.types.is_string(values.type) or not may_have_digit_times(values, target):
+            return values
+        return pa.array([spell_digit_times(text, target) for text in values.to_pylist()], values.type)
+    return [spell_digit_times(value, target) for value in values] if isinstance(values, list) else values
 
 
 def _has_finer_digits(values: list[Any] | pa.Array) -> bool:
