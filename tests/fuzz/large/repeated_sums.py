@@ -33,13 +33,14 @@ _FILTERS: Final = ("{}.region = 'r1'", "{}.region IN ('r0', 'r3')", "{}.shop < 8
 
 
 def create_views(database: Database) -> None:
+    """Create the views. PostgreSQL stores their rows, because it would compute them again for each outer row."""
     for name, query in _VIEWS.items():
-        database.do(f"CREATE OR REPLACE VIEW {name} AS {query}")
+        database.do(f"CREATE {'OR REPLACE' if database.is_ours else 'MATERIALIZED'} VIEW {name} AS {query}")
 
 
 def generate_query(chance: random.Random) -> str:
     name, value = chance.choice([*_VIEWS]), chance.choice(("total", "total", "mean"))
-    first, second = (chance.choice((name, name, f"({_VIEWS[name]})")) for _ in range(2))
+    first, second = (chance.choice((name, name, differing(f"({_VIEWS[name]})", name))) for _ in range(2))
     a, b, best = f"{first} AS a", f"{second} AS b", f"{chance.choice(('max', 'min'))}(b.{value})"
     kept, also_kept = (optional(f" AND {chance.choice(_FILTERS).format(alias)}") for alias in "ab")
     kept, also_kept = chance.choice((kept, "")), chance.choice((also_kept, "", ""))
