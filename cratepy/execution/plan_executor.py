@@ -24,6 +24,7 @@ from cratepy.execution.commands.statements import KillExecutor, find_error_if_ro
 from cratepy.execution.distributed.distributed_copy import DistributedCopy
 from cratepy.execution.external.files.copy_to import CopyToExecutor
 from cratepy.execution.external.service import ExternalData
+from cratepy.execution.jobs import JobRegistry
 from cratepy.execution.multi_step import run_multi_step
 from cratepy.execution.results import Result
 from cratepy.execution.writes.write_service import WriteService
@@ -148,6 +149,7 @@ class PlanExecutor:
         *,
         cluster: ClusterService,
         clock: Clock,
+        jobs: JobRegistry,
         writes: WriteService,
         killer: KillExecutor,
         alter_cluster: AlterClusterExecutor,
@@ -162,6 +164,7 @@ class PlanExecutor:
     ) -> None:
         self._cluster = cluster
         self._clock = clock
+        self._jobs = jobs
         self._writes = writes
         self._killer = killer
         self._alter_cluster = alter_cluster
@@ -334,7 +337,13 @@ class PlanExecutor:
             created = await run_command(plan.command, self._cluster)
             if created.rowcount == 0:
                 return created
-        result = await self._writes.insert(plan.insert, context)
+        job = self._jobs.job(context.job_id)
+
+        def count_rows(count: int) -> None:
+            assert job is not None
+            job.sent_rows += count
+
+        result = await self._writes.insert(plan.insert, context, count_rows)
         await self._writes.refresh(RefreshPlan(tables=(plan.insert.table_uuid,)))
         return result
 

@@ -5,9 +5,10 @@ from unittest import mock
 import pytest
 import trio
 
-from cratepy.errors import CrateError, RelationAlreadyExists, StatementTimeout
+from cratepy.errors import CrateError, RelationAlreadyExists, ShardUnavailable, StatementTimeout
 from cratepy.execution import plan_executor
 from cratepy.execution.commands import unfilled_tables
+from cratepy.execution.writes.write_service import WriteService
 from cratepy.server.session.session import Session
 from tests.simulation.nodes.scripts import fetch, run_local_script, run_script
 
@@ -93,6 +94,34 @@ def test_another_table_that_has_got_the_name_is_not_dropped(changes, remaining):
         with after_creation(change), pytest.raises(CrateError):
             await node.sql(FAILING)
         assert list_tables(node) == remaining
+
+    run_script(script)
+
+
+def test_a_table_stays_if_another_session_has_written_to_it():
+    async def script(node, other, _third):
+        async def insert():
+            await trio.sleep(1)
+            await other.sql("INSERT INTO copied VALUES (7)")
+
+        with after_creation(insert), pytest.raises(CrateError, match="remains"):
+            await node.sql(FAILING)
+        assert await fetch(node, "SELECT x FROM copied") == [(7,)]
+
+    run_script(script, nodes=3)
+
+
+def test_a_table_with_only_the_rows_of_its_statement_is_dropped():
+    async def script(node):
+        insert = WriteService.insert
+
+        async def insert_and_fail(*arguments):
+            assert (await insert(*arguments)).rowcount == 5
+            raise ShardUnavailable("a later batch fails")
+
+        with mock.patch.object(WriteService, "insert", insert_and_fail), pytest.raises(ShardUnavailable):
+            await node.sql("CREATE TABLE copied AS SELECT n FROM generate_series(1, 5) AS g (n)")
+        assert list_tables(node) == []
 
     run_script(script)
 

@@ -56,7 +56,8 @@ from cratepy.model.plan.plans import InsertPlan, QueryPlan, StatementContext
 from cratepy.model.settings.access_paths import AccessPath, Declined, run_path, run_path_async
 from cratepy.shards.primary.writer import PrimaryWriter
 
-#: Runs a query on behalf of a statement, and returns a Result from which to receive batches.
+#: Is told the size of each batch of INSERT … SELECT, before any of its rows is written.
+OnRows = Callable[[int], None]
 
 
 class InsertExecutor:
@@ -91,13 +92,13 @@ class InsertExecutor:
         self._combinable = RowProgramCache(can_combine)
         self._combiner = InsertCombiner()
 
-    async def insert(self, plan: InsertPlan, context: StatementContext) -> Result:
+    async def insert(self, plan: InsertPlan, context: StatementContext, on_rows: OnRows | None = None) -> Result:
         """Execute an INSERT, and return the number of rows written or the rows of RETURNING."""
         written = await try_single_row_write(lambda: self.insert_nowait(plan, context))
         if written is not None:
             return Result(rowcount=written)
         if plan.query is not None:
-            return await self._insert_query(plan, plan.query, context)
+            return await self._insert_query(plan, plan.query, context, on_rows)
         return await self._insert_values(plan, context)
 
     def insert_nowait(self, plan: InsertPlan, context: StatementContext) -> PendingWrite | None:
@@ -184,7 +185,9 @@ class InsertExecutor:
 
     # --- INSERT … SELECT ---------------------------------------------------------------------------------------------
 
-    async def _insert_query(self, plan: InsertPlan, query: QueryPlan, context: StatementContext) -> Result:
+    async def _insert_query(
+        self, plan: InsertPlan, query: QueryPlan, context: StatementContext, on_rows: OnRows | None
+    ) -> Result:
         """Execute INSERT … SELECT, writing batches of the query while later ones are computed.
 
         An error stops further batches and is raised, but rows already written remain. A query that only unnests arrays
@@ -199,6 +202,8 @@ class InsertExecutor:
 
         async def write(read_columns: ReadColumns, count: int, first_row: int) -> None:
             nonlocal written
+            if on_rows is not None:
+                on_rows(count)
             try:
                 block, started = await self._blocks.build_and_start_write(
                     program, read_columns, count, context, is_raw=False
