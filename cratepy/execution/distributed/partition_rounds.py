@@ -17,15 +17,16 @@ from typing import Final
 import pyarrow as pa
 
 from cratepy import limits
+from cratepy.errors import CrateError
 from cratepy.functions.can_raise import may_fail
 from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression, limit_end
 from cratepy.functions.partition_pruning import find_partition_order, is_cold, order_partitions
-from cratepy.functions.shard_pruning import keep_partitions
+from cratepy.functions.shard_pruning import keep_partitions, prune_phases
 from cratepy.functions.volatility import is_volatile
 from cratepy.model.cluster.state import ClusterState
-from cratepy.model.plan.plans import Phase, StatementContext
+from cratepy.model.plan.plans import Phase, QueryPlan, StatementContext
 from cratepy.model.plan.relations import Aggregation, ExchangeInput, Filter, Limit, Project, Relation, Scan, Sort
-from cratepy.model.plan.walk import expressions_of
+from cratepy.model.plan.walk import expressions_of, operators
 from cratepy.model.settings.access_paths import AccessPath, may_try, note_path, pays
 
 #: Each round ends at this many times the partitions of the rounds before it. Up to this many are read at once.
@@ -48,6 +49,11 @@ class PartitionRounds:
         self.count = count
         self.batches: list[pa.RecordBatch] = []
         self._row_count = self._bytes = 0
+
+    @property
+    def may_spare_cold(self) -> bool:
+        """Return True if the rounds begin with local partitions, and would reach a cold one later."""
+        return 0 < self._local < len(self._ordered)
 
     @property
     def is_too_large(self) -> bool:
@@ -88,12 +94,17 @@ def plan_rounds(phases: tuple[Phase, ...], state: ClusterState, context: Stateme
         return None
     # Groups that a statement shares are computed once, and not again for each round.
     groupings = [step for step in steps if isinstance(step, Aggregation)]
-    if any(step.shared or not cold or (step.aggregates and not sorts) for step in groupings):
+    if any(step.shared or (step.aggregates and not sorts) for step in groupings):
         return None
-    if (context.calls_user_functions and not cold) or not _is_one_top_k(steps, sorts, caps, context):
+    # Other rounds cost more than they save, and run only to keep a query away from the repository.
+    is_cheap = not groupings and not context.calls_user_functions
+    if not (cold or is_cheap) or not _is_one_top_k(steps, sorts, caps, context):
         return None
     offset, end = _evaluate_offset(caps[-1], context), limit_end(caps[-1], context)
-    if end is None or not 0 <= offset < end <= (limits.LOCAL_FIRST_ROWS_MAX if cold else limits.LEADING_ROWS_MAX):
+    if end is None or not 0 <= offset < end <= limits.LOCAL_FIRST_ROWS_MAX:
+        return None
+    is_cheap = is_cheap and end <= limits.LEADING_ROWS_MAX
+    if not (cold or is_cheap):
         return None
     uuids = {source.table_uuid for source in shards}
     if not sorts:
@@ -102,7 +113,10 @@ def plan_rounds(phases: tuple[Phase, ...], state: ClusterState, context: Stateme
         ordered = order_partitions(state, scan, uuids, order)
     else:
         return None
-    if ordered is None or len(ordered) < 2 or not (cold or pays(context, len(ordered) > _GROWTH)):
+    if ordered is None or len(ordered) < 2:
+        return None
+    local = next((index for index, group in enumerate(ordered) if not cold.isdisjoint(group)), len(ordered))
+    if not (cold and local) and not (is_cheap and pays(context, len(ordered) > _GROWTH)):
         return None
     if not may_try(AccessPath.LEADING_ROWS, context):
         return None
@@ -112,8 +126,23 @@ def plan_rounds(phases: tuple[Phase, ...], state: ClusterState, context: Stateme
     is_appended = not offset and not any(may_fail(one) for step in after for one in expressions_of(step))
     # Without an order, a later partition may repeat a row of DISTINCT.
     is_appended = is_appended and (bool(sorts) or not groupings)
-    local = next((index for index, group in enumerate(ordered) if not cold.isdisjoint(group)), len(ordered))
     return PartitionRounds(phases, ordered, local=local, count=end - offset, is_appended=is_appended)
+
+
+def is_cut_worthwhile(parts: Sequence[QueryPlan], state: ClusterState, context: StatementContext) -> bool:
+    """Return True if the LIMITs that were cut out of a query are all small, and one may spare it a cold partition.
+
+    Only an execution can tell, because parameters and subqueries give counts and rule out partitions.
+    """
+    steps = (step for part in parts for phase in part.phases for step in operators(phase.relation))
+    try:
+        ends = [limit_end(step, context) for step in steps if isinstance(step, Limit)]
+        if any(end is None or end > limits.LOCAL_FIRST_ROWS_MAX for end in ends):
+            return False
+        planned = (plan_rounds(prune_phases(part.phases, state, context), state, context) for part in parts)
+        return any(rounds is not None and rounds.may_spare_cold for rounds in planned)
+    except CrateError:
+        return False  # The query itself raises the error, if it gets that far.
 
 
 def _list_chain(phases: Sequence[Phase]) -> list[Relation] | None:

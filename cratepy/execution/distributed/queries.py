@@ -12,6 +12,7 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+import msgspec
 import trio
 
 from cratepy import limits
@@ -27,7 +28,7 @@ from cratepy.execution.distributed.fragment_host import FragmentHost
 from cratepy.execution.distributed.inline_phases import InlinePhases
 from cratepy.execution.distributed.kept_fragments import KeptFragments
 from cratepy.execution.distributed.messages import RunPlan
-from cratepy.execution.distributed.partition_rounds import PartitionRounds, plan_rounds
+from cratepy.execution.distributed.partition_rounds import PartitionRounds, is_cut_worthwhile, plan_rounds
 from cratepy.execution.distributed.pg_sleep import Sleeps
 from cratepy.execution.distributed.phases import NodeServices, run_phases, to_client_error
 from cratepy.execution.distributed.query_context import QueryContext, QueryRegistry
@@ -131,7 +132,7 @@ class QueryRunner:
             with job.scope():
                 materialized = {} if materialized is None else materialized
                 if plan.subplans:
-                    context = await self._run_subplans(job, plan, context, state_version, materialized)
+                    plan, context = await self._run_subplans(job, plan, context, state_version, materialized)
                 sleep_s = self._sleeps.seconds(plan, context)
                 if sleep_s > 0:
                     await trio.sleep(sleep_s)
@@ -212,9 +213,10 @@ class QueryRunner:
         context: StatementContext,
         state_version: int,
         materialized: dict[int, MaterializedRows],
-    ) -> StatementContext:
-        """Run the plan's subplans. Add the rows of its WITH queries to ``materialized``, and return a context with its
-        subqueries' values.
+    ) -> tuple[QueryPlan, StatementContext]:
+        """Run the plan's subplans, and add the rows of its WITH queries to ``materialized``.
+
+        Return the plan with the phases that are to run next, and a context with its subqueries' values.
         """
         execute = partial(
             self.query, job, state_version=state_version, on_end=lambda _error, _rows: None, materialized=materialized
@@ -232,15 +234,16 @@ class QueryRunner:
                 kept[subplan.slot] = await materialize(await execute(subplan.plan, context), buffer)
             materialized[subplan.slot] = kept[subplan.slot]
 
-        with_rows = [subplan for subplan in plan.subplans if subplan.is_materialized]
-        for subplan in with_rows:
-            if subplan.slot >= 0:
+        for subplan in plan.subplans:
+            if subplan.is_materialized and not subplan.is_cut_out:
                 await keep_rows(subplan, context)
         context = await evaluate_subqueries(plan, context, execute)
-        for subplan in with_rows:
-            if subplan.slot < 0:  # The planner has cut it out of the query, so it may use the subqueries' values.
-                await keep_rows(subplan, context)
-        return context
+        parts = [subplan for subplan in plan.subplans if subplan.is_cut_out]
+        if parts and not is_cut_worthwhile([part.plan for part in parts], self._cluster.state, context):
+            return msgspec.structs.replace(plan, phases=plan.uncut_phases), context
+        for part in parts:
+            await keep_rows(part, context)
+        return plan, context
 
     async def _read_directly(self, plan: QueryPlan, context: StatementContext) -> list[tuple[Any, ...]] | None:
         """Execute a key lookup or a table row count, which need no phases, and return its rows.

@@ -158,6 +158,11 @@ class SubPlan(msgspec.Struct, frozen=True, kw_only=True):
         """Return True if the subquery's rows are stored for later scans, instead of reduced to one value."""
         return self.kind in (MATERIALIZED, MATERIALIZED_FOR_STEPS)
 
+    @property
+    def is_cut_out(self) -> bool:
+        """Return True for first rows that the planner has cut out of the query. They may use its subqueries' values."""
+        return self.is_materialized and self.slot < 0
+
 
 class QueryPlan(msgspec.Struct, frozen=True, tag_field="$", tag="query", kw_only=True):
     """The physical plan of a query. Each phase comes after the phases that it reads from.
@@ -176,6 +181,9 @@ class QueryPlan(msgspec.Struct, frozen=True, tag_field="$", tag="query", kw_only
     snapshots: dict[str, int] = {}
     #: The tables to refresh first, because a write names their keys in a way that only a scan can match.
     tables_to_refresh: tuple[str, ...] = ()
+    #: If subplans read the first rows of tables with cold partitions: the phases that do without those subplans. They
+    #: run in place of ``phases`` if the subplans would keep too many rows, or would spare no cold partition.
+    uncut_phases: tuple[Phase, ...] = ()
 
 
 def direct_leaf(plan: Plan) -> KeyRead | RowCount | None:

@@ -180,6 +180,7 @@ def _prune_shards(plan: QueryPlan, state: ClusterState) -> QueryPlan:
     return replace(
         plan,
         phases=prune_phases(plan.phases, state),
+        uncut_phases=prune_phases(plan.uncut_phases, state),
         subplans=tuple([replace(one, plan=_prune_shards(one.plan, state)) for one in plan.subplans]),
     )
 

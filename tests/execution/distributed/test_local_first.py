@@ -5,11 +5,15 @@ from __future__ import annotations
 import shutil
 from pathlib import Path
 from typing import Final
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from cratepy import limits
 from cratepy.errors import ColdUnavailable
+from cratepy.execution.distributed import partition_rounds, queries
+from cratepy.execution.multi_step import collect_rows
+from cratepy.server.session.session import Session
 from tests.execution.distributed.test_partition_rounds import CREATE, INSERT
 from tests.execution.scan.test_series_filters import connect
 from tests.simulation.nodes.scripts import LocalNode, run_local_script
@@ -116,5 +120,43 @@ def test_only_queries_that_need_cold_rows_fail_in_an_outage(tmp_path: Path, monk
         await run("SET closed_access_paths = 'short_fragments'")
         for sql in (f"{_NEWEST} LIMIT 601", f"SELECT avg(n) FROM ({_NEWEST} LIMIT 700) AS newest"):
             assert await run(sql) == wanted[sql]
+
+    run_local_script(script, tmp_path)
+
+
+def test_local_rows_are_read_first_only_if_they_are_few_and_may_decide(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    kept, rounds = AsyncMock(wraps=queries.materialize), Mock(wraps=partition_rounds.keep_partitions)
+    monkeypatch.setattr(queries, "materialize", kept)
+    monkeypatch.setattr(partition_rounds, "keep_partitions", rounds)
+    sample = "SELECT count(*) FROM (SELECT n FROM logs LIMIT {} OFFSET {}) AS sample"
+    most = limits.LOCAL_FIRST_ROWS_MAX
+
+    async def script(node: LocalNode) -> None:
+        run, store = connect(node), tmp_path / "repositories" / "r"
+        session = Session(node.statements.for_sessions, user="crate", aborts_transactions=False)
+        for sql in list_setup(shards=1):
+            await run(sql)
+        for day in COLD_DAYS:
+            await run(f"ALTER TABLE logs PARTITION (day = {day}) MOVE TO REPOSITORY r")
+        await run("SET GLOBAL cluster.cold.cache_size = '0b'")
+        prepared = await session.compile(sample.format("?", "?"))
+
+        async def count(*arguments: int | None) -> int:
+            return (await collect_rows(await session.execute(prepared, arguments)))[0][0]
+
+        shutil.move(store, tmp_path / "away")
+        assert [await count(5, 0), await count(9, 1191)] == [5, 9]
+        assert (kept.call_count, rounds.call_count) == (2, 2)
+        shutil.move(tmp_path / "away", store)
+        assert [await count(most + 1, 0), await count(None, 1), await count(1, most)] == [2400, 2399, 0]
+        assert await run(sample.format(f"(SELECT count(*) + {most} FROM logs)", 0)) == [(2400,)]
+        assert await run(sample.format(1, most)) == [(0,)]
+        assert await run("SELECT min_by(n, time) >= 1800 FROM logs") == [(True,)]
+        assert await run(f"SELECT max_by(n, time) < 600 FROM logs WHERE day > {COLD_DAYS[1]}") == [(True,)]
+        hours = "SELECT date_trunc('hour', time), sum(n) FROM logs GROUP BY 1 ORDER BY 1"
+        assert await run(f"{hours} LIMIT 10000") == await run(hours)
+        assert (kept.call_count, rounds.call_count) == (2, 2)
 
     run_local_script(script, tmp_path)

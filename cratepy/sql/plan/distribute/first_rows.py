@@ -4,6 +4,8 @@ Only a plan that is one LIMIT over one scan can stop before it reaches the cold 
 (``execution.distributed.partition_rounds``). A LIMIT below a join, a union or an aggregation is therefore cut out, and
 the query reads its rows like those of a materialized WITH query. ``max(time)`` needs only the row of ``ORDER BY time
 DESC LIMIT 1``, and gets it in the same way.
+
+The plan keeps the whole query too, and each execution chooses, because a parameter may ask for millions of rows.
 """
 
 from __future__ import annotations
@@ -105,7 +107,7 @@ def _find_deciding_order(total: Aggregation) -> SortKey | None:
 
 def _may_stop_early(limit: Limit, state: ClusterState) -> bool:
     """Return True for a LIMIT that can run alone, over a table with cold partitions, in no order or in theirs."""
-    if limit.count is None or (isinstance(limit.count, Literal) and not _is_few(limit.count.value)):
+    if limit.count is None or _is_known_to_be_large(limit):
         return False
     steps: list[Relation] = [limit]
     while isinstance(step := children(steps[-1])[0], Project | Filter | Aggregation | Sort):
@@ -118,5 +120,6 @@ def _may_stop_early(limit: Limit, state: ClusterState) -> bool:
     return find_partition_order(step, steps[: steps.index(sorts[0]) : -1], sorts[0].keys[0]) is not None
 
 
-def _is_few(count: object) -> bool:
-    return isinstance(count, int) and 0 < count <= limits.LOCAL_FIRST_ROWS_MAX
+def _is_known_to_be_large(limit: Limit) -> bool:
+    known = (part.value or 0 for part in (limit.count, limit.offset) if isinstance(part, Literal))
+    return bool(sum(known) > limits.LOCAL_FIRST_ROWS_MAX)

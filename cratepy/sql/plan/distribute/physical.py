@@ -132,7 +132,8 @@ def plan_query(
             SubPlan(slot=slot, kind=MATERIALIZED, plan=phases_of(part, output_columns(part)))
             for slot, part in parts.items()
         )
-        return msgspec.structs.replace(phases_of(rest, wanted), subplans=first)
+        uncut = phases_of(relation, wanted).phases if parts else ()
+        return msgspec.structs.replace(phases_of(rest, wanted), subplans=first, uncut_phases=uncut)
 
     subplans = tuple(
         SubPlan(slot=s.slot, kind=s.kind, plan=plan_of(s.relation, output_columns(s.relation)), first_slot=s.first_slot)
