@@ -22,6 +22,7 @@ from tests.simulation.nodes.scripts import LocalNode, run_local_script
 COLD_DAYS: Final = (397 * 86_400_000, 398 * 86_400_000)
 _NEWEST: Final = "SELECT n, time FROM logs ORDER BY time DESC"
 _BINS: Final = "SELECT date_bin('{}'::interval, time, 0), count(*) AS c FROM logs GROUP BY 1 ORDER BY 1 DESC"
+_BOTH: Final = "(SELECT n, time AS t FROM logs WHERE {} UNION ALL SELECT n, time FROM logs WHERE {}) AS two"
 LOCAL_QUERIES: Final = (
     *(f"{_NEWEST} {rest}" for rest in ("LIMIT 1", "LIMIT 601", "LIMIT 1200", "LIMIT 5 OFFSET 1195")),
     "SELECT time AS t, 1000 / (n + 1) FROM logs WHERE service = 's1' ORDER BY t DESC, n LIMIT 400",
@@ -56,6 +57,12 @@ LOCAL_QUERIES: Final = (
     f"WITH newest AS MATERIALIZED ({_NEWEST} LIMIT 3) SELECT sum(n), (SELECT max(time) FROM logs) FROM newest",
     f"SELECT a.n, b.t FROM ({_NEWEST} LIMIT 2) AS a, (SELECT max(time) AS t FROM logs) AS b ORDER BY 1",
     "SELECT 'a', max(time) FROM logs UNION ALL SELECT 'b', max(time) FROM logs WHERE n > 600 ORDER BY 1",
+    "SELECT max(time) FILTER (WHERE n >= 700), max_by(n, time) FILTER (WHERE n >= 700) FROM logs",
+    "SELECT max(time) FILTER (WHERE service IN ('s0', 's1')) FROM logs",
+    f"SELECT max(t), max_by(n, t) * 2 FROM {_BOTH.format('n > 700', 'n > 5')}",
+    f"SELECT max(t) FILTER (WHERE n > 800) FROM {_BOTH.format('n > 700', 'n > 900')}",
+    "SELECT max(t) FROM (SELECT time AS t FROM logs UNION ALL SELECT '2100-01-01'::timestamptz) AS times",
+    "SELECT n FROM logs WHERE service = ANY (ARRAY(SELECT unnest(['s1']))) ORDER BY time DESC LIMIT 2",
 )
 COLD_QUERIES: Final = (
     *(f"{_NEWEST} {rest}" for rest in ("LIMIT 1201", "LIMIT 5 OFFSET 1196")),
@@ -68,6 +75,10 @@ COLD_QUERIES: Final = (
     "SELECT service, max(time), count(*) FROM logs GROUP BY 1 ORDER BY 2 DESC LIMIT 1",
     "SELECT count(*) FROM logs GROUP BY service LIMIT 1",
     "SELECT min(time) FROM logs",
+    "SELECT max(time) FILTER (WHERE n >= 1200) FROM logs",
+    "SELECT max(time) FILTER (WHERE n >= 1200), max(time) FROM logs",
+    f"SELECT max(t) FROM {_BOTH.format('n >= 1200', 'n >= 1900')}",
+    f"SELECT max(t) FILTER (WHERE n >= 1200) FROM {_BOTH.format('n > 5', 'n > 9')}",
     "SELECT max(time), min(time) FROM logs",
     "SELECT max(time), sum(n) FROM logs",
     "SELECT max(n) FROM logs",

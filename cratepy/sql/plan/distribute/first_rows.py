@@ -13,13 +13,15 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
+from msgspec.structs import replace
+
 from cratepy import limits
 from cratepy.functions.can_raise import may_fail
 from cratepy.functions.partition_pruning import find_partition_order, has_cold_partitions
 from cratepy.functions.volatility import is_volatile
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.cluster.state import ClusterState
-from cratepy.model.plan.expressions import Aggregate, Column, Literal, SortKey
+from cratepy.model.plan.expressions import Aggregate, Column, Expression, Literal, SortKey
 from cratepy.model.plan.relations import (
     ROW_POSITION,
     Aggregation,
@@ -40,13 +42,14 @@ from cratepy.model.plan.relations import (
     output_columns,
     with_children,
 )
-from cratepy.model.plan.walk import operators, pass_through, reference, unused_ids
+from cratepy.model.plan.walk import operators, pass_through, reference, transform, unused_ids
 from cratepy.model.settings.access_paths import AccessPath, PlanningScope, may_try
 from cratepy.sql.plan.subqueries import is_self_contained
 from cratepy.types.data_types import BIGINT
 
 #: The operators that evaluate each of their inputs once.
 _PLAIN: Final = (Project, ProjectSet, Filter, Sort, Limit, Aggregation, WindowCalculation, Join, SetOperation)
+_ONE: Final = Literal(1, BIGINT)
 
 
 def split_first_rows(
@@ -68,16 +71,26 @@ def split_first_rows(
         scanned = [ScanColumn(column.id, column.name, column.type, str(index)) for index, column in enumerate(columns)]
         position = ScanColumn(next(ids), ROW_POSITION, BIGINT, ROW_POSITION)
         rows = MaterializedScan(table=RelationName("", "first_rows"), columns=(*scanned, position), number=slot)
-        in_order = Sort(rows, (SortKey(Column(position.id, position.name, BIGINT)),))
-        return Project(in_order, tuple(map(pass_through, columns)))
+        keys = (SortKey(Column(position.id, position.name, BIGINT)),)
+        return Project(rows if limit.count == _ONE else Sort(rows, keys), tuple(map(pass_through, columns)))
+
+    def cut_first_row(rows: Relation, key: SortKey, condition: Expression | None) -> Relation:
+        """Reduce the rows to the first that meets the condition, or to that of each branch of a UNION ALL."""
+        if isinstance(rows, SetOperation) and rows.kind == "union_all":
+            branches = []
+            for branch in rows.children:
+                branch_key = replace(key, expression=_as_in_branch(key.expression, rows, branch))
+                branch_condition = None if condition is None else _as_in_branch(condition, rows, branch)
+                branches.append(cut_first_row(branch, branch_key, branch_condition))
+            return with_children(rows, branches)
+        first = Limit(Sort(rows if condition is None else Filter(rows, condition), (key,)), _ONE)
+        return cut(first) if may_cut(first) else visit(rows, is_top=False)
 
     def visit(step: Relation, *, is_top: bool) -> Relation:
         if isinstance(step, Limit) and may_cut(step):
             return step if is_top else cut(step)
-        if isinstance(step, Aggregation) and (key := _find_deciding_order(step)) is not None:
-            first = Limit(Sort(step.child, (key,)), Literal(1, BIGINT))
-            if may_cut(first):
-                return with_children(step, [cut(first)])
+        if isinstance(step, Aggregation) and (deciding := _find_deciding_row(step)) is not None:
+            return with_children(step, [cut_first_row(step.child, *deciding)])
         if not isinstance(step, _PLAIN):
             return step
         is_top = is_top and isinstance(step, Project)
@@ -91,18 +104,25 @@ def _has_cold_rows(scan: Scan, state: ClusterState) -> bool:
     return bool(scan.partition_columns) and has_cold_partitions(state, scan.table_uuid)
 
 
-def _find_deciding_order(total: Aggregation) -> SortKey | None:
-    """Return the order whose first row decides all aggregates of an aggregation without groups, if there is one."""
-    keys: set[SortKey] = set()
+def _as_in_branch(expression: Expression, union: SetOperation, branch: Relation) -> Expression:
+    """Replace the columns of a union with those of one of its branches."""
+    columns = {outer.id: reference(inner) for outer, inner in zip(union.columns, output_columns(branch), strict=True)}
+    return transform(expression, lambda node: columns[node.id] if isinstance(node, Column) else node)
+
+
+def _find_deciding_row(total: Aggregation) -> tuple[SortKey, Expression | None] | None:
+    """Return the order and the FILTER whose first row decides all aggregates of an aggregation without groups."""
+    found: list[tuple[SortKey, Expression | None]] = []
     for item in () if total.keys else total.aggregates:
         match item.expression:
-            case Aggregate("min" | "max" | "min_by" | "max_by" as name, values, filter=None) if (
-                not item.expression.order_by and not any(may_fail(value) or is_volatile(value) for value in values[:-1])
-            ):
-                keys.add(SortKey(values[-1], is_descending=name.startswith("max"), nulls_first=False))
+            case Aggregate("min" | "max" | "min_by" | "max_by" as name, values, filter=condition, order_by=()):
+                others = values[:-1] if condition is None else (*values[:-1], condition)
+                if any(may_fail(value) or is_volatile(value) for value in others):
+                    return None
+                found.append((SortKey(values[-1], is_descending=name.startswith("max"), nulls_first=False), condition))
             case _:
                 return None
-    return keys.pop() if len(keys) == 1 else None
+    return found[0] if found and all(other == found[0] for other in found) else None
 
 
 def _may_stop_early(limit: Limit, state: ClusterState) -> bool:
