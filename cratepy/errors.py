@@ -255,6 +255,18 @@ class GroupingError(SQLParseError):
     sqlstate = "42803"
 
 
+class InvalidWindow(SQLParseError):
+    """A window function stands where it is not allowed, or its frame is impossible."""
+
+    sqlstate = "42P20"
+
+
+class InvalidFrameOffset(SQLParseError):
+    """The offset of a window frame is negative or not finite."""
+
+    sqlstate = "22013"
+
+
 class InvalidTableDefinition(SQLParseError):
     sqlstate = "42P16"
 
@@ -277,6 +289,18 @@ class FunctionUnknown(UnsupportedFeature):
     sqlstate, label = "42883", "UnsupportedFunctionException"
     #: The signatures of the function, as the message lists them. None if no function has that name.
     valid_types: str | None = None
+
+
+class NestedAggregate(UnsupportedFeature):
+    """An aggregate stands in the arguments, the ORDER BY or the FILTER of another one."""
+
+    sqlstate = "42803"
+
+
+class InvalidRecursion(UnsupportedFeature):
+    """A recursive query reads itself in another place than its step, or more than once."""
+
+    sqlstate = "42P19"
 
 
 class FunctionLeftOut(FunctionUnknown):

@@ -129,6 +129,8 @@ IDENTIFIER_BYTES_MAX: Final = 255
 #: How many names an unknown name is compared with, at about 20 µs each, and how many similar ones an error suggests.
 SIMILAR_NAMES_MAX: Final = 50
 SUGGESTED_NAMES_MAX: Final = 5
+#: How often the step of a recursive query is analyzed with wider types. One column can widen another each time.
+RECURSION_WIDENINGS_MAX: Final = 32
 #: Optimizer rules are applied until nothing changes, or for this many passes.
 OPTIMIZER_PASSES_MAX: Final = 10
 #: Key combinations up to which a WHERE clause on the primary key becomes key lookups instead of a scan.

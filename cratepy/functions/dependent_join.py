@@ -4,6 +4,8 @@ once.
 The rewritten subquery has no outer columns, and has an output column for each outer value instead. The analyzer does
 this for LATERAL, and the engine for the subqueries of expressions. Source: Neumann and Kemper, "Unnesting Arbitrary
 Queries", BTW 2015, section 3.
+
+The rewrite keeps no order. Whatever depends on one must have sort keys by now (``sql.plan.order_readers``).
 """
 
 from __future__ import annotations
@@ -13,11 +15,11 @@ from typing import Final, assert_never
 
 import msgspec
 
-from cratepy.errors import UnsupportedFeature
 from cratepy.functions.can_raise import may_fail
 from cratepy.functions.scalar.comparison_keys import exact_text, has_visible_forms, reciprocal
+from cratepy.functions.row_order import ARRIVAL
 from cratepy.functions.subquery_effects import split_outer_equality
-from cratepy.functions.table_functions import ordinality_of
+from cratepy.functions.table_functions import POSITION, ordinality_of
 from cratepy.model.plan.expressions import (
     Aggregate,
     Call,
@@ -58,6 +60,7 @@ from cratepy.model.plan.walk import (
     bind_outer_columns,
     conjunction,
     identity_items,
+    item_reference,
     map_all_expressions,
     map_expressions,
     map_keys,
@@ -65,6 +68,7 @@ from cratepy.model.plan.walk import (
     operators,
     outer_columns,
     reference,
+    with_items,
 )
 from cratepy.records import dataclass
 from cratepy.types.data_types import BIGINT, BOOLEAN, FLOAT_KINDS, TEXT, DataType, Field, TypeKind
@@ -88,7 +92,8 @@ class DependentJoinPushdown:
 
     ``read_values`` returns a relation with the values of these columns, in their order. It is called for each place in
     the subquery that needs them. With ``is_exact`` the subquery is computed for no other values. Otherwise it may be
-    computed for all values that its own rows have, which saves reading them.
+    computed for all values that its own rows have, which saves reading them. ``has_positions`` is as in
+    ``OrderColumns``.
     """
 
     def __init__(
@@ -98,9 +103,11 @@ class DependentJoinPushdown:
         ids: Iterator[int],
         *,
         is_exact: bool,
+        has_positions: bool = True,
         recursions: frozenset[str] = _NONE,
     ) -> None:
         self._is_exact = is_exact
+        self._has_positions = has_positions
         self._read_values = read_values
         self._wanted = wanted
         self._outer = frozenset(column.id for column in wanted)
@@ -229,7 +236,7 @@ class DependentJoinPushdown:
         items = []
         for item in relation.items:
             expression = bind_outer_columns(item.expression, child.outer_values)
-            if isinstance(expression, Window):
+            if isinstance(expression, Window) and item.name != ARRIVAL:
                 partition = expression.partition_by + tuple(child.outer_values.values())
                 expression = msgspec.structs.replace(expression, partition_by=partition)
             items.append(Item(item.id, item.name, expression))
@@ -361,6 +368,7 @@ class DependentJoinPushdown:
             self._wanted,
             self._ids,
             is_exact=self._is_exact,
+            has_positions=self._has_positions,
             recursions=self._recursions | {relation.name},
         )
         base = self._append_outer_values(self.push(relation.base), relation.base)
@@ -396,34 +404,25 @@ class DependentJoinPushdown:
         return Decorrelated(bound, left.outer_values)
 
     def _push_table_function(self, relation: TableFunction) -> Decorrelated:
-        """Decorrelate a table function by evaluating it for each combination of outer values.
-
-        Raise UnsupportedFeature if it returns several columns and has WITH ORDINALITY.
-        """
-        own = relation.columns[:-1] if relation.with_ordinality else relation.columns
-        if len(own) != 1 and relation.with_ordinality:
-            raise UnsupportedFeature(f"{relation.function} of several columns cannot use columns of an outer query")
+        """Decorrelate a table function by evaluating it for each combination of outer values."""
+        columns = relation.columns[:-1] if relation.with_ordinality else relation.columns
         domain = self._domain()
         arguments = tuple(bind_outer_columns(argument, domain.outer_values) for argument in relation.arguments)
+        fields: list[Item] = []
         if relation.function == "unnest":
-            calls = [Call("unnest", (argument,), c.type) for argument, c in zip(arguments, own, strict=True)]
-        elif len(own) != 1:
-            kind = DataType(TypeKind.RECORD, fields=tuple(Field(c.name, c.type) for c in own))
-            return self._split_records(domain, Call(relation.function, arguments, kind), own)
+            pairs = zip(arguments, columns, strict=True)
+            items = [Item(c.id, c.name, Call("unnest", (argument,), c.type)) for argument, c in pairs]
+        elif len(columns) == 1:
+            items = [Item(c.id, c.name, Call(relation.function, arguments, c.type)) for c in columns]
         else:
-            calls = [Call(relation.function, arguments, relation.columns[0].type)]
+            kind = DataType(TypeKind.RECORD, fields=tuple(Field(c.name, c.type) for c in columns))
+            items = [Item(next(self._ids), relation.function, Call(relation.function, arguments, kind))]
+            record = item_reference(items[0])
+            fields = [Item(c.id, c.name, Call("subscript", (record, Literal(c.name, TEXT)), c.type)) for c in columns]
         if relation.with_ordinality:
-            calls.append(ordinality_of(calls[0]))
-        items = tuple(Item(c.id, c.name, call) for c, call in zip(relation.columns, calls, strict=True))
-        return Decorrelated(ProjectSet(domain.relation, items), domain.outer_values)
-
-    def _split_records(self, domain: Decorrelated, call: Call, columns: Sequence[OutputColumn]) -> Decorrelated:
-        """Evaluate a function that returns records for each row of ``domain``, with a column for each field."""
-        record = Column(next(self._ids), call.function, call.type)
-        fields = tuple(Item(c.id, c.name, Call("subscript", (record, Literal(c.name, TEXT)), c.type)) for c in columns)
-        records = ProjectSet(domain.relation, (Item(record.id, record.name, call),))
-        items = identity_items(output_columns(domain.relation)) + fields
-        return Decorrelated(Project(records, items), domain.outer_values)
+            number = POSITION if self._has_positions else ordinality_of(Call(relation.function, arguments, BIGINT))
+            items.append(Item(relation.columns[-1].id, relation.columns[-1].name, number))
+        return Decorrelated(with_items(ProjectSet(domain.relation, tuple(items)), fields), domain.outer_values)
 
     def _push_values(self, relation: Values) -> Decorrelated:
         """Decorrelate VALUES as a UNION ALL that computes each row for each combination of outer values."""

@@ -30,10 +30,14 @@ from cratepy.types.temporal import (
 from cratepy.types.time_zones import TimeZone, require_zone
 from cratepy.types.values import EXACT_CONTEXT, INTEGER_RANGES, numeric_text
 
+#: As an item of a ProjectSet, this numbers the rows that the other items make of each row, from 1.
+POSITION: Final = Call("_position", (), BIGINT)
+
 
 def ordinality_of(call: Call) -> Call:
     """Return a generate_series call that numbers the rows of a set-returning call from 1, for WITH ORDINALITY.
 
+    It stands in for ``POSITION`` while a node does not know that.
     Raises UnsupportedFeature for a call whose rows cannot be counted in advance.
     """
     array = call.arguments[0]

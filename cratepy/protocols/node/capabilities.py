@@ -79,6 +79,7 @@ class Capability(IntEnum):
     UNFILLED_TABLES = 16  # Applies the command ``DropUnfilledTable`` as master.
     MEAN_REFINEMENTS = 16  # Computes and merges the partial aggregates ``_origin`` and ``_mean_offset``.
     REVISED_RULES = 16  # Obeys the comment ``revised rules`` in stored SQL, and has the functions of those rules.
+    SET_POSITIONS = 16  # Numbers the rows of set-returning calls by the item ``_position``.
 
 
 #: The protocol level of this node.

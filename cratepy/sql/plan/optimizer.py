@@ -24,9 +24,9 @@ from cratepy.model.plan.walk import balance_chains, map_all_expressions, unused_
 from cratepy.model.settings.access_paths import AccessPath, PlanningScope, run_path
 from cratepy.records import dataclass
 from cratepy.sql.plan.cost.estimates import UNKNOWN, Estimates
+from cratepy.sql.plan.order_readers import make_orders_explicit
 from cratepy.sql.plan.rules.aggregates import (
     group_distinct_unions,
-    order_aggregated_rows,
     share_sums,
     split_distinct_aggregates,
 )
@@ -51,7 +51,6 @@ RULES: Final[tuple[Rule, ...]] = (
     group_distinct_unions,
     # Merge projections first, so that filters, limits and aggregations are next to the operators they can move into.
     merge_projects,
-    order_aggregated_rows,
     push_filters_down,
     # After filter pushdown, so that the filters are directly above the joins that they affect.
     narrow_outer_joins,
@@ -97,10 +96,16 @@ class Optimized:
 
 
 def optimize(
-    relation: Relation, fold: Fold, paths: PlanningScope | None = None, estimates: Estimates = UNKNOWN
+    relation: Relation,
+    fold: Fold,
+    paths: PlanningScope | None = None,
+    estimates: Estimates = UNKNOWN,
+    *,
+    has_positions: bool = True,
 ) -> Optimized:
     """Fold constants, rewrite subqueries and apply the rules, to prepare a relation for distribution.
 
+    ``has_positions`` is as in ``OrderColumns``.
     Raises the CrateError of a constant expression that cannot be evaluated.
     """
     by_size = update_wrapper(partial(order_joins, estimates=estimates), order_joins)
@@ -111,6 +116,8 @@ def optimize(
     # A cast of a column to microseconds can fail, which would keep its condition above a join.
     relation = map_all_expressions(relation, lambda expression: round_time_bounds(balance_chains(expression)))
     current = _record_step(relation, fold_constants(relation, fold), "fold_constants", steps)
+    ordered = make_orders_explicit(current, has_positions=has_positions)
+    current = _record_step(current, ordered, "make_orders_explicit", steps)
     current = _record_step(current, split_disjunctions(current), "split_disjunctions", steps)
     subqueries = Subqueries(unused_ids(current).__next__)
     isolate = partial(isolate_volatile_operands, new_id=subqueries.new_id, precompute=subqueries.precompute)

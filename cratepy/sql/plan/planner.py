@@ -44,6 +44,7 @@ from cratepy.model.plan.rollup_reads import RollupRead
 from cratepy.model.plan.row_conversions import RowConversion, RowUpdate
 from cratepy.model.plan.walk import operators
 from cratepy.model.settings.access_paths import AccessPath, PlanningScope, run_path
+from cratepy.protocols.node.capabilities import Capability
 from cratepy.records import dataclass
 from cratepy.sql.analyzed_statements import (
     SEQ_NO_USAGE,
@@ -107,6 +108,11 @@ class PlannerContext:
     rollups: RollupCatalog | None = None
     #: The numbers for rows that the planner itself materializes. Those of WITH queries are not negative.
     slots: Iterator[int] = field(default_factory=lambda: itertools.count(-1, -1))
+
+    def optimize(self, relation: Relation) -> Optimized:
+        """Optimize a relation for the nodes of the cluster."""
+        has_positions = all(node.protocol_level >= Capability.SET_POSITIONS for node in self.state.nodes.values())
+        return optimize(relation, self.fold, self.paths, self.estimates, has_positions=has_positions)
 
     def with_materialized(self, queries: tuple[Relation, ...]) -> PlannerContext:
         """Return a copy of the context for a statement with these materialized WITH queries."""
@@ -250,7 +256,7 @@ def _plan_phases(
     steps = list(operators(relation))
     if context.rollups is not None and any(map(context.rollups.concerns, steps)):
         relation, reads = read_rollups(relation, context.rollups, context.paths, context.fold)
-    optimized = optimize(relation, context.fold, context.paths, context.estimates)
+    optimized = context.optimize(relation)
     if any(isinstance(step, ExternalScan) and isinstance(step.origin, ForeignQuery) for step in steps):
         from cratepy.sql.plan.foreign_pushdown import push_down_to_foreign
 
@@ -392,7 +398,7 @@ def _find_partition_drop(statement: AnalyzedDelete, context: PlannerContext) -> 
     table = context.state.tables.get(statement.table_uuid)
     if table is None or not table.definition.partitioned_by or statement.returning or statement.expects_version:
         return None
-    optimized = optimize(statement.find.relation, context.fold, context.paths, context.estimates)
+    optimized = context.optimize(statement.find.relation)
     scan = optimized.relation
     while isinstance(scan, Project):
         scan = scan.child

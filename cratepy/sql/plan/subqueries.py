@@ -78,6 +78,7 @@ from cratepy.sql.plan.decorrelation import (
     split_correlated_equality,
 )
 from cratepy.sql.plan.predicates import merge_predicates
+from cratepy.sql.plan.recursive_steps import read_outer_rows_once
 from cratepy.sql.plan.repeatability import is_repeatable_relation, is_volatile_relation
 from cratepy.sql.plan.row_subqueries import compare_row, expand_row_subquery, is_row_operand
 from cratepy.types.data_types import BIGINT, BOOLEAN, INTEGER, TypeKind, array_of
@@ -342,7 +343,10 @@ def _rewrite_value(apply: Apply, first_slot: int, subqueries: Subqueries) -> Rel
     """
     if not is_self_contained(apply.right):
         may_join = apply.kind == "scalar" and (_may_group_all_keys(apply) or has_outer_recursion(apply.left))
-        return (_decorrelate_aggregate(apply, subqueries.new_id) if may_join else None) or apply
+        joined = _decorrelate_aggregate(apply, subqueries.new_id) if may_join else None
+        if joined is None and has_outer_recursion(apply.left):
+            joined = read_outer_rows_once(apply, subqueries.new_id)
+        return joined or apply
     asking: Relation | None = None if apply.guard is None else Filter(apply.left, apply.guard)
     if asking is not None and apply.kind == "scalar" and not is_self_contained(asking):
         return apply

@@ -11,7 +11,7 @@ from cratepy.model.settings.access_paths import AccessPath
 from tests.corpus.configurations import READ_STEPS
 from tests.fuzz.comparing import Comparison, Failure
 from tests.fuzz.databases import TABLE_SETTINGS
-from tests.fuzz.large import equal_keys, repeated_sums
+from tests.fuzz.large import equal_keys, mixed_recursions, ordered_subqueries, repeated_sums
 from tests.fuzz.large.tables import create_tables
 from tests.fuzz.marks import plain
 from tests.fuzz.report import STATEMENTS
@@ -22,6 +22,9 @@ GENERATORS: Final[tuple[Callable[[random.Random], str], ...]] = (
     repeated_sums.generate_query,
     equal_keys.generate_interval_query,
     equal_keys.generate_row_query,
+    ordered_subqueries.generate_query,
+    mixed_recursions.generate_query,
+    ordered_subqueries.generate_query,
 )
 _SHARDS: Final = (1, 4)
 

@@ -6,7 +6,7 @@ from cratepy.errors import DuplicateKey, ParsingError
 from cratepy.model.plan.relations import OutputColumn
 from cratepy.protocols.postgres import encoder
 from cratepy.protocols.postgres.rows import RowEncoder
-from cratepy.types.data_types import INTEGER, TEXT, DataType, array_of
+from cratepy.types.data_types import INTEGER, TEXT, DataType, Field, TypeKind, array_of
 
 
 def test_row_description_golden() -> None:
@@ -39,3 +39,8 @@ def test_data_rows_golden_in_both_formats() -> None:
     assert RowEncoder(columns).encode(rows) == (b'D\0\0\0\x1f\0\x03\0\0\0\x017\xff\xff\xff\xff\0\0\0\x0c{"q\\"",NULL}')
     binary = RowEncoder(columns, (1,)).encode(rows)
     assert binary[:15] == b"D" + (len(binary) - 1).to_bytes(4, "big") + b"\0\x03\0\0\0\x04\0\0\0\x07"
+
+
+def test_the_record_of_a_table_function_is_not_sent_as_json() -> None:
+    record = DataType(TypeKind.RECORD, fields=(Field("key", TEXT), Field("value", INTEGER)))
+    assert RowEncoder([OutputColumn(1, "each", record)]).for_object_texts.encode([[["a", 1]]]).endswith(b"(a,1)")

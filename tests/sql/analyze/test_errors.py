@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from cratepy.errors import CrateError
 from cratepy.sql.session_view import SessionView
 from tests.sql.analyze.helpers import EMPTY, TABLES, analysis, error_of, types_of
 
@@ -209,3 +210,21 @@ def test_exponentially_expanding_with_queries_are_refused() -> None:
     assert error_of(text) == (
         "SQLParseException[Views and WITH queries expand to more than 500 queries in this statement]"
     )
+
+
+@pytest.mark.parametrize(
+    ("text", "sqlstate"),
+    [
+        ("select sum(1) over (order by 1, 2 range 1 preceding)", "42P20"),
+        ("select count(*) filter (where rank() over () > 1)", "42P20"),
+        ("select sum(1) over (rows -1 preceding)", "22013"),
+        ("select count(*) filter (where sum(1) > 1)", "42803"),
+        ("select (select max(oid) filter (where count(oid) > 0)) from pg_class", "42803"),
+        ("with recursive r (n) as (select 1 union select a.n from r a, r b) select * from r", "42P19"),
+        ("with recursive r (n) as (select 1 except select n from r) select * from r", "42P19"),
+    ],
+)
+def test_invalid_frames_aggregates_and_recursions_have_postgresqls_codes(text: str, sqlstate: str) -> None:
+    with pytest.raises(CrateError) as raised:
+        analysis(text)
+    assert raised.value.sqlstate == sqlstate

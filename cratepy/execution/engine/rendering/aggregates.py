@@ -24,7 +24,7 @@ import msgspec
 import numpy as np
 import pyarrow as pa
 
-from cratepy.errors import SQLParseError
+from cratepy.errors import InvalidFrameOffset, SQLParseError
 from cratepy.execution.engine.batch_sizes import check_batch
 from cratepy.execution.engine.failures import out_of_memory_error
 from cratepy.execution.engine.kernels import Stopped, encode_values
@@ -646,5 +646,5 @@ def _frame_distance(offset: Expression, ctx: RenderContext) -> Any:
         raise SQLParseError("Frame offset must not be null")
     is_interval = isinstance(value, list)
     if not 0 <= (intervals.length_micros(value) if is_interval else float(value)) < math.inf:
-        raise SQLParseError("Frame offset must be finite and must not be negative")
+        raise InvalidFrameOffset("Frame offset must be finite and must not be negative")
     return value if is_interval else decimal_of(value).copy_abs()

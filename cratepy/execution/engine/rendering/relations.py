@@ -25,7 +25,7 @@ from typing import Final, assert_never
 import msgspec
 
 from cratepy import limits
-from cratepy.errors import BadRequest
+from cratepy.errors import BadRequest, UnsupportedFeature
 from cratepy.execution.engine.rendering.aggregates import render_aggregate, render_window
 from cratepy.execution.engine.rendering.asof_index import render_asof_join
 from cratepy.execution.engine.rendering.cancellation import JoinGuard
@@ -41,13 +41,16 @@ from cratepy.execution.engine.rendering.expressions import (
     render_sort_keys,
 )
 from cratepy.execution.engine.rendering.set_pieces import render_pieces
+from cratepy.execution.engine.rendering.set_positions import render_positions
 from cratepy.execution.engine.rendering.short_circuit import guard_join_conditions
 from cratepy.execution.engine.rendering.window_memory import render_window_memory_check
 from cratepy.execution.engine.rewrite.keyed_operators import split_off_nan
 from cratepy.execution.engine.rewrite.sort_keys import key_columns, with_key_columns, with_order_columns
 from cratepy.execution.engine.window.window_groups import group_by_sort, sort_expressions
 from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
+from cratepy.functions.row_order import ARRIVAL
 from cratepy.functions.scalar.engine_casts import arrow_cast
+from cratepy.functions.table_functions import POSITION
 from cratepy.model.plan.expressions import Aggregate, Column, Expression, SortKey, operands
 from cratepy.model.plan.relations import (
     ASOF,
@@ -290,6 +293,8 @@ class Renderer:
                 return self._render_project_set(relation)
             case Aggregation():
                 return self._render_aggregation(relation)
+            case WindowCalculation(items=(Item(name=name),)) if name == ARRIVAL:
+                return self._render_arrival(relation)
             case WindowCalculation():
                 return self._render_windows(relation)
             case Join() if relation.kind == ASOF:
@@ -428,6 +433,12 @@ class Renderer:
             self._table(f"({source}) AS {self._new_alias()}", output_columns(relation)), source_sql=select(keys)
         )
 
+    def _render_arrival(self, relation: WindowCalculation) -> _Select:
+        """Number rows as they come. The engine would deal them out to its partitions to compute ``opaque`` first."""
+        source = self._as_from_item(self._build_select(relation.child))
+        sql = f"SELECT *, CAST(row_number() OVER () AS BIGINT) AS c{relation.items[0].id} FROM {source}"
+        return self._make_opaque(self._table(f"({sql}) AS {self._new_alias()}", output_columns(relation)), set())
+
     def _render_windows(self, relation: WindowCalculation) -> _Select:
         """Build the SELECT block for window functions, with one nested SELECT for each sort that they need."""
         columns = output_columns(relation)
@@ -454,14 +465,18 @@ class Renderer:
         """Render the set-returning functions of a select list as ``unnest`` calls over arrays."""
         source = self._as_from_item(self._drop_order(self._build_select(relation.child)))
         passed = [f"c{column.id}" for column in output_columns(relation.child)]
-        arrays = {item.id: render_set_call(item.expression, self._ctx) for item in relation.items}
-        if any(column.type.kind == TypeKind.ARRAY for column in output_columns(relation.child)):
+        calls = [item for item in relation.items if item.expression != POSITION]
+        positions = [item.id for item in relation.items if item.expression == POSITION]
+        arrays = {item.id: render_set_call(item.expression, self._ctx) for item in calls}
+        if positions or any(column.type.kind == TypeKind.ARRAY for column in output_columns(relation.child)):
             # Unnest copies an array into each row that it outputs. The engine drops the check of an unused column.
             made = [f"{array} AS s{number}" for number, array in arrays.items()]
             arrays = {number: f"s{number}" for number in arrays}
-            checked = [check_unnested(column, relation.items, self._ctx) for column in output_columns(relation.child)]
+            checked = [check_unnested(column, calls, self._ctx) for column in output_columns(relation.child)]
             source = f"(SELECT {', '.join(passed + made)} FROM {source}) AS {self._new_alias()}"
+            checked += [f"{render_positions(calls, self._ctx)} AS s{number}" for number in positions]
             source = f"(SELECT {', '.join([*checked, *arrays.values()])} FROM {source}) AS {self._new_alias()}"
+            arrays |= {number: f"s{number}" for number in positions}
         if len(passed) > limits.UNCUT_SET_COLUMNS_MAX:
             pieces = [
                 f"unnest({render_pieces(arrays[item.id], item.expression.type, self._ctx)}) AS p{item.id}"
@@ -585,8 +600,11 @@ class Renderer:
     def _render_recursive_query(self, relation: RecursiveQuery) -> _Select:
         name = f"w{self._new_alias()}"
         base = self._render_branch(relation.base, relation.columns)
+        around = self._recursive.get(relation.name)
         self._recursive[relation.name] = (name, relation.columns)
         step = self._render_branch(relation.step, relation.columns)
+        if around is not None:
+            self._recursive[relation.name] = around
         word = "UNION" if relation.is_distinct else "UNION ALL"
         shown = ", ".join(f"c{column.id}" for column in relation.columns)
         sql = f"WITH RECURSIVE {name} AS ({base} {word} {step}) SELECT {shown} FROM {name}"
@@ -594,7 +612,12 @@ class Renderer:
 
     def _render_recursive_reference(self, relation: RecursiveReference) -> _Select:
         """Render the reference that the step of a recursive query makes to that query's own rows."""
-        name, columns = self._recursive[relation.name]
+        if relation.name not in self._recursive:  # The engine can read the rows of an iteration only once.
+            raise UnsupportedFeature(
+                f"This step of recursive query '{relation.name}' is not supported, because its subqueries need the "
+                "previous rows twice. Use a join instead"
+            )
+        name, columns = self._recursive.pop(relation.name)
         pairs = zip(columns, relation.columns, strict=True)
         shown = ", ".join(f"c{old.id} AS c{new.id}" for old, new in pairs)
         return self._table(f"(SELECT {shown} FROM {name}) AS {self._new_alias()}", relation.columns)

@@ -23,12 +23,11 @@ import itertools
 from collections.abc import Iterator, Set
 from typing import Final
 
-import msgspec
-
 from cratepy import limits
 from cratepy.errors import StatementTooComplex
 from cratepy.execution.engine.rewrite.volatile_conditions import block_pushdown
 from cratepy.functions.dependent_join import DependentJoinPushdown, sign_items
+from cratepy.functions.row_order import OrderColumns, OrderedRows, is_sorted
 from cratepy.functions.subquery_effects import fails_by_outer_row, has_one_row_at_most, varies_by_outer_row
 from cratepy.model.plan.expressions import (
     FALSE,
@@ -54,7 +53,6 @@ from cratepy.model.plan.relations import (
     OutputColumn,
     Project,
     Relation,
-    Sort,
     WindowCalculation,
     children,
     output_columns,
@@ -122,7 +120,10 @@ class _Decorrelator:
         columns = output_columns(left)
         own = {column.id for column in columns}
         outer = {number: column for number, column in outer_columns(relation.right).items() if number in own}
-        right = relation.right
+        rows = OrderedRows(relation.right)
+        if relation.kind == TypeKind.ARRAY and is_sorted(relation.right):
+            rows = OrderColumns(self._ids, has_positions=True).expose(relation.right)
+        right = rows.relation
         keys: dict[int, Column] = {}
         if outer:
             # The engine can read the previous iteration of a recursive query only once.
@@ -139,7 +140,7 @@ class _Decorrelator:
             case "exists":
                 joined, value = self._rewrite_exists(left, right, keys)
             case TypeKind.ARRAY:
-                joined, value = self._rewrite_array(relation, left, right, keys)
+                joined, value = self._rewrite_array(relation, left, right, keys, rows.keys)
             case "any":
                 joined, value = self._rewrite_any(relation, left, right, keys, str(relation.operator))
             case "all":
@@ -240,41 +241,15 @@ class _Decorrelator:
         return self._join_back(left, grouped, keys), Call("op_>", (found, Literal(0, BIGINT)), BOOLEAN)
 
     def _rewrite_array(
-        self, relation: Apply, left: Relation, right: Relation, keys: dict[int, Column]
+        self, relation: Apply, left: Relation, right: Relation, keys: dict[int, Column], order: tuple[SortKey, ...]
     ) -> tuple[Relation, Expression]:
-        """Return the join and the value expression for an ARRAY subquery, preserving its order."""
+        """Return the join and the value expression for an ARRAY subquery, whose elements are sorted by ``order``."""
         value = reference(_value_column(relation.right))
         kind = array_of(value.type)
-        right, order = self._expose_sort_keys(right)
         values = self._new_item("values", Aggregate("array_agg", (value,), kind, order_by=order))
         grouped, keys = self._group_by_outer_values(right, keys, (values,))
         column = Column(values.id, values.name, kind)
         return self._join_back(left, grouped, keys), Call("coalesce", (column, Literal([], kind)), kind)
-
-    def _expose_sort_keys(self, relation: Relation) -> tuple[Relation, tuple[SortKey, ...]]:
-        """Return the relation with its sort keys exposed as output columns, and the sort order over those columns.
-
-        Only a Sort at the top, or below limits, filters and projections, is found. Without one the order is empty.
-        """
-        match relation:
-            case Sort():
-                items = tuple(self._new_item("key", key.expression) for key in relation.keys)
-                keys = tuple(
-                    SortKey(item_reference(item), key.is_descending, key.nulls_first)
-                    for item, key in zip(items, relation.keys, strict=True)
-                )
-                return Sort(Project(relation.child, identity_items(output_columns(relation.child)) + items), keys), keys
-            case Limit() | Filter():
-                below, keys = self._expose_sort_keys(relation.child)
-                return msgspec.structs.replace(relation, child=below), keys
-            case Project():
-                below, keys = self._expose_sort_keys(relation.child)
-                known = {item.id for item in relation.items}
-                extra = [key.expression for key in keys if isinstance(key.expression, Column)]
-                passed = tuple(Item(c.id, c.name, c) for c in extra if c.id not in known)
-                return Project(below, relation.items + passed), keys
-            case _:
-                return relation, ()
 
     def _rewrite_any(
         self, relation: Apply, left: Relation, right: Relation, keys: dict[int, Column], operator: str

@@ -10,7 +10,15 @@ from typing import Final, TypeVar
 import msgspec
 
 from cratepy import limits
-from cratepy.errors import FunctionLeftOut, FunctionUnknown, GroupingError, SQLParseError, UnsupportedFeature
+from cratepy.errors import (
+    FunctionLeftOut,
+    FunctionUnknown,
+    GroupingError,
+    InvalidWindow,
+    NestedAggregate,
+    SQLParseError,
+    UnsupportedFeature,
+)
 from cratepy.functions import left_out, registry
 from cratepy.functions.aggregate.aggregates import NATIVE_ORDER, ORDERED_SETS, REGRESSIONS
 from cratepy.functions.analysis.search_terms import SEARCH
@@ -22,26 +30,19 @@ from cratepy.functions.volatility import is_volatile
 from cratepy.model.plan.expressions import (
     Aggregate,
     Call,
-    Cast,
     Column,
     Expression,
-    FrameBound,
     Literal,
-    OuterColumn,
-    Parameter,
     SortKey,
     Window,
-    WindowFrame,
-    is_null_literal,
     strip_casts,
 )
 from cratepy.model.plan.relations import Item
-from cratepy.model.plan.walk import subexpressions
 from cratepy.model.settings.session_settings import DUMP
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.expression.bucket_calls import BUCKET_CALLS, analyze_bucket_call
 from cratepy.sql.analyze.expression.casts import boolean_to_integer
-from cratepy.sql.analyze.expression.coercion import NUMERIC_DIGITS_MAX, cast_to, default_to_any_json, resolve_overload
+from cratepy.sql.analyze.expression.coercion import cast_to, default_to_any_json, resolve_overload
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.expression.hypothetical_sets import HYPOTHETICAL_SETS, rewrite_hypothetical_set
 from cratepy.sql.analyze.expression.json_calls import JSON_CALLS, order_json_options, rewrite_json_call
@@ -74,13 +75,13 @@ from cratepy.sql.analyze.expression.time_calls import adapt_table_call, order_in
 from cratepy.sql.analyze.expression.time_fields import analyze_date_part, analyze_extract
 from cratepy.sql.analyze.expression.user_calls import analyze_user_call
 from cratepy.sql.analyze.expression.whole_rows import rewrite_row_count
+from cratepy.sql.analyze.expression.window_frames import analyze_frame
 from cratepy.sql.analyze.query import view_texts
 from cratepy.sql.analyze.query.table_sizes import SIZE_FUNCTIONS, rewrite_size_call
 from cratepy.sql.analyzed_statements import SESSION_CALLS
 from cratepy.sql.parse import tree
 from cratepy.sql.parse.other_systems import FUNCTION_HINTS
 from cratepy.sql.parse.tree import is_same_syntax
-from cratepy.types import intervals
 from cratepy.types.data_types import (
     ANY_JSON,
     BIGINT,
@@ -95,7 +96,6 @@ from cratepy.types.data_types import (
     Field,
     TypeKind,
     array_of,
-    decimal_digits,
 )
 
 _Call = TypeVar("_Call", Aggregate, Window)
@@ -385,7 +385,7 @@ def _analyze_ordered_set(a: ExpressionAnalyzer, name: str, node: tree.Function) 
 def _misplaced_aggregate_error(a: ExpressionAnalyzer, name: str, node: tree.Function) -> Exception:
     """Return the error for an aggregate in a clause that does not allow one."""
     if a.clause == "an aggregate function":
-        return UnsupportedFeature(f"Aggregate functions cannot be nested: {format_syntax_node(node)}")
+        return NestedAggregate(f"Aggregate functions cannot be nested: {format_syntax_node(node)}")
     if a.clause in ("RETURNING", "VALUES", "SET", "DEFAULT", "CHECK", "a generated column"):
         return UnsupportedFeature(f"Function {name} is not a scalar function: it cannot be used in {a.clause}")
     return GroupingError(f"Aggregate functions are not allowed in {a.clause}")
@@ -432,7 +432,7 @@ def _analyze_sort_key(
 def _analyze_window(a: ExpressionAnalyzer, name: str, node: tree.Function, over: tree.WindowDef) -> Window:
     """Analyze a call of a window or aggregate function with an OVER clause."""
     if "window" not in a.allows:
-        raise SQLParseError(f"Window functions are not allowed in {a.clause}")
+        raise InvalidWindow(f"Window functions are not allowed in {a.clause}")
     is_window, is_aggregate = registry.is_window(name), registry.is_aggregate(name)
     if node.name[-1] == "grouping":
         raise SQLParseError("GROUPING is not a window function")
@@ -461,10 +461,9 @@ def _analyze_window(a: ExpressionAnalyzer, name: str, node: tree.Function, over:
     for expression, written in zip(partition_by, full.partition_by, strict=True):
         _check_window_key(a, expression, written, "PARTITION BY")
     condition = None if node.filter is None else inner.analyze_as_boolean(node.filter)
-    frame = None if full.frame is None else _analyze_frame(inner, full.frame, order_by)
-    if frame is not None and frame.unit == "range" and (frame.start.offset or frame.end.offset):
-        order_by = tuple(map(_widen_range_key, order_by))
-    if frame is not None and full.exclusion and (is_aggregate or chosen.function.endswith("_value")):
+    reads_frame = is_aggregate or chosen.function.endswith("_value")
+    frame, order_by = analyze_frame(inner, full.frame, order_by, is_read=reads_frame)
+    if frame is not None and full.exclusion and reads_frame:
         frame = msgspec.structs.replace(frame, exclusion=full.exclusion)
     a.applies.extend(inner.applies)
     a.has_aggregate = a.has_aggregate or inner.has_aggregate
@@ -536,54 +535,6 @@ def _merge_base_window(windows: dict[str, tree.WindowDef], over: tree.WindowDef)
         frame=over.frame if over.frame is not None else full.frame,
         exclusion=over.exclusion if over.frame is not None else full.exclusion,
     )
-
-
-def _analyze_frame(
-    a: ExpressionAnalyzer, written: tuple[str, tree.FrameBoundNode, tree.FrameBoundNode], order_by: Sequence[SortKey]
-) -> WindowFrame:
-    """Validate and analyze a window frame, given as its unit, start and end."""
-    unit, start, end = written
-    if start.kind == "unbounded_following":
-        raise SQLParseError("Frame start cannot be UNBOUNDED FOLLOWING")
-    if end.kind == "unbounded_preceding":
-        raise SQLParseError("Frame end cannot be UNBOUNDED PRECEDING")
-    order = ("unbounded_preceding", "preceding", "current_row", "following", "unbounded_following")
-    if order.index(start.kind) > order.index(end.kind):
-        raise SQLParseError("Frame start cannot be after frame end")
-    key = order_by[0].expression.type if unit == "range" and order_by else UNDEFINED
-    is_time = key.is_timestamp or key.kind == TypeKind.DATE
-    return WindowFrame(
-        unit, _analyze_frame_bound(a, start, is_time=is_time), _analyze_frame_bound(a, end, is_time=is_time)
-    )
-
-
-def _widen_range_key(key: SortKey) -> SortKey:
-    """Cast a numeric sort key to the widest decimal, to which the engine can add the offsets of a RANGE frame."""
-    if key.expression.type.kind != TypeKind.NUMERIC:
-        return key
-    digits, scale = decimal_digits(key.expression.type) or (0, limits.RANGE_KEY_SCALE)
-    if digits >= NUMERIC_DIGITS_MAX:
-        return key
-    wide = DataType(TypeKind.NUMERIC, precision=NUMERIC_DIGITS_MAX, scale=scale)
-    return msgspec.structs.replace(key, expression=Cast(key.expression, wide, is_implicit=True))
-
-
-def _analyze_frame_bound(a: ExpressionAnalyzer, edge: tree.FrameBoundNode, *, is_time: bool) -> FrameBound:
-    """Analyze a frame bound. With ``is_time`` the offset becomes an interval, and a number counts milliseconds."""
-    if edge.offset is None:
-        return FrameBound(edge.kind)
-    offset = a.analyze(edge.offset)
-    if any(isinstance(part, Column | OuterColumn | Aggregate) for part in subexpressions(offset)):
-        raise UnsupportedFeature("A column or a subquery in the offset of a frame is not supported")
-    if isinstance(offset, Literal) and isinstance(offset.value, int | float) and offset.value < 0:
-        raise SQLParseError("Frame offset must not be negative")
-    if is_null_literal(offset):
-        raise SQLParseError("Frame offset must not be null")
-    if is_time and offset.type.is_numeric:
-        offset = a.call("op_*", [Literal(intervals.pack(0, 0, 1_000), INTERVAL), offset], edge.offset)
-    elif is_time and isinstance(offset, Literal | Parameter) and offset.type in (TEXT, UNDEFINED):
-        offset = cast_to(a.context, offset, INTERVAL)
-    return FrameBound(edge.kind, offset)
 
 
 # --- set-returning functions -----------------------------------------------------------------------------------------

@@ -26,6 +26,7 @@ from cratepy.model.plan.expressions import (
     Expression,
     Literal,
     Parameter,
+    case_when,
     is_null_literal,
 )
 from cratepy.model.plan.walk import has_columns
@@ -38,6 +39,7 @@ from cratepy.sql.analyze.expression.coercion import (
     resolve_type_name,
     to_exact_numeric,
 )
+from cratepy.sql.analyze.expression.compound import build_row
 from cratepy.sql.analyze.expression.key_numbers import is_key_number
 from cratepy.sql.analyze.expression.outputs import as_output, writes_as_postgres
 from cratepy.sql.analyze.expression.postgres_casts import round_seconds
@@ -85,6 +87,8 @@ def analyze_cast(a: ExpressionAnalyzer, node: tree.CastNode) -> Expression:
         return cast_to(a.context, a.analyze(node.operand), TEXT)  # The functions take a JSON path as text.
     target = resolve_type_name(a.context, node.type)
     operand = a.analyze(node.operand)
+    if operand.type.kind == TypeKind.RECORD and target == TEXT and a.context.is_postgres:
+        operand = _record_as_row(a, operand)
     target = cast_target(a.context, operand, target, has_precision=bool(node.type.arguments))
     if isinstance(operand, Parameter) and innermost(target).has_micros:
         operand = keep_micros(a.context, operand)
@@ -96,6 +100,12 @@ def analyze_cast(a: ExpressionAnalyzer, node: tree.CastNode) -> Expression:
     is_cut = node.type.arguments and target.is_timestamp and not target.has_micros and not has_columns(operand)
     # keep_micros looks through one cast of a constant, but a written precision must cut its digits.
     return Cast(Cast(cast, target), target) if is_cut else cast
+
+
+def _record_as_row(a: ExpressionAnalyzer, record: Expression) -> Expression:
+    """Return the record of a table function as a composite value, whose text is PostgreSQL's ``(a,1)``."""
+    row = build_row(a, [Call("subscript", (record, Literal(f.name, TEXT)), f.type) for f in record.type.fields])
+    return case_when(Call("op_not", (Call("op_isnull", (record,), BOOLEAN),), BOOLEAN), row)
 
 
 def _build_cast(a: ExpressionAnalyzer, node: tree.CastNode, operand: Expression, target: DataType) -> Expression:

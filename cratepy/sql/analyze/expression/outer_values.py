@@ -6,6 +6,7 @@ standard SQL. For the subquery it is a constant.
 
 from __future__ import annotations
 
+from cratepy.errors import NestedAggregate
 from cratepy.model.plan.expressions import Column, Expression, OuterColumn
 from cratepy.model.plan.walk import column_ids, outer_column_ids
 from cratepy.sql.analyze.expression.expressions import OUTER_VALUE, ExpressionAnalyzer, PendingApply
@@ -40,6 +41,8 @@ def move_to_outer_query(scope: Scope, name: str, aggregate: Expression) -> Outer
                 return None
             if not around.takes_aggregates:
                 return None
+            if any(apply.id in named and apply.kind == OUTER_VALUE for apply in host.applies):
+                raise NestedAggregate(f"Aggregate functions cannot be nested: {name} has another one of the same query")
             host.has_aggregate = around.has_taken_aggregate = True
             return add_outer_value(host, name, localize_outer_columns(aggregate, own))
         host, around = around.host, around.parent

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from cratepy.errors import (
     ColumnUnknown,
+    InvalidRecursion,
     SQLParseError,
     UnsupportedFeature,
     ViewCycle,
@@ -367,6 +368,9 @@ def _analyze_with_reference(context: Context, table: tree.TableName, binding: Wi
             given, _rename_columns(columns, item.columns, item.name), alias, None, table.columns
         )
     if binding.reference is not None:
+        if binding.reader is not None and binding.reader is not table:
+            raise InvalidRecursion(f"Recursive query '{item.name}' must not read itself more than once")
+        binding.reader = table
         columns = tuple(OutputColumn(context.next_id(), name, kind) for name, kind in binding.reference)
         return _make_derived_source(RecursiveReference(item.name, columns), columns, alias, None, table.columns)
     if binding.materialized is None:
@@ -387,12 +391,14 @@ def _analyze_with_reference(context: Context, table: tree.TableName, binding: Wi
 
 def _expand_with_query(context: Context, binding: WithBinding) -> tuple[Relation, tuple[OutputColumn, ...]]:
     """Analyze a WITH query for one reference to it, and return its relation and columns."""
-    from cratepy.sql.analyze.query.queries import analyze_query, analyze_recursive_query  # avoids an import cycle
+    from cratepy.sql.analyze.query.queries import analyze_query  # avoids an import cycle
+    from cratepy.sql.analyze.query.recursion import analyze_recursive_query, names_itself  # avoids an import cycle
 
     context.count_expansion()
-    if binding.is_recursive:
-        return analyze_recursive_query(context, binding)
     item = binding.item
+    if binding.is_recursive and names_itself(item, item.query.body):
+        result = analyze_recursive_query(context, binding)
+        return result.relation, result.columns
     result = analyze_query(context, item.query, parent=binding.parent, with_names=binding.names)
     return result.relation, _rename_columns(result.columns, item.columns, item.name)
 

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from cratepy.errors import SQLParseError
 from cratepy.functions import registry
-from cratepy.functions.table_functions import ordinality_of
+from cratepy.functions.table_functions import POSITION, ordinality_of
 from cratepy.model.plan.expressions import Call, Column, Expression, Literal
 from cratepy.model.plan.relations import Item, Project, ProjectSet, Values
 from cratepy.model.plan.walk import column_ids, item_reference
@@ -94,7 +94,8 @@ def _list_columns(
         values = [Call("subscript", (row, Literal(name, TEXT)), kind) for name, kind in declared]
     names = column_names(table, [name for name, _ in declared])
     if table.with_ordinality:
-        a.sets.append(Item(a.context.next_id(), "ordinality", ordinality_of(call)))
+        number = POSITION if a.context.all_nodes_have(Capability.SET_POSITIONS) else ordinality_of(call)
+        a.sets.append(Item(a.context.next_id(), "ordinality", number))
         values.append(Column(a.sets[-1].id, "ordinality", BIGINT))
         names.append("ordinality")
     if len(table.columns) > len(names):

@@ -19,9 +19,20 @@ from cratepy import limits
 from cratepy.errors import SQLParseError, StatementTooComplex, UnsupportedFeature
 from cratepy.functions.can_raise import may_fail
 from cratepy.functions.dependent_join import DependentJoinPushdown, sign_items
+from cratepy.functions.row_order import OrderColumns, OrderedRows
 from cratepy.functions.subquery_effects import fails_by_outer_row, varies_by_outer_row
 from cratepy.functions.volatility import is_volatile
-from cratepy.model.plan.expressions import TRUE, Call, Column, Expression, OuterColumn, Window, case_when, conjuncts
+from cratepy.model.plan.expressions import (
+    TRUE,
+    Call,
+    Column,
+    Expression,
+    OuterColumn,
+    SortKey,
+    Window,
+    case_when,
+    conjuncts,
+)
 from cratepy.model.plan.relations import (
     ASOF,
     Filter,
@@ -29,9 +40,11 @@ from cratepy.model.plan.relations import (
     Join,
     Project,
     Relation,
+    Sort,
     Values,
     WindowCalculation,
     output_columns,
+    with_children,
 )
 from cratepy.model.plan.renumbering import renumber_columns
 from cratepy.model.plan.walk import (
@@ -49,12 +62,14 @@ from cratepy.model.plan.walk import (
     transform,
     with_items,
 )
+from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.expressions import PendingApply
 from cratepy.sql.analyze.query.applies import filter_with_applies
 from cratepy.sql.analyze.query.materialization import evaluate_once
 from cratepy.sql.parse import tree
 from cratepy.sql.plan.decorrelation import is_joinable, localize_outer_columns, pull_up_predicates
+from cratepy.sql.plan.order_readers import order_inputs
 from cratepy.sql.plan.repeatability import is_volatile_relation
 from cratepy.sql.plan.rules.filters import rejects_nulls
 from cratepy.sql.plan.subqueries import is_self_contained
@@ -80,12 +95,37 @@ def build_lateral_join(context: Context, join: Join, outer: frozenset[int]) -> R
     """
     if join.kind not in ("cross", "inner", "left"):
         raise SQLParseError("The combining JOIN type must be INNER or LEFT for a LATERAL reference")
+    match join.right:
+        case Project(child=Values(rows=((),))) if join.kind != "left" or not conjuncts(join.condition):
+            items = map_items(join.right.items, lambda value: localize_outer_columns(value, outer))
+            columns = identity_items(output_columns(join.left))
+            return Filter(Project(join.left, (*columns, *items)), join.condition or TRUE)
+    orders = OrderColumns(iter(context.next_id, 0), context.all_nodes_have(Capability.SET_POSITIONS))
+    right = OrderedRows(order_inputs(join.right, orders))
+    if has_outer_recursion(join.left):  # Further operators could keep the subquery from becoming a plain join.
+        return _remove_references(context, Join(join.kind, join.left, right.relation, join.condition), outer)
+    right = orders.expose(right.relation)
+    result = _remove_references(context, Join(join.kind, join.left, right.relation, join.condition), outer)
+    if not right.keys and not orders.expose(join.left).keys:
+        return result
+    return _note_order_of_matches(result, right.keys)
+
+
+def _note_order_of_matches(result: Relation, keys: tuple[SortKey, ...]) -> Relation:
+    """Sort the right side of the rewritten join, which tells ``sql.plan.order_readers`` to keep the rows in order."""
+    match result:
+        case Join() if column_ids(*(key.expression for key in keys)) <= output_ids(result.right):
+            return with_children(result, [result.left, Sort(result.right, keys)])
+        case Filter(child=child) | Project(child=child):
+            return with_children(result, [_note_order_of_matches(child, keys)])
+        case _:
+            return result
+
+
+def _remove_references(context: Context, join: Join, outer: frozenset[int]) -> Relation:
+    """Rewrite the join as one whose right side does not refer to the columns ``outer``."""
     left, right, written = join.left, join.right, conjuncts(join.condition)
     kind = "left" if join.kind == "left" else "inner"
-    match right:
-        case Project(child=Values(rows=((),))) if kind == "inner" or not written:
-            items = map_items(right.items, lambda value: localize_outer_columns(value, outer))
-            return Filter(Project(left, (*identity_items(output_columns(left)), *items)), join.condition or TRUE)
     is_exact = (fails_by_outer_row(right) or varies_by_outer_row(right)) and _may_read_twice(left)
     if is_exact:
         left = _keep_asked_rows(left, context.where_condition)
@@ -170,7 +210,8 @@ def _push_outer_values(
             raise StatementTooComplex("Statement is too complex: too many LATERAL subqueries depend on each other")
         return renumber_columns(Project(source, values.items), context.next_id)
 
-    pushed = DependentJoinPushdown(copy_values, keys, ids, is_exact=is_exact).push(right)
+    has_positions = context.all_nodes_have(Capability.SET_POSITIONS)
+    pushed = DependentJoinPushdown(copy_values, keys, ids, is_exact=is_exact, has_positions=has_positions).push(right)
     # Without the list of values, the right side has taken them from its own equalities, and so has no NULL in them.
     equal = "op_is_not_distinct_from" if is_read_twice else "op_="
     equalities: list[Expression] = [Call(equal, (reference(key), pushed.outer_values[key.id]), BOOLEAN) for key in keys]

@@ -1,7 +1,7 @@
 """Analyzes a query into a relation and its output columns.
 
 A single SELECT is handled by ``analyze.selects``. This module handles what surrounds it: WITH, VALUES, set operations
-and their common types, recursion, ORDER BY over a set operation, LIMIT and OFFSET.
+and their common types, ORDER BY over a set operation, LIMIT and OFFSET.
 """
 
 from __future__ import annotations
@@ -30,7 +30,6 @@ from cratepy.model.plan.relations import (
     Limit,
     OutputColumn,
     Project,
-    RecursiveQuery,
     Relation,
     SetOperation,
     Sort,
@@ -64,7 +63,6 @@ from cratepy.types.data_types import (
     JSONB,
     DataType,
     TypeKind,
-    unbounded,
 )
 
 
@@ -89,12 +87,12 @@ def analyze_query(
 
         result = analyze_select(context, body, query.order_by, parent=parent, with_names=names)
     else:
-        result = _analyze_body(context, body, parent=parent, with_names=names)
+        result = analyze_body(context, body, parent=parent, with_names=names)
         if query.order_by:
-            result = _apply_order_by(context, result, query.order_by)
+            result = apply_order_by(context, result, query.order_by)
     if query.limit is None and query.offset is None:
         return result
-    return _apply_limit(context, result, query, Scope(parent=parent, with_names=names))
+    return apply_limit(context, result, query, Scope(parent=parent, with_names=names))
 
 
 def bind_with(
@@ -115,7 +113,7 @@ def bind_with(
     return names
 
 
-def _analyze_body(
+def analyze_body(
     context: Context, body: tree.QueryBody, *, parent: Scope | None, with_names: dict[str, WithBinding]
 ) -> QueryRelation:
     """Analyze a query body: a nested query, a SELECT, VALUES or a set operation."""
@@ -192,7 +190,7 @@ def _analyze_set_operation(
 ) -> QueryRelation:
     kind = "union_all" if node.is_all and node.kind == "union" else node.kind
     # EXCEPT is not associative, but a flat list of children is evaluated from left to right.
-    results = [_analyze_body(context, body, parent=parent, with_names=with_names) for body in _flatten_operands(node)]
+    results = [analyze_body(context, body, parent=parent, with_names=with_names) for body in _flatten_operands(node)]
     result = build_set_operation(context, kind, results, node.kind)
     if not node.is_all or kind == "union_all":
         return result
@@ -209,7 +207,7 @@ def build_set_operation(context: Context, kind: str, results: list[QueryRelation
     if any(len(result.columns) != width for result in results):
         raise UnsupportedFeature(f"Number of output columns must be the same for all parts of a {shown.upper()}")
     types = [
-        choose_operand_type(context, [_projected(one.relation, one.columns[index]) for one in results])
+        choose_operand_type(context, [projected_value(one.relation, one.columns[index]) for one in results])
         for index in range(width)
     ]
     first = results[0].columns
@@ -218,7 +216,7 @@ def build_set_operation(context: Context, kind: str, results: list[QueryRelation
     return QueryRelation(SetOperation(kind=kind, children=children, columns=columns), columns)
 
 
-def _projected(relation: Relation, column: OutputColumn) -> Expression:
+def projected_value(relation: Relation, column: OutputColumn) -> Expression:
     """Return the expression that a projection computes for an output column, or else the column itself."""
     computed = (
         (item.expression for item in relation.items if item.id == column.id) if isinstance(relation, Project) else ()
@@ -260,45 +258,6 @@ def cast_output(context: Context, relation: Relation, column: Column, kind: Data
     return cast_to(context, column, kind)
 
 
-# --- WITH RECURSIVE --------------------------------------------------------------------------------------------------
-
-
-def analyze_recursive_query(context: Context, binding: WithBinding) -> tuple[Relation, tuple[OutputColumn, ...]]:
-    """Analyze a recursive WITH query of the form ``base UNION [ALL] step``.
-
-    A query that does not refer to itself behaves as an ordinary union.
-    """
-    item, names, parent = binding.item, binding.names, binding.parent
-    body = item.query.body
-    assert isinstance(body, tree.SetNode)
-    if body.kind != "union":
-        raise UnsupportedFeature(f"Recursive query '{item.name}' must have the form base UNION [ALL] step")
-    base = _analyze_body(context, body.left, parent=parent, with_names=names)
-    given = tuple(
-        # The recursive step may produce numbers with more digits than the base has.
-        (item.columns[i] if i < len(item.columns) else column.name, unbounded(column.type))
-        for i, column in enumerate(base.columns)
-    )
-    inner = {**names, item.name: WithBinding(item, names, parent, reference=given)}
-    step = _analyze_body(context, body.right, parent=parent, with_names=inner)
-    if len(step.columns) != len(base.columns):
-        raise UnsupportedFeature("Number of output columns must be the same for all parts of a UNION")
-    types = [kind for _, kind in given]
-    columns = tuple(OutputColumn(context.next_id(), name, kind) for name, kind in given)
-    relation: Relation = RecursiveQuery(
-        name=item.name,
-        base=cast_columns(context, base, types),
-        step=cast_columns(context, step, types),
-        columns=columns,
-        is_distinct=not body.is_all,
-    )
-    result = QueryRelation(relation, columns)
-    if item.query.order_by:
-        result = _apply_order_by(context, result, item.query.order_by)
-    result = _apply_limit(context, result, item.query, Scope())
-    return result.relation, result.columns
-
-
 # --- ORDER BY, LIMIT -------------------------------------------------------------------------------------------------
 
 
@@ -319,7 +278,7 @@ def sort_key(context: Context, expression: Expression, item: tree.SortItem) -> S
     return SortKey(expression, item.is_descending, nulls_first)
 
 
-def _apply_order_by(context: Context, result: QueryRelation, order_by: tuple[tree.SortItem, ...]) -> QueryRelation:
+def apply_order_by(context: Context, result: QueryRelation, order_by: tuple[tree.SortItem, ...]) -> QueryRelation:
     """Apply ORDER BY to a set operation or VALUES. The keys can refer only to its output columns."""
     from cratepy.sql.analyze.query.scope import DerivedSource  # for expressions over the output columns
 
@@ -341,7 +300,7 @@ def _apply_order_by(context: Context, result: QueryRelation, order_by: tuple[tre
     return QueryRelation(Sort(result.relation, tuple(keys)), result.columns)
 
 
-def _apply_limit(context: Context, result: QueryRelation, query: tree.Query, scope: Scope) -> QueryRelation:
+def apply_limit(context: Context, result: QueryRelation, query: tree.Query, scope: Scope) -> QueryRelation:
     """Add the query's LIMIT and OFFSET to the analyzed relation, if it has either."""
     a = ExpressionAnalyzer(context, scope, clause="LIMIT")
     limit = _analyze_limit_value(a, query.limit)

@@ -252,6 +252,8 @@ class WithBinding:
     parent: Scope | None = None
     is_recursive: bool = False
     reference: tuple[tuple[str, DataType], ...] | None = None
+    #: The place where the step of the recursion reads that iteration.
+    reader: tree.TableName | None = None
     #: The rows that an earlier step of the statement returned, as an array of records.
     rows: Parameter | None = None
     readers: WithReaders | None = None

@@ -25,7 +25,7 @@ from dataclasses import field, replace
 
 import msgspec
 
-from cratepy.errors import ColumnUnknown, GroupingError, SQLParseError, UnsupportedFeature
+from cratepy.errors import ColumnUnknown, GroupingError, SQLParseError, TypeMismatch, UnsupportedFeature
 from cratepy.functions import registry
 from cratepy.functions.aggregate.aggregates import ORDERED_SETS
 from cratepy.functions.volatility import is_volatile
@@ -613,6 +613,8 @@ def _partition_applies(applies: list[PendingApply], ids: Set[int]) -> tuple[list
 
 def _add_projection(clauses: Clauses, relation: Relation, *, is_distinct: bool) -> QueryRelation:
     """Add the remaining operators: windows, set-returning functions, QUALIFY, projection, DISTINCT and sorting."""
+    if clauses.sets and any(item.id in read_ids(apply) for apply in clauses.applies for item in clauses.sets):
+        raise TypeMismatch("A table function cannot be compared with a subquery. Call the function in FROM")
     if clauses.has_window:
         relation = _add_windows(clauses, relation)
     elif clauses.applies:

@@ -19,16 +19,13 @@ from typing import Final
 import msgspec
 
 from cratepy.functions.aggregate.distinct_count import rewrite_as_count_distinct
-from cratepy.model.plan.expressions import Aggregate, Call, Cast, Column, Expression, Literal, SortKey
+from cratepy.model.plan.expressions import Aggregate, Call, Cast, Column, Expression, Literal
 from cratepy.model.plan.relations import (
     Aggregation,
-    Filter,
     Item,
-    Limit,
     Project,
     Relation,
     SetOperation,
-    Sort,
     output_columns,
 )
 from cratepy.model.plan.walk import map_relations, pass_through, unused_ids
@@ -36,9 +33,6 @@ from cratepy.types.data_types import BIGINT, TypeKind
 
 #: Aggregates whose result is not affected by duplicate values.
 DUPLICATE_INSENSITIVE: Final = frozenset({"min", "max", "bool_and", "bool_or", "bit_and", "bit_or", "any_value"})
-
-#: Aggregates whose value depends on the order of the rows.
-ORDERED: Final = frozenset({"array_agg", "string_agg"})
 
 
 def split_distinct_aggregates(relation: Relation) -> Relation:
@@ -109,67 +103,6 @@ def _match_shifted_sum(aggregate: Expression) -> tuple[Column, int] | None:
             ):
                 return column, added
     return None
-
-
-def order_aggregated_rows(relation: Relation) -> Relation:
-    """Make ``array_agg`` and ``string_agg`` follow the order of a sorted subquery, by copying its sort keys into them.
-
-    An example is ``SELECT array_agg(x) FROM (SELECT x FROM t ORDER BY y) s``. Rows lose their order when they are
-    grouped or come from several nodes, so the aggregate has to sort them itself.
-    """
-    ids = unused_ids(relation)
-
-    def change(operator: Relation) -> Relation:
-        if not isinstance(operator, Aggregation) or not any(map(_takes_order, operator.aggregates)):
-            return operator
-        child, keys = _with_sort_keys(operator.child, lambda: next(ids))
-        if not keys:
-            return operator
-        items = [
-            Item(item.id, item.name, msgspec.structs.replace(item.expression, order_by=keys))
-            if _takes_order(item)
-            else item
-            for item in operator.aggregates
-        ]
-        return Aggregation(child, operator.keys, tuple(items))
-
-    return map_relations(relation, change)
-
-
-def _takes_order(item: Item) -> bool:
-    """Return True if the item is an order-dependent aggregate with neither its own ORDER BY nor DISTINCT."""
-    aggregate = item.expression
-    assert isinstance(aggregate, Aggregate)
-    return aggregate.function in ORDERED and not aggregate.order_by and not aggregate.is_distinct
-
-
-def _with_sort_keys(
-    relation: Relation, new_id: Callable[[], int], *, keeps_sort: bool = False
-) -> tuple[Relation, tuple[SortKey, ...]]:
-    """Return the relation with its sort keys exposed as columns, and those keys (empty if it is not sorted).
-
-    The sort itself is removed unless ``keeps_sort`` is set or a limit depends on it.
-    """
-    match relation:
-        case Sort(child, keys):
-            return relation if keeps_sort else child, keys
-        case Limit(child, rows, offset):
-            child, keys = _with_sort_keys(child, new_id, keeps_sort=True)
-            return Limit(child, rows, offset), keys
-        case Filter(child, predicate):
-            child, keys = _with_sort_keys(child, new_id, keeps_sort=keeps_sort)
-            return Filter(child, predicate), keys
-        case Project(child, items):
-            child, keys = _with_sort_keys(child, new_id, keeps_sort=keeps_sort)
-            added = [Item(new_id(), "", key.expression) for key in keys]
-            references = [Column(item.id, item.name, item.expression.type) for item in added]
-            outer = tuple(
-                msgspec.structs.replace(key, expression=reference)
-                for key, reference in zip(keys, references, strict=True)
-            )
-            return Project(child, (*items, *added)), outer
-        case _:
-            return relation, ()
 
 
 def group_distinct_unions(relation: Relation) -> Relation:

@@ -16,6 +16,7 @@ from typing import TypeVar
 import msgspec
 
 from cratepy import limits
+from cratepy.functions.table_functions import POSITION
 from cratepy.functions.volatility import is_volatile
 from cratepy.model.plan.expressions import Column, Literal, Parameter, SubqueryValue
 from cratepy.model.plan.relations import (
@@ -90,8 +91,10 @@ def prune(relation: Relation, needed: Ids) -> Relation:
         case Project():
             return _prune_project(relation, needed)
         case ProjectSet():
-            # Every item multiplies the rows, whether or not its column is needed.
-            used = column_ids(*(item.expression for item in relation.items))
+            # Every call multiplies the rows, whether or not its column is needed.
+            items = tuple(item for item in relation.items if item.id in needed or item.expression != POSITION)
+            relation = relation if len(items) == len(relation.items) else ProjectSet(relation.child, items)
+            used = column_ids(*(item.expression for item in items))
             return with_children(relation, [prune(relation.child, (needed & output_ids(relation.child)) | used)])
         case Aggregation():
             return _prune_aggregation(relation, needed)
