@@ -16,8 +16,8 @@ from typing import Final, assert_never
 import msgspec
 
 from cratepy.functions.can_raise import may_fail
-from cratepy.functions.scalar.comparison_keys import exact_text, has_visible_forms, reciprocal
 from cratepy.functions.row_order import ARRIVAL
+from cratepy.functions.scalar.comparison_keys import exact_text, has_visible_forms, reciprocal
 from cratepy.functions.subquery_effects import split_outer_equality
 from cratepy.functions.table_functions import POSITION, ordinality_of
 from cratepy.model.plan.expressions import (
@@ -74,6 +74,8 @@ from cratepy.records import dataclass
 from cratepy.types.data_types import BIGINT, BOOLEAN, FLOAT_KINDS, TEXT, DataType, Field, TypeKind
 
 _NONE: Final[frozenset[str]] = frozenset()
+#: The kinds of values that the engine cannot compare itself.
+_JOINED_BY_TEXT: Final = frozenset({TypeKind.ARRAY, TypeKind.OBJECT, TypeKind.JSON})
 
 
 @dataclass(frozen=True, slots=True)
@@ -448,10 +450,11 @@ class DependentJoinPushdown:
 def sign_items(columns: Sequence[OutputColumn], ids: Iterator[int]) -> tuple[Item, ...]:
     """Return additional outer values that tell the forms of equal values of the outer columns apart.
 
-    A subquery can distinguish -0.0 from 0.0, and ``24 hours`` from ``1 day``, although they are equal.
+    A subquery can distinguish -0.0 from 0.0, and ``24 hours`` from ``1 day``, although they are equal. The text of
+    an array or a document also lets the results be joined back by hashing, instead of comparing all pairs of rows.
     """
     floats = (reference(column) for column in columns if column.type.kind in FLOAT_KINDS)
-    others = (reference(column) for column in columns if has_visible_forms(column.type))
+    others = (reference(c) for c in columns if has_visible_forms(c.type) or c.type.kind in _JOINED_BY_TEXT)
     return tuple(Item(next(ids), "sign", form) for form in (*map(reciprocal, floats), *map(exact_text, others)))
 
 

@@ -19,14 +19,13 @@ from typing import Any, Final
 import msgspec
 
 from cratepy.errors import UnsupportedFeature
+from cratepy.functions.row_order import is_sorted
 from cratepy.functions.volatility import is_volatile
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.plan.expressions import Column, SortKey
 from cratepy.model.plan.relations import (
     ROW_POSITION,
-    Filter,
     Item,
-    Limit,
     MaterializedScan,
     OutputColumn,
     Project,
@@ -154,16 +153,9 @@ def read_materialized(context: Context, number: int, name: str, columns: Sequenc
         ScanColumn(context.next_id(), column.name, column.type, str(index)) for index, column in enumerate(columns)
     ]
     scan = MaterializedScan(table=RelationName("", name), columns=tuple(scanned), number=number)
-    if not _is_sorted(context.materialized[number]):
+    if not is_sorted(context.materialized[number]):
         return scan
     position = ScanColumn(context.next_id(), ROW_POSITION, BIGINT, ROW_POSITION)
     key = SortKey(Column(position.id, position.name, BIGINT), False, False)
     ordered = Sort(msgspec.structs.replace(scan, columns=(*scanned, position)), (key,))
     return Project(ordered, tuple(map(pass_through, output_columns(scan))))
-
-
-def _is_sorted(relation: Relation) -> bool:
-    """Return True if the relation is a Sort, possibly below projections, limits and filters."""
-    while isinstance(relation, Project | Limit | Filter):
-        relation = relation.child
-    return isinstance(relation, Sort)
