@@ -65,6 +65,7 @@ _MAY_PAD: Final = frozenset({TypeKind.CHARACTER, TypeKind.BIT, TypeKind.ARRAY})
 JSON_SCALAR_TYPES: Final[dict[type | None, DataType]] = {bool: BOOLEAN, int: BIGINT, float: DOUBLE, str: TEXT}
 _JSON_ARRAY: Final = array_of(JSON)
 _JSON_OBJECT: Final = DataType(TypeKind.OBJECT)
+_IGNORED_OBJECT: Final = DataType(TypeKind.OBJECT, policy="ignored")
 
 
 def convert(value: Any, source: DataType, target: DataType, *, is_implicit: bool = False) -> Any:
@@ -342,6 +343,10 @@ def _cast_conflict(part: Any, source: DataType, target: DataType, *, is_implicit
 
 def _cast_if_it_fits(part: Any, target: DataType, *, is_implicit: bool) -> Any:
     """Cast the value of a key that may hold anything. An implicit cast leaves it as it is if it does not fit."""
+    if isinstance(part, dict) and target.kind == TypeKind.OBJECT:
+        return _to_document(part, _IGNORED_OBJECT, target, is_implicit=is_implicit)
+    if isinstance(part, list) and target.element is not None and innermost(target).kind == TypeKind.OBJECT:
+        return [_cast_if_it_fits(item, target.element, is_implicit=is_implicit) for item in part]
     try:
         return to_json_value(cast_json_value(part, target, is_implicit=is_implicit), target)
     except ValueConversionError:

@@ -55,7 +55,7 @@ def native_cast(sql: str, source: DataType, target: DataType) -> str | None:
 
     The SQL is returned unchanged if the values need no conversion.
     """
-    if source == target:
+    if source == target or (source.kind == target.kind == TypeKind.OBJECT and not target.fields):
         return sql
     if _is_arrow_cast_exact(source, target):
         return arrow_cast(sql, target)

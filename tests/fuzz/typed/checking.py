@@ -7,12 +7,14 @@ from __future__ import annotations
 
 import operator
 import random
+import re
 from collections import Counter
 from collections.abc import Callable, Sequence
 from typing import Final
 
 from tests.fuzz.comparing import Failure, describe_error, describe_rows
-from tests.fuzz.databases import TABLE_SETTINGS, Database, Refused, Rows
+from tests.fuzz.databases import PROTOCOLS, TABLE_SETTINGS, Database, Refused, Rows
+from tests.fuzz.marks import value as bound_value
 from tests.fuzz.report import STATEMENTS
 from tests.fuzz.servers import ORDINARY, SMALL_BLOCKS, Servers
 from tests.fuzz.tables import SEEDS_PER_TABLES
@@ -48,6 +50,7 @@ class TypedChecker:
         settings = f"SET closed_access_paths = '{closed}'; SET force_optimizations = {chance.choice(('on', 'off'))};"
         self._ours.do(settings)
         text, wanted = self._choose_query(chance, column)
+        self._ours.protocol = chance.choice(PROTOCOLS)
         context = [f"-- {column.name} {column.declared} has the values {', '.join(column.values)}.", settings]
         try:
             found = self._ours.read(text)
@@ -116,6 +119,8 @@ class TypedChecker:
         value, other = column.values[first], column.values[second]
         if column.is_ordered and value.startswith("CAST('") and "[]" not in column.declared and chance.random() < 0.5:
             value = value.removeprefix("CAST(").rpartition(" AS ")[0]
+        if column.declared.startswith("object") and chance.random() < 0.5:
+            value = bound_value(_write_as_json(value))
 
         def of_values(text: str, test: Callable[[int], bool]) -> Condition:
             return f"{name} {text}", lambda row: None if (pick := picks[row]) is None else test(pick)
@@ -126,6 +131,7 @@ class TypedChecker:
         ]
         if column.has_equality:
             choices += [of_values(f"= {value}", lambda pick: pick == first)] * 4
+            choices += [(f"{value} = {name}", choices[-1][1])] * 2
             choices.append(of_values(f"<> {value}", lambda pick: pick != first))
             choices.append((f"{name} IS DISTINCT FROM {value}", lambda row: picks[row] != first))
             choices.append(of_values(f"IN ({value}, {other})", lambda pick: pick in (first, second)))
@@ -167,6 +173,11 @@ class TypedChecker:
             for row in ids
         )
         self._ours.do(f"INSERT INTO typed VALUES {', '.join(rows)}")
+
+
+def _write_as_json(literal: str) -> str:
+    """Return the JSON text of an object literal."""
+    return re.sub(r"(\w+) =", r'"\1":', literal.replace("'", '"'))
 
 
 def _choose_values(chance: random.Random, column: Column) -> list[int | None]:

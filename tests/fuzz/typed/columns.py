@@ -30,6 +30,11 @@ def _object(name: str, declared: str, *values: str) -> Column:
     return Column(name, declared, values, is_ordered=False)
 
 
+def _conflicts(name: str, *parts: str, declared: str = "object") -> Column:
+    """Return a column of objects whose key ``n`` has these values."""
+    return _object(name, declared, *(f"{{n = {part}}}" for part in parts), "{}")
+
+
 USER_TYPES: Final = {"mood": "ENUM ('sad', 'calm', 'glad')", "pair": "(a INTEGER, b TEXT)"}
 _TIMES: Final = ("1969-12-31 23:59:59", "1970-01-01 00:00:00", "2024-02-29 12:00:00")
 COLUMNS: Final = (
@@ -79,10 +84,12 @@ COLUMNS: Final = (
     _object("c_ignored", "object(ignored)", "{}", "{n = 1}", "{n = 'a'}"),
     _object("c_labels", "object", "{}", "{pod = 'a'}", "{pod = 'a', zone = 'b'}", "{zone = ''}"),
     # The first value gives the key its type, and the table keeps the others although they conflict with it.
-    _object("c_number_key", "object", "{n = 1}", "{}", "{n = 'a'}", "{n = true}", "{n = [1]}", "{n = {k = 1}}"),
-    _object("c_float_key", "object", "{n = 1.5}", "{}", "{n = 'a'}", "{n = [2.5]}"),
-    _object("c_text_key", "object", "{n = 'a'}", "{}", "{n = [1]}", "{n = {k = 1}}"),
-    _object("c_boolean_key", "object", "{n = true}", "{}", "{n = 'a'}", "{n = [true]}"),
-    _object("c_array_key", "object", "{n = [1]}", "{}", "{n = 'a'}", "{n = ['a']}"),
-    _object("c_object_key", "object", "{n = {k = 1}}", "{}", "{n = 'a'}", "{n = {k = 'a'}}"),
+    _conflicts("c_number_key", "1", "'a'", "true", "[1]", "{k = 1}", "5", "'5'", "'05'"),
+    _conflicts("c_float_key", "1.5", "'a'", "[2.5]", "'1.5'"),
+    _conflicts("c_text_key", "'a'", "[1]", "{k = 1}", "5", "'5'", "true", "'t'", "'[1]'"),
+    _conflicts("c_boolean_key", "true", "'a'", "[true]", "'t'", "7"),
+    _conflicts("c_array_key", "[1]", "'a'", "['a']", "['1']", "1"),
+    _conflicts("c_object_key", "{k = 1}", "'a'", "{k = 'a'}", "{k = '1'}"),
+    _conflicts("c_declared_key", "1", "'a'", "[1]", declared="object AS (n integer)"),
+    _conflicts("c_inner_key", "{k = 1}", "1", "{j = 1, k = 'a'}", declared="object AS (n object AS (j int, k int))"),
 )

@@ -15,8 +15,8 @@ from cratepy import limits
 from cratepy.errors import FunctionUnknown, SQLParseError, StatementTooComplex
 from cratepy.model.plan.expressions import Branch, Call, Case, Expression, InList, Literal
 from cratepy.sql.analyze.expression.coercion import cast_to, default_to_any_json, find_common_type, is_untyped_string
+from cratepy.sql.analyze.expression.kept_objects import align_compared_objects
 from cratepy.sql.analyze.expression.key_numbers import as_json_number, note_key_number
-from cratepy.sql.analyze.expression.object_comparisons import align_object_keys
 from cratepy.sql.analyze.expression.operand_types import cast_list_operands, cast_to_common_type
 from cratepy.sql.analyze.expression.postgres_casts import decimals_as_doubles
 from cratepy.sql.analyze.expression.scales import keep_scales
@@ -107,7 +107,7 @@ def build_row(a: ExpressionAnalyzer, analyzed: Sequence[Expression]) -> Expressi
 
 def analyze_in_list(a: ExpressionAnalyzer, node: tree.InItems) -> InList:
     """Analyze an IN list, casting the operand and the items to one type. Constants that fit take the column's type."""
-    operand, *items = align_object_keys(a.context, a.analyze(node.operand), *map(a.analyze, node.items))
+    operand, *items = align_compared_objects(a.context, a.analyze(node.operand), *map(a.analyze, node.items))
     expressions = align_list_with_time(a.context, operand, items)
     check_common_type(a, expressions, node, valid="(E, array(E))")
     operand, *items = cast_list_operands(a.context, expressions[0], expressions[1:])

@@ -49,6 +49,7 @@ from cratepy.sql.analyze.expression.compound import (
     analyze_row,
     build_balanced_tree,
 )
+from cratepy.sql.analyze.expression.kept_objects import align_compared_objects
 from cratepy.sql.analyze.expression.key_numbers import build_with_key_numbers, keep_key_fractions
 from cratepy.sql.analyze.expression.literals import (
     analyze_bit_string,
@@ -63,7 +64,6 @@ from cratepy.sql.analyze.expression.literals import (
     reject_default,
 )
 from cratepy.sql.analyze.expression.naming import format_syntax_node
-from cratepy.sql.analyze.expression.object_comparisons import align_object_keys
 from cratepy.sql.analyze.expression.operand_types import (
     as_comparable,
     cast_shared_arguments,
@@ -397,7 +397,7 @@ def compare(a: ExpressionAnalyzer, operator: str, left: Expression, right: Expre
     if left.type != right.type:
         if operator in _ORDERINGS and (left.type == TEXT) != (right.type == TEXT):
             _refuse_unordered(a, operator, left, right, node)
-        left, right = align_object_keys(a.context, left, right)
+        left, right = align_compared_objects(a.context, left, right)
         left, right = coerce_for_comparison(a.context, *align_with_time(a.context, left, right))
         if operator in _ORDERINGS and a.context.is_postgres:
             left, right = round_time_bound(operator, left, right)
@@ -471,7 +471,7 @@ def _analyze_is_distinct(a: ExpressionAnalyzer, node: tree.IsDistinct) -> Expres
             pairs = zip(node.left.items, node.right.items, strict=True)
             tests = [a.analyze(replace(node, left=one, right=other)) for one, other in pairs]
             return build_balanced_tree("op_and" if node.is_negated else "op_or", tests)
-    left, right = align_object_keys(a.context, a.analyze(node.left), a.analyze(node.right))
+    left, right = align_compared_objects(a.context, a.analyze(node.left), a.analyze(node.right))
     left, right = coerce_for_comparison(a.context, *align_with_time(a.context, left, right))
     return negate_if(a.call("op_is_distinct_from", [left, right], node), node.is_negated)
 
@@ -538,7 +538,7 @@ def _analyze_quantified(a: ExpressionAnalyzer, node: tree.Quantified) -> Express
     if isinstance(node.right, tree.ArrayNode) and left.type.is_numeric:
         right = analyze_array(a, node.right, is_compared=True)
     else:
-        left, right = align_object_keys(a.context, left, a.analyze(node.right))
+        left, right = align_compared_objects(a.context, left, a.analyze(node.right), is_quantified=True)
     if (
         left.type.kind == TypeKind.CHARACTER
         and node.operator in _COMPARISONS

@@ -9,8 +9,8 @@ from cratepy.model.plan.relations import Aggregation, Item, OutputColumn, Projec
 from cratepy.model.plan.walk import reference
 from cratepy.sql.analyze.expression.compound import build_row
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer, PendingApply, negate_if
+from cratepy.sql.analyze.expression.kept_objects import align_compared_objects
 from cratepy.sql.analyze.expression.naming import format_syntax_node, output_name
-from cratepy.sql.analyze.expression.object_comparisons import align_object_keys
 from cratepy.sql.analyze.expression.operand_types import cast_to_common_type
 from cratepy.sql.analyze.expression.outer_values import add_outer_value
 from cratepy.sql.analyze.expression.scales import find_scales, has_derived_scale, note_scales
@@ -133,7 +133,7 @@ def _compare_row_with_each(
 
 def _align_operands(a: ExpressionAnalyzer, written: tree.Node, column: OutputColumn) -> tuple[Expression, Expression]:
     """Analyze the operand of a comparison with a subquery, and return it with the value that it is compared to."""
-    operand, value = align_object_keys(a.context, a.analyze(written), reference(column))
+    operand, value = align_compared_objects(a.context, a.analyze(written), reference(column))
     return align_with_time(a.context, operand, value)
 
 
