@@ -7,8 +7,8 @@ import re
 
 #: The overloads that are left out although the name exists, by their reasons.
 LEFT_OUT_OVERLOADS = {
-    "A bit string has a fixed length, and is neither ordered nor aggregated.": (
-        "<(bit,bit) <=(bit,bit) >(bit,bit) >=(bit,bit) bit_and(bit) bit_or(bit) bit_xor(bit) "
+    "A bit string has a fixed length, and is not aggregated.": (
+        "bit_and(bit) bit_or(bit) bit_xor(bit) "
         "substring(bit,int4) substring(bit,int4,int4) overlay(bit,bit,int4) overlay(bit,bit,int4,int4)"
     ),
     "Use `encode` to match or aggregate bytes as text.": "~~(bytea,bytea) !~~(bytea,bytea) string_agg(bytea,bytea)",
