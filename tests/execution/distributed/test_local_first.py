@@ -12,7 +12,9 @@ import pytest
 from cratepy import limits
 from cratepy.errors import ColdUnavailable
 from cratepy.execution.distributed import partition_rounds, queries
+from cratepy.execution.distributed.subqueries import materialize
 from cratepy.execution.multi_step import collect_rows
+from cratepy.functions.shard_pruning import keep_partitions
 from cratepy.server.session.session import Session
 from tests.execution.distributed.test_partition_rounds import CREATE, INSERT
 from tests.execution.scan.test_series_filters import connect
@@ -138,7 +140,7 @@ def test_only_queries_that_need_cold_rows_fail_in_an_outage(tmp_path: Path, monk
 def test_local_rows_are_read_first_only_if_they_are_few_and_may_decide(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    kept, rounds = AsyncMock(wraps=queries.materialize), Mock(wraps=partition_rounds.keep_partitions)
+    kept, rounds = AsyncMock(wraps=materialize), Mock(wraps=keep_partitions)
     monkeypatch.setattr(queries, "materialize", kept)
     monkeypatch.setattr(partition_rounds, "keep_partitions", rounds)
     sample = "SELECT count(*) FROM (SELECT n FROM logs LIMIT {} OFFSET {}) AS sample"
@@ -155,7 +157,7 @@ def test_local_rows_are_read_first_only_if_they_are_few_and_may_decide(
         prepared = await session.compile(sample.format("?", "?"))
 
         async def count(*arguments: int | None) -> int:
-            return (await collect_rows(await session.execute(prepared, arguments)))[0][0]
+            return int((await collect_rows(await session.execute(prepared, arguments)))[0][0])
 
         shutil.move(store, tmp_path / "away")
         assert [await count(5, 0), await count(9, 1191)] == [5, 9]
