@@ -130,6 +130,13 @@ def test_only_accepted_rows_of_statements_and_files_change_the_schema(node, obst
         assert rows(node, f'SELECT count(*) FROM {obstacle}.t WHERE part = 1 AND "{name}"::int = 7') == [[1]], name
         assert send(route, fresh) == set(), "the column belongs to its key"
     assert send(_insert, {"ts": 5, "n": 1}, {"ts": 1005, "n": 1.5}) == {"n"}
+    with pytest.raises(SqlError, match="1 of 2 rows were written"):
+        node.sql(
+            f"INSERT INTO {obstacle}.t (id, ts, whole, wholes, exact, word) "
+            "VALUES (-3, 5, 1.5, [1.5], 1.5, 'a'), (-4, 1005, 2, [2], 2::double, 2)"
+        )
+    wanted = {("whole", "bigint"), ("wholes", "bigint_array"), ("exact", "double precision"), ("word", "bigint")}
+    assert wanted <= list_columns(node, obstacle)
 
 
 @pytest.mark.parametrize("obstacle", ["cold", "blocked"])

@@ -107,6 +107,11 @@ def _cast_column(
     return column_of_raw_values(values, data_type, block.errors) if is_raw else column_of_values(values, data_type)
 
 
+def _is_whole(value: Any) -> bool:
+    """Return True for an integer, or for an array that has only integers and NULLs."""
+    return all(item is None or _is_whole(item) for item in value) if type(value) is list else type(value) is int
+
+
 def _infer_new_column_type(block: RowBlock, name: str, values: list[Any], source_type: DataType) -> DataType:
     """Infer the type of a new or still untyped column from its values.
 
@@ -130,8 +135,11 @@ def _infer_new_column_type(block: RowBlock, name: str, values: list[Any], source
     element = innermost(source_type)
     # A parameter whose values are of several types is planned as text.
     is_mixed = source_type.kind == TypeKind.TEXT and type(values[rows[0]]) is not str
+    # The fraction that made the planned type a double may be in a row that its partition refuses.
+    may_be_whole = bool(block.refused) and element.kind == TypeKind.DOUBLE
     if (
         is_mixed
+        or (may_be_whole and all(map(_is_whole, (values[row] for row in rows))))
         or element.kind in (TypeKind.UNDEFINED, TypeKind.OBJECT)
         or (element.kind == TypeKind.NUMERIC and element.precision is None)
     ):
