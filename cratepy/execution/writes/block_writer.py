@@ -33,6 +33,7 @@ from cratepy.execution.engine.engine import Engine
 from cratepy.execution.sequences import Sequences
 from cratepy.execution.writes.destinations import check_destinations
 from cratepy.execution.writes.object_conflicts import ConflictCounts
+from cratepy.execution.writes.planned_keys import rename_taken
 from cratepy.execution.writes.refused_rows import find_refused_inserts, has_refusing_partition, raise_passing_refusal
 from cratepy.execution.writes.returning import WrittenRows
 from cratepy.execution.writes.routing.router import StartedWrite, WriteReport, WriteRouter
@@ -46,7 +47,6 @@ from cratepy.execution.writes.rows.row_block import RowBlock, TargetValues
 from cratepy.execution.writes.rows.steps import SequenceValuesNeeded, add_sequence_values
 from cratepy.execution.writes.schema_evolution import (
     SchemaEvolution,
-    check_planned_keys,
     create_partitions,
     definition_of,
     has_older_nodes,
@@ -182,7 +182,9 @@ class BlockWriter:
             layout = self._layouts.of(definition)
             if (conflict := program.find_conflict(layout)) is not None:
                 raise conflict
-            check_planned_keys(definition)
+            if renamed := rename_taken(definition, program.targets, context.warnings):
+                program = program.rename_targets(renamed)
+                absent = {renamed.get(name, name): rows for name, rows in (absent or {}).items()}
             for name, sequence in program.numbered:
                 if missing := wanted.pop(name, 0):
                     assert self._sequences is not None

@@ -10,15 +10,18 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 
+from msgspec.structs import replace
+
 from cratepy.cluster.service import ClusterService
+from cratepy.execution.writes.planned_keys import PLANNED_KEYS, is_taken
 from cratepy.execution.writes.refused_rows import has_refusing_partition
 from cratepy.execution.writes.schema_evolution import (
-    PLANNED_KEYS,
     definition_of,
     preview_change,
     submit_inferred_columns,
 )
 from cratepy.model.catalog.inferred_changes import Author
+from cratepy.model.catalog.inferred_types import mark_as_inferred
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.source_keys import choose_source_key
@@ -45,12 +48,16 @@ class EarlyColumns:
             PLANNED_KEYS.reset(token)
 
     def list_planned(self) -> tuple[Field, ...]:
-        """Return the planned columns that the table does not have yet."""
+        """Return the planned columns that the table does not have yet, or has for another key."""
         table = definition_of(self.cluster, self._table_uuid, self._name)
-        return tuple(Field(name, kind) for name, kind in self._types.items() if table.column(name) is None)
+        return tuple(
+            Field(name, kind)
+            for name, kind in self._types.items()
+            if table.column(name) is None or is_taken(table, name, self._keys)
+        )
 
     def read_definition(self) -> TableDefinition:
-        """Return the latest definition of the table, with the planned columns."""
+        """Return the latest definition of the table, with the planned columns, also where their names are taken."""
         return self._preview({}, {})
 
     async def add(self, types: dict[str, DataType], keys: Mapping[str, str]) -> TableDefinition:
@@ -60,13 +67,21 @@ class EarlyColumns:
         if types and not self._types and not has_refusing_partition(self.cluster.state, table.uuid):
             return await submit_inferred_columns(self.cluster, table, types, author=self._author, source_keys=keys)
         definition = self._preview(types, keys)
+        self._keys.update({name: keys[name] for name in types if name in keys and name not in self._types})
         self._types = types | self._types
-        self._keys.update({name: keys[name] for name in types if name in keys and name not in self._keys})
         return definition
 
     def _preview(self, types: dict[str, DataType], keys: Mapping[str, str]) -> TableDefinition:
         table = definition_of(self.cluster, self._table_uuid, self._name)
-        if not (missing := types | {field.name: field.type for field in self.list_planned()}):
+        if not (planned := types | {field.name: field.type for field in self.list_planned()}):
             return table
-        sources = {name: choose_source_key(self._keys.get(name, keys.get(name, name)), name) for name in missing}
-        return preview_change(self.cluster.state, table, missing, (), sources).tables[table.uuid].definition
+        sources = {name: choose_source_key(self._keys.get(name, keys.get(name, name)), name) for name in planned}
+        if missing := {name: kind for name, kind in planned.items() if table.column(name) is None}:
+            table = preview_change(self.cluster.state, table, missing, (), sources).tables[table.uuid].definition
+        columns = (
+            mark_as_inferred(replace(column, type=planned[column.name], source_key=sources[column.name]))
+            if column.name in planned.keys() - missing.keys()
+            else column
+            for column in table.columns
+        )
+        return replace(table, columns=tuple(columns)) if len(missing) < len(planned) else table

@@ -8,9 +8,6 @@ column or key another type.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping, Sequence
-from contextvars import ContextVar
-from types import MappingProxyType
-from typing import Final
 
 import trio
 
@@ -29,8 +26,8 @@ from cratepy.errors import (
     RequestTimeout,
     SQLParseError,
     StaleRouting,
-    VersionConflict,
 )
+from cratepy.execution.writes.planned_keys import list_planned_keys
 from cratepy.model.catalog.full_text import subcolumn_path
 from cratepy.model.catalog.inferred_changes import Author, InferredChange
 from cratepy.model.catalog.inferred_types import find_widened
@@ -44,16 +41,6 @@ from cratepy.shards.primary.write_requests import LARGE_INTEGERS, LargeIntegers
 from cratepy.storage.shard import Shard
 from cratepy.storage.store import ShardStore
 from cratepy.types.data_types import DataType, TypeKind, innermost
-
-#: The key of each column that the running import has planned (:mod:`cratepy.execution.writes.early_columns`).
-PLANNED_KEYS: Final[ContextVar[Mapping[str, str]]] = ContextVar("planned_keys", default=MappingProxyType({}))
-
-
-def check_planned_keys(definition: TableDefinition) -> None:
-    """Raise VersionConflict if another writer has given the name of a planned column to a different key."""
-    for name, key in PLANNED_KEYS.get().items():
-        if (column := definition.column(name)) is not None and column.source_key not in (None, key):
-            raise VersionConflict(f"Another writer has taken the column {name}, which was meant for the key {key}")
 
 
 def definition_of(cluster: ClusterService, table_uuid: str, name: object) -> TableDefinition:
@@ -211,7 +198,7 @@ async def submit_inferred_columns(
     If a concurrent writer chose another type first, its definition is returned. Only `SchemaEvolution` may pass
     ``widened``. ``source_keys`` has the key that each new column is made for, if that is not its name.
     """
-    keys = {name: choose_source_key((source_keys or PLANNED_KEYS.get()).get(name, name), name) for name in grown}
+    keys = {name: choose_source_key((source_keys or list_planned_keys()).get(name, name), name) for name in grown}
     command = _build_command(definition, grown, widened, large_integers, keys if has_source_keys(cluster) else {})
 
     def report(*, is_confirmed: bool) -> None:

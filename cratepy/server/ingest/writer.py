@@ -24,6 +24,7 @@ from cratepy import errors, limits
 from cratepy.errors import BadRequest, BodyTooLarge, CrateError, NotJoined, Obstacle
 from cratepy.execution.results import BatchResult
 from cratepy.execution.writes.batches.batch_rows import list_rows
+from cratepy.execution.writes.planned_keys import list_planned_keys, rename_taken
 from cratepy.model.catalog.inferred_types import may_reference
 from cratepy.model.catalog.kept_conflicts import keeps_conflicts
 from cratepy.model.catalog.names import RelationName, check_relation_name
@@ -134,7 +135,8 @@ async def _find_errors(session: Session, plans: InsertPlans, batch: TableBatch) 
         if (table := find_table(session, batch.table)) is not None:
             blocks, refused = await trio.to_thread.run_sync(_prepare_blocks, batch, table)
             found += (error for positions, error in refused if len(positions))
-            for rows in blocks:
+            for block in blocks:
+                rows = _rename_taken(table, block, [])
                 compiled = await plans.find(session, _describe_insert(table, rows, batch.on_duplicate))
                 failed = (await session.insert_batch(compiled, rows.batch, rows.flat, is_trial=True)).errors
                 found += (error for error, _ in (await trio.to_thread.run_sync(_group_results, failed, ()))[0])
@@ -323,12 +325,31 @@ async def _insert(
     ids: pa.StringArray | None,
 ) -> np.ndarray:
     """Insert the rows that are new. Return the indexes of those that were skipped because their key exists."""
-    insert = _describe_insert(table, rows, on_duplicate)
-    failed, skipped = await _execute(session, target, insert, rows.batch, rows.flat, outcome, ids)
+    rows = _rename_taken(target.find() or table, rows, outcome.warnings)
+    for _ in range(limits.DYNAMIC_ROUNDS_MAX):
+        insert = _describe_insert(table, rows, on_duplicate)
+        failed, skipped = await _execute(session, target, insert, rows.batch, rows.flat, outcome, ids)
+        is_lost = len(failed) == 1 and type(failed[0][0]) is errors.VersionConflict
+        if not is_lost or len(failed[0][1]) < rows.batch.num_rows:
+            break
+        if (renamed := _rename_taken(target.find() or table, rows, outcome.warnings)) is rows:
+            break
+        rows = renamed
     for error, indexes in failed:
         _refuse(outcome, rows.positions[indexes], error)
     outcome.written += rows.batch.num_rows - len(skipped) - sum(len(indexes) for _, indexes in failed)
     return skipped
+
+
+def _rename_taken(table: TableDefinition, rows: _Rows, warnings: list[str]) -> _Rows:
+    """Return the rows with other names for the planned columns that another writer has taken, if there are any."""
+    if not list_planned_keys():
+        return rows
+    names, found = rows.batch.schema.names, dict[str, None]()
+    if not (renamed := rename_taken(table, names, found)):
+        return rows
+    warnings += [warning for warning in found if warning not in warnings]
+    return _Rows(rows.batch.rename_columns([renamed.get(name, name) for name in names]), rows.positions, rows.flat)
 
 
 def _describe_insert(table: TableDefinition, rows: _Rows, on_duplicate: OnDuplicate) -> Insert:
@@ -361,6 +382,7 @@ async def _merge(
     name, table = target.name, target.find()
     if table is None:
         raise errors.RelationUnknown(f"Relation '{name}' unknown")
+    rows = _rename_taken(table, rows, outcome.warnings)
     names, fixed = rows.batch.schema.names, list_fixed_columns(table)
     assigned = tuple(column for column in names if column not in fixed and table.column(column))
     outcome.written += len(rows.positions)

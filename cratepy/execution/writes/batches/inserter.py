@@ -23,6 +23,7 @@ from cratepy.execution.column_values import column_of_values, evaluate_constants
 from cratepy.execution.results import BatchResult
 from cratepy.execution.writes.batches.columns import ColumnReader, Convert
 from cratepy.execution.writes.block_writer import BlockWriter, ReadColumns, SchemaChangeNeeded
+from cratepy.execution.writes.planned_keys import is_taken, list_planned_keys
 from cratepy.execution.writes.refused_rows import raise_passing_refusal
 from cratepy.execution.writes.rows.layout import TableLayout
 from cratepy.execution.writes.rows.object_cache import EncodedObjects, ObjectCache
@@ -167,9 +168,16 @@ class BatchInserter:
         cache: ObjectCache,
         warnings: dict[str, str],
     ) -> ReadColumns:
-        """Return the function that converts the batch for one version of the table."""
+        """Return the function that converts the batch for one version of the table.
+
+        It raises VersionConflict if the name of a planned column is taken, so that the sender of the batch renames it.
+        """
+        keys = list_planned_keys()
 
         def read(block: RowBlock) -> list[TargetValues]:
+            for name in plan.targets if keys else ():
+                if is_taken(block.layout.definition, name, keys):
+                    raise VersionConflict(f"Another writer has taken the column {name} of the key {keys[name]}")
             known = block.layout.find_known_objects(context)
             convert = self.make_converter(block.layout, context, warnings)
             columns = ColumnReader(block.layout, convert, known, cache, block.conflicts).read(batch, flat, block.errors)

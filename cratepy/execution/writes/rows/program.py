@@ -12,6 +12,7 @@ import contextlib
 import decimal
 import struct
 from collections.abc import Callable, Mapping, Sequence, Set
+from dataclasses import replace
 from functools import partial
 from typing import Any, Final, Generic, NamedTuple, TypeVar
 
@@ -171,6 +172,14 @@ class WriteProgram:
         return find_column_conflict(
             self.table_columns, layout, computed=self.generated, targets=targets, defaults=self.defaults
         )
+
+    def rename_targets(self, names: Mapping[str, str]) -> WriteProgram:
+        """Return the program with some targets replaced by columns that may be new. Their values keep their types."""
+        types = {column.name: column.type for column in self.table_columns}
+        types |= {new.name: new.type for new in self.new_columns}
+        added = (Field(new, types[old]) for old, new in names.items() if old in types)
+        targets = tuple(names.get(name, name) for name in self.targets)
+        return replace(self, targets=targets, new_columns=(*self.new_columns, *added))
 
     def list_added_defaults(self, layout: TableLayout) -> list[ColumnDefinition]:
         """Return the columns that were added with a default after the insert was compiled.
