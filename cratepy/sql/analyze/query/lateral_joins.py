@@ -54,11 +54,13 @@ from cratepy.model.plan.walk import (
     identity_items,
     item_reference,
     map_items,
+    map_keys,
     operators,
     outer_column_ids,
     outer_references,
     output_ids,
     reference,
+    substitute,
     transform,
     with_items,
 )
@@ -105,7 +107,7 @@ def build_lateral_join(context: Context, join: Join, outer: frozenset[int]) -> R
     if has_outer_recursion(join.left):  # Further operators could keep the subquery from becoming a plain join.
         return _remove_references(context, Join(join.kind, join.left, right.relation, join.condition), outer)
     right = orders.expose(right.relation)
-    result = _remove_references(context, Join(join.kind, join.left, right.relation, join.condition), outer)
+    result = _remove_references(context, Join(join.kind, join.left, right.relation, join.condition), outer, right.keys)
     if not right.keys and not orders.expose(join.left).keys:
         return result
     return _note_order_of_matches(result, right.keys)
@@ -114,16 +116,24 @@ def build_lateral_join(context: Context, join: Join, outer: frozenset[int]) -> R
 def _note_order_of_matches(result: Relation, keys: tuple[SortKey, ...]) -> Relation:
     """Sort the right side of the rewritten join, which tells ``sql.plan.order_readers`` to keep the rows in order."""
     match result:
-        case Join() if column_ids(*(key.expression for key in keys)) <= output_ids(result.right):
+        case Join():
             return with_children(result, [result.left, Sort(result.right, keys)])
-        case Filter(child=child) | Project(child=child):
+        case Project(child=child, items=items):
+            values = {item.id: item.expression for item in items}
+            keys = map_keys(keys, lambda key: substitute(key, values))
             return with_children(result, [_note_order_of_matches(child, keys)])
         case _:
-            return result
+            assert isinstance(result, Filter)
+            return with_children(result, [_note_order_of_matches(result.child, keys)])
 
 
-def _remove_references(context: Context, join: Join, outer: frozenset[int]) -> Relation:
-    """Rewrite the join as one whose right side does not refer to the columns ``outer``."""
+def _remove_references(
+    context: Context, join: Join, outer: frozenset[int], order: tuple[SortKey, ...] = ()
+) -> Relation:
+    """Rewrite the join as one whose right side does not refer to the columns ``outer``.
+
+    The keys of ``order``, which are columns of the right side, are still computed below the join.
+    """
     left, right, written = join.left, join.right, conjuncts(join.condition)
     kind = "left" if join.kind == "left" else "inner"
     is_exact = (fails_by_outer_row(right) or varies_by_outer_row(right)) and _may_read_twice(left)
@@ -132,7 +142,9 @@ def _remove_references(context: Context, join: Join, outer: frozenset[int]) -> R
     if (not is_exact or is_joinable(right, outer)) and (pulled := pull_up_predicates(right, outer)) is not None:
         return Join(kind, left, pulled.relation, conjunction([*pulled.predicates, *written]))
     if is_exact and isinstance(right, Project) and (kind == "inner" or not written):
-        if (projected := _project_after_join(context, kind, left, right, outer)) is not None:
+        computed = {item.id for item in right.items if not isinstance(item.expression, Column)}
+        keeps_order = computed.isdisjoint(column_ids(*(key.expression for key in order)))
+        if keeps_order and (projected := _project_after_join(context, kind, left, right, outer)) is not None:
             return Filter(projected, join.condition or TRUE)
     if is_exact and varies_by_outer_row(right):
         equal_rows = tuple(reference(column) for column in output_columns(left) if column.id in outer)
