@@ -47,8 +47,8 @@ def generate_query(chance: random.Random) -> str:
     rows = chance.choice(_SOURCES)
     for _ in range(chance.choice((0, 0, 1, 1, 2))):
         rows = _add_operator(chance, rows)
-    # Without the OFFSET, PostgreSQL may merge a LATERAL subquery into a hash join, which has another order.
-    lateral = f"LATERAL ({differing(rows, f'SELECT * FROM ({rows}) AS l OFFSET 0')}) AS s (v)"
+    # PostgreSQL numbers the rows, or it may turn a LATERAL subquery into a hash join, or sort its rows to group them.
+    lateral = f"LATERAL ({differing(rows, f'SELECT *, row_number() OVER () AS n FROM ({rows}) AS l')}) AS s (v)"
     rows, outer = f"({rows}) AS s (v)", chance.choice(_OUTER_ROWS)
     first = f"(SELECT v FROM {rows} LIMIT 1{chance.choice(('', optional(' OFFSET 1')))})"
     forms = (
@@ -59,7 +59,7 @@ def generate_query(chance: random.Random) -> str:
         f"SELECT o.id FROM {outer} WHERE o.hops[2] IN (SELECT v FROM {rows} LIMIT 2)",
         f"SELECT o.id, x.v FROM {outer}, LATERAL (SELECT v FROM {rows} {chance.choice(_LIMITS)}) AS x",
         f"SELECT o.id, x.v FROM {outer} LEFT JOIN LATERAL (SELECT v FROM {rows} LIMIT 1) AS x ON TRUE",
-        f"SELECT o.id, array_agg(v) FROM {outer}, {lateral} GROUP BY o.id",
+        f"SELECT o.id, array_agg(v{differing('', ' ORDER BY n')}) FROM {outer}, {lateral} GROUP BY o.id",
         f"SELECT o.id, v FROM (SELECT * FROM medium ORDER BY amount, id) AS o, {lateral} LIMIT 9 OFFSET 50",
     )
     return chance.choice(forms)
