@@ -1345,8 +1345,6 @@ DDL_TIMEOUT_S: Final = 30.0
 #: How long a CREATE TABLE AS that has failed tries to drop its table, and the pause while there is no master.
 UNFILLED_TABLE_DROP_S: Final = 15.0
 UNFILLED_TABLE_RETRY_S: Final = 0.2
-#: How long it first tries to count the rows of that table, to find those of other sessions.
-UNFILLED_TABLE_COUNT_S: Final = 5.0
 
 #: Longer patterns are refused. Compiling takes a microsecond or more per character and cannot be interrupted.
 REGEX_PATTERN_CHARS_MAX: Final = 32_768

@@ -68,7 +68,6 @@ class Job:
         "is_finished",
         "is_stopped",
         "materialized",
-        "sent_rows",
         "started",
         "started_ms",
         "statement",
@@ -97,8 +96,6 @@ class Job:
         self.statement: CompiledStatement | None = None
         #: The cluster state at the start of that attempt.
         self.statement_state: ClusterState | None = None
-        #: How many rows CREATE TABLE AS has begun to write.
-        self.sent_rows = 0
         #: True once a query of this statement has produced rows. The statement can then no longer be retried as a
         #: whole.
         self.has_read = False

@@ -7,12 +7,13 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol, assert_never
 
+import msgspec
 import trio
 
 from cratepy import limits
 from cratepy.clock import Clock
 from cratepy.cluster.service import lowest_protocol_level
-from cratepy.errors import CrateError, RequestTimeout, StaleRouting, VersionConflict
+from cratepy.errors import CrateError, NoMaster, PublicationTimeout, RequestTimeout, StaleRouting, VersionConflict
 from cratepy.execution.commands.alter_cluster import AlterClusterExecutor
 from cratepy.execution.commands.cold_moves import run_move
 from cratepy.execution.commands.key_updates import run_key_update
@@ -24,9 +25,9 @@ from cratepy.execution.commands.statements import KillExecutor, find_error_if_ro
 from cratepy.execution.distributed.distributed_copy import DistributedCopy
 from cratepy.execution.external.files.copy_to import CopyToExecutor
 from cratepy.execution.external.service import ExternalData
-from cratepy.execution.jobs import JobRegistry
 from cratepy.execution.multi_step import run_multi_step
 from cratepy.execution.results import Result
+from cratepy.execution.writes.routing.first_writer import FILLED_TABLE
 from cratepy.execution.writes.write_service import WriteService
 from cratepy.model.catalog.catalog_objects import UserFunction
 from cratepy.model.catalog.names import AUDIT_LOG, RelationName
@@ -37,6 +38,7 @@ from cratepy.model.cluster.commands import (
     DropRepository,
     EnableSubscription,
     ForgetDeletions,
+    KeepTable,
     MovePartition,
     PutObjects,
     SetClusterSettings,
@@ -149,7 +151,6 @@ class PlanExecutor:
         *,
         cluster: ClusterService,
         clock: Clock,
-        jobs: JobRegistry,
         writes: WriteService,
         killer: KillExecutor,
         alter_cluster: AlterClusterExecutor,
@@ -164,7 +165,6 @@ class PlanExecutor:
     ) -> None:
         self._cluster = cluster
         self._clock = clock
-        self._jobs = jobs
         self._writes = writes
         self._killer = killer
         self._alter_cluster = alter_cluster
@@ -334,17 +334,19 @@ class PlanExecutor:
         Nothing is inserted if no table was created. If the statement fails, the service drops the table.
         """
         if plan.insert.table_uuid not in self._cluster.state.tables:  # Otherwise an earlier attempt has created it.
-            created = await run_command(plan.command, self._cluster)
+            created = await run_command(msgspec.structs.replace(plan.command, is_unfilled=True), self._cluster)
             if created.rowcount == 0:
                 return created
-        job = self._jobs.job(context.job_id)
-
-        def count_rows(count: int) -> None:
-            assert job is not None
-            job.sent_rows += count
-
-        result = await self._writes.insert(plan.insert, context, count_rows)
-        await self._writes.refresh(RefreshPlan(tables=(plan.insert.table_uuid,)))
+        uuid = plan.insert.table_uuid
+        token = FILLED_TABLE.set(uuid)
+        try:
+            result = await self._writes.insert(plan.insert, context)
+        finally:
+            FILLED_TABLE.reset(token)
+        await self._writes.refresh(RefreshPlan(tables=(uuid,)))
+        if uuid in self._cluster.state.unfilled_tables:
+            with contextlib.suppress(NoMaster, PublicationTimeout):  # The next write to the table does it instead.
+                await self._cluster.submit(KeepTable(uuid))
         return result
 
     async def _keep_late_rows(self, names: Sequence[RelationName]) -> None:

@@ -197,7 +197,6 @@ class ExecutionService:
         self._plans = PlanExecutor(
             cluster=cluster,
             clock=clock,
-            jobs=self._jobs,
             writes=self._writes,
             killer=self._killer,
             alter_cluster=self.alter_cluster,
@@ -466,16 +465,8 @@ class ExecutionService:
         # Each compilation draws a new uuid, so only an earlier execution of this plan can have used it.
         if not isinstance(plan, CreateTableAsPlan) or plan.insert.table_uuid in before.tables:
             return None
-        name, uuid = plan.insert.table, plan.insert.table_uuid
-        with (
-            trio.move_on_after(limits.UNFILLED_TABLE_COUNT_S, shield=True),
-            contextlib.suppress(CrateError, StaleRouting),
-        ):
-            if uuid in self._cluster.state.tables:
-                await self.refresh_best_effort([uuid])
-                if await self._queries.count(RowCount(table_uuid=uuid, table=name, columns=())) > job.sent_rows:
-                    return name  # Another session has been told that its rows are stored there.
-        return None if await drop_unfilled_table(name, uuid, self._cluster) else name
+        is_gone = await drop_unfilled_table(plan.insert.table, plan.insert.table_uuid, self._cluster)
+        return None if is_gone else plan.insert.table
 
     async def _check_master(self, plan: Plan) -> None:
         """Require an elected master if the plan writes, or if it reads tables while the node refuses reads. Raises

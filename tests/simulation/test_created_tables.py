@@ -106,9 +106,49 @@ def test_a_table_stays_if_another_session_has_written_to_it():
 
         with after_creation(insert), pytest.raises(CrateError, match="remains"):
             await node.sql(FAILING)
+        await node.sql("REFRESH TABLE copied")
         assert await fetch(node, "SELECT x FROM copied") == [(7,)]
 
     run_script(script, nodes=3)
+
+
+@pytest.mark.parametrize(
+    "write",
+    [
+        *("INSERT INTO copied VALUES (7)", "INSERT INTO copied VALUES (7), (8)", "INSERT INTO copied SELECT 7"),
+        "UPDATE copied SET n = 7 WHERE n = 1",
+    ],
+)
+@pytest.mark.parametrize("nodes", [1, 3])
+def test_a_write_of_another_session_keeps_the_table_however_many_rows_are_in_flight(write, nodes):
+    async def script(node, *others):
+        writer, insert = (*others, node)[0], WriteService.insert
+        may_write, has_written = trio.Event(), trio.Event()
+
+        async def write_beside():
+            await may_write.wait()
+            await writer.sql("REFRESH TABLE copied")
+            assert await writer.sql(write)
+            has_written.set()
+
+        async def insert_and_fail(*arguments):
+            if may_write.is_set():
+                return await insert(*arguments)
+            await insert(*arguments)
+            may_write.set()
+            await has_written.wait()
+            raise ShardUnavailable("the other batches fail")
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(write_beside)
+            with mock.patch.object(WriteService, "insert", insert_and_fail), pytest.raises(CrateError, match="remains"):
+                await node.sql("CREATE TABLE copied AS SELECT n FROM generate_series(1, 5) AS g (n)")
+        await node.sql("REFRESH TABLE copied")
+        assert await fetch(node, "SELECT n FROM copied WHERE n = 7") == [(7,)]
+        await node.sql("CREATE TABLE filled AS SELECT 1 AS n")
+        assert node.cluster.state.unfilled_tables == ()
+
+    run_script(script, nodes=nodes)
 
 
 def test_a_table_with_only_the_rows_of_its_statement_is_dropped():

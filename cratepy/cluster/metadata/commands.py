@@ -102,6 +102,7 @@ from cratepy.model.cluster.commands import (
     ExpireRows,
     ForgetDeletions,
     GrantRoles,
+    KeepTable,
     MoveCopies,
     MovePartition,
     PutObjects,
@@ -132,6 +133,7 @@ from cratepy.model.cluster.dump_holds import replace_holds
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.cluster.view_dependencies import find_protected_views
 from cratepy.model.settings.cluster_settings import AUDIT_SETTINGS
+from cratepy.protocols.node.capabilities import Capability
 
 replace = msgspec.structs.replace
 _RESERVED_SCHEMAS: Final = SYSTEM_SCHEMAS | {DEFAULT_SCHEMA}
@@ -167,20 +169,36 @@ def apply(state: ClusterState, command: Command, avoided: Collection[str] = ()) 
     return full_disks.unblock_relocated_tables(state, changed)
 
 
+def _list_as_unfilled(before: ClusterState, after: ClusterState, command: CreateTable) -> ClusterState:
+    """Note the new table of a CREATE TABLE AS, unless a node of an earlier version could write to it unnoticed."""
+    uuid = command.definition.uuid
+    if not command.is_unfilled or uuid in before.tables or uuid not in after.tables:
+        return after
+    if any(node.protocol_level < Capability.UNFILLED_TABLES for node in after.nodes.values()):
+        return after
+    others = (other for other in after.unfilled_tables if other in after.tables)
+    return replace(after, unfilled_tables=(*others, uuid))
+
+
 def _dispatch(state: ClusterState, command: Command, avoided: Collection[str]) -> ClusterState:
     """Run the handler for the command's type and return the resulting state."""
     match command:
         case CreateTable():
-            return publish_new_tables(table_commands.create_table(state, command, avoided))
+            created = publish_new_tables(table_commands.create_table(state, command, avoided))
+            return _list_as_unfilled(state, created, command)
         case DropTable():
             if state.table(command.name) is not None:
                 state = materialized_views.drop_dependent_views(state, (command.name,), cascade=command.cascade)
             return table_commands.drop_table(state, command)
         case DropUnfilledTable(name=name):
             is_same = (named := state.table(name)) is not None and named.definition.uuid == command.table_uuid
-            if is_same:
-                return apply(state, DropTable(name=name), avoided)
-            return table_commands.prevent_creation(state, command.table_uuid)
+            kept = _dispatch(state, KeepTable(command.table_uuid), avoided)
+            if is_same and command.table_uuid in state.unfilled_tables:
+                return apply(kept, DropTable(name=name), avoided)
+            return table_commands.prevent_creation(kept, command.table_uuid)
+        case KeepTable(table_uuid):
+            others = tuple(uuid for uuid in state.unfilled_tables if uuid != table_uuid)
+            return state if others == state.unfilled_tables else replace(state, unfilled_tables=others)
         case CreatePartitions():
             grown = table_commands.create_partitions(state, command, avoided)
             return resizes.mirror_new_partitions(grown, command.table_uuid, avoided)

@@ -78,7 +78,7 @@ def create_table(state: ClusterState, command: CreateTable, avoided: Collection[
     definition = command.definition
     if definition.uuid in state.tables:
         return state
-    if definition.uuid in state.dropped:
+    if command.is_unfilled and definition.uuid in state.dropped:
         raise VersionConflict(f"The statement that was to create '{definition.name}' has ended")
     if relation_exists(state, definition.name):
         if command.if_not_exists:

@@ -97,6 +97,7 @@ from cratepy.model.cluster.commands import (
     ExpireRows,
     ForgetDeletions,
     GrantRoles,
+    KeepTable,
     MoveCopies,
     MovePartition,
     PutObjects,
@@ -374,6 +375,7 @@ def command_rowcount(command: Command, before: ClusterState, after: ClusterState
             | CreatePartitions()
             | DropPartitions()
             | DropUnfilledTable()
+            | KeepTable()
             | AddColumns()
             | ChangeTable()
             | AlterTableSettings()

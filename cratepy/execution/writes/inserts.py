@@ -56,8 +56,7 @@ from cratepy.model.plan.plans import InsertPlan, QueryPlan, StatementContext
 from cratepy.model.settings.access_paths import AccessPath, Declined, run_path, run_path_async
 from cratepy.shards.primary.writer import PrimaryWriter
 
-#: Is told the size of each batch of INSERT … SELECT, before any of its rows is written.
-OnRows = Callable[[int], None]
+#: Runs a query on behalf of a statement, and returns a Result from which to receive batches.
 
 
 class InsertExecutor:
@@ -92,13 +91,13 @@ class InsertExecutor:
         self._combinable = RowProgramCache(can_combine)
         self._combiner = InsertCombiner()
 
-    async def insert(self, plan: InsertPlan, context: StatementContext, on_rows: OnRows | None = None) -> Result:
+    async def insert(self, plan: InsertPlan, context: StatementContext) -> Result:
         """Execute an INSERT, and return the number of rows written or the rows of RETURNING."""
         written = await try_single_row_write(lambda: self.insert_nowait(plan, context))
         if written is not None:
             return Result(rowcount=written)
         if plan.query is not None:
-            return await self._insert_query(plan, plan.query, context, on_rows)
+            return await self._insert_query(plan, plan.query, context)
         return await self._insert_values(plan, context)
 
     def insert_nowait(self, plan: InsertPlan, context: StatementContext) -> PendingWrite | None:
@@ -185,9 +184,7 @@ class InsertExecutor:
 
     # --- INSERT … SELECT ---------------------------------------------------------------------------------------------
 
-    async def _insert_query(
-        self, plan: InsertPlan, query: QueryPlan, context: StatementContext, on_rows: OnRows | None
-    ) -> Result:
+    async def _insert_query(self, plan: InsertPlan, query: QueryPlan, context: StatementContext) -> Result:
         """Execute INSERT … SELECT, writing batches of the query while later ones are computed.
 
         An error stops further batches and is raised, but rows already written remain. A query that only unnests arrays
@@ -202,8 +199,6 @@ class InsertExecutor:
 
         async def write(read_columns: ReadColumns, count: int, first_row: int) -> None:
             nonlocal written
-            if on_rows is not None:
-                on_rows(count)
             try:
                 block, started = await self._blocks.build_and_start_write(
                     program, read_columns, count, context, is_raw=False

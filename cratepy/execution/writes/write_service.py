@@ -35,7 +35,7 @@ from cratepy.execution.scan.row_reader import RowReader
 from cratepy.execution.sequences import Sequences
 from cratepy.execution.writes.block_writer import BlockWriter
 from cratepy.execution.writes.few_rows import FewRowsWriter
-from cratepy.execution.writes.inserts import InsertExecutor, OnRows
+from cratepy.execution.writes.inserts import InsertExecutor
 from cratepy.execution.writes.object_conflicts import ConflictCounts
 from cratepy.execution.writes.routing.pending import PendingWrite
 from cratepy.execution.writes.routing.router import WriteRouter
@@ -181,9 +181,9 @@ class WriteService:
 
     # --- statements --------------------------------------------------------------------------------------------------
 
-    async def insert(self, plan: InsertPlan, context: StatementContext, on_rows: OnRows | None = None) -> Result:
+    async def insert(self, plan: InsertPlan, context: StatementContext) -> Result:
         """Execute an INSERT, and return the number of rows written or the rows of RETURNING."""
-        return await self._inserter.insert(plan, context, on_rows)
+        return await self._inserter.insert(plan, context)
 
     def write_nowait(
         self, plan: InsertPlan | UpdatePlan | DeletePlan, context: StatementContext

@@ -47,6 +47,8 @@ class CreateTable(msgspec.Struct, frozen=True, tag_field="$", tag="create_table"
 
     definition: TableDefinition
     if_not_exists: bool = False
+    #: True for CREATE TABLE AS, whose table can be dropped by :class:`DropUnfilledTable` until :class:`KeepTable`.
+    is_unfilled: bool = False
 
 
 class DropTable(msgspec.Struct, frozen=True, tag_field="$", tag="drop_table", kw_only=True):
@@ -58,12 +60,18 @@ class DropTable(msgspec.Struct, frozen=True, tag_field="$", tag="drop_table", kw
 
 
 class DropUnfilledTable(msgspec.Struct, frozen=True, tag_field="$", tag="drop_unfilled_table", kw_only=True):
-    """Drops the table of a failed CREATE TABLE AS if this name still belongs to this uuid.
+    """Drops the table of a failed CREATE TABLE AS if it has not been kept, and this name still belongs to this uuid.
 
     If the table does not exist yet, it can no longer be created.
     """
 
     name: RelationName
+    table_uuid: str
+
+
+class KeepTable(msgspec.Struct, frozen=True, tag_field="$", tag="keep_table"):
+    """Says that the table of a CREATE TABLE AS has been filled, or that another statement is about to write to it."""
+
     table_uuid: str
 
 
@@ -809,6 +817,7 @@ Command = (
     | DropTable
     | CreatePartitions
     | DropUnfilledTable
+    | KeepTable
     | DropPartitions
     | AddColumns
     | ChangeTable

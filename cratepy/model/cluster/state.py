@@ -189,6 +189,8 @@ class ClusterState(msgspec.Struct, frozen=True, kw_only=True):
     cold_owners: dict[str, ColdOwner] = {}
     #: The repositories that are gone but still have releases, by the key that takes the place of their name above.
     former_repositories: dict[str, FormerRepository] = {}
+    #: The uuids of the tables that CREATE TABLE AS is filling, and to which no other statement has written.
+    unfilled_tables: tuple[str, ...] = ()
     #: The running dumps, by the ephemeral id of their process.
     dump_holds: dict[str, tuple[DumpHold, ...]] = {}
     #: Logical replication, by name.

@@ -241,6 +241,7 @@ def authorize_command(command: commands.Command, state: ClusterState, access: Ac
             commands.CreatePartitions()
             | commands.DropPartitions()
             | commands.DropUnfilledTable()
+            | commands.KeepTable()
             | commands.ReserveNumbers()
             | commands.PutRepository()
             | commands.BeginSnapshot()

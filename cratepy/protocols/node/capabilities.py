@@ -76,7 +76,7 @@ class Capability(IntEnum):
     EXACT_ROLLUPS = 15  # Analyzes the query of a rollup with ``has_exact_values`` like any other query.
     REPOSITORY_IDENTITIES = 16  # Checks the identity of a repository, and keeps the record of its damaged files.
     RETENTION_BY_SIZE = 16  # As master, drops or moves the oldest partitions of a table that exceeds its size.
-    UNFILLED_TABLES = 16  # Applies the command ``DropUnfilledTable`` as master.
+    UNFILLED_TABLES = 16  # Knows ``DropUnfilledTable``, and sends ``KeepTable`` before it writes to such a table.
     MEAN_REFINEMENTS = 16  # Computes and merges the partial aggregates ``_origin`` and ``_mean_offset``.
     REVISED_RULES = 16  # Obeys the comment ``revised rules`` in stored SQL, and has the functions of those rules.
     SET_POSITIONS = 16  # Numbers the rows of set-returning calls by the item ``_position``.

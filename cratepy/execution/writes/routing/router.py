@@ -27,6 +27,7 @@ from cratepy.execution.writes.routing.attempts import (
     find_remote_primary,
     has_enough_copies,
 )
+from cratepy.execution.writes.routing.first_writer import may_be_dropped_by_another
 from cratepy.execution.writes.routing.node_writes import NodeWriter
 from cratepy.execution.writes.routing.pending import (
     OutcomeOf,
@@ -44,6 +45,7 @@ from cratepy.execution.writes.routing.shard_batches import (
     split_by_shard,
 )
 from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.cluster.commands import KeepTable
 from cratepy.model.cluster.partitions import find_resize_successor, resolve_shard_key
 from cratepy.model.cluster.state import ClusterState
 from cratepy.records import dataclass
@@ -121,7 +123,7 @@ class WriteRouter:
         exist or belongs to another node. ``has_new_ids`` promises that the ids were generated for this call, so that
         none exists.
         """
-        if not self._primary.has_capacity:
+        if not self._primary.has_capacity or may_be_dropped_by_another(self._cluster.state, writes.definition.uuid):
             return None
         try:
             local, remote = self._split_local_and_remote(writes)
@@ -146,6 +148,8 @@ class WriteRouter:
 
         Raises PartitionUnknown, before writing anything, if a partition was dropped after the rows were assigned to it.
         """
+        if may_be_dropped_by_another(self._cluster.state, writes.definition.uuid):
+            await self._cluster.submit(KeepTable(writes.definition.uuid))
         report = WriteReport()
         if wants_versions:
             report.versions = [None] * len(writes.ids)
@@ -198,6 +202,8 @@ class WriteRouter:
         done, and the caller must use `write`. Raises CrateError, or StaleRouting if nothing was written.
         """
         state = self._cluster.state
+        if may_be_dropped_by_another(state, definition.uuid):
+            return None
         try:
             definition, shard = resolve_shard_key(state, definition, shard_key)
         except PartitionUnknown:
@@ -345,7 +351,7 @@ class WriteRouter:
         0).
         """
         table = state.tables.get(definition.uuid)
-        if table is None or table.definition.is_sealed:
+        if table is None or table.definition.is_sealed or may_be_dropped_by_another(state, definition.uuid):
             return None, 0
         routing = table.routing[shard]
         primary = routing.primary
