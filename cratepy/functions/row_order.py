@@ -56,6 +56,8 @@ from cratepy.types.data_types import BIGINT
 #: The name of the column that numbers the rows of a recursive query as they arrive. Its window must not be given
 #: partitions or an order, because sorting the rows would lose what it records.
 ARRIVAL: Final = "<arrival>"
+#: The aggregates whose result shows the order of their rows.
+ORDERED_AGGREGATES: Final = frozenset({"array_agg", "string_agg"})
 _JOINS_IN_LEFT_ORDER: Final = frozenset({"inner", "cross", "left", "semi", "anti", ASOF})
 
 
@@ -95,7 +97,7 @@ class OrderColumns:
 
     def _add_positions(self, sets: ProjectSet) -> OrderedRows:
         """Return the order among the rows that set-returning calls make of one row."""
-        if len(sets.items) == 1 and (key := _find_series_key(sets.items[0].expression, item_reference(sets.items[0]))):
+        if len(sets.items) == 1 and (key := find_series_key(sets.items[0].expression, item_reference(sets.items[0]))):
             return OrderedRows(sets, (key,))
         position = next((item for item in sets.items if item.expression == POSITION), None)
         if position is None and self.has_positions:
@@ -179,7 +181,7 @@ class OrderColumns:
         if not function.columns:
             return OrderedRows(function)
         first = reference(function.columns[0])
-        if key := _find_series_key(Call(function.function, function.arguments, first.type), first):
+        if key := find_series_key(Call(function.function, function.arguments, first.type), first):
             return OrderedRows(function, (key,), is_total=True)
         if not self.has_positions:
             return OrderedRows(function)
@@ -247,7 +249,7 @@ def _by_column(relation: Relation, number: Column) -> OrderedRows:
     return OrderedRows(relation, (SortKey(number),), is_total=True)
 
 
-def _find_series_key(call: Expression, value: Column) -> SortKey | None:
+def find_series_key(call: Expression, value: Column) -> SortKey | None:
     """Return the key for a series of integers whose direction is known. Without numbers, it can still be streamed."""
     if not isinstance(call, Call) or call.function != "generate_series" or not value.type.is_integer:
         return None

@@ -43,6 +43,7 @@ from cratepy.execution.engine.rendering.cancellation import JoinGuard
 from cratepy.execution.engine.rendering.expressions import RenderContext
 from cratepy.execution.engine.rendering.relations import Renderer
 from cratepy.execution.engine.rendering.repetition import check_nesting
+from cratepy.execution.engine.rewrite.arrival_order import rely_on_arrival_order
 from cratepy.execution.engine.rewrite.asof_joins import rewrite_asof_joins
 from cratepy.execution.engine.rewrite.decorrelate import decorrelate_subqueries
 from cratepy.execution.engine.rewrite.keyed_operators import apply_comparison_keys
@@ -393,7 +394,8 @@ class Engine:
         """Rewrite and render a fragment, and register its inputs and kernels with a session for the given execution
         mode.
         """
-        bound, inputs = bind(relation, given, context)
+        in_order = rely_on_arrival_order(relation, may_spill=mode is not ExecutionMode.PARALLEL)
+        bound, inputs = bind(in_order or relation, given, context)
         may_index = mode in (ExecutionMode.PARALLEL, ExecutionMode.SPILLING)
         flat = pin_volatile_conditions(decorrelate_subqueries(bound))
         flat = apply_comparison_keys(rewrite_asof_joins(flat, may_index=may_index))
@@ -422,6 +424,7 @@ class Engine:
             batch_rows_max=limit_batch_rows(batch_rows, row_bytes + ctx.literal_bytes + computed_row_bytes(flat)),
             memory_bytes=memory_bytes,
             has_own_pool=memory_bytes < self._memory_bytes,
+            keeps_order=in_order is not None,
         )
         status.batch_rows = kind.batch_rows
         session = self._sessions.take(kind)

@@ -54,12 +54,15 @@ def choose_session_config(
     batch_rows_max: int,
     memory_bytes: int,
     has_own_pool: bool,
+    keeps_order: bool = False,
 ) -> SessionOptions:
     """Choose the session configuration for a fragment: partitions, batch length, and join and grouping options.
 
-    ``batch_rows_max`` is the most rows that its kernels and joins may receive at once.
+    ``batch_rows_max`` is the most rows that its kernels and joins may receive at once. ``keeps_order`` asks for one
+    partition, in which no row overtakes another.
     """
     nodes, is_parallel = list(operators(relation)), mode is ExecutionMode.PARALLEL
+    is_divided = is_parallel and not keeps_order
     has_enough_memory = memory_bytes >= limits.ENGINE_MEMORY_BYTES
     batch_rows = min(
         batch_rows_max,
@@ -67,14 +70,14 @@ def choose_session_config(
     )
     if not is_parallel:
         batch_rows = min(batch_rows, max(NARROW_BATCH_ROWS[ExecutionMode.NARROW], memory_bytes // _POOL_BYTES_PER_ROW))
-    scanners = threads * (_JOIN_PARTITIONS if has_join(relation) else 1) if is_parallel else 1
+    scanners = threads * (_JOIN_PARTITIONS if has_join(relation) else 1) if is_divided else 1
     sides = [node.likely_rows for node in nodes if isinstance(node, Join)]
     # After running out of memory, the planner's estimates are suspect. Let the engine choose from the actual row
     # counts.
     is_chosen = bool(sides) and is_parallel and all(sides)
     largest = max((one.row_count for one in inputs), default=0)
     groups = min(largest, max((node.likely_rows for node in nodes if isinstance(node, Aggregation)), default=0))
-    is_spread = is_parallel and memory_bytes >= limits.HEAVY_FRAGMENT_BYTES and groups > _CACHED_GROUPS_MAX
+    is_spread = is_divided and memory_bytes >= limits.HEAVY_FRAGMENT_BYTES and groups > _CACHED_GROUPS_MAX
     return SessionOptions(
         max(scanners, _GROUP_PARTITIONS) if is_spread else scanners,
         batch_rows,

@@ -17,7 +17,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from cratepy.functions.row_order import ARRIVAL, OrderColumns, is_sorted
+from cratepy.functions.row_order import ARRIVAL, ORDERED_AGGREGATES, OrderColumns, is_sorted
 from cratepy.model.plan.expressions import Aggregate, Expression, FrameBound, SortKey, Window, WindowFrame
 from cratepy.model.plan.relations import (
     Aggregation,
@@ -41,11 +41,10 @@ from cratepy.model.plan.relations import (
 from cratepy.model.plan.walk import column_ids, map_relations, outer_references, output_ids, unused_ids, with_output
 from cratepy.work_budget import spend_steps
 
-_ORDERED_AGGREGATES: Final = frozenset({"array_agg", "string_agg"})
 #: The window functions that depend on the positions of rows, whatever their frame.
 _POSITIONAL: Final = frozenset({"row_number", "lag", "lead", "ntile"})
 #: The window functions that depend on the order within their frame.
-_ORDERED_IN_FRAME: Final = _ORDERED_AGGREGATES | {"first_value", "last_value", "nth_value"}
+_ORDERED_IN_FRAME: Final = ORDERED_AGGREGATES | {"first_value", "last_value", "nth_value"}
 _RANKS: Final = frozenset({"rank", "dense_rank", "percent_rank", "cume_dist"})
 _WHOLE_PARTITION: Final = WindowFrame("rows", FrameBound("unbounded_preceding"), FrameBound("unbounded_following"))
 
@@ -128,7 +127,7 @@ def _order_aggregates(aggregation: Aggregation, orders: OrderColumns) -> Relatio
 
     def reads_order(call: Expression) -> bool:
         assert isinstance(call, Aggregate)
-        return call.function in _ORDERED_AGGREGATES and not call.order_by and not call.is_distinct
+        return call.function in ORDERED_AGGREGATES and not call.order_by and not call.is_distinct
 
     if not any(reads_order(item.expression) for item in aggregation.aggregates):
         return aggregation

@@ -37,6 +37,7 @@ from cratepy.execution.engine.rendering.expressions import (
 )
 from cratepy.execution.engine.rendering.origins import GroupKeys, render_from_origins
 from cratepy.execution.engine.rendering.short_circuit import guard_arguments
+from cratepy.execution.engine.rendering.sorted_lists import can_sort_lists, render_sorted
 from cratepy.execution.engine.rendering.string_copies import TextCopy
 from cratepy.execution.engine.rewrite.keyed_operators import key_order
 from cratepy.execution.engine.window.window_evaluators import make_window_udf
@@ -300,7 +301,8 @@ def _render_collected(expression: Aggregate, types: tuple[DataType, ...], ctx: R
         constants = tuple(evaluate_expression(argument, NO_COLUMNS, ctx.context) for argument in rest)
     collected = expression.arguments if constants is None else (first,)
     values = [_render_accounted(canonicalize_nan(one) if expression.is_distinct else one, ctx) for one in collected]
-    distinct, inside = "", _render_order(expression.order_by, ctx)
+    is_sorted_later = not over and can_sort_lists(expression)
+    distinct, inside = "", "" if is_sorted_later else _render_order(expression.order_by, ctx)
     if expression.is_distinct and engine_deduplicates:
         # With DISTINCT the engine can order only by the value itself, and it recognizes the value by its SQL text.
         keys = (key for key in expression.order_by if key.expression == first)
@@ -308,6 +310,9 @@ def _render_collected(expression: Aggregate, types: tuple[DataType, ...], ctx: R
     tail = f"{_render_filter(expression, ctx)}{over}"
     arrays = [f"array_agg({distinct}{value}{inside}){tail}" for value in values]
     lists = [DataType(TypeKind.ARRAY, element=argument.type) for argument in collected]
+    inputs = [pa.list_(pa.large_string()) if is_text(a.type) else arrow_type(array_of(a.type)) for a in collected]
+    if is_sorted_later:
+        arrays = [render_sorted(*pair, expression.order_by, tail, ctx) for pair in zip(arrays, inputs, strict=True)]
     if distinct and first.type.kind in FLOAT_KINDS:
         kind = arrow_type(lists[0])
         arrays[0] = f"{ctx.add_kernel(('zeros', kind), lambda: drop_repeated_zeros, [kind], kind)}({arrays[0]})"
@@ -338,7 +343,6 @@ def _render_collected(expression: Aggregate, types: tuple[DataType, ...], ctx: R
         return _with_growth_check(kernel, expression.function, constants)
 
     key = ("aggregate", expression.function, types, expression.type, repr(constants), engine_deduplicates)
-    inputs = [pa.list_(pa.large_string()) if is_text(a.type) else arrow_type(array_of(a.type)) for a in collected]
     name = ctx.add_kernel(key, make, inputs, arrow_type(expression.type))
     return f"{name}({', '.join(arrays)})"
 

@@ -1,0 +1,62 @@
+"""Sorts the values that an aggregate has collected for all groups at once, by keys that it has collected beside them.
+
+The engine's own ``array_agg(x ORDER BY k)`` makes an object of each value, which takes thirty times as long.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+
+import numpy as np
+import pyarrow as pa
+
+from cratepy.execution.engine.rendering.expressions import RenderContext, render
+from cratepy.model.plan.expressions import Aggregate, SortKey
+from cratepy.storage.segment.row_order import find_order
+from cratepy.types import lazy_compute as pc
+from cratepy.types.arrow import arrow_type, is_text
+from cratepy.types.data_types import array_of
+from cratepy.types.fixed_width import from_numpy, view_numbers
+
+#: Whether a key descends, and whether its NULLs come first.
+Direction = tuple[bool, bool]
+
+
+def can_sort_lists(call: Aggregate) -> bool:
+    """Return True if all sort keys are integers, and Arrow can reorder the values of all arguments."""
+    are_flat = all(is_text(value.type) or not pa.types.is_nested(arrow_type(value.type)) for value in call.arguments)
+    are_integers = all(key.expression.type.is_integer for key in call.order_by)
+    return bool(call.order_by) and not call.is_distinct and are_flat and are_integers
+
+
+def render_sorted(lists: str, kind: pa.DataType, keys: Sequence[SortKey], tail: str, ctx: RenderContext) -> str:
+    """Render the collected ``lists`` of the type ``kind`` in the order of the keys. ``tail`` is their FILTER clause."""
+    directions = tuple((key.is_descending, key.nulls_first) for key in keys)
+    types = [kind, *(arrow_type(array_of(key.expression.type)) for key in keys)]
+    name = ctx.add_kernel(("sorted", directions, *types), lambda: partial(sort_lists, directions), types, kind)
+    collected = (f"array_agg({render(key.expression, ctx)}){tail}" for key in keys)
+    return f"{name}({lists}, {', '.join(collected)})"
+
+
+def sort_lists(directions: Sequence[Direction], lists: pa.Array, *keys: pa.Array) -> pa.Array:
+    """Return each list sorted by the lists of integers in the same row. A NULL list stays NULL."""
+    values = lists.flatten()
+    if len(values) < 2:
+        return lists
+    lengths = view_numbers(pc.list_value_length(lists).fill_null(0))
+    columns = [pa.array(np.arange(len(lists), dtype=np.int32).repeat(lengths))]
+    for key, direction in zip(keys, directions, strict=True):
+        columns += _to_ascending(key.flatten(), *direction)
+    if (order := find_order(columns)) is None:
+        return lists
+    offsets = pa.array(np.append(0, np.cumsum(lengths)), pa.int32())
+    return pa.ListArray.from_arrays(offsets, values.take(order), lists.type, mask=lists.is_null())
+
+
+def _to_ascending(key: pa.Array, is_descending: bool, nulls_first: bool) -> list[pa.Array]:
+    """Return columns whose ascending order, with NULLs last, is the wanted order of the key."""
+    is_valid = key.is_valid().to_numpy(zero_copy_only=False) if key.null_count else None
+    if is_descending:
+        key = from_numpy(~view_numbers(key), key.type, is_valid)
+    return [pa.array(is_valid.view(np.int8)), key] if nulls_first and is_valid is not None else [key]
