@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import msgspec
 import pytest
 
+from cratepy.errors import CrateError
 from cratepy.execution.multi_step import collect_rows
+from cratepy.model.plan.plans import UNSHARED
 from cratepy.server.session.session import Session
 from tests.simulation.nodes.scripts import fetch, run_script
 
@@ -45,6 +48,45 @@ QUERIES = (
         [(5,)],
     ),
 )
+RATIO = "(SELECT sum(x * (10 / shop)) FROM sales)"
+PAIRS = "SELECT count(*) FROM ratios a JOIN ratios b USING (shop) WHERE a.total = b.total AND "
+#: Queries that divide by zero if they compute the sum of shop 0, each with its value. They share their sums.
+RESTRICTED = (
+    (f"SELECT CASE WHEN (SELECT min(shop) FROM sales) > 0 THEN {RATIO} / {RATIO} ELSE 1 END", 1),
+    (f"SELECT coalesce((SELECT max(shop) FROM sales), {RATIO} + {RATIO})", 5),
+    (PAIRS + "a.shop = (SELECT max(shop) FROM sales)", 1),
+    (PAIRS + "a.shop = (SELECT shop FROM sales WHERE n = (SELECT min(n) FROM sales))", 1),
+    (PAIRS + "a.shop = $1", 1),
+    (PAIRS + "a.shop > 3", 2),
+    ("SELECT shop FROM ratios WHERE shop + 1 = 2 AND total = (SELECT total FROM ratios WHERE shop * 2 = 2)", 1),
+    (
+        "SELECT count(*) FROM ratios WHERE total = (SELECT total FROM ratios WHERE shop = 5) "
+        "AND shop = (SELECT max(shop) FROM sales)",
+        1,
+    ),
+    ("SELECT count(*) FROM ratios a WHERE shop > 0 AND total = (SELECT max(total) FROM ratios WHERE shop = a.shop)", 5),
+    ("SELECT count(*) FROM (SELECT total FROM ratios WHERE shop = 1 UNION (SELECT total FROM ratios LIMIT 0)) t", 1),
+    ("SELECT count(*) FROM ratios a JOIN ratios b USING (plain)", 6),
+    ("SELECT count(*) FROM ratios a JOIN ratios b USING (plain) WHERE a.shop > 0 AND a.total > 0", 5),
+    ("SELECT count(*) FROM ratios a, ratios b WHERE 1 / a.low > 0 AND a.shop = 1 AND b.shop = 0 AND b.plain > 0", 1),
+    (
+        "SELECT count(*) FROM later a JOIN later b USING (shop, total) WHERE a.shop = (SELECT max(shop) FROM sales)",
+        1,
+    ),
+)
+#: The same for queries whose shared sums do fail, so that they run again without sharing.
+UNRESTRICTED = (
+    (
+        "SELECT shop FROM ratios WHERE total > 0 "
+        "AND shop = (SELECT max(shop) FROM ratios WHERE shop > 0 AND total > 0)",
+        5,
+    ),
+    (
+        "WITH w AS MATERIALIZED (SELECT total FROM ratios WHERE shop = (SELECT max(shop) FROM sales)) "
+        "SELECT count(*) FROM w, ratios r WHERE r.shop = 1 AND r.total <> w.total",
+        1,
+    ),
+)
 
 
 async def create_tables(node) -> None:
@@ -74,6 +116,38 @@ def test_repeated_sums_are_materialized_once(nodes: int) -> None:
     run_script(script, nodes=nodes)
 
 
+@pytest.mark.parametrize("nodes", [1, 3])
+def test_sharing_raises_no_error_that_the_readers_would_not(nodes: int) -> None:
+    async def script(node, *_) -> None:
+        await create_tables(node)
+        sums = "SELECT shop, sum(x * (10 / shop)) AS total, sum(x) AS plain, min(shop) AS low FROM sales"
+        await node.sql(f"CREATE VIEW ratios AS {sums} GROUP BY 1")
+        await node.sql(f"CREATE VIEW later AS {sums} WHERE n > (SELECT max(n) - 20 FROM sales) GROUP BY 1")
+        session = Session(node.statements.for_sessions, user="crate", aborts_transactions=False)
+        for query, value in RESTRICTED:
+            compiled = await session.compile(query)
+            *subplans, unshared = compiled.plan.subplans
+            assert unshared.kind == UNSHARED, query
+            compiled = msgspec.structs.replace(
+                compiled, plan=msgspec.structs.replace(compiled.plan, subplans=tuple(subplans))
+            )
+            assert await collect_rows(await session.execute(compiled, (2,) * ("$1" in query))) == [(value,)], query
+        for query, value in UNRESTRICTED:
+            assert await fetch(node, query) == [(value,)], query
+        for query, message in (
+            (f"SELECT {RATIO} / {RATIO}", "zero"),
+            (PAIRS + "a.shop = (SELECT min(shop) FROM sales)", "zero"),
+            (PAIRS + "a.shop = (SELECT shop FROM sales)", "more than 1 row|zero"),
+        ):
+            with pytest.raises(CrateError, match=message):
+                await fetch(node, query)
+        await node.sql("CREATE TABLE best (shop INT)")
+        steps = f"WITH a AS (INSERT INTO best {UNRESTRICTED[0][0]} RETURNING shop) SELECT * FROM a"
+        assert await fetch(node, steps) == [(5,)]
+
+    run_script(script, nodes=nodes)
+
+
 def test_the_conditions_of_all_readers_reach_the_scan() -> None:
     async def script(node) -> None:
         await create_tables(node)
@@ -95,7 +169,7 @@ def test_copies_with_their_own_parameters_share_rows_only_if_those_are_equal() -
             f"SELECT count(*), count(*) FILTER (WHERE abs(a.total - b.total) < 1e-9) "
             f"FROM ({first}) a JOIN ({second}) b USING (shop)"
         )
-        assert [subplan.is_materialized for subplan in compiled.plan.subplans] == [True]
+        assert sum(subplan.is_materialized for subplan in compiled.plan.subplans) == 1
         for values, rows in (((3, 3), (6, 6)), ((3, 5), (6, 4)), ((0, 58), (2, 0)), ((0, None), (0, 0))):
             assert await collect_rows(await session.execute(compiled, values)) == [rows]
 

@@ -17,6 +17,7 @@ import trio
 
 from cratepy import limits
 from cratepy.errors import (
+    CrateError,
     JobKilled,
     NodeUnavailable,
     ShardFailed,
@@ -38,7 +39,7 @@ from cratepy.execution.distributed.remote_nodes import RemoteNodes
 from cratepy.execution.distributed.rollup_reads import RollupReads
 from cratepy.execution.distributed.short_queries import ShortQueries
 from cratepy.execution.distributed.spill import BatchBuffer
-from cratepy.execution.distributed.subqueries import evaluate_subqueries, materialize
+from cratepy.execution.distributed.subqueries import NOT_CAUSED_BY_SHARING, evaluate_subqueries, materialize
 from cratepy.execution.distributed.unbinding import inline_bound_operands
 from cratepy.execution.distributed.unroutable import Unroutable, missing_shards_error, shard_failure_error
 from cratepy.execution.jobs import Job
@@ -49,7 +50,15 @@ from cratepy.execution.scan.materialized_rows import MaterializedRows
 from cratepy.execution.scan.sources import resolve_shards
 from cratepy.execution.scan.table_counts import TableCounts
 from cratepy.functions.shard_pruning import prune_phases
-from cratepy.model.plan.plans import MATERIALIZED_FOR_STEPS, Phase, QueryPlan, StatementContext, SubPlan, direct_leaf
+from cratepy.model.plan.plans import (
+    MATERIALIZED_FOR_STEPS,
+    UNSHARED,
+    Phase,
+    QueryPlan,
+    StatementContext,
+    SubPlan,
+    direct_leaf,
+)
 from cratepy.model.plan.relations import KeyRead, RowCount
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.shards.lifecycle.searchable_copies import SearchableCopies
@@ -234,10 +243,13 @@ class QueryRunner:
                 kept[subplan.slot] = await materialize(await execute(subplan.plan, context), buffer)
             materialized[subplan.slot] = kept[subplan.slot]
 
-        for subplan in plan.subplans:
-            if subplan.is_materialized and not subplan.is_cut_out:
-                await keep_rows(subplan, context)
-        context = await evaluate_subqueries(plan, context, execute)
+        try:
+            context = await evaluate_subqueries(plan, context, execute, keep_rows)
+        except CrateError as error:
+            if plan.subplans[-1].kind != UNSHARED or isinstance(error, NOT_CAUSED_BY_SHARING):
+                raise
+            materialized.clear()
+            return await self._run_subplans(job, plan.subplans[-1].plan, context, state_version, materialized)
         parts = [subplan for subplan in plan.subplans if subplan.is_cut_out]
         if parts and not is_cut_worthwhile([part.plan for part in parts], self._cluster.state, context):
             return msgspec.structs.replace(plan, phases=plan.uncut_phases), context

@@ -2,17 +2,23 @@
 
 from __future__ import annotations
 
-from typing import Any
+from collections.abc import Awaitable, Callable
+from typing import Any, Final
 
 import msgspec
 
-from cratepy.errors import CardinalityViolation, CrateError, JobKilled
+from cratepy.errors import CardinalityViolation, CrateError, JobKilled, NodeUnavailable, ShardFailed, ShardUnavailable
 from cratepy.execution.batches import reserve_for_rows
 from cratepy.execution.distributed.spill import BatchBuffer
 from cratepy.execution.results import Result, RunQuery
 from cratepy.execution.scan.materialized_rows import MaterializedRows
-from cratepy.model.plan.plans import DEMAND, QueryPlan, StatementContext, SubPlan
+from cratepy.model.plan.plans import DEMAND, SHARED, UNSHARED, QueryPlan, StatementContext, SubPlan
+from cratepy.model.plan.relations import MaterializedScan
+from cratepy.model.plan.walk import operators
 from cratepy.types.arrow import from_arrow
+
+#: The errors that a query would have without shared sums too.
+NOT_CAUSED_BY_SHARING: Final = (JobKilled, NodeUnavailable, ShardFailed, ShardUnavailable)
 
 
 async def materialize(result: Result, buffer: BatchBuffer) -> MaterializedRows:
@@ -27,22 +33,33 @@ async def materialize(result: Result, buffer: BatchBuffer) -> MaterializedRows:
         await result.aclose()
 
 
-async def evaluate_subqueries(plan: QueryPlan, context: StatementContext, run_query: RunQuery) -> StatementContext:
-    """Run the plan's uncorrelated subqueries in order, and return a context with their values.
+async def evaluate_subqueries(
+    plan: QueryPlan,
+    context: StatementContext,
+    run_query: RunQuery,
+    keep_rows: Callable[[SubPlan, StatementContext], Awaitable[None]],
+) -> StatementContext:
+    """Pass the plan's materialized relations to ``keep_rows``, run its uncorrelated subqueries in order, and return a
+    context with their values.
 
     A subquery that fails is NULL if its guard shows that no row needs it. Otherwise its error is raised, which is
-    CardinalityViolation if a scalar subquery returns several rows.
+    CardinalityViolation if a scalar subquery returns several rows. The error of shared sums is that of their readers.
     """
-    subplans = [subplan for subplan in plan.subplans if not subplan.is_materialized]
-    if not subplans:
-        return context
-    slots = 1 + max(max(subplan.slot for subplan in subplans), len(context.subquery_values) - 1)
+    subplans = [subplan for subplan in plan.subplans if not subplan.is_materialized and subplan.kind != UNSHARED]
+    slots = 1 + max((subplan.slot for subplan in subplans), default=-1)
     values: list[Any] = list(context.subquery_values) + [None] * (slots - len(context.subquery_values))
+    waiting = {subplan.slot: subplan for subplan in subplans if subplan.kind != DEMAND}
+    failures: dict[int, CrateError] = {}
+
+    def prepare(reader: QueryPlan) -> StatementContext:
+        """Return a context with the values so far, or raise the error of the rows that ``reader`` would scan."""
+        for step in (step for phase in reader.phases for step in operators(phase.relation)) if failures else ():
+            if isinstance(step, MaterializedScan) and step.number in failures:
+                raise failures[step.number]
+        return msgspec.structs.replace(context, subquery_values=tuple(values))
 
     async def evaluate(subplan: SubPlan) -> Any:
-        # A later subquery may use the value of an earlier one.
-        known = msgspec.structs.replace(context, subquery_values=tuple(values))
-        result = await run_query(subplan.plan, known)
+        result = await run_query(subplan.plan, prepare(subplan.plan))
         try:
             return await _subquery_value(subplan, result)
         finally:
@@ -54,15 +71,32 @@ async def evaluate_subqueries(plan: QueryPlan, context: StatementContext, run_qu
                 return False
         return True
 
-    for subplan in subplans:
+    for subplan in plan.subplans:
+        if not subplan.is_materialized or subplan.is_cut_out:
+            continue
         try:
-            values[subplan.slot] = None if subplan.kind == DEMAND else await evaluate(subplan)
+            for slot in subplan.needed_slots:
+                if slot in waiting:
+                    values[slot] = await evaluate(waiting[slot])
+                    del waiting[slot]
+            for inner in subplan.plan.subplans:
+                prepare(inner.plan)
+            await keep_rows(subplan, prepare(subplan.plan))
+        except NOT_CAUSED_BY_SHARING:
+            raise
+        except CrateError as error:
+            if subplan.kind != SHARED:
+                raise
+            failures[subplan.slot] = error
+    for subplan in waiting.values():
+        try:
+            values[subplan.slot] = await evaluate(subplan)
         except JobKilled:
             raise
         except CrateError:
             if await is_needed(subplan.slot):
                 raise
-    return msgspec.structs.replace(context, subquery_values=tuple(values))
+    return prepare(plan)
 
 
 async def _subquery_value(subplan: SubPlan, result: Result) -> Any:

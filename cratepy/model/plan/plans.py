@@ -137,26 +137,33 @@ class Phase(msgspec.Struct, frozen=True, kw_only=True):
 MATERIALIZED: Final = "materialized"
 #: The same in a step of a ChainPlan: the first step that has the subplan runs it, and later steps reuse its rows.
 MATERIALIZED_FOR_STEPS: Final = "materialized for all steps"
+#: The same for sums of floats that a query has in several places. Only the readers that run raise its error.
+SHARED: Final = "shared sums"
 #: The kind of a subplan that has a row if some row needs the subqueries in the slots from ``first_slot`` up to its own.
 #: It runs only after one of them has failed.
 DEMAND: Final = "only after an error"
+#: The kind of a subplan that is the whole query again, with each repeated sum computed where it is used. It runs in
+#: place of the query if another subplan fails, because shared sums may fail for a group that no reader needs.
+UNSHARED: Final = "without shared sums"
 
 
 class SubPlan(msgspec.Struct, frozen=True, kw_only=True):
     """An uncorrelated subquery that runs first and stores its value in ``slot``.
 
-    ``kind`` is as in Apply, or MATERIALIZED or DEMAND.
+    ``kind`` is as in Apply, or one of the kinds above.
     """
 
     slot: int
     kind: str
     plan: QueryPlan
     first_slot: int = 0
+    #: For materialized rows, the subqueries whose values restrict them. These run first, in this order.
+    needed_slots: tuple[int, ...] = ()
 
     @property
     def is_materialized(self) -> bool:
         """Return True if the subquery's rows are stored for later scans, instead of reduced to one value."""
-        return self.kind in (MATERIALIZED, MATERIALIZED_FOR_STEPS)
+        return self.kind in (MATERIALIZED, MATERIALIZED_FOR_STEPS, SHARED)
 
     @property
     def is_cut_out(self) -> bool:

@@ -31,6 +31,7 @@ from cratepy.model.masking import mask_secrets
 from cratepy.model.plan.expressions import Call, Cast, Expression
 from cratepy.model.plan.external import ForeignQuery
 from cratepy.model.plan.plans import (
+    UNSHARED,
     Broadcast,
     Gather,
     HashPartition,
@@ -294,7 +295,7 @@ def phases_text(plan: QueryPlan, state: ClusterState) -> str:
     if direct_leaf(plan) is not None:
         return ""
     lines: list[str] = []
-    for subplan in plan.subplans:
+    for subplan in (subplan for subplan in plan.subplans if subplan.kind != UNSHARED):
         lines.append(f"Subquery #{subplan.slot} ({subplan.kind})")
         lines.extend("  " + line for phase in subplan.plan.phases for line in _phase_lines(phase, state))
     for phase in plan.phases:

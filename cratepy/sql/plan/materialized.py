@@ -3,22 +3,30 @@
 Each subplan returns only the columns that its optimized readers still need. It names each by its index among all
 columns of the WITH query, which is the ``source`` by which a :class:`~cratepy.model.plan.relations.MaterializedScan`
 finds it.
+
+Repeated sums are computed only for the groups that some reader wants. A reader's condition may have the value of a
+subquery, as in ``shop = (SELECT max(id) FROM shops)``. That subquery then runs before the sums, unless it reads them.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence, Set
 from dataclasses import replace
+
+import msgspec
 
 from cratepy.functions.can_raise import may_fail
 from cratepy.functions.volatility import is_volatile
-from cratepy.model.plan.expressions import Expression, OuterColumn, SubqueryValue, conjuncts
-from cratepy.model.plan.plans import MATERIALIZED, MATERIALIZED_FOR_STEPS, QueryPlan, SubPlan
-from cratepy.model.plan.relations import Filter, Item, MaterializedScan, Project, Relation, output_columns
+from cratepy.model.plan.expressions import Aggregate, Expression, OuterColumn, SubqueryValue, conjuncts
+from cratepy.model.plan.plans import DEMAND, MATERIALIZED, MATERIALIZED_FOR_STEPS, SHARED, QueryPlan, SubPlan
+from cratepy.model.plan.relations import Aggregation, Filter, Item, MaterializedScan, Project, Relation, output_columns
 from cratepy.model.plan.walk import (
+    child_expressions,
     column_ids,
     conjunction,
     disjunction,
+    expressions_of,
+    map_relations,
     operators,
     reference,
     subexpressions,
@@ -42,42 +50,73 @@ class Definition:
         return replace(self, relation=relation)
 
 
+@dataclass(frozen=True, slots=True)
+class _Read:
+    """A scan of a materialized relation."""
+
+    scan: MaterializedScan
+    #: False in another materialized relation, whose subqueries have slots of their own.
+    is_in_query: bool
+    #: The slot of the DEMAND subplan that has the scan, if it is in one.
+    demand: int | None = None
+
+
 def plan_materialized(
     reader: Relation,
     reader_plan: QueryPlan,
     definitions: Sequence[Definition],
-    plan: Callable[[Relation], QueryPlan],
+    plan: Callable[[Relation, int], QueryPlan],
     *,
     is_step: bool,
 ) -> tuple[SubPlan, ...]:
-    """Return the subplans of the materialized relations that ``reader`` needs, each after those that it reads.
+    """Return the subplans of ``reader_plan``, preceded by those of the materialized relations that it needs, each after
+    those that it reads. ``plan`` takes a relation and the first slot for its subqueries.
 
     ``is_step`` means that later steps of the statement read the same rows. All columns are then kept, and the WITH
     query runs even if this step does not need it, because the step may change the tables that it reads.
     """
-    scans: dict[int, list[MaterializedScan]] = {}
+    reads: dict[int, list[_Read]] = {}
+    subqueries = {subplan.slot: subplan for subplan in reader_plan.subplans if not subplan.is_materialized}
 
     def is_for_steps(number: int) -> bool:
         return is_step and not definitions[number].is_shared_by_planner
 
     def add_reads(relation: Relation, planned: QueryPlan) -> None:
-        written = [
-            scan for scan in _find_materialized_scans([relation] if is_step else ()) if is_for_steps(scan.number)
-        ]
-        for scan in (*written, *_find_materialized_scans(_phase_relations(planned))):
-            scans.setdefault(scan.number, []).append(scan)
+        is_in_query = planned is reader_plan
+        written = _find_materialized_scans([relation] if is_step else ())
+        found = [_Read(scan, is_in_query) for scan in written if is_for_steps(scan.number)]
+        found += [_Read(scan, is_in_query) for scan in _find_materialized_scans(p.relation for p in planned.phases)]
+        for subplan in planned.subplans:
+            demand = subplan.slot if is_in_query and subplan.kind == DEMAND else None
+            found += [_Read(scan, is_in_query, demand) for scan in _find_materialized_scans(_list_roots(subplan.plan))]
+        for read in found:
+            reads.setdefault(read.scan.number, []).append(read)
 
     add_reads(reader, reader_plan)
     subplans: list[SubPlan] = []
+    dropped: set[int | None] = set()
+    earlier = list_in_reading_order([reader], definitions)
     # In this order, all readers of a relation are known when it is planned.
-    for number in reversed(list_in_reading_order([reader], definitions)):
-        if number in scans:
-            sources = {column.source for scan in scans[number] for column in scan.columns}
-            relation = _with_columns(_restrict(definitions[number], scans[number]), sources)
-            kind, planned = MATERIALIZED_FOR_STEPS if is_for_steps(number) else MATERIALIZED, plan(relation)
-            subplans.append(SubPlan(slot=number, kind=kind, plan=planned))
-            add_reads(relation, planned)
-    return tuple(reversed(subplans))
+    while earlier:
+        if (number := earlier.pop()) not in reads:
+            continue
+        definition, readers = definitions[number], reads[number]
+        early = _find_early_subqueries(subqueries, set(earlier)) if definition.key_ids else {}
+        wanted = [(read, _find_key_condition(definition, read, early.keys())) for read in readers]
+        if definition.key_ids and all(condition is not None or read.demand is not None for read, condition in wanted):
+            # A DEMAND subplan is not worth all groups. Without it, the error leads to the UNSHARED subplan.
+            dropped |= {read.demand for read, condition in wanted if condition is None}
+            wanted = [(read, condition) for read, condition in wanted if condition is not None]
+        if not wanted:
+            continue
+        rows, slots = _restrict(definition.relation, wanted)
+        relation = _with_columns(rows, {column.source for read, _ in wanted for column in read.scan.columns})
+        needed = tuple(sorted({needed for slot in slots for needed in early[slot]}))
+        planned = plan(relation, len(subqueries) if needed else 0)
+        kind = SHARED if definition.is_shared_by_planner else MATERIALIZED_FOR_STEPS if is_step else MATERIALIZED
+        subplans.append(SubPlan(slot=number, kind=kind, plan=planned, needed_slots=needed))
+        add_reads(relation, planned)
+    return (*reversed(subplans), *(subplan for subplan in reader_plan.subplans if subplan.slot not in dropped))
 
 
 def list_in_reading_order(readers: Iterable[Relation], definitions: Sequence[Definition]) -> list[int]:
@@ -94,32 +133,106 @@ def list_in_reading_order(readers: Iterable[Relation], definitions: Sequence[Def
     return list(ordered)
 
 
-def _restrict(definition: Definition, scans: Sequence[MaterializedScan]) -> Relation:
-    """Return the query without the rows whose keys no reader wants, so that their conditions reach its scans."""
+def put_key_conditions_first(reader: Relation, definitions: Sequence[Definition]) -> Relation:
+    """Make the scans of shared sums test their keys first, as the optimizer would below an aggregation.
+
+    In ``1 / total > 0 AND shop = 1``, the division then never sees a group that only another reader wants.
+    """
+
+    def change(scan: Relation) -> Relation:
+        if not isinstance(scan, MaterializedScan) or scan.filter is None or not may_fail(scan.filter):
+            return scan
+        keys = _map_keys(definitions[scan.number], scan).keys()
+        parts = sorted(conjuncts(scan.filter), key=lambda part: not column_ids(part) <= keys)
+        return msgspec.structs.replace(scan, filter=conjunction(parts)) if keys else scan
+
+    return map_relations(reader, change)
+
+
+def _map_keys(definition: Definition, scan: MaterializedScan) -> dict[int, Expression]:
+    """Return the definition's column for each key that a scan reads, by its id in the scan."""
     outputs = enumerate(output_columns(definition.relation))
     keys = {str(position): reference(column) for position, column in outputs if column.id in definition.key_ids}
-    wanted: list[Expression] = []
-    for scan in scans:
-        values = {column.id: keys[column.source] for column in scan.columns if column.source in keys}
-        conditions = [
-            part for part in conjuncts(scan.filter) if column_ids(part) <= values.keys() and _is_movable(part)
-        ]
-        if not keys or not conditions:
-            return definition.relation
-        if (condition := substitute(conjunction(conditions), values)) not in wanted:
-            wanted.append(condition)
-    return Filter(definition.relation, disjunction(wanted))
+    return {column.id: keys[column.source] for column in scan.columns if column.source in keys}
 
 
-def _is_movable(condition: Expression) -> bool:
-    """Return True if a condition can be tested earlier, before the subqueries of its query have run."""
-    is_late = any(isinstance(part, OuterColumn | SubqueryValue) for part in subexpressions(condition))
-    return not is_late and not is_volatile(condition) and not may_fail(condition)
+def _find_early_subqueries(subqueries: Mapping[int, SubPlan], numbers: Set[int]) -> dict[int, set[int]]:
+    """Return the slots of the subqueries that need no materialized relations but ``numbers``.
+
+    Each maps to the slots that have to be evaluated for it, including itself.
+    """
+    early: dict[int, set[int]] = {}
+    for slot, subquery in subqueries.items():
+        roots = _list_roots(subquery.plan)
+        used = _find_slots(part for root in roots for step in operators(root) for part in expressions_of(step))
+        if used <= early.keys() and all(scan.number in numbers for scan in _find_materialized_scans(roots)):
+            early[slot] = {slot}.union(*(early[other] for other in used))
+    return early
 
 
-def _phase_relations(plan: QueryPlan) -> list[Relation]:
+def _find_key_condition(definition: Definition, read: _Read, early_slots: Set[int]) -> Expression | None:
+    """Return what a reader requires of the keys, over the definition's columns, or None if it may want any row."""
+    values = _map_keys(definition, read.scan)
+    conditions = [
+        part
+        for part in conjuncts(read.scan.filter)
+        if column_ids(part) <= values.keys() and _is_movable(part, early_slots if read.is_in_query else set())
+    ]
+    return substitute(conjunction(conditions), values) if definition.key_ids and conditions else None
+
+
+def _is_movable(condition: Expression, early_slots: Set[int]) -> bool:
+    """Return True if a condition can be tested before its query runs, when only ``early_slots`` have values."""
+    is_correlated = any(isinstance(part, OuterColumn) for part in subexpressions(condition))
+    return not is_correlated and not is_volatile(condition) and _find_slots([condition]) <= early_slots
+
+
+def _restrict(relation: Relation, wanted: Sequence[tuple[_Read, Expression | None]]) -> tuple[Relation, set[int]]:
+    """Return the relation without the rows whose keys no reader wants, and the slots of the values that it now needs.
+
+    An aggregate that can fail is computed only for the groups of the readers that use it.
+    """
+    restriction = _combine_conditions([condition for _, condition in wanted])
+    added = [] if restriction is None else [restriction]
+    if isinstance(relation, Aggregation):
+        keys = {key.id: key.expression for key in relation.keys}
+        sources = {column.id: str(position) for position, column in enumerate(output_columns(relation))}
+        aggregates = []
+        for item in relation.aggregates:
+            call, source = item.expression, sources[item.id]
+            assert isinstance(call, Aggregate)
+            guard = _combine_conditions(
+                [condition for read, condition in wanted if any(c.source == source for c in read.scan.columns)]
+            )
+            if guard is not None and guard != restriction and any(map(may_fail, child_expressions(call))):
+                added.append(guard)
+                both = conjunction([substitute(guard, keys), *conjuncts(call.filter)])
+                call = msgspec.structs.replace(call, filter=both)
+            aggregates.append(Item(item.id, item.name, call))
+        relation = msgspec.structs.replace(relation, aggregates=tuple(aggregates))
+    return relation if restriction is None else Filter(relation, restriction), _find_slots(added)
+
+
+def _combine_conditions(conditions: Sequence[Expression | None]) -> Expression | None:
+    """Return the condition for the rows that any of several readers wants. None stands for all rows."""
+    distinct: list[Expression] = []
+    for condition in conditions:
+        if condition is None:
+            return None
+        if condition not in distinct:
+            distinct.append(condition)
+    return disjunction(distinct) if distinct else None
+
+
+def _find_slots(expressions: Iterable[Expression]) -> set[int]:
+    """Return the slots of the subqueries whose values the expressions use."""
+    parts = (part for expression in expressions for part in subexpressions(expression))
+    return {part.slot for part in parts if isinstance(part, SubqueryValue)}
+
+
+def _list_roots(plan: QueryPlan) -> list[Relation]:
     """Return the root operator of every phase of a plan and of its subplans."""
-    return [phase.relation for one in (plan, *(subplan.plan for subplan in plan.subplans)) for phase in one.phases]
+    return [phase.relation for part in (plan, *(subplan.plan for subplan in plan.subplans)) for phase in part.phases]
 
 
 def _find_materialized_scans(relations: Iterable[Relation]) -> list[MaterializedScan]:

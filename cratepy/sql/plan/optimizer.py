@@ -102,10 +102,11 @@ def optimize(
     estimates: Estimates = UNKNOWN,
     *,
     has_positions: bool = True,
+    first_slot: int = 0,
 ) -> Optimized:
     """Fold constants, rewrite subqueries and apply the rules, to prepare a relation for distribution.
 
-    ``has_positions`` is as in ``OrderColumns``.
+    ``has_positions`` is as in ``OrderColumns``, and ``first_slot`` as in ``Subqueries``.
     Raises the CrateError of a constant expression that cannot be evaluated.
     """
     by_size = update_wrapper(partial(order_joins, estimates=estimates), order_joins)
@@ -119,7 +120,7 @@ def optimize(
     ordered = make_orders_explicit(current, has_positions=has_positions)
     current = _record_step(current, ordered, "make_orders_explicit", steps)
     current = _record_step(current, split_disjunctions(current), "split_disjunctions", steps)
-    subqueries = Subqueries(unused_ids(current).__next__)
+    subqueries = Subqueries(unused_ids(current).__next__, first_slot=first_slot)
     isolate = partial(isolate_volatile_operands, new_id=subqueries.new_id, precompute=subqueries.precompute)
     current = _record_step(current, place_subqueries(current), "place_subqueries", steps)
     current = _record_step(current, isolate(current), "isolate_volatile_operands", steps)

@@ -11,7 +11,7 @@ COPY cannot be explained.
 from __future__ import annotations
 
 import itertools
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import field, replace
 from functools import partial
 from typing import Final, assert_never
@@ -24,6 +24,7 @@ from cratepy.model.cluster.state import ClusterState
 from cratepy.model.masking import mask_secrets
 from cratepy.model.plan.external import ForeignQuery
 from cratepy.model.plan.plans import (
+    UNSHARED,
     CreateTableAsPlan,
     DeclarePlan,
     DeletePlan,
@@ -36,6 +37,7 @@ from cratepy.model.plan.plans import (
     QueryPlan,
     RewritePlan,
     SessionCallsPlan,
+    SubPlan,
     UpdatePlan,
     direct_leaf,
 )
@@ -80,7 +82,7 @@ from cratepy.sql.plan.explain import (
     tree_text,
 )
 from cratepy.sql.plan.formatting import expression_text
-from cratepy.sql.plan.materialized import Definition, list_in_reading_order, plan_materialized
+from cratepy.sql.plan.materialized import Definition, list_in_reading_order, plan_materialized, put_key_conditions_first
 from cratepy.sql.plan.optimizer import Optimized, Step, optimize
 from cratepy.sql.plan.repeated_sums import share_repeated_sums
 from cratepy.sql.plan.rollups.reading import RollupCatalog, attach_reads, describe_reads, read_rollups
@@ -109,10 +111,12 @@ class PlannerContext:
     #: The numbers for rows that the planner itself materializes. Those of WITH queries are not negative.
     slots: Iterator[int] = field(default_factory=lambda: itertools.count(-1, -1))
 
-    def optimize(self, relation: Relation) -> Optimized:
+    def optimize(self, relation: Relation, first_slot: int = 0) -> Optimized:
         """Optimize a relation for the nodes of the cluster."""
         has_positions = all(node.protocol_level >= Capability.SET_POSITIONS for node in self.state.nodes.values())
-        return optimize(relation, self.fold, self.paths, self.estimates, has_positions=has_positions)
+        return optimize(
+            relation, self.fold, self.paths, self.estimates, has_positions=has_positions, first_slot=first_slot
+        )
 
     def with_materialized(self, queries: tuple[Relation, ...]) -> PlannerContext:
         """Return a copy of the context for a statement with these materialized WITH queries."""
@@ -219,19 +223,31 @@ def plan_analyzed_query(
     ``may_be_direct`` allows reads by key and row counts. With ``is_for_change``, rows are read by key whenever
     possible, even if that access path is closed, because a scan would miss the newest writes.
     """
-    query, context = _share_sums(query, context)
+    plan = partial(_plan_with_materialized, may_be_direct=may_be_direct, is_for_change=is_for_change)
+    sharing, sharing_context = _share_sums(query, context)
+    planned = plan(sharing, sharing_context)
+    if sharing is query:
+        return planned
+    subplans = (*planned.plan.subplans, SubPlan(slot=0, kind=UNSHARED, plan=plan(query, context).plan))
+    return replace(planned, plan=msgspec.structs.replace(planned.plan, subplans=subplans))
+
+
+def _plan_with_materialized(
+    query: AnalyzedQuery, context: PlannerContext, *, may_be_direct: bool, is_for_change: bool
+) -> PlannedQuery:
+    """Plan a query and the materialized relations that it reads."""
     planned = _plan_phases(query, context, may_be_direct=may_be_direct, is_for_change=is_for_change)
     if not context.materialized:
         return planned
 
-    def plan_with_query(relation: Relation) -> QueryPlan:
+    def plan_with_query(relation: Relation, first_slot: int) -> QueryPlan:
         with_query = AnalyzedQuery(relation=relation, columns=output_columns(relation))
-        return _plan_phases(with_query, context, may_be_direct=False, is_for_change=False).plan
+        return _plan_phases(with_query, context, may_be_direct=False, is_for_change=False, first_slot=first_slot).plan
 
-    first = plan_materialized(
+    subplans = plan_materialized(
         query.relation, planned.plan, context.materialized, plan_with_query, is_step=context.is_step
     )
-    return replace(planned, plan=msgspec.structs.replace(planned.plan, subplans=first + planned.plan.subplans))
+    return replace(planned, plan=msgspec.structs.replace(planned.plan, subplans=subplans))
 
 
 def _share_sums(query: AnalyzedQuery, context: PlannerContext) -> tuple[AnalyzedQuery, PlannerContext]:
@@ -247,7 +263,7 @@ def _share_sums(query: AnalyzedQuery, context: PlannerContext) -> tuple[Analyzed
 
 
 def _plan_phases(
-    query: AnalyzedQuery, context: PlannerContext, *, may_be_direct: bool, is_for_change: bool
+    query: AnalyzedQuery, context: PlannerContext, *, may_be_direct: bool, is_for_change: bool, first_slot: int = 0
 ) -> PlannedQuery:
     """Optimize a query, apply foreign pushdown and direct reads, and cut it into phases."""
     relation = with_unique_columns(query.relation)
@@ -256,12 +272,13 @@ def _plan_phases(
     steps = list(operators(relation))
     if context.rollups is not None and any(map(context.rollups.concerns, steps)):
         relation, reads = read_rollups(relation, context.rollups, context.paths, context.fold)
-    optimized = context.optimize(relation)
+    optimized = context.optimize(relation, first_slot)
+    if any(definition.key_ids for definition in context.materialized):
+        optimized = _map_trees(optimized, partial(put_key_conditions_first, definitions=context.materialized))
     if any(isinstance(step, ExternalScan) and isinstance(step.origin, ForeignQuery) for step in steps):
         from cratepy.sql.plan.foreign_pushdown import push_down_to_foreign
 
-        subqueries = tuple(replace(one, relation=push_down_to_foreign(one.relation)) for one in optimized.subqueries)
-        optimized = replace(optimized, relation=push_down_to_foreign(optimized.relation), subqueries=subqueries)
+        optimized = _map_trees(optimized, push_down_to_foreign)
     direct: Relation | None = None
     if may_be_direct:
         direct = _rewrite_as_direct_read(optimized, columns, context, is_for_change=is_for_change)
@@ -280,6 +297,12 @@ def _plan_phases(
         columns = tuple(OutputColumn(one.id, one.name, with_display_scales(one.type, iter(own))) for one, own in pairs)
         plan = msgspec.structs.replace(plan, columns=columns)
     return PlannedQuery(attach_reads(plan, reads) if reads else plan, columns, optimized)
+
+
+def _map_trees(optimized: Optimized, change: Callable[[Relation], Relation]) -> Optimized:
+    """Apply a rewrite to a query and to each of its subqueries."""
+    subqueries = tuple(replace(subquery, relation=change(subquery.relation)) for subquery in optimized.subqueries)
+    return replace(optimized, relation=change(optimized.relation), subqueries=subqueries)
 
 
 def _rewrite_as_direct_read(

@@ -105,10 +105,16 @@ class Subqueries:
 
     new_id: Callable[[], int]
     found: list[Subquery] = field(default_factory=list)
+    #: The slots before this one have the values of another query's subqueries.
+    first_slot: int = 0
+
+    @property
+    def next_slot(self) -> int:
+        return self.first_slot + len(self.found)
 
     def add(self, kind: str, relation: Relation) -> int:
         """Register a subquery to run first, and return the slot of its value."""
-        slot = len(self.found)
+        slot = self.next_slot
         self.found.append(Subquery(slot, kind, relation))
         return slot
 
@@ -132,7 +138,7 @@ def rewrite_subqueries(relation: Relation, subqueries: Subqueries) -> Relation:
         return with_output(rewrite_subqueries(compared, subqueries), output_columns(relation))
     if isinstance(relation, Apply):
         left = rewrite_subqueries(relation.left, subqueries)
-        first_slot = len(subqueries.found)
+        first_slot = subqueries.next_slot
         right = rewrite_subqueries(relation.right, subqueries)
         return _rewrite_value(msgspec.structs.replace(relation, left=left, right=right), first_slot, subqueries)
     relation = with_children(relation, [rewrite_subqueries(child, subqueries) for child in children(relation)])
@@ -357,7 +363,7 @@ def _rewrite_value(apply: Apply, first_slot: int, subqueries: Subqueries) -> Rel
         return apply
     if asking is not None and is_self_contained(asking) and not is_volatile_relation(asking):
         row = Project(Limit(asking, Literal(1, BIGINT)), (Item(subqueries.new_id(), "exists", TRUE),))
-        subqueries.found.append(Subquery(len(subqueries.found), DEMAND, row, first_slot))
+        subqueries.found.append(Subquery(subqueries.next_slot, DEMAND, row, first_slot))
     return _with_value(apply, _substitute_below(apply.left, apply.id, value), value)
 
 
