@@ -116,6 +116,8 @@ CALLS = [
     ("concat_ws", (TEXT, "ä,"), (TEXT, one_of(WORDS, None)), (TEXT, one_of(WORDS, None))),
     ("string_to_array", (TEXT, WORDS), (TEXT, "a")),
     *(("regexp_split_to_array", (TEXT, WORDS), (TEXT, pattern)) for pattern in (r"\s+", "[/.] *", "(a)(b)?", r"\d|B")),
+    ("_array_text", (TEXTS, lists(one_of(WORDS, "", "nUll", "null\n", written('a{},"\\ \t\n\v\f', 2))))),
+    ("_array_text", (NUMBERS, lists(SMALL))),
     ("array_to_string", (TEXTS, lists(TAG)), (TEXT, ", "), (TEXT, "null")),
     *(
         (f"op_{word}_{symbol}", (INTEGER, SMALL), (NUMBERS, lists(SMALL)))

@@ -8,9 +8,17 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
+import numpy as np
 import pyarrow as pa
 
-from cratepy.functions.kernel_utils import PartialResult, as_large_string, constant_value_of, string_scalar, to_mask
+from cratepy.functions.kernel_utils import (
+    PartialResult,
+    as_large_string,
+    constant_value_of,
+    string_scalar,
+    to_mask,
+    to_numbers,
+)
 from cratepy.types import lazy_compute as pc
 from cratepy.types.memory_checks import batch_bytes_max
 
@@ -84,3 +92,20 @@ def array_to_string_kernel(lists: pa.Array, separators: pa.Array, *_null_texts: 
         return None
     found = pc.binary_join(given, separator)
     return PartialResult(found, to_mask(pc.and_(found.is_null(), lists.is_valid())))
+
+
+def array_text_kernel(lists: pa.Array) -> pa.Array:
+    """Return the literal of each list of integers or strings, as ``types.array_format.array_text`` does."""
+    given = lists.cast(pa.large_list(pa.large_string()))
+    texts, nothing = given.flatten(), string_scalar("")
+
+    def enclose(before: str, inner: pa.Array, after: str) -> pa.Array:
+        return pc.binary_join_element_wise(string_scalar(before), inner, string_scalar(after), nothing)
+
+    if not pa.types.is_integer(lists.type.value_type):
+        needs_quotes = pc.match_substring_regex(texts, r'[{},"\\ \t\n\r\v\f]|^(?i:null)?$')
+        escaped = pc.replace_substring(pc.replace_substring(texts, "\\", "\\\\"), '"', '\\"')
+        texts = pc.if_else(needs_quotes, enclose('"', escaped, '"'), texts)
+    offsets = np.append(0, np.cumsum(to_numbers(pc.list_value_length(given).fill_null(0))))
+    elements = pa.LargeListArray.from_arrays(offsets, texts.fill_null("NULL"), mask=lists.is_null())
+    return enclose("{", pc.binary_join(elements, string_scalar(",")), "}")

@@ -20,6 +20,7 @@ from cratepy.functions.scalar.text.java_format import java_format
 from cratepy.functions.scalar.text.pattern_kernels import regex_substring_kernel
 from cratepy.functions.scalar.text.patterns import regexp_matches
 from cratepy.functions.scalar.text.string_kernels import (
+    array_text_kernel,
     array_to_string_kernel,
     concat_ws_kernel,
     make_pad_kernel,
@@ -32,7 +33,7 @@ from cratepy.model.catalog.sql_text import quote_escaped
 from cratepy.model.plan.expressions import Call, Literal
 from cratepy.types.array_format import array_text
 from cratepy.types.casts import cast_to_text
-from cratepy.types.data_types import TEXT, DataType, TypeKind
+from cratepy.types.data_types import BIGINT, INTEGER, TEXT, DataType, TypeKind
 
 _WORD: Final = re.compile(r"[^\W_]+")
 _TRIMMED: Final = " "
@@ -544,6 +545,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         name="_array_text",
         signatures=signatures("E[] -> text"),
         row_of=lambda arguments, _result: partial(array_text, data_type=arguments[0]),
+        arrow=lambda arguments, _result: array_text_kernel if arguments[0].element in (TEXT, INTEGER, BIGINT) else None,
     ),
     Declaration(
         name="array_to_string",
