@@ -101,15 +101,12 @@ def _series_sql(series: Series, check: str) -> str:
     """Render a query that generates the series with the engine's ``generate_series``.
 
     That function never yields, so ``check`` is called to allow cancellation. It also overflows when stepping past the
-    largest integer.
+    largest integer, so it only counts the steps. Their product may wrap around, which the sum undoes.
     """
-    column = series.columns[0]
-    kind = "Int32" if column.type.kind == TypeKind.INTEGER else "Int64"
-    is_safe = max(abs(series.first), abs(series.last)) + abs(series.step) < 2**63
-    last = series.last if is_safe else series.last - series.step
-    rows = f"SELECT value FROM generate_series({series.first}, {last}, {series.step}) AS s(value)"
-    if not is_safe:
-        rows += f" UNION ALL SELECT CAST('{series.last}' AS BIGINT)"
+    kind = "Int32" if series.columns[0].type.kind == TypeKind.INTEGER else "Int64"
+    value = f"arrow_cast(CAST('{series.first}' AS BIGINT) + steps * CAST('{series.step}' AS BIGINT), '{kind}')"
     # The engine knows the order of its series, and must not exploit it: see ``render``.
-    value = opaque(f"arrow_cast(value, '{kind}')")
-    return f"SELECT {value} AS c{column.id} FROM ({rows}) AS s(value) WHERE {check}(value)"
+    pairs = zip((value, "steps + 1"), series.columns, strict=False)
+    items = ", ".join(f"{opaque(sql)} AS c{column.id}" for sql, column in pairs)
+    last = min(series.row_count - 1, 2**63 - 2)
+    return f"SELECT {items} FROM generate_series(0, {last}) AS s(steps) WHERE {check}(steps)"

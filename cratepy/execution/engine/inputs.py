@@ -136,6 +136,7 @@ class FragmentInput:
 class Series:
     """A long integer series that the engine generates: ``first``, ``first + step`` … ``last``."""
 
+    #: The column of the values, and for WITH ORDINALITY a second one with their numbers.
     columns: tuple[OutputColumn, ...]
     first: int
     last: int
@@ -328,7 +329,7 @@ def table_function_input(
     whose rows the engine generates later.
     """
     values = [evaluate_expression(argument, NO_COLUMNS, context) for argument in relation.arguments]
-    if relation.function == "generate_series" and not relation.with_ordinality and None not in values:
+    if relation.function == "generate_series" and None not in values:
         series = _long_series(relation.columns, values)
         if series is not None:
             return series

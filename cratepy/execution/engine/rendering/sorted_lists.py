@@ -16,7 +16,7 @@ from cratepy.model.plan.expressions import Aggregate, SortKey
 from cratepy.storage.segment.row_order import find_order
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import arrow_type, is_text
-from cratepy.types.data_types import array_of
+from cratepy.types.data_types import DataType, array_of, innermost
 from cratepy.types.fixed_width import from_numpy, view_numbers
 
 #: Whether a key descends, and whether its NULLs come first.
@@ -25,9 +25,15 @@ Direction = tuple[bool, bool]
 
 def can_sort_lists(call: Aggregate) -> bool:
     """Return True if all sort keys are integers, and Arrow can reorder the values of all arguments."""
-    are_flat = all(is_text(value.type) or not pa.types.is_nested(arrow_type(value.type)) for value in call.arguments)
+    can_move = all(is_text(value.type) or _has_plain_elements(value.type) for value in call.arguments)
     are_integers = all(key.expression.type.is_integer for key in call.order_by)
-    return bool(call.order_by) and not call.is_distinct and are_flat and are_integers
+    return bool(call.order_by) and not call.is_distinct and can_move and are_integers
+
+
+def _has_plain_elements(kind: DataType) -> bool:
+    """Return True unless the type may have string views inside, which Arrow cannot reorder."""
+    inner = innermost(kind)
+    return not is_text(inner) and not pa.types.is_nested(arrow_type(inner))
 
 
 def render_sorted(lists: str, kind: pa.DataType, keys: Sequence[SortKey], tail: str, ctx: RenderContext) -> str:

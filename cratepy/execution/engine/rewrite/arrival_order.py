@@ -1,7 +1,7 @@
-"""Removes the ORDER BY of ``array_agg`` and ``string_agg`` if their rows arrive in that order in a single partition.
+"""Removes the ORDER BY of ``array_agg``, ``string_agg`` and ``row_number`` if one partition has the rows in that order.
 
-The planner gives these aggregates sort keys to keep the order of a table function (``sql.plan.order_readers``).
-Collecting the keys can take several times the memory of the values. ::
+The planner gives these functions sort keys to keep the order of a table function (``sql.plan.order_readers``).
+Collecting the keys can take several times the memory of the values, and a sort keeps rows from being streamed. ::
 
   array_agg(x * 2 ORDER BY x) FROM generate_series(1, 1000000) x   ⇒   array_agg(x * 2) FROM generate_series(…) x
 """
@@ -21,32 +21,44 @@ from cratepy.model.plan.relations import (
     Project,
     ProjectSet,
     Relation,
+    SetOperation,
     TableFunction,
     WindowCalculation,
     children,
-    with_children,
 )
-from cratepy.model.plan.walk import item_reference, map_keys, operators, reference, substitute
+from cratepy.model.plan.walk import item_reference, map_keys, map_relations, operators, reference, substitute
 
 
 def rely_on_arrival_order(fragment: Relation, *, may_spill: bool) -> Relation | None:
     """Return the fragment without such keys, which must then run in one partition, or None if it has none.
 
-    A fragment with several inputs keeps its keys, because its joins need all threads. So do groups that may spill,
-    because the engine merges the parts of a group in any order.
+    A fragment with a join keeps its keys, because it needs all threads. So do groups that may spill, because the engine
+    merges the parts of a group in any order.
     """
-    inputs = children(fragment)
-    if len(inputs) != 1:
+    nodes = list(operators(fragment))
+    if not any(isinstance(node, TableFunction | ProjectSet) for node in nodes):
         return None
-    if isinstance(fragment, Aggregation) and not (may_spill and fragment.keys):
-        items = tuple(_drop_keys(item, fragment.child) for item in fragment.aggregates)
-        # The engine may sort all rows for an aggregate that still has keys.
-        sorts_rows = any(isinstance(item.expression, Aggregate) and item.expression.order_by for item in items)
-        is_chain = all(len(children(node)) <= 1 for node in operators(fragment))
-        if items != fragment.aggregates and is_chain and not sorts_rows:
-            return replace(fragment, aggregates=items)
-    child = rely_on_arrival_order(inputs[0], may_spill=may_spill)
-    return None if child is None else with_children(fragment, [child])
+    if any(len(children(node)) > 1 and not _is_union_all(node) for node in nodes):
+        return None
+
+    def change(operator: Relation) -> Relation:
+        match operator:
+            case Aggregation() if not (may_spill and operator.keys):
+                items = tuple(_drop_keys(item, operator.child) for item in operator.aggregates)
+                # The engine may sort all rows for an aggregate that still has keys.
+                if not any(isinstance(item.expression, Aggregate) and item.expression.order_by for item in items):
+                    return replace(operator, aggregates=items)
+            case WindowCalculation(rows, (Item(expression=Window("row_number", partition_by=()) as call) as item,)):
+                if call.order_by and _arrives_sorted(rows, call.order_by):
+                    return WindowCalculation(rows, (Item(item.id, item.name, replace(call, order_by=())),))
+        return operator
+
+    changed = map_relations(fragment, change)
+    return None if changed == fragment else changed
+
+
+def _is_union_all(relation: Relation) -> bool:
+    return isinstance(relation, SetOperation) and relation.kind == "union_all"
 
 
 def _drop_keys(item: Item, rows: Relation) -> Item:

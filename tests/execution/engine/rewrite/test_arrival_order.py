@@ -29,6 +29,8 @@ SERIES = "generate_series(1, 1000000) s (g)"
         ("SELECT array_agg(g) FROM (SELECT generate_series(9, 1, -1) AS g) s", True, True),
         (f"SELECT array_agg(n) FROM {ROWS}, unnest(names) u (n)", True, True),
         (f"SELECT array_agg(n) FROM {ROWS}, unnest(names) u (n) GROUP BY oid", True, False),
+        (f"SELECT row_number() OVER () FROM {SERIES} LIMIT 3", True, True),
+        (f"SELECT row_number() OVER (ORDER BY g DESC) FROM {SERIES}", False, False),
         (f"SELECT array_agg(g ORDER BY g DESC) FROM {SERIES}", False, False),
         (f"SELECT array_agg(g), array_agg(g ORDER BY g::text) FROM {SERIES}", False, False),
         (f"SELECT array_agg(n ORDER BY place) FROM {ROWS}, unnest(names) WITH ORDINALITY u (n, place)", False, False),
