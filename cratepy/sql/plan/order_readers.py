@@ -13,11 +13,14 @@ leaves one there, which has no keys if only the left side has an order.
 from __future__ import annotations
 
 from collections.abc import Set
+from functools import reduce
 from typing import Final
 
 from msgspec.structs import replace
 
 from cratepy.functions.row_order import ARRIVAL, ORDERED_AGGREGATES, OrderColumns, is_sorted
+from cratepy.functions.subquery_effects import has_one_row_at_most
+from cratepy.functions.volatility import is_volatile
 from cratepy.model.plan.expressions import Aggregate, Expression, FrameBound, SortKey, Window, WindowFrame
 from cratepy.model.plan.relations import (
     Aggregation,
@@ -30,6 +33,7 @@ from cratepy.model.plan.relations import (
     ProjectSet,
     RecursiveQuery,
     Relation,
+    SetOperation,
     Sort,
     TableFunction,
     Values,
@@ -38,7 +42,17 @@ from cratepy.model.plan.relations import (
     output_columns,
     with_children,
 )
-from cratepy.model.plan.walk import column_ids, map_relations, outer_references, output_ids, unused_ids, with_output
+from cratepy.model.plan.walk import (
+    column_ids,
+    map_relations,
+    outer_references,
+    output_ids,
+    reference,
+    substitute,
+    unused_ids,
+    with_output,
+)
+from cratepy.sql.plan.rules.limits import max_input_rows
 from cratepy.work_budget import spend_steps
 
 #: The window functions that depend on the positions of rows, whatever their frame.
@@ -114,12 +128,66 @@ def _drop_sort_of_matches(operator: Relation) -> Relation:
 
 
 def _order_limit(limit: Limit, orders: OrderColumns) -> Relation:
-    if isinstance(limit.child, Sort) or not (outer_references(limit) or _loses_order(limit.child)):
+    if isinstance(limit.child, Sort):
         return limit
+    if not (outer_references(limit) or _loses_order(limit.child)):
+        if (rows_of_union := _shorten_branches(limit.child, max_input_rows(limit), (), orders)) is None:
+            return limit
+        limit = replace(limit, child=rows_of_union)
     rows = orders.expose(limit.child)
     if not rows.keys:
         return limit
     return with_output(replace(limit, child=Sort(rows.relation, rows.keys)), output_columns(limit))
+
+
+def _shorten_branches(
+    relation: Relation, count: Expression | None, conditions: tuple[Expression, ...], orders: OrderColumns
+) -> Relation | None:
+    """Limit each branch of a UNION ALL to its first ``count`` rows that satisfy the conditions and the filters above.
+
+    Sorting the union then never waits for the end of a long series or recursion. Return None if the relation is no
+    such union below select lists and filters, or if a branch has no order: a limit need not wait for a table's rows.
+    """
+
+    def rewrite_conditions(values: dict[int, Expression]) -> tuple[Expression, ...]:
+        return tuple(substitute(condition, values) for condition in conditions)
+
+    match relation:
+        case Project():
+            conditions = rewrite_conditions({item.id: item.expression for item in relation.items})
+        case Filter():
+            conditions = (relation.predicate, *conditions)
+        case Apply() if relation.id not in column_ids(*conditions):
+            pass
+        case SetOperation(kind="union_all") if _has_order(relation) and not any(map(is_volatile, conditions)):
+            if count is None:
+                return relation
+            branches = []
+            for branch in relation.children:
+                pairs = zip(relation.columns, output_columns(branch), strict=True)
+                filters = rewrite_conditions({column.id: reference(source) for column, source in pairs})
+                branches.append(_order_limit(Limit(reduce(Filter, filters, branch), count), orders))
+            return with_children(relation, branches)
+        case _:
+            return None
+    rows, *subqueries = children(relation)
+    shortened = _shorten_branches(rows, count, conditions, orders)
+    return None if shortened is None else with_children(relation, [shortened, *subqueries])
+
+
+def _has_order(relation: Relation) -> bool:
+    """Return True if no table or grouping leaves the order of the rows to chance."""
+    match relation:
+        case Sort() | TableFunction() | RecursiveQuery() | Values():
+            return True
+        case _ if has_one_row_at_most(relation):
+            return True
+        case SetOperation(kind="union_all"):
+            return all(map(_has_order, relation.children))
+        case Project() | Filter() | Limit() | ProjectSet() | Apply() | WindowCalculation() | Join(right=Sort()):
+            return _has_order(children(relation)[0])
+        case _:
+            return False
 
 
 def _order_aggregates(aggregation: Aggregation, orders: OrderColumns) -> Relation:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from cratepy.functions.table_functions import POSITION
-from cratepy.model.plan.relations import Relation, Sort, WindowCalculation
+from cratepy.model.plan.relations import Limit, Relation, Sort, TableFunction, WindowCalculation
 from cratepy.model.plan.walk import expressions_of, operators
 from cratepy.protocols.node.capabilities import PROTOCOL_LEVEL, Capability
 from cratepy.sql.plan.optimizer import optimize
@@ -44,6 +44,7 @@ def test_an_earlier_node_gets_no_positions(text: str) -> None:
         "SELECT g FROM generate_series(1, 1000000000000) s (g) LIMIT 3",
         f"SELECT count(n) FROM {ROWS}, LATERAL (SELECT n FROM unnest(names) u (n)) x",
         f"SELECT unnest(names) FROM {ROWS} LIMIT 3",
+        "SELECT relpages FROM pg_class UNION ALL SELECT 0 LIMIT 3",
     ],
 )
 def test_an_order_that_nothing_reads_costs_nothing(text: str) -> None:
@@ -56,3 +57,9 @@ def test_a_top_k_of_unnested_rows_does_not_number_the_table() -> None:
     plan = optimized(f"SELECT unnest(names) FROM {ROWS} ORDER BY oid LIMIT 3")
     assert has_positions(plan)
     assert not any(isinstance(operator, WindowCalculation) for operator in plan)
+
+
+def test_a_limit_sorts_only_the_first_rows_of_each_ordered_branch() -> None:
+    plan = optimized("SELECT g FROM generate_series(1, 1000000000000) s (g) UNION ALL SELECT 0 LIMIT 3")
+    assert any(isinstance(operator, Sort) for operator in plan)
+    assert any(isinstance(operator, Limit) and isinstance(operator.child, TableFunction) for operator in plan)

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 
 from cratepy import limits
 from cratepy.errors import InvalidRecursion, RelationUnknown, TypeMismatch, UnsupportedFeature
-from cratepy.model.plan.expressions import Column, Expression
+from cratepy.model.plan.expressions import Call, Cast, Column, Expression
 from cratepy.model.plan.relations import OutputColumn, RecursiveQuery
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.operand_types import choose_operand_type
@@ -86,9 +86,22 @@ def _analyze_step(
 
 def _widen(context: Context, kind: DataType, value: Expression) -> DataType:
     """Return the type of a column that has values of type ``kind``, and gets this one from the step."""
+    if kind.is_integer and not value.type.is_integer and _is_rounded(value):
+        return kind  # No fraction can be lost, and a wider type would change what `n / 3` gives.
     known, given = innermost(kind), innermost(value.type)
     if known.kind != TypeKind.UNDEFINED:
         is_text, gets_text = known.kind in CHARACTER_KINDS, given.kind in CHARACTER_KINDS
         if is_text != gets_text or (known.is_numeric and not given.is_numeric):
             return kind  # The value is converted, as by a cast.
     return unbounded(choose_operand_type(context, [Column(0, "", kind), value]))
+
+
+def _is_rounded(value: Expression) -> bool:
+    """Return True for the result of ``floor``, ``ceil``, or ``round`` or ``trunc`` without digits."""
+    match value:
+        case Cast(argument, is_implicit=True):  # PostgreSQL's rounding of an integer only makes it a double.
+            return argument.type.is_integer or _is_rounded(argument)
+        case Call(name, (_,)):
+            return name.removeprefix("_postgres_") in ("floor", "ceil", "round", "trunc")
+        case _:
+            return False
