@@ -106,6 +106,6 @@ def array_text_kernel(lists: pa.Array) -> pa.Array:
         needs_quotes = pc.match_substring_regex(texts, r'[{},"\\ \t\n\r\v\f]|^(?i:null)?$')
         escaped = pc.replace_substring(pc.replace_substring(texts, "\\", "\\\\"), '"', '\\"')
         texts = pc.if_else(needs_quotes, enclose('"', escaped, '"'), texts)
-    offsets = np.append(0, np.cumsum(to_numbers(pc.list_value_length(given).fill_null(0))))
+    offsets: np.ndarray = np.append(0, np.cumsum(to_numbers(pc.list_value_length(given).fill_null(0))))
     elements = pa.LargeListArray.from_arrays(offsets, texts.fill_null("NULL"), mask=lists.is_null())
     return enclose("{", pc.binary_join(elements, string_scalar(",")), "}")
