@@ -69,7 +69,7 @@ def unblock_rollups_after_upgrade(before: ClusterState, after: ClusterState) -> 
 
 
 def _may_block_rollups(state: ClusterState) -> bool:
-    return any(node.protocol_level < Capability.UNBLOCKED_ROLLUPS for node in state.nodes.values())
+    return not state.all_nodes_have(Capability.UNBLOCKED_ROLLUPS)
 
 
 def _block_tables_on_node(state: ClusterState, node_id: str) -> ClusterState:

@@ -34,7 +34,7 @@ def move_partition(state: ClusterState, command: MovePartition) -> ClusterState:
     own, cold = table.definition, table.definition.cold
     if command.is_policy and (cold is not None or own.stays_local):
         return state
-    if any(node.protocol_level < Capability.COLD_PARTITIONS for node in state.nodes.values()):
+    if not state.all_nodes_have(Capability.COLD_PARTITIONS):
         raise upgrade_needed("Cold partitions")
     if (obstacle := find_obstacle(state, own)) and (command.repository is not None or cold is not None):
         raise OperationOnInaccessibleRelation(f'A partition of "{own.name}" cannot be moved: {obstacle}')

@@ -76,7 +76,7 @@ def detach_deletions(state: ClusterState, repository: Repository) -> ClusterStat
     owners = {key: owner for key, owner in state.cold_owners.items() if key != name}
     if not has_pending_deletions(state, name):
         return replace(state, cold_owners=owners)
-    is_upgraded = all(node.protocol_level >= Capability.REPOSITORY_IDENTITIES for node in state.nodes.values())
+    is_upgraded = state.all_nodes_have(Capability.REPOSITORY_IDENTITIES)
     if not is_upgraded or not repository.identity:
         raise RepositoryInUse(
             f"Repository [{name}] still has files of dropped cold partitions, which are being deleted. Try again when "

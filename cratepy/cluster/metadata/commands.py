@@ -174,7 +174,7 @@ def _list_as_unfilled(before: ClusterState, after: ClusterState, command: Create
     uuid = command.definition.uuid
     if not command.is_unfilled or uuid in before.tables or uuid not in after.tables:
         return after
-    if any(node.protocol_level < Capability.UNFILLED_TABLES for node in after.nodes.values()):
+    if not after.all_nodes_have(Capability.UNFILLED_TABLES):
         return after
     others = (other for other in after.unfilled_tables if other in after.tables)
     return replace(after, unfilled_tables=(*others, uuid))

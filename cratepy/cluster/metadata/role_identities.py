@@ -34,7 +34,7 @@ def create_role(state: ClusterState, command: CreateRole) -> ClusterState:
 
 def _choose_id(state: ClusterState) -> int:
     """Return the version of the next state, or 0 while an older node would drop the id."""
-    is_upgraded = all(node.protocol_level >= Capability.ROLE_IDS for node in state.nodes.values())
+    is_upgraded = state.all_nodes_have(Capability.ROLE_IDS)
     return state.version + 1 if is_upgraded else 0
 
 

@@ -211,6 +211,10 @@ class ClusterState(msgspec.Struct, frozen=True, kw_only=True):
         """
         return question(self, *arguments)
 
+    def all_nodes_have(self, capability: int) -> bool:
+        """Return True if the protocol level of every member is at least that of the capability."""
+        return all(node.protocol_level >= capability for node in self.nodes.values())
+
     def setting(self, name: str) -> SettingValue:
         """Return the value of a cluster setting, preferring transient over persistent, or None if it is not set.
 

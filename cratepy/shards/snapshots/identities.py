@@ -186,7 +186,7 @@ def _list_unmarked(state: ClusterState) -> list[str]:
 
 
 def _is_upgraded(state: ClusterState) -> bool:
-    return all(node.protocol_level >= Capability.REPOSITORY_IDENTITIES for node in state.nodes.values())
+    return state.all_nodes_have(Capability.REPOSITORY_IDENTITIES)
 
 
 def _describe_stranger(name: str) -> RepositoryFailed:

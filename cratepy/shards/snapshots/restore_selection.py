@@ -80,7 +80,7 @@ def build_restore_command(
     restore_id = new_id()
     terms = _index_primary_terms(contents)
     repository = state.repositories.get(plan.repository)
-    is_upgraded = all(node.protocol_level >= Capability.COLD_PARTITIONS for node in state.nodes.values())
+    is_upgraded = state.all_nodes_have(Capability.COLD_PARTITIONS)
     # A read-only repository cannot record a further user of cold files, so they are downloaded like the others.
     cold_shards: dict[str, list[Manifest]] = {}
     for manifest in contents.shards if is_upgraded and repository is not None and not repository.is_read_only else ():
@@ -156,7 +156,7 @@ def build_restore_command(
 
 def _select_settings(saved: Mapping[str, SettingValue], state: ClusterState, access: Access) -> dict[str, SettingValue]:
     """Return the settings to restore. Only the superuser restores those of the audit log, and only unset ones."""
-    is_upgraded = all(node.protocol_level >= Capability.AUDIT_LOG for node in state.nodes.values())
+    is_upgraded = state.all_nodes_have(Capability.AUDIT_LOG)
     return {
         name: value
         for name, value in saved.items()

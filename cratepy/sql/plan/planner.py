@@ -113,7 +113,7 @@ class PlannerContext:
 
     def optimize(self, relation: Relation, first_slot: int = 0) -> Optimized:
         """Optimize a relation for the nodes of the cluster."""
-        has_positions = all(node.protocol_level >= Capability.SET_POSITIONS for node in self.state.nodes.values())
+        has_positions = self.state.all_nodes_have(Capability.SET_POSITIONS)
         return optimize(
             relation, self.fold, self.paths, self.estimates, has_positions=has_positions, first_slot=first_slot
         )

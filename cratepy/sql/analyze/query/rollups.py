@@ -120,7 +120,7 @@ def analyze_rollup(table: TableDefinition, state: ClusterState, fold: Fold, *, i
         return None if source.rollup is None else describe_rollup(source, state, fold)
 
     query = fold_constants(result.relation, fold)
-    merges_counters = all(node.protocol_level >= Capability.LEVEL_8_FUNCTIONS for node in state.nodes.values())
+    merges_counters = state.all_nodes_have(Capability.LEVEL_8_FUNCTIONS)
     return assign_columns(
         define_rollup(table, query, find_table, find_lower, is_new=is_new, merges_counters=merges_counters)
     )

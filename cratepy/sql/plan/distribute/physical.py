@@ -106,7 +106,7 @@ def plan_query(
     Raises ShardUnavailable.
     """
 
-    has_older_nodes = any(node.protocol_level < Capability.MEAN_REFINEMENTS for node in state.nodes.values())
+    has_older_nodes = not state.all_nodes_have(Capability.MEAN_REFINEMENTS)
 
     def adapt_to_nodes(phase: Phase) -> Phase:
         if not has_older_nodes:
