@@ -145,17 +145,17 @@ def _mark_and_order(items: list[pytest.Item]) -> None:
     """Mark the tests of the slow folders and run them first, so that the workers end together on short files.
 
     A folder's shared cluster uses the processors from its first test to the end of the folder, even when it is idle. So
-    the files that need it come last, and last of all those that need three nodes.
+    the files that need it come last, and last of all those that need three nodes. Its subfolders share the cluster.
     """
     root, slow, quick = Path(__file__).parent, [], []
-    markers = {path: FOLDER_MARKERS.get(path.relative_to(root).parts[0]) for path in {item.path for item in items}}
+    folders = {path: path.relative_to(root).parts[0] for path in {item.path for item in items}}
     for item in items:
-        if marker := markers[item.path]:
+        if marker := FOLDER_MARKERS.get(folders[item.path]):
             item.add_marker(marker)
         (slow if marker else quick).append(item)
     sharing = (item for item in slow if {"cluster", "flights"}.intersection(item.fixturenames))
     nodes = {item.path: 1 if item.get_closest_marker("one_node") else 3 for item in sharing}
-    items[:] = sorted(slow, key=lambda item: (item.path.parent, nodes.get(item.path, 0))) + quick
+    items[:] = sorted(slow, key=lambda item: (folders[item.path], nodes.get(item.path, 0))) + quick
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

@@ -51,5 +51,6 @@ jobs:
       - run: make demo-check
       # Other tests read /proc or need Debian's servers.
       - run: >-
-          make test-portable ARGS="tests/processes/test_portable_forms.py tests/processes/test_library.py
-          tests/processes/test_sessions.py tests/processes/test_failover.py tests/processes/test_agents.py"
+          make test-portable ARGS="tests/processes/cluster/test_portable_forms.py
+          tests/processes/clients/test_library.py tests/processes/clients/test_sessions.py
+          tests/processes/cluster/test_failover.py tests/processes/agents/test_agents.py"

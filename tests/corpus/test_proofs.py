@@ -6,7 +6,7 @@ from collections import Counter
 
 from cratepy.model.settings.access_paths import AccessPath
 from tests.corpus.records import read_all
-from tests.processes.test_access_paths import SCENARIOS
+from tests.processes.queries.test_access_paths import SCENARIOS
 
 
 def test_every_path_is_claimed_by_a_record_or_a_scenario() -> None:

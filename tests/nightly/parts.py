@@ -26,7 +26,7 @@ _TEST_SHARES: Final = 8
 _CORPUS_SHARES: Final = 6
 _ROLLUP_SHARES: Final = 4
 #: The tests that have parts of their own.
-_CLIENTS, _COSTS, _ROLLUP_MODEL = "tests/clients", "tests/costs", "tests/processes/test_rollup_model.py"
+_CLIENTS, _COSTS, _ROLLUP_MODEL = "tests/clients", "tests/costs", "tests/processes/views/test_rollup_model.py"
 #: The compatibility, the number of nodes and the number of queries of each part of the fuzzer.
 _FUZZ: Final = (
     *[("cratedb", 1, 15_000), ("cratedb", 3, 9_000)] * 3,

@@ -17,9 +17,9 @@ from harness.processes import Cluster, SqlError, checked_out, polls
 from harness.prometheus import encode_series
 from harness.shippers import encode_lines
 from tests.processes import cold_tables
+from tests.processes.agents.test_repeated_requests import FINE_NS, count_lines, send
 from tests.processes.promql_api import START, Api, write_samples
-from tests.processes.test_cold_copies import BEFORE_IDENTITIES
-from tests.processes.test_repeated_requests import FINE_NS, count_lines, send
+from tests.processes.storage.test_cold_copies import BEFORE_IDENTITIES
 from tests.processes.web import request
 
 FIRST_FORMAT, WITH_REPLICAS, FIRST_RELEASE, LATEST_RELEASE = "790f2d3", "c5023aa", "d204bc2", "006f5d27"

@@ -7,7 +7,7 @@ from urllib.parse import urlencode
 from opentelemetry.proto.collector.metrics.v1.metrics_service_pb2 import ExportMetricsServiceRequest
 
 from harness.prometheus import HEADERS, compress
-from tests.processes.test_otlp import PROTOBUF, to_pairs
+from tests.processes.agents.test_otlp import PROTOBUF, to_pairs
 from tests.processes.web import request
 
 FORM = "application/x-www-form-urlencoded"

@@ -1,4 +1,7 @@
-"""Tests the decisions behind ``cratepy start --processes``. tests/processes/test_supervisor.py runs real processes."""
+"""Tests the decisions behind ``cratepy start --processes``.
+
+tests/processes/cluster/test_supervisor.py runs real processes.
+"""
 
 from __future__ import annotations
 

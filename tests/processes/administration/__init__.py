@@ -1,0 +1,1 @@
+"""Tests users, logins, settings and monitoring."""

@@ -1,0 +1,1 @@
+"""Tests the protocols of agents and log shippers."""

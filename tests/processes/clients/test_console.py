@@ -1,0 +1,831 @@
+"""Chromium drives every view of the console. The long form saves screenshots in .demo/screenshots."""
+
+import csv
+import hashlib
+import io
+import itertools
+import json
+import re
+import shutil
+from datetime import datetime
+from pathlib import Path
+from urllib.parse import parse_qs, urlencode
+
+import pytest
+from axe_playwright_python.base import AXE_SCRIPT, AxeResults
+from playwright.sync_api import expect, sync_playwright
+
+import cratepy
+from cratepy.functions.promql.instant import INSTANT_FUNCTIONS
+from cratepy.functions.promql.ranges import RANGE_FUNCTIONS
+from harness.processes import Cluster, SqlError, polls
+from harness.shop import HOSTS, TROUBLED_HOST, encode_requests, observe
+from tests import effort
+from tests.processes.web import request
+
+CONSOLE = Path(__file__).parents[3] / "cratepy/server/console"
+ENDLESS = "SELECT pg_sleep(200)"
+SHOP_START_MS = 1_767_225_630_000
+MARKUP = """<img src=x onerror="alert('&amp;')"> <mark>"""
+DESKTOP, PHONE = {"width": 1366, "height": 768}, {"width": 390, "height": 720}
+#: The checks that passed are left out, because they are expensive to describe and to transfer.
+FIND_VIOLATIONS = "axe.run({reporter: 'no-passes', resultTypes: ['violations']})"
+expect.set_options(timeout=30_000)
+
+
+@pytest.fixture(scope="module")
+def tab():
+    """One browser tab for all tests, because opening one costs seconds."""
+    program = shutil.which("chromium") or pytest.skip("needs apt-get install -y chromium")
+    with sync_playwright() as playwright:
+        yield playwright.chromium.launch(executable_path=program).new_page(viewport=DESKTOP, timezone_id="UTC")
+
+
+@pytest.fixture
+def page(tab):
+    """The tab, without anything that an earlier test has left in it."""
+    errors = []
+
+    def note_error(error):
+        errors.append(error)
+
+    tab.on("pageerror", note_error)
+    yield tab
+    tab.remove_listener("pageerror", note_error)
+    tab.evaluate("if (location.host) { localStorage.clear(); sessionStorage.clear() }")
+    tab.goto("about:blank")
+    tab.set_viewport_size(DESKTOP)
+    assert not errors
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory):
+    rules = ("enabled=true", "config.0.user=crate", "config.0.method=trust", "config.1.method=password")
+    with Cluster(tmp_path_factory.mktemp("console"), 1, tuple(f"auth.host_based.{rule}" for rule in rules)) as cluster:
+        yield cluster.nodes[0]
+
+
+def assert_accessible(page):
+    # Loading the library costs more than its checks, so each page loads it once.
+    if not page.evaluate("'axe' in window"):
+        page.evaluate(AXE_SCRIPT)
+    found = AxeResults(page.evaluate(FIND_VIOLATIONS))
+    assert not found.violations_count, found.generate_report()
+
+
+def sees(page, text, picture=None):
+    expect(page.locator("main")).to_contain_text(text, use_inner_text=True)
+    if picture:
+        size = page.viewport_size
+        for name, checked in {"desktop": DESKTOP, "phone": PHONE}.items():
+            page.set_viewport_size(checked)
+            # The short form checks the accessibility of each picture at one size, which depends on its name.
+            if effort.is_long or checked is (DESKTOP, PHONE)[sum(picture.encode()) % 2]:
+                assert_accessible(page)
+            assert page.evaluate("document.documentElement.scrollWidth <= innerWidth")
+            if effort.is_long:
+                page.screenshot(path=f".demo/screenshots/{picture}-{name}.png", full_page=True)
+        page.set_viewport_size(size)
+
+
+def press(page, name, role="button"):
+    page.get_by_role(role, name=name, exact=True).click()
+
+
+def run(page, text):
+    expect(page.get_by_role("button", name="Run")).to_be_enabled()
+    page.get_by_role("textbox", name="Statements").press("Control+a")
+    page.keyboard.insert_text(text)
+    page.keyboard.press("Control+Enter")
+
+
+def test_the_bundle_is_small_and_built_from_the_current_sources():
+    sources = b"".join(path.read_bytes() for path in sorted(CONSOLE.glob("src/**/*.*"), key=str))
+    assert hashlib.sha256(sources).hexdigest() == (CONSOLE / "static/sources.sha256").read_text(), "make console"
+    assert sum(path.stat().st_size for path in CONSOLE.glob("static/*.gz")) <= 300_000
+
+
+def test_the_bundle_comes_with_the_licences_of_its_libraries():
+    assert {"preact", "uplot", "@codemirror/view"} <= set((CONSOLE / "static/LICENSES.txt").read_text().splitlines())
+
+
+def test_only_browsers_get_the_page(node):
+    assert request(node, "GET", "/", accept="text/html", user_agent="Mozilla/5.0")[1].startswith(b"<!doctype")
+    for headers in (
+        {},
+        {"accept": "text/html, */*", "user_agent": "Java/17"},
+        {"accept": "application/json", "user_agent": "Mozilla/5.0"},
+    ):
+        assert json.loads(request(node, "GET", "/", **headers)[1])["ok"]
+
+
+def test_every_view_renders_on_an_empty_node(page, node):
+    page.goto(node.url)
+    sees(page, "one node only")
+    for number, text in enumerate(
+        (
+            "(master)",
+            "Ctrl+Enter",
+            "No tables yet",
+            "No tables yet",
+            "No statement",
+            "superuser",
+            re.compile("checks pass|What to do"),
+            "Drop a CSV",
+        ),
+        1,
+    ):
+        page.keyboard.press(f"Alt+Shift+Digit{number}")
+        sees(page, text, f"empty-{number}")
+        expect(page.get_by_role("alert")).to_have_count(0)
+
+
+def test_results_are_shown_as_exact_plain_text(page, node):
+    page.goto(f"{node.url}/#sql")
+    run(
+        page,
+        """CREATE TABLE notes (remark text, n bigint, a int[]); -- one; two
+        INSERT INTO notes VALUES ('<img src=x>;"]', 9007199254740993, [1]), ('=1+1', -2, NULL);
+        SELECT * FROM notes ORDER BY n; SELEC; SELECT 1""",
+    )
+    sees(page, "mismatched input", "results")
+    expect(page.locator(".result")).to_have_count(4)
+    expect(page.get_by_role("cell", name='<img src=x>;"]')).to_be_visible()
+    with page.expect_download() as download:
+        press(page, "Export CSV")
+    assert list(csv.reader(download.value.path().read_text("utf-8-sig").splitlines()))[1:] == [
+        ["'=1+1", "-2", ""],
+        ['<img src=x>;"]', "9007199254740993", "[1]"],
+    ]
+    press(page, "Chart")
+    expect(page.locator(".meter")).to_have_count(2)
+    page.get_by_role("textbox", name="Statements").press("Control+a")
+    page.keyboard.type("SELECT * FROM notes WHERE rema", delay=10)
+    expect(page.get_by_role("listbox")).to_contain_text("remark")
+    page.get_by_label("History").select_option(index=1)
+    expect(page.get_by_role("textbox", name="Statements")).to_contain_text("CREATE TABLE notes")
+
+
+def test_times_are_shown_with_their_microseconds(page, node):
+    page.goto(f"{node.url}/#sql")
+    times = ("1969-12-31T23:59:59.999999Z", "2024-01-01T00:00:00.123456Z", "9999-01-01T00:00:00.000001Z")
+    first, *others = (f"'{time}'::timestamptz(6)" for time in times)
+    run(page, f"SELECT {first} AS a, [{', '.join(others)}] AS b")
+    sees(page, times[0])
+    sees(page, f'["{times[1]}","{times[2]}"]')
+
+
+@pytest.mark.long
+def test_the_console_shows_a_million_rows_a_chart_and_a_plan(page, node):
+    page.goto(f"{node.url}/#sql")
+    press(page, "Switch theme")
+    run(page, "SELECT (n * 60000::bigint)::timestamp AS t, n % 977 AS v, [n] FROM generate_series(1, 1000000) g(n)")
+    sees(page, "first 10,000 rows")
+    press(page, "Next")
+    sees(page, "Page 2 of 200", "million")
+    press(page, "Chart")
+    sees(page, "v by t", "chart")
+    run(page, "EXPLAIN ANALYZE SELECT n % 7, count(*) FROM generate_series(1, 200000) g(n) GROUP BY 1 ORDER BY 2")
+    sees(page, "Aggregate: rows=7", "plan")
+
+
+def test_the_sql_view_has_a_schema_tree_and_charts_each_series(page, node):
+    node.sql("CREATE TABLE weather (ts timestamptz, station text, id int, celsius double precision)")
+    node.sql("""INSERT INTO weather SELECT 1767225600000 + h * 3600000::bigint,
+        (['Basel', 'Graz', 'Kiel', 'Oslo', 'Porto'])[s], s,
+        round(3 * s + 4 * sin(h / 3.8 + s / 3.0) + sin(h / 17.0 * s), 1)
+        FROM generate_series(0, 95) a(h), generate_series(1, 5) b(s)""")
+    node.sql("REFRESH TABLE weather")
+    page.goto(f"{node.url}/#sql")
+    editor, tree = page.get_by_role("textbox", name="Statements"), page.get_by_role("region", name="Schemas")
+    tree.get_by_text("weather").click()
+    editor.press_sequentially("SELECT ts, station, ")
+    press(page, "celsius double precision")
+    page.keyboard.insert_text(" FROM ")
+    press(page, "Insert table name")
+    page.reload()
+    expect(editor).to_have_text("SELECT ts, station, celsius FROM doc.weather")
+    tree.get_by_text("weather").click()
+    press(page, "Run")
+    sees(page, "480 rows", "typed-columns")
+    expect(page.get_by_role("columnheader")).to_have_text(
+        ["ts timestamptz", "station text", "celsius double precision"]
+    )
+    expect(page.get_by_role("cell").nth(1)).to_have_css("text-align", "left")
+    expect(page.get_by_role("cell").nth(2)).to_have_css("text-align", "right")
+    stations = ("Basel", "Graz", "Kiel", "Oslo", "Porto")
+    unaligned = "(ts::bigint + id)::timestamptz AS ts, station"
+    for columns, names in {"ts, id": "12345", unaligned: stations, "ts, station": stations}.items():
+        run(page, f"SELECT {columns}, celsius FROM weather ORDER BY 1, 2")
+        sees(page, f"SELECT {columns}, celsius FROM weather ORDER BY 1, 2\n\n480 rows")
+        press(page, "Chart")
+        expect(page.locator(".u-label")).to_have_text(["ts", *names])
+    sees(page, "celsius by ts", "series")
+    run(page, "SELECT ts, celsius FROM weather")
+    expect(page.get_by_role("columnheader")).to_have_count(2)
+    press(page, "Chart")
+    sees(page, "several rows for the same ts")
+    run(page, "CREATE USER eve WITH (password = 'hidden') AND")
+    sees(page, "CREATE USER eve")
+    assert "hidden" not in page.evaluate("JSON.stringify(sessionStorage)")
+
+
+def test_a_dropped_file_is_previewed_and_imported(page, node):
+    def drop(content):
+        make = "text => { const t = new DataTransfer(); t.items.add(new File([text], 'Meter Readings.csv')); return t }"
+        page.dispatch_event("main", "drop", {"dataTransfer": page.evaluate_handle(make, content)})
+
+    page.goto(f"{node.url}/#tables")
+    sees(page, "Tables")
+    drop("Meter,Day,Power (kWh)\n1,01/02/2026,2.5\n2,03/04/2026,3\n")
+    headers = page.get_by_role("group", name="First rows").get_by_role("columnheader")
+    expect(headers).to_contain_text(["meter bigint", "day", "power_kwh double precision"])
+    expect(page.locator(".box.YELLOW").first).to_contain_text("day")
+    page.get_by_label("Options").fill("date_order => 'dmy'")
+    expect(page.get_by_role("cell", name="2026-02-01")).to_be_visible()
+    page.get_by_label("Type of meter").select_option("text")
+    expect(headers.first).to_have_text("meter text")
+    sees(page, "Nothing has been written yet", "import")
+    assert not node.sql("SELECT 1 FROM information_schema.tables WHERE table_name = 'meter_readings'")["rows"]
+    press(page, "Create table")
+    sees(page, "Imported 2 rows into doc.meter_readings")
+    drop("Meter,Voltage\n3,230\n")
+    expect(page.get_by_role("alert")).to_contain_text("voltage")
+    expect(page.get_by_role("button", name="Append to table")).to_be_disabled()
+    page.get_by_label("Drop a CSV").set_input_files(
+        {"name": "meter_readings.csv", "mimeType": "text/csv", "buffer": b"Meter,Power (kWh)\n3,4\n"}
+    )
+    press(page, "Append to table")
+    sees(page, "Imported 1 row")
+    assert node.sql("SELECT meter, power_kwh FROM meter_readings ORDER BY 1")["rows"] == [
+        ["1", 2.5],
+        ["2", 3],
+        ["3", 4],
+    ]
+
+
+def test_a_log_is_imported_with_a_pattern_and_its_stack_traces(page, node):
+    page.goto(f"{node.url}/#import")
+    log = b"09:00:01 ERROR failed\n\tat a.B.c(B.java:1)\n09:00:02 INFO next\n"
+    page.get_by_label("Drop a CSV").set_input_files({"name": "traces.log", "mimeType": "text/plain", "buffer": log})
+    sees(page, "is read as lines")
+    page.get_by_label("Format").select_option("log lines, stack traces joined")
+    page.get_by_label("Pattern").fill(r"^\S+ (?P<level>[A-Z]+) (?P<message>.*)")
+    press(page, "Create table")
+    sees(page, "Imported 2 rows into doc.traces")
+    assert node.sql("SELECT level, message FROM traces ORDER BY line_number")["rows"] == [
+        ["ERROR", "failed\n\tat a.B.c(B.java:1)"],
+        ["INFO", "next"],
+    ]
+
+
+def test_partitions_are_dates_and_the_slowest_statement_is_listed_first(page, node):
+    node.sql("CREATE TABLE monthly (a int, month timestamptz) CLUSTERED INTO 1 SHARDS PARTITIONED BY (month)")
+    node.sql("INSERT INTO monthly VALUES (1, '2026-02-01'), (2, '1999-12-01')")
+    page.goto(f"{node.url}/#tables?name=monthly")
+    sees(page, 'CREATE TABLE IF NOT EXISTS "doc"."monthly"', "table")
+    expect(page.get_by_role("group", name="Partitions").locator("td:first-child")).to_have_text(
+        ["1999-12-01", "2026-02-01"]
+    )
+    node.sql("SELECT 'the latest'")
+    press(page, "Statements", "link")
+    rows = page.get_by_role("group", name="Finished").locator("tbody tr")
+    expect(rows.first).to_contain_text("the latest")
+    press(page, "Slowest")
+    expect(rows.first).not_to_contain_text("the latest")
+    durations = [int(re.sub(r"\D", "", text)) for text in rows.locator("td:first-child").all_inner_texts()]
+    assert durations == sorted(durations, reverse=True)
+    sees(page, "Finished", "finished")
+
+
+@pytest.mark.long
+def test_a_table_shows_the_tiers_of_its_partitions_and_the_caches(page, tmp_path):
+    with Cluster(tmp_path, 1, (f"path.repo={tmp_path / 'repos'}",)) as cluster:
+        (node,) = cluster.nodes
+        node.sql("CREATE REPOSITORY r TYPE fs WITH (location = 'r')")
+        node.sql("CREATE TABLE t (a int, p int) CLUSTERED INTO 1 SHARDS PARTITIONED BY (p)")
+        node.sql("INSERT INTO t VALUES (1, 1), (2, 2)")
+        node.sql("ALTER TABLE t PARTITION (p = 1) MOVE TO REPOSITORY r")
+        page.goto(f"{node.url}/#tables?name=t")
+        sees(page, "Caches of cold partitions", "cold-table")
+        expect(page.get_by_role("group", name="Partitions", exact=True).locator("td:last-child")).to_have_text(
+            ["cold", "local"]
+        )
+        expect(page.get_by_role("group", name="Caches of cold partitions")).to_contain_text(node.name)
+
+
+def test_a_statement_can_be_cancelled_or_killed(page, node):
+    page.goto(f"{node.url}/#sql")
+    run(page, ENDLESS)
+    press(page, "Cancel")
+    sees(page, "Cancelled")
+    run(page, ENDLESS)
+    press(page, "Statements", "link")
+    sees(page, "Kill", "running")
+    page.once("dialog", lambda dialog: dialog.accept())
+    press(page, "Kill")
+    press(page, "SQL", "link")
+    sees(page, "Job killed")
+
+
+def test_a_user_sees_only_permitted_views_and_tables(page, node):
+    for statement in (
+        "CREATE USER ann WITH (password = 'sésame')",
+        "CREATE TABLE hers (a int)",
+        "CREATE TABLE theirs (a int)",
+        "GRANT DQL ON TABLE hers TO ann",
+    ):
+        node.sql(statement)
+    page.goto(f"{node.url}/#users")
+    sees(page, "may read (DQL)", "users")
+    press(page, "Log out crate")
+    for password, text, picture in (
+        ("wrong", "authentication failed", "wrong-password"),
+        ("sésame", "Ctrl+Enter", None),
+    ):
+        page.get_by_label("User").fill("ann")
+        page.get_by_label("Password").fill(password)
+        press(page, "Log in")
+        sees(page, text, picture)
+    expect(page.locator("nav a")).to_have_text(["SQL", "Explore", "Tables", "Import"])
+    press(page, "Tables", "link")
+    expect(page.locator("tbody a")).to_have_text(["doc.hers"])
+    press(page, "Import", "link")
+    for name in ("hers.csv", "new.csv"):
+        page.get_by_label("Drop a CSV").set_input_files({"name": name, "mimeType": "text/csv", "buffer": b"a\n1\n"})
+        expect(page.get_by_role("alert")).to_contain_text("DML" if name == "hers.csv" else "DDL")
+    assert "sésame" not in page.evaluate("JSON.stringify([localStorage, sessionStorage, document.cookie])")
+
+
+@pytest.mark.long
+def test_a_thousand_tables_and_a_long_name_fit_on_a_phone(page, node):
+    long = "a_long_name_" * 15
+    for name in (long, *(f"t{number}" for number in range(1000))):
+        node.sql(f"CREATE TABLE {name} (a int, p int) PARTITIONED BY (p)")
+    node.sql(f"INSERT INTO {long} VALUES (1, 7)")
+    page.set_viewport_size(PHONE)
+    page.goto(f"{node.url}/#tables")
+    sees(page, "Page 1 of 21", "phone")
+    page.get_by_label("Filter Tables").fill("a_long")
+    press(page, f"doc.{long}", "link")
+    sees(page, 'PARTITIONED BY ("p")', "phone-table")
+    expect(page.get_by_role("group", name="Partitions").get_by_role("cell").first).to_have_text("7")
+    press(page, "Query this table", "link")
+    sees(page, "LIMIT 100")
+    press(page, "Run")
+    sees(page, "1 row in")
+
+
+@pytest.mark.long
+def test_the_console_reports_a_killed_node(page, tmp_path):
+    with Cluster(tmp_path) as cluster:
+        first, _, last = cluster.nodes
+        first.sql("CREATE TABLE readings (a int) WITH (number_of_replicas = 2)")
+        page.goto(first.url)
+        sees(page, "The cluster can lose 1 node")
+        last.kill()
+        sees(page, "1 node is missing. All rows can be read. The cluster cannot lose another node")
+        expect(page.get_by_role("row", name=re.compile(r"node-3 Missing since 2\d{3}-"))).to_be_visible()
+        sees(page, "CPU in % of one core", "lost-overview")
+        for view, text in {
+            "Shards": "Reason",
+            "Checks": re.compile(
+                r"Missing: node-3 since.*fewer replicas than the cluster has data nodes \(2\)", re.DOTALL
+            ),
+            "Tables": "doc.readings",
+            "Users": "superuser",
+            "Statements": "CREATE TABLE readings",
+            "Import": "Drop a CSV",
+            "SQL": "readings",
+        }.items():
+            press(page, view, "link")
+            sees(page, text, f"lost-{view.lower()}")
+        # The replica count now fits the remaining nodes, but that must not make the banner green.
+        first.sql("ALTER TABLE readings SET (number_of_replicas = '0-1')")
+        press(page, "Overview", "link")
+        expect(page.get_by_role("status")).to_have_text(re.compile("1 node is missing.*outage. See the checks"))
+        expect(page.get_by_role("status")).to_have_class("box YELLOW")
+        last.start()
+        sees(page, "The cluster is healthy", "healthy-overview")
+        press(page, "Tables", "link")
+        first.kill()
+        sees(page, "This node does not answer")
+
+
+def test_the_failed_refresh_of_a_materialized_view_is_shown(page, node):
+    query = "SELECT 1 / n AS share FROM generate_series(0, 1) AS numbers (n)"
+    node.sql(f"CREATE MATERIALIZED VIEW shares CLUSTERED INTO 1 SHARDS AS {query} WITH NO DATA")
+    with pytest.raises(SqlError):
+        node.sql("REFRESH MATERIALIZED VIEW shares")
+    page.goto(f"{node.url}/#tables")
+    expect(page.get_by_role("group", name="Materialized views")).to_contain_text("/ by zero")
+    node.sql("DROP MATERIALIZED VIEW shares")
+
+
+def test_refused_and_deferred_rows_of_agents_are_shown(page, node):
+    assert request(node, "POST", "/write?db=shown", b'door state=1\ndoor state="<b>open</b>"')[0] == 400
+    node.sql('ALTER TABLE shown.door SET ("blocks.write" = true)')
+    assert request(node, "POST", "/write?db=shown", b"door state=2")[0] == 503
+    node.sql('ALTER TABLE shown.door RESET ("blocks.write")')
+    node.sql("DROP TABLE shown.door")
+    page.goto(f"{node.url}/#agents")
+    sees(page, 'door state="<b>open</b>"', "agents")
+    sees(page, "remove the block of the table")
+    expect(page.get_by_role("group", name="Accepted")).to_contain_text("line_protocolshown.door11")
+
+
+def test_the_reason_why_retention_waits_is_shown(page, node):
+    node.sql("""CREATE TABLE aging (ts timestamptz) WITH ("retention.column" = 'ts', "retention.period" = '1 day')""")
+    node.sql("SET GLOBAL cluster.retention.interval = 0")
+    page.goto(f"{node.url}/#maintenance")
+    expect(page.get_by_role("group", name="Retention")).to_contain_text("cluster.retention.interval is 0")
+    expect(page.get_by_role("alert")).to_have_count(0)
+    node.sql("RESET GLOBAL cluster.retention.interval")
+    node.sql("DROP TABLE aging")
+
+
+@pytest.fixture(scope="module")
+def shop(node):
+    """Five minutes of the demo's shop, which end with its trouble, and a table whose names and text need quoting."""
+    ticks = list(itertools.islice(observe(SHOP_START_MS), 150))
+    for one in encode_requests(ticks):
+        snappy = {"content_encoding": "snappy"} if "protobuf" in one.content_type else {}
+        assert request(node, "POST", one.path, one.body, content_type=one.content_type, **snappy)[0] < 300
+    node.sql("""CREATE TABLE "it's" (ts TIMESTAMPTZ, "a""b" TEXT INDEX USING FULLTEXT, plain TEXT, o OBJECT)""")
+    rows = [[SHOP_START_MS + n, MARKUP, MARKUP, {"k'": f"v'{n}", "big": 2**60 + n}] for n in range(2)]
+    node.sql("""INSERT INTO "it's" VALUES (?, ?, ?, ?)""", bulk_args=rows)
+    yield ticks
+    for table in ("otel.logs", "otel.spans", "telegraf.cpu", "prometheus.samples", '"it\'s"'):
+        node.sql(f"DROP TABLE {table}")
+
+
+def explore(page, node, **state):
+    times = {"from": "2026-01-01T00:00:00Z", "to": "2026-01-01T00:06:00Z"}
+    page.goto(f"{node.url}/#explore?{urlencode(times | state, doseq=True)}")
+
+
+def drag_across_chart(page, start, end):
+    """Drag between two fractions of the chart's width."""
+    box = page.locator(".u-over").bounding_box()
+    page.mouse.move(box["x"] + box["width"] * start, box["y"] + 20)
+    page.mouse.down()
+    page.mouse.move(box["x"] + box["width"] * end, box["y"] + 20, steps=3)
+    page.mouse.up()
+
+
+def read_export(page, button):
+    with page.expect_download() as download:
+        press(page, button)
+    return download.value.path().read_bytes().decode("utf-8-sig")
+
+
+@pytest.mark.long
+def test_a_spike_of_errors_leads_to_a_record_its_context_its_trace_and_the_slow_span(page, node, shop):
+    logs = sorted((log for tick in shop for log in tick.logs), key=lambda log: log.span.end_us)
+    explore(page, node, schema="otel", table="logs")
+    sees(page, f"{sum(log.severity == 'ERROR' for log in logs)} errors")
+    drag_across_chart(page, 0.8, 0.99)
+    expect(page.get_by_label("From, in UTC")).to_have_value(re.compile("T00:04:4"))
+    start_us = datetime.fromisoformat(parse_qs(page.url.partition("?")[2])["from"][0]).timestamp() * 1e6
+    errors = [log for log in logs if log.severity == "ERROR" and log.span.end_us >= start_us]
+    press(page, "severity_text")
+    expect(page.get_by_role("group", name="Top values of severity_text")).to_contain_text(f"ERROR{len(errors)}−")
+    press(page, "Only severity_text = ERROR")
+    expect(page.locator(".record")).to_have_count(len(errors))
+
+    chosen = errors[-3]
+    page.locator(".record summary").nth(2).click()
+    press(page, "Show context")
+    context = page.get_by_role("dialog", name="Context")
+    lines = context.locator(".record summary > span")
+    expect(lines).to_have_text([log.body for log in logs if log.span.service == "payments"])
+    press(page, "service = payments")
+    place = logs.index(chosen)
+    expect(lines).to_have_text([log.body for log in logs[place - 50 : place + 51]])
+    expect(context.locator(".record").nth(50)).to_have_attribute("aria-current", "true")
+    expect(context.locator("[aria-current]")).to_be_in_viewport()
+    context.locator("[aria-current] summary").click()
+    sees(page, chosen.span.span_id, "explore-context")
+
+    context.get_by_role("button", name="Show trace").click()
+    expect(page.get_by_role("dialog", name=f"Trace {chosen.span.trace_id}")).to_be_visible()
+    page.reload()  # The address alone has to bring all of it back.
+    spans = page.locator(".waterfall li > button")
+    expect(spans).to_contain_text(["GET /checkout failed", "load cart", "charge card failed slowest 1 log800 ms"])
+    expect(page.locator(".axis span span")).to_contain_text(["0 ms", "200 ms", "400 ms", "600 ms"])
+    details = page.get_by_role("group", name="Details of charge card")
+    for text in ("db.pool.size20", "exception after 800 ms", "exception.typePoolTimeout", chosen.body):
+        expect(details).to_contain_text(text)
+    sees(page, "3 spans in", "explore-trace")
+    page.keyboard.press("Escape")
+    expect(page.get_by_role("dialog")).to_have_count(1)
+    press(page, "Close context")
+    expect(page.locator(".record")).to_have_count(len(errors))
+
+
+def test_logs_are_searched_filtered_and_zoomed(page, node, shop):
+    logs = [log for tick in shop for log in tick.logs]
+    explore(page, node)
+    sees(page, f"{len(logs):,} records", "explore-logs")
+    expect(page.locator(".record")).to_have_count(100)
+    assert page.locator(".record").nth(11).bounding_box()["y"] < DESKTOP["height"]
+    page.get_by_role("searchbox", name="Search").fill("CHECKOUT returned")
+    page.keyboard.press("Enter")
+    checkouts = [log for log in logs if log.attributes.get("http.route") == "/checkout"]
+    sees(page, f"{len(checkouts)} records")
+    expect(page.locator(".record").first.locator("mark")).to_have_text(["checkout", "returned"])
+    page.locator(".record summary", has_text=" 504 ").first.click()
+    press(page, "Only attributes.http.status = 504")
+    failed = [log for log in checkouts if log.span.has_failed]
+    sees(page, f"{len(failed)} records")
+    drag_across_chart(page, 0.5, 0.9)
+    expect(page.get_by_label("From, in UTC")).to_have_value(re.compile("T00:0(3|2:5)"))
+    page.get_by_text("SQL", exact=True).last.click()
+    shown = page.locator(".shown-sql pre").first.inner_text()
+    expect(page.locator(".record")).to_have_count(node.sql(shown)["rowcount"])
+
+
+@pytest.mark.sampled(2)
+@pytest.mark.parametrize("column", ['a"b', "plain"])
+def test_explored_names_and_text_stay_text(page, node, shop, column):
+    explore(page, node, schema="doc", table="it's", text=column, search="img", filter="not JSON")
+    expect(page.locator(".record summary > span")).to_have_text([MARKUP] * 2)
+    expect(page.locator("main mark")).to_have_text(["img"] * 2)
+    for button in ("Exclude o.k' = v'0", f"Only o.big = {2**60}"):
+        expect(page.locator(".record")).to_have_count(2)
+        if not page.get_by_role("button", name=button).count():
+            page.locator(".record summary").last.click()
+        press(page, button)
+        sees(page, "1 record ")
+        page.locator(".chip").click()
+    expect(page.locator("main img")).to_have_count(0)
+
+
+def test_live_logs_show_a_new_record(page, node):
+    node.sql("CREATE TABLE arriving (ts TIMESTAMPTZ, message TEXT)")
+    page.goto(f"{node.url}/#explore?schema=doc&table=arriving&live=1")
+    sees(page, "No records in this range")
+    node.sql("INSERT INTO arriving VALUES (now(), 'just now')")
+    sees(page, "just now")
+    node.sql("DROP TABLE arriving")
+
+
+def test_metrics_have_all_series_and_sql_from_a_link_waits_for_the_user(page, node, shop):
+    explore(page, node, mode="sql", schema="telegraf", table="cpu")
+    sees(page, f"{len(HOSTS)} series", "explore-metrics")
+    expect(page.get_by_role("group", name="Series").get_by_role("button").first).to_contain_text(TROUBLED_HOST)
+    explore(page, node, mode="promql", promql='sum by (route) (rate(http_requests_total{route=~"/c.*"}[1m]))')
+    expect(page.locator(".u-label")).to_have_text(["time", '{route="/cart"}', '{route="/checkout"}'])
+    page.get_by_role("textbox", name="PromQL expression").fill("rate(")
+    page.keyboard.press("Enter")
+    expect(page.get_by_role("alert")).to_be_visible()
+    explore(page, node, mode="sql", sql="DELETE FROM telegraf.cpu")
+    sees(page, "comes from a link")
+    page.get_by_role("textbox", name="SQL query").fill("SELECT count(*) AS n FROM telegraf.cpu WHERE time >= $from")
+    press(page, "Draw")
+    expect(page.get_by_role("cell")).to_have_text(str(len(HOSTS) * len(shop)))
+
+
+@pytest.fixture
+def create_events(node):
+    """A function that creates the table ``events``, with a row in each second from the start of the shop."""
+
+    def create(columns, *rows):
+        options = 'CLUSTERED INTO 1 SHARDS WITH ("mapping.keep_conflicts" = true)'
+        node.sql(f"CREATE TABLE events (ts TIMESTAMP, {columns}) {options}")
+        for second, row in enumerate(rows):
+            node.sql(f"INSERT INTO events VALUES (?{', ?' * len(row)})", [SHOP_START_MS + 1000 * second, *row])
+
+    yield create
+    node.sql("DROP TABLE IF EXISTS events")
+
+
+@pytest.mark.long
+def test_explore_follows_new_tables_and_renamed_columns(page, node, create_events):
+    explore(page, node)
+    sees(page, "Metrics in SQL")
+    create_events("weight INTEGER", [7])
+    explore(page, node, schema="doc", table="events")
+    sees(page, "weight=7")
+    node.sql('ALTER TABLE events RENAME COLUMN weight TO "weight [kg]"')
+    sees(page, "weight [kg]=7")
+
+
+def test_a_click_on_any_value_finds_its_record(page, node, create_events):
+    create_events(
+        "r REAL, o OBJECT AS (seen TIMESTAMPTZ), loose OBJECT(IGNORED), shape GEO_SHAPE",
+        [0.2, {"code": 200}, {"n": 1.5, "mixed": "text"}, None],
+        [0.1, {"code": "timeout", "seen": 0}, {"n": 1, "mixed": True}, "POINT (1 2)"],
+    )
+    explore(page, node, schema="doc", table="events")
+    page.locator(".record summary").first.click()
+    sees(page, "1970-01-01T00:00:00.000Z")
+    expect(page.get_by_role("button", name="Only shape")).to_have_count(0)
+    for field in ("r = 0.1", "o.code = timeout", "loose.n = 1", "loose.mixed = true"):
+        press(page, f"Only {field}")
+        expect(page.locator(".record time")).to_have_text(["2026-01-01 00:00:31.000"])
+        page.locator(".chip").click()
+        expect(page.locator(".record")).to_have_count(2)
+    press(page, "Exclude o.code = timeout")
+    expect(page.locator(".record time")).to_have_text(["2026-01-01 00:00:30.000"])
+
+
+@pytest.mark.sampled(2)
+@pytest.mark.parametrize("index", ["", "INDEX USING FULLTEXT"])
+def test_a_search_mixes_phrases_and_words_and_shows_a_late_match(page, node, create_events, index):
+    texts = ("disk full on db", "full disk on db", "disk full -> api", "wordy " * 200 + "needle")
+    create_events(f"message TEXT {index}", *([text] for text in texts))
+    for search, found in {'"disk full" db': texts[0], "->": texts[2], '"on db" "full disk"': texts[1]}.items():
+        explore(page, node, schema="doc", table="events", search=search)
+        expect(page.locator(".record summary > span")).to_have_text([found])
+    explore(page, node, schema="doc", table="events", search="needle")
+    expect(page.locator("mark", has_text="needle")).to_be_in_viewport()
+
+
+def test_a_record_without_a_message_shows_its_values(page, node, create_events):
+    create_events("level TEXT, n INTEGER", ["CRITICAL", 7])
+    explore(page, node, schema="doc", table="events")
+    expect(page.locator(".record summary > span")).to_have_text(["n=7"])
+    assert page.locator(".record b").evaluate("level => level.scrollWidth <= level.clientWidth")
+
+
+def test_a_link_is_in_utc_and_times_are_shown_in_the_zone_of_the_browser(page, node, create_events):
+    create_events("n INTEGER")
+    node.sql("INSERT INTO events VALUES ('1969-07-20T20:17:40', 11)")
+    with page.context.browser.new_context(timezone_id="Asia/Kolkata") as context:
+        abroad = context.new_page()
+        explore(abroad, node, schema="doc", table="events", **{"from": "1969-07-20T20:00", "to": "1969-07-20 21:00"})
+        sees(abroad, "1 record ")
+        sees(abroad, "1969-07-21 01:47:40")
+        abroad.get_by_label("From, in Asia").fill("1969-07-21T01:45")
+        abroad.keyboard.press("Enter")
+        expect(abroad).to_have_url(re.compile("from=1969-07-20T20%3A15%3A00"))
+        abroad.get_by_label("Time zone").select_option("UTC")
+        sees(abroad, "1969-07-20 20:17:40")
+
+
+def test_a_mistake_in_a_search_is_marked(page, node, create_events):
+    create_events("message TEXT", ["failed to renew"], ["failed to start"])
+    explore(page, node, schema="doc", table="events", search="failed -renew")
+    expect(page.locator(".record summary > span")).to_have_text(["failed to start"])
+    page.get_by_role("searchbox", name="Search").fill("😀 failed (to")
+    page.keyboard.press("Enter")
+    expect(page.get_by_role("alert").locator("mark")).to_have_text("(")
+    expect(page.locator(".record")).to_have_count(0)
+
+
+def test_control_characters_do_not_garble_a_line_and_exports_keep_the_text(page, node, create_events):
+    texts = ["=1+1", "\x1b[1;31m failed\x1b[0m \x1b]8;;http://a\x07to open \u202egpj.exe\x08"]
+    create_events("message TEXT, o OBJECT", *([text, {"n": -number}] for number, text in enumerate(texts, 1)))
+    for search in ("failed", ""):
+        explore(page, node, schema="doc", table="events", search=search)
+        expect(page.locator(".record mark")).to_have_text(search.split())
+        expect(page.locator(".record summary > span").first).to_have_text("failed to open ‹U+202E›gpj.exe‹U+0008›")
+    page.get_by_label("Show o.n as a column").click()
+    expect(page.locator(".record summary > i")).to_have_text(["-2", "-1"])
+    assert list(csv.reader(io.StringIO(read_export(page, "Export CSV")))) == [
+        ["ts", "o.n", "message"],
+        ["2026-01-01T00:00:31.000Z", "-2", texts[1]],
+        ["2026-01-01T00:00:30.000Z", "-1", "'=1+1"],
+    ]
+    assert [json.loads(line) for line in read_export(page, "Export JSON lines").splitlines()] == [
+        {"ts": "2026-01-01T00:00:31.000Z", "message": texts[1], "o": {"n": -2}},
+        {"ts": "2026-01-01T00:00:30.000Z", "message": texts[0], "o": {"n": -1}},
+    ]
+
+
+@pytest.mark.parametrize(
+    ("column", "levels"),
+    [
+        ("severity_number", (9, 13, 21)),
+        pytest.param("level", (30, 40, 50), marks=pytest.mark.long),
+        pytest.param("severity", (6, 4, 3), marks=pytest.mark.long),
+        pytest.param("status", (200, 404, 503), marks=pytest.mark.long),
+    ],
+)
+def test_a_severity_is_colored_by_its_number(page, node, create_events, column, levels):
+    create_events(f"message TEXT, {column} INTEGER", *(["text", level] for level in levels))
+    explore(page, node, schema="doc", table="events")
+    expect(page.locator(".record")).to_have_class(["record error", "record warning", "record other"])
+    expect(page.locator("figcaption")).to_contain_text(re.compile(r"3 records\s+1 error\s+1 warning"))
+
+
+@pytest.mark.long
+def test_explore_opens_on_recent_rows_and_an_empty_range_says_where_the_times_lie(page, node, create_events):
+    create_events("message TEXT", ["old"], ["less old"])
+    node.sql("CREATE TABLE recent (ts TIMESTAMPTZ, message TEXT)")
+    node.sql("INSERT INTO recent VALUES (now() - INTERVAL '1 minute', 'a minute ago')")
+    page.goto(f"{node.url}/#explore")
+    sees(page, "a minute ago")
+    page.get_by_label("Table", exact=True).select_option(label="doc.events")
+    sees(page, "times lie between 2026-01-01 00:00:30 and 2026-01-01 00:00:31", "explore-empty")
+    press(page, "Go to the newest rows")
+    expect(page.locator(".record summary > span")).to_have_text(["less old", "old"])
+    node.sql("DROP TABLE recent")
+
+
+@pytest.mark.long
+def test_top_values_filter_by_missing_and_untyped_values(page, node, create_events):
+    create_events("host TEXT, loose OBJECT(IGNORED)", ["a", {"k": 1}], ["a", {"k": "1"}], [None, {"k": 1}], ["b", {}])
+    explore(page, node, schema="doc", table="events", field=['["host"]', '["loose","k"]'])
+    expect(page.locator(".values").first.locator("div")).to_have_text(["a2−", "b1−", "(no value)1−"])
+    sees(page, "Counted in 4 records", "explore-fields")
+    for button, count in {
+        "Only host = (no value)": 1,
+        "Exclude host = (no value)": 3,
+        "Exclude host = a": 2,
+        "Only loose.k = 1": 2,
+        'Only loose.k = "1"': 1,
+        "Exclude loose.k = (no value)": 3,
+    }.items():
+        expect(page.get_by_text("Counted in 4 records")).to_have_count(2)
+        press(page, button)
+        expect(page.locator(".record")).to_have_count(count)
+        expect(page.get_by_text("Counted in 4 records")).to_have_count(0)
+        page.locator(".chip").click()
+
+
+@pytest.mark.long
+def test_a_large_result_is_counted_and_exported_in_part_and_equal_times_keep_their_order(page, node, create_events):
+    create_events("message TEXT, n INTEGER")
+    rows = f"SELECT {SHOP_START_MS} + n / 200 * 200::bigint, 'line ' || n, n % 2 FROM generate_series(0, 299999) g(n)"
+    node.sql(f"INSERT INTO events {rows}")
+    explore(page, node, schema="doc", table="events", field='["n"]')
+    sees(page, "Counted in the newest 250,000 records")
+    assert len(read_export(page, "Export JSON lines").splitlines()) == 10_000
+    sees(page, "Only the newest 10,000 records were exported")
+    explore(page, node, schema="doc", table="events", search="1210")
+    expect(page.locator(".record")).to_have_count(1)
+    page.locator(".record summary").click()
+    press(page, "Show context")
+    expect(page.locator("dialog .record summary > span")).to_have_text([f"line {n}" for n in range(1160, 1261)])
+
+
+@pytest.mark.long
+def test_traces_are_listed_by_service_duration_and_status(page, node, shop):
+    spans = [span for tick in shop for span in tick.spans if span.service == "payments"]
+    explore(page, node, mode="traces", min=150)
+    page.get_by_label("Service").select_option("payments")
+    links = page.get_by_role("group", name="Traces").get_by_role("link")
+    slow = [span for span in spans if span.end_us - span.start_us >= 150_000]
+    expect(links).to_have_text(["frontend: GET /checkout"] * len(slow))
+    page.get_by_label("Status").select_option("ok")
+    press(page, "Slowest")
+    passed = sorted((span for span in slow if not span.has_failed), key=lambda span: span.start_us - span.end_us)
+    expect(links).to_have_count(len(passed))
+    expect(links.first).to_have_attribute("href", re.compile(passed[0].trace_id))
+    sees(page, f"{len(passed)} spans", "explore-traces")
+    links.first.click()
+    press(page, "Show the trace's logs")
+    logs = [log.body for tick in shop for log in tick.logs if log.span.trace_id == passed[0].trace_id]
+    expect(page.locator(".record summary > span")).to_have_text(logs[::-1])
+
+
+@pytest.mark.long
+def test_promql_lists_metrics_and_completes_names_and_labels(page, node, shop):
+    explore(page, node, mode="promql")
+    metrics = page.get_by_role("region", name="Metrics").get_by_role("button")
+    expect(metrics).to_have_text(["cpu_usage", "http_requests_total"])
+    editor = page.get_by_role("textbox", name="PromQL expression")
+    for typed, offered in (
+        ("sum(irat", ["iratefunction"]),
+        ("(http_r", ["http_requests_total"]),
+        ("{", ["job", "route", "status"]),
+        ('="', ["frontend"]),
+        (', route=~"/ch', ["/checkout"]),
+        ("}[1m])) by (st", ["status"]),
+    ):
+        editor.press_sequentially(typed)
+        expect(page.get_by_role("listbox").get_by_role("option").first).to_have_text(offered[0])
+        expect(page.get_by_role("listbox").get_by_role("option")).to_contain_text(offered)
+        page.get_by_role("listbox").get_by_role("option").first.click()
+    editor.press_sequentially(")")
+    editor.press("Enter")
+    expect(editor).to_have_text('sum(irate(http_requests_total{job="frontend", route=~"/checkout"}[1m])) by (status)')
+    expect(page.locator(".u-label")).to_have_text(["time", '{status="200"}', '{status="504"}'])
+    metrics.last.click()
+    sees(page, "rate(http_requests_total[5m])", "explore-promql")
+
+
+def test_every_function_of_promql_is_completed():
+    listed = re.search(r"FUNCTIONS =\s+`(.*?)`", (CONSOLE / "src/explore/completion.js").read_text(), re.DOTALL)[1]
+    assert set(listed.split()) >= INSTANT_FUNCTIONS | RANGE_FUNCTIONS
+
+
+def test_the_suggested_query_draws_integers_of_each_series_in_any_zone(page, node, create_events):
+    rows = (["used", {"disk": disk}, 1, used] for disk, used in zip("abab", (5, 70, 5, 70), strict=True))
+    create_events("metric TEXT, attributes OBJECT, id INTEGER, used BIGINT", *rows)
+    explore(page, node, mode="sql", schema="doc", table="events")
+    expect(page.locator(".u-label")).to_have_text(["time", "used, disk=a", "used, disk=b"])
+    with cratepy.connect(node.url) as db:
+        db.sql("SET TIME ZONE 'Asia/Kolkata'")
+        assert sorted(row[-1] for row in db.sql(page.locator(".shown-sql pre").text_content())) == [5, 5, 70, 70]
+
+
+def test_a_value_without_neighbours_is_drawn(page, node):
+    query = """SELECT $from + n * INTERVAL '1 second', CASE WHEN n = 150 THEN 9 END FROM generate_series(0, 359) g(n)"""
+    explore(page, node, mode="sql", sql=query)
+    press(page, "Draw")
+    has_blue = """canvas => canvas.getContext('2d').getImageData(0, 0, canvas.width, canvas.height).data
+        .some((red, at, all) => at % 4 == 0 && all[at + 2] > red + 150 && all[at + 3] > 200)"""
+    assert any(page.locator("main canvas").evaluate(has_blue) for _ in polls(10, interval_s=0.5))

@@ -1,0 +1,1 @@
+"""Tests clusters whose nodes join, stop and fail, and whose shards move."""

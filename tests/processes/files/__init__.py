@@ -1,0 +1,1 @@
+"""Tests imports, exports and foreign tables."""

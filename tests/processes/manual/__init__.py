@@ -1,0 +1,1 @@
+"""Tests the examples of the manual, the demo and the benchmarks."""

@@ -1,0 +1,1 @@
+"""Tests PromQL and Prometheus' HTTP API."""

@@ -1,0 +1,1 @@
+"""Tests the answers of queries, and the work that they take."""

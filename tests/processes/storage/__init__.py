@@ -1,0 +1,1 @@
+"""Tests what happens to stored rows: merges, partitions, retention, snapshots and full disks."""

@@ -1,0 +1,1 @@
+"""Tests values and their types, from the client to the disk and back."""

@@ -1,0 +1,1 @@
+"""Tests views, materialized views and rollups."""

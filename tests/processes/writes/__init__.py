@@ -1,0 +1,1 @@
+"""Tests writes and changes of a table's schema."""
