@@ -32,7 +32,7 @@ USUAL_MODULES: Final = (
     "cratepy.execution.external.arrow_columns",
     "cratepy.execution.promql.stages",
     "cratepy.loop_thread",
-    "cratepy.protocols.ingest.line_batches",
+    "cratepy.protocols.ingest.line_protocol.batches",
     "cratepy.server.promql.handlers",
     "datafusion",
     "numpy.ma",

@@ -14,7 +14,7 @@ import trio
 
 from cratepy.errors import CrateError
 from cratepy.protocols.ingest.batches import FlatRows, TableBatch
-from cratepy.protocols.ingest.line_batches import decode_lines
+from cratepy.protocols.ingest.line_protocol.batches import decode_lines
 from cratepy.server.session.session import Session
 from tests import effort
 from tests.conversions.routes import open_session, run

@@ -18,7 +18,7 @@ from cratepy.execution.multi_step import collect_rows
 from cratepy.functions.analysis.tokenizers import split_standard
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.sql_text import quote_literal
-from cratepy.protocols.ingest.otlp_tables import LOGS
+from cratepy.protocols.ingest.otlp.tables import LOGS
 from cratepy.server.ingest.tables import create_table
 from cratepy.server.session.session import Session
 from tests import effort

@@ -30,7 +30,7 @@ from cratepy.protocols.http.http2 import (
 )
 from cratepy.protocols.http.requests import Request
 from cratepy.protocols.ingest.compression import body_too_large
-from cratepy.protocols.ingest.grpc import CONTENT_TYPE, PREFIX_BYTES, MessageReader, is_grpc, read_timeout_s
+from cratepy.protocols.ingest.otlp.grpc import CONTENT_TYPE, PREFIX_BYTES, MessageReader, is_grpc, read_timeout_s
 from cratepy.server.auth.authentication import Authenticator
 from cratepy.server.client_memory import Holding, Pace, Share
 from cratepy.server.http.agent_sessions import AgentSessions

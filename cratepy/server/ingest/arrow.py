@@ -26,7 +26,7 @@ from cratepy.model.catalog.source_keys import KeyMatch, choose_source_key, match
 from cratepy.protocols.http import replies
 from cratepy.protocols.http.requests import Request
 from cratepy.protocols.http.statements import has_query_flag
-from cratepy.protocols.ingest.arrow_streams import find_nanoseconds, read_stream
+from cratepy.protocols.ingest.arrow.streams import find_nanoseconds, read_stream
 from cratepy.protocols.ingest.batches import OnDuplicate, TableBatch, TableTemplate, shorten
 from cratepy.server.ingest.calls import Call
 from cratepy.server.ingest.endpoint import Endpoint, Reply

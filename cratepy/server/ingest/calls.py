@@ -30,7 +30,7 @@ from cratepy.protocols.http.requests import BodyRefused, Request
 from cratepy.protocols.ingest.allowances import Allowance
 from cratepy.protocols.ingest.batches import Batch, Outcome, TableBatch, TupleBatch, table_name
 from cratepy.protocols.ingest.compression import decompress
-from cratepy.protocols.ingest.series_cache import SeriesCache
+from cratepy.protocols.ingest.prometheus.series_cache import SeriesCache
 from cratepy.protocols.ingest.slices import is_quick_to_plan, plan_write
 from cratepy.server.client_memory import ClientMemory
 from cratepy.server.ingest.forecast import Forecast

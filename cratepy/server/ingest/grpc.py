@@ -16,7 +16,7 @@ from cratepy import limits
 from cratepy.errors import CrateError, StatementTimeout, UnsupportedFeature
 from cratepy.protocols.http.requests import Request
 from cratepy.protocols.ingest.batches import shorten
-from cratepy.protocols.ingest.grpc import (
+from cratepy.protocols.ingest.otlp.grpc import (
     CONTENT_TYPE,
     Code,
     MessageReader,

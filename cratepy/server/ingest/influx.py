@@ -82,12 +82,12 @@ async def _write(call: Call) -> Reply:
     unit_ns, now_ns, cache = _PRECISIONS[precision], now_us * 1000, call.load.series
 
     def decode_few(body: bytes) -> tuple[Sequence[Batch], Outcome] | None:
-        from cratepy.protocols.ingest.few_lines import decode_few_lines
+        from cratepy.protocols.ingest.line_protocol.few_lines import decode_few_lines
 
         return decode_few_lines(body, schema=schema, unit_ns=unit_ns, now_ns=now_ns, is_questdb=is_questdb, cache=cache)
 
     def decode(body: bytes) -> tuple[Sequence[Batch], Outcome]:
-        from cratepy.protocols.ingest.line_batches import decode_lines
+        from cratepy.protocols.ingest.line_protocol.batches import decode_lines
 
         if not call.load.has_line_decoders:
             decode_few(b"")

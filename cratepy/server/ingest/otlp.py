@@ -13,7 +13,7 @@ from cratepy import limits
 from cratepy.errors import CrateError
 from cratepy.protocols.http.requests import BodyRefused, Refusal, Request
 from cratepy.protocols.ingest.batches import Batch, Outcome, TableBatch
-from cratepy.protocols.ingest.otlp_replies import encode_export_response, encode_status
+from cratepy.protocols.ingest.otlp.replies import encode_export_response, encode_status
 from cratepy.server.ingest.calls import Call
 from cratepy.server.ingest.endpoint import Endpoint, Reply
 
@@ -39,7 +39,7 @@ async def _export(call: Call, *, signal: str, table: str, noun: str, rejected_fi
     may_lose_deltas = signal == "metrics" and "point_id" not in keys.get(table, ("point_id",))
 
     def decode(body: bytes) -> tuple[list[Batch], Outcome]:
-        from cratepy.protocols.ingest.otlp import decode_export_request
+        from cratepy.protocols.ingest.otlp.decoder import decode_export_request
 
         return decode_export_request(
             body,

@@ -40,7 +40,7 @@ async def _write(call: Call) -> Reply:
     keys = call.find_keys(schema, _COUNTED_TABLES)
 
     def decode(body: bytes) -> tuple[list[Batch], Outcome]:
-        from cratepy.protocols.ingest.prometheus_write import decode_write_request
+        from cratepy.protocols.ingest.prometheus.remote_write import decode_write_request
 
         return decode_write_request(
             body,

@@ -23,7 +23,7 @@ from cratepy.model.catalog.sql_text import quote_literal
 from cratepy.model.plan.promql import LabelMatcher
 from cratepy.protocols.ingest.allowances import Allowance
 from cratepy.protocols.ingest.batches import shorten
-from cratepy.protocols.ingest.prometheus_read import Query, ResponseBuilder, decode_read_request
+from cratepy.protocols.ingest.prometheus.remote_read import Query, ResponseBuilder, decode_read_request
 from cratepy.records import dataclass
 from cratepy.server.ingest.tables import session_catalog
 from cratepy.server.session.session import Session

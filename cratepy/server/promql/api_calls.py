@@ -21,7 +21,7 @@ from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.sql_text import quote_literal
 from cratepy.protocols.ingest.batches import table_name
 from cratepy.protocols.ingest.compression import decompress
-from cratepy.protocols.ingest.prometheus_messages import TIME_MS_MAX, TIME_MS_MIN
+from cratepy.protocols.ingest.prometheus.messages import TIME_MS_MAX, TIME_MS_MIN
 from cratepy.protocols.promql.parameters import Parameters, invalid_parameter
 from cratepy.protocols.promql.replies import ListReply, compress
 from cratepy.server.ingest.calls import Call

@@ -17,7 +17,7 @@ from cratepy.functions.promql.otlp_names import label_point, make_metric_test, n
 from cratepy.model.catalog.names import RelationName, quoted_name
 from cratepy.model.catalog.sql_text import quote_literal
 from cratepy.model.plan.promql import NAME_LABEL, LabelMatcher, list_selectors
-from cratepy.protocols.ingest.prometheus_messages import TIME_MS_MAX
+from cratepy.protocols.ingest.prometheus.messages import TIME_MS_MAX
 from cratepy.protocols.promql.exemplars import Exemplar, ExemplarList, Wanted
 from cratepy.protocols.promql.replies import TRUNCATED
 from cratepy.server.ingest.endpoint import Reply

@@ -19,7 +19,7 @@ from cratepy.functions.promql.durations import compute_duration
 from cratepy.functions.promql.matchers import match_labels
 from cratepy.functions.promql.series import Context, Samples, Steps, Vector
 from cratepy.model.plan.promql import bind_execution
-from cratepy.protocols.ingest.prometheus_write import HISTOGRAMS
+from cratepy.protocols.ingest.prometheus.remote_write import HISTOGRAMS
 from cratepy.sql.promql.parser import parse_query
 
 LOOKBACK_MS = 300_000

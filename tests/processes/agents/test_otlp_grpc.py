@@ -12,7 +12,7 @@ from h2.errors import ErrorCodes
 from opentelemetry.proto.collector.logs.v1.logs_service_pb2 import ExportLogsServiceResponse
 
 from cratepy import limits
-from cratepy.protocols.ingest.grpc import Code
+from cratepy.protocols.ingest.otlp.grpc import Code
 from harness.grpc_client import METHODS, GrpcClient, encode_frame, frame_message
 from harness.processes import Cluster, peak_memory_mib, polls
 from harness.prometheus import encode_fields

@@ -11,7 +11,7 @@ import pytest
 
 from cratepy import limits
 from cratepy.protocols.ingest.compression import decompress
-from cratepy.protocols.ingest.prometheus_messages import ReadResponse
+from cratepy.protocols.ingest.prometheus.messages import ReadResponse
 from harness.processes import polls
 from harness.prometheus import (
     HEADERS,

@@ -12,9 +12,9 @@ from cratepy.errors import BadRequest
 from cratepy.protocols.http.requests import BodyRefused
 from cratepy.protocols.ingest.allowances import Allowance
 from cratepy.protocols.ingest.invalid_text import REPAIR_WARNING, repair_json, repair_utf8
-from cratepy.protocols.ingest.otlp import decode_export_request
-from cratepy.protocols.ingest.prometheus_read import decode_read_request
-from cratepy.protocols.ingest.prometheus_write import decode_write_request
+from cratepy.protocols.ingest.otlp.decoder import decode_export_request
+from cratepy.protocols.ingest.prometheus.remote_read import decode_read_request
+from cratepy.protocols.ingest.prometheus.remote_write import decode_write_request
 from harness.prometheus import encode_fields as fields
 from harness.prometheus import encode_query, encode_references, encode_series, encode_version_2
 

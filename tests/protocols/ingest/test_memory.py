@@ -13,16 +13,16 @@ from cratepy.errors import BodyTooLarge, TooManyRequests
 from cratepy.limits import MIB
 from cratepy.model.catalog.names import RelationName
 from cratepy.protocols.ingest.allowances import Allowance, MemoryPool
-from cratepy.protocols.ingest.arrow_streams import read_stream
+from cratepy.protocols.ingest.arrow.streams import read_stream
 from cratepy.protocols.ingest.batches import OnDuplicate, TableBatch, json_column
 from cratepy.protocols.ingest.compression import decompress
-from cratepy.protocols.ingest.otlp import decode_export_request
-from cratepy.protocols.ingest.prometheus_read import ResponseBuilder
-from cratepy.protocols.ingest.prometheus_write import decode_write_request
+from cratepy.protocols.ingest.otlp.decoder import decode_export_request
+from cratepy.protocols.ingest.prometheus.remote_read import ResponseBuilder
+from cratepy.protocols.ingest.prometheus.remote_write import decode_write_request
 from cratepy.protocols.ingest.slices import plan_write
 from harness.prometheus import encode_fields as fields
 from harness.prometheus import encode_references, encode_series, encode_version_2
-from tests.protocols.ingest.test_arrow_streams import to_stream
+from tests.protocols.ingest.arrow.test_streams import to_stream
 from tests.protocols.ingest.test_bad_records import export, log, pair, span
 
 POOL_BYTES = 20 * MIB

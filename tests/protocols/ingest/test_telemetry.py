@@ -15,13 +15,13 @@ from cratepy import limits
 from cratepy.caches import BulkCache, CacheName
 from cratepy.errors import BadRequest, BodyTooLarge
 from cratepy.protocols.http.requests import BodyRefused
-from cratepy.protocols.ingest import otlp_attributes
 from cratepy.protocols.ingest.allowances import Allowance
 from cratepy.protocols.ingest.compression import decompress
-from cratepy.protocols.ingest.otlp import decode_export_request
-from cratepy.protocols.ingest.prometheus_messages import ReadRequest, ReadResponse, WriteRequest
-from cratepy.protocols.ingest.prometheus_read import ResponseBuilder, decode_read_request
-from cratepy.protocols.ingest.prometheus_write import decode_write_request
+from cratepy.protocols.ingest.otlp import attributes as otlp_attributes
+from cratepy.protocols.ingest.otlp.decoder import decode_export_request
+from cratepy.protocols.ingest.prometheus.messages import ReadRequest, ReadResponse, WriteRequest
+from cratepy.protocols.ingest.prometheus.remote_read import ResponseBuilder, decode_read_request
+from cratepy.protocols.ingest.prometheus.remote_write import decode_write_request
 from harness.prometheus import STALE, encode_fields, encode_query, encode_series
 from tests import effort
 

@@ -14,7 +14,7 @@ import pytest
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.cluster.routing import routing_hashes, routing_shards_of
 from cratepy.protocols.ingest.batches import OnDuplicate, SentRecords, TableBatch, digest_request, json_column
-from cratepy.protocols.ingest.otlp_tables import LOGS
+from cratepy.protocols.ingest.otlp.tables import LOGS
 from cratepy.server.ingest.retries import IdScope, cannot_recur, make_record_ids
 from tests import effort
 

@@ -18,8 +18,8 @@ from cratepy.protocols.ingest.allowances import Allowance
 from cratepy.protocols.ingest.batches import Batch, Outcome, shorten
 from cratepy.protocols.ingest.fixed_tables import InvalidRecord, MalformedRecord
 from cratepy.protocols.ingest.invalid_text import REPAIR_WARNING, repair_utf8
-from cratepy.protocols.ingest.message_classes import declare_messages
-from cratepy.protocols.ingest.message_reader import MessageReader, check_kind
+from cratepy.protocols.ingest.protobuf.message_classes import declare_messages
+from cratepy.protocols.ingest.protobuf.message_reader import MessageReader, check_kind
 from cratepy.protocols.ingest.shippers.documents import flatten_all
 from cratepy.protocols.ingest.shippers.json_texts import PIECE_BYTES, parse_chunks, prepare_text
 from cratepy.protocols.ingest.shippers.parameters import Target

@@ -30,7 +30,7 @@ from cratepy.protocols.ingest.fixed_tables import (
     RecordCollector,
     encode_json,
 )
-from cratepy.protocols.ingest.otlp_tables import LOGS
+from cratepy.protocols.ingest.otlp.tables import LOGS
 from cratepy.protocols.ingest.shippers import usual_fields as usual
 from cratepy.protocols.ingest.shippers.object_examples import ObjectExamples
 from cratepy.protocols.ingest.shippers.parameters import Target

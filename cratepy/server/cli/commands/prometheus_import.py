@@ -23,7 +23,7 @@ from cratepy.clock import Clock
 from cratepy.errors import BadRequest, BodyTooLarge
 from cratepy.model.plan.promql import NAME_LABEL, LabelMatcher
 from cratepy.protocols.ingest.compression import decompress
-from cratepy.protocols.ingest.prometheus_messages import ReadRequest, ReadResponse, WriteRequest
+from cratepy.protocols.ingest.prometheus.messages import ReadRequest, ReadResponse, WriteRequest
 from cratepy.server.cli.commands.client import RequestFailed
 from cratepy.sql.promql.parser import parse_selector
 

@@ -21,10 +21,10 @@ from cratepy import limits
 from cratepy.caches import COUNTERS, CacheName
 from cratepy.errors import BodyTooLarge, CrateError
 from cratepy.protocols.http.requests import BodyRefused
-from cratepy.protocols.ingest import prometheus_write, series_cache
 from cratepy.protocols.ingest.allowances import Allowance, MemoryPool
-from cratepy.protocols.ingest.prometheus_write import decode_write_request
-from cratepy.protocols.ingest.series_cache import SeriesCache
+from cratepy.protocols.ingest.prometheus import remote_write, series_cache
+from cratepy.protocols.ingest.prometheus.remote_write import decode_write_request
+from cratepy.protocols.ingest.prometheus.series_cache import SeriesCache
 from harness.prometheus import STALE, encode_fields, encode_references, encode_series, encode_varint, encode_version_2
 from tests import effort
 
@@ -159,7 +159,7 @@ def test_arrays_and_the_cache_change_no_result(version: int, monkeypatch: pytest
 
 @pytest.mark.parametrize("version", [1, 2])
 def test_valid_samples_are_kept_exactly_without_the_library(version: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.delattr(prometheus_write._Decoder, "_add_series")
+    monkeypatch.delattr(remote_write._Decoder, "_add_series")
     chance = random.Random(effort.seed(3))
     for _ in range(REQUESTS):
         sender, expected = Sender(chance, version=version, faults=0), []

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from cratepy import limits
 from cratepy.errors import BadRequest, UnsupportedFeature
 from cratepy.protocols.http.requests import Request
-from cratepy.protocols.ingest.otlp_replies import encode_bytes_field, encode_integer_field
+from cratepy.protocols.ingest.protobuf.encoding import encode_bytes_field, encode_integer_field
 
 CONTENT_TYPE: Final = "application/grpc"
 PREFIX_BYTES: Final = 5

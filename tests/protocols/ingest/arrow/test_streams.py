@@ -12,7 +12,7 @@ import pytest
 
 from cratepy.errors import BadRequest, BodyTooLarge, UnsupportedFeature
 from cratepy.protocols.ingest.allowances import Allowance, MemoryPool
-from cratepy.protocols.ingest.arrow_streams import read_stream
+from cratepy.protocols.ingest.arrow.streams import read_stream
 from cratepy.protocols.ingest.compression import decompress
 from cratepy.protocols.ingest.row_sizes import measure_rows
 from tests import effort

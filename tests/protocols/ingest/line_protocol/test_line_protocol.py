@@ -15,8 +15,8 @@ import pytest
 from cratepy import limits
 from cratepy.caches import BulkCache, CacheName
 from cratepy.errors import BodyTooLarge
-from cratepy.protocols.ingest.few_lines import decode_few_lines
-from cratepy.protocols.ingest.line_batches import decode_lines
+from cratepy.protocols.ingest.line_protocol.batches import decode_lines
+from cratepy.protocols.ingest.line_protocol.few_lines import decode_few_lines
 from tests import effort
 
 NOW_NS = 42

@@ -1,6 +1,6 @@
 """Decodes all log records of a binary OTLP request at once with NumPy, without a Python object for each.
 
-The rows equal those of :mod:`cratepy.protocols.ingest.otlp`, which decodes record by record. A request that has
+The rows equal those of :mod:`cratepy.protocols.ingest.otlp.decoder`, which decodes record by record. A request that has
 anything unusual is left to that module as a whole, so nothing here reports an error or repairs a text.
 """
 
@@ -20,9 +20,9 @@ from cratepy.errors import BodyTooLarge
 from cratepy.protocols.ingest.allowances import Allowance
 from cratepy.protocols.ingest.batches import ANY_STRING, FlatRows, count_nested_values, json_column
 from cratepy.protocols.ingest.fixed_tables import Row, build_arrays, encode_json
-from cratepy.protocols.ingest.otlp_attributes import convert_value
-from cratepy.protocols.ingest.otlp_tables import LOGS
-from cratepy.protocols.ingest.protobuf_arrays import Fields, WireBytes, take_items
+from cratepy.protocols.ingest.otlp.attributes import convert_value
+from cratepy.protocols.ingest.otlp.tables import LOGS
+from cratepy.protocols.ingest.protobuf.arrays import Fields, WireBytes, take_items
 from cratepy.records import dataclass
 from cratepy.types import lazy_compute as pc
 from cratepy.types.fixed_width import from_numpy, view_numbers

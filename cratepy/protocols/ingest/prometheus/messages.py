@@ -10,7 +10,7 @@ from __future__ import annotations
 import struct
 from typing import Final
 
-from cratepy.protocols.ingest.message_classes import declare_messages
+from cratepy.protocols.ingest.protobuf.message_classes import declare_messages
 
 #: The bits of the NaN that marks the end of a series. Prometheus writes any other NaN as 0x7FF8000000000001.
 STALE_BITS: Final = 0x7FF0000000000002

@@ -1,7 +1,7 @@
 """Decodes the plain series of a remote write with NumPy, and finds their labels in the node's cache.
 
 A series is *plain* if it has valid labels, valid samples and nothing else but metadata. Nearly all are. This module
-reports no errors: every other series is left to the protobuf library and ``prometheus_write``, which would give a plain
+reports no errors: every other series is left to the protobuf library and ``remote_write``, which would give a plain
 series the same rows.
 
 The key in the cache is the labels as they are encoded in version 1.0. The references of version 2.0 differ from request
@@ -18,12 +18,12 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.protocols.ingest.allowances import Allowance
-from cratepy.protocols.ingest.message_reader import Unparsed
-from cratepy.protocols.ingest.prometheus_messages import TIME_MS_MAX, WriteRequest, WriteRequestV2
-from cratepy.protocols.ingest.prometheus_series import LABELS_TAG, identify_labels, identify_symbols
-from cratepy.protocols.ingest.protobuf_arrays import Fields, WireBytes, take_items
-from cratepy.protocols.ingest.series_batches import SeriesBatch, concatenate_series
-from cratepy.protocols.ingest.series_cache import SeriesCache
+from cratepy.protocols.ingest.prometheus.messages import TIME_MS_MAX, WriteRequest, WriteRequestV2
+from cratepy.protocols.ingest.prometheus.series_batches import SeriesBatch, concatenate_series
+from cratepy.protocols.ingest.prometheus.series_cache import SeriesCache
+from cratepy.protocols.ingest.prometheus.series_identities import LABELS_TAG, identify_labels, identify_symbols
+from cratepy.protocols.ingest.protobuf.arrays import Fields, WireBytes, take_items
+from cratepy.protocols.ingest.protobuf.message_reader import Unparsed
 from cratepy.records import dataclass
 
 #: The tags of the fields of a request, of a series, of a sample and of the metadata of version 2.0.

@@ -9,7 +9,7 @@ import pytest
 from cratepy import limits
 from cratepy.errors import BadRequest
 from cratepy.protocols.http.requests import Request
-from cratepy.protocols.ingest.grpc import Code, MessageReader, encode_status_headers, read_timeout_s
+from cratepy.protocols.ingest.otlp.grpc import Code, MessageReader, encode_status_headers, read_timeout_s
 from harness.grpc_client import frame_message
 from harness.prometheus import encode_fields
 from tests import effort

@@ -23,8 +23,8 @@ from cratepy.protocols.ingest.allowances import Allowance, too_large_for_memory
 from cratepy.protocols.ingest.batches import shorten
 from cratepy.protocols.ingest.fixed_tables import MalformedRecord, OversizedRecord
 from cratepy.protocols.ingest.invalid_text import repair_json, repair_utf8
-from cratepy.protocols.ingest.otlp_json import JSON_ERRORS, parse_json, split_json
-from cratepy.protocols.ingest.protobuf_wire import (
+from cratepy.protocols.ingest.protobuf.otlp_json import JSON_ERRORS, parse_json, split_json
+from cratepy.protocols.ingest.protobuf.wire import (
     LENGTH_DELIMITED,
     has_foreign_fields,
     predict_bytes,

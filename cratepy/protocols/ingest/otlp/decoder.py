@@ -36,15 +36,15 @@ from cratepy.protocols.ingest.fixed_tables import (
     name_enum,
 )
 from cratepy.protocols.ingest.invalid_text import REPAIR_WARNING
-from cratepy.protocols.ingest.message_reader import MessageReader, check_kind, descriptor_of
-from cratepy.protocols.ingest.otlp_attributes import (
+from cratepy.protocols.ingest.otlp.attributes import (
     convert_attributes,
     convert_value,
     describe_resource,
     list_point_attributes,
 )
-from cratepy.protocols.ingest.otlp_log_columns import decode_log_columns
-from cratepy.protocols.ingest.otlp_tables import LOGS, METRICS, SPANS
+from cratepy.protocols.ingest.otlp.log_columns import decode_log_columns
+from cratepy.protocols.ingest.otlp.tables import LOGS, METRICS, SPANS
+from cratepy.protocols.ingest.protobuf.message_reader import MessageReader, check_kind, descriptor_of
 from cratepy.protocols.ingest.series import NO_CACHE
 from cratepy.types.canonical_strings import spell_non_finite
 

@@ -19,8 +19,8 @@ import pyarrow as pa
 from cratepy import limits
 from cratepy.caches import CacheName, CountedCache
 from cratepy.protocols.ingest.batches import hash_series
-from cratepy.protocols.ingest.protobuf_arrays import take_items
-from cratepy.protocols.ingest.series_batches import SeriesBatch, concatenate_series, view_offsets
+from cratepy.protocols.ingest.prometheus.series_batches import SeriesBatch, concatenate_series, view_offsets
+from cratepy.protocols.ingest.protobuf.arrays import take_items
 from cratepy.types import lazy_compute as pc
 from cratepy.types.fixed_width import unpack_booleans, view_numbers
 

@@ -18,15 +18,15 @@ from cratepy.model.plan.promql import LabelMatcher
 from cratepy.protocols.ingest.allowances import Allowance
 from cratepy.protocols.ingest.batches import shorten
 from cratepy.protocols.ingest.fixed_tables import MalformedRecord
-from cratepy.protocols.ingest.message_reader import MessageReader, check_kind
-from cratepy.protocols.ingest.otlp_replies import encode_bytes_field
-from cratepy.protocols.ingest.prometheus_messages import (
+from cratepy.protocols.ingest.prometheus.messages import (
     NAME_LABEL,
     STALE_BITS,
     TIME_MS_MAX,
     TIME_MS_MIN,
     ReadRequest,
 )
+from cratepy.protocols.ingest.protobuf.encoding import encode_bytes_field
+from cratepy.protocols.ingest.protobuf.message_reader import MessageReader, check_kind
 from cratepy.records import dataclass
 
 #: The operator for each type of matcher.

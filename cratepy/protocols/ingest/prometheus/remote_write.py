@@ -1,7 +1,7 @@
 """Decodes a request of Prometheus' remote write into rows for samples, native histograms, exemplars and metadata.
 
 The sources are the "Prometheus Remote-Write" specifications 1.0 and 2.0. Both versions give the same rows and series
-ids. ``prometheus_plain`` decodes the usual series as arrays, and the protobuf library parses all other parts.
+ids. ``plain_series`` decodes the usual series as arrays, and the protobuf library parses all other parts.
 """
 
 from __future__ import annotations
@@ -39,19 +39,19 @@ from cratepy.protocols.ingest.fixed_tables import (
     name_enum,
 )
 from cratepy.protocols.ingest.invalid_text import REPAIR_WARNING
-from cratepy.protocols.ingest.message_reader import MessageReader, Unparsed, check_kind
-from cratepy.protocols.ingest.prometheus_labels import identify_series, pair_labels, read_labels
-from cratepy.protocols.ingest.prometheus_messages import (
+from cratepy.protocols.ingest.prometheus.labels import identify_series, pair_labels, read_labels
+from cratepy.protocols.ingest.prometheus.messages import (
     TIME_MS_MAX,
     TIME_MS_MIN,
     WriteRequest,
     WriteRequestV2,
     is_stale,
 )
-from cratepy.protocols.ingest.prometheus_plain import PlainReader, open_plain
-from cratepy.protocols.ingest.prometheus_samples import SampleCollector
+from cratepy.protocols.ingest.prometheus.plain_series import PlainReader, open_plain
+from cratepy.protocols.ingest.prometheus.samples import SampleCollector
+from cratepy.protocols.ingest.prometheus.series_cache import NO_SERIES_CACHE, SeriesCache
+from cratepy.protocols.ingest.protobuf.message_reader import MessageReader, Unparsed, check_kind
 from cratepy.protocols.ingest.series import unpack_one_series
-from cratepy.protocols.ingest.series_cache import NO_SERIES_CACHE, SeriesCache
 
 _SERIES: Final = {"time": TIME, "metric": TEXT, "labels": OBJECT, "series_id": BIGINT}
 _INDEXES: Final = ColumnType("BIGINT[]", pa.list_(pa.int64()))

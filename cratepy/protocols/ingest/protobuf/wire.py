@@ -16,7 +16,7 @@ from google.protobuf.unknown_fields import UnknownFieldSet
 from cratepy import limits
 from cratepy.protocols.ingest.allowances import Allowance
 from cratepy.protocols.ingest.invalid_text import repair_utf8
-from cratepy.protocols.ingest.otlp_replies import encode_bytes_field
+from cratepy.protocols.ingest.protobuf.encoding import encode_bytes_field
 
 LENGTH_DELIMITED: Final = 2
 _FIXED_BYTES: Final = {1: 8, 5: 4}

@@ -10,7 +10,7 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy.errors import BodyTooLarge
-from cratepy.protocols.ingest.protobuf_arrays import take_items
+from cratepy.protocols.ingest.protobuf.arrays import take_items
 from cratepy.protocols.ingest.series import unite_names, unpack_series
 from cratepy.records import dataclass
 from cratepy.types.fixed_width import view_numbers

@@ -11,7 +11,7 @@ from typing import Any
 from cratepy import limits
 from cratepy.protocols.ingest.batches import series_id, shorten
 from cratepy.protocols.ingest.fixed_tables import InvalidRecord, encode_json
-from cratepy.protocols.ingest.prometheus_messages import NAME_LABEL
+from cratepy.protocols.ingest.prometheus.messages import NAME_LABEL
 from cratepy.protocols.ingest.series import pack_series
 
 

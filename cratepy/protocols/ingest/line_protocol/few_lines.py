@@ -1,8 +1,8 @@
 """Decodes a small body of ordinary lines one by one, which is several times faster than setting up arrays for it.
 
 It is quick enough for the event loop. It reports no errors: a body with a malformed line, a conflict of types or a rare
-spelling is declined, and ``line_batches`` decodes it. The points are Python values. As batches they equal those that
-``line_batches`` makes of the same body.
+spelling is declined, and ``batches.py`` decodes it. The points are Python values. As batches they equal those that
+``batches.py`` makes of the same body.
 """
 
 from __future__ import annotations
@@ -21,9 +21,16 @@ from cratepy import limits
 from cratepy.caches import BulkCache
 from cratepy.model.catalog.names import RelationName
 from cratepy.protocols.ingest.batches import FlatRows, Outcome, TableBatch, TupleBatch, json_column, table_name
-from cratepy.protocols.ingest.line_batches import OWN_COLUMNS, TIME_TYPE, UNSIGNED, column_name, make_batch, quote_line
-from cratepy.protocols.ingest.line_protocol import GUESS_BOUNDS, GUESSED_UNITS_NS, is_utf8
-from cratepy.protocols.ingest.line_series import identify_keys
+from cratepy.protocols.ingest.line_protocol.batches import (
+    OWN_COLUMNS,
+    TIME_TYPE,
+    UNSIGNED,
+    column_name,
+    make_batch,
+    quote_line,
+)
+from cratepy.protocols.ingest.line_protocol.parser import GUESS_BOUNDS, GUESSED_UNITS_NS, is_utf8
+from cratepy.protocols.ingest.line_protocol.series_keys import identify_keys
 from cratepy.protocols.ingest.series import unpack_one_series
 
 #: The Arrow type of the values of a field, by their Python type.

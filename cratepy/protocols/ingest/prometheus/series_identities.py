@@ -1,6 +1,6 @@
 """Turns the labels of many series of a remote write into their metrics, JSON texts and ids, with array operations.
 
-The results equal those of :func:`cratepy.protocols.ingest.prometheus_labels.identify_series`. Python handles only each
+The results equal those of :func:`cratepy.protocols.ingest.prometheus.labels.identify_series`. Python handles only each
 distinct name, and each distinct value that JSON has to escape. That makes a series that is not cached cost only a few
 microseconds more than one that is.
 
@@ -20,9 +20,9 @@ import pyarrow as pa
 
 from cratepy.protocols.ingest.batches import hash_series
 from cratepy.protocols.ingest.fixed_tables import encode_json
-from cratepy.protocols.ingest.prometheus_messages import NAME_LABEL
-from cratepy.protocols.ingest.protobuf_arrays import Fields, WireBytes, cut_ranges, take_items
-from cratepy.protocols.ingest.series_batches import SeriesBatch, view_offsets
+from cratepy.protocols.ingest.prometheus.messages import NAME_LABEL
+from cratepy.protocols.ingest.prometheus.series_batches import SeriesBatch, view_offsets
+from cratepy.protocols.ingest.protobuf.arrays import Fields, WireBytes, cut_ranges, take_items
 from cratepy.types import lazy_compute as pc
 from cratepy.types.fixed_width import view_numbers
 from cratepy.types.utf8 import is_utf8

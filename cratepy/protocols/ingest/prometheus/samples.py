@@ -13,9 +13,9 @@ import pyarrow as pa
 from cratepy.protocols.ingest.allowances import Allowance
 from cratepy.protocols.ingest.batches import FlatRows, json_column
 from cratepy.protocols.ingest.fixed_tables import JSON_FACTOR, TIME, ColumnRows, Row
-from cratepy.protocols.ingest.prometheus_messages import STALE_BITS
+from cratepy.protocols.ingest.prometheus.messages import STALE_BITS
+from cratepy.protocols.ingest.prometheus.series_batches import SeriesBatch, concatenate_series, unpack_identities
 from cratepy.protocols.ingest.series import unpack_one_series
-from cratepy.protocols.ingest.series_batches import SeriesBatch, concatenate_series, unpack_identities
 
 #: The bits of a sample's value, its time, its start or 0, the index of its series, and its position in the request.
 _SAMPLE: Final = struct.Struct("=d4q")

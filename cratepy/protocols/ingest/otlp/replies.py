@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import msgspec
 
+from cratepy.protocols.ingest.protobuf.encoding import encode_bytes_field, encode_integer_field
+
 
 def encode_export_response(*, rejected_field: str, rejected: int, message: str, is_json: bool) -> bytes:
     """Return the body for the status 200. It reports a partial success if there is a message.
@@ -26,18 +28,3 @@ def encode_status(message: str, *, is_json: bool) -> bytes:
     """Return the body for a status from 400 on, which is a ``google.rpc.Status``. OTLP does not use its code."""
     text = message.encode(errors="replace")
     return msgspec.json.encode({"message": text.decode()}) if is_json else encode_bytes_field(2, text)
-
-
-def encode_bytes_field(number: int, value: bytes) -> bytes:
-    """Return a field of protobuf that holds bytes, a string or a message."""
-    return _encode_varint(number << 3 | 2) + _encode_varint(len(value)) + value
-
-
-def encode_integer_field(number: int, value: int) -> bytes:
-    """Return a field of protobuf that holds an integer that is not negative."""
-    return _encode_varint(number << 3) + _encode_varint(value)
-
-
-def _encode_varint(number: int) -> bytes:
-    digits = [number >> shift & 0x7F for shift in range(0, number.bit_length() or 1, 7)]
-    return bytes([*(digit | 0x80 for digit in digits[:-1]), digits[-1]])

@@ -34,8 +34,13 @@ from cratepy.protocols.ingest.batches import (
     percent_encode,
     table_name,
 )
-from cratepy.protocols.ingest.line_protocol import FieldKind, Points, parse_points
-from cratepy.protocols.ingest.line_series import ESCAPE_IN_NAME, ESCAPE_IN_QUESTDB, find_fault, identify_keys
+from cratepy.protocols.ingest.line_protocol.parser import FieldKind, Points, parse_points
+from cratepy.protocols.ingest.line_protocol.series_keys import (
+    ESCAPE_IN_NAME,
+    ESCAPE_IN_QUESTDB,
+    find_fault,
+    identify_keys,
+)
 from cratepy.protocols.ingest.series import NO_CACHE, pack_series, unpack_series
 from cratepy.types.memory_checks import share_of_memory
 

@@ -1,0 +1,1 @@
+"""Reads the Arrow IPC streams that clients send to a table."""
