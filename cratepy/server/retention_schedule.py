@@ -32,7 +32,6 @@ from cratepy.cluster.metadata.cold_moves import find_obstacle
 from cratepy.cluster.service import ClusterService, lowest_protocol_level
 from cratepy.errors import CrateError, SQLParseError, UnsupportedFeature, VersionConflict, upgrade_needed
 from cratepy.execution.engine.constants import fold
-from cratepy.functions.partition_pruning import group_by_period, partitions_before
 from cratepy.model.catalog.expiry import Boundary, Removal
 from cratepy.model.catalog.names import SUPERUSER, RelationName, quoted_name
 from cratepy.model.catalog.retention import (
@@ -61,6 +60,7 @@ from cratepy.model.cluster.state import ClusterState, TableState
 from cratepy.model.cluster.table_changes import TableFindings
 from cratepy.model.cluster.view_dependencies import find_awaited_rollups, find_locked_out_rollups, find_rollups_above
 from cratepy.model.plan.plans import DeletePlan
+from cratepy.plan_analysis.partition_pruning import group_by_period, partitions_before
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.records import dataclass
 from cratepy.server.partition_sizes import ShardSizes, TableSize, add_up_partitions, measure_shards

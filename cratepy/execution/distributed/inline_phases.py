@@ -18,9 +18,9 @@ from cratepy.execution.local_operators import OperatorResult
 from cratepy.execution.scan.programs import FragmentProgram, Pace, find_program
 from cratepy.execution.scan.sources import Shards, resolve_shards
 from cratepy.execution.short_fragments import count_reply_rows
-from cratepy.functions.shard_pruning import prune_phases
 from cratepy.model.plan.plans import Phase, QueryPlan, StatementContext
 from cratepy.model.settings.access_paths import AccessPath, is_forced, note_path
+from cratepy.plan_analysis.shard_pruning import prune_phases
 from cratepy.shards.lifecycle.searchable_copies import SearchableCopies, is_replicated
 
 if TYPE_CHECKING:

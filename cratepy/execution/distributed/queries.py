@@ -49,7 +49,6 @@ from cratepy.execution.scan.key_reads import KeyReads
 from cratepy.execution.scan.materialized_rows import MaterializedRows
 from cratepy.execution.scan.sources import resolve_shards
 from cratepy.execution.scan.table_counts import TableCounts
-from cratepy.functions.shard_pruning import prune_phases
 from cratepy.model.plan.plans import (
     MATERIALIZED_FOR_STEPS,
     UNSHARED,
@@ -60,6 +59,7 @@ from cratepy.model.plan.plans import (
     direct_leaf,
 )
 from cratepy.model.plan.relations import KeyRead, RowCount
+from cratepy.plan_analysis.shard_pruning import prune_phases
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.shards.lifecycle.searchable_copies import SearchableCopies
 

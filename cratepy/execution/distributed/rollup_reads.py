@@ -18,9 +18,6 @@ from cratepy import limits
 from cratepy.errors import CrateError, NodeUnavailable, PeerUnavailable, RequestTimeout, StaleRouting
 from cratepy.execution.column_values import evaluate_constants
 from cratepy.execution.distributed.unroutable import Unroutable, missing_shards_error
-from cratepy.functions.bucket_boundaries import Bucketing, as_bucketing
-from cratepy.functions.shard_pruning import prune_phases
-from cratepy.functions.span_conditions import build_span_condition
 from cratepy.model.catalog.expiry import Boundary
 from cratepy.model.catalog.rollups import ShardMark, shard_key
 from cratepy.model.plan.expressions import FALSE, TRUE, Expression, conjuncts
@@ -54,6 +51,9 @@ from cratepy.model.plan.walk import (
     replace_subexpressions,
     substitute,
 )
+from cratepy.plan_analysis.bucket_boundaries import Bucketing, as_bucketing
+from cratepy.plan_analysis.shard_pruning import prune_phases
+from cratepy.plan_analysis.span_conditions import build_span_condition
 from cratepy.records import dataclass
 from cratepy.shards.lifecycle.refresh import prepare_for_search
 from cratepy.shards.lifecycle.searchable_copies import SearchableCopies

@@ -24,10 +24,10 @@ from cratepy.errors import (
 )
 from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
 from cratepy.functions.registry import SCALARS
-from cratepy.functions.volatility import is_foldable
 from cratepy.model.plan.expressions import Call, Case, Cast, Expression, Literal, Parameter
 from cratepy.model.plan.plans import NO_STATEMENT, StatementContext
 from cratepy.model.plan.walk import child_expressions, has_columns, map_child_expressions, replace_subexpressions
+from cratepy.plan_analysis.volatility import is_foldable
 from cratepy.types.arrow import is_text
 from cratepy.types.casts import convert
 from cratepy.types.data_types import DataType, TypeKind, innermost

@@ -18,7 +18,6 @@ from cratepy.errors import CircuitBreaking
 from cratepy.execution.engine.kernels import encode_values
 from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
 from cratepy.functions.registry import is_table_function, table_function_of
-from cratepy.functions.volatility import is_constant
 from cratepy.model.plan.expressions import Call, Expression, Literal, OuterColumn
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import (
@@ -41,6 +40,7 @@ from cratepy.model.plan.relations import (
     with_children,
 )
 from cratepy.model.plan.walk import has_columns, subexpressions
+from cratepy.plan_analysis.volatility import is_constant
 from cratepy.records import dataclass
 from cratepy.storage.operations import ColumnRange
 from cratepy.types.arrow import arrow_schema

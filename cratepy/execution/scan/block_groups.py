@@ -36,11 +36,11 @@ from cratepy.execution.rows.arrays.vectors import NUMBER_KINDS, WHOLE_KINDS, Vec
 from cratepy.execution.rows.executor import NeedsEngine
 from cratepy.execution.scan.block_rows import BlockRows, row_count
 from cratepy.execution.scan.pre_execution import PreExecution
-from cratepy.functions.time_buckets import as_time_bucket
 from cratepy.model.plan.expressions import Aggregate, Column, Expression
 from cratepy.model.plan.relations import Aggregation, ExchangeInput, Filter, Item, Relation, output_columns
 from cratepy.model.plan.walk import expression_key, substitute
 from cratepy.model.settings.access_paths import Declined, pays
+from cratepy.plan_analysis.time_buckets import as_time_bucket
 from cratepy.storage.chunks.column_cache import take_rows
 from cratepy.types.arrow import arrow_schema, arrow_type
 from cratepy.types.data_types import BIGINT, DOUBLE, DataType, TypeKind

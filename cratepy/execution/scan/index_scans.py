@@ -22,14 +22,14 @@ from cratepy import limits
 from cratepy.errors import BadRequest, CrateError
 from cratepy.execution.engine.constants import compute_constants
 from cratepy.functions.analysis.match_options import match_options
-from cratepy.functions.bounds import compute_bounds
 from cratepy.functions.evaluate import evaluate_expression
-from cratepy.functions.restrictions import restrictions_of
 from cratepy.model.catalog.full_text import IndexedSource, MatchQuery, PrefixQuery, TermsQuery, TextQuery
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import MATCH_SOURCE_PREFIX, Scan, TextMatch
 from cratepy.model.plan.walk import column_ids
 from cratepy.model.settings.access_paths import AccessPath, may_try, take_path
+from cratepy.plan_analysis.bounds import compute_bounds
+from cratepy.plan_analysis.restrictions import restrictions_of
 from cratepy.records import dataclass
 from cratepy.storage.operations import ColumnRange, SearchRequest
 from cratepy.types import lazy_compute as pc

@@ -21,7 +21,6 @@ from cratepy.execution.engine.engine import Engine
 from cratepy.execution.local_operators import run_operators
 from cratepy.execution.rows.executor import RowInput, try_run_in_python
 from cratepy.execution.scan.row_reader import Row, RowReader
-from cratepy.functions.partition_pruning import has_cold_partitions
 from cratepy.future import Future
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.subcolumns import get_key_column
@@ -31,6 +30,7 @@ from cratepy.model.plan.expressions import Expression, Parameter
 from cratepy.model.plan.parameter_columns import columns_of_rows, values_of_column
 from cratepy.model.plan.plans import QueryPlan, StatementContext, key_read
 from cratepy.model.plan.relations import KeyRead, Relation, output_columns
+from cratepy.plan_analysis.partition_pruning import has_cold_partitions
 from cratepy.records import dataclass
 from cratepy.shards.lifecycle.workers import Workers
 from cratepy.shards.primary.write_requests import ShardRows

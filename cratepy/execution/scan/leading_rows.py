@@ -37,14 +37,14 @@ from cratepy.execution.scan.cutoffs import SAMPLE_BLOCKS_MAX, Cutoff, GroupCutof
 from cratepy.execution.scan.programs import ScanProgram
 from cratepy.execution.scan.row_selection import NO_CONDITIONS, RowSelection, plan_row_selection
 from cratepy.execution.scan.series_groups import GroupDemand, keep_group_rows
-from cratepy.functions.can_raise import may_fail
 from cratepy.functions.evaluate import limit_end
-from cratepy.functions.time_buckets import as_time_bucket
-from cratepy.functions.volatility import is_volatile
 from cratepy.model.plan.expressions import Aggregate, Call, Column, Expression, Literal, SortKey, Window, conjuncts
 from cratepy.model.plan.relations import Aggregation, Filter, Item, Limit, Sort, WindowCalculation
 from cratepy.model.plan.walk import column_ids
 from cratepy.model.settings.access_paths import AccessPath, Declined, may_try, note_path, pays
+from cratepy.plan_analysis.can_raise import may_fail
+from cratepy.plan_analysis.time_buckets import as_time_bucket
+from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.storage.chunks.dictionary_codes import Codes
 from cratepy.types.arrow import arrow_type
 from cratepy.types.data_types import TypeKind

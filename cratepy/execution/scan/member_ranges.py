@@ -8,12 +8,12 @@ from __future__ import annotations
 import re
 from typing import Final, NamedTuple
 
-from cratepy.functions.bounds import evaluate_values
-from cratepy.functions.restrictions import AllOf, Restriction, Term, required_parts, restrictions_of
 from cratepy.model.catalog.full_text import subcolumn_path
 from cratepy.model.plan.expressions import Call, Cast, Column, Literal
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import Scan
+from cratepy.plan_analysis.bounds import evaluate_values
+from cratepy.plan_analysis.restrictions import AllOf, Restriction, Term, required_parts, restrictions_of
 from cratepy.storage.operations import ColumnRange
 from cratepy.types.data_types import ANY_JSON, TEXT, UNDEFINED, TypeKind
 

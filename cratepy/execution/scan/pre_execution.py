@@ -22,7 +22,6 @@ from cratepy.execution.engine.wide_results import choose_result_rows
 from cratepy.execution.local_operators import run_operators
 from cratepy.execution.scan.block_rows import CELL_ROWS_MAX, BlockRows, UnsearchedRows, read_all
 from cratepy.execution.scan.cutoffs import can_rank_blocks
-from cratepy.functions.volatility import is_volatile
 from cratepy.model.plan.expressions import Column, Expression
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import (
@@ -42,6 +41,7 @@ from cratepy.model.plan.relations import (
 )
 from cratepy.model.plan.walk import largest_id, operators, subexpressions
 from cratepy.model.settings.access_paths import pays
+from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.shards.lifecycle.workers import Workers
 from cratepy.storage.chunks.column_cache import take_rows
 from cratepy.types.arrow import arrow_schema

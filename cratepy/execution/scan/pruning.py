@@ -1,6 +1,6 @@
 """Turns the bounds of a scan's filter into the column ranges by which a shard skips blocks and selects rows.
 
-The bounds come from :mod:`cratepy.functions.bounds`. A row that passes the filter is within all ranges, so a block
+The bounds come from :mod:`cratepy.plan_analysis.bounds`. A row that passes the filter is within all ranges, so a block
 whose statistics are outside one of them is not read. (Zone maps: Moerkotte, "Small Materialized Aggregates", 1998.)
 """
 
@@ -11,11 +11,11 @@ from typing import Final
 
 from cratepy.execution.scan.member_ranges import MemberTest, build_member_ranges, find_member_tests
 from cratepy.execution.scan.programs import ScanProgram
-from cratepy.functions.bounds import ORDERED_KINDS, Bounds, Domain, compute_bounds, intersect_bounds
-from cratepy.functions.restrictions import restrictions_of
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import ExternalScan, Scan, ScanColumn
 from cratepy.model.settings.access_paths import AccessPath, may_try
+from cratepy.plan_analysis.bounds import ORDERED_KINDS, Bounds, Domain, compute_bounds, intersect_bounds
+from cratepy.plan_analysis.restrictions import restrictions_of
 from cratepy.storage.operations import ColumnRange
 from cratepy.types.data_types import TypeKind
 

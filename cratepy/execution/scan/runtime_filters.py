@@ -19,7 +19,6 @@ from cratepy.execution.scan.block_rows import BlockRows
 from cratepy.execution.scan.dictionaries import build_scan_dictionary
 from cratepy.execution.scan.dictionary_filters import RowTest, apply_row_tests, mask_by_codes
 from cratepy.execution.scan.pre_execution import PreExecution, list_inputs
-from cratepy.functions.can_raise import may_fail
 from cratepy.model.plan.expressions import Call, Cast, Column, Expression, conjuncts
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import (
@@ -39,6 +38,7 @@ from cratepy.model.plan.relations import (
 )
 from cratepy.model.plan.walk import operators
 from cratepy.model.settings.access_paths import AccessPath, Declined, note_path, pays
+from cratepy.plan_analysis.can_raise import may_fail
 from cratepy.storage.operations import ColumnRange
 from cratepy.types import lazy_compute as pc
 from cratepy.types.data_types import TEXT

@@ -30,13 +30,13 @@ from cratepy.execution.writes.rows.object_cache import ObjectCache
 from cratepy.execution.writes.rows.row_block import TargetValues
 from cratepy.execution.writes.rows.row_expressions import evaluate, parameter_column_id, with_columns_for_parameters
 from cratepy.functions.exact_values import has_raw_form, raw_value
-from cratepy.functions.volatility import is_volatile
 from cratepy.model.catalog.inferred_types import takes_raw_values
 from cratepy.model.plan.expressions import Cast, Expression, Literal, Parameter
 from cratepy.model.plan.parameter_columns import ObjectTexts, ParameterColumn, columns_of_rows, values_of_column
 from cratepy.model.plan.plans import InsertPlan, StatementContext
 from cratepy.model.plan.relations import Item
 from cratepy.model.plan.walk import replace_subexpressions, subexpressions
+from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.records import dataclass
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import from_arrow

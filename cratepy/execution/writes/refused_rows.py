@@ -17,13 +17,13 @@ from cratepy.execution.writes.rows.identity import group_by_partition
 from cratepy.execution.writes.rows.program import WriteProgram
 from cratepy.execution.writes.rows.row_block import RowBlock, TargetValues
 from cratepy.execution.writes.rows.steps import add_defaults, add_generated
-from cratepy.functions.volatility import is_volatile
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.table_blocks import check_blocks
 from cratepy.model.cluster.partitions import full_definition, partitions_of, resolve_shard_key
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.walk import column_ids
+from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.types.data_types import DataType
 
 

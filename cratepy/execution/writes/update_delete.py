@@ -44,7 +44,6 @@ from cratepy.execution.writes.rows.row_expressions import compute_inline_or_in_t
 from cratepy.execution.writes.schema_evolution import definition_of
 from cratepy.execution.writes.single_changes import SingleRowChanges, is_by_one_key
 from cratepy.execution.writes.updater import Candidates, ReadRows, UpdateOutcome, Updater
-from cratepy.functions.partition_pruning import whole_partitions
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.subcolumns import Subcolumn
 from cratepy.model.catalog.table_blocks import check_blocks
@@ -59,6 +58,7 @@ from cratepy.model.cluster.routing import key_text, shards_of
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.plans import DeletePlan, StatementContext, UpdatePlan, key_read
 from cratepy.model.plan.relations import Scan
+from cratepy.plan_analysis.partition_pruning import whole_partitions
 from cratepy.storage.segment.shredding import shred
 from cratepy.types.arrow import from_arrow, to_arrow
 from cratepy.types.data_types import is_undetermined

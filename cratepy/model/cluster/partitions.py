@@ -44,8 +44,8 @@ PartitionValues = tuple[str | None, ...]
 class Partitions:
     """The uuids of one table's partitions, indexed by partition values and by oid, in order of creation.
 
-    ``entries`` caches the SQL values and the uuid of each partition. :mod:`cratepy.functions.partition_pruning` fills
-    it on first use.
+    ``entries`` caches the SQL values and the uuid of each partition. :mod:`cratepy.plan_analysis.partition_pruning`
+    fills it on first use.
     """
 
     by_values: Mapping[PartitionValues, str]

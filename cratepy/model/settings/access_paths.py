@@ -198,7 +198,7 @@ class AccessPath(StrEnum):
         "The primaries are read.",
     )
     SHARD_PRUNING = (
-        "shard_pruning", _READS, "functions.shard_pruning",
+        "shard_pruning", _READS, "plan_analysis.shard_pruning",
         "`=`, IN and `= ANY` on the routing column, with literals or parameters",
         "All shards are read.",
     )

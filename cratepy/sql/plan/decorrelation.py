@@ -11,8 +11,6 @@ from collections.abc import Sequence
 
 import msgspec
 
-from cratepy.functions.can_raise import may_fail
-from cratepy.functions.subquery_effects import find_failing_operators, split_outer_equality, varies_by_outer_row
 from cratepy.model.plan.expressions import Call, Column, Expression, Literal, OuterColumn, conjuncts
 from cratepy.model.plan.relations import Filter, Item, Join, Limit, Project, Relation, Sort
 from cratepy.model.plan.walk import (
@@ -24,6 +22,8 @@ from cratepy.model.plan.walk import (
     subexpressions,
     transform,
 )
+from cratepy.plan_analysis.can_raise import may_fail
+from cratepy.plan_analysis.subquery_effects import find_failing_operators, split_outer_equality, varies_by_outer_row
 from cratepy.records import dataclass
 from cratepy.sql.plan.predicates import merge_predicates
 

@@ -1,7 +1,7 @@
 """Detects queries that the handler node answers without distributed phases: reads by primary key, and table row counts.
 
 The scan of such a query is replaced by a :class:`KeyRead` or :class:`RowCount`. A predicate pins the primary key if it
-restricts it to a list of values: its equalities (:mod:`cratepy.functions.restrictions`) are joined by AND, which
+restricts it to a list of values: its equalities (:mod:`cratepy.plan_analysis.restrictions`) are joined by AND, which
 combines columns, and OR, which adds keys. For a single-column key, ``= ANY($1)`` reads as many keys as the array has.
 
 These rows are read in real time, and the rest of the predicate is evaluated on the rows that were found. Above
@@ -17,9 +17,7 @@ from typing import Final
 import msgspec
 
 from cratepy import limits
-from cratepy.functions.restrictions import AllOf, Restriction, Term, restrictions_of
 from cratepy.functions.scalar.extended_numerics import EXTENDED_NUMERIC
-from cratepy.functions.volatility import is_volatile
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.subcolumns import get_key_column
 from cratepy.model.cluster.state import ClusterState
@@ -50,6 +48,8 @@ from cratepy.model.plan.relations import (
 )
 from cratepy.model.plan.walk import column_ids, expressions_of, map_keys, operators, subexpressions
 from cratepy.model.settings.access_paths import Declined
+from cratepy.plan_analysis.restrictions import AllOf, Restriction, Term, restrictions_of
+from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.records import dataclass
 from cratepy.sql.plan.distribute.placement import shard_sources
 from cratepy.sql.plan.predicates import merge_predicates

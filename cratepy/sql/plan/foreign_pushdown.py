@@ -17,7 +17,6 @@ from msgspec.structs import replace
 from sqlglot import exp
 
 from cratepy import limits
-from cratepy.functions.volatility import is_volatile
 from cratepy.model.plan.expressions import (
     Aggregate,
     Call,
@@ -42,6 +41,7 @@ from cratepy.model.plan.relations import (
     with_children,
 )
 from cratepy.model.plan.walk import has_columns, is_pass_through
+from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.sql.plan.predicates import merge_predicates
 from cratepy.sql.plan.rules.limits import max_input_rows
 from cratepy.types.data_types import (

@@ -16,8 +16,6 @@ from msgspec.structs import astuple, replace
 from cratepy import limits
 from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
 from cratepy.functions.registry import declaration_of
-from cratepy.functions.shard_pruning import prune_phases
-from cratepy.functions.volatility import is_foldable_function
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.expressions import (
     MIRRORED_COMPARISONS,
@@ -34,6 +32,8 @@ from cratepy.model.plan.expressions import (
 from cratepy.model.plan.plans import NO_STATEMENT, CompiledStatement, InsertPlan, QueryPlan
 from cratepy.model.plan.relations import Aggregation, Item, KeyRead, Scan, ScanColumn, TextMatch
 from cratepy.model.plan.walk import has_columns, subexpressions
+from cratepy.plan_analysis.shard_pruning import prune_phases
+from cratepy.plan_analysis.volatility import is_foldable_function
 from cratepy.sql.plan.rules.constants import simplify_node
 from cratepy.types.arrow import is_text
 from cratepy.types.data_types import BOOLEAN, DOUBLE, TEXT, DataType, TypeKind, innermost

@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import Final
 
 from cratepy.functions.scalar.comparison_keys import has_several_forms
-from cratepy.functions.volatility import is_volatile
 from cratepy.model.plan.expressions import Call, Expression, conjuncts
 from cratepy.model.plan.relations import Join
 from cratepy.model.plan.walk import column_ids, output_ids
+from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.types.data_types import DataType, TypeKind
 
 KeyPair = tuple[Expression, Expression]

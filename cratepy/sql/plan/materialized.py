@@ -15,8 +15,6 @@ from dataclasses import replace
 
 import msgspec
 
-from cratepy.functions.can_raise import may_fail
-from cratepy.functions.volatility import is_volatile
 from cratepy.model.plan.expressions import Aggregate, Expression, OuterColumn, SubqueryValue, conjuncts
 from cratepy.model.plan.plans import DEMAND, MATERIALIZED, MATERIALIZED_FOR_STEPS, SHARED, QueryPlan, SubPlan
 from cratepy.model.plan.relations import Aggregation, Filter, Item, MaterializedScan, Project, Relation, output_columns
@@ -33,6 +31,8 @@ from cratepy.model.plan.walk import (
     substitute,
     unused_ids,
 )
+from cratepy.plan_analysis.can_raise import may_fail
+from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.records import dataclass
 
 

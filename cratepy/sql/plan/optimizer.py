@@ -18,10 +18,10 @@ from functools import partial, update_wrapper
 from typing import Final
 
 from cratepy import limits
-from cratepy.functions.time_bounds import round_time_bounds
 from cratepy.model.plan.relations import Relation, output_columns
 from cratepy.model.plan.walk import balance_chains, map_all_expressions, unused_ids
 from cratepy.model.settings.access_paths import AccessPath, PlanningScope, run_path
+from cratepy.plan_analysis.time_bounds import round_time_bounds
 from cratepy.records import dataclass
 from cratepy.sql.plan.cost.estimates import UNKNOWN, Estimates
 from cratepy.sql.plan.order_readers import make_orders_explicit

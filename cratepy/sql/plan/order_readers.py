@@ -2,7 +2,7 @@
 
 Those are limits, ARRAY subqueries, ``array_agg`` and ``string_agg``, window functions that count rows, and the query's
 result. This runs before subqueries become joins and before rows are distributed, because both lose any order that is
-not in a column (``functions.row_order``). ::
+not in a column (``plan_analysis.row_order``). ::
 
   (SELECT h FROM unnest(hops) h LIMIT 1)   ⇒   (SELECT h FROM unnest(hops) WITH ORDINALITY u (h, n) ORDER BY n LIMIT 1)
 
@@ -18,9 +18,6 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from cratepy.functions.row_order import ARRIVAL, ORDERED_AGGREGATES, OrderColumns, is_sorted
-from cratepy.functions.subquery_effects import has_one_row_at_most
-from cratepy.functions.volatility import is_volatile
 from cratepy.model.plan.expressions import Aggregate, Expression, FrameBound, SortKey, Window, WindowFrame
 from cratepy.model.plan.relations import (
     Aggregation,
@@ -52,6 +49,9 @@ from cratepy.model.plan.walk import (
     unused_ids,
     with_output,
 )
+from cratepy.plan_analysis.row_order import ARRIVAL, ORDERED_AGGREGATES, OrderColumns, is_sorted
+from cratepy.plan_analysis.subquery_effects import has_one_row_at_most
+from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.sql.plan.rules.limits import max_input_rows
 from cratepy.work_budget import spend_steps
 

@@ -19,7 +19,6 @@ from typing import Final, assert_never
 import msgspec
 
 from cratepy.errors import NO_MASTER, NoMaster, ShardUnavailable, UnsupportedFeature, VersioningValidation
-from cratepy.functions.partition_pruning import filters_whole_partitions
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.masking import mask_secrets
 from cratepy.model.plan.external import ForeignQuery
@@ -46,6 +45,7 @@ from cratepy.model.plan.rollup_reads import RollupRead
 from cratepy.model.plan.row_conversions import RowConversion, RowUpdate
 from cratepy.model.plan.walk import operators
 from cratepy.model.settings.access_paths import AccessPath, PlanningScope, run_path
+from cratepy.plan_analysis.partition_pruning import filters_whole_partitions
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.records import dataclass
 from cratepy.sql.analyzed_statements import (

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from cratepy.functions.volatility import is_volatile
 from cratepy.model.plan.expressions import FALSE, Expression, is_null_literal
 from cratepy.model.plan.walk import conjunction
+from cratepy.plan_analysis.volatility import is_volatile
 
 #: Duplicates are not looked for among more predicates than this, because the search is quadratic.
 _COMPARED_MAX: Final = 200

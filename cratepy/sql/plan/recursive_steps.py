@@ -14,7 +14,6 @@ from collections.abc import Callable, Sequence
 
 from msgspec.structs import replace
 
-from cratepy.functions.dependent_join import within_limit
 from cratepy.functions.table_functions import ordinality_of
 from cratepy.model.plan.expressions import (
     TRUE,
@@ -53,6 +52,7 @@ from cratepy.model.plan.walk import (
     reference,
     with_items,
 )
+from cratepy.plan_analysis.dependent_join import within_limit
 from cratepy.records import dataclass
 from cratepy.sql.plan.decorrelation import localize_outer_columns, pull_up_predicates
 from cratepy.types.data_types import BIGINT, BOOLEAN, TypeKind

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Final
 
-from cratepy.functions.volatility import is_volatile
 from cratepy.model.plan.expressions import Aggregate, Expression, Window
 from cratepy.model.plan.relations import ASOF, Join, Limit, Relation
 from cratepy.model.plan.walk import expressions_of, operators, subexpressions
+from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.types.data_types import TypeKind
 
 _RANKS: Final = frozenset({"rank", "dense_rank", "percent_rank", "cume_dist"})

@@ -20,8 +20,6 @@ from typing import Final
 from msgspec.structs import replace
 
 from cratepy.functions.aggregate.frame_aggregates import FLOAT_AGGREGATES
-from cratepy.functions.can_raise import may_fail
-from cratepy.functions.volatility import is_volatile
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.plan.expressions import Aggregate, Call, Column, Expression, Window, conjuncts
 from cratepy.model.plan.relations import (
@@ -49,6 +47,8 @@ from cratepy.model.plan.walk import (
     reference,
     substitute,
 )
+from cratepy.plan_analysis.can_raise import may_fail
+from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.records import dataclass
 from cratepy.sql.plan.materialized import Definition, list_in_reading_order
 from cratepy.sql.plan.repeatability import is_volatile_relation

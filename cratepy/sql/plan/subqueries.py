@@ -3,7 +3,8 @@
 - ``IN``, ``NOT IN``, ``EXISTS`` and ``NOT EXISTS`` as conjuncts of WHERE become semi and anti joins.
 - An aggregate that is correlated by equalities becomes a left join with a grouped aggregation.
 - Any other Apply is left for the engine to evaluate on the handler node. So is a correlated one whose join would show,
-  by an error or a volatile call, that it was not evaluated once for each outer row (``functions.subquery_effects``).
+  by an error or a volatile call, that it was not evaluated once for each outer row
+  (``plan_analysis.subquery_effects``).
 
 ``x NOT IN (S)`` is true if S is empty, or if x is not NULL and S has neither a NULL nor a value equal to x. An anti
 join on ``x = s`` checks the last condition; the others use one small summary of S that is computed first.
@@ -19,8 +20,6 @@ from typing import Final
 
 import msgspec
 
-from cratepy.functions.subquery_effects import find_failing_operators, has_one_row_at_most, varies_by_outer_row
-from cratepy.functions.volatility import is_volatile
 from cratepy.model.plan.expressions import (
     FALSE,
     TRUE,
@@ -69,6 +68,8 @@ from cratepy.model.plan.walk import (
     with_items,
     with_output,
 )
+from cratepy.plan_analysis.subquery_effects import find_failing_operators, has_one_row_at_most, varies_by_outer_row
+from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.records import dataclass
 from cratepy.sql.plan.decorrelation import (
     is_joinable,

@@ -16,9 +16,6 @@ from typing import Final
 
 import msgspec
 
-from cratepy.functions.can_raise import may_fail
-from cratepy.functions.subquery_effects import operator_may_fail, subquery_may_fail
-from cratepy.functions.volatility import is_volatile
 from cratepy.model.plan.expressions import Column, Expression, conjuncts
 from cratepy.model.plan.relations import (
     Aggregation,
@@ -50,6 +47,9 @@ from cratepy.model.plan.walk import (
     substitute,
     with_items,
 )
+from cratepy.plan_analysis.can_raise import may_fail
+from cratepy.plan_analysis.subquery_effects import operator_may_fail, subquery_may_fail
+from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.records import dataclass
 from cratepy.sql.plan.repeatability import is_volatile_relation
 

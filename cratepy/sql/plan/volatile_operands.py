@@ -17,7 +17,6 @@ import msgspec
 
 from cratepy.functions.registry import is_scalar
 from cratepy.functions.user_functions import USER_FUNCTION
-from cratepy.functions.volatility import is_volatile
 from cratepy.model.plan.expressions import Aggregate, Call, Expression, Window, case_when, conjuncts
 from cratepy.model.plan.relations import (
     ASOF,
@@ -50,6 +49,7 @@ from cratepy.model.plan.walk import (
     with_items,
     with_output,
 )
+from cratepy.plan_analysis.volatility import is_volatile
 
 #: Registers an expression without columns to be computed before the query, and returns the reference to its value.
 Precompute = Callable[[Expression], Expression]

@@ -9,8 +9,8 @@ import runpy
 import sys
 from unittest import mock
 
-from cratepy.functions.row_order import OrderColumns, OrderedRows, is_sorted
 from cratepy.model.plan.relations import Relation
+from cratepy.plan_analysis.row_order import OrderColumns, OrderedRows, is_sorted
 from cratepy.sql.analyze.query import recursion
 
 _expose = OrderColumns.expose

@@ -3,14 +3,14 @@
 import pytest
 
 from cratepy.cluster.metadata.commands import apply
-from cratepy.functions.partition_pruning import remaining_partitions
 from cratepy.model.cluster.commands import CreatePartitions, NewPartition
 from cratepy.model.plan.relations import Scan, children
+from cratepy.plan_analysis.partition_pruning import remaining_partitions
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.plan.cost.estimates import UNKNOWN
 from cratepy.sql.plan.optimizer import optimize
 from cratepy.sql.session_view import SessionView
-from tests.functions.partitions import CONTEXT
+from tests.plan_analysis.partitions import CONTEXT
 from tests.sql.analyze.helpers import analysis, error_of, with_tables
 
 AS_POSTGRES = {"compatibility": "postgres"}

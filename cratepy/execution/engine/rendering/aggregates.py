@@ -61,9 +61,9 @@ from cratepy.functions.scalar.arithmetic import decimal_quotient
 from cratepy.functions.scalar.comparison_keys import SORTED_BY, canonicalize_nan, comparison_key, has_several_forms
 from cratepy.functions.scalar.engine_casts import arrow_cast, arrow_name
 from cratepy.functions.size_prediction import aggregate_growth_bytes
-from cratepy.functions.volatility import is_constant, is_volatile
 from cratepy.model.plan.expressions import Aggregate, Expression, FrameBound, Literal, SortKey, Window, WindowFrame
 from cratepy.model.plan.walk import has_columns
+from cratepy.plan_analysis.volatility import is_constant, is_volatile
 from cratepy.types import intervals
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import arrow_type, from_arrow, is_text

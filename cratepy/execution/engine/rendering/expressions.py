@@ -55,7 +55,6 @@ from cratepy.execution.engine.rendering.repetition import (
 )
 from cratepy.execution.engine.rendering.short_circuit import chain_as_case, guard_conditions, guard_operand, split_chain
 from cratepy.execution.engine.rendering.string_copies import TextCopy, describe_copy, is_copying
-from cratepy.functions import can_raise
 from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression, row_function
 from cratepy.functions.registry import declaration_of, table_function_of
 from cratepy.functions.scalar.cast_kernels import cast_name, find_cast_kernel
@@ -66,7 +65,6 @@ from cratepy.functions.scalar.text.patterns import compile_like, expand_quantifi
 from cratepy.functions.scalar.text.strings import is_native_split_part
 from cratepy.functions.signatures import Volatility
 from cratepy.functions.user_functions import USER_FUNCTION, planned_function
-from cratepy.functions.volatility import is_constant, is_volatile
 from cratepy.model.plan.expressions import (
     BIND,
     Aggregate,
@@ -89,6 +87,8 @@ from cratepy.model.plan.expressions import (
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import Item, OutputColumn
 from cratepy.model.plan.walk import has_columns
+from cratepy.plan_analysis import can_raise
+from cratepy.plan_analysis.volatility import is_constant, is_volatile
 from cratepy.records import dataclass
 from cratepy.types.arrow import arrow_type, is_text
 from cratepy.types.cast_rules import common_type

@@ -48,7 +48,6 @@ from cratepy.execution.engine.rewrite.keyed_operators import split_off_nan
 from cratepy.execution.engine.rewrite.sort_keys import key_columns, with_key_columns, with_order_columns
 from cratepy.execution.engine.window.window_groups import group_by_sort, sort_expressions
 from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
-from cratepy.functions.row_order import ARRIVAL
 from cratepy.functions.scalar.engine_casts import arrow_cast
 from cratepy.functions.table_functions import POSITION
 from cratepy.model.plan.expressions import Aggregate, Column, Expression, SortKey, operands
@@ -80,6 +79,7 @@ from cratepy.model.plan.relations import (
     output_columns,
 )
 from cratepy.model.plan.walk import column_ids, identity_items, operators, reference, unused_ids
+from cratepy.plan_analysis.row_order import ARRIVAL
 from cratepy.records import dataclass
 from cratepy.types.data_types import TypeKind
 

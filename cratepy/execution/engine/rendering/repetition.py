@@ -20,11 +20,11 @@ from cratepy.errors import StatementTooComplex
 from cratepy.execution.engine.kernels import FragmentStatus, fallback_kernel, once_per_distinct_value, row_kernel
 from cratepy.functions.evaluate import OPERANDS_KEY, evaluate_expression
 from cratepy.functions.scalar.engine_casts import arrow_cast
-from cratepy.functions.volatility import is_volatile
 from cratepy.model.plan.expressions import BOUND_OPERAND, Call, Case, Column, Expression, Literal
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import Item
 from cratepy.model.plan.walk import count_nodes, subexpressions
+from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.types import lazy_compute as pc
 from cratepy.types.data_types import DataType, TypeKind
 

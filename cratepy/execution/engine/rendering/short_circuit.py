@@ -17,9 +17,9 @@ from typing import Final
 
 import msgspec
 
-from cratepy.functions.volatility import is_volatile
 from cratepy.model.plan.expressions import FALSE, TRUE, Aggregate, Branch, Call, Case, Expression, Literal, case_when
 from cratepy.model.plan.walk import column_ids, conjunction, is_join_key
+from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.types.data_types import BOOLEAN, DataType
 
 MayFail = Callable[[Expression], bool]

@@ -10,8 +10,6 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from cratepy.functions.row_order import ORDERED_AGGREGATES, find_series_key
-from cratepy.functions.subquery_effects import has_one_row_at_most
 from cratepy.functions.table_functions import POSITION
 from cratepy.model.plan.expressions import Aggregate, Call, SortKey, Window
 from cratepy.model.plan.relations import (
@@ -27,6 +25,8 @@ from cratepy.model.plan.relations import (
     children,
 )
 from cratepy.model.plan.walk import item_reference, map_keys, map_relations, operators, reference, substitute
+from cratepy.plan_analysis.row_order import ORDERED_AGGREGATES, find_series_key
+from cratepy.plan_analysis.subquery_effects import has_one_row_at_most
 
 
 def rely_on_arrival_order(fragment: Relation, *, may_spill: bool) -> Relation | None:

@@ -26,9 +26,6 @@ from typing import Final
 from cratepy import limits
 from cratepy.errors import StatementTooComplex
 from cratepy.execution.engine.rewrite.volatile_conditions import block_pushdown
-from cratepy.functions.dependent_join import DependentJoinPushdown, sign_items
-from cratepy.functions.row_order import OrderColumns, OrderedRows, is_sorted
-from cratepy.functions.subquery_effects import fails_by_outer_row, has_one_row_at_most, varies_by_outer_row
 from cratepy.model.plan.expressions import (
     FALSE,
     TRUE,
@@ -73,6 +70,9 @@ from cratepy.model.plan.walk import (
     with_items,
     with_output,
 )
+from cratepy.plan_analysis.dependent_join import DependentJoinPushdown, sign_items
+from cratepy.plan_analysis.row_order import OrderColumns, OrderedRows, is_sorted
+from cratepy.plan_analysis.subquery_effects import fails_by_outer_row, has_one_row_at_most, varies_by_outer_row
 from cratepy.types.data_types import BIGINT, BOOLEAN, TypeKind, array_of
 
 _NEGATED: Final = {"op_=": "op_<>", "op_<>": "op_=", "op_<": "op_>=", "op_<=": "op_>", "op_>": "op_<=", "op_>=": "op_<"}

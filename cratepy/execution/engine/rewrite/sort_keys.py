@@ -8,7 +8,6 @@ from collections.abc import Iterator
 import msgspec
 
 from cratepy.functions.registry import window_of
-from cratepy.functions.volatility import is_constant
 from cratepy.model.plan.expressions import Aggregate, Branch, Case, Column, Expression, Literal, SortKey, Window
 from cratepy.model.plan.relations import (
     Aggregation,
@@ -32,6 +31,7 @@ from cratepy.model.plan.walk import (
     operators,
     reference,
 )
+from cratepy.plan_analysis.volatility import is_constant
 
 
 def key_columns(relation: Relation, *, merges_joins: bool) -> set[int]:

@@ -17,8 +17,6 @@ from typing import Final
 
 import msgspec
 
-from cratepy.functions.can_raise import may_fail
-from cratepy.functions.volatility import is_volatile
 from cratepy.model.plan.expressions import FALSE, TRUE, Branch, Call, Case, Expression, Literal, conjuncts
 from cratepy.model.plan.relations import (
     ASOF,
@@ -43,6 +41,8 @@ from cratepy.model.plan.walk import (
     with_items,
     with_output,
 )
+from cratepy.plan_analysis.can_raise import may_fail
+from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.types.data_types import BIGINT, BOOLEAN
 
 _ROWS_NEVER_REACHED: Final = 2**62

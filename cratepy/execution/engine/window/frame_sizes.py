@@ -13,7 +13,6 @@ from typing import Final
 import msgspec
 
 from cratepy.functions.registry import aggregate_of, is_aggregate
-from cratepy.functions.volatility import is_volatile
 from cratepy.model.plan.expressions import Call, Cast, Expression, Literal, Window
 from cratepy.model.plan.relations import (
     Item,
@@ -25,6 +24,7 @@ from cratepy.model.plan.relations import (
     with_children,
 )
 from cratepy.model.plan.walk import has_columns, identity_items, unused_ids
+from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.types.arrow import is_text
 from cratepy.types.data_types import BIGINT, INTEGER, TypeKind
 

@@ -27,7 +27,6 @@ from cratepy.functions.aggregate.frame_aggregates import BITWISE_AGGREGATES, FLO
 from cratepy.functions.aggregate.moments import DISPERSIONS, SHIFT_INVARIANT, keep_bigint
 from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
 from cratepy.functions.scalar.comparison_keys import SORTED_BY
-from cratepy.functions.volatility import is_constant
 from cratepy.model.plan.expressions import (
     Branch,
     Call,
@@ -52,6 +51,7 @@ from cratepy.model.plan.relations import (
     with_children,
 )
 from cratepy.model.plan.walk import identity_items, map_expressions, unused_ids
+from cratepy.plan_analysis.volatility import is_constant
 from cratepy.types.data_types import BIGINT, BOOLEAN, DOUBLE, FLOAT_KINDS, TypeKind
 
 #: The prefix of the name of a second-stage function.

@@ -31,11 +31,9 @@ from cratepy.execution.rows.arrays.vectors import (
     to_array,
 )
 from cratepy.execution.rows.executor import NeedsEngine
-from cratepy.functions.can_raise import may_fail
 from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
 from cratepy.functions.registry import declaration_of, is_scalar
 from cratepy.functions.user_functions import USER_FUNCTION
-from cratepy.functions.volatility import is_volatile
 from cratepy.model.plan.expressions import (
     BIND,
     BOUND_OPERAND,
@@ -60,6 +58,8 @@ from cratepy.model.plan.walk import (
     map_child_expressions,
     subexpressions,
 )
+from cratepy.plan_analysis.can_raise import may_fail
+from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.types.arrow import arrow_type
 from cratepy.types.data_types import BOOLEAN, DOUBLE, NUMERIC, TypeKind
 from cratepy.types.value_sizes import value_bytes

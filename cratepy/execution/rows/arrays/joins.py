@@ -17,10 +17,10 @@ from cratepy.execution.rows.arrays.ordering import number_values
 from cratepy.execution.rows.arrays.vectors import Compute, Vector, VectorBatch, both, check_row_count, concatenate
 from cratepy.execution.rows.executor import NeedsEngine
 from cratepy.functions.aggregate.aggregates import NATIVE_ORDER
-from cratepy.functions.can_raise import may_fail
 from cratepy.model.plan.expressions import Call, Expression, conjuncts
 from cratepy.model.plan.relations import Join, output_columns
 from cratepy.model.plan.walk import column_ids, conjunction
+from cratepy.plan_analysis.can_raise import may_fail
 from cratepy.types.arrow import arrow_type
 
 _KINDS: Final = frozenset({"inner", "cross", "left", "right", "full", "semi", "anti"})

@@ -28,7 +28,6 @@ from cratepy.execution.rows.arrays.vectors import (
 )
 from cratepy.execution.rows.arrays.windows import compile_windows
 from cratepy.execution.rows.executor import VALUES_MAX, NeedsEngine, limit_slice
-from cratepy.functions.time_buckets import as_time_bucket
 from cratepy.model.plan.expressions import Aggregate, Call, Column, Expression, Literal
 from cratepy.model.plan.plans import NO_STATEMENT
 from cratepy.model.plan.relations import (
@@ -53,6 +52,7 @@ from cratepy.model.plan.relations import (
     output_columns,
 )
 from cratepy.model.plan.walk import expressions_of, identity_items
+from cratepy.plan_analysis.time_buckets import as_time_bucket
 from cratepy.types.arrow import arrow_type
 from cratepy.types.fixed_width import view_numbers
 from cratepy.work_budget import leave_event_loop

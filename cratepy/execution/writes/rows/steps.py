@@ -31,7 +31,6 @@ from cratepy.execution.writes.rows.layout import TableLayout
 from cratepy.execution.writes.rows.row_block import RowBlock, encode_json_column
 from cratepy.execution.writes.rows.row_expressions import evaluate, is_deterministic
 from cratepy.functions.evaluate import evaluate_expression
-from cratepy.functions.generated_partitions import GeneratedPartition, describe_expression
 from cratepy.functions.scalar.json_documents import to_document
 from cratepy.model.catalog.schema import ColumnDefinition
 from cratepy.model.catalog.stored_compatibility import without_mark
@@ -41,6 +40,7 @@ from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import Item
 from cratepy.model.plan.walk import column_ids, subexpressions
 from cratepy.model.settings.access_paths import AccessPath, may_try, note_path
+from cratepy.plan_analysis.generated_partitions import GeneratedPartition, describe_expression
 from cratepy.storage.rows.missing_values import repeat_value
 from cratepy.storage.text.fields import refused_rows
 from cratepy.types import lazy_compute as pc

@@ -9,7 +9,6 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from cratepy.errors import CrateError
-from cratepy.functions.volatility import is_volatile
 from cratepy.model.catalog.cut_keys import WarningText
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 from cratepy.model.catalog.subcolumns import split_path
@@ -20,6 +19,7 @@ from cratepy.model.plan.plans import AddColumnsPlan, RewritePlan
 from cratepy.model.plan.relations import Item
 from cratepy.model.plan.row_conversions import RowConversion
 from cratepy.model.plan.walk import column_ids
+from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.ddl.rewrites import plan_rewrite, with_added_columns

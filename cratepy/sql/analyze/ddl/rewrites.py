@@ -13,7 +13,6 @@ from msgspec.structs import replace
 
 from cratepy.errors import CrateError, InvalidTableDefinition, SQLParseError, TypeMismatch, UnsupportedFeature
 from cratepy.functions import registry
-from cratepy.functions.volatility import is_volatile
 from cratepy.model.catalog.cut_keys import WarningText
 from cratepy.model.catalog.names import quoted_name
 from cratepy.model.catalog.schema import ColumnDefinition, Identity, TableDefinition, check_total_columns
@@ -26,6 +25,7 @@ from cratepy.model.plan.plans import NoOperationPlan, RewritePlan
 from cratepy.model.plan.row_conversions import UNCAST_VALUE_ID, RowConversion, TypeChange
 from cratepy.model.plan.walk import column_ids
 from cratepy.model.settings.session_settings import RESTORE
+from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.ddl.column_definitions import column_at, is_declared_varchar, resolve_column_type, with_column

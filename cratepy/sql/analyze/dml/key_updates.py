@@ -10,12 +10,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from cratepy.errors import ColumnValidation
-from cratepy.functions.volatility import is_volatile
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.plan.expressions import Expression, Literal
 from cratepy.model.plan.relations import Item
 from cratepy.model.plan.row_conversions import RowUpdate
 from cratepy.model.plan.walk import column_ids
+from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyzed_statements import AnalyzedUpdate

@@ -26,7 +26,6 @@ from cratepy.functions.analysis.snippets import HIGHLIGHT
 from cratepy.functions.scalar.comparison_keys import SORTED_BY
 from cratepy.functions.scalar.json_records import TO_RECORD
 from cratepy.functions.scalar.text.postgres_strings import NORMAL_FORMS
-from cratepy.functions.volatility import is_volatile
 from cratepy.model.plan.expressions import (
     Aggregate,
     Call,
@@ -39,6 +38,7 @@ from cratepy.model.plan.expressions import (
 )
 from cratepy.model.plan.relations import Item
 from cratepy.model.settings.session_settings import DUMP
+from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.expression.bucket_calls import BUCKET_CALLS, analyze_bucket_call
 from cratepy.sql.analyze.expression.casts import boolean_to_integer

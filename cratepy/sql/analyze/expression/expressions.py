@@ -20,7 +20,6 @@ from cratepy.errors import (
     UnsupportedFeature,
 )
 from cratepy.functions import registry
-from cratepy.functions.time_bounds import round_time_bound
 from cratepy.model.plan.expressions import (
     Call,
     Expression,
@@ -29,6 +28,7 @@ from cratepy.model.plan.expressions import (
     strip_casts,
 )
 from cratepy.model.plan.relations import Item, Relation
+from cratepy.plan_analysis.time_bounds import round_time_bound
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.records import dataclass
 from cratepy.sql.analyze.context import Context

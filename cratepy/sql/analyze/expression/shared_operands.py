@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from cratepy import limits
-from cratepy.functions.volatility import is_volatile
 from cratepy.model.plan.expressions import Expression, bind_operands
 from cratepy.model.plan.walk import count_nodes
+from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.sql.analyze.expression.coercion import default_to_any_json
 
 

@@ -13,9 +13,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence, Set
 
-from cratepy.functions.can_raise import may_fail
-from cratepy.functions.subquery_effects import subquery_may_fail
-from cratepy.functions.volatility import is_volatile
 from cratepy.model.plan.expressions import (
     BOUND_OPERAND,
     Aggregate,
@@ -40,6 +37,9 @@ from cratepy.model.plan.walk import (
     subexpressions,
     with_items,
 )
+from cratepy.plan_analysis.can_raise import may_fail
+from cratepy.plan_analysis.subquery_effects import subquery_may_fail
+from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.sql.analyze.expression.expressions import OUTER_VALUE, PendingApply
 from cratepy.types.data_types import BOOLEAN
 

@@ -8,11 +8,11 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence, Set
 
-from cratepy.functions.restrictions import Term, analyze_condition, required_parts
 from cratepy.functions.scalar.time.zones import CAST_IN_ZONE
 from cratepy.model.plan.expressions import MIRRORED_COMPARISONS, Call, Cast, Expression, Literal, conjuncts
 from cratepy.model.plan.relations import Apply, Filter, Join, Relation
 from cratepy.model.plan.walk import column_ids, expression_key, has_columns, replace_subexpressions
+from cratepy.plan_analysis.restrictions import Term, analyze_condition, required_parts
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.session_zone import build_cast
 from cratepy.types.data_types import DATETIME_KINDS

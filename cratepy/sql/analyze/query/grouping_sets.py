@@ -17,7 +17,6 @@ from typing import Final
 
 from cratepy import limits
 from cratepy.errors import GroupingError, SQLParseError, StatementTooComplex
-from cratepy.functions.dependent_join import default_for_empty_group
 from cratepy.model.plan.expressions import Branch, Call, Case, Column, Expression, InList, Literal
 from cratepy.model.plan.relations import (
     Aggregation,
@@ -31,6 +30,7 @@ from cratepy.model.plan.relations import (
 )
 from cratepy.model.plan.walk import identity_items, item_reference, reference
 from cratepy.model.settings.access_paths import AccessPath, Declined, run_path
+from cratepy.plan_analysis.dependent_join import default_for_empty_group
 from cratepy.records import dataclass
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.parse import tree

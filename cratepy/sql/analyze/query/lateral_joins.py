@@ -6,7 +6,7 @@ The subquery is never run once per row. The first of these rewrites that applies
 - If only its filters refer to the left side, they become the join condition (``sql.plan.decorrelation``).
 - The same holds if its select list can raise an error, which is then computed above the join.
 - Otherwise it is computed for all distinct values of the left side at once, and joined on those values
-  (``functions.dependent_join``). ``WHERE key = left.key ORDER BY … LIMIT n`` thus becomes a window function by key.
+  (``plan_analysis.dependent_join``). ``WHERE key = left.key ORDER BY … LIMIT n`` thus becomes a window function by key.
 """
 
 from __future__ import annotations
@@ -17,11 +17,6 @@ from dataclasses import replace
 
 from cratepy import limits
 from cratepy.errors import SQLParseError, StatementTooComplex, UnsupportedFeature
-from cratepy.functions.can_raise import may_fail
-from cratepy.functions.dependent_join import DependentJoinPushdown, sign_items
-from cratepy.functions.row_order import OrderColumns, OrderedRows
-from cratepy.functions.subquery_effects import fails_by_outer_row, varies_by_outer_row
-from cratepy.functions.volatility import is_volatile
 from cratepy.model.plan.expressions import (
     TRUE,
     Call,
@@ -64,6 +59,11 @@ from cratepy.model.plan.walk import (
     transform,
     with_items,
 )
+from cratepy.plan_analysis.can_raise import may_fail
+from cratepy.plan_analysis.dependent_join import DependentJoinPushdown, sign_items
+from cratepy.plan_analysis.row_order import OrderColumns, OrderedRows
+from cratepy.plan_analysis.subquery_effects import fails_by_outer_row, varies_by_outer_row
+from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.expressions import PendingApply

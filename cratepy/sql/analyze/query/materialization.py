@@ -19,8 +19,6 @@ from typing import Any, Final
 import msgspec
 
 from cratepy.errors import UnsupportedFeature
-from cratepy.functions.row_order import is_sorted
-from cratepy.functions.volatility import is_volatile
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.plan.expressions import Column, SortKey
 from cratepy.model.plan.relations import (
@@ -35,6 +33,8 @@ from cratepy.model.plan.relations import (
     output_columns,
 )
 from cratepy.model.plan.walk import expressions_of, operators, pass_through, reference
+from cratepy.plan_analysis.row_order import is_sorted
+from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.parse import tree
 from cratepy.sql.plan.repeatability import depends_on_row_order, is_repeatable_relation

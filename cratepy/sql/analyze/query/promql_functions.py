@@ -16,7 +16,6 @@ from typing import TYPE_CHECKING, Final
 from cratepy import limits
 from cratepy.errors import SQLParseError, StatementTooComplex, UnsupportedFeature
 from cratepy.functions.promql.durations import DURATION_FUNCTION
-from cratepy.functions.volatility import is_constant
 from cratepy.model.catalog.cut_keys import WarningText
 from cratepy.model.plan import promql
 from cratepy.model.plan.expressions import Call, Cast, Column, Expression, InList, Literal
@@ -37,6 +36,7 @@ from cratepy.model.plan.relations import (
     output_columns,
 )
 from cratepy.model.plan.walk import conjunction
+from cratepy.plan_analysis.volatility import is_constant
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.records import dataclass
 from cratepy.sql.analyze.context import Context

@@ -13,7 +13,6 @@ import msgspec
 
 from cratepy.errors import ColumnUnknown, SQLParseError, UnsupportedFeature
 from cratepy.functions import registry
-from cratepy.functions.dependent_join import within_limit
 from cratepy.model.plan.expressions import (
     Call,
     Column,
@@ -38,6 +37,7 @@ from cratepy.model.plan.relations import (
     output_columns,
 )
 from cratepy.model.plan.walk import column_ids, expressions_of, item_reference, outer_column_ids, with_output
+from cratepy.plan_analysis.dependent_join import within_limit
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.records import dataclass
 from cratepy.sql.analyze.context import Context

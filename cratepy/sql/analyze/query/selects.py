@@ -28,7 +28,6 @@ import msgspec
 from cratepy.errors import ColumnUnknown, GroupingError, SQLParseError, TypeMismatch, UnsupportedFeature
 from cratepy.functions import registry
 from cratepy.functions.aggregate.aggregates import ORDERED_SETS
-from cratepy.functions.volatility import is_volatile
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.plan.expressions import Aggregate, Call, Column, Expression, Literal, SortKey, Window
 from cratepy.model.plan.relations import (
@@ -54,6 +53,7 @@ from cratepy.model.plan.walk import (
     subexpressions,
     with_items,
 )
+from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.records import dataclass
 from cratepy.sql.analyze.context import Context

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from cratepy.errors import SQLParseError, UnsupportedFeature
-from cratepy.functions.volatility import is_constant
 from cratepy.model.plan.expressions import FALSE, TRUE, Aggregate, Branch, Call, Case, Column, Expression, Literal
 from cratepy.model.plan.relations import Aggregation, Item, OutputColumn, Project, Relation, output_columns
 from cratepy.model.plan.walk import reference
+from cratepy.plan_analysis.volatility import is_constant
 from cratepy.sql.analyze.expression.compound import build_row
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer, PendingApply, negate_if
 from cratepy.sql.analyze.expression.kept_objects import align_compared_objects

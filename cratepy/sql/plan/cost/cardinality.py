@@ -12,17 +12,6 @@ from collections.abc import Sequence
 from typing import Final
 
 from cratepy import limits
-from cratepy.functions.bounds import compute_bounds
-from cratepy.functions.bucket_boundaries import find_time_bucket
-from cratepy.functions.restrictions import (
-    INEQUALITIES,
-    AnyOf,
-    Restriction,
-    Term,
-    analyze_conjuncts,
-    required_parts,
-    restrictions_of,
-)
 from cratepy.model.plan.expressions import Column, Expression, conjuncts, strip_casts
 from cratepy.model.plan.relations import (
     ASOF,
@@ -39,6 +28,17 @@ from cratepy.model.plan.relations import (
 )
 from cratepy.model.plan.statistics import ColumnStatistics
 from cratepy.model.plan.walk import column_ids
+from cratepy.plan_analysis.bounds import compute_bounds
+from cratepy.plan_analysis.bucket_boundaries import find_time_bucket
+from cratepy.plan_analysis.restrictions import (
+    INEQUALITIES,
+    AnyOf,
+    Restriction,
+    Term,
+    analyze_conjuncts,
+    required_parts,
+    restrictions_of,
+)
 from cratepy.sql.plan.cost.estimates import Estimates
 from cratepy.sql.plan.join_keys import find_equi_join_keys
 

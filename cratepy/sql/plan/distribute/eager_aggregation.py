@@ -30,7 +30,6 @@ from typing import Final
 import msgspec
 
 from cratepy import limits
-from cratepy.functions.volatility import is_volatile
 from cratepy.model.plan.expressions import Aggregate, Cast, Column, Expression
 from cratepy.model.plan.relations import (
     Aggregation,
@@ -43,6 +42,7 @@ from cratepy.model.plan.relations import (
     with_children,
 )
 from cratepy.model.plan.walk import column_ids, output_ids, pass_through
+from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.sql.plan.cost.cardinality import estimate_cardinality
 from cratepy.sql.plan.cost.estimates import Estimates
 from cratepy.sql.plan.distribute.aggregations import pass_through_keys, split_aggregates

@@ -16,9 +16,6 @@ from typing import Final
 from msgspec.structs import replace
 
 from cratepy import limits
-from cratepy.functions.can_raise import may_fail
-from cratepy.functions.partition_pruning import find_partition_order, has_cold_partitions
-from cratepy.functions.volatility import is_volatile
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.expressions import Aggregate, Column, Expression, Literal, SortKey
@@ -44,6 +41,9 @@ from cratepy.model.plan.relations import (
 )
 from cratepy.model.plan.walk import operators, pass_through, reference, transform, unused_ids
 from cratepy.model.settings.access_paths import AccessPath, PlanningScope, may_try
+from cratepy.plan_analysis.can_raise import may_fail
+from cratepy.plan_analysis.partition_pruning import find_partition_order, has_cold_partitions
+from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.sql.plan.subqueries import is_self_contained
 from cratepy.types.data_types import BIGINT
 

@@ -16,9 +16,9 @@ from typing import Final
 
 import msgspec
 
-from cratepy.functions.restrictions import find_plain_column
 from cratepy.model.plan.expressions import Column, Expression
 from cratepy.model.plan.relations import ASOF, Join
+from cratepy.plan_analysis.restrictions import find_plain_column
 from cratepy.sql.plan.distribute.fragments import (
     Fragment,
     FragmentBuilder,

@@ -22,7 +22,6 @@ from typing import Final
 
 import msgspec
 
-from cratepy.functions.volatility import is_volatile
 from cratepy.model.plan.expressions import Aggregate, Branch, Call, Case, Column, Expression, Literal
 from cratepy.model.plan.relations import (
     Aggregation,
@@ -35,6 +34,7 @@ from cratepy.model.plan.relations import (
     output_columns,
 )
 from cratepy.model.plan.walk import conjunction, map_relations, pass_through, reference
+from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.sql.plan.cost.cardinality import has_small_groups
 from cratepy.sql.plan.cost.estimates import Estimates
 from cratepy.sql.plan.distribute.aggregations import pass_through_keys, split_aggregates

@@ -20,7 +20,6 @@ from msgspec.structs import replace
 from cratepy import limits
 from cratepy.caches import Cache, CacheName
 from cratepy.errors import RelationUnknown
-from cratepy.functions.partition_pruning import remaining_partitions
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.system_tables import PER_NODE_TABLES
 from cratepy.model.cluster.copy_selection import choose_copies_to_read
@@ -30,6 +29,7 @@ from cratepy.model.plan.plans import ShardSource
 from cratepy.model.plan.relations import Aggregation, Join, Relation, Scan, SeriesEvaluation, WindowCalculation
 from cratepy.model.plan.walk import column_ids, operators
 from cratepy.model.settings.access_paths import AccessPath, PlanningScope, may_try, note_path, take_path
+from cratepy.plan_analysis.partition_pruning import remaining_partitions
 from cratepy.sql.plan.cost.cardinality import is_lookup
 from cratepy.sql.plan.cost.estimates import Estimates
 from cratepy.sql.plan.distribute.routing_columns import find_routing_columns

@@ -12,7 +12,6 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from cratepy.functions.time_buckets import as_time_bucket
 from cratepy.model.plan.expressions import Cast, Column
 from cratepy.model.plan.relations import (
     OutputColumn,
@@ -24,6 +23,7 @@ from cratepy.model.plan.relations import (
     with_children,
 )
 from cratepy.model.plan.walk import operators
+from cratepy.plan_analysis.time_buckets import as_time_bucket
 from cratepy.sql.plan.distribute.fragments import Fragment, FragmentBuilder, merge_shard_sources
 from cratepy.sql.plan.distribute.routing_columns import find_routing_columns
 from cratepy.sql.plan.rules.filters import is_empty_relation

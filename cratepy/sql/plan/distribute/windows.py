@@ -10,10 +10,10 @@ from __future__ import annotations
 from dataclasses import replace
 from functools import partial
 
-from cratepy.functions.volatility import is_volatile
 from cratepy.model.plan.expressions import Column, Expression, Window
 from cratepy.model.plan.relations import Item, WindowCalculation, output_columns
 from cratepy.model.plan.walk import with_output
+from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.sql.plan.distribute.fragments import Fragment, FragmentBuilder, extend_fragment
 from cratepy.sql.plan.distribute.locality import group_apart_from_nulls
 from cratepy.sql.plan.join_keys import is_partitionable

@@ -16,10 +16,7 @@ from msgspec.structs import replace
 from cratepy import limits
 from cratepy.functions.aggregate.moments import is_mean_refinement
 from cratepy.functions.aggregate.partial import EXACT_SUM, split_aggregate
-from cratepy.functions.bucket_boundaries import Bucketing, find_time_bucket
 from cratepy.functions.scalar.json_texts import FROM_JSON_TEXT, TO_JSON_TEXT
-from cratepy.functions.time_conversions import TimeScale
-from cratepy.functions.volatility import is_immutable
 from cratepy.model.catalog.kept_conflicts import without_keys
 from cratepy.model.catalog.rollups import BUCKET_COLUMN, DOCUMENT_SUFFIX, HIDDEN_PREFIX, RollupProgress
 from cratepy.model.catalog.schema import TableDefinition
@@ -39,6 +36,9 @@ from cratepy.model.plan.walk import (
     transform,
     unused_ids,
 )
+from cratepy.plan_analysis.bucket_boundaries import Bucketing, find_time_bucket
+from cratepy.plan_analysis.time_conversions import TimeScale
+from cratepy.plan_analysis.volatility import is_immutable
 from cratepy.records import dataclass
 from cratepy.sql.plan.formatting import expression_text
 from cratepy.sql.plan.rollups.joins import RollupJoin, check_new_join, has_join, split_join

@@ -20,9 +20,6 @@ from collections.abc import Callable, Iterator, Sequence
 from msgspec.structs import replace
 
 from cratepy.functions.aggregate.partial import IGNORE_DUPLICATES, split_aggregate
-from cratepy.functions.bucket_boundaries import find_time_bucket
-from cratepy.functions.can_raise import may_fail
-from cratepy.functions.volatility import is_immutable
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.plan.expressions import TRUE, Aggregate, Call, Case, Cast, Column, Expression, conjuncts
 from cratepy.model.plan.relations import (
@@ -51,6 +48,9 @@ from cratepy.model.plan.walk import (
     output_ids,
     replace_subexpressions,
 )
+from cratepy.plan_analysis.bucket_boundaries import find_time_bucket
+from cratepy.plan_analysis.can_raise import may_fail
+from cratepy.plan_analysis.volatility import is_immutable
 from cratepy.records import dataclass
 from cratepy.sql.plan.formatting import expression_text
 from cratepy.sql.plan.rollups.not_incremental import NotIncremental

@@ -14,14 +14,14 @@ from typing import Final
 from msgspec.structs import replace
 
 from cratepy.functions.aggregate.partial import IGNORE_DUPLICATES, split_aggregate
-from cratepy.functions.bucket_boundaries import find_time_bucket
-from cratepy.functions.restrictions import INEQUALITIES, AllOf, Term, analyze_condition, required_parts
-from cratepy.functions.volatility import is_volatile
 from cratepy.model.plan.expressions import Aggregate, Call, Column, Expression, Literal
 from cratepy.model.plan.relations import Item
 from cratepy.model.plan.rollup_reads import TimeBound
 from cratepy.model.plan.walk import column_ids, has_columns, replace_subexpressions, substitute
 from cratepy.model.settings.access_paths import Declined
+from cratepy.plan_analysis.bucket_boundaries import find_time_bucket
+from cratepy.plan_analysis.restrictions import INEQUALITIES, AllOf, Term, analyze_condition, required_parts
+from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.records import dataclass
 from cratepy.sql.plan.rollups.definition import GroupedScan, Rollup, StoredValue, canonical_key
 from cratepy.types.data_types import FLOAT_KINDS, TypeKind, innermost

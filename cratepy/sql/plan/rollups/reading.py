@@ -20,8 +20,6 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from msgspec.structs import replace
 
 from cratepy.errors import CrateError, TypeMismatch, UnsupportedFeature, ViewNotPopulated
-from cratepy.functions.restrictions import INEQUALITIES, Term, analyze_condition, required_parts
-from cratepy.functions.span_conditions import build_span_condition
 from cratepy.model.catalog.expiry import Boundary
 from cratepy.model.catalog.materialized_views import RECOMPUTED
 from cratepy.model.catalog.names import RelationName
@@ -67,6 +65,8 @@ from cratepy.model.plan.walk import (
 )
 from cratepy.model.settings.access_paths import AccessPath, Declined, PlanningScope, run_path
 from cratepy.model.settings.session_settings import VIEW_READS
+from cratepy.plan_analysis.restrictions import INEQUALITIES, Term, analyze_condition, required_parts
+from cratepy.plan_analysis.span_conditions import build_span_condition
 from cratepy.records import dataclass
 from cratepy.sql.plan.rollups.definition import (
     COUNT_ALL,

@@ -9,7 +9,6 @@ from msgspec.structs import replace
 
 from cratepy.errors import TypeMismatch, UnsupportedFeature
 from cratepy.functions.aggregate.moments import is_mean_refinement
-from cratepy.functions.span_conditions import build_span_condition
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.rollups import BUCKET_COLUMN, EXPIRED_COLUMN, GENERATION_COLUMN
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
@@ -18,6 +17,7 @@ from cratepy.model.plan.expressions import FALSE, Call, Column, Expression, Lite
 from cratepy.model.plan.relations import Filter, Item, PartitionColumn, Project, Relation, Scan, ScanColumn
 from cratepy.model.plan.rollup_reads import IS_COUNTED, IS_KEPT, IS_STORED, build_placeholder
 from cratepy.model.plan.walk import column_ids, conjunction, disjunction, substitute
+from cratepy.plan_analysis.span_conditions import build_span_condition
 from cratepy.sql.plan.rollups.definition import Rollup, StoredValue, canonical_key, cast_if_needed, cast_stored
 from cratepy.sql.plan.rollups.widening import find_columns, find_quotient
 from cratepy.types.data_types import BIGINT, BOOLEAN, DOUBLE

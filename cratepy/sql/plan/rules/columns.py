@@ -17,7 +17,6 @@ import msgspec
 
 from cratepy import limits
 from cratepy.functions.table_functions import POSITION
-from cratepy.functions.volatility import is_volatile
 from cratepy.model.plan.expressions import Column, Literal, Parameter, SubqueryValue
 from cratepy.model.plan.relations import (
     MATCH_SOURCE_PREFIX,
@@ -60,6 +59,7 @@ from cratepy.model.plan.walk import (
     substitute,
     with_output,
 )
+from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.types.data_types import DataType, TypeKind
 
 Ids = frozenset[int]

@@ -18,7 +18,6 @@ import msgspec
 
 from cratepy.errors import CrateError
 from cratepy.functions.registry import declaration_of
-from cratepy.functions.volatility import is_foldable_function, is_volatile
 from cratepy.model.plan.expressions import (
     FALSE,
     TRUE,
@@ -36,6 +35,7 @@ from cratepy.model.plan.expressions import (
 )
 from cratepy.model.plan.relations import Aggregation, ProjectSet, Relation, TableFunction
 from cratepy.model.plan.walk import map_child_expressions, map_expressions, map_relations, subexpressions, transform
+from cratepy.plan_analysis.volatility import is_foldable_function, is_volatile
 from cratepy.sql.plan.row_subqueries import is_row_operand
 from cratepy.types.data_types import BOOLEAN
 from cratepy.types.time_zones import find_zone_or_abbreviation

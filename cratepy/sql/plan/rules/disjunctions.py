@@ -13,11 +13,11 @@ import functools
 from collections.abc import Sequence
 
 from cratepy import limits
-from cratepy.functions.can_raise import may_fail
-from cratepy.functions.volatility import is_volatile
 from cratepy.model.plan.expressions import TRUE, Call, Expression, conjuncts, disjuncts
 from cratepy.model.plan.relations import Filter, Join, Relation, Scan
 from cratepy.model.plan.walk import column_ids, map_expressions, map_relations, operators, output_ids
+from cratepy.plan_analysis.can_raise import may_fail
+from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.sql.plan.predicates import merge_predicates
 from cratepy.types.data_types import BOOLEAN
 

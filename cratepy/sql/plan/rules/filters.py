@@ -15,9 +15,6 @@ from typing import Final
 import msgspec
 
 from cratepy import limits
-from cratepy.functions.can_raise import may_fail
-from cratepy.functions.restrictions import INEQUALITIES, Term, analyze_condition
-from cratepy.functions.volatility import is_volatile
 from cratepy.model.plan.expressions import (
     TRUE,
     Call,
@@ -59,6 +56,9 @@ from cratepy.model.plan.walk import (
     subexpressions,
     substitute,
 )
+from cratepy.plan_analysis.can_raise import may_fail
+from cratepy.plan_analysis.restrictions import INEQUALITIES, Term, analyze_condition
+from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.sql.plan.decorrelation import needs_outer_match
 from cratepy.sql.plan.predicates import is_false, merge_predicates
 

@@ -13,10 +13,10 @@ from typing import Final
 
 import msgspec
 
-from cratepy.functions.volatility import is_volatile
 from cratepy.model.plan.expressions import Column, Expression
 from cratepy.model.plan.relations import Aggregation, Item, Project, Relation, output_columns
 from cratepy.model.plan.walk import column_ids, map_child_expressions, map_relations, pass_through
+from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.types.data_types import IDENTICAL_KINDS
 
 #: The rule is skipped for more keys than this, because each key is compared with all the others.

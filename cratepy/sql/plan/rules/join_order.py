@@ -18,11 +18,11 @@ from collections.abc import Iterator, Sequence
 from itertools import islice
 
 from cratepy import limits
-from cratepy.functions.can_raise import may_fail
-from cratepy.functions.volatility import is_volatile
 from cratepy.model.plan.expressions import Call, Expression, conjuncts
 from cratepy.model.plan.relations import Join, Project, Relation, children, output_columns, with_children
 from cratepy.model.plan.walk import column_ids, is_pass_through, output_ids, with_output
+from cratepy.plan_analysis.can_raise import may_fail
+from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.records import dataclass
 from cratepy.sql.plan.cost.cardinality import (
     DEFAULT_SELECTIVITY,

@@ -16,7 +16,7 @@ from cratepy.errors import SQLParseError
 from cratepy.functions.registry import declaration_of
 from cratepy.functions.scalar.text.pattern_sizes import compile_bounded
 from cratepy.functions.scalar.text.patterns import compile_like, regexp_matches
-from cratepy.functions.volatility import is_foldable_function
+from cratepy.plan_analysis.volatility import is_foldable_function
 
 SLOW = "(?=a)(a|a)*[cd]"
 TEXT = "a" * 5_000 + "b"

@@ -7,7 +7,7 @@ import pytest
 from cratepy.model.plan.statistics import ColumnStatistics
 from cratepy.sql.plan.cost.cardinality import estimate_cardinality
 from cratepy.sql.plan.cost.estimates import Estimates
-from tests.functions.partitions import partitioned_scan
+from tests.plan_analysis.partitions import partitioned_scan
 from tests.sql.analyze.helpers import with_tables
 
 STATE = with_tables("CREATE TABLE t (n int)")

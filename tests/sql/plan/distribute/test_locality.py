@@ -9,7 +9,6 @@ import pytest
 from msgspec.structs import replace
 
 from cratepy.cluster.metadata.commands import apply
-from cratepy.functions.shard_pruning import prune_phases
 from cratepy.model.cluster.commands import CreatePartitions, NewPartition
 from cratepy.model.cluster.routing import shard_of
 from cratepy.model.cluster.state import ClusterState, ShardCopy, ShardRouting, TableState
@@ -17,6 +16,7 @@ from cratepy.model.plan.plans import NO_STATEMENT, Gather, HashPartition, QueryP
 from cratepy.model.plan.relations import Aggregation, Join, Limit, Relation, WindowCalculation
 from cratepy.model.plan.walk import operators
 from cratepy.model.settings.access_paths import CLOSED_PATHS, PlanningScope
+from cratepy.plan_analysis.shard_pruning import prune_phases
 from cratepy.sql.analyzed_statements import AnalyzedQuery
 from cratepy.sql.plan.cost.estimates import Estimates
 from cratepy.sql.plan.planner import PlannerContext, plan_analyzed_query

@@ -9,8 +9,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Set
 
-from cratepy.functions.can_raise import may_fail
-from cratepy.functions.volatility import is_volatile
 from cratepy.model.plan.expressions import Aggregate, Call, Expression, Literal, Window
 from cratepy.model.plan.relations import Aggregation, Apply, Filter, Limit, Project, Relation, Sort, Values
 from cratepy.model.plan.walk import (
@@ -21,6 +19,8 @@ from cratepy.model.plan.walk import (
     outer_column_ids,
     outer_references,
 )
+from cratepy.plan_analysis.can_raise import may_fail
+from cratepy.plan_analysis.volatility import is_volatile
 
 
 def subquery_may_fail(kind: str, subquery: Relation) -> bool:

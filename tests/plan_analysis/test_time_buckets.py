@@ -13,12 +13,12 @@ from cratepy.execution.rows.arrays.groups import compile_buckets
 from cratepy.execution.rows.arrays.vectors import from_array
 from cratepy.execution.scan.pruning import column_ranges
 from cratepy.functions.evaluate import evaluate_expression
-from cratepy.functions.time_buckets import TimeBucket, as_time_bucket
 from cratepy.model.plan.expressions import Call
 from cratepy.model.plan.plans import NO_STATEMENT
+from cratepy.plan_analysis.time_buckets import TimeBucket, as_time_bucket
 from cratepy.types.arrow import to_arrow
 from cratepy.types.temporal import MILLIS, TICKS_PER_DAY
-from tests.functions.partitions import CONTEXT, partitioned_scan
+from tests.plan_analysis.partitions import CONTEXT, partitioned_scan
 from tests.sql.analyze.helpers import with_tables
 
 STATE = with_tables("CREATE TABLE t (ts timestamptz)")

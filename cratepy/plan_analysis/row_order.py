@@ -18,9 +18,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from cratepy.functions.aggregate.aggregates import NATIVE_ORDER
-from cratepy.functions.subquery_effects import has_one_row_at_most
 from cratepy.functions.table_functions import POSITION
-from cratepy.functions.volatility import is_volatile
 from cratepy.model.plan.expressions import Call, Column, Expression, Literal, SortKey, Window, strip_casts
 from cratepy.model.plan.relations import (
     ASOF,
@@ -50,6 +48,8 @@ from cratepy.model.plan.walk import (
     with_items,
     with_output,
 )
+from cratepy.plan_analysis.subquery_effects import has_one_row_at_most
+from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.records import dataclass
 from cratepy.types.data_types import BIGINT
 

@@ -15,11 +15,11 @@ from cratepy.errors import CrateError
 from cratepy.functions.evaluate import evaluate_expression
 from cratepy.functions.registry import declaration_of
 from cratepy.functions.scalar.datetimes import offset_change_ms
-from cratepy.functions.volatility import is_foldable
 from cratepy.model.plan.expressions import Call, Cast, Column, Expression, Literal
 from cratepy.model.plan.plans import NO_STATEMENT
 from cratepy.model.plan.relations import PartitionColumn
 from cratepy.model.plan.walk import expression_key, has_columns, subexpressions
+from cratepy.plan_analysis.volatility import is_foldable
 from cratepy.records import dataclass
 from cratepy.types.data_types import DATETIME_KINDS, INTEGER_KINDS, TypeKind
 

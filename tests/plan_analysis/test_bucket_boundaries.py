@@ -5,11 +5,11 @@ from __future__ import annotations
 import pytest
 
 from cratepy.execution.engine.constants import fold
-from cratepy.functions.bucket_boundaries import as_bucketing, find_time_bucket
 from cratepy.functions.evaluate import evaluate_expression
-from cratepy.functions.span_conditions import build_span_condition
 from cratepy.model.plan.expressions import Column
 from cratepy.model.plan.plans import NO_STATEMENT
+from cratepy.plan_analysis.bucket_boundaries import as_bucketing, find_time_bucket
+from cratepy.plan_analysis.span_conditions import build_span_condition
 from cratepy.sql.plan.rules.constants import fold_constants
 from cratepy.types.data_types import BYTE, DATE
 from cratepy.types.temporal import MILLIS, days_from_civil

@@ -9,14 +9,14 @@ import pytest
 
 from cratepy.cluster.metadata.commands import apply
 from cratepy.functions.evaluate import evaluate_expression
-from cratepy.functions.partition_pruning import filters_whole_partitions, remaining_partitions, whole_partitions
 from cratepy.model.cluster.commands import CreatePartitions, NewPartition
 from cratepy.model.cluster.routing import key_text
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import Scan, children
+from cratepy.plan_analysis.partition_pruning import filters_whole_partitions, remaining_partitions, whole_partitions
 from cratepy.sql.analyzed_statements import AnalyzedQuery
-from tests.functions.partitions import CONTEXT, DAY, partitioned_scan
+from tests.plan_analysis.partitions import CONTEXT, DAY, partitioned_scan
 from tests.sql.analyze.helpers import analysis, with_tables
 
 DDL = """CREATE TABLE t (ts timestamp, n int, kind text, month timestamp AS date_trunc('month', ts), tens int AS n / 10)

@@ -8,13 +8,13 @@ from typing import Any
 
 import pytest
 
-from cratepy.functions.can_raise import may_fail
 from cratepy.functions.evaluate import evaluate_expression
 from cratepy.functions.registry import SCALARS
 from cratepy.functions.signatures import TypeVariable, substitute
 from cratepy.model.plan.expressions import Call, Cast, Column, Expression, Literal
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.rollup_reads import PLACEHOLDERS
+from cratepy.plan_analysis.can_raise import may_fail
 from cratepy.types.cast_rules import can_cast
 from cratepy.types.data_types import BIGINT, DOUBLE, INTEGER, NUMERIC, TEXT, DataType
 from cratepy.types.registry import TYPE_NAMES

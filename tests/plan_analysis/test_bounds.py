@@ -16,15 +16,15 @@ import msgspec
 import pytest
 
 from cratepy.errors import CrateError
-from cratepy.functions.bounds import Bounds, Domain, compute_bounds
 from cratepy.functions.evaluate import evaluate_expression
-from cratepy.functions.restrictions import analyze_condition, restrictions_of
 from cratepy.functions.scalar.text.pattern_values import list_matches
 from cratepy.functions.scalar.text.postgres_patterns import translate_pattern
 from cratepy.model.cluster.routing import key_text
 from cratepy.model.plan.expressions import FALSE, TRUE, Call, Cast, Column, Expression, InList, Literal, Parameter
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import KeyRead, Scan, ScanColumn
+from cratepy.plan_analysis.bounds import Bounds, Domain, compute_bounds
+from cratepy.plan_analysis.restrictions import analyze_condition, restrictions_of
 from cratepy.sql.plan.direct_reads import as_key_read
 from cratepy.types.data_types import (
     BIGINT,
@@ -46,7 +46,7 @@ from cratepy.types.data_types import (
 )
 from cratepy.types.equal_values import make_equal_finder
 from tests import effort
-from tests.functions.partitions import CONTEXT, DAY, partitioned_scan
+from tests.plan_analysis.partitions import CONTEXT, DAY, partitioned_scan
 from tests.sql.analyze.helpers import with_tables
 
 INF = math.inf

@@ -15,10 +15,7 @@ from typing import Final, assert_never
 
 import msgspec
 
-from cratepy.functions.can_raise import may_fail
-from cratepy.functions.row_order import ARRIVAL
 from cratepy.functions.scalar.comparison_keys import exact_text, has_visible_forms, reciprocal
-from cratepy.functions.subquery_effects import split_outer_equality
 from cratepy.functions.table_functions import POSITION, ordinality_of
 from cratepy.model.plan.expressions import (
     Aggregate,
@@ -70,6 +67,9 @@ from cratepy.model.plan.walk import (
     reference,
     with_items,
 )
+from cratepy.plan_analysis.can_raise import may_fail
+from cratepy.plan_analysis.row_order import ARRIVAL
+from cratepy.plan_analysis.subquery_effects import split_outer_equality
 from cratepy.records import dataclass
 from cratepy.types.data_types import BIGINT, BOOLEAN, FLOAT_KINDS, TEXT, DataType, Field, TypeKind
 

@@ -14,12 +14,7 @@ from collections.abc import Collection, Iterable, Sequence
 from typing import Any, NamedTuple, assert_never
 
 from cratepy.errors import CrateError
-from cratepy.functions.bounds import Domain, compute_bounds
 from cratepy.functions.evaluate import evaluate_expression as evaluated
-from cratepy.functions.generated_partitions import GeneratedPartition, describe_generated
-from cratepy.functions.restrictions import AllOf, AnyOf, Restriction, Term, restrictions_of
-from cratepy.functions.time_buckets import TimeBucket, as_time_bucket
-from cratepy.functions.volatility import is_foldable, is_volatile
 from cratepy.model.catalog.schema import ColumnDefinition
 from cratepy.model.catalog.size_limits import Period
 from cratepy.model.catalog.table_blocks import check_blocks
@@ -30,6 +25,11 @@ from cratepy.model.plan.plans import NO_STATEMENT, StatementContext
 from cratepy.model.plan.relations import Aggregation, PartitionColumn, Project, Relation, Scan
 from cratepy.model.plan.rollup_reads import as_placeholder
 from cratepy.model.plan.walk import column_ids, subexpressions
+from cratepy.plan_analysis.bounds import Domain, compute_bounds
+from cratepy.plan_analysis.generated_partitions import GeneratedPartition, describe_generated
+from cratepy.plan_analysis.restrictions import AllOf, AnyOf, Restriction, Term, restrictions_of
+from cratepy.plan_analysis.time_buckets import TimeBucket, as_time_bucket
+from cratepy.plan_analysis.volatility import is_foldable, is_volatile
 from cratepy.types.data_types import (
     DATETIME_KINDS,
     IDENTICAL_KINDS,

@@ -2,7 +2,7 @@
 
 Such an expression must be evaluated only for the rows that need it, not those that an earlier AND, OR, CASE or filter
 has already decided. An expression that never raises may be evaluated for any row, which is faster and lets filters
-move. Each function's declaration says whether it can raise. ``tests/functions/test_can_raise.py`` calls those that
+move. Each function's declaration says whether it can raise. ``tests/plan_analysis/test_can_raise.py`` calls those that
 deny it with edge values.
 """
 

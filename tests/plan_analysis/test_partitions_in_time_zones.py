@@ -6,10 +6,10 @@ import pytest
 
 from cratepy.cluster.metadata.commands import apply
 from cratepy.functions.evaluate import evaluate_expression
-from cratepy.functions.partition_pruning import partitions_before, remaining_partitions
 from cratepy.model.cluster.commands import CreatePartitions, NewPartition
 from cratepy.model.cluster.routing import key_text
-from tests.functions.partitions import CONTEXT, partitioned_scan
+from cratepy.plan_analysis.partition_pruning import partitions_before, remaining_partitions
+from tests.plan_analysis.partitions import CONTEXT, partitioned_scan
 from tests.sql.analyze.helpers import with_tables
 
 MINUTE = 60_000

@@ -13,8 +13,11 @@ from typing import Final
 from cratepy import limits
 from cratepy.errors import CrateError
 from cratepy.functions.evaluate import evaluate_expression
-from cratepy.functions.time_buckets import as_time_bucket, strip_widening
-from cratepy.functions.time_conversions import (
+from cratepy.model.plan.expressions import Call, Cast, Column, Expression, Literal
+from cratepy.model.plan.plans import NO_STATEMENT
+from cratepy.model.plan.walk import map_child_expressions
+from cratepy.plan_analysis.time_buckets import as_time_bucket, strip_widening
+from cratepy.plan_analysis.time_conversions import (
     TimeScale,
     ZoneShift,
     add_shift,
@@ -23,10 +26,7 @@ from cratepy.functions.time_conversions import (
     split_time_steps,
     time_argument,
 )
-from cratepy.functions.volatility import is_foldable
-from cratepy.model.plan.expressions import Call, Cast, Column, Expression, Literal
-from cratepy.model.plan.plans import NO_STATEMENT
-from cratepy.model.plan.walk import map_child_expressions
+from cratepy.plan_analysis.volatility import is_foldable
 from cratepy.records import dataclass
 from cratepy.types.data_types import BIGINT, DATE, DATETIME_KINDS, TIMESTAMP, TypeKind
 from cratepy.types.temporal import MICROS, days_from_civil

@@ -5,9 +5,9 @@ import pytest
 from cratepy.cluster.metadata.commands import apply
 from cratepy.execution.scan.pruning import column_ranges
 from cratepy.functions.evaluate import evaluate_expression
-from cratepy.functions.partition_pruning import partitions_before, remaining_partitions
 from cratepy.model.cluster.commands import CreatePartitions, NewPartition
-from tests.functions.partitions import CONTEXT, partitioned_scan
+from cratepy.plan_analysis.partition_pruning import partitions_before, remaining_partitions
+from tests.plan_analysis.partitions import CONTEXT, partitioned_scan
 from tests.sql.analyze.helpers import with_tables
 
 DAY_MS = 86_400_000

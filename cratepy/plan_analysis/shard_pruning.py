@@ -1,7 +1,7 @@
 """Removes from a physical plan the shards that its filters rule out, and the nodes that are then left without work.
 
-A filter rules out partitions (:mod:`cratepy.functions.partition_pruning`), and it rules out shards if it compares the
-routing column with constants. Pruning changes finished phases, so that it serves the planner for literals, and the
+A filter rules out partitions (:mod:`cratepy.plan_analysis.partition_pruning`), and it rules out shards if it compares
+the routing column with constants. Pruning changes finished phases, so that it serves the planner for literals, and the
 handler node once the parameters are known.
 """
 
@@ -16,16 +16,16 @@ from msgspec.structs import replace
 
 from cratepy import limits
 from cratepy.caches import Cache, CacheName
-from cratepy.functions.bounds import compute_bounds
-from cratepy.functions.partition_pruning import remaining_partitions
-from cratepy.functions.restrictions import restrictions_of
-from cratepy.functions.volatility import is_foldable
 from cratepy.model.cluster.routing import key_text, shard_of
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.plans import HashPartition, Phase, ShardSource, StatementContext
 from cratepy.model.plan.relations import ExchangeInput, Relation, Scan, SystemScan, children, with_children
 from cratepy.model.plan.walk import has_subquery_or_recursion, operators
 from cratepy.model.settings.access_paths import AccessPath, PathScope, note_path
+from cratepy.plan_analysis.bounds import compute_bounds
+from cratepy.plan_analysis.partition_pruning import remaining_partitions
+from cratepy.plan_analysis.restrictions import restrictions_of
+from cratepy.plan_analysis.volatility import is_foldable
 
 
 class _Analysis(msgspec.Struct, frozen=True, kw_only=True):

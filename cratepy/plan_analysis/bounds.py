@@ -19,12 +19,12 @@ import msgspec
 from cratepy import limits
 from cratepy.errors import CrateError
 from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
-from cratepy.functions.restrictions import AllOf, Restriction, Term
 from cratepy.functions.scalar.operators import array_depth, flatten_levels
 from cratepy.functions.scalar.text.pattern_values import list_matches
-from cratepy.functions.volatility import is_foldable
 from cratepy.model.plan.expressions import Column, Literal, Parameter
 from cratepy.model.plan.plans import NO_STATEMENT, StatementContext
+from cratepy.plan_analysis.restrictions import AllOf, Restriction, Term
+from cratepy.plan_analysis.volatility import is_foldable
 from cratepy.types.data_types import DATETIME_KINDS, FLOAT_KINDS, INTEGER_KINDS, TypeKind
 from cratepy.types.input_casts import convert_parameter
 from cratepy.types.memory_checks import row_bytes_max

@@ -4,7 +4,7 @@ The result is a tree of AND and OR whose leaves are terms of the form ``operand 
 into the leaves, the constant is on the right, and ``=``, IN and ``= ANY`` are one operator, so that a reader of the
 tree treats all spellings alike. A constant is anything that has one value in a statement, such as a parameter or
 ``now() - interval '1 hour'``. Nothing is evaluated here, so one tree serves all executions of a plan;
-:mod:`cratepy.functions.bounds` computes its values. PostgreSQL's restriction clauses are the model.
+:mod:`cratepy.plan_analysis.bounds` computes its values. PostgreSQL's restriction clauses are the model.
 """
 
 from __future__ import annotations
@@ -15,8 +15,6 @@ from typing import Final
 import msgspec
 
 from cratepy import limits
-from cratepy.functions.time_buckets import TimeBucket, as_time_bucket
-from cratepy.functions.volatility import is_foldable_function, is_volatile
 from cratepy.model.plan.expressions import (
     FALSE,
     MIRRORED_COMPARISONS,
@@ -33,6 +31,8 @@ from cratepy.model.plan.expressions import (
 )
 from cratepy.model.plan.relations import ExternalScan, Scan
 from cratepy.model.plan.walk import has_columns, subexpressions
+from cratepy.plan_analysis.time_buckets import TimeBucket, as_time_bucket
+from cratepy.plan_analysis.volatility import is_foldable_function, is_volatile
 from cratepy.types.cast_rules import keeps_ticks
 from cratepy.types.data_types import (
     BOOLEAN,
