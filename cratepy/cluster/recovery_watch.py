@@ -68,5 +68,9 @@ def _is_reserved(copy: ShardCopy, shard: ShardRouting, nodes: Mapping[str, NodeI
     home = nodes.get(copy.last_node_id)
     if home is None:
         return True
-    holders = (nodes[one.node_id] for one in shard.copies if one.node_id is not None and one.node_id in nodes)
+    holders = (
+        nodes[shard_copy.node_id]
+        for shard_copy in shard.copies
+        if shard_copy.node_id is not None and shard_copy.node_id in nodes
+    )
     return home.is_data and get_machine_id(home) not in map(get_machine_id, holders)

@@ -56,7 +56,7 @@ class ExternalAccessPolicy:
         for address in addresses:
             if _may_reach(address, named_by):
                 continue
-            if protocol == "http" and not any(address in ip_network(one) for one in self.allowed_networks):
+            if protocol == "http" and not any(address in ip_network(network) for network in self.allowed_networks):
                 raise MissingPrivilege(f"{host} is in the node's own network; files.allowed_networks does not name it")
             if protocol == "postgres" and not self.allows_local_databases:
                 raise MissingPrivilege(

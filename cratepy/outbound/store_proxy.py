@@ -97,8 +97,8 @@ class StoreProxy:
             return
         self._failure, self._is_denied = "", False
         with server:
-            for one in (client, server):
-                one.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            for connection in (client, server):
+                connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             if is_tunnel:
                 client.sendall(b"HTTP/1.1 200 OK\r\n\r\n")
                 _relay(client, server, lambda: client.recv(limits.STORE_RELAY_BYTES))

@@ -251,7 +251,7 @@ class _MovePlanner:
                 and place.deciders.may_move(copy)
                 and (enabled == "all" or copy.is_primary == (enabled == "primaries"))
             ]
-            for _, _, routing, copy in sorted(there, key=lambda one: one[:2]):
+            for _, _, routing, copy in sorted(there, key=lambda candidate: candidate[:2]):
                 for target in filter(set(place.deciders.find_candidates(routing.copies, copy)).__contains__, targets):
                     if place.deciders.allows(target, routing.copies, copy):
                         moves = self._plan_move(table, routing, copy, target)

@@ -129,10 +129,19 @@ def _cancel_allocation(routing: ShardRouting, copy: ShardCopy, node: NodeInfo, *
             f"[cancel_allocation] can't cancel {routing.shard} on node {_format_node(node)}, shard is "
             f"{'primary and ' if copy.is_primary else ''}{copy.state}"
         )
-    move = next((one for one in routing.copies if copy.allocation_id and one.replaces == copy.allocation_id), copy)
+    move = next(
+        (
+            other_copy
+            for other_copy in routing.copies
+            if copy.allocation_id and other_copy.replaces == copy.allocation_id
+        ),
+        copy,
+    )
     if move is copy and copy.is_primary and copy.state == "started":
         complete = (
-            one for one in routing.copies[1:] if one.state == "started" and one.allocation_id in routing.in_sync
+            replica
+            for replica in routing.copies[1:]
+            if replica.state == "started" and replica.allocation_id in routing.in_sync
         )
         successor = next(complete, None)
         if successor is not None:

@@ -176,7 +176,7 @@ def _adjust_replica_count(routing: ShardRouting, replicas: int, place: Placement
     kept = sorted(others, key=lambda copy: (worth[copy.state], copy.allocation_id not in routing.in_sync))[:replicas]
     if primary.node_id is None and any(copy.allocation_id for copy in others):
         return routing  # One of the replicas may have to be promoted first.
-    copies = (primary, *(copy for copy in others if any(copy is one for one in kept)), *extra)
+    copies = (primary, *(copy for copy in others if any(copy is kept_copy for kept_copy in kept)), *extra)
     if not place.has_replica_range:
         return replace(routing, copies=copies, in_sync=_filter_existing_ids(routing.in_sync, copies))
     # A copy that is removed because its node left stays in sync until the primary writes without it: it may be the last
@@ -343,7 +343,8 @@ def start_copy(routing: ShardRouting, started: StartedCopy) -> ShardRouting:
         if copy.is_primary:
             # A copy that used up its attempts to become primary can now be rebuilt from this one.
             copies = tuple(
-                replace(one, failed_attempts=min(one.failed_attempts, _SAME_NODE_ATTEMPTS)) for one in copies
+                replace(shard_copy, failed_attempts=min(shard_copy.failed_attempts, _SAME_NODE_ATTEMPTS))
+                for shard_copy in copies
             )
         # Ids without a copy belong to nodes that are no longer waited for; enough in-sync copies remain.
         in_sync = _filter_existing_ids(routing.in_sync, copies)

@@ -31,18 +31,18 @@ def move_partition(state: ClusterState, command: MovePartition) -> ClusterState:
     table = state.current(command.table_uuid)
     if table is None:
         raise PartitionUnknown("The partition was dropped at the same time")
-    own, cold = table.definition, table.definition.cold
-    if command.is_policy and (cold is not None or own.stays_local):
+    definition, cold = table.definition, table.definition.cold
+    if command.is_policy and (cold is not None or definition.stays_local):
         return state
     if not state.all_nodes_have(Capability.COLD_PARTITIONS):
         raise upgrade_needed("Cold partitions")
-    if (obstacle := find_obstacle(state, own)) and (command.repository is not None or cold is not None):
-        raise OperationOnInaccessibleRelation(f'A partition of "{own.name}" cannot be moved: {obstacle}')
+    if (obstacle := find_obstacle(state, definition)) and (command.repository is not None or cold is not None):
+        raise OperationOnInaccessibleRelation(f'A partition of "{definition.name}" cannot be moved: {obstacle}')
     if command.repository is None:
         if cold is not None and cold.phase == "cold":
-            cold = replace(cold, phase="downloading", downloaded=("",) * own.shards, since_ms=command.now_ms)
+            cold = replace(cold, phase="downloading", downloaded=("",) * definition.shards, since_ms=command.now_ms)
         cold = None if cold is None or cold.phase == "uploading" else replace(cold, problem="")
-        return with_definitions(state, (replace(own, cold=cold, stays_local=True),))
+        return with_definitions(state, (replace(definition, cold=cold, stays_local=True),))
     if get_repository(state, command.repository).is_read_only:
         raise RepositoryFailed(f"[{command.repository}] cannot keep cold partitions, because it is read-only")
     if cold is None:
@@ -51,15 +51,16 @@ def move_partition(state: ClusterState, command: MovePartition) -> ClusterState:
             id=command.id,
             holder=command.id,
             phase="uploading",
-            manifests=(b"",) * own.shards,
+            manifests=(b"",) * definition.shards,
             since_ms=command.now_ms,
         )
     elif cold.repository != command.repository:
         raise OperationOnInaccessibleRelation(
-            f'The partition of "{own.name}" uses repository [{cold.repository}]. Bring it back with MOVE TO LOCAL first'
+            f'The partition of "{definition.name}" uses repository [{cold.repository}]. '
+            "Bring it back with MOVE TO LOCAL first"
         )
-    state = with_definitions(state, (replace(own, cold=replace(cold, problem=""), stays_local=False),))
-    return _enter(state, own.uuid, "cold") if cold.phase in ("downloading", "replicating") else state
+    state = with_definitions(state, (replace(definition, cold=replace(cold, problem=""), stays_local=False),))
+    return _enter(state, definition.uuid, "cold") if cold.phase in ("downloading", "replicating") else state
 
 
 def find_obstacle(state: ClusterState, partition: TableDefinition) -> str:
@@ -120,10 +121,12 @@ def find_next_phase(state: ClusterState, table: TableState) -> ColdPhase | None:
         return None
     if cold.phase == "uploading":
         # A snapshot may be reading the local files.
-        is_saved = any(one.is_running and table.definition.uuid in one.entries for one in state.snapshots.values())
+        is_saved = any(
+            snapshot.is_running and table.definition.uuid in snapshot.entries for snapshot in state.snapshots.values()
+        )
         return "cold" if all(cold.manifests) and not is_saved else cold.phase
     if cold.phase == "downloading":
-        primaries = tuple(one.primary and one.primary.allocation_id for one in table.routing)
+        primaries = tuple(routing.primary and routing.primary.allocation_id for routing in table.routing)
         return "replicating" if primaries == cold.downloaded else cold.phase
     if cold.phase == "replicating":
         if any(routing.copies[0].node_id is None for routing in table.routing):
@@ -150,17 +153,19 @@ def _advance(state: ClusterState, uuid: str) -> ClusterState:
 
 def _enter(state: ClusterState, uuid: str, phase: ColdPhase | None) -> ClusterState:
     """Put a partition into a phase, with the shard copies that it has there."""
-    own = state.tables[uuid].definition
-    assert own.cold is not None
-    downloaded = ("",) * own.shards if phase == "downloading" else ()
-    cold = None if phase is None else replace(own.cold, phase=phase, downloaded=downloaded, problem="")
-    state = with_definitions(state, (replace(own, cold=cold),))
+    definition = state.tables[uuid].definition
+    assert definition.cold is not None
+    downloaded = ("",) * definition.shards if phase == "downloading" else ()
+    cold = None if phase is None else replace(definition.cold, phase=phase, downloaded=downloaded, problem="")
+    state = with_definitions(state, (replace(definition, cold=cold),))
     if phase == "cold":
         table = state.tables[uuid]
         place = allocation.build_placement(table, state, Deciders(state, allocation.shard_counts(state)))
         routing = tuple(
-            one if (node_id := one.copies[0].node_id) is None else assign_remote_copy(one, node_id, place)
-            for one in table.routing
+            shard_routing
+            if (node_id := shard_routing.copies[0].node_id) is None
+            else assign_remote_copy(shard_routing, node_id, place)
+            for shard_routing in table.routing
         )
         state = replace(state, tables={**state.tables, uuid: replace(table, routing=routing)})
     return allocation.reroute(state, table_uuids=(uuid,))

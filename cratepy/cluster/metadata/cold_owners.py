@@ -25,12 +25,12 @@ def update_owner(state: ClusterState, command: UpdateColdOwner) -> ClusterState:
     is_known = name in state.repositories or name in state.former_repositories
     if not is_known or state.cold_owners.get(name) != old:
         return state
-    others = {key: one for key, one in state.cold_owners.items() if key != name}
+    others = {key: owner for key, owner in state.cold_owners.items() if key != name}
     state = replace(state, cold_owners=others if new is None else others | {name: new})
     if old is None or new is None or old.id == new.id:
         return prune_former(state)
     # The old holders now belong to the other cluster, which alone may release them.
-    releases = {holder: one for holder, one in state.cold_releases.items() if one.repository != name}
+    releases = {holder: release for holder, release in state.cold_releases.items() if release.repository != name}
     changed = tuple(
         replace(table.definition, cold=_rename_holder(cold, new.id))
         for table in state.tables.values()

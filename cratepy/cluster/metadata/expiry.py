@@ -255,14 +255,16 @@ def follow_publisher(
     if not find_rollups_above(state, table.name):
         record = replace(record, last=removal, due=None, due_partitions=())
     else:
-        sources = {uuid for one in remotes for uuid in one.uuids}
-        values = {one.partition.values for one in remotes if one.partition is not None}
+        sources = {uuid for remote_table in remotes for uuid in remote_table.uuids}
+        values = {remote_table.partition.values for remote_table in remotes if remote_table.partition is not None}
         is_rewritten = table.mirror_of is not None and table.mirror_of.uuid not in remote.uuids
         gone = (
-            one.uuid
-            for one in list_partitions(state, state.tables[table.uuid])
-            if one.partition is not None and one.mirror_of is not None and one.mirror_of.uuid not in sources
-            if not is_rewritten or one.partition.values not in values
+            partition.uuid
+            for partition in list_partitions(state, state.tables[table.uuid])
+            if partition.partition is not None
+            and partition.mirror_of is not None
+            and partition.mirror_of.uuid not in sources
+            if not is_rewritten or partition.partition.values not in values
         )
         record = replace(record, due=removal, due_partitions=tuple(gone) if removal.by_partitions else ())
     state = state if record == table.expiry else with_definitions(state, (replace(table, expiry=record),))

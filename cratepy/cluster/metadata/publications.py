@@ -51,7 +51,11 @@ def _alter_publication(publication: Publication | None, command: AlterPublicatio
 
 def publish_new_tables(state: ClusterState) -> ClusterState:
     """Mark newly created tables as published if a FOR ALL TABLES publication exists."""
-    return _update_published_flags(state) if any(one.tables is None for one in state.publications.values()) else state
+    return (
+        _update_published_flags(state)
+        if any(publication.tables is None for publication in state.publications.values())
+        else state
+    )
 
 
 def _update_published_flags(state: ClusterState) -> ClusterState:
@@ -62,6 +66,7 @@ def _update_published_flags(state: ClusterState) -> ClusterState:
     changed = [
         replace(table.definition, is_published=not table.definition.is_published)
         for table in state.tables.values()
-        if table.definition.is_published != any(one.includes(table.definition) for one in state.publications.values())
+        if table.definition.is_published
+        != any(publication.includes(table.definition) for publication in state.publications.values())
     ]
     return with_definitions(state, changed) if changed else state

@@ -40,12 +40,16 @@ def can_follow(state: ClusterState, entry: TableDefinition, source: MirrorSource
 
 def has_replacements(state: ClusterState, subscription: str) -> bool:
     """Return True if a table or partition of the subscription is being replaced, or has to be."""
-    return any(_needs_replacement(one) for one in state.tables.values() if one.definition.subscription == subscription)
+    return any(
+        _needs_replacement(table) for table in state.tables.values() if table.definition.subscription == subscription
+    )
 
 
 def _needs_replacement(table: TableState) -> bool:
     checkpoints = (routing.mirrored for routing in table.routing)
-    return is_outdated(table.definition) or any(one is not None and one.needs_replacement for one in checkpoints)
+    return is_outdated(table.definition) or any(
+        checkpoint is not None and checkpoint.needs_replacement for checkpoint in checkpoints
+    )
 
 
 def mark_outdated(state: ClusterState, sources: Iterable[tuple[str, MirrorSource]]) -> ClusterState:
@@ -58,7 +62,7 @@ def mark_outdated(state: ClusterState, sources: Iterable[tuple[str, MirrorSource
         entry, stopped = state.tables[uuid], replace(source, is_outdated=True)
         if entry.definition.mirror_of != stopped:
             definition = replace(entry.definition, mirror_of=stopped, version=entry.definition.version + 1)
-            changed[uuid] = TableState(definition, tuple(replace(one, mirrored=None) for one in entry.routing))
+            changed[uuid] = TableState(definition, tuple(replace(routing, mirrored=None) for routing in entry.routing))
     return replace(state, tables={**state.tables, **changed}) if changed else state
 
 
@@ -150,9 +154,12 @@ def _switch_partitions(
 
 def _exchange(state: ClusterState, old: list[TableDefinition], new: list[TableDefinition]) -> ClusterState:
     """Drop the old tables and partitions but not their privileges, and store the new definitions of staged ones."""
-    tables = {**state.tables, **{one.uuid: replace(state.tables[one.uuid], definition=one) for one in new}}
+    tables = {
+        **state.tables,
+        **{definition.uuid: replace(state.tables[definition.uuid], definition=definition) for definition in new},
+    }
     for entry in old:
         del tables[entry.uuid]
     dropped = (*state.dropped, *(entry.uuid for entry in old))[-limits.DROPPED_TABLES_MAX :]
     state = replace(state, tables=tables, dropped=dropped)
-    return allocation.reroute(state, table_uuids=tuple(one.uuid for one in new))
+    return allocation.reroute(state, table_uuids=tuple(definition.uuid for definition in new))

@@ -362,23 +362,23 @@ def _switch_to_mirrors(state: ClusterState, leader: TableDefinition) -> ClusterS
     return allocation.reroute(replace(state, tables=tables, dropped=dropped), table_uuids=tuple(switched))
 
 
-def _take_over_shards(source: TableDefinition, own: TableDefinition) -> TableDefinition:
-    """Return the definition of a table or partition with the identity and the shards of its mirror, ``own``."""
+def _take_over_shards(source: TableDefinition, target: TableDefinition) -> TableDefinition:
+    """Return the definition of a table or partition with the identity and the shards of its mirror, ``target``."""
     definition = replace(
         source,
-        uuid=own.uuid,
+        uuid=target.uuid,
         # Clients identify a table by its oid. A partition's oid is part of its shard keys, which now stand for other
         # rows.
-        oid=source.oid if source.partition is None else own.oid,
+        oid=source.oid if source.partition is None else target.oid,
         resize=None,
         formerly=(*source.formerly, FormerIdentity(source.uuid, source.oid))[-limits.FORMER_IDENTITIES_KEPT :],
         # The version must exceed that of the full definition which the mirror's shards hold.
-        version=source.version + own.version + 1,
+        version=source.version + target.version + 1,
     )
     if source.partitioned_by:
         return definition  # Its number of shards is a setting for new partitions, which may have changed meanwhile.
-    settings = {k: own.routing_shards if k == "number_of_routing_shards" else v for k, v in source.settings.items()}
-    return replace(definition, shards=own.shards, routing_shards=own.routing_shards, settings=settings)
+    settings = {k: target.routing_shards if k == "number_of_routing_shards" else v for k, v in source.settings.items()}
+    return replace(definition, shards=target.shards, routing_shards=target.routing_shards, settings=settings)
 
 
 def _take_over_schema(entry: TableDefinition, table: TableDefinition) -> TableDefinition:

@@ -63,7 +63,7 @@ def begin_restore(state: ClusterState, command: BeginRestore, avoided: Collectio
         restore = replace(restore, state="SUCCESS", reason="")
     return replace(
         state,
-        analyzers={**state.analyzers, **{one.name: one for one in command.analyzers}}
+        analyzers={**state.analyzers, **{analyzer.name: analyzer for analyzer in command.analyzers}}
         if command.analyzers
         else state.analyzers,
         settings_persistent={**state.settings_persistent, **command.settings}
@@ -193,8 +193,8 @@ def end_restore(state: ClusterState, restore_id: str, reason: str) -> ClusterSta
         return state
     there = [uuid for uuid in (*restore.relations, *restore.entries) if uuid in state.tables]
     if reason:
-        own = set(restore.entries)
-        dropped = [uuid for uuid in there if own.issuperset(partitions_of(state, uuid).by_oid.values())]
+        restored_entries = set(restore.entries)
+        dropped = [uuid for uuid in there if restored_entries.issuperset(partitions_of(state, uuid).by_oid.values())]
         state = table_commands.drop_tables(state, dict.fromkeys(dropped))
         ended = replace(restore, state="FAILURE", reason=reason)
     else:

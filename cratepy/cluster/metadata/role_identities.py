@@ -42,7 +42,9 @@ def drop_role(state: ClusterState, command: DropRole) -> ClusterState:
     """Return the state without the role. Raises DependentObjects if it owns an object that acts with its privileges."""
     role = state.roles.get(command.name)
     views = (
-        f"Materialized view '{one.name}'" for one, view in list_materialized_views(state) if view.owner == command.name
+        f"Materialized view '{view_table.name}'"
+        for view_table, view in list_materialized_views(state)
+        if view.owner == command.name
     )
     for owned in itertools.chain(_describe_owned(state, command.name), views):
         raise DependentObjects(f"User '{command.name}' cannot be dropped. {owned} needs to be dropped first.")
@@ -52,26 +54,34 @@ def drop_role(state: ClusterState, command: DropRole) -> ClusterState:
 
 def _describe_owned(state: ClusterState, user: str) -> Iterator[str]:
     """Yield the user's objects of the kinds that cannot get another owner."""
-    yield from (f"Publication '{one.name}'" for one in state.publications.values() if one.owner == user)
-    yield from (f"Subscription '{one.name}'" for one in state.subscriptions.values() if one.owner == user)
-    yield from (f"Snapshot policy '{one.name}'" for one in state.snapshot_policies.values() if one.owner == user)
-    yield from (f"The {one.key}" for one in state.objects_of_kind(UserMapping) if one.name.name == user)
+    yield from (
+        f"Publication '{publication.name}'" for publication in state.publications.values() if publication.owner == user
+    )
+    yield from (
+        f"Subscription '{subscription.name}'"
+        for subscription in state.subscriptions.values()
+        if subscription.owner == user
+    )
+    yield from (
+        f"Snapshot policy '{policy.name}'" for policy in state.snapshot_policies.values() if policy.owner == user
+    )
+    yield from (f"The {mapping.key}" for mapping in state.objects_of_kind(UserMapping) if mapping.name.name == user)
 
 
 def _retire(state: ClusterState, role: Role) -> ClusterState:
     """Record that a role's tokens are dropped, and take its name off everything else that it leaves behind."""
-    denials = tuple(one for one in state.revocations.denials if one.role != role.name)
+    denials = tuple(denial for denial in state.revocations.denials if denial.role != role.name)
     revocations = replace(state.revocations.add_tokens(role.tokens.values()), denials=denials)
     return _rename_owners(replace(state, revocations=revocations), {role.name: role.dropped_name})
 
 
 def _rename_owners(state: ClusterState, names: Mapping[str, str]) -> ClusterState:
     """Return the state in which the views, materialized views and servers of these owners have their new names."""
-    views = {key: replace(one, owner=names[one.owner]) for key, one in state.views.items() if one.owner in names}
+    views = {key: replace(view, owner=names[view.owner]) for key, view in state.views.items() if view.owner in names}
     servers = {
-        one.key: replace(one, owner=names[one.owner])
-        for one in state.objects_of_kind(ForeignServer)
-        if one.owner in names
+        server.key: replace(server, owner=names[server.owner])
+        for server in state.objects_of_kind(ForeignServer)
+        if server.owner in names
     }
     tables = [
         replace(table, materialized=replace(view, owner=names[view.owner]))
@@ -125,7 +135,7 @@ def list_restorable_tokens(state: ClusterState, saved: Role, *, is_of_this_clust
     if saved.tokens and not is_of_this_cluster:
         return state.revocations.exclude_dropped(saved.tokens.values())
     known = state.roles.get(saved.name)
-    return [one for one in saved.tokens.values() if known is not None and known.tokens.get(one.name) == one]
+    return [token for token in saved.tokens.values() if known is not None and known.tokens.get(token.name) == token]
 
 
 def return_views(state: ClusterState) -> ClusterState:
@@ -141,7 +151,11 @@ def remember_denials(before: ClusterState, after: ClusterState) -> ClusterState:
     for name, role in before.roles.items():
         if (later := after.roles[name]) is not role:
             kept = set(later.privileges)
-            dropped += [DroppedDenial(name, one) for one in role.privileges if one.is_denied and one not in kept]
+            dropped += [
+                DroppedDenial(name, privilege)
+                for privilege in role.privileges
+                if privilege.is_denied and privilege not in kept
+            ]
     return replace(after, revocations=after.revocations.add_denials(dropped)) if dropped else after
 
 
@@ -170,22 +184,26 @@ def restore_denials(before: ClusterState, state: ClusterState, command: BeginRes
 def _list_denials(state: ClusterState, name: RelationName) -> Iterator[tuple[str, Privilege]]:
     """Yield each role with its denials on the table of this name, or those that it had when the table was dropped."""
     if state.table(name) is None:
-        dropped = (one for one in state.revocations.denials if one.relation == name and one.role in state.roles)
-        yield from ((one.role, one.privilege) for one in dropped)
+        dropped = (
+            denial for denial in state.revocations.denials if denial.relation == name and denial.role in state.roles
+        )
+        yield from ((denial.role, denial.privilege) for denial in dropped)
     for role in state.roles.values():
-        for one in role.privileges:
-            if one.is_denied and (one.on.schema, one.on.relation) == (name.schema, name.name):
-                yield role.name, one
+        for privilege in role.privileges:
+            if privilege.is_denied and (privilege.on.schema, privilege.on.relation) == (name.schema, name.name):
+                yield role.name, privilege
 
 
 def _put_denials_back(state: ClusterState, relations: Collection[RelationName]) -> ClusterState:
     """Put the denials back that the relations of these names had when they were dropped."""
     changed, kept = state.roles, []
-    for one in state.revocations.denials:
-        if one.relation not in relations:
-            kept.append(one)
-        elif one.role in changed:
-            changed = roles.change_roles(changed, ChangePrivileges(roles=(one.role,), privileges=(one.privilege,)))
+    for denial in state.revocations.denials:
+        if denial.relation not in relations:
+            kept.append(denial)
+        elif denial.role in changed:
+            changed = roles.change_roles(
+                changed, ChangePrivileges(roles=(denial.role,), privileges=(denial.privilege,))
+            )
     if len(kept) == len(state.revocations.denials):
         return state
     return replace(state, roles=changed, revocations=replace(state.revocations, denials=tuple(kept)))

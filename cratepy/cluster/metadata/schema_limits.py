@@ -40,10 +40,10 @@ def check_growth(before: ClusterState, after: ClusterState, *, extra: int = 0) -
         if schema == AUDIT_LOG.schema:
             continue  # Otherwise an administrator could stop the audit log by setting a limit.
         if (allowed := find_shard_limit(before, schema)) is not None and counts[schema] + added > allowed + extra:
-            own = SHARDS_OF_SCHEMA + schema
+            schema_setting = SHARDS_OF_SCHEMA + schema
             raise BadRequest(
                 f"Schema '{schema}' has [{counts[schema]}] shard copies, and [{added}] more would exceed its limit of "
-                f"[{allowed}] ({SHARDS_PER_SCHEMA if before.setting(own) is None else own})"
+                f"[{allowed}] ({SHARDS_PER_SCHEMA if before.setting(schema_setting) is None else schema_setting})"
             )
 
 

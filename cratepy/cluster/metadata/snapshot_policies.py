@@ -48,7 +48,7 @@ def change_policies(
             if command.if_exists and command.name not in state.snapshot_policies:
                 return state
             dropped = _get_policy(state, command.name)
-            kept = {name: one for name, one in state.snapshot_policies.items() if one is not dropped}
+            kept = {name: policy for name, policy in state.snapshot_policies.items() if policy is not dropped}
             return replace(state, snapshot_policies=kept)
         case BeginPolicyRun():
             return _begin_execution(state, command)

@@ -94,7 +94,12 @@ def change_subscriptions(state: ClusterState, command: SubscriptionCommand, avoi
             return _sync_subscription(state, known, published, avoided, may_stage=command.may_stage)[0]
         case DropSubscription(name):
             state = _detach_mirrors(state, _find_mirrors(state, name).values())
-            return replace(state, subscriptions={key: one for key, one in state.subscriptions.items() if key != name})
+            return replace(
+                state,
+                subscriptions={
+                    key: other_subscription for key, other_subscription in state.subscriptions.items() if key != name
+                },
+            )
         case _:
             assert_never(command)
 
@@ -224,7 +229,9 @@ def _sync_mirror(
     if known is not None and not can_follow(state, known, source):
         if may_stage or is_outdated(known):
             partitions = list_partitions(state, state.tables[known.uuid])
-            stopped = [(one.uuid, one.mirror_of) for one in partitions if one.mirror_of is not None]
+            stopped = [
+                (partition.uuid, partition.mirror_of) for partition in partitions if partition.mirror_of is not None
+            ]
             state = mark_outdated(state, [(known.uuid, source), *stopped])
             return _sync_replacement(state, subscription, known.uuid, remote, remotes, avoided)
         if known.mirror_of is not None and known.mirror_of.uuid not in remote.uuids:
@@ -312,8 +319,8 @@ def _sync_partitions(
     mirrors = dict(partitions_of(state, table.uuid).by_values)
     new, resized, outdated, stopped = [], [], [], []
     # The rollups have yet to take over these partitions.
-    due = {values for values, one in mirrors.items() if table.expiry and one in table.expiry.due_partitions}
-    mirrors = {values: one for values, one in mirrors.items() if values not in due}
+    due = {values for values, mirror in mirrors.items() if table.expiry and mirror in table.expiry.due_partitions}
+    mirrors = {values: mirror for values, mirror in mirrors.items() if values not in due}
     for remote in remotes:
         assert remote.partition is not None
         if remote.partition.values in due:
@@ -374,11 +381,11 @@ def _sync_replacement(
         state = with_definitions(state, (replace(table, replacement_uuid=staging.uuid),))
     staged = _by_source(list_partitions(state, state.tables[staging.uuid]))
     new, changed = [], []
-    for one in remotes:
-        assert one.partition is not None
-        fresh = _build_partition(one, subscription, staging)
-        old = find_partition(state, table_uuid, one.partition.values) or fresh
-        if (present := staged.pop(one.uuid, None)) is None:
+    for remote_table in remotes:
+        assert remote_table.partition is not None
+        fresh = _build_partition(remote_table, subscription, staging)
+        old = find_partition(state, table_uuid, remote_table.partition.values) or fresh
+        if (present := staged.pop(remote_table.uuid, None)) is None:
             new.append(_stage(fresh, old))
         elif (updated := _stage(present, old)) != present:
             changed.append(updated)
@@ -387,9 +394,9 @@ def _sync_replacement(
     if changed:
         state = with_definitions(state, changed)
     if new:
-        old_shards = sum(one.shards for one in list_partitions(state, state.tables[table_uuid]))
-        kept_shards = sum(one.shards for one in list_partitions(state, state.tables[staging.uuid]))
-        if (added := kept_shards + sum(one.shards for one in new) - old_shards) > 0:
+        old_shards = sum(partition.shards for partition in list_partitions(state, state.tables[table_uuid]))
+        kept_shards = sum(partition.shards for partition in list_partitions(state, state.tables[staging.uuid]))
+        if (added := kept_shards + sum(definition.shards for definition in new) - old_shards) > 0:
             check_shard_limit(state, added)
         state = _create_mirrors(state, subscription, new, avoided)[0]
     return switch_complete(state, table_uuid)
@@ -420,13 +427,18 @@ def _create_mirrors(
     Return the new state and their definitions.
     """
     # Staged shards take the place of others.
-    if added := sum(one.shards for one in wanted if not one.partitioned_by and not one.is_staging):
+    if added := sum(
+        definition.shards for definition in wanted if not definition.partitioned_by and not definition.is_staging
+    ):
         check_shard_limit(state, added)
     made = [
         replace(
-            one, oid=oid, version=1, uuid=str(uuid.uuid5(uuid.NAMESPACE_OID, f"{subscription.id} {one.uuid} {oid}"))
+            definition,
+            oid=oid,
+            version=1,
+            uuid=str(uuid.uuid5(uuid.NAMESPACE_OID, f"{subscription.id} {definition.uuid} {oid}")),
         )
-        for oid, one in enumerate(wanted, state.next_oid)
+        for oid, definition in enumerate(wanted, state.next_oid)
     ]
     placed = {table.definition.uuid: table for table in allocation.allocate_new_tables(state, made, avoided)}
     return replace(state, tables={**state.tables, **placed}, next_oid=state.next_oid + len(made)), made
@@ -442,9 +454,9 @@ def _detach_mirrors(state: ClusterState, tables: Iterable[TableDefinition]) -> C
         state = switch_complete(state, table.uuid)
         table_uuid = table.uuid if table.uuid in state.tables else table.replacement_uuid
         state = drop_replacement(state, table_uuid)
-        for one in (table_uuid, *partitions_of(state, table_uuid).by_oid.values()):
-            entry = state.tables[one]
-            changed[one] = TableState(
+        for entry_uuid in (table_uuid, *partitions_of(state, table_uuid).by_oid.values()):
+            entry = state.tables[entry_uuid]
+            changed[entry_uuid] = TableState(
                 replace(entry.definition, mirror_of=None, version=entry.definition.version + 1),
                 tuple(replace(routing, mirrored=None) for routing in entry.routing),
             )

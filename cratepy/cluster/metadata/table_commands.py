@@ -346,7 +346,9 @@ def change_table(state: ClusterState, command: ChangeTable) -> ClusterState:
     """
     definition = command.definition
     # The verification of a constraint that is dropped must not apply to a later one of the same name.
-    unverified = tuple(one for one in definition.unverified if definition.has_constraint(one.constraint))
+    unverified = tuple(
+        verification for verification in definition.unverified if definition.has_constraint(verification.constraint)
+    )
     definition = replace(definition, unverified=unverified)
     _check_not_rewritten(state, definition.uuid)
     table = state.current(definition.uuid)
@@ -559,7 +561,7 @@ def create_partitions(state: ClusterState, command: CreatePartitions, avoided: C
             )
     return replace(
         state,
-        tables={**state.tables, **{one.definition.uuid: one for one in made}},
+        tables={**state.tables, **{new_entry.definition.uuid: new_entry for new_entry in made}},
         next_oid=state.next_oid + len(new),
     )
 

@@ -20,16 +20,25 @@ def end_verification(state: ClusterState, command: EndVerification) -> ClusterSt
     written without it.
     """
     ended, definitions = command.verification, (table.definition for table in state.tables.values())
-    table = next((one for one in definitions if one.oid == command.table_oid and one.is_relation), None)
+    table = next(
+        (definition for definition in definitions if definition.oid == command.table_oid and definition.is_relation),
+        None,
+    )
     if table is None:
         return state
-    rivals = [one for one in table.unverified if one.constraint == ended.constraint and one != ended]
+    rivals = [
+        verification
+        for verification in table.unverified
+        if verification.constraint == ended.constraint and verification != ended
+    ]
     if ended not in table.unverified:
         if command.is_verified and (rivals or not table.has_constraint(ended.constraint)):
             raise VersionConflict(f"The new constraint of '{table.name}' was removed while its rows were checked")
         return state
     removed = [ended, *rivals] if command.is_verified else [ended]
-    table = replace(table, unverified=tuple(one for one in table.unverified if one not in removed))
+    table = replace(
+        table, unverified=tuple(verification for verification in table.unverified if verification not in removed)
+    )
     if not command.is_verified and not rivals:
         rewrite = table.rewrite
         if rewrite is not None:

@@ -49,7 +49,7 @@ def _uses_log_words(state: ClusterState) -> bool:
     tables = (table.definition for table in state.tables.values() if table.definition.partition is None)
     return has_log_words(state.analyzers, state.analyzers.values()) or any(
         has_log_words(
-            [one.analyzer for one in table.columns] + [one.analyzer for one in table.indexes], table.analyzers
+            [column.analyzer for column in table.columns] + [index.analyzer for index in table.indexes], table.analyzers
         )
         for table in tables
     )
@@ -148,7 +148,9 @@ FEATURES: Final = (
     StateFeature(
         Capability.STAGED_SUBSCRIPTIONS,
         "subscribed tables that are being replaced",
-        lambda state: any(one.definition.is_staging and one.definition.subscription for one in state.tables.values()),
+        lambda state: any(
+            table.definition.is_staging and table.definition.subscription for table in state.tables.values()
+        ),
     ),
     StateFeature(Capability.SNAPSHOT_POLICIES, "snapshot policies", lambda state: bool(state.snapshot_policies)),
     StateFeature(Capability.SEGMENT_FORMAT_3, "segments of format 3", lambda state: has_format(state, 3)),
@@ -159,7 +161,8 @@ FEATURES: Final = (
         Capability.COLD_PARTITIONS,
         "cold partitions",
         lambda state: (
-            bool(state.cold_releases or state.cold_owners) or any(one.definition.cold for one in state.tables.values())
+            bool(state.cold_releases or state.cold_owners)
+            or any(table.definition.cold for table in state.tables.values())
         ),
     ),
     StateFeature(
@@ -185,14 +188,14 @@ FEATURES: Final = (
 
 def find_unknown_feature(state: ClusterState, protocol_level: int) -> StateFeature | None:
     """Return a feature of the state that a node of this protocol level lacks, or None."""
-    return next((one for one in FEATURES if protocol_level < one.capability and one.is_in(state)), None)
+    return next((feature for feature in FEATURES if protocol_level < feature.capability and feature.is_in(state)), None)
 
 
 def find_reader_level(record: ClusterState | StateDiff) -> int:
     """Return the protocol level that a node needs to read a state or a diff from its log, or 0 if any node can."""
     if isinstance(record, StateDiff):
         changed = {
-            uuid: TableState(one.definition, ()) for uuid, one in record.changed_tables.items() if one.definition
+            uuid: TableState(table.definition, ()) for uuid, table in record.changed_tables.items() if table.definition
         }
         tables = record.new_tables | changed
         record = ClusterState(
@@ -201,4 +204,6 @@ def find_reader_level(record: ClusterState | StateDiff) -> int:
             snapshot_policies=record.snapshot_policies,
             former_repositories=record.former_repositories or {},
         )
-    return max((int(one.capability) for one in FEATURES if one.marks_log and one.is_in(record)), default=0)
+    return max(
+        (int(feature.capability) for feature in FEATURES if feature.marks_log and feature.is_in(record)), default=0
+    )

@@ -162,7 +162,10 @@ class StateLog:
             raise StateDamaged(f"{path} is damaged at byte {end}: records after it are intact. Restore this node")
         if not records or not isinstance(records[0], FullStateRecord):
             raise StateDamaged(f"{path} is damaged: it does not begin with a state. Restore this node")
-        if any(isinstance(one, FullStateWithLevel | DiffWithLevel) and one.level > PROTOCOL_LEVEL for one in records):
+        if any(
+            isinstance(stored_record, FullStateWithLevel | DiffWithLevel) and stored_record.level > PROTOCOL_LEVEL
+            for stored_record in records
+        ):
             raise StateDamaged(f"{path} uses features of a later version. Start this node with that version")
         self.term, self.state = records[0].term, records[0].state
         for record in records[1:]:

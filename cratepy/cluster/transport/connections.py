@@ -304,8 +304,8 @@ class OutgoingConnection:
         finally:
             self.wire.close("this node no longer needs it")  # The peer was removed, or this node is stopping.
             waiting, self._waiting = self._waiting, {}
-            for one in waiting.values():
-                self._deliver(one, outcome.Error(PeerUnavailable(self.peer_id, sent=True)))
+            for waiter in waiting.values():
+                self._deliver(waiter, outcome.Error(PeerUnavailable(self.peer_id, sent=True)))
             for sender in list(self._streams.values()):
                 sender.on_lost(self.peer_id)
             self._streams.clear()

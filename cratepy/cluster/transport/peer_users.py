@@ -33,20 +33,20 @@ Endpoint = tuple[str, int]
 async def is_own_user(connection: socket.socket) -> bool:
     """Return True if the peer is a process of this user on this machine. On Linux, root counts too."""
     try:
-        peer, own = connection.getpeername()[:2], connection.getsockname()[:2]
+        peer, local = connection.getpeername()[:2], connection.getsockname()[:2]
     except OSError:
         return False
-    if (owner := _ask_kernel(connection.family, peer, own)) is not None:
+    if (owner := _ask_kernel(connection.family, peer, local)) is not None:
         return owner in (os.geteuid(), 0)
-    return await trio.to_thread.run_sync(_search_processes, peer, own, abandon_on_cancel=True)
+    return await trio.to_thread.run_sync(_search_processes, peer, local, abandon_on_cancel=True)
 
 
-def _ask_kernel(family: int, peer: Endpoint, own: Endpoint) -> int | None:
-    """Return the id of the user whose open socket connects ``peer`` to ``own``, or None if the kernel does not tell."""
+def _ask_kernel(family: int, peer: Endpoint, local: Endpoint) -> int | None:
+    """Return the id of the user whose open socket connects ``peer`` to ``local``, or None if that is unknown."""
     if sys.platform == "linux" and portability.IS_LINUX:
-        ports = struct.pack(">HH", peer[1], own[1])
+        ports = struct.pack(">HH", peer[1], local[1])
         with contextlib.suppress(OSError, struct.error):
-            addresses = (socket.inet_pton(family, host) for host, _ in (peer, own))
+            addresses = (socket.inet_pton(family, host) for host, _ in (peer, local))
             head = (_REQUEST.size, _SOCK_DIAG_BY_FAMILY, _NLM_F_REQUEST, 0, 0, family, socket.IPPROTO_TCP, _ALL_BITS)
             with socket.socket(socket.AF_NETLINK, socket.SOCK_DGRAM, _NETLINK_SOCK_DIAG) as kernel:
                 kernel.send(_REQUEST.pack(*head, ports, *addresses, 0, _ALL_BITS, _ALL_BITS))
@@ -57,14 +57,15 @@ def _ask_kernel(family: int, peer: Endpoint, own: Endpoint) -> int | None:
     return None
 
 
-def _search_processes(peer: Endpoint, own: Endpoint) -> bool:
-    """Return True if a process of this user has the socket that connects ``peer`` to ``own``."""
+def _search_processes(peer: Endpoint, local: Endpoint) -> bool:
+    """Return True if a process of this user has the socket that connects ``peer`` to ``local``."""
     for pid in dict.fromkeys((os.getppid(), *reversed(psutil.pids()))):
         with contextlib.suppress(psutil.Error, OSError):
             process = psutil.Process(pid)
             if process.uids().effective == os.geteuid() and any(
-                one.raddr and (_unmap(one.laddr), _unmap(one.raddr)) == (_unmap(peer), _unmap(own))
-                for one in process.net_connections("tcp")
+                connection.raddr
+                and (_unmap(connection.laddr), _unmap(connection.raddr)) == (_unmap(peer), _unmap(local))
+                for connection in process.net_connections("tcp")
             ):
                 return True
     return False

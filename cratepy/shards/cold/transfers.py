@@ -91,20 +91,20 @@ class ShardTransfers:
             return []
         return [
             _Transfer(
-                table.definition.uuid, one.shard, copy.allocation_id, cold.repository, cold.id, not cold.is_remote
+                table.definition.uuid, routing.shard, copy.allocation_id, cold.repository, cold.id, not cold.is_remote
             )
-            for one in table.routing
-            if (copy := one.primary) is not None
+            for routing in table.routing
+            if (copy := routing.primary) is not None
             and copy.node_id == self._cluster.node_id
-            and is_shard_awaited(table, one.shard, copy.allocation_id)
+            and is_shard_awaited(table, routing.shard, copy.allocation_id)
         ]
 
     async def _apply_state(self, nursery: trio.Nursery) -> Pause:
         state = self._cluster.state
         wanted = dict.fromkeys(itertools.chain.from_iterable(self._findings.update(state.tables).values()))
-        for transfer in [one for one in self._running if one not in wanted]:
+        for transfer in [candidate for candidate in self._running if candidate not in wanted]:
             self._running.pop(transfer).cancel()
-        for transfer in [one for one in wanted if one not in self._running]:
+        for transfer in [candidate for candidate in wanted if candidate not in self._running]:
             scope = self._running[transfer] = trio.CancelScope()
             nursery.start_soon(self._run, transfer, scope)
         self._cluster.tasks.forget_other_subjects(Task.COLD_TRANSFER, set(map(_describe, wanted)))
@@ -164,7 +164,7 @@ class ShardTransfers:
             assert flushed.max_seq_no == copy.last_seq_no, "the copy has refused writes since before its flush"
             manifest = cold_files.to_cold_manifest(flushed, transfer.cold_id)
             listed = await self._repositories.run_read(
-                lambda: {one.name for one in store.names(shard_folder(manifest))}
+                lambda: {stored.name for stored in store.names(shard_folder(manifest))}
             )
             pace = self._repositories.make_rate_limiter(name, "max_snapshot_bytes_per_sec")
 

@@ -57,7 +57,7 @@ class BuildProblems:
     def list_all(self) -> list[CopyProblem]:
         """Return the problems that the nodes have reported lately."""
         oldest = self._clock.monotonic() - limits.BUILD_PROBLEMS_KEPT_S
-        return [one for problems, at in self._reports.values() if at >= oldest for one in problems]
+        return [problem for problems, at in self._reports.values() if at >= oldest for problem in problems]
 
     def update(self, shards: Sequence[Shard]) -> None:
         """Publish the problems of this node's active copies, and tell each of them whether another copy is full."""
@@ -73,8 +73,14 @@ class BuildProblems:
             for shard in shards
             for problem in shard.build_problems
         )
-        self._publish(tuple(sorted(found, key=lambda one: not one.is_full)[: limits.BUILD_PROBLEMS_REPORTED_MAX]))
-        full = {(one.table_uuid, one.shard) for one in self.list_all() if one.is_full and one.node_id != node_id}
+        self._publish(
+            tuple(sorted(found, key=lambda problem: not problem.is_full)[: limits.BUILD_PROBLEMS_REPORTED_MAX])
+        )
+        full = {
+            (problem.table_uuid, problem.shard)
+            for problem in self.list_all()
+            if problem.is_full and problem.node_id != node_id
+        }
         for shard in shards:
             shard.note_other_copies(is_any_full=(shard.table_uuid, shard.shard) in full)
 

@@ -44,7 +44,11 @@ def estimate_column_statistics(
     sampled block has the column.
     """
     sampled = list(filter(has_rows, _sample([shard for shard in shards if not shard.is_idle])))
-    if not sampled and may_wake and (other := next((one for one in shards if not one.cold and has_rows(one)), None)):
+    if (
+        not sampled
+        and may_wake
+        and (other := next((shard for shard in shards if not shard.cold and has_rows(shard)), None))
+    ):
         leave_event_loop()
         sampled = [other]
     all_segments = [segment for shard in sampled for segment in shard.searchable_segments()]

@@ -72,15 +72,15 @@ def _list_published_tables(state: ClusterState, request: ListTables, user: str) 
     """Return the published tables that ``user`` may read, or None if the subscriber's list is current."""
     if request.known_version == state.version:
         return None
-    publications = [one for name, one in state.publications.items() if name in request.publications]
+    publications = [publication for name, publication in state.publications.items() if name in request.publications]
     access = Access(state.roles, user)
     tables: list[TableDefinition] = []
     withheld: list[str] = []
     for entry in state.tables.values():
         table = entry.definition
-        if not any(one.includes(table) for one in publications):
+        if not any(publication.includes(table) for publication in publications):
             continue
-        is_offered = any(one.offers(table, state.roles) for one in publications)
+        is_offered = any(publication.offers(table, state.roles) for publication in publications)
         if is_offered and access.may("DQL", table.name.schema, table.name.name):
             partitions = partitions_of(state, table.uuid).by_oid.values()
             tables += [table, *(state.tables[uuid].definition for uuid in partitions)]
@@ -103,7 +103,7 @@ def _check_readable(state: ClusterState, request: ReadChanges, user: str) -> Non
         raise refusal
     partition = entry.definition.partition
     table = entry.definition if partition is None else state.tables[partition.table_uuid].definition
-    is_offered = any(one.offers(table, state.roles) for one in state.publications.values())
+    is_offered = any(publication.offers(table, state.roles) for publication in state.publications.values())
     if not is_offered or not Access(state.roles, user).may("DQL", table.name.schema, table.name.name):
         raise refusal
     check_blocks(full_definition(state, entry), "READ")

@@ -107,10 +107,10 @@ class ShardMirror:
         #: When the last pull began that left nothing to copy, or else when this task was created.
         self._complete_at = trio.current_time()
         self._has_been_complete = False
-        own = copy.definition
-        self._range = HashRange.of_shard(copy.shard, shards=own.shards, routing_shards=own.routing_shards)
-        self._is_rewrite = own.rewrite is not None
-        self._moves_rows = own.rewrite is not None and own.rewrite.moves_rows
+        definition = copy.definition
+        self._range = HashRange.of_shard(copy.shard, shards=definition.shards, routing_shards=definition.routing_shards)
+        self._is_rewrite = definition.rewrite is not None
+        self._moves_rows = definition.rewrite is not None and definition.rewrite.moves_rows
         self._source_shards = [
             shard
             for shard in range(source.shards)

@@ -85,7 +85,9 @@ class Subscriber:
 
     async def _apply_state(self, nursery: trio.Nursery) -> Pause:
         state, watched = self._cluster.state, self._watched
-        enabled = {one.id: one for one in state.subscriptions.values() if one.is_enabled}
+        enabled = {
+            subscription.id: subscription for subscription in state.subscriptions.values() if subscription.is_enabled
+        }
         for gone in sorted(self._clients.keys() - enabled):
             self._clients.pop(gone).close()
         for gone in sorted(watched.keys() - enabled):
@@ -132,7 +134,9 @@ class Subscriber:
         )
         tables = (table.definition for table in self._cluster.state.tables.values())
         # What waits for the rollups of a table is synchronized afterwards.
-        is_expiring = any(one.subscription == subscription.name and one.expiry and one.expiry.due for one in tables)
+        is_expiring = any(
+            table.subscription == subscription.name and table.expiry and table.expiry.due for table in tables
+        )
         return -1 if is_expiring or self._get_problem(subscription) else published.version
 
     def _get_problem(self, subscription: Subscription) -> str:

@@ -96,19 +96,19 @@ class RemoteWrites:
         # Everything is decoded first, so that a malformed message leaves no request id without an outcome.
         batches = [
             _make_batch(
-                one,
-                one.ids if id_array is None else decode_ids(id_array),
-                None if one.rows is None else pa.ipc.read_record_batch(pa.py_buffer(one.rows), schema),
+                write,
+                write.ids if id_array is None else decode_ids(id_array),
+                None if write.rows is None else pa.ipc.read_record_batch(pa.py_buffer(write.rows), schema),
             )
-            for one, id_array in zip(request.writes, request.id_arrays, strict=True)
+            for write, id_array in zip(request.writes, request.id_arrays, strict=True)
         ]
         outcomes, writes = [], []
-        for one, batch in zip(request.writes, batches, strict=True):
+        for shard_write, batch in zip(request.writes, batches, strict=True):
             # A retry can overtake this message on a new connection.
-            outcome = self._operations.get(one.op_id)
+            outcome = self._operations.get(shard_write.op_id)
             if outcome is None:
-                outcome = self._remember(one.op_id)
-                writes.append(_Write(one, batch, outcome))
+                outcome = self._remember(shard_write.op_id)
+                writes.append(_Write(shard_write, batch, outcome))
             outcomes.append(outcome)
         if self._may_inline(writes):
             writes = [write for write in writes if not self._write_nowait(write)]

@@ -71,7 +71,7 @@ class RepositoryCleaner:
         """Look at the repositories again after a change that may have left a cleanup undone or made one possible."""
         if not new.repositories and not self._schedules:
             return
-        writable = [one.name for one in new.repositories.values() if not one.is_read_only]
+        writable = [repository.name for repository in new.repositories.values() if not repository.is_read_only]
         self._schedules = {name: self._schedules.get(name) or _Schedule() for name in writable}
         is_master = new.master_id == self._cluster.node_id
         has_changed = (

@@ -101,7 +101,10 @@ class SnapshotCreator:
         The histories of all other snapshots are discarded.
         """
         running = [snapshot for snapshot in new.snapshots.values() if snapshot.state == "IN_PROGRESS"]
-        self._histories = {one.id: self._histories.get(one.id) or SnapshotHistory(new) for one in running}
+        self._histories = {
+            running_snapshot.id: self._histories.get(running_snapshot.id) or SnapshotHistory(new)
+            for running_snapshot in running
+        }
         for snapshot in running:
             self._histories[snapshot.id].record_drops(snapshot, old, new)
 

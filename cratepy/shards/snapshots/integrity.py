@@ -62,7 +62,11 @@ class SnapshotVerifier:
     def results(self, repository: str) -> dict[str, Verification]:
         """Return the latest result of each verified snapshot by id. Call on a worker thread."""
         library = self._repositories.get_library(repository)
-        found = [result for one in library.verified_ids() if (result := library.verification(one)) is not None]
+        found = [
+            result
+            for snapshot_id in library.verified_ids()
+            if (result := library.verification(snapshot_id)) is not None
+        ]
         found += [result for (name, _), result in self._unstored.items() if name == repository]
         return {result.snapshot_id: result for result in sorted(found, key=lambda result: result.ended_ms)}
 

@@ -107,7 +107,11 @@ class Outages:
     def retries_of(self, operation_id: str) -> OutageRetries:
         """Return the retries of a snapshot or restore, and forget those of the operations that have ended."""
         state = self._cluster.state
-        self._retries = {one: kept for one, kept in self._retries.items() if _find_running(state, one) is not None}
+        self._retries = {
+            snapshot_id: kept
+            for snapshot_id, kept in self._retries.items()
+            if _find_running(state, snapshot_id) is not None
+        }
         return self._retries.setdefault(operation_id, OutageRetries(self._cluster, operation_id))
 
 

@@ -60,7 +60,7 @@ class Repositories:
     @property
     def has_requests(self) -> bool:
         """True while a task waits for a call to a repository."""
-        return any(one.borrowed_tokens for one in (self._metadata_threads, *self._transfer_threads.values()))
+        return any(limiter.borrowed_tokens for limiter in (self._metadata_threads, *self._transfer_threads.values()))
 
     def get_library(self, name: str) -> SnapshotLibrary:
         """Return the snapshot library of the named repository, opening it if the repository is new or was altered.
@@ -170,11 +170,13 @@ class Repositories:
         the mark. Call on a worker thread. Raises StoreUnavailable; other failures are only logged.
         """
         known = self._cluster.state.repositories
-        writable = [one.name for one in known.values() if not one.is_read_only]
+        writable = [repository.name for repository in known.values() if not repository.is_read_only]
         for target in [name] if name in writable else writable:
             try:
                 library = self.get_library(target)
-                if target == name or any(one.name == file for one in library.store.names(file.rpartition("/")[0])):
+                if target == name or any(
+                    stored.name == file for stored in library.store.names(file.rpartition("/")[0])
+                ):
                     library.mark_damaged(file)
             except CrateError as error:
                 if target == name and isinstance(error, StoreUnavailable):

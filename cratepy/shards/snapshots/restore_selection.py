@@ -88,33 +88,33 @@ def build_restore_command(
             cold_shards.setdefault(manifest.table_uuid, []).append(manifest)
     tables: list[RestoredTable] = []
     entries: list[str] = []
-    for one in chosen:
+    for selected in chosen:
         # This comes first because the error for an invalid new name would show the name of a hidden table.
-        authorize_restored_table(one.table, one.table.name, state, access)
-    new_names = {one.table.name: _rename_relation(plan, one.table.name) for one in chosen}
-    for one in chosen:
-        name = new_names[one.table.name]
-        authorize_restored_table(one.table, name, state, access)
+        authorize_restored_table(selected.table, selected.table.name, state, access)
+    new_names = {selected.table.name: _rename_relation(plan, selected.table.name) for selected in chosen}
+    for selected in chosen:
+        name = new_names[selected.table.name]
+        authorize_restored_table(selected.table, name, state, access)
         uuid = new_id()
-        source = None if one.table.partitioned_by else RestoreSource(restore_id, one.table.uuid)
-        made = replace(one.table.make_standalone(), name=name, uuid=uuid, oid=0, version=1, restored_from=source)
-        if name != one.table.name:
-            made = replace(made, expiry=replace(made.expiry or TableExpiry(), copy_of=one.table.name))
+        source = None if selected.table.partitioned_by else RestoreSource(restore_id, selected.table.uuid)
+        made = replace(selected.table.make_standalone(), name=name, uuid=uuid, oid=0, version=1, restored_from=source)
+        if name != selected.table.name:
+            made = replace(made, expiry=replace(made.expiry or TableExpiry(), copy_of=selected.table.name))
         if made.materialized is not None:
             owner = limit_owner(find_owner(made.materialized.owner), name, access, state.roles)
             made = replace(made, materialized=made.materialized.prepare_for_restore(new_names, owner))
         tables.append(
             RestoredTable(
                 definition=made,
-                primary_terms=() if source is None else _get_shard_terms(plan, one.table, terms),
-                may_join=one.has_named_partitions,
-                saved_uuid=one.table.uuid,
-                saved_name=one.table.name,
+                primary_terms=() if source is None else _get_shard_terms(plan, selected.table, terms),
+                may_join=selected.has_named_partitions,
+                saved_uuid=selected.table.uuid,
+                saved_name=selected.table.name,
             )
         )
         if source is not None:
             entries.append(uuid)
-        for partition in one.partitions:
+        for partition in selected.partitions:
             assert partition.partition is not None
             part = replace(
                 partition.make_standalone(),
@@ -143,8 +143,14 @@ def build_restore_command(
     command = BeginRestore(
         restore=restore,
         tables=tuple(tables),
-        views=tuple(limit_view(replace(one, owner=find_owner(one.owner)), access, state) for one in saved_views),
-        roles=tuple(_without_dropped_tokens(state, one, is_of_this_cluster=is_of_this_cluster) for one in saved_roles),
+        views=tuple(
+            limit_view(replace(saved_view, owner=find_owner(saved_view.owner)), access, state)
+            for saved_view in saved_views
+        ),
+        roles=tuple(
+            _without_dropped_tokens(state, saved_role, is_of_this_cluster=is_of_this_cluster)
+            for saved_role in saved_roles
+        ),
         analyzers=contents.analyzers if "ANALYZERS" in plan.sections else (),
         objects=contents.objects if "UDFS" in plan.sections else (),
         settings=_select_settings(contents.settings, state, access) if plan.has_settings else {},

@@ -49,7 +49,7 @@ def limit_view(view: ViewDefinition, restorer: Access, state: ClusterState) -> V
     known = state.views.get(str(view.name))
     is_unchanged = known is not None and replace(view, oid=known.oid, comment=known.comment) == known
     if is_unchanged or (
-        view.sources and all(restorer.may("DQL", one.name.schema, one.name.name) for one in view.sources)
+        view.sources and all(restorer.may("DQL", source.name.schema, source.name.name) for source in view.sources)
     ):
         return view
     return replace(view, owner=limit_owner(view.owner, view.name, restorer, state.roles))

@@ -191,9 +191,11 @@ class RestoreWatcher:
 
     async def _check_all(self) -> Pause:
         state, tasks = self._cluster.state, self._cluster.tasks
-        running = {_describe(one): one for one in state.restores.values() if one.is_running}
+        running = {_describe(restore): restore for restore in state.restores.values() if restore.is_running}
         known = self._unassignable_since if self._term == state.coordination.term else {}
-        self._unassignable_since = {one.id: known[one.id] for one in running.values() if one.id in known}
+        self._unassignable_since = {
+            restore.id: known[restore.id] for restore in running.values() if restore.id in known
+        }
         self._term = state.coordination.term
         tasks.forget_other_subjects(Task.RESTORE_WATCH, running)
         errors = [
