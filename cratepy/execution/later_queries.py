@@ -41,15 +41,23 @@ def _interface(plan: Plan) -> object:
     """
     match plan:
         case QueryPlan():
-            columns = [(one.name, one.type) for one in plan.columns]
-            return columns, plan.tables, [(one.slot, one.kind, _interface(one.plan)) for one in plan.subplans]
+            columns = [(column.name, column.type) for column in plan.columns]
+            return (
+                columns,
+                plan.tables,
+                [(subplan.slot, subplan.kind, _interface(subplan.plan)) for subplan in plan.subplans],
+            )
         case MultiStepPlan():
             return plan.first_parameter, [_interface(step) for step in plan.steps]
         case InsertPlan():
             return plan.table_uuid, _returned(plan), plan.conflict and plan.conflict.query_inputs
         case UpdatePlan():
             oids = {column.oid for column in plan.table_columns}
-            return plan.table_uuid, _returned(plan), [one.id if one.id in oids else None for one in plan.find.columns]
+            return (
+                plan.table_uuid,
+                _returned(plan),
+                [column.id if column.id in oids else None for column in plan.find.columns],
+            )
         case DeletePlan():
             return plan.table_uuid, _returned(plan), plan.find.columns
         case _:
@@ -57,4 +65,4 @@ def _interface(plan: Plan) -> object:
 
 
 def _returned(plan: InsertPlan | UpdatePlan | DeletePlan) -> object:
-    return [(one.name, one.expression) for one in plan.returning]
+    return [(item.name, item.expression) for item in plan.returning]

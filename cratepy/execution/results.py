@@ -107,7 +107,11 @@ class Result:
     def warnings(self) -> tuple[str, ...]:
         """Return the warnings so far. For a stream they are complete only after the last batch has been received."""
         warnings = self._warnings + self.late_warnings()
-        return tuple(one for one in warnings if one not in self.early_warnings) if self.early_warnings else warnings
+        return (
+            tuple(warning for warning in warnings if warning not in self.early_warnings)
+            if self.early_warnings
+            else warnings
+        )
 
     @warnings.setter
     def warnings(self, warnings: tuple[str, ...]) -> None:

@@ -203,7 +203,7 @@ class SnapshotStatements:
             )
         state = self._cluster.state
         await self._keep_late_rows(
-            [one.definition.name for one in command.tables if may_bring_counted_rows(state, one)]
+            [table.definition.name for table in command.tables if may_bring_counted_rows(state, table)]
         )
         if has_agent_credentials(command.roles) and lowest_protocol_level(self._cluster) < Capability.AGENT_CREDENTIALS:
             raise upgrade_needed("The tokens, limits and privileges of the snapshot's users")
@@ -227,7 +227,7 @@ class SnapshotStatements:
                 found.append((key, library.head(key)))
         if not found:
             raise RestoredSnapshotUnknown(f"[{plan.repository}:{plan.name}] snapshot does not exist")
-        return max(found, key=lambda one: one[1].started_ms)
+        return max(found, key=lambda snapshot: snapshot[1].started_ms)
 
     async def _wait_restored(self, command: BeginRestore) -> None:
         """Wait until the restore is no longer running. Raises RestoreFailed if it failed."""

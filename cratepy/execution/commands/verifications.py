@@ -70,7 +70,7 @@ class Verifications:
 
     async def _remove_abandoned(self) -> Pause:
         state = self._cluster.state
-        found = [(one.definition, known) for one in state.tables.values() for known in one.definition.unverified]
+        found = [(entry.definition, known) for entry in state.tables.values() for known in entry.definition.unverified]
         for table, verification in found:
             is_own, is_member = verification.node_id == self._cluster.node_id, verification.node_id in state.nodes
             if verification.id not in self._running if is_own else self._cluster.is_master and not is_member:

@@ -84,11 +84,11 @@ class DistributedCopy:
         is_shared = is_in_buckets if options.is_shared is None else options.is_shared
         reports: list[_Report] = []
 
-        async def read(node_id: str, own: CopyFromPlan) -> None:
+        async def read(node_id: str, node_plan: CopyFromPlan) -> None:
             if node_id == self._cluster.node_id:
-                reports.append(_report(await self._copy(own, context)))
+                reports.append(_report(await self._copy(node_plan, context)))
             else:
-                share = _Share(replace(compiled, plan=own, may_recompile=False), context.for_other_node())
+                share = _Share(replace(compiled, plan=node_plan, may_recompile=False), context.for_other_node())
                 reports.append(await self._run_on_node(node_id, share))
 
         async with trio.open_nursery() as nursery:

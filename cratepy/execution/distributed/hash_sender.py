@@ -88,13 +88,13 @@ class HashSender:
 
         await compute(self._build_partitioning(key_summaries.append_hashes), hold)
         groups = await buffer.batches()
-        column = [one.id for one in output_columns(self._phase.relation)].index(column_id)
-        own = await self._workers.compute(
+        column = [output.id for output in output_columns(self._phase.relation)].index(column_id)
+        local_summary = await self._workers.compute(
             lambda: key_summaries.nominate_top_groups(
                 groups, column=column, wanted=wanted, senders=len(self._phase.nodes)
             )
         )
-        summaries = [own, *await self._streams.exchange(own)]
+        summaries = [local_summary, *await self._streams.exchange(local_summary)]
         route = await self._workers.compute(key_summaries.route_listed_keys, summaries, self._partitions)
         # Usually few rows are left of each batch, so several batches are routed at once and their rows sent together.
         for first in range(0, len(groups), _BATCHES_ROUTED_TOGETHER):

@@ -89,7 +89,10 @@ def plan_rounds(phases: tuple[Phase, ...], state: ClusterState, context: Stateme
     if not (cold or pays(context, len(shards) > _GROWTH)) or (chain := _list_chain(phases)) is None:
         return None
     scan, *steps = chain
-    sorts, caps = [one for one in steps if isinstance(one, Sort)], [one for one in steps if isinstance(one, Limit)]
+    sorts, caps = (
+        [step for step in steps if isinstance(step, Sort)],
+        [step for step in steps if isinstance(step, Limit)],
+    )
     if not (isinstance(scan, Scan) and scan.partition_columns and caps and (sorts or cold)):
         return None
     # Groups that a statement shares are computed once, and not again for each round.
@@ -123,7 +126,7 @@ def plan_rounds(phases: tuple[Phase, ...], state: ClusterState, context: Stateme
     note_path(AccessPath.LEADING_ROWS, context)
     # A round may return more rows than are still needed, and an expression must not fail for those.
     after = steps[steps.index(caps[0]) :]
-    is_appended = not offset and not any(may_fail(one) for step in after for one in expressions_of(step))
+    is_appended = not offset and not any(may_fail(expression) for step in after for expression in expressions_of(step))
     # Without an order, a later partition may repeat a row of DISTINCT.
     is_appended = is_appended and (bool(sorts) or not groupings)
     return PartitionRounds(phases, ordered, local=local, count=end - offset, is_appended=is_appended)
@@ -168,11 +171,13 @@ def _is_one_top_k(
     wanted = ([Sort, Limit] if sorts else [Limit]) * len(caps)
     if kinds[kinds.index(Sort if sorts else Limit) :] != wanted:
         return False
-    if any(is_volatile(one, counts_user_functions=False) for step in steps for one in expressions_of(step)):
+    if any(
+        is_volatile(expression, counts_user_functions=False) for step in steps for expression in expressions_of(step)
+    ):
         return False
-    if any(_evaluate_offset(one, context) for one in caps[:-1]):
+    if any(_evaluate_offset(cap, context) for cap in caps[:-1]):
         return False
-    return all(one.keys == sorts[0].keys for one in sorts) and len({limit_end(one, context) for one in caps}) == 1
+    return all(sort.keys == sorts[0].keys for sort in sorts) and len({limit_end(cap, context) for cap in caps}) == 1
 
 
 def _evaluate_offset(limit: Limit, context: StatementContext) -> int:

@@ -79,7 +79,7 @@ class Profiles:
         The nodes then forget them. A node that does not answer gets a line that says so.
         """
         lines: list[str] = []
-        phases = [phase for one in (plan, *(sub.plan for sub in plan.subplans)) for phase in one.phases]
+        phases = [phase for query_plan in (plan, *(sub.plan for sub in plan.subplans)) for phase in query_plan.phases]
         for node_id in sorted({node_id for phase in phases for node_id in phase.nodes} - {cluster.node_id}):
             try:
                 reply: Profile = await cluster.transport.request(

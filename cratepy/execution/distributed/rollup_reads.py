@@ -300,7 +300,7 @@ def bind_plan(
         return build_span_condition(time, times[function, slot])
 
     def bind(relation: Relation) -> Relation:
-        return _simplify(map_expressions(relation, lambda one: replace_subexpressions(one, to_condition)))
+        return _simplify(map_expressions(relation, lambda expression: replace_subexpressions(expression, to_condition)))
 
     phases = tuple(_with_relation(phase, map_relations(phase.relation, bind)) for phase in plan.phases)
     return replace(plan, phases=phases, rollups=(), snapshots=changes.snapshots)
@@ -324,8 +324,8 @@ def _simplify(relation: Relation) -> Relation:
         case Scan(filter=condition) if condition is not None:
             remaining = conjunction(conjuncts(condition))
             return replace(relation, filter=None if remaining == TRUE else remaining)
-        case SetOperation(kind="union_all", children=(one, other)) if _is_empty(one) or _is_empty(other):
-            kept = one if _is_empty(other) else other
+        case SetOperation(kind="union_all", children=(left, right)) if _is_empty(left) or _is_empty(right):
+            kept = left if _is_empty(right) else right
             pairs = zip(relation.columns, output_columns(kept), strict=True)
             return Project(kept, tuple(Item(to.id, to.name, reference(column)) for to, column in pairs))
     return relation
@@ -340,6 +340,8 @@ def _is_empty(relation: Relation) -> bool:
 
 def _with_relation(phase: Phase, relation: Relation) -> Phase:
     """Return the phase with another relation, and without the shards that it no longer reads."""
-    scans = (one for one in operators(relation) if isinstance(one, Scan))
+    scans = (operator for operator in operators(relation) if isinstance(operator, Scan))
     read = {scan.table_uuid for scan in scans if not _is_empty(scan)}
-    return replace(phase, relation=relation, shards=tuple(one for one in phase.shards if one.scanned_uuid in read))
+    return replace(
+        phase, relation=relation, shards=tuple(shard for shard in phase.shards if shard.scanned_uuid in read)
+    )

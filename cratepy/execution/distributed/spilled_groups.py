@@ -270,6 +270,6 @@ def _collect_partitions(batches: Sequence[pa.RecordBatch]) -> list[pa.RecordBatc
     for batch in batches:
         rows, numbers = batch.drop_columns("partition"), batch.column("partition").to_numpy()
         ends = numbers.searchsorted(np.arange(limits.GROUP_PARTS, dtype=np.uint8), side="right").tolist()
-        for own, start, end in zip(slices, [0, *ends[:-1]], ends, strict=True):
-            own.append(rows.slice(start, end - start))
-    return [compact(pa.concat_batches(own)) for own in slices]
+        for group_slices, start, end in zip(slices, [0, *ends[:-1]], ends, strict=True):
+            group_slices.append(rows.slice(start, end - start))
+    return [compact(pa.concat_batches(group_slices)) for group_slices in slices]

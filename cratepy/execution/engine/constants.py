@@ -71,7 +71,11 @@ _LargeValues = dict[int, tuple[Expression, Literal]]
 #: Functions that may leave some of their arguments unevaluated.
 _LAZY: Final = frozenset({"coalesce", "op_and", "op_or", "if"})
 #: Functions whose result is about as large as their arguments. Any other would raise if its result were too large.
-_NOT_ENLARGING: Final = {one.name for one in SCALARS if not one.can_raise} | {"_array", "_map", "_row"}
+_NOT_ENLARGING: Final = {declaration.name for declaration in SCALARS if not declaration.can_raise} | {
+    "_array",
+    "_map",
+    "_row",
+}
 #: The bytes of a constant that count as one step of the compilation.
 _BYTES_PER_STEP: Final = 256
 

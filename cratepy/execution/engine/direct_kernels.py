@@ -74,10 +74,12 @@ def _repeat(literal: Literal, count: int) -> pa.Array | None:
 
     Return None if the literal is NULL, or is neither a string nor of a primitive Arrow type.
     """
-    one = None if literal.value is None else to_arrow([literal.value], literal.type)
-    if one is None or not (one.type == pa.string_view() or pa.types.is_primitive(one.type)):
+    value_array = None if literal.value is None else to_arrow([literal.value], literal.type)
+    if value_array is None or not (value_array.type == pa.string_view() or pa.types.is_primitive(value_array.type)):
         return None
-    if one.type != pa.string_view():
-        return one.take(pa.array(np.zeros(count, dtype=np.int8)))
-    _, view, *characters = one.buffers()
-    return pa.Array.from_buffers(one.type, count, [None, pa.py_buffer(view.to_pybytes()[:16] * count), *characters])
+    if value_array.type != pa.string_view():
+        return value_array.take(pa.array(np.zeros(count, dtype=np.int8)))
+    _, view, *characters = value_array.buffers()
+    return pa.Array.from_buffers(
+        value_array.type, count, [None, pa.py_buffer(view.to_pybytes()[:16] * count), *characters]
+    )

@@ -262,7 +262,7 @@ class Engine:
                 raise failures.GroupsExhausted
             return start if status.error is None and _advance_mode(modes, error) else None
 
-        first_mode, is_heavy = modes[0], sum(one.row_count for one in inputs) > limits.HEAVY_FRAGMENT_ROWS
+        first_mode, is_heavy = modes[0], sum(source.row_count for source in inputs) > limits.HEAVY_FRAGMENT_ROWS
 
         def turn() -> trio.CapacityLimiter | None:
             if modes[0] is not first_mode:
@@ -377,7 +377,7 @@ class Engine:
         modes = [ExecutionMode.SPILLING, ExecutionMode.MERGING] if has_join(relation) else [ExecutionMode.SPILLING]
         if not take_path(AccessPath.IN_MEMORY, context):
             return modes[-1:]
-        if self._partitions > 1 and sum(one.row_count for one in inputs) > ONE_PARTITION_ROWS_MAX:
+        if self._partitions > 1 and sum(source.row_count for source in inputs) > ONE_PARTITION_ROWS_MAX:
             return [ExecutionMode.PARALLEL, *modes]
         return modes
 
@@ -404,13 +404,13 @@ class Engine:
         flat = split_windows(flat, context, prefers_streaming=mode in NARROW_BATCH_ROWS)
         memory_bytes = self.memory_limit(context)
         ctx = RenderContext(context, status, memory_bytes)
-        guard = JoinGuard(flat, [one.row_count for one in inputs], ctx)
+        guard = JoinGuard(flat, [source.row_count for source in inputs], ctx)
         has_partitions = mode in (ExecutionMode.PARALLEL, ExecutionMode.MERGING)
         sql = Renderer(
             ctx, guard, gathers_sides=mode is ExecutionMode.MERGING, has_partitions=has_partitions
         ).render_query(flat)
         check_nesting(sql)
-        series_check = guard.bigint_check_kernel() if any(isinstance(one, Series) for one in inputs) else ""
+        series_check = guard.bigint_check_kernel() if any(isinstance(source, Series) for source in inputs) else ""
         batch_rows = guard.batch_rows or (BATCH_ROWS if ctx.has_heavy_kernels else LONG_BATCH_ROWS)
         threads = self._partitions
         if is_result and (result_rows := choose_result_rows(bound, inputs, context)) is not None:
@@ -436,7 +436,7 @@ class Engine:
         are_plain = register_inputs(
             session, inputs, kind, status, eager_bytes_max=eager_bytes_max, series_check=series_check
         )
-        if are_plain and any(isinstance(one, FragmentInput) and one.unread for one in inputs):
+        if are_plain and any(isinstance(source, FragmentInput) and source.unread for source in inputs):
             note_path(AccessPath.WHOLE_SCANS, context)
         is_reusable = are_plain and not kind.memory_bytes and kind.batch_rows >= BATCH_ROWS
         is_reusable = is_reusable and status.result_bytes is None  # The lengths of those batches vary too much.
@@ -520,7 +520,9 @@ def _evaluate_with_kernels(items: tuple[Item, ...], batch: pa.RecordBatch) -> li
     """Evaluate the items with Arrow kernels, and return one array for each."""
     arrays = [evaluate_with_kernels(item.expression, batch) for item in items]
     return (
-        Declined("the batch is short, or an expression has no kernel") if any(one is None for one in arrays) else arrays
+        Declined("the batch is short, or an expression has no kernel")
+        if any(array is None for array in arrays)
+        else arrays
     )
 
 

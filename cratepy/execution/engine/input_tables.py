@@ -35,14 +35,14 @@ def register_inputs(
     Return True if all inputs became in-memory tables, which can be deregistered so that the session can be reused.
     """
     are_in_memory, is_wide = True, status.result_bytes is not None
-    for number, one in enumerate(inputs):
+    for number, source in enumerate(inputs):
         name = f"i{number}"
-        if isinstance(one, Series):
-            session.sql(f"CREATE VIEW {name} AS {_series_sql(one, series_check)}")
-        elif isinstance(one.files, ParquetFiles):
-            register_parquet(session, name, one.columns, one.files)
-        elif (one.unread and unread_bytes(one) > eager_bytes_max) or (
-            (kind.mode is ExecutionMode.MERGING or one.is_streamed or one.files or is_wide) and one.columns
+        if isinstance(source, Series):
+            session.sql(f"CREATE VIEW {name} AS {_series_sql(source, series_check)}")
+        elif isinstance(source.files, ParquetFiles):
+            register_parquet(session, name, source.columns, source.files)
+        elif (source.unread and unread_bytes(source) > eager_bytes_max) or (
+            (kind.mode is ExecutionMode.MERGING or source.is_streamed or source.files or is_wide) and source.columns
         ):
             from cratepy.execution.engine.streamed_inputs import register_streamed
 
@@ -50,12 +50,12 @@ def register_inputs(
             rows = kind.batch_rows if kind.batch_rows < BATCH_ROWS or may_spill else LONG_BATCH_ROWS
             compacts = may_spill and not is_wide  # No operator of a wide result keeps batches in the pool.
             register_streamed(
-                session, name, one, status, partitions=kind.scan_partitions, batch_rows=rows, compacts=compacts
+                session, name, source, status, partitions=kind.scan_partitions, batch_rows=rows, compacts=compacts
             )
         else:
-            eager_bytes_max -= unread_bytes(one)
+            eager_bytes_max -= unread_bytes(source)
             read = FragmentInput(
-                one.columns, [*one.partitions, [status.call_checked(part.read) for part in one.unread]]
+                source.columns, [*source.partitions, [status.call_checked(part.read) for part in source.unread]]
             )
             session.register_record_batches(
                 name, _distribute_batches(read, kind.scan_partitions, NARROW_BATCH_ROWS.get(kind.mode))

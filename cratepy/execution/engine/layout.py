@@ -75,7 +75,7 @@ def choose_session_config(
     # After running out of memory, the planner's estimates are suspect. Let the engine choose from the actual row
     # counts.
     is_chosen = bool(sides) and is_parallel and all(sides)
-    largest = max((one.row_count for one in inputs), default=0)
+    largest = max((source.row_count for source in inputs), default=0)
     groups = min(largest, max((node.likely_rows for node in nodes if isinstance(node, Aggregation)), default=0))
     is_spread = is_divided and memory_bytes >= limits.HEAVY_FRAGMENT_BYTES and groups > _CACHED_GROUPS_MAX
     return SessionOptions(

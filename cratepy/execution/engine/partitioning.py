@@ -174,11 +174,15 @@ def split_by_partition(batch: pa.RecordBatch, targets: np.ndarray, count: int, r
         order = np.argsort(targets, kind="stable")
         members = np.split(order, np.searchsorted(targets[order], np.arange(1, count)))
     if rows is not None:
-        return [(target, take_rows(batch, rows[own])) for target, own in enumerate(members) if len(own)]
+        return [
+            (target, take_rows(batch, rows[target_rows]))
+            for target, target_rows in enumerate(members)
+            if len(target_rows)
+        ]
     return [
-        (target, batch if len(own) == batch.num_rows else take_rows(batch, own))
-        for target, own in enumerate(members)
-        if len(own)
+        (target, batch if len(target_rows) == batch.num_rows else take_rows(batch, target_rows))
+        for target, target_rows in enumerate(members)
+        if len(target_rows)
     ]
 
 

@@ -74,9 +74,9 @@ def choose_result_rows(relation: Relation, inputs: Sequence[EngineInput], contex
 def limit_result_threads(relation: Relation, threads: int) -> int:
     """Return how many threads produce a wide result. One keeps up with a client if the rows are only read."""
     is_computed = any(
-        isinstance(one, Filter)
-        or (isinstance(one, Project) and not all(isinstance(item.expression, Column) for item in one.items))
-        for one in operators(relation)
+        isinstance(operator, Filter)
+        or (isinstance(operator, Project) and not all(isinstance(item.expression, Column) for item in operator.items))
+        for operator in operators(relation)
     )
     return min(threads, limits.WIDE_RESULT_THREADS_MAX) if is_computed else 1
 
@@ -114,7 +114,9 @@ def _measure_columns(given: EngineInput) -> list[int]:
             (batch.num_rows, [array_bytes(column) // batch.num_rows for column in batch.columns])
             for batch in batches[:: len(batches) // _SAMPLES + 1]
         ]
-        samples += [(one.row_count, one.value_bytes()) for one in given.unread[:: len(given.unread) // _SAMPLES + 1]]
+        samples += [
+            (unread.row_count, unread.value_bytes()) for unread in given.unread[:: len(given.unread) // _SAMPLES + 1]
+        ]
     if not (total := sum(rows for rows, _ in samples)):
         return [_FIXED_BYTES] * len(given.columns)
     return [sum(rows * widths[index] for rows, widths in samples) // total for index in range(len(given.columns))]

@@ -99,8 +99,8 @@ class ForeignDatabases:
         async with self._connection(plan.server, user, f"Schema {plan.remote_schema}") as connection:
             rows = await self._loop.run(connection.fetch(_COLUMNS, plan.remote_schema))
         found = {
-            table: tuple(Field(row[1], _local_type_for(*row[2:])) for row in own)
-            for table, own in itertools.groupby(rows, lambda row: row[0])
+            table: tuple(Field(row[1], _local_type_for(*row[2:])) for row in table_rows)
+            for table, table_rows in itertools.groupby(rows, lambda row: row[0])
         }
         missing = set(plan.tables) - found.keys() if plan.is_limited else ()
         if missing or not found:
@@ -126,7 +126,11 @@ class ForeignDatabases:
         subject.
         """
         state = self._state()
-        mappings = {one.name.name: one.options for one in state.objects_of_kind(UserMapping) if one.server == server}
+        mappings = {
+            mapping.name.name: mapping.options
+            for mapping in state.objects_of_kind(UserMapping)
+            if mapping.server == server
+        }
         options = {
             "user": user,
             **connection_options(state.server(server).options),
@@ -167,8 +171,8 @@ async def _declare_cursor(connection: Any, query: ForeignQuery, values: Sequence
     for oid in set(remote) - PARAMETER_TYPES.keys():
         _pass_through(connection, oid)
     parameters = [
-        None if value is None else _encode_parameter(one.type, value)
-        for one, value in zip(query.parameters, values, strict=True)
+        None if value is None else _encode_parameter(parameter.type, value)
+        for parameter, value in zip(query.parameters, values, strict=True)
     ]
     sql = adapt_sql(query, remote, values, is_crate=is_crate)
     await connection.fetch(f"DECLARE scan NO SCROLL CURSOR FOR {sql}", *parameters)

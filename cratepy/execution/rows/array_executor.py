@@ -97,7 +97,7 @@ def compile_arrays(relation: Relation) -> ArrayProgram | None:
 
 def _compile(relation: Relation) -> ArrayProgram | None:
     steps, weight = list(operators(relation)), 0
-    for expression in (one for step in steps for one in expressions_of(step) if type(one) is not Column):
+    for expression in (computed for step in steps for computed in expressions_of(step) if type(computed) is not Column):
         weight += count_nodes(expression, up_to=limits.ARRAY_EXECUTOR_NODES_MAX + 1)
         if weight > limits.ARRAY_EXECUTOR_NODES_MAX:
             return None

@@ -326,7 +326,9 @@ def _project_rows(
         values = collect_within_limit([evaluate_expression(expression, row, context) for row in named], expression.type)
         computed.append(values if isinstance(expression, Column) else _normalize_values(values, expression.type))
     if len(items) - len(picked) > len(context.parameters) > 0:  # So is a parameter that is selected many times.
-        check_result("the select list", 0, work_bytes=sum(value_bytes(one) for values in computed for one in values))
+        check_result(
+            "the select list", 0, work_bytes=sum(value_bytes(value) for values in computed for value in values)
+        )
     return list(zip(*computed, strict=True))
 
 

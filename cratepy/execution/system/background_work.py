@@ -69,15 +69,17 @@ def _describe_subscription(
     if not subscription.is_enabled:
         return SubscriptionStatus(subscription=subscription, state="DISABLED", lag_ms=None, reason="")
     begun = [routing.mirrored for routing in shards if routing.mirrored is not None]
-    lags = [max(0, now_ms - one.behind_since_ms) for one in begun if one.behind_since_ms is not None]
-    problems = [subscription.problem, *(one.problem for one in begun)]
-    problems += ["a shard has no started primary" for one in shards if one.primary is None and one.mirrored is not None]
+    lags = [max(0, now_ms - progress.behind_since_ms) for progress in begun if progress.behind_since_ms is not None]
+    problems = [subscription.problem, *(progress.problem for progress in begun)]
+    problems += [
+        "a shard has no started primary" for shard in shards if shard.primary is None and shard.mirrored is not None
+    ]
     if problem := next(filter(None, problems), ""):
         return SubscriptionStatus(
             subscription=subscription, state="FAILING", lag_ms=max(lags, default=None), reason=problem
         )
-    if sum(one.caught_up >= 0 for one in begun) < len(shards):
-        reason = f"{sum(one.percent for one in begun) / max(len(shards) - outdated, 1):.0f} % copied"
+    if sum(progress.caught_up >= 0 for progress in begun) < len(shards):
+        reason = f"{sum(progress.percent for progress in begun) / max(len(shards) - outdated, 1):.0f} % copied"
         return SubscriptionStatus(
             subscription=subscription, state="COPYING", lag_ms=max(lags, default=None), reason=reason
         )
@@ -107,7 +109,9 @@ def list_resizes(state: ClusterState, visible: ClusterState) -> Iterator[ResizeS
             yield ResizeStatus(definition=definition, kind=kind, percent=None, cause="failed", reason=resize.failure)
             continue
         shards = state.tables[resize.mirror_uuid].routing
-        percent = round(sum(one.mirrored.percent for one in shards if one.mirrored is not None) / resize.shards, 1)
+        percent = round(
+            sum(shard.mirrored.percent for shard in shards if shard.mirrored is not None) / resize.shards, 1
+        )
         reason = describe_resize_wait(state, definition)
         cause = _find_copying_cause(shards, resize.step) or (
             "snapshot" if state.is_being_saved(table.uuid) else "replicas" if reason else "switching"
@@ -127,8 +131,8 @@ def list_resizes(state: ClusterState, visible: ClusterState) -> Iterator[ResizeS
 def _find_copying_cause(shards: tuple[ShardRouting, ...], step: int) -> ResizeCause | None:
     """Return why the new shards do not have all rows yet, or None if they have."""
     begun = [routing.mirrored for routing in shards if routing.mirrored is not None]
-    if any(one.problem for one in begun):
-        return "disk_full" if any(one.lacks_space for one in begun) else "error"
+    if any(progress.problem for progress in begun):
+        return "disk_full" if any(progress.lacks_space for progress in begun) else "error"
     if any(routing.primary is None for routing in shards):
         return "no_primary"
-    return "copying" if sum(one.caught_up == step for one in begun) < len(shards) else None
+    return "copying" if sum(progress.caught_up == step for progress in begun) < len(shards) else None

@@ -19,7 +19,7 @@ def _policies(view: SystemView) -> Iterator[Row]:
     access, sees_all = Access(state.roles, view.context.user), _sees_all_tables(view)
     for policy in state.snapshot_policies.values():
         options, upkeep = policy.options, policy.upkeep
-        tables = [one for one in policy.tables or () if access.sees(one.name.schema, one.name.name)]
+        tables = [table for table in policy.tables or () if access.sees(table.name.schema, table.name.name)]
         is_shown = sees_all and len(tables) == len(policy.tables or ())
         running = state.snapshots.get(policy.running_id or "")
         due_ms = policy.find_next_execution(now_ms)
@@ -27,7 +27,7 @@ def _policies(view: SystemView) -> Iterator[Row]:
             "name": policy.name,
             "repository": policy.repository,
             "owner": policy.owner,
-            "tables": None if policy.tables is None else [_format_table(one, access) for one in tables],
+            "tables": None if policy.tables is None else [_format_table(table, access) for table in tables],
             **{name: getattr(options, name) for name in options.__struct_fields__},
             "running_snapshot": None if running is None else running.name,
             "wait_reason": None if running is None else _show_error(running.reason, is_shown=is_shown),

@@ -239,7 +239,7 @@ def background_checks(state: ClusterState, visible: ClusterState, now_ms: int) -
             if (delay := progress.delay) is not None and delay.cause != "working"
         ]
         yield _report(114, MEDIUM, "Retention should be able to remove old rows; see sys.retention.", delayed)
-    if tiers := [(one.definition.name, cold) for one in visible.tables.values() if (cold := one.definition.cold)]:
+    if tiers := [(table.definition.name, cold) for table in visible.tables.values() if (cold := table.definition.cold)]:
         stuck = sorted({str(name) for name, cold in tiers if cold.problem})
         yield _report(121, MEDIUM, "Partitions should be able to move between tiers; see sys.partition_tiers.", stuck)
         rule = "The files of cold partitions should be intact; see sys.partition_tiers."
@@ -248,10 +248,10 @@ def background_checks(state: ClusterState, visible: ClusterState, now_ms: int) -
         rule = "The files of dropped cold partitions should be deleted."
         yield _report(125, MEDIUM, rule, list_waiting_deletions(state))
     yield from _check_owners(state, visible, [table for table, _ in retained])
-    if resizes := [one for one in list_resizes(state, visible) if one.percent is not None]:
-        listed = [f"{one.definition.name} ({one.percent:.0f} % copied, {one.cause})" for one in resizes]
+    if resizes := [resize for resize in list_resizes(state, visible) if resize.percent is not None]:
+        listed = [f"{resize.definition.name} ({resize.percent:.0f} % copied, {resize.cause})" for resize in resizes]
         text = f"Rewrites and resizes should make progress; see sys.resizes. Under way: {_list_names(listed)}."
-        yield Check(115, MEDIUM, text, not any(one.is_stuck for one in resizes))
+        yield Check(115, MEDIUM, text, not any(resize.is_stuck for resize in resizes))
 
 
 def _check_owners(state: ClusterState, visible: ClusterState, retained: Sequence[TableDefinition]) -> Iterator[Check]:
@@ -280,7 +280,9 @@ def _check_owners(state: ClusterState, visible: ClusterState, retained: Sequence
 def _check_policies(state: ClusterState, now_ms: int) -> Iterator[Check]:
     """Yield the checks that no snapshot policy is overdue, and that no enabled one has an error."""
     policies = state.snapshot_policies.values()
-    overdue = [_describe_backup(one.name, one.outcomes, now_ms) for one in policies if one.is_overdue(now_ms)]
+    overdue = [
+        _describe_backup(policy.name, policy.outcomes, now_ms) for policy in policies if policy.is_overdue(now_ms)
+    ]
     yield _report(110, HIGH, "Every snapshot policy should have a recent good snapshot.", overdue)
     failing = [
         f"{policy.name} ({work})"
@@ -310,10 +312,10 @@ def _check_repositories(state: ClusterState, now_ms: int) -> Check:
 
 def _check_subscriptions(state: ClusterState, now_ms: int) -> Check:
     behind = [
-        f"{one.subscription.name} ({one.state.lower()}"
-        + (")" if one.lag_ms is None else f", {_format_duration(one.lag_ms)} behind)")
-        for one in list_subscriptions(state, now_ms)
-        if one.state == "FAILING" or (one.lag_ms or 0) > limits.SUBSCRIPTION_LAG_WARNING_MS
+        f"{subscription.subscription.name} ({subscription.state.lower()}"
+        + (")" if subscription.lag_ms is None else f", {_format_duration(subscription.lag_ms)} behind)")
+        for subscription in list_subscriptions(state, now_ms)
+        if subscription.state == "FAILING" or (subscription.lag_ms or 0) > limits.SUBSCRIPTION_LAG_WARNING_MS
     ]
     return _report(113, MEDIUM, "Every subscription should keep up with its publisher; see sys.subscriptions.", behind)
 
@@ -329,7 +331,7 @@ def _check_stored_settings(view: SystemView) -> Iterator[Check]:
 def _check_retention_losses(view: SystemView) -> Iterator[Check]:
     """Yield a failed check if a materialized view that the user may see loses rows to retention."""
     access = Access(view.whole_state.roles, view.context.user)
-    losses = [one for one in list_retention_losses(view.whole_state) if access.sees(one.view.schema, one.view.name)]
+    losses = [loss for loss in list_retention_losses(view.whole_state) if access.sees(loss.view.schema, loss.view.name)]
     if described := sorted({loss.describe(access) for loss in losses}):
         rule = (
             "A materialized view should be incremental if retention removes rows from what it reads. Create it with a "
@@ -358,17 +360,19 @@ def _check_segment_builds(view: SystemView) -> Iterator[Check]:
     """
     state, failing = view.whole_state, []
     access = Access(state.roles, view.context.user)
-    for one in view.local.build_problems():
-        if (table := state.tables.get(one.table_uuid)) is None or (node := state.nodes.get(one.node_id)) is None:
+    for problem in view.local.build_problems():
+        if (table := state.tables.get(problem.table_uuid)) is None or (
+            node := state.nodes.get(problem.node_id)
+        ) is None:
             continue
         name, part = table.definition.name, table.definition.partition
         may_read = access.may("AL") and access.may("DQL", name.schema, name.name)
-        if may_read or one.table_uuid in view.state.tables:
-            shard = f"shard {one.shard} of {name}" + (
+        if may_read or problem.table_uuid in view.state.tables:
+            shard = f"shard {problem.shard} of {name}" + (
                 "" if part is None else f" (partition {', '.join(map(str, part.values))})"
             )
-            refusal = " refuses writes and" if one.is_full else ""
-            failing.append(f"{shard} on {node.name}{refusal} {one.problem.describe(has_detail=may_read)}")
+            refusal = " refuses writes and" if problem.is_full else ""
+            failing.append(f"{shard} on {node.name}{refusal} {problem.problem.describe(has_detail=may_read)}")
     if failing:
         rule = (
             "Every shard copy should be able to build segments. The rows are kept and the node keeps trying; its log "
@@ -521,7 +525,9 @@ def _check_state_reserve(reserved: int) -> Check:
 def _check_tasks(statuses: Mapping[Task, TaskStatus]) -> Check:
     """Check that no background task is failing with an unexpected error. The known causes have their own checks."""
     failing = [
-        task.label for task, status in statuses.items() if any(one.is_unexpected for one in status.failing.values())
+        task.label
+        for task, status in statuses.items()
+        if any(failure.is_unexpected for failure in status.failing.values())
     ]
     rule = "No background task should fail with an unexpected error; see sys.background_tasks and the node's log."
     return _report(104, HIGH, rule, failing)

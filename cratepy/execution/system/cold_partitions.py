@@ -17,20 +17,20 @@ _STAYS_LOCAL: Final = "It was brought back, and stays local until MOVE TO REPOSI
 def _partition_tiers(view: SystemView) -> Iterator[Row]:
     sees_errors, tables = Access(view.whole_state.roles, view.context.user).may("AL"), view.state.tables
     for entry in tables.values():
-        own = entry.definition
-        if own.partition is None or own.is_hidden or own.partition.table_uuid not in tables:
+        definition = entry.definition
+        if definition.partition is None or definition.is_hidden or definition.partition.table_uuid not in tables:
             continue
-        table = tables[own.partition.table_uuid].definition
+        table = tables[definition.partition.table_uuid].definition
         row = {
             "table_schema": table.name.schema,
             "table_name": table.name.name,
-            "partition_ident": ident_of(own),
-            "values": dict(typed_values(table, own)),
-            "tier": "COLD" if own.is_remote else "LOCAL",
+            "partition_ident": ident_of(definition),
+            "values": dict(typed_values(table, definition)),
+            "tier": "COLD" if definition.is_remote else "LOCAL",
         }
-        if (cold := own.cold) is None:
+        if (cold := definition.cold) is None:
             has_moves = COLD_AFTER in table.settings or MAX_LOCAL_SIZE in table.settings
-            yield {**row, "reason": _STAYS_LOCAL if own.stays_local and has_moves else None}
+            yield {**row, "reason": _STAYS_LOCAL if definition.stays_local and has_moves else None}
         else:
             yield {
                 **row,

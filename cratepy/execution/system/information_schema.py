@@ -140,20 +140,20 @@ def _clustered_by(definition: TableDefinition) -> str:
 
 def _table_partitions(view: SystemView) -> Iterator[Row]:
     """Yield the rows of ``information_schema.table_partitions``."""
-    for own in entries_with_shards(view.state):
-        if own.partition is None:
+    for definition in entries_with_shards(view.state):
+        if definition.partition is None:
             continue
-        table = view.state.tables[own.partition.table_uuid].definition
+        table = view.state.tables[definition.partition.table_uuid].definition
         yield {
-            "table_schema": own.name.schema,
-            "table_name": own.name.name,
-            "partition_ident": partition_ident(own.partition.values),
-            "values": dict(typed_values(table, own)),
-            "number_of_shards": own.shards,
-            "number_of_replicas": own.replicas,
+            "table_schema": definition.name.schema,
+            "table_name": definition.name.name,
+            "partition_ident": partition_ident(definition.partition.values),
+            "values": dict(typed_values(table, definition)),
+            "number_of_shards": definition.shards,
+            "number_of_replicas": definition.replicas,
             "routing_hash_function": "Murmur3",
-            "closed": own.is_closed,
-            "settings": table_settings(own.settings),
+            "closed": definition.is_closed,
+            "settings": table_settings(definition.settings),
             "version": {"created": "6.4.3", "upgraded": None},
         }
 
@@ -227,7 +227,8 @@ def _columns(view: SystemView) -> Iterator[Row]:
             ordinal = places.get(printed, natural)
             yield _column_row(view, definition.name, printed, path, data_type, ordinal, column, definition)
     foreign = {
-        one.name: tuple((c.name, c.type) for c in one.columns) for one in view.state.objects_of_kind(ForeignTable)
+        foreign_table.name: tuple((c.name, c.type) for c in foreign_table.columns)
+        for foreign_table in view.state.objects_of_kind(ForeignTable)
     }
     for name, columns in sorted({**view.describe_views(view.state), **foreign}.items()):
         for ordinal, (printed, path, data_type) in enumerate(flatten_columns(columns), start=1):

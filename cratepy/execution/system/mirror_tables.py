@@ -90,7 +90,11 @@ def _publication_relations(view: SystemView) -> Iterator[Row]:
 
 def _own_subscriptions(view: SystemView) -> list[Subscription]:
     """Return the subscriptions that the current user owns, or all of them for the superuser."""
-    return [one for one in view.state.subscriptions.values() if view.context.user in (SUPERUSER, one.owner)]
+    return [
+        subscription
+        for subscription in view.state.subscriptions.values()
+        if view.context.user in (SUPERUSER, subscription.owner)
+    ]
 
 
 def _subscriptions(view: SystemView) -> Iterator[Row]:
@@ -131,7 +135,9 @@ def _subscription_state(view: SystemView, table: TableDefinition) -> tuple[str, 
     entries = [view.state.tables[uuid] for uuid in tables_with_shards(view.state, table.uuid)]
     if table.replacement_uuid:
         staged = tables_with_shards(view.whole_state, table.replacement_uuid)
-        entries = [one for one in entries if one.definition.mirror_of and not one.definition.mirror_of.is_outdated]
+        entries = [
+            entry for entry in entries if entry.definition.mirror_of and not entry.definition.mirror_of.is_outdated
+        ]
         entries += [view.whole_state.tables[uuid] for uuid in staged]
     shards = [routing.mirrored for entry in entries for routing in entry.routing]
     begun = [checkpoint for checkpoint in shards if checkpoint is not None]
@@ -140,7 +146,7 @@ def _subscription_state(view: SystemView, table: TableDefinition) -> tuple[str, 
             return "e", checkpoint.problem
     if not table.replacement_uuid and sum(checkpoint.caught_up >= 0 for checkpoint in begun) == len(shards):
         return "r", None
-    return ("d", f"{sum(one.percent for one in begun) / len(shards):.0f} % copied") if begun else ("i", None)
+    return ("d", f"{sum(progress.percent for progress in begun) / len(shards):.0f} % copied") if begun else ("i", None)
 
 
 SYS: Final[Mapping[str, Provider]] = {"resizes": _resizes, "subscriptions": _subscription_lags}

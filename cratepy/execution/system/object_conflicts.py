@@ -17,7 +17,7 @@ def _object_conflicts(view: SystemView) -> Iterator[Row]:
         # The state has only the tables that the user may see. A resized table has counters under several uuids.
         table = view.state.current(entry.table_uuid)
         columns = () if table is None else table.definition.columns
-        column = next((one for one in columns if one.oid == entry.column_oid), None)
+        column = next((candidate for candidate in columns if candidate.oid == entry.column_oid), None)
         if table is None or column is None:
             continue
         path = subcolumn_path(column.name, *entry.keys)

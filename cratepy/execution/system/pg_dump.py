@@ -44,7 +44,7 @@ _LANGUAGES: Final = {"javascript": 13_100, "python": 13_101}
 _PLAIN_FUNCTION: Final = {"prokind": "f", "provolatile": "v", "proparallel": "u", "procost": 100.0, "prosupport": 0}
 #: The names of the functions, and the strings for times, whose values can change.
 _MUTABLE_WORDS: Final = frozenset(
-    name for one in SCALARS if not one.is_immutable for name in (one.name, *one.aliases)
+    name for declaration in SCALARS if not declaration.is_immutable for name in (declaration.name, *declaration.aliases)
 ).union(RELATIVE_TIMES)
 
 
@@ -57,7 +57,10 @@ def adapt_for_dump(table: RelationName, view: SystemView, rows: Iterable[Row]) -
 def add_history_tables(visible: ClusterState, state: ClusterState, user: str) -> ClusterState:
     """Return the part of a cluster state that a user sees, with the tables for the expired rows of rollups."""
     history = list_history_tables(state, Access(state.roles, user))
-    tables = {f"{one.uuid}/history": TableState(replace(one, uuid=f"{one.uuid}/history"), ()) for one in history}
+    tables = {
+        f"{definition.uuid}/history": TableState(replace(definition, uuid=f"{definition.uuid}/history"), ())
+        for definition in history
+    }
     return replace(visible, tables={**visible.tables, **tables}) if tables else visible
 
 
@@ -129,7 +132,9 @@ def _has_dumped_values(view: SystemView, table: TableDefinition, column: ColumnD
 
 def _pg_proc(view: SystemView, rows: Iterable[Row]) -> Iterator[Row]:
     """Show user-defined functions and aggregates alike as functions in their languages."""
-    languages = {procedure_oid(one.key): one.language for one in view.state.objects_of_kind(UserFunction)}
+    languages = {
+        procedure_oid(function.key): function.language for function in view.state.objects_of_kind(UserFunction)
+    }
     for row in rows:
         language = languages.get(row["oid"])
         yield row if language is None else {**row, **_PLAIN_FUNCTION, "prolang": _LANGUAGES[language]}

@@ -28,10 +28,10 @@ def _pg_stats(view: SystemView) -> Iterator[Row]:
         # Min and max are table data, so they need the privilege to read the table.
         if not table.definition.is_relation or not access.may("DQL", name.schema, name.name):
             continue
-        own = shards.get(name, [])
-        rows = sum(segment.rows for shard in own for segment in shard.stats().segments)
+        table_shards = shards.get(name, [])
+        rows = sum(segment.rows for shard in table_shards for segment in shard.stats().segments)
         for column in table.definition.columns:
-            if known := estimate_column_statistics(own, f"c{column.oid}"):
+            if known := estimate_column_statistics(table_shards, f"c{column.oid}"):
                 yield {
                     "schemaname": name.schema,
                     "tablename": name.name,

@@ -25,7 +25,7 @@ def _pg_timezone_names(view: SystemView) -> Iterator[Row]:
 
 PROVIDERS: Final[Mapping[str, Provider]] = {
     "pg_timezone_abbrevs": lambda _view: map(
-        _describe, sorted(ABBREVIATIONS.values(), key=lambda one: one.abbreviation)
+        _describe, sorted(ABBREVIATIONS.values(), key=lambda abbreviation: abbreviation.abbreviation)
     ),
     "pg_timezone_names": _pg_timezone_names,
 }

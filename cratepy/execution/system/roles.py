@@ -62,7 +62,7 @@ def restrict_to_user(user: str, local: LocalView) -> LocalView:
 
 def _hide_rollups(entry: JobLogEntry) -> JobLogEntry:
     """Remove from another user's statement the reasons of rollups, which name the views that its own user may see."""
-    return replace(entry, paths=tuple(one for one in entry.paths if one[0] != AccessPath.ROLLUPS or not one[1]))
+    return replace(entry, paths=tuple(path for path in entry.paths if path[0] != AccessPath.ROLLUPS or not path[1]))
 
 
 def _all_roles(view: SystemView) -> list[Role]:

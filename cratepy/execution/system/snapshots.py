@@ -52,7 +52,10 @@ def _snapshots(view: SystemView) -> Iterator[Row]:
             heads = list(view.local.snapshot_heads(repository))
             verifications = view.local.snapshot_verifications(repository) if heads else {}
         except StoreUnavailable:
-            if any(one.is_running and one.repository == repository for one in view.whole_state.snapshots.values()):
+            if any(
+                running.is_running and running.repository == repository
+                for running in view.whole_state.snapshots.values()
+            ):
                 continue  # The row of the snapshot that waits for the repository must stay visible.
             raise
         for key, head in heads:

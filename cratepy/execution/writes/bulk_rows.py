@@ -275,7 +275,10 @@ class _BulkEvaluator:
         if parameter.type.kind == TypeKind.TEXT and data_type.is_timestamp:
             return all_exact(values_of_column(self.given[parameter.index]), TypeKind.TEXT)
         # The integers of a type with another form in JSON are not milliseconds.
-        return all(one.kind in _NUMBER_KINDS and not has_time_form(one) for one in (parameter.type, data_type))
+        return all(
+            candidate.kind in _NUMBER_KINDS and not has_time_form(candidate)
+            for candidate in (parameter.type, data_type)
+        )
 
     def _evaluate(self, expression: Expression) -> pa.Array:
         """Evaluate an expression for all parameter rows with the engine, and return an array."""

@@ -119,7 +119,7 @@ class InsertCombiner:
         note_path(AccessPath.COMBINED_INSERTS, context, "the combined rows were refused" if items is None else "")
         return await (await build(rows))() if items is None else items
 
-    async def _gather(self, key: _Key, group: _Group, own: _Answer) -> None:
+    async def _gather(self, key: _Key, group: _Group, first_answer: _Answer) -> None:
         """Keep a group open until the previous build of its plan has ended. If cancelled, let the others run alone."""
         self._open[key] = group
         try:
@@ -129,7 +129,7 @@ class InsertCombiner:
                 with trio.move_on_after(limits.COMBINED_WAIT_S):
                     await built.wait()
         except trio.Cancelled:
-            for answer in group.requests.keys() - {own}:
+            for answer in group.requests.keys() - {first_answer}:
                 answer.complete(None)
             raise
         finally:

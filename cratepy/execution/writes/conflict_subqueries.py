@@ -26,7 +26,7 @@ async def run_conflict_query(
     assert changes.query is not None
 
     def list_records() -> list[list[Any]]:
-        values = [from_arrow(columns[one.id], one.type) for one in changes.query_inputs]
+        values = [from_arrow(columns[query_input.id], query_input.type) for query_input in changes.query_inputs]
         return [list(row) for row in zip(range(count), *values, strict=True)]
 
     records = await compute_inline_or_in_thread(context, list_records)

@@ -28,7 +28,9 @@ async def check_destinations(cluster: ClusterService, block: RowBlock, *, has_ra
     for key in np.unique(block.shards if good is None else block.shards[good]).tolist():
         definition, shard = resolve_shard_key(cluster.state, table, key)
         check_insert_need_not_wait(definition)
-        shards.update((definition.uuid, one) for one in (range(definition.shards) if has_random_shards else (shard,)))
+        shards.update(
+            (definition.uuid, number) for number in (range(definition.shards) if has_random_shards else (shard,))
+        )
     seal = table.seal
     if shards and seal is not None and seal.is_lasting and (column := table.column(seal.boundary.column)) is not None:
         times = block.batch().column(f"c{column.oid}")

@@ -172,7 +172,7 @@ class FewRowsWriter:
         `finish` reports a failure for the rows that it concerns.
         """
         try:
-            await self._primary.wait_durable([one for started in statements for one in started.positions])
+            await self._primary.wait_durable([position for started in statements for position in started.positions])
         except OutcomeUnknown:
             return
         for started in statements:

@@ -417,7 +417,9 @@ def _evaluate_values_list(
     known_objects = layout.find_known_objects(context)
     for index, name in enumerate(plan.targets):
         if name not in raw and (known := known_objects.get(name)) is not None:
-            expressions[index::width] = [_skip_object_cast(one, known, context) for one in expressions[index::width]]
+            expressions[index::width] = [
+                _skip_object_cast(expression, known, context) for expression in expressions[index::width]
+            ]
     values = target_values(expressions, [name in raw for name in plan.targets] * len(plan.rows), context)
     return [values[i::width] for i in range(width)], len(plan.rows)
 
@@ -426,12 +428,14 @@ def _add_computed(
     plan: InsertPlan, known: Sequence[list[Any]], layout: TableLayout, context: StatementContext
 ) -> list[TargetValues]:
     """Return the known columns of an INSERT with the values of its expressions. The plan is not changed."""
-    changed = {target: list(known[target]) for target in {one.target for one in plan.computed}}
+    changed = {target: list(known[target]) for target in {computed.target for computed in plan.computed}}
     raw = raw_targets(plan, layout) if changed else ()
-    for one in plan.computed:
-        values = target_values(one.expressions, [plan.targets[one.target] in raw] * len(one.rows), context)
-        for row, value in zip(one.rows, values, strict=True):
-            changed[one.target][row] = value
+    for computed in plan.computed:
+        values = target_values(
+            computed.expressions, [plan.targets[computed.target] in raw] * len(computed.rows), context
+        )
+        for row, value in zip(computed.rows, values, strict=True):
+            changed[computed.target][row] = value
     return [changed.get(target, values) for target, values in enumerate(known)]
 
 

@@ -42,7 +42,9 @@ class ConflictCounts:
         if not block.conflicts:
             return
         state = self._cluster.state
-        if dropped := {one for one in {key[0] for key in self._entries} if state.current(one) is None}:
+        if dropped := {
+            table_uuid for table_uuid in {key[0] for key in self._entries} if state.current(table_uuid) is None
+        }:
             self._entries = {key: entry for key, entry in self._entries.items() if key[0] not in dropped}
 
     def entries(self) -> Sequence[ConflictEntry]:

@@ -101,7 +101,7 @@ class SchemaEvolution:
         """
         columns = {column.name: column for column in definition.columns}
         widened = _list_widened(definition, grown)
-        doubles = (one for one in widened if innermost(grown[one[0]]).kind != TypeKind.NUMERIC)
+        doubles = (widened_key for widened_key in widened if innermost(grown[widened_key[0]]).kind != TypeKind.NUMERIC)
         sources = {subcolumn_path(f"c{columns[name].oid}", *keys): (name, keys) for name, keys in doubles}
         if sources and (found := await self._find_large_integers(definition, list(sources))):
             large_integers = [sources[source] for source in found]

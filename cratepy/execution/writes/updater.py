@@ -457,7 +457,7 @@ def _recheck_columns(recheck: Recheck, found: ReadRows, indexes: pa.Array) -> di
     columns = {key: found.columns[oid].take(indexes) for key, oid in recheck.oids.items() if oid in found.columns}
     if recheck.leaves:
         known = SubcolumnsBySource(
-            {one.source: one for column in found.layout.columns for one in subcolumns_of(column)}
+            {subcolumn.source: subcolumn for column in found.layout.columns for subcolumn in subcolumns_of(column)}
         )
         for key, source in recheck.leaves.items():
             if (leaf := known.get(source)) is not None and (oid := int(leaf.base[1:])) in found.columns:

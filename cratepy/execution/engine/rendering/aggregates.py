@@ -265,7 +265,10 @@ def _render_numeric_average(expression: Aggregate, ctx: RenderContext, over: str
 
     def quotients(sums: Any, counts: Any) -> Any:
         pairs = zip(sums.to_pylist(), counts.to_pylist(), strict=True)
-        found = [numeric_text(decimal_quotient(one, decimal.Decimal(count))) if count else None for one, count in pairs]
+        found = [
+            numeric_text(decimal_quotient(dividend, decimal.Decimal(count))) if count else None
+            for dividend, count in pairs
+        ]
         return encode_values(found, expression.type)
 
     key = ("quotient", total, expression.type)
@@ -300,7 +303,10 @@ def _render_collected(expression: Aggregate, types: tuple[DataType, ...], ctx: R
     if engine_deduplicates and of_all_arguments is None and all(map(is_constant, rest)):
         constants = tuple(evaluate_expression(argument, NO_COLUMNS, ctx.context) for argument in rest)
     collected = expression.arguments if constants is None else (first,)
-    values = [_render_accounted(canonicalize_nan(one) if expression.is_distinct else one, ctx) for one in collected]
+    values = [
+        _render_accounted(canonicalize_nan(argument) if expression.is_distinct else argument, ctx)
+        for argument in collected
+    ]
     is_sorted_later = not over and can_sort_lists(expression)
     distinct, inside = "", "" if is_sorted_later else _render_order(expression.order_by, ctx)
     if expression.is_distinct and engine_deduplicates:
@@ -337,7 +343,7 @@ def _render_collected(expression: Aggregate, types: tuple[DataType, ...], ctx: R
 
         def with_constants(values: list[Any]) -> Any:
             # A group without rows gets the constants too, so that they are checked.
-            return compute(values, *([one] * max(len(values), 1) for one in constants))
+            return compute(values, *([constant] * max(len(values), 1) for constant in constants))
 
         kernel = _python_kernel(with_constants, lists, expression.type, ctx)
         return _with_growth_check(kernel, expression.function, constants)
@@ -545,7 +551,7 @@ def _render_moving_aggregate(expression: Window, ctx: RenderContext, over: str) 
 
     def kernel(*lists: Any) -> Any:
         sizes: np.ndarray = to_numbers(pc.list_value_length(lists[0])).astype(np.int64)
-        values, ends = [one.flatten() for one in lists], sizes.cumsum()
+        values, ends = [list_array.flatten() for list_array in lists], sizes.cumsum()
         return aggregate_frames(function, values, ends - sizes, ends, lambda: None).cast(result, safe=False)
 
     inputs = [arrow_type(array_of(argument.type)) for argument in arguments]

@@ -123,7 +123,7 @@ class AsofIndex:
 
         Raise MemoryError if the index becomes too large.
         """
-        columns = [one.flatten() for one in lists]
+        columns = [list_array.flatten() for list_array in lists]
         size = _VALUE_COPIES * sum(column.nbytes for column in columns) + _SORT_BYTES_PER_ROW * len(columns[0])
         with self._lock:
             assert self._sorted is None, "a group was added after the first search"

@@ -124,8 +124,8 @@ class JoinGuard:
         name = self._ctx.add_kernel(
             ("arrays", *types), lambda: kernel, types, pa.bool_(), is_volatile=True, checks_sizes=True
         )
-        own = f"{name}({', '.join(f'c{column.id}' for column in computed)})"
-        return own if check is None else f"{check} AND {own}"
+        array_check = f"{name}({', '.join(f'c{column.id}' for column in computed)})"
+        return array_check if check is None else f"{check} AND {array_check}"
 
     def _cancellation_checks(self, join: Join) -> JoinChecks:
         """Return the SQL of the cancellation checks for the join's inputs and for its row pairs."""

@@ -482,7 +482,9 @@ def _comparison_operands(call: Call) -> Sequence[Expression]:
     # The engine's operators take the two zeros for equal by themselves. Its merge joins do not.
     if is_equality and (call.arguments[0].type.kind == TypeKind.COMPOSITE or all(map(has_columns, call.arguments))):
         return list(map(comparison_key, call.arguments))
-    if is_equality and any(isinstance(one, Literal) and one.value == one.value for one in call.arguments):
+    if is_equality and any(
+        isinstance(argument, Literal) and argument.value == argument.value for argument in call.arguments
+    ):
         return call.arguments  # No NaN equals a constant that is not NaN.
     return list(map(canonicalize_nan, call.arguments))
 
@@ -524,7 +526,9 @@ def _bind_coalesce(call: Call, ctx: RenderContext) -> Expression | None:
     """
     times = 4 if call.type.kind == TypeKind.BOOLEAN else 2
     arguments = call.arguments
-    index = next((i for i, one in enumerate(arguments[:-1]) if not ctx.repetition.allow_copies(one, times)), None)
+    index = next(
+        (i for i, argument in enumerate(arguments[:-1]) if not ctx.repetition.allow_copies(argument, times)), None
+    )
     if index is None:
         return None
     rest = bind_operands(
@@ -606,19 +610,24 @@ def _as_decimals(operands: tuple[Expression, ...], ctx: RenderContext) -> tuple[
 
     The constants are usually parameters, and may be arrays. Return the operands unchanged if there is no such type.
     """
-    if operands[0].type != NUMERIC or len(varying := [one for one in operands if not is_constant(one)]) != 1:
+    if (
+        operands[0].type != NUMERIC
+        or len(varying := [argument for argument in operands if not is_constant(argument)]) != 1
+    ):
         return operands
     (cast,) = varying
     if not isinstance(cast, Cast) or cast.type != NUMERIC or decimal_digits(target := cast.argument.type) is None:
         return operands
-    values = [None if one is cast else evaluate_expression(one, NO_COLUMNS, ctx.context) for one in operands]
-    for one, value in zip(operands, values, strict=True):
-        numbers = [] if value is None else flatten_levels([value], array_depth(one.type))
+    values = [
+        None if argument is cast else evaluate_expression(argument, NO_COLUMNS, ctx.context) for argument in operands
+    ]
+    for operand, value in zip(operands, values, strict=True):
+        numbers = [] if value is None else flatten_levels([value], array_depth(operand.type))
         target = functools.reduce(common_type, {numeric_of(text) for text in numbers if text is not None}, target)
     if target.kind != TypeKind.NUMERIC or decimal_digits(target) is None:
         return operands
     pairs = zip(operands, values, strict=True)
-    sides = (cast.argument if one is cast else Literal(value, one.type) for one, value in pairs)
+    sides = (cast.argument if argument is cast else Literal(value, argument.type) for argument, value in pairs)
     return tuple(Cast(side, with_element(side.type, target), is_implicit=True) for side in sides)
 
 

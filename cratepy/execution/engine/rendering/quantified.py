@@ -94,7 +94,7 @@ def repeat_array_kernel(values: list[Any], data_type: DataType) -> Callable[[Any
 
     It raises CircuitBreaking if the result is too large.
     """
-    one, size = encode_values([values], data_type), value_bytes(values)
+    single_row, size = encode_values([values], data_type), value_bytes(values)
 
     def kernel(counter: Any) -> Any:
         if len(counter) * len(values) > _REPEATED_ITEMS_MAX:
@@ -104,7 +104,7 @@ def repeat_array_kernel(values: list[Any], data_type: DataType) -> Callable[[Any
             )
         check_batch(len(counter) * size)
         if len(counter) <= 1:
-            return one[: len(counter)]
-        return pa.concat_arrays([one] * len(counter)).cast(arrow_type(data_type))
+            return single_row[: len(counter)]
+        return pa.concat_arrays([single_row] * len(counter)).cast(arrow_type(data_type))
 
     return kernel

@@ -458,7 +458,7 @@ class Renderer:
                 # The engine refuses to compute the same window function twice.
                 copies = [f"c{ids[0]} AS c{copy}" for _, ids in group for copy in ids[1:]]
                 source = f"(SELECT *, {', '.join(copies)} FROM {source}) AS {self._new_alias()}"
-            shown += [f"{opaque(f'c{one}')} AS c{one}" for _, ids in group for one in ids]
+            shown += [f"{opaque(f'c{column_id}')} AS c{column_id}" for _, ids in group for column_id in ids]
         return self._table(source, columns)
 
     def _render_project_set(self, relation: ProjectSet) -> _Select:
@@ -650,4 +650,6 @@ def _opaque_columns(select: _Select, varying: Container[int] = ()) -> list[str]:
     """
     keys = [key.expression.id for key in select.order if isinstance(key.expression, Column)]
     ids = dict.fromkeys([*(column.id for column in select.columns), *keys])
-    return [f"{(_hide_constant if one in varying else opaque)(f'c{one}')} AS c{one}" for one in ids]
+    return [
+        f"{(_hide_constant if column_id in varying else opaque)(f'c{column_id}')} AS c{column_id}" for column_id in ids
+    ]

@@ -187,9 +187,9 @@ def _between_kernel(body: Expression) -> Callable[[pa.Array], Any] | None:
     integer or a double. Neither end may be NULL or NaN.
     """
     match body:
-        case Call("op_and", (Call("op_>=", (one, Literal(low))), Call("op_<=", (other, Literal(high))))):
-            is_operand = one == other and isinstance(one, Call) and one.function == BOUND_OPERAND
-            is_number = one.type.is_integer or one.type.kind == TypeKind.DOUBLE
+        case Call("op_and", (Call("op_>=", (tested, Literal(low))), Call("op_<=", (tested_again, Literal(high))))):
+            is_operand = tested == tested_again and isinstance(tested, Call) and tested.function == BOUND_OPERAND
+            is_number = tested.type.is_integer or tested.type.kind == TypeKind.DOUBLE
             if is_operand and is_number and all(end is not None and not math.isnan(end) for end in (low, high)):
                 return lambda values: pc.and_(pc.greater_equal(values, low), pc.less_equal(values, high))
     return None

@@ -118,8 +118,10 @@ class _Decorrelator:
         left = self.rewrite(relation.left)
         self._left_sides[relation.id] = left
         columns = output_columns(left)
-        own = {column.id for column in columns}
-        outer = {number: column for number, column in outer_columns(relation.right).items() if number in own}
+        column_ids_here = {column.id for column in columns}
+        outer = {
+            number: column for number, column in outer_columns(relation.right).items() if number in column_ids_here
+        }
         rows = OrderedRows(relation.right)
         if relation.kind == TypeKind.ARRAY and is_sorted(relation.right):
             rows = OrderColumns(self._ids, has_positions=True).expose(relation.right)

@@ -62,12 +62,14 @@ def pin_volatile_conditions(relation: Relation) -> Relation:
                 return operator
 
     pinned = map_relations(relation, change)
-    if not any(isinstance(one, SetOperation) for one in operators(pinned)):
+    if not any(isinstance(operator, SetOperation) for operator in operators(pinned)):
         return pinned
-    items = (item for one in operators(pinned) if isinstance(one, Project) for item in one.items)
+    items = (item for operator in operators(pinned) if isinstance(operator, Project) for item in operator.items)
     if not any(is_volatile(item.expression) for item in items):
         return pinned
-    return map_relations(pinned, lambda one: block_pushdown(one) if isinstance(one, SetOperation) else one)
+    return map_relations(
+        pinned, lambda operator: block_pushdown(operator) if isinstance(operator, SetOperation) else operator
+    )
 
 
 def block_pushdown(relation: Relation) -> Relation:
@@ -85,8 +87,12 @@ def _pin_filter(operator: Filter, ids: Iterator[int]) -> Relation:
 def _pin_join_condition(join: Join, ids: Iterator[int]) -> Relation:
     # As in the planner, a user's function in a key is called for each row and not for each pair.
     written, left_ids = conjuncts(join.condition), output_ids(join.left)
-    keys = [one for one in written if is_join_key(one, left_ids) and not is_volatile(one, counts_user_functions=False)]
-    others = [one for one in written if one not in keys]
+    keys = [
+        condition
+        for condition in written
+        if is_join_key(condition, left_ids) and not is_volatile(condition, counts_user_functions=False)
+    ]
+    others = [condition for condition in written if condition not in keys]
     if not any(map(is_volatile, others)):
         return join
     free, pinned = _split_conditions(others)
@@ -111,5 +117,7 @@ def _split_conditions(conditions: Sequence[Expression]) -> tuple[list[Expression
         (pinned if is_volatile(condition) or (pinned and not is_key and may_fail(condition)) else free).append(
             condition
         )
-    failing = [Branch(Call("op_not", (Call("op_is_true", (one,), BOOLEAN),), BOOLEAN), FALSE) for one in pinned[:-1]]
+    failing = [
+        Branch(Call("op_not", (Call("op_is_true", (earlier,), BOOLEAN),), BOOLEAN), FALSE) for earlier in pinned[:-1]
+    ]
     return free, Case(tuple(failing), pinned[-1], BOOLEAN) if failing else pinned[0]

@@ -55,9 +55,9 @@ def evaluate_excluding(
         return pa.array(sizes, pa.int64())
     if is_numpy_aggregate(function, call.type):
         with np.errstate(all="ignore"):
-            found = aggregate_ranges(function, [one.take(counted) for one in arguments], ranges, check)
+            found = aggregate_ranges(function, [argument.take(counted) for argument in arguments], ranges, check)
         return found.cast(arrow_type(call.type), safe=False)
-    values = [_to_objects(from_arrow(one, kind))[counted] for one, kind in zip(arguments, types, strict=True)]
+    values = [_to_objects(from_arrow(argument, kind))[counted] for argument, kind in zip(arguments, types, strict=True)]
     if function in ("first_value", "last_value", "nth_value", "any_value"):
         numbers = to_numbers(arguments[1]) if function == "nth_value" else np.ones_like(sizes)
         places = _find_nth(ranges, sizes if function == "last_value" else numbers)
@@ -74,8 +74,8 @@ def _split_frames(frames: Ranges, excluded: Ranges, exclusion: str | None) -> li
     """Return the ranges that remain of each frame, in order."""
     starts, ends = frames
     rows = np.arange(len(starts))
-    own = [(rows.clip(starts, ends), (rows + 1).clip(starts, ends))] if exclusion == "ties" else []
-    return [(starts, excluded[0].clip(starts, ends)), *own, (excluded[1].clip(starts, ends), ends)]
+    current_row = [(rows.clip(starts, ends), (rows + 1).clip(starts, ends))] if exclusion == "ties" else []
+    return [(starts, excluded[0].clip(starts, ends)), *current_row, (excluded[1].clip(starts, ends), ends)]
 
 
 def _to_objects(values: Sequence[Any]) -> np.ndarray:
@@ -101,7 +101,7 @@ def _find_extremes(
     best_first = np.array([*sorted(range(len(keys)), key=keys.__getitem__, reverse=is_largest), -1])
     ranks = np.argsort(best_first[:-1])[None]
     found: np.ndarray = best_first[
-        np.min([fold_frames(ranks, np.minimum, len(keys), *one, check)[0] for one in ranges], axis=0)
+        np.min([fold_frames(ranks, np.minimum, len(keys), *frame_range, check)[0] for frame_range in ranges], axis=0)
     ]
     return found
 
@@ -117,7 +117,9 @@ def _sum_exactly(
         None if not size else total if function == "sum" else decimal_quotient(total, decimal.Decimal(size))
         for total, size in zip(totals.tolist(), sizes.tolist(), strict=True)
     ]
-    return [None if one is None else convert(numeric_text(one), NUMERIC, result, is_implicit=True) for one in found]
+    return [
+        None if number is None else convert(numeric_text(number), NUMERIC, result, is_implicit=True) for number in found
+    ]
 
 
 def _collect(

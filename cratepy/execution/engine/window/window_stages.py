@@ -142,12 +142,16 @@ def _moving_arguments(window: Window) -> list[Expression]:
     """
     arguments = list(window.arguments)
     if window.function in FLOAT_AGGREGATES:
-        arguments = [one if one.type == DOUBLE else Cast(one, DOUBLE, is_implicit=True) for one in arguments]
+        arguments = [
+            argument if argument.type == DOUBLE else Cast(argument, DOUBLE, is_implicit=True) for argument in arguments
+        ]
     if window.function in SHIFT_INVARIANT:
         arguments = [*map(keep_bigint, arguments)]
     if window.filter is None:
         return arguments
-    return [Case((Branch(window.filter, one),), Literal(None, one.type), one.type) for one in arguments]
+    return [
+        Case((Branch(window.filter, argument),), Literal(None, argument.type), argument.type) for argument in arguments
+    ]
 
 
 def _engine_takes_arguments(window: Window, context: StatementContext) -> bool:

@@ -146,10 +146,12 @@ class _Shards:
         self.names = [f"{shard}_" for shard in range(0 if definition.partitioned_by else definition.shards)]
         read = {source.table_uuid for phase in plan.query.phases for source in phase.shards if source.part_of}
         for uuid in sorted(set(map(state.current_uuid, read)) & state.tables.keys()):
-            own = state.tables[uuid].definition
-            assert own.partition is not None
-            self._partitions[own.partition.values] = own, len(self.names)
-            self.names += [f"{shard}_{partition_ident(own.partition.values)}" for shard in range(own.shards)]
+            partition = state.tables[uuid].definition
+            assert partition.partition is not None
+            self._partitions[partition.partition.values] = partition, len(self.names)
+            self.names += [
+                f"{shard}_{partition_ident(partition.partition.values)}" for shard in range(partition.shards)
+            ]
 
     def shard_indexes(self, batch: pa.RecordBatch) -> list[int]:
         """Return the index of each row's shard, counting through the shards of all exported partitions.
@@ -166,7 +168,7 @@ class _Shards:
             for column, array in zip(self._columns, batch.columns[first:-1], strict=True)
         ]
         found = [self._partitions[key] for key in zip(*values, strict=True)]
-        return [start + shard_of(text, own) for text, (own, start) in zip(routing, found, strict=True)]
+        return [start + shard_of(text, partition) for text, (partition, start) in zip(routing, found, strict=True)]
 
 
 class _OutputFiles:

@@ -118,9 +118,9 @@ def _make_table(
         raise BadCopyFileFormat(f"{file.uri} is empty: it has no columns")
     names = _sql_names(list(decisions), normalizes=call.normalizes_names)
     of_paths = tuple(_path_columns(files, checked, call, {*names, *decisions}))
-    if unknown := {one.name for one in call.types + call.inferred_types} - {*names, *(c.name for c in of_paths)}:
+    if unknown := {field.name for field in call.types + call.inferred_types} - {*names, *(c.name for c in of_paths)}:
         raise ColumnUnknown(f"Column {min(unknown)} of types is unknown; {file.uri} has {', '.join(names)}")
-    given, earlier = ({one.name: one.type for one in types} for types in (call.types, call.inferred_types))
+    given, earlier = ({field.name: field.type for field in types} for types in (call.types, call.inferred_types))
     sql_names, fixed = dict(zip(decisions, names, strict=True)), dict(survey.fixed_types)
     if (time_field := _find_time_field(checked, sql_names)) is not None:
         options["time_field"], fixed[time_field] = time_field, TIME_TYPE
@@ -394,7 +394,7 @@ def _path_columns(
     ``content`` has the names of the files' own columns, which take precedence. Raise SQLParseError if the option
     ``filename`` asks for a name that is taken.
     """
-    given, taken = {one.name: one.type for one in call.types}, set(content)
+    given, taken = {field.name: field.type for field in call.types}, set(content)
     folders = infer_folder_types(files, options)
     for name, source in zip(_sql_names(list(folders), normalizes=call.normalizes_names), folders, strict=True):
         if taken.isdisjoint((name, source)):

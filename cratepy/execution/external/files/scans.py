@@ -90,9 +90,11 @@ class FileScan:
         if self._options.ignore_errors:
             # Which rows are skipped must not depend on the columns that a query happens to use.
             self._wanted = self._all
-        ranges = [one for one in column_ranges(scan, context) if one.source not in table.converted]
-        self._ranges = [one for one in ranges if one.source not in self._path_columns]
-        self._path_ranges = [one for one in ranges if one.source in self._path_columns]
+        ranges = [
+            column_range for column_range in column_ranges(scan, context) if column_range.source not in table.converted
+        ]
+        self._ranges = [column_range for column_range in ranges if column_range.source not in self._path_columns]
+        self._path_ranges = [column_range for column_range in ranges if column_range.source in self._path_columns]
         self._csv = CsvParseState()
 
     def chunks(self) -> Iterator[tuple[SourceFile, Chunk]]:

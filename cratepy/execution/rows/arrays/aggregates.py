@@ -77,33 +77,36 @@ _GROUPS_PER_PYTHON_VALUE: Final = 8
 def compile_aggregate(aggregate: Aggregate) -> Callable[[VectorBatch, Groups], Vector]:
     """Compile an aggregate into a function that returns its value for each group of a batch."""
     arguments, reduce, required = _choose_implementation(aggregate)
-    for one in (*(key.expression for key in aggregate.order_by), *(arguments if aggregate.is_distinct else ())):
-        require_order(one)
+    for ordered in (*(key.expression for key in aggregate.order_by), *(arguments if aggregate.is_distinct else ())):
+        require_order(ordered)
     if aggregate.is_distinct and len(arguments) != 1:
         raise NeedsEngine
     test = None if aggregate.filter is None else compile_condition(aggregate.filter)
     expressions = [*arguments, *(key.expression for key in aggregate.order_by)]
-    computes = [compile_expression(one) for one in expressions if test is None]
-    filtered_computes = [compile_for_some_rows(one) for one in expressions if test is not None]
+    computes = [compile_expression(expression) for expression in expressions if test is None]
+    filtered_computes = [compile_for_some_rows(expression) for expression in expressions if test is not None]
     count, order_by, is_distinct = len(arguments), aggregate.order_by, aggregate.is_distinct
 
     def compute(batch: VectorBatch, groups: Groups) -> Vector:
         if test is None:
-            mask, vectors = None, [one(batch) for one in computes]
+            mask, vectors = None, [compute_argument(batch) for compute_argument in computes]
         else:
             mask = test(batch)
-            vectors = [one(batch, mask) for one in filtered_computes]
+            vectors = [compute_filtered(batch, mask) for compute_filtered in filtered_computes]
         if required is not None:
             mask = both(mask, vectors[required].is_valid)
         if mask is not None and len(rows := mask.nonzero()[0]) < batch.count:
-            vectors, groups = [one.take(rows) for one in vectors], groups.take(rows)
+            vectors, groups = [vector.take(rows) for vector in vectors], groups.take(rows)
         if is_distinct:
             rows = _find_distinct_rows(vectors[0], groups)
-            vectors, groups = [one.take(rows) for one in vectors], groups.take(rows)
+            vectors, groups = [vector.take(rows) for vector in vectors], groups.take(rows)
         if order_by:
             columns = [part for pair in zip(vectors[count:], order_by, strict=True) for part in to_sort_columns(*pair)]
             if (order := sort_rows(columns)) is not None:
-                vectors, groups = [one.take(order) for one in vectors], Groups(groups.numbers.take(order), groups.sizes)
+                vectors, groups = (
+                    [vector.take(order) for vector in vectors],
+                    Groups(groups.numbers.take(order), groups.sizes),
+                )
         return reduce(vectors[:count], groups, batch.execution)
 
     return compute
@@ -114,16 +117,19 @@ def _choose_implementation(aggregate: Aggregate) -> tuple[Sequence[Expression], 
     name, arguments, result = aggregate.function, aggregate.arguments, aggregate.type
     if name in SHIFT_INVARIANT:
         arguments = tuple(map(keep_bigint, arguments))
-    if (reduce := find_reduction(name, [one.type for one in arguments], result)) is not None:
+    if (reduce := find_reduction(name, [argument.type for argument in arguments], result)) is not None:
         return arguments, lambda vectors, groups, _: reduce(groups, *vectors), len(arguments) - 1 if arguments else None
     if name in _SUMMARIES:
         return arguments, partial(_summarize, aggregate), None
     if name not in _COLLECTED or (aggregate.is_distinct and not aggregate.order_by and name.endswith("_agg")):
         raise NeedsEngine
-    constants, types = [compile_constant(one) for one in arguments[1:]], tuple(one.type for one in arguments)
+    constants, types = (
+        [compile_constant(argument) for argument in arguments[1:]],
+        tuple(argument.type for argument in arguments),
+    )
 
     def collect(vectors: Sequence[Vector], groups: Groups, execution: Execution) -> Vector:
-        values = tuple(one(execution.context) for one in constants)
+        values = tuple(constant(execution.context) for constant in constants)
         if (collector := find_array_collector(name, types, result, values)) is None:
             raise NeedsEngine
         check_bytes(aggregate_growth_bytes(name, values, groups=len(groups.sizes), values=len(groups.numbers)))
@@ -275,7 +281,7 @@ def _find_distinct_rows(vector: Vector, groups: Groups) -> np.ndarray:
 
 
 def _summarize(aggregate: Aggregate, vectors: Sequence[Vector], groups: Groups, execution: Execution) -> Vector:
-    types = [one.type for one in aggregate.arguments]
+    types = [argument.type for argument in aggregate.arguments]
     return _call_collector(_SUMMARIES[aggregate.function], vectors, types, aggregate.type, groups, execution)
 
 

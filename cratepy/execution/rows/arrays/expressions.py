@@ -220,13 +220,16 @@ def _compile_and_or(parts: Sequence[Expression], *, stops_at: bool) -> Compute:
 
 def require_same_type(expressions: Sequence[Expression]) -> None:
     """Raise NeedsEngine unless the expressions have the same type in Arrow."""
-    if len({arrow_type(one.type) for one in expressions}) > 1:
+    if len({arrow_type(expression.type) for expression in expressions}) > 1:
         raise NeedsEngine
 
 
 def _compile_case(branches: Sequence[Branch], default: Expression) -> Compute:
-    require_same_type([default, *(one.value for one in branches)])
-    pairs = [(compile_for_some_rows(_as_boolean(one.condition)), compile_for_some_rows(one.value)) for one in branches]
+    require_same_type([default, *(branch.value for branch in branches)])
+    pairs = [
+        (compile_for_some_rows(_as_boolean(branch.condition)), compile_for_some_rows(branch.value))
+        for branch in branches
+    ]
     otherwise = compile_for_some_rows(default)
 
     def compute(batch: VectorBatch) -> Vector:
@@ -246,7 +249,7 @@ def _compile_case(branches: Sequence[Branch], default: Expression) -> Compute:
 
 def _compile_coalesce(arguments: Sequence[Expression]) -> Compute:
     require_same_type(arguments)
-    first, rest = compile_expression(arguments[0]), [compile_for_some_rows(one) for one in arguments[1:]]
+    first, rest = compile_expression(arguments[0]), [compile_for_some_rows(argument) for argument in arguments[1:]]
 
     def compute(batch: VectorBatch) -> Vector:
         result = first(batch)
@@ -272,10 +275,13 @@ def _compile_bind(call: Call) -> Compute:
                 return Call(BIND, (*map(replace_operands, inner), inner_body), node.type)
         return map_child_expressions(node, replace_operands)
 
-    computes, compute_body = [compile_expression(one) for one in given], compile_expression(replace_operands(body))
+    computes, compute_body = (
+        [compile_expression(operand) for operand in given],
+        compile_expression(replace_operands(body)),
+    )
 
     def compute(batch: VectorBatch) -> Vector:
-        bound = {column_id: one(batch) for column_id, one in enumerate(computes, first)}
+        bound = {column_id: compute_operand(batch) for column_id, compute_operand in enumerate(computes, first)}
         return compute_body(VectorBatch(batch.columns | bound, batch.count, batch.execution))
 
     return compute
@@ -288,7 +294,9 @@ def _compile_in_list(test: InList) -> Compute:
     if compares_like_python(operand.type) and not any(map(has_columns, items)):
         if not (items and is_short and operand.type.kind in DTYPES and type(operand) is Column):
             constants = [compile_constant(item) for item in items]
-            return _compile_membership(operand, lambda context: [one(context) for one in constants], is_all=False)
+            return _compile_membership(
+                operand, lambda context: [constant(context) for constant in constants], is_all=False
+            )
     if not (items and is_short) or type(operand) is not Column or any(map(may_fail, items)):
         raise NeedsEngine
     return compile_expression(disjunction([Call("op_=", (operand, item), BOOLEAN) for item in items]))
@@ -322,7 +330,7 @@ def _find_implementations(expression: Call | Cast) -> list[Callable[..., Vector 
         if name.startswith(USER_FUNCTION) or not is_scalar(name) or not declaration_of(name).is_immutable:
             raise NeedsEngine
     operation = find_operation(expression) if isinstance(expression, Call) else find_cast_operation(expression)
-    return [one for one in (operation, find_kernel(expression)) if one is not None]
+    return [implementation for implementation in (operation, find_kernel(expression)) if implementation is not None]
 
 
 def _estimate_row_cost(expression: Call | Cast) -> int:
@@ -346,10 +354,10 @@ def _compile_call(expression: Call | Cast) -> Compute:
     else:
         inputs = []
         by_rows, cost = _compile_rows(expression, inputs)
-    computes, types = [compile_expression(one) for one in inputs], [one.type for one in inputs]
+    computes, types = [compile_expression(operand) for operand in inputs], [operand.type for operand in inputs]
 
     def compute(batch: VectorBatch) -> Vector:
-        arguments = [one(batch) for one in computes]
+        arguments = [compute_argument(batch) for compute_argument in computes]
         for implementation in implementations:
             if (found := implementation(*arguments)) is not None:
                 return found
@@ -381,7 +389,7 @@ def _compile_rows(expression: Call | Cast, inputs: list[Expression]) -> tuple[Co
     The subexpressions whose values that function needs are appended to ``inputs``.
     """
     function = find_row_function(expression)
-    parts = [_compile_row_argument(one, inputs) for one in child_expressions(expression)]
+    parts = [_compile_row_argument(child, inputs) for child in child_expressions(expression)]
     cost = _estimate_row_cost(expression) + sum(cost for _, cost in parts)
     return lambda lists, context: function([part(lists, context) for part, _ in parts], context), cost
 

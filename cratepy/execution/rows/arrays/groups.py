@@ -82,7 +82,7 @@ def group_rows(keys: Sequence[KeyCodes], count: int) -> tuple[Groups, list[Vecto
         earlier, latest = np.divmod(pairs, max(size, 1))
         codes = [*(of_key.take(earlier) for of_key in codes), latest]
     groups, used = drop_empty_groups(cells, len(codes[0]))
-    return groups, [key.values.take(own.take(used)) for key, own in zip(keys, codes, strict=True)]
+    return groups, [key.values.take(key_codes.take(used)) for key, key_codes in zip(keys, codes, strict=True)]
 
 
 def drop_empty_groups(numbers: np.ndarray, count: int) -> tuple[Groups, np.ndarray]:

@@ -43,7 +43,9 @@ def compile_join(join: Join) -> Callable[[VectorBatch, VectorBatch], VectorBatch
     test, kind = compile_condition(conjunction(rest)) if rest else None, join.kind
 
     def run(left: VectorBatch, right: VectorBatch) -> VectorBatch:
-        numbers, right_numbers, count = _number_keys([(one(left), other(right)) for one, other in keys], left, right)
+        numbers, right_numbers, count = _number_keys(
+            [(compute_left(left), compute_right(right)) for compute_left, compute_right in keys], left, right
+        )
         sizes = np.bincount(right_numbers, minlength=count)
         partners = sizes.take(numbers)
         if test is None and kind in ("semi", "anti"):
@@ -66,12 +68,12 @@ def compile_join(join: Join) -> Callable[[VectorBatch, VectorBatch], VectorBatch
 def _split_equality(part: Expression, left_ids: set[int]) -> tuple[Expression, Expression] | None:
     """Return the left and the right key of an equality between the two sides, or None for any other condition."""
     match part:
-        case Call("op_=", (one, other)) if one.type.kind in NATIVE_ORDER and arrow_type(one.type) == arrow_type(
-            other.type
+        case Call("op_=", (first, second)) if first.type.kind in NATIVE_ORDER and arrow_type(first.type) == arrow_type(
+            second.type
         ):
-            for left, right in ((one, other), (other, one)):
-                own, others = column_ids(left), column_ids(right)
-                if own and others and own <= left_ids and others.isdisjoint(left_ids):
+            for left, right in ((first, second), (second, first)):
+                first_ids, others = column_ids(left), column_ids(right)
+                if first_ids and others and first_ids <= left_ids and others.isdisjoint(left_ids):
                     return left, right
     return None
 

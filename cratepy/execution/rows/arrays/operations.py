@@ -72,15 +72,15 @@ _LIKE_CHARS_MAX: Final = 256
 
 def find_operation(call: Call) -> Operation | None:
     """Return the operation of a function for the call's types, or None if there is none."""
-    name, types, result = call.function, [one.type for one in call.arguments], call.type
+    name, types, result = call.function, [argument.type for argument in call.arguments], call.type
     if name == "op_isnull":
         return lambda value: Vector(~value.valid_mask())
-    if not types or any(one.kind == TypeKind.UNDEFINED for one in types):
+    if not types or any(data_type.kind == TypeKind.UNDEFINED for data_type in types):
         return None
     first = types[0]
     if name in ("op_+", "op_-") and first == result and result.is_timestamp and types[1].kind == TypeKind.INTERVAL:
         return partial(_shift_times, 1 if name == "op_+" else -1, result)
-    if any(arrow_type(one) != arrow_type(first) or one.kind not in NATIVE_ORDER for one in types):
+    if any(arrow_type(data_type) != arrow_type(first) or data_type.kind not in NATIVE_ORDER for data_type in types):
         return None
     match name:
         case "op_not":
@@ -130,7 +130,7 @@ def _apply(function: np.ufunc, first: Vector, second: Vector | None = None) -> V
 
 def _apply_checked(function: np.ufunc, *arguments: Vector) -> Vector | None:
     """Compute with integers, unless the same computation with doubles comes near the end of their range."""
-    estimates = function(*[one.values for one in arguments], dtype=np.float64)
+    estimates = function(*[argument.values for argument in arguments], dtype=np.float64)
     limit = min(2 ** (8 * arguments[0].values.itemsize - 1) - 1, 2**63 - 2**20)
     return _apply(function, *arguments) if np.abs(estimates).max(initial=0) <= limit else None
 

@@ -83,7 +83,7 @@ def compile_operators(relation: Relation, depth: int = 0) -> Produce:
             left, right = compile_operators(relation.left, depth + 1), compile_operators(relation.right, depth + 1)
             return lambda batches, execution: join(left(batches, execution), right(batches, execution))
         case SetOperation(kind="union_all" | "union"):
-            return _compile_union(relation, [compile_operators(one, depth + 1) for one in relation.children])
+            return _compile_union(relation, [compile_operators(child, depth + 1) for child in relation.children])
         case Limit(Sort() as sort):
             for key in sort.keys:
                 check_expression(key.expression)
@@ -151,7 +151,7 @@ def _compile_generated_rows(leaf: Values | TableFunction) -> Produce:
             rows = generated
         return read(iter([combine_batches(rows)]), execution)
 
-    if isinstance(leaf, Values) and all(type(one) is Literal for row in leaf.rows for one in row):
+    if isinstance(leaf, Values) and all(type(value) is Literal for row in leaf.rows for value in row):
         known = generate(iter(()), Execution(NO_STATEMENT)) if len(leaf.rows) * width <= VALUES_MAX else None
         if known is not None:
             return lambda _, execution: VectorBatch(known.columns, known.count, execution)
@@ -160,7 +160,7 @@ def _compile_generated_rows(leaf: Values | TableFunction) -> Produce:
 
 def combine_batches(given: FragmentInput) -> pa.RecordBatch:
     """Return the rows of an input as one batch, reading those that are unread."""
-    batches = [*itertools.chain(*given.partitions), *(one.read() for one in given.unread)]
+    batches = [*itertools.chain(*given.partitions), *(unread.read() for unread in given.unread)]
     batches = [batch for batch in batches if batch.num_rows]
     if not given.columns:
         return batch_of(pa.schema([]), [], sum(batch.num_rows for batch in batches))
@@ -205,7 +205,9 @@ def _compile_limit(limit: Limit) -> _Step:
 def _compile_aggregation(keys: Sequence[Item], aggregates: Sequence[Item]) -> _Step:
     encoders, key_ids = [_compile_key(item.expression) for item in keys], [item.id for item in keys]
     computes = [
-        (item.id, compile_aggregate(one)) for item in aggregates if isinstance(one := item.expression, Aggregate)
+        (item.id, compile_aggregate(aggregate))
+        for item in aggregates
+        if isinstance(aggregate := item.expression, Aggregate)
     ]
     assert len(computes) == len(aggregates)
 
@@ -244,7 +246,9 @@ def _compile_union(union: SetOperation, branches: Sequence[Produce]) -> Produce:
     def produce(batches: Iterator[pa.RecordBatch], execution: Execution) -> VectorBatch:
         parts = [branch(batches, execution) for branch in branches]
         columns = {
-            column.id: concatenate([part.columns[own[index].id] for part, own in zip(parts, sources, strict=True)])
+            column.id: concatenate(
+                [part.columns[positions[index].id] for part, positions in zip(parts, sources, strict=True)]
+            )
             for index, column in enumerate(union.columns)
         }
         return VectorBatch(columns, sum(part.count for part in parts), execution)

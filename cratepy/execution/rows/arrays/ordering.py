@@ -144,7 +144,7 @@ def sort_rows(columns: Sequence[np.ndarray], *, wanted: int | None = None) -> np
     first = columns[0] if combined is None else combined
     if wanted and wanted * _TOP_SHARE <= len(first):
         (rows,) = (first <= np.partition(first, wanted - 1)[wanted - 1]).nonzero()
-        order = sort_rows([one.take(rows) for one in (columns if combined is None else [combined])])
+        order = sort_rows([column.take(rows) for column in (columns if combined is None else [combined])])
         return rows if order is None else rows.take(order)
     return np.lexsort(columns[::-1]) if combined is None else combined.argsort(kind="stable")
 

@@ -48,13 +48,16 @@ def find_kernel(expression: Call | Cast) -> Callable[..., Vector | None] | None:
         is_implicit = expression.is_implicit and not expression.is_try
         kernel: Callable[..., Any] | None = find_cast_kernel(types[0], expression.type, is_implicit=is_implicit)
     else:
-        types, declaration = tuple(one.type for one in expression.arguments), declaration_of(expression.function)
+        types, declaration = (
+            tuple(argument.type for argument in expression.arguments),
+            declaration_of(expression.function),
+        )
         template = declaration.sql(types, expression.type) if callable(declaration.sql) else declaration.sql
         # A kernel need not take the types for which the engine has a function of its own.
         kernel = declaration.arrow(types, expression.type) if declaration.arrow and template is None else None
     if kernel is None:
         return None
-    kinds, result = [arrow_type(one) for one in types], arrow_type(expression.type)
+    kinds, result = [arrow_type(data_type) for data_type in types], arrow_type(expression.type)
 
     def call(*arguments: Vector) -> Vector | None:
         if not len(arguments[0].values):
@@ -88,7 +91,9 @@ def find_row_function(expression: Call | Cast) -> ComputeRows:
             return lambda inputs, _: (try_convert(value, source, target) for value in inputs[0])
         return lambda inputs, _: (convert(value, source, target, is_implicit=is_implicit) for value in inputs[0])
     declaration = declaration_of(expression.function)
-    compute = row_function(expression.function, tuple(one.type for one in expression.arguments), expression.type)
+    compute = row_function(
+        expression.function, tuple(argument.type for argument in expression.arguments), expression.type
+    )
 
     def compute_rows(inputs: Sequence[Iterable[Any]], context: StatementContext) -> Iterable[Any]:
         leading, takes_null = (context,) if declaration.takes_context else (), declaration.takes_null
@@ -116,7 +121,8 @@ def call_by_rows(
         numbers = groups.numbers
     execution.spend_in_python(cost * len(inputs[0].values))
     lists = [
-        from_arrow(_to_checked_array(one, arrow_type(kind)), kind) for one, kind in zip(inputs, types, strict=True)
+        from_arrow(_to_checked_array(argument, arrow_type(kind)), kind)
+        for argument, kind in zip(inputs, types, strict=True)
     ]
     computed = compute(lists, execution.context)
     vector = from_array(encode_values(list(computed) if result.kind in DTYPES else _collect(computed), result))

@@ -144,9 +144,9 @@ def check_bytes(size: int) -> None:
         leave_event_loop()
 
 
-def both(one: np.ndarray | None, other: np.ndarray | None) -> np.ndarray | None:
+def both(left: np.ndarray | None, right: np.ndarray | None) -> np.ndarray | None:
     """Return the intersection of two masks, of which None selects all rows."""
-    return other if one is None else one if other is None else one & other
+    return right if left is None else left if right is None else left & right
 
 
 def from_array(array: pa.Array) -> Vector:
@@ -179,7 +179,8 @@ def to_array(vector: Vector, kind: pa.DataType) -> pa.Array:
             assert values.itemsize == kind.byte_width, (values.dtype, kind)
             return from_numpy(np.ascontiguousarray(values), kind, is_valid)
         bits = [
-            None if one is None else pa.py_buffer(np.packbits(one, bitorder="little")) for one in (is_valid, values)
+            None if flags is None else pa.py_buffer(np.packbits(flags, bitorder="little"))
+            for flags in (is_valid, values)
         ]
         return pa.Array.from_buffers(kind, len(values), bits)
     if is_valid is None and len(values) == len(dictionary) == 1:
@@ -215,10 +216,10 @@ def flatten_strings(array: pa.Array) -> pa.Array:
 def concatenate(vectors: Sequence[Vector]) -> Vector:
     """Return the rows of vectors of one type, one after the other."""
     vectors = _share_dictionary(vectors)
-    has_nulls = any(one.is_valid is not None for one in vectors)
-    is_valid = np.concatenate([one.valid_mask() for one in vectors]) if has_nulls else None
+    has_nulls = any(vector.is_valid is not None for vector in vectors)
+    is_valid = np.concatenate([vector.valid_mask() for vector in vectors]) if has_nulls else None
     return Vector(
-        np.concatenate([one.values for one in vectors]), is_valid, vectors[0].dictionary, vectors[0].is_ranked
+        np.concatenate([vector.values for vector in vectors]), is_valid, vectors[0].dictionary, vectors[0].is_ranked
     )
 
 
@@ -233,7 +234,7 @@ def choose(mask: np.ndarray, selected: Vector, other: Vector) -> Vector:
 
 def _share_dictionary(vectors: Sequence[Vector]) -> Sequence[Vector]:
     """Return vectors of one type as indexes into the same dictionary, if they have dictionaries."""
-    dictionaries = {id(one.dictionary): one.dictionary for one in vectors if one.dictionary is not None}
+    dictionaries = {id(vector.dictionary): vector.dictionary for vector in vectors if vector.dictionary is not None}
     if len(dictionaries) < 2:
         return vectors
     if pa.types.is_list(vectors[0].dictionary.type):  # type: ignore[union-attr]
@@ -242,4 +243,4 @@ def _share_dictionary(vectors: Sequence[Vector]) -> Sequence[Vector]:
     start = 0
     for key, dictionary in dictionaries.items():
         starts[key], start = start, start + len(dictionary)
-    return [Vector(one.values + starts[id(one.dictionary)], one.is_valid, shared) for one in vectors]
+    return [Vector(vector.values + starts[id(vector.dictionary)], vector.is_valid, shared) for vector in vectors]

@@ -107,7 +107,9 @@ def _compile_step(windows: dict[int, Window]) -> Callable[[VectorBatch], VectorB
     computes, split = [(compile_expression(key.expression), key) for key in keys], len(first.partition_by)
     functions = [(column_id, _compile_function(window)) for column_id, window in windows.items()]
     empty = {column_id: from_array(pa.nulls(0, arrow_type(window.type))) for column_id, window in windows.items()}
-    has_offsets = any(one.frame and (one.frame.start.offset or one.frame.end.offset) for one in windows.values())
+    has_offsets = any(
+        window.frame and (window.frame.start.offset or window.frame.end.offset) for window in windows.values()
+    )
     frames = [_compile_frames(window) for window in windows.values() if has_offsets]
 
     def step(batch: VectorBatch) -> VectorBatch:
@@ -119,7 +121,7 @@ def _compile_step(windows: dict[int, Window]) -> Callable[[VectorBatch], VectorB
         partition, order = [*itertools.chain(*by_key[:split])], [*itertools.chain(*by_key[split:])]
         if (rows := sort_rows(partition + order)) is not None:
             batch = batch.take(rows)
-            partition, order = [one.take(rows) for one in partition], [one.take(rows) for one in order]
+            partition, order = [vector.take(rows) for vector in partition], [vector.take(rows) for vector in order]
         layout = _Layout(partition, order, batch.count)
         added = {column_id: function(batch, layout) for column_id, function in functions}
         return VectorBatch(batch.columns | added, batch.count, batch.execution)

@@ -132,12 +132,19 @@ class WriteRouter:
         if remote and only_if_new:
             return None
         batches = []
-        for one in local:
-            own, checked_at = one.shard_batch.writes, one.copy.last_seq_no if only_if_new else None
-            if only_if_new and not one.copy.are_all_new(own.ids, None if isinstance(own.rows, TupleRow) else own.rows):
+        for local_batch in local:
+            shard_writes, checked_at = (
+                local_batch.shard_batch.writes,
+                local_batch.copy.last_seq_no if only_if_new else None,
+            )
+            if only_if_new and not local_batch.copy.are_all_new(
+                shard_writes.ids, None if isinstance(shard_writes.rows, TupleRow) else shard_writes.rows
+            ):
                 return None
-            batch = one.shard_batch.batch(one.primary_term, one.op_id, has_new_ids=has_new_ids, checked_at=checked_at)
-            batches.append((one.copy, batch))
+            batch = local_batch.shard_batch.batch(
+                local_batch.primary_term, local_batch.op_id, has_new_ids=has_new_ids, checked_at=checked_at
+            )
+            batches.append((local_batch.copy, batch))
         return StartedWrite(writes, local, self._primary.write_on_current_thread(batches), remote)
 
     async def write(
@@ -160,17 +167,19 @@ class WriteRouter:
             local, remote = started.local, list(started.remote)
         if local:
             if started is None:
-                results = await self._primary.write_all([(one.copy, one.batch) for one in local])
+                results = await self._primary.write_all(
+                    [(local_batch.copy, local_batch.batch) for local_batch in local]
+                )
             else:
                 results = started.results
-            for one, result in zip(local, results, strict=True):
+            for local_batch, result in zip(local, results, strict=True):
                 match result:
                     case WriteResult():
-                        logged.append((one, result))
+                        logged.append((local_batch, result))
                     case StaleRouting():
-                        remote.append(one.shard_batch)
+                        remote.append(local_batch.shard_batch)
                     case CrateError():
-                        _record_error(report, one.shard_batch, result)
+                        _record_error(report, local_batch.shard_batch, result)
         if not remote:
             await self._finish_local(logged, report)
             return report
@@ -306,28 +315,30 @@ class WriteRouter:
         if not logged:
             return
         try:
-            await self._primary.wait_durable([(one.copy, result.position) for one, result in logged])
+            await self._primary.wait_durable([(local_batch.copy, result.position) for local_batch, result in logged])
         except OutcomeUnknown:
-            for one, result in logged:
-                await self._finish_one_local(one, result, report)
+            for local_batch, result in logged:
+                await self._finish_one_local(local_batch, result, report)
         else:
-            for one, result in logged:
-                _record_reply(report, one.shard_batch, make_done_reply(result))
+            for local_batch, result in logged:
+                _record_reply(report, local_batch.shard_batch, make_done_reply(result))
 
-    async def _finish_one_local(self, one: _LocalBatch, result: WriteResult, report: WriteReport) -> None:
+    async def _finish_one_local(self, local_batch: _LocalBatch, result: WriteResult, report: WriteReport) -> None:
         """Wait for one local batch to be durable after the combined wait has failed, and record its outcome.
 
         If its primary has failed or been demoted, the batch is resent to the new primary where there is one.
         """
         try:
-            await self._primary.wait_durable([(one.copy, result.position)])
+            await self._primary.wait_durable([(local_batch.copy, result.position)])
         except OutcomeUnknown as error:
-            if one.op_id:
-                await self._write_shard_batch(one.shard_batch, report, op_id=one.op_id, sent_at=one.started_at)
+            if local_batch.op_id:
+                await self._write_shard_batch(
+                    local_batch.shard_batch, report, op_id=local_batch.op_id, sent_at=local_batch.started_at
+                )
             else:
-                _record_error(report, one.shard_batch, error)
+                _record_error(report, local_batch.shard_batch, error)
         else:
-            _record_reply(report, one.shard_batch, make_done_reply(result))
+            _record_reply(report, local_batch.shard_batch, make_done_reply(result))
 
     def _split_local_and_remote(self, writes: RowWrites) -> tuple[list[_LocalBatch], list[ShardBatch]]:
         """Split a write by shard, and return the batches for writable primaries on this node, and all the others.
@@ -415,8 +426,8 @@ class WriteRouter:
         """
         rows, writes = reroute_after_resize(shard_batch.writes, resized)
         again = WriteReport(versions=[None] * len(rows))
-        for one in split_by_shard(writes):
-            await self._write_shard_batch(one, again)
+        for new_batch in split_by_shard(writes):
+            await self._write_shard_batch(new_batch, again)
         positions = rows if shard_batch.positions is None else [shard_batch.positions[row] for row in rows]
         # A delete may have gone to every shard. The row is missing only if all of them say so.
         answers = {position: at for at, position in enumerate(positions)}

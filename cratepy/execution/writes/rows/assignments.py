@@ -132,7 +132,7 @@ def _forget_earlier_conflicts(block: RowBlock, changes: Changes) -> None:
     The others were counted when they were written.
     """
     targets = [parse_assignment_target(item.name, block.layout) for item in changes.assignments]
-    paths = [(one.column, *(step for step in one.path if isinstance(step, str))) for one in targets]
+    paths = [(target.column, *(step for step in target.path if isinstance(step, str))) for target in targets]
 
     def is_assigned(found: tuple[str, ...], reason: str) -> bool:
         # A key without a sub-column is recorded under its parent object.
@@ -165,7 +165,7 @@ def _evaluate_assignments(
     computed = tuple(item for item, is_raw in pairs if not _bypasses_engine(item.expression, is_raw=is_raw))
     arrays = iter(evaluate(engine, computed, columns, count, context, errors))
     given = [(item.expression, is_raw) for item, is_raw in pairs if is_constant(item.expression)]
-    constants = iter(target_values([one for one, _ in given], [is_raw for _, is_raw in given], context))
+    constants = iter(target_values([constant for constant, _ in given], [is_raw for _, is_raw in given], context))
     result: list[pa.Array | list[Any]] = []
     for item, is_raw in pairs:
         expression = item.expression
@@ -174,8 +174,8 @@ def _evaluate_assignments(
             if is_raw or expression.type.kind == TypeKind.UNDEFINED:
                 result.append([value] * count)
                 continue
-            one = column_of_values([value], expression.type)
-            result.append(one if count == 1 else one.take(pa.array([0] * count)))
+            single_row = column_of_values([value], expression.type)
+            result.append(single_row if count == 1 else single_row.take(pa.array([0] * count)))
         elif _bypasses_engine(expression, is_raw=is_raw):
             assert isinstance(expression, Column)
             array = columns.get(expression.id)

@@ -140,7 +140,7 @@ class InferredTypeTracker:
 
     def discard_large_integers(self, keys: Keys) -> None:
         """Discard the large integers recorded at and below a new key that will not be added after all."""
-        for inner in [one for one in self._large if one[: len(keys)] == keys]:
+        for inner in [path for path in self._large if path[: len(keys)] == keys]:
             self._large.discard(inner)
             if self._block is not None:
                 self._block.large_integers.discard((self._name, inner))
@@ -171,9 +171,11 @@ def target_values(expressions: Sequence[Expression], are_raw: Sequence[bool], co
     if not any(are_raw):
         return evaluate_constants(expressions, context)
     # Parameters are taken as the client sent them. All other expressions are computed together.
-    given = [is_raw and type(one) is Parameter for one, is_raw in zip(expressions, are_raw, strict=True)]
+    given = [is_raw and type(candidate) is Parameter for candidate, is_raw in zip(expressions, are_raw, strict=True)]
     others = iter(
-        evaluate_constants([one for one, is_given in zip(expressions, given, strict=True) if not is_given], context)
+        evaluate_constants(
+            [candidate for candidate, is_given in zip(expressions, given, strict=True) if not is_given], context
+        )
     )
     values = []
     for expression, is_raw, is_given in zip(expressions, are_raw, given, strict=True):
@@ -268,7 +270,7 @@ def column_value_converter(column: ColumnDefinition) -> ValueConverter | None:
     if fit is None or not column.is_inferred:
         return fit
     announces_large = innermost(data_type).is_integer and () not in column.large_integers
-    usual = next((kind for kind, one in JSON_SCALAR_TYPES.items() if one == data_type), None)
+    usual = next((kind for kind, scalar_type in JSON_SCALAR_TYPES.items() if scalar_type == data_type), None)
 
     def keep(value: Any) -> Any:
         kind = type(value)

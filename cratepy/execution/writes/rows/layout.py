@@ -89,7 +89,9 @@ def make_layout(definition: TableDefinition) -> TableLayout:
     key = tuple(get_key_column(definition, name) for name in definition.primary_key)
     clustered = routing_column(definition)
     has_plain_key = all(
-        one.subcolumn is None and (one.type == TEXT or one.type.is_integer or one.type.is_timestamp) for one in key
+        key_column.subcolumn is None
+        and (key_column.type == TEXT or key_column.type.is_integer or key_column.type.is_timestamp)
+        for key_column in key
     )
     return TableLayout(
         definition=definition,

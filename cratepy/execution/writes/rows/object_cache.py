@@ -113,7 +113,7 @@ class ObjectCache(CountedCache):
 
     def _count_size(self) -> int:
         """Add up the sizes of the columns, report the sum to the counters, and return it. Call under the lock."""
-        size = sum(one.size_bytes for one in self._columns.values())
+        size = sum(column.size_bytes for column in self._columns.values())
         self._counters.size += size - self.size
         self.size = size
         return size

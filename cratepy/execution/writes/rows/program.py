@@ -110,7 +110,12 @@ class Changes:
     def find_conflict(self, layout: TableLayout) -> VersionConflict | None:
         """Return an error if a column that the changes use has been dropped or renamed, and None otherwise."""
         condition = () if self.condition is None else (self.condition,)
-        computed = (*self.assignments, *self.generated, *condition, *(Item(0, "", one) for one in self.query_inputs))
+        computed = (
+            *self.assignments,
+            *self.generated,
+            *condition,
+            *(Item(0, "", query_input) for query_input in self.query_inputs),
+        )
         return find_column_conflict(self.table_columns, layout, computed=computed)
 
     def select_generated(self, layout: TableLayout) -> tuple[list[Item], set[str]]:
@@ -371,7 +376,7 @@ def _compute_values(
     row: list[Any], computed: Sequence[tuple[int, Expression, ValueConverter]], context: StatementContext
 ) -> None:
     """Evaluate expressions that read no column, and store their values in the row."""
-    values = WorkBudget().run(compute_constants, [one for _, one, _ in computed], context)
+    values = WorkBudget().run(compute_constants, [expression for _, expression, _ in computed], context)
     for (position, _, fit), value in zip(computed, values, strict=True):
         row[position] = None if value is None else fit(value)
 
@@ -472,8 +477,12 @@ def _compile_values(
     bounds = [_find_unchanged_bound(layout.columns[position].type, fit) for position, _, _, fit in parameters]
     return _RowValues(
         tuple(literals),
-        tuple(one for one, bound in zip(parameters, bounds, strict=True) if not bound),
-        tuple((one[0], one[1], bound, one[3]) for one, bound in zip(parameters, bounds, strict=True) if bound),
+        tuple(parameter for parameter, bound in zip(parameters, bounds, strict=True) if not bound),
+        tuple(
+            (parameter[0], parameter[1], bound, parameter[3])
+            for parameter, bound in zip(parameters, bounds, strict=True)
+            if bound
+        ),
         tuple(computed),
     )
 

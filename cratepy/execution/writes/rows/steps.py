@@ -167,8 +167,8 @@ def _add_subcolumn_defaults(block: RowBlock, items: Sequence[Item], engine: Engi
 
 def _repeat_value(value: Any, column: ColumnDefinition, count: int) -> pa.Array:
     """Return a stored array that repeats one SQL value ``count`` times."""
-    one = column_of_values([value], column.type)
-    return one if count == 1 else repeat_value(one, count)
+    single_row = column_of_values([value], column.type)
+    return single_row if count == 1 else repeat_value(single_row, count)
 
 
 def compile_generated_step(items: Sequence[Item], given: Set[str], layout: TableLayout) -> RowStep | None:

@@ -104,7 +104,7 @@ def detect_dialect(
         if is_whole_file and (total := _TOTAL.search(text)):
             line = first_line + text.count("\n", 0, total.start()) + 1
             notices.append(f"line {line} looks like a row of totals, and is read as an ordinary row")
-    if options.has_header and "header" not in options.given and not any("header =>" in one for one in notices):
+    if options.has_header and "header" not in options.given and not any("header =>" in notice for notice in notices):
         rows = [row for row in _first_rows(text, delimiter, first_line) if row.line >= header_line]
         if rows and _may_be_record(rows, delimiter, is_strict=options.auto_detect):
             notices.append(f"line {rows[0].line} {DOUBTFUL_HEADER}")

@@ -62,7 +62,7 @@ def describe_implausible_keys(name: str, kind: DataType, values: list[Any]) -> s
             continue
         found = values
         for key in keys:
-            found = [one.get(key) for one in found if type(one) is dict]
+            found = [parent.get(key) for parent in found if type(parent) is dict]
         path = name + "".join(f"['{key}']" for key in keys)
         if warning := describe_implausible_times(path, found, suggests_options=False):
             return warning
@@ -75,13 +75,13 @@ def _collect_numbers(values: list[Any] | pa.Array) -> list[tuple[np.ndarray, str
         kinds = set(map(type, values))
         found: list[tuple[np.ndarray, str]] = []
         if str in kinds:
-            strings = [one for one in values if type(one) is str and one.isdigit()]
+            strings = [value for value in values if type(value) is str and value.isdigit()]
             found += _collect_numbers(pa.array(strings, pa.string()))
         if int in kinds:
-            integers = [one for one in values if type(one) is int and abs(one) < 2**63]
+            integers = [value for value in values if type(value) is int and abs(value) < 2**63]
             found.append((np.array(integers, np.int64), "milliseconds"))
         if float in kinds:
-            found.append((np.array([one for one in values if type(one) is float]), "seconds"))
+            found.append((np.array([value for value in values if type(value) is float]), "seconds"))
         return found
     if pa.types.is_string(values.type):
         digits = values.filter(pc.ascii_is_decimal(values))

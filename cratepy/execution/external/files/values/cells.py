@@ -153,8 +153,10 @@ def _attach_offsets(values: Any, column: ColumnDefinition, options: CopyOptions,
         return [resolve_local_times(item, UNDEFINED, column.type, zone) for item in values_of_column(values)]
     if isinstance(values, pa.Array):
         return attach_offsets(values, zone, normalize)
-    texts = pa.array([one if type(one) is str else None for one in values], pa.string())
-    return [text or one for one, text in zip(values, attach_offsets(texts, zone, normalize).to_pylist(), strict=True)]
+    texts = pa.array([value if type(value) is str else None for value in values], pa.string())
+    return [
+        text or value for value, text in zip(values, attach_offsets(texts, zone, normalize).to_pylist(), strict=True)
+    ]
 
 
 def _cast_all(texts: pa.Array, column: ColumnDefinition) -> pa.Array | None:

@@ -44,10 +44,10 @@ def group_by_key(objects: Sequence[dict[str, Any]]) -> dict[str, list[Any]]:
     if len(set(map(len, objects))) == 1:
         # Most files have the same keys in every object.
         with contextlib.suppress(KeyError):
-            return {key: [value for one in objects if (value := one[key]) is not None] for key in objects[0]}
+            return {key: [value for document in objects if (value := document[key]) is not None] for key in objects[0]}
     found: dict[str, list[Any]] = defaultdict(list)
-    for one in objects:
-        for key, value in one.items():
+    for document in objects:
+        for key, value in document.items():
             values = found[key]
             if value is not None:
                 values.append(value)
@@ -112,7 +112,7 @@ def merge_types(left: DataType, right: DataType) -> DataType:
             return NUMERIC
         if both == {BIGINT, _LARGE_BIGINT}:
             return _LARGE_BIGINT
-        return stored_common_type(*(BIGINT if one == _LARGE_BIGINT else one for one in (left, right)))
+        return stored_common_type(*(BIGINT if data_type == _LARGE_BIGINT else data_type for data_type in (left, right)))
     if left.element is not None and right.element is not None:
         return array_of(merge_types(left.element, right.element))
     if left.kind == right.kind == TypeKind.OBJECT:
@@ -122,7 +122,7 @@ def merge_types(left: DataType, right: DataType) -> DataType:
         return object_of(
             tuple(Field(key, merge_types(left.field(key) or UNDEFINED, right.field(key) or UNDEFINED)) for key in keys)
         )
-    times = [one for one in (left, right) if one.is_timestamp]
+    times = [data_type for data_type in (left, right) if data_type.is_timestamp]
     if len(times) < 2:
         return times[0] if times and DATE in both else TEXT
     merged = left if left.kind == right.kind else TIMESTAMPTZ

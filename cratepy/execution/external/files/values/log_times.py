@@ -166,7 +166,7 @@ def _format_parts(
     if (is_missing := pc.equal(year, "")).true_count:
         days = join(month, day, "-").dictionary_encode()
         years = [_choose_year(text, options, first_month) for text in days.dictionary.to_pylist()]
-        year = pc.if_else(is_missing, pa.array([f"{one:04}" for one in years]).take(days.indices), year)
+        year = pc.if_else(is_missing, pa.array([f"{number:04}" for number in years]).take(days.indices), year)
         if options.year is None:
             warnings[".year"] = (
                 "the times have no year, and are read as the latest such days that are not in the future; "

@@ -24,8 +24,10 @@ def choose_parsed_layout(layout: TableLayout, context: StatementContext) -> Tabl
     if context.settings.get(COMPATIBILITY) != POSTGRES:
         return layout
     columns = tuple(
-        one if one.is_inferred or innermost(one.type).has_micros else replace(one, type=with_micros(one.type))
-        for one in layout.columns
+        column
+        if column.is_inferred or innermost(column.type).has_micros
+        else replace(column, type=with_micros(column.type))
+        for column in layout.columns
     )
     return layout if columns == layout.columns else make_layout(replace(layout.definition, columns=columns))
 

@@ -136,15 +136,21 @@ class StringColumnInference:
             if self._are_addresses:
                 self._are_addresses = pc.all(pc.match_substring_regex(values, _ADDRESS)).as_py()
             self._record_example("comma", odd[DOUBLE], "[,\uff0c]")
-        normalized = {one: _normalize_values(one, values, odd[one.type]) for one in self._candidates}
-        self._candidates = [one for one in self._candidates if normalized[one] is not None]
-        unchanged = [one.choice for one in self._candidates if one.type == DOUBLE and normalized[one] is values]
+        normalized = {
+            candidate: _normalize_values(candidate, values, odd[candidate.type]) for candidate in self._candidates
+        }
+        self._candidates = [candidate for candidate in self._candidates if normalized[candidate] is not None]
+        unchanged = [
+            candidate.choice
+            for candidate in self._candidates
+            if candidate.type == DOUBLE and normalized[candidate] is values
+        ]
         if unchanged:
             self._record_digits(values, unchanged)
-        for one in self._candidates:
-            if one.type == DOUBLE and one.choice not in unchanged:
-                self._record_digits(normalized[one], [one.choice])
-        if any(one.type == TIMESTAMPTZ for one in self._candidates):
+        for candidate_type in self._candidates:
+            if candidate_type.type == DOUBLE and candidate_type.choice not in unchanged:
+                self._record_digits(normalized[candidate_type], [candidate_type.choice])
+        if any(candidate.type == TIMESTAMPTZ for candidate in self._candidates):
             unusual = odd[TIMESTAMPTZ]
             if pc.any(pc.match_substring(values, ".")).as_py() or len(unusual):
                 self._record_example("microseconds", values, MILLIS.finer_pattern)
@@ -172,7 +178,7 @@ class StringColumnInference:
         if self.example is None or not self._candidates or "week" in self._samples:
             return InferredType()
         # For each choice, the first candidate is the narrowest.
-        types = {one.choice: one.type for one in reversed(self._candidates)}
+        types = {candidate.choice: candidate.type for candidate in reversed(self._candidates)}
         if self._candidates[0].type == BOOLEAN:
             return InferredType(BOOLEAN)
         return self._decide_number(types) if self._candidates[0].type.is_numeric else self._decide_time(types)
