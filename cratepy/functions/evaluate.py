@@ -151,6 +151,7 @@ def row_function(name: str, arguments: tuple[DataType, ...], result: DataType) -
 def limit_end(limit: Limit, context: StatementContext) -> int | None:
     """Return a limit's count plus its offset, capped at the largest bigint, or None if it has no count."""
     count, offset = (
-        evaluate_expression(one, NO_COLUMNS, context) if one else None for one in (limit.count, limit.offset)
+        evaluate_expression(expression, NO_COLUMNS, context) if expression else None
+        for expression in (limit.count, limit.offset)
     )
     return None if count is None else min(count + (offset or 0), 2**63 - 1)

@@ -227,8 +227,8 @@ def overload(name: str, argument_types: Sequence[DataType]) -> str:
     """
     for data_type in argument_types:
         prefix = _OVERLOADING.get(data_type.kind)
-        if prefix is not None and (own := prefix + _strip_system_schema(name)) in _SCALARS:
-            return own
+        if prefix is not None and (specific_name := prefix + _strip_system_schema(name)) in _SCALARS:
+            return specific_name
     return name
 
 

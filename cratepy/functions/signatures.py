@@ -296,15 +296,21 @@ def _bind_one(signature: Signature, arguments: Sequence[DataType], coercion: str
     for parameter, declared, argument in zip(bound, parameters, arguments, strict=True):
         if not _accepts(parameter, argument, coercion, is_variable=isinstance(declared, TypeVariable)):
             return None
-    shared = tuple([at for at, one in enumerate(parameters) if isinstance(one, TypeVariable) and one.letter == "E"])
+    shared = tuple(
+        [
+            at
+            for at, parameter_type in enumerate(parameters)
+            if isinstance(parameter_type, TypeVariable) and parameter_type.letter == "E"
+        ]
+    )
     result = _substitute(signature.result, variables)
     kept = _keep_lengths(bound, parameters, arguments)
     binding = Binding(kept, result, shared if len(shared) > 1 else (), signature.protocol_level)
-    if not any(innermost(one).has_micros for one in (*arguments, *bound)):
+    if not any(innermost(data_type).has_micros for data_type in (*arguments, *bound)):
         return binding
     pairs = zip(parameters, binding.parameters, strict=True)
     return Binding(
-        tuple(with_micros(one) if isinstance(declared, DataType) else one for declared, one in pairs),
+        tuple(with_micros(data_type) if isinstance(declared, DataType) else data_type for declared, data_type in pairs),
         with_micros(binding.result) if isinstance(signature.result, DataType) else binding.result,
         binding.shared,
         signature.protocol_level,

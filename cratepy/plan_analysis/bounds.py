@@ -125,15 +125,15 @@ def intersect_bounds(parts: Sequence[Bounds]) -> Bounds:
     return Bounds(domains, is_exact)
 
 
-def _intersect(one: Domain, other: Domain) -> Domain:
+def _intersect(first: Domain, second: Domain) -> Domain:
     """Return the values that are in both domains. It may have more if either has a prefix or alternatives."""
-    low = other.low if one.low is None else one.low if other.low is None else max(one.low, other.low)
-    high = other.high if one.high is None else one.high if other.high is None else min(one.high, other.high)
-    allows_null = one.allows_null and other.allows_null
-    if (listed := other.values if one.values is None else one.values) is None:
-        prefix = max(one.prefix, other.prefix)
-        return Domain(low, high, None, allows_null, prefix, one.alternatives or other.alternatives)
-    common = listed if other.values is None else listed & other.values
+    low = second.low if first.low is None else first.low if second.low is None else max(first.low, second.low)
+    high = second.high if first.high is None else first.high if second.high is None else min(first.high, second.high)
+    allows_null = first.allows_null and second.allows_null
+    if (listed := second.values if first.values is None else first.values) is None:
+        prefix = max(first.prefix, second.prefix)
+        return Domain(low, high, None, allows_null, prefix, first.alternatives or second.alternatives)
+    common = listed if second.values is None else listed & second.values
     kept = [value for value in common if (low is None or low <= value) and (high is None or value <= high)]
     return _list_values(kept, allows_null=allows_null)
 
@@ -231,7 +231,9 @@ def _find_domain(operator: str, values: list[Any], kind: TypeKind) -> tuple[Doma
     value, is_whole = values[0], _BOUNDED_KINDS[kind] is int
     if operator == "op_=":
         is_converted = is_whole and type(value) is not int
-        return _list_values([int(one) for one in values if one == int(one)] if is_converted else values), True
+        return _list_values(
+            [int(number) for number in values if number == int(number)] if is_converted else values
+        ), True
     if operator == "op_like":
         is_equality = len(values) == 1 and not any(special in value for special in "%_\\")
         return _find_like_domain(*values), is_equality

@@ -194,8 +194,8 @@ class DependentJoinPushdown:
     def _join_with_domain(self, relation: Filter) -> Decorrelated:
         """Decorrelate a Filter over uncorrelated rows as a join, which tests what can raise only on matching rows."""
         rows, conditions = relation.child, conjuncts(relation.predicate)
-        keys = [(one, key[1]) for one in conditions if (key := split_outer_equality(one, self._outer))]
-        safe = [one for one, inside in keys if not may_fail(inside)]
+        keys = [(conjunct, key[1]) for conjunct in conditions if (key := split_outer_equality(conjunct, self._outer))]
+        safe = [equality for equality, inside in keys if not may_fail(inside)]
         if safe and len(safe) < len(keys):
             # A join computes its keys for all rows, so the other keys have to select the rows first.
             domain = self._domain()
@@ -310,8 +310,8 @@ class DependentJoinPushdown:
         if not keeps_right:
             return Decorrelated(joined, left.outer_values)
         either = {
-            outer: Item(next(self._ids), one.name, Call("coalesce", (one, right.outer_values[outer]), one.type))
-            for outer, one in left.outer_values.items()
+            outer: Item(next(self._ids), value.name, Call("coalesce", (value, right.outer_values[outer]), value.type))
+            for outer, value in left.outer_values.items()
         }
         known = {outer: Column(item.id, item.name, item.expression.type) for outer, item in either.items()}
         return Decorrelated(Project(joined, (*identity_items(output_columns(relation)), *either.values())), known)

@@ -58,9 +58,9 @@ def remaining_partitions(state: ClusterState, scan: Scan, context: StatementCont
     found = []
     for entry in entries if scan.filter is None else _Pruner(scan, context).keep(restrictions_of(scan), entries):
         uuid = entry[-1]
-        own = state.tables[uuid].definition
-        if not own.is_closed:
-            check_blocks(own, "READ")
+        partition = state.tables[uuid].definition
+        if not partition.is_closed:
+            check_blocks(partition, "READ")
             found.append(uuid)
     return found
 

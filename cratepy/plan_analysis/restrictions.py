@@ -233,8 +233,8 @@ def _keeps_value(source: DataType, target: DataType) -> bool:
     return source == target or keeps_ticks(source, target) or (source.kind == TypeKind.TEXT and target == TEXT)
 
 
-def _are_alike(one: DataType, other: DataType) -> bool:
+def _are_alike(first: DataType, second: DataType) -> bool:
     """Return True if equal values of the two types are the same SQL value."""
-    if one.kind in DATETIME_KINDS:
-        return other.kind in DATETIME_KINDS and one.unit is other.unit
-    return one.kind == other.kind or (one.is_integer and other.is_integer)
+    if first.kind in DATETIME_KINDS:
+        return second.kind in DATETIME_KINDS and first.unit is second.unit
+    return first.kind == second.kind or (first.is_integer and second.is_integer)

@@ -75,7 +75,9 @@ def prune_phases(
 
 def keep_partitions(phases: tuple[Phase, ...], uuids: Container[str]) -> tuple[Phase, ...]:
     """Return the phases with the shards of only these partitions, and without the nodes that are then idle."""
-    kept = [replace(one, shards=tuple([own for own in one.shards if own.table_uuid in uuids])) for one in phases]
+    kept = [
+        replace(phase, shards=tuple([shard for shard in phase.shards if shard.table_uuid in uuids])) for phase in phases
+    ]
     analyses = [_find_analysis(phase.relation) for phase in phases]
     return _merge_local_phases(_drop_idle_nodes(kept, analyses), analyses)
 

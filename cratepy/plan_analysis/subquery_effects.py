@@ -44,8 +44,10 @@ def operator_may_fail(operator: Relation) -> bool:
     if isinstance(operator, Apply) and operator.kind == "scalar" and not has_one_row_at_most(operator.right):
         return True
     return any(
-        any(map(may_fail, child_expressions(one))) if isinstance(one, Aggregate | Window) else may_fail(one)
-        for one in expressions_of(operator)
+        any(map(may_fail, child_expressions(expression)))
+        if isinstance(expression, Aggregate | Window)
+        else may_fail(expression)
+        for expression in expressions_of(operator)
     )
 
 

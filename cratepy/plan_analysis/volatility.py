@@ -15,11 +15,20 @@ from cratepy.model.plan.expressions import Call, Column, Expression, Literal, Pa
 from cratepy.model.plan.walk import has_columns, subexpressions
 
 # These indexes of the declarations save a look-up for each node, which the compiler would notice.
-_VOLATILE: Final = frozenset(one.name for one in SCALARS if one.volatility is Volatility.VOLATILE)
-_VOLATILE_OR_WITH_EFFECT: Final = _VOLATILE | {one.name for one in SCALARS if one.has_side_effect}
-_IMMUTABLE: Final = frozenset(one.name for one in SCALARS if one.is_immutable) - _VOLATILE_OR_WITH_EFFECT
+_VOLATILE: Final = frozenset(
+    declaration.name for declaration in SCALARS if declaration.volatility is Volatility.VOLATILE
+)
+_VOLATILE_OR_WITH_EFFECT: Final = _VOLATILE | {
+    declaration.name for declaration in SCALARS if declaration.has_side_effect
+}
+_IMMUTABLE: Final = (
+    frozenset(declaration.name for declaration in SCALARS if declaration.is_immutable) - _VOLATILE_OR_WITH_EFFECT
+)
 _FOLDABLE: Final = frozenset(
-    name for one in SCALARS if one.is_immutable and not one.is_costly for name in (one.name, *one.aliases)
+    name
+    for declaration in SCALARS
+    if declaration.is_immutable and not declaration.is_costly
+    for name in (declaration.name, *declaration.aliases)
 )
 
 

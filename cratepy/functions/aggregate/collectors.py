@@ -74,7 +74,7 @@ def _merge_sets(types: Types, result: DataType) -> Collector:
     element = result.element
     assert element is not None
     collect = _collect_set((element,), result)
-    return lambda sets: collect([value for one in sets for value in one or []])
+    return lambda sets: collect([value for value_set in sets for value in value_set or []])
 
 
 def _string_agg(_types: Types, _result: DataType) -> Collector:

@@ -22,7 +22,7 @@ def rewrite_as_count_distinct(aggregate: Aggregate) -> Aggregate:
     if aggregate.function != "hyperloglog_distinct":
         return aggregate
     value, *precision = aggregate.arguments
-    if not all(isinstance(one, Literal) and _is_valid_precision(one.value) for one in precision):
+    if not all(isinstance(argument, Literal) and _is_valid_precision(argument.value) for argument in precision):
         return aggregate
     if value.type.kind not in NATIVE_EQUALITY:
         return aggregate

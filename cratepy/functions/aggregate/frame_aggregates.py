@@ -77,7 +77,7 @@ def aggregate_ranges(
     """Compute the aggregate for each row over the union of its ranges, which follow each other without overlap."""
 
     def fold(table: States, merge: Merge, neutral: float) -> States:
-        return reduce(merge, (fold_frames(table, merge, neutral, *one, check) for one in ranges))
+        return reduce(merge, (fold_frames(table, merge, neutral, *frame_range, check) for frame_range in ranges))
 
     nulls = null_mask(*arguments)
     is_present = np.ones(len(arguments[0]), bool) if nulls is None else ~nulls
@@ -89,7 +89,7 @@ def aggregate_ranges(
         return pa.array(fold(bits[None], merge, neutral)[0], mask=counts == 0)
     if function in ("sum", "avg", "geometric_mean"):
         terms = np.log(to_numbers(arguments[0]) + 0.0) if function == "geometric_mean" else to_numbers(arguments[0])
-        sums = reduce(np.add, (_sum(np.where(is_present, terms, -0.0), *one, check) for one in ranges))
+        sums = reduce(np.add, (_sum(np.where(is_present, terms, -0.0), *frame_range, check) for frame_range in ranges))
         found = sums if function == "sum" else sums / counts if function == "avg" else np.exp(sums / counts)
         return pa.array(found, mask=counts == 0)
     moments = fold(_initial_moments(arguments, is_present), _merge_moments, 0)
@@ -165,4 +165,4 @@ def _products(deviations: np.ndarray, weight: np.ndarray | float) -> list[np.nda
     The weight comes first in each product, so that a weight of 0 cannot overflow.
     """
     pairs = ((0, 0),) if len(deviations) == 1 else ((0, 0), (1, 1), (0, 1))
-    return [weight * deviations[one] * deviations[other] for one, other in pairs]
+    return [weight * deviations[first] * deviations[second] for first, second in pairs]

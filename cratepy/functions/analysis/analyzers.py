@@ -93,7 +93,7 @@ def find_analyzer(name: str | None, custom: Iterable[AnalyzerDefinition] = ()) -
 def has_log_words(names: Iterable[str | None], custom: Collection[AnalyzerDefinition]) -> bool:
     """Return True if an analyzer with one of these names has the tokenizer ``logs``, which earlier versions lack."""
     found = (find_analyzer(name, custom) for name in names if name is not None)
-    return any(one is not None and tokenizer_kind(one) == "logs" for one in found)
+    return any(analyzer is not None and tokenizer_kind(analyzer) == "logs" for analyzer in found)
 
 
 def extend_builtin(name: str, base: str, settings: Mapping[str, str]) -> AnalyzerDefinition:

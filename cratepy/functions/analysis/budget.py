@@ -82,9 +82,9 @@ def collect_within_budget(made: Iterable[_T], length: Callable[[_T], int]) -> li
     budget = _current_budget.get() or _Budget(1.0)
     found: list[_T] = []
     tokens, characters = budget.tokens, budget.characters
-    for one in made if budget.reserves_for is None else _reserve_each(made, length, budget.reserves_for):
-        found.append(one)
-        characters -= length(one)
+    for token in made if budget.reserves_for is None else _reserve_each(made, length, budget.reserves_for):
+        found.append(token)
+        characters -= length(token)
         if characters < 0 or len(found) > tokens:
             raise AnalysisTooCostly(
                 f"a text became more than {limits.ANALYSIS_TOKENS_MAX} words or "
@@ -97,12 +97,12 @@ def collect_within_budget(made: Iterable[_T], length: Callable[[_T], int]) -> li
 def _reserve_each(made: Iterable[_T], length: Callable[[_T], int], name: str) -> Iterator[_T]:
     """Pass items through, and check the node's memory whenever they add up to a large value."""
     size = 0
-    for one in made:
-        size += _TOKEN_BYTES + length(one)
+    for token in made:
+        size += _TOKEN_BYTES + length(token)
         if size >= limits.LARGE_VALUE_BYTES:
             reserve(name, 0, work_bytes=size)
             size = 0
-        yield one
+        yield token
 
 
 class BoundedRegex:

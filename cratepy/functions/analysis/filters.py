@@ -358,7 +358,7 @@ def cjk_bigrams(tokens: list[Token]) -> list[Token]:
     def flush() -> None:
         if len(run) == 1:
             result.append(run[0])
-        result.extend(Token(one.text + two.text, one.position) for one, two in itertools.pairwise(run))
+        result.extend(Token(first.text + two.text, first.position) for first, two in itertools.pairwise(run))
         run.clear()
 
     for token in tokens:

@@ -89,7 +89,7 @@ class Analyzer:
         if kind in _WORD_TOKENIZERS and filters and isinstance(filters[0], PerTokenFilter) and filters[0].keeps_words:
             self._changes.append(filters[0].change)
             del filters[0]
-        native = [one for one in filters if isinstance(one, NativeFilter)]
+        native = [token_filter for token_filter in filters if isinstance(token_filter, NativeFilter)]
         self.mode: Mode = "tokens"
         if len(native) == len(filters):
             self.mode = "whole" if kind == "keyword" else "words" if kind in _WORD_TOKENIZERS else "tokens"
@@ -107,7 +107,7 @@ class Analyzer:
         base = tantivy.Tokenizer.whitespace() if self.mode == "words" else tantivy.Tokenizer.raw()
         #: The tantivy analyzer to register for fields that use this analyzer.
         self.native: tantivy.TextAnalyzer = _build_native_analyzer(base, native if self.mode != "tokens" else [])
-        self._steps = [_as_token_filter(one) for one in filters] if self.mode == "tokens" else []
+        self._steps = [_as_token_filter(token_filter) for token_filter in filters] if self.mode == "tokens" else []
 
     def column_values(self, array: pa.Array) -> Sequence[Value | None]:
         """Return the value to pass to tantivy for each row of a string column.
@@ -176,7 +176,9 @@ class Analyzer:
             return [list(same) for _, same in itertools.groupby(tokens, key=lambda token: token.position)]
         with bounded_analysis():
             ends = list(itertools.accumulate(count_log_tokens(self._apply_char_filters(text))))
-        return [list(same) for _, same in itertools.groupby(tokens, key=lambda one: bisect.bisect(ends, one.position))]
+        return [
+            list(same) for _, same in itertools.groupby(tokens, key=lambda token: bisect.bisect(ends, token.position))
+        ]
 
     def _tokens(self, text: str) -> list[Token]:
         """Run the whole analyzer on the text, and return its tokens with their positions."""
@@ -222,33 +224,33 @@ def get_analyzer(definition: AnalyzerDefinition) -> Analyzer:
 def _build_native_analyzer(base: tantivy.Tokenizer, filters: Sequence[NativeFilter]) -> tantivy.TextAnalyzer:
     """Build a tantivy analyzer from a tokenizer and token filters."""
     builder = tantivy.TextAnalyzerBuilder(base)
-    for one in filters:
-        builder = builder.filter(_native_filter(one))
-        if one.kind == "stop" and one.language and one.words:
-            builder = builder.filter(tantivy.Filter.custom_stopword(list(one.words)))
+    for token_filter in filters:
+        builder = builder.filter(_native_filter(token_filter))
+        if token_filter.kind == "stop" and token_filter.language and token_filter.words:
+            builder = builder.filter(tantivy.Filter.custom_stopword(list(token_filter.words)))
     return builder.build()
 
 
-def _native_filter(one: NativeFilter) -> tantivy.Filter:
+def _native_filter(token_filter: NativeFilter) -> tantivy.Filter:
     """Return the tantivy filter for a filter definition."""
-    match one.kind:
+    match token_filter.kind:
         case "lowercase":
             return tantivy.Filter.lowercase()
         case "ascii_fold":
             return tantivy.Filter.ascii_fold()
         case "stemmer":
-            return tantivy.Filter.stemmer(one.language)
+            return tantivy.Filter.stemmer(token_filter.language)
         case "stop":
-            if one.language:
-                return tantivy.Filter.stopword(one.language)
-            return tantivy.Filter.custom_stopword(list(one.words))
+            if token_filter.language:
+                return tantivy.Filter.stopword(token_filter.language)
+            return tantivy.Filter.custom_stopword(list(token_filter.words))
 
 
-def _as_token_filter(one: NativeFilter | TokenFilter) -> TokenFilter:
+def _as_token_filter(token_filter: NativeFilter | TokenFilter) -> TokenFilter:
     """Return a token filter as a Python function, wrapping it if it is one of tantivy's filters."""
-    if not isinstance(one, NativeFilter):
-        return one
-    change = _word_by_word(_build_native_analyzer(tantivy.Tokenizer.raw(), [one]))
+    if not isinstance(token_filter, NativeFilter):
+        return token_filter
+    change = _word_by_word(_build_native_analyzer(tantivy.Tokenizer.raw(), [token_filter]))
 
     def apply(tokens: list[Token]) -> list[Token]:
         return [Token(text, token.position) for token in tokens if (text := change(token.text)) is not None]

@@ -220,19 +220,19 @@ def minimum_count(specification: str, clauses: int) -> int:
     return max(0, min(wanted, clauses))
 
 
-def _is_within_edit_distance(one: str, other: str, edits: int, *, has_transpositions: bool) -> bool:
+def _is_within_edit_distance(word: str, other: str, edits: int, *, has_transpositions: bool) -> bool:
     """Return True if the edit distance between two strings is at most ``edits``, optionally counting a swap of
     neighbours as one edit.
     """
-    if abs(len(one) - len(other)) > edits:
+    if abs(len(word) - len(other)) > edits:
         return False
     before: list[int] = []
     row = list(range(len(other) + 1))
-    for i, char in enumerate(one, 1):
+    for i, char in enumerate(word, 1):
         before, last, row = row, before, [i]
         for j, against in enumerate(other, 1):
             cost = min(before[j] + 1, row[j - 1] + 1, before[j - 1] + (char != against))
-            if has_transpositions and i > 1 and j > 1 and char == other[j - 2] and one[i - 2] == against:
+            if has_transpositions and i > 1 and j > 1 and char == other[j - 2] and word[i - 2] == against:
                 cost = min(cost, last[j - 2] + 1)
             row.append(cost)
         if min(row) > edits:

@@ -115,7 +115,7 @@ def _spell(parts: Sequence[str], colors: str) -> str:
     def spell_piece(piece: str) -> str:
         marks = _PUNCTUATION.split(piece)
         return (f"{ESCAPE}*" if colors == ESCAPE else f"(?:{colors})*").join(
-            _SPECIAL.sub(r"\\\g<0>", one) for one in marks if one
+            _SPECIAL.sub(r"\\\g<0>", mark) for mark in marks if mark
         )
 
     gap = r"[\W_]+" if colors == ESCAPE else rf"(?>{colors}|[\W_])+"

@@ -129,9 +129,11 @@ def _analyze_queries(encoded: str, values: tuple[str, ...]) -> tuple[tuple[_Quer
         if analyzer.splits_words and options.kind not in ("phrase", "phrase_prefix") and options.fuzziness is None:
             as_phrase = dataclasses.replace(options, kind="phrase")
             parts = [(as_phrase, word) for word in analyzer.group_by_word(text, tokens)]
-        for own, part in parts:
+        for part_options, part in parts:
             groups = itertools.groupby(part, key=lambda token: token.position)
-            queries.append(_Query(indexing, own, {at: frozenset(one.text for one in same) for at, same in groups}))
+            queries.append(
+                _Query(indexing, part_options, {at: frozenset(token.text for token in same) for at, same in groups})
+            )
     return tuple(queries), given.terms
 
 
@@ -181,7 +183,9 @@ def _find_matches(
     origins: dict[str, int] = collections.defaultdict(int)
     candidates: dict[int, list[LocatedToken]] = {}
     # The positions with the same words share one list, because a query may repeat a frequent word many times.
-    merge = functools.cache(lambda terms: sorted((one for term in terms for one in by_term[term]), key=_get_position))
+    merge = functools.cache(
+        lambda terms: sorted((token for term in terms for token in by_term[term]), key=_get_position)
+    )
     for position, bit in bits.items():
         terms = tuple(_expand_terms(query, position, by_term))
         for term in terms:
@@ -219,7 +223,9 @@ def _find_phrases(found: dict[int, list[LocatedToken]], slop: int) -> Iterator[t
         for position, candidates in others:
             expected = phrase[-1][0].position + position - phrase[-1][1]
             at = bisect.bisect_left(candidates, expected, key=_get_position)
-            distance, nearest = min((abs(one.position - expected), one) for one in candidates[max(at - 1, 0) : at + 1])
+            distance, nearest = min(
+                (abs(candidate.position - expected), candidate) for candidate in candidates[max(at - 1, 0) : at + 1]
+            )
             if (spare := spare - distance) < 0:
                 break
             phrase.append((nearest, position))

@@ -49,7 +49,7 @@ def strip_markup(text: str, definition: AnalyzerDefinition) -> str:
 def locate_tokens(text: str, definition: AnalyzerDefinition) -> Iterator[LocatedToken]:
     """Analyze a text that :func:`strip_markup` has returned. Raises AnalysisTooCostly or CircuitBreaking."""
     analyzer, kind = get_analyzer(definition), tokenizer_kind(definition)
-    changes: list[CharFilter] = [one for one in analyzer.char_filters if one is not strip_html]
+    changes: list[CharFilter] = [char_filter for char_filter in analyzer.char_filters if char_filter is not strip_html]
     if kind == "lowercase":
         changes.append(str.lower)
     reserve("highlight", 0, work_bytes=_CHARACTER_WORK_BYTES * len(text))

@@ -50,16 +50,23 @@ def _find_signature(context: StatementContext, oid: int) -> tuple[str, Signature
     The kind is ``f`` (scalar), ``a`` (aggregate), ``w`` (window) or ``s`` (set-returning), and always ``f`` for a
     user-defined function. For an overloaded built-in function, the signature is its first.
     """
-    own = _find_user_function(context, oid)
-    if own is not None:
-        return "f", Signature(parameters=own.parameters, result=own.result)
+    function = _find_user_function(context, oid)
+    if function is not None:
+        return "f", Signature(parameters=function.parameters, result=function.result)
     return _builtins_by_oid().get(oid, ("", None))
 
 
 def _find_user_function(context: StatementContext, oid: int) -> UserFunction | None:
     """Return the user-defined function with this oid, or None."""
     objects = () if context.catalog is None else context.catalog.objects
-    return next((one for one in objects if isinstance(one, UserFunction) and procedure_oid(one.key) == oid), None)
+    return next(
+        (
+            candidate
+            for candidate in objects
+            if isinstance(candidate, UserFunction) and procedure_oid(candidate.key) == oid
+        ),
+        None,
+    )
 
 
 def _type_text(data_type: DeclaredType) -> str:
@@ -74,8 +81,8 @@ def _type_text(data_type: DeclaredType) -> str:
 
 def _get_function_result(context: StatementContext, oid: int) -> str | None:
     """Return the result type of a function as SQL text, or None if the oid is unknown."""
-    if is_dumping(context) and (own := _find_user_function(context, oid)):
-        return format_dumped_type(own.result) + format_hint("aggregate", "yes") * own.is_aggregate
+    if is_dumping(context) and (function := _find_user_function(context, oid)):
+        return format_dumped_type(function.result) + format_hint("aggregate", "yes") * function.is_aggregate
     kind, signature = _find_signature(context, oid)
     if signature is None:
         return None
@@ -84,8 +91,8 @@ def _get_function_result(context: StatementContext, oid: int) -> str | None:
 
 def _get_function_arguments(context: StatementContext, oid: int) -> str | None:
     """Return a function's argument types as a comma-separated list, or None if the oid is unknown."""
-    if is_dumping(context) and (own := _find_user_function(context, oid)):
-        return ", ".join(map(format_dumped_type, own.parameters))
+    if is_dumping(context) and (function := _find_user_function(context, oid)):
+        return ", ".join(map(format_dumped_type, function.parameters))
     _, signature = _find_signature(context, oid)
     if signature is None:
         return None
@@ -96,8 +103,8 @@ def _get_function_arguments(context: StatementContext, oid: int) -> str | None:
 
 def _is_visible(context: StatementContext, oid: int) -> bool:
     """Return True if the function is built in or its schema is on the search path."""
-    own = _find_user_function(context, oid)
-    return oid in _builtins_by_oid() if own is None else own.name.schema in context.search_path
+    function = _find_user_function(context, oid)
+    return oid in _builtins_by_oid() if function is None else function.name.schema in context.search_path
 
 
 DECLARATIONS: Final[tuple[Declaration, ...]] = (

@@ -31,7 +31,7 @@ _PLACEHOLDERS: Final = (("\\\\", "\x01"), ('\\"', "\x02"))
 def print_label_sets(labels: Labels) -> pa.Array:
     """Return the JSON text of each label set, as string views."""
     if labels.count <= _FEW_SERIES or not 0 < len(labels.columns) <= _DENSE_NAMES_MAX:
-        return pa.array([msgspec.json.encode(one).decode() for one in to_dicts(labels)], pa.string_view())
+        return pa.array([msgspec.json.encode(label_set).decode() for label_set in to_dicts(labels)], pa.string_view())
     parts = []
     for start in range(0, labels.count, _SLICE_SERIES):
         pairs = []

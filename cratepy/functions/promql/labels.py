@@ -58,12 +58,14 @@ def from_dicts(sets: Sequence[Mapping[str, str]], admit: Callable[[int], object]
 
     With many names, ``admit`` is called before each column with the bytes of those so far. It may raise to stop.
     """
-    names = sorted({name for one in sets for name in one})
+    names = sorted({name for label_set in sets for name in label_set})
     if len(names) <= _DENSE_NAMES_MAX:
-        return Labels(len(sets), {name: pa.array([one.get(name, "") for one in sets], pa.string()) for name in names})
+        return Labels(
+            len(sets), {name: pa.array([label_set.get(name, "") for label_set in sets], pa.string()) for name in names}
+        )
     owners: dict[str, list[int]] = {name: [] for name in names}
-    for row, one in enumerate(sets):
-        for name in one:
+    for row, label_set in enumerate(sets):
+        for name in label_set:
             owners[name].append(row)
     columns: dict[str, pa.Array] = {}
     for name, rows in owners.items():
@@ -92,8 +94,8 @@ def to_dicts(labels: Labels) -> list[dict[str, str]]:
 
 def describe(labels: Labels, row: int) -> str:
     """Return the labels of one series as Prometheus prints them in messages."""
-    (one,) = to_dicts(take(labels, np.array([row])))
-    return "{" + ", ".join(f"{name}={quote(value)}" for name, value in one.items()) + "}"
+    (label_set,) = to_dicts(take(labels, np.array([row])))
+    return "{" + ", ".join(f"{name}={quote(value)}" for name, value in label_set.items()) + "}"
 
 
 def quote(text: str) -> str:

@@ -45,7 +45,7 @@ def match_labels(labels: Labels, matchers: Sequence[LabelMatcher]) -> Mask:
 def select_values(matchers: Sequence[LabelMatcher], values: Sequence[str]) -> list[str]:
     """Return the values of one label that satisfy all its matchers. Any value may satisfy one with a parameter."""
     kept = list(values)
-    for matcher in (one for one in matchers if one.parameter is None):
+    for matcher in (fixed for fixed in matchers if fixed.parameter is None):
         if matcher.operator == "=":
             kept = [value for value in kept if value == matcher.value]
         elif kept:

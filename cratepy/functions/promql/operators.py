@@ -160,41 +160,44 @@ def _match(
 ) -> Vector:
     """Combine each series of the "many" side with the series of the "one" side that has its signature."""
     is_swapped = matching.group == "right"
-    many, one = (right, left) if is_swapped else (left, right)
-    if not many.labels.count or not one.labels.count:
+    many, one_side = (right, left) if is_swapped else (left, right)
+    if not many.labels.count or not one_side.labels.count:
         return series.empty_vector(many.step_count)
-    many_ids, one_ids, count = _number_signatures(many, one, matching)
+    many_ids, one_ids, count = _number_signatures(many, one_side, matching)
     if np.bincount(one_ids).max() > 1:
-        one, one_ids = _join_successors(one, one_ids, many.occupied.any(axis=0), matching)
-    many_rows, one_rows = _find_pairs(many, one, many_ids, one_ids, count, context)
+        one_side, one_ids = _join_successors(one_side, one_ids, many.occupied.any(axis=0), matching)
+    many_rows, one_rows = _find_pairs(many, one_side, many_ids, one_ids, count, context)
     context.reserve(3 * len(many_rows) * many.step_count * CELL_BYTES)
-    many, one = series.take(many, many_rows), series.take(series.relabel(one, _included(one, matching)), one_rows)
+    many, one_side = (
+        series.take(many, many_rows),
+        series.take(series.relabel(one_side, _included(one_side, matching)), one_rows),
+    )
     context.check()
-    labels = _result_labels(operator, many.labels, one.labels, matching, returns_bool=returns_bool)
+    labels = _result_labels(operator, many.labels, one_side.labels, matching, returns_bool=returns_bool)
     if len(many_rows) and np.bincount(many_ids[many_rows]).max() > 1:
-        _check_unique(many.occupied & one.occupied, many_ids[many_rows], labels, matching)
-    first, second = (one, many) if is_swapped else (many, one)
+        _check_unique(many.occupied & one_side.occupied, many_ids[many_rows], labels, matching)
+    first, second = (one_side, many) if is_swapped else (many, one_side)
     result = _apply(operator, first, second, first, context, returns_bool=returns_bool)
     return series.merge_duplicates(series.compact(series.relabel(result, labels)))
 
 
-def _included(one: Vector, matching: Matching) -> Labels:
-    return label_sets.keep(one.labels, matching.include)
+def _included(one_side: Vector, matching: Matching) -> Labels:
+    return label_sets.keep(one_side.labels, matching.include)
 
 
-def _join_successors(one: Vector, ids: Indexes, is_needed: Mask, matching: Matching) -> tuple[Vector, Indexes]:
+def _join_successors(one_side: Vector, ids: Indexes, is_needed: Mask, matching: Matching) -> tuple[Vector, Indexes]:
     """Join the series of the "one" side that have the same signature and included labels, and return their ids."""
-    one = series.restrict(one, is_needed)
-    if rows := series.find_collision(one.occupied, ids):
-        group = label_sets.describe(matching.signature(one.labels), rows[0])
+    one_side = series.restrict(one_side, is_needed)
+    if rows := series.find_collision(one_side.occupied, ids):
+        group = label_sets.describe(matching.signature(one_side.labels), rows[0])
         raise PromqlEvaluationError(
             f"found duplicate series for the match group {group} on the "
             f"{'left' if matching.group == 'right' else 'right'} hand-side of the operation: "
-            f"[{label_sets.describe(one.labels, rows[1])}, {label_sets.describe(one.labels, rows[0])}]"
+            f"[{label_sets.describe(one_side.labels, rows[1])}, {label_sets.describe(one_side.labels, rows[0])}]"
             ";many-to-many matching not allowed: matching labels must be unique on one side"
         )
-    joined_ids, firsts = _group_within(ids, _included(one, matching))
-    return series.merge_rows(one, joined_ids, firsts), ids[firsts]
+    joined_ids, firsts = _group_within(ids, _included(one_side, matching))
+    return series.merge_rows(one_side, joined_ids, firsts), ids[firsts]
 
 
 def _group_within(ids: Indexes, labels: Labels) -> tuple[Indexes, Indexes]:
@@ -206,7 +209,7 @@ def _group_within(ids: Indexes, labels: Labels) -> tuple[Indexes, Indexes]:
 
 
 def _find_pairs(
-    many: Vector, one: Vector, many_ids: Indexes, one_ids: Indexes, count: int, context: Context
+    many: Vector, one_side: Vector, many_ids: Indexes, one_ids: Indexes, count: int, context: Context
 ) -> tuple[Indexes, Indexes]:
     """Return the rows of both sides for each pair with the same signature, in the order of the "many" side."""
     sizes = np.bincount(one_ids, minlength=count)
@@ -217,7 +220,7 @@ def _find_pairs(
     if sizes.max() <= 1:
         return many_rows, one_rows
     # If series come and go on both sides, few of the pairs ever meet.
-    (many_first, many_last), (one_first, one_last) = _lifetimes(many), _lifetimes(one)
+    (many_first, many_last), (one_first, one_last) = _lifetimes(many), _lifetimes(one_side)
     meet = (many_first[many_rows] <= one_last[one_rows]) & (one_first[one_rows] <= many_last[many_rows])
     return many_rows[meet], one_rows[meet]
 

@@ -234,7 +234,7 @@ def concat(vectors: Sequence[Vector], step_count: int) -> Vector:
         label_sets.concat([vector.labels for vector in vectors]),
         np.concatenate([vector.values for vector in vectors]),
         np.concatenate([vector.present for vector in vectors]),
-        histograms.concat_cells([one.histograms for one in vectors], [one.values.shape for one in vectors]),
+        histograms.concat_cells([vector.histograms for vector in vectors], [vector.values.shape for vector in vectors]),
     )
 
 

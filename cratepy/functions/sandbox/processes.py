@@ -131,21 +131,26 @@ class ProcessPool:
     def _take_idle(self, definition: bytes) -> _Process | None:
         """Remove and return an idle process for this definition, or None."""
         with self._lock:
-            found = next((one for one in reversed(self._idle) if one.definition == definition and one.is_usable), None)
-            self._idle = [one for one in self._idle if one is not found]
+            found = next(
+                (process for process in reversed(self._idle) if process.definition == definition and process.is_usable),
+                None,
+            )
+            self._idle = [process for process in self._idle if process is not found]
             return found
 
     def _release(self, process: _Process) -> None:
         """Return a process to the idle pool, and kill those that are expired or surplus."""
         with self._lock:
             known = [*self._idle, process]
-            self._idle = kept = [one for one in known if one.is_usable][-limits.FUNCTION_PROCESSES_MAX :]
-        for one in set(known) - set(kept):
-            one.kill()
+            self._idle = kept = [known_process for known_process in known if known_process.is_usable][
+                -limits.FUNCTION_PROCESSES_MAX :
+            ]
+        for known_process in set(known) - set(kept):
+            known_process.kill()
 
     def close(self) -> None:
         """Kill the idle processes."""
         with self._lock:
             idle, self._idle = self._idle, []
-        for one in idle:
-            one.kill()
+        for process in idle:
+            process.kill()

@@ -30,7 +30,7 @@ def _make_width_bucket(arguments: tuple[DataType, ...], _result: DataType) -> Ca
         if None in thresholds:
             raise SQLParseError("thresholds array must not contain NULLs")
         kind = arguments[0]
-        return bisect.bisect_right(thresholds, order_key(value, kind), key=lambda one: order_key(one, kind))
+        return bisect.bisect_right(thresholds, order_key(value, kind), key=lambda threshold: order_key(threshold, kind))
 
     def of_numerics(value: Any, start: Any, end: Any, count: int) -> int:
         return _find_bucket(Fraction(decimal_of(value)), Fraction(decimal_of(start)), Fraction(decimal_of(end)), count)

@@ -155,13 +155,13 @@ def _set_elements(array: list[Any], index: Any, value: Any) -> list[Any]:
             "`array_set(array, indexes, values)`: the size of indexes and values must match or both be nulls"
         )
     grown = list(array)
-    for one, new in zip(index, value, strict=True):
-        if one is None or one <= 0:
+    for position, new in zip(index, value, strict=True):
+        if position is None or position <= 0:
             raise UnsupportedFeature("Updating arrays with indexes <= 0 is not supported")
-        if one > max(len(grown), limits.ARRAY_SET_INDEX_MAX):
-            raise BadRequest(f"array index {one} exceeds the limit of {limits.ARRAY_SET_INDEX_MAX}")
-        grown += [None] * (one - len(grown))
-        grown[one - 1] = new
+        if position > max(len(grown), limits.ARRAY_SET_INDEX_MAX):
+            raise BadRequest(f"array index {position} exceeds the limit of {limits.ARRAY_SET_INDEX_MAX}")
+        grown += [None] * (position - len(grown))
+        grown[position - 1] = new
     return grown
 
 

@@ -52,7 +52,9 @@ def in_microseconds(compute: Callable[..., Any], *, takes_context: bool = False)
 
     def make(types: tuple[DataType, ...], result: DataType) -> Callable[..., Any]:
         scaled = [
-            (index, one.unit.micros) for index, one in enumerate(types, takes_context) if one.kind in DATETIME_KINDS
+            (index, data_type.unit.micros)
+            for index, data_type in enumerate(types, takes_context)
+            if data_type.kind in DATETIME_KINDS
         ]
         divisor = result.unit.micros if result.kind in DATETIME_KINDS else None
 

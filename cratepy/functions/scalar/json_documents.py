@@ -127,7 +127,7 @@ def _contains(whole: Any, part: Any) -> bool:
         return bool(whole == part)
     scalars = {(type_of(item), item) for item in whole if not isinstance(item, dict | list)}
     return all(
-        any(_contains(one, item) for one in whole)
+        any(_contains(element, item) for element in whole)
         if isinstance(item, dict | list)
         else (type_of(item), item) in scalars
         for item in part

@@ -111,9 +111,9 @@ def _comparison_kernel(symbol: str) -> ArrowMaker:
     """Return a factory of the kernel that compares intervals or orders IP addresses, which the engine cannot do."""
 
     def compare_intervals(left: Any, right: Any) -> PartialResult:
-        one, other = interval_lengths(left), interval_lengths(right)
-        compared = getattr(pc, COMPARISONS[symbol])(one.values, other.values)
-        return PartialResult(compared, one.needs_fallback | other.needs_fallback)
+        left_lengths, right_lengths = interval_lengths(left), interval_lengths(right)
+        compared = getattr(pc, COMPARISONS[symbol])(left_lengths.values, right_lengths.values)
+        return PartialResult(compared, left_lengths.needs_fallback | right_lengths.needs_fallback)
 
     def choose(arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any] | None:
         if all(argument.kind == TypeKind.INTERVAL for argument in arguments):

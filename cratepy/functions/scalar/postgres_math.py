@@ -178,7 +178,7 @@ def _declare_common(name: str, compute: Callable[[int, int], int]) -> Declaratio
     )
 
 
-_LOG: Final = next(one for one in mathematics.DECLARATIONS if one.name == "log")
+_LOG: Final = next(declaration for declaration in mathematics.DECLARATIONS if declaration.name == "log")
 
 DECLARATIONS: Final[tuple[Declaration, ...]] = (
     _declare_in_degrees("sind", lambda angle: _sine_and_cosine(angle)[0], is_total=False),

@@ -36,7 +36,7 @@ def _scaled_types(types: tuple[DataType, ...]) -> Callable[[str], list[DataType]
     @functools.lru_cache(1)
     def apply(encoded: str) -> list[DataType]:
         scales = ((digits, zero) for digits, zero in json.loads(encoded))
-        return [with_display_scales(one, scales) for one in types]
+        return [with_display_scales(data_type, scales) for data_type in types]
 
     return apply
 

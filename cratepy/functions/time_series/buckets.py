@@ -135,7 +135,9 @@ def make_buckets(data_type: DataType, width: Any, *rest: Any) -> Buckets:
         origin, offset = zone.to_local(rest[0], unit) if len(rest) > 2 else default_origin(unit), rest[-2]
     else:
         origin, offset = rest
-    (months, ticks), (offset_months, offset_ticks) = (_split_interval(one, data_type) for one in (width, offset))
+    (months, ticks), (offset_months, offset_ticks) = (
+        _split_interval(interval, data_type) for interval in (width, offset)
+    )
     if months and ticks:
         raise SQLParseError("The width of a bucket cannot have both months and days or a time")
     if abs(offset_ticks) >= _MAGNITUDE_MAX:

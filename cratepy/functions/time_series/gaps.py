@@ -37,8 +37,8 @@ def _make_gap_kernel(types: Types, result: DataType) -> Callable[..., Any]:
     without its time. A row without a bucket lists only missing buckets.
     """
 
-    def kernel(own: Any, is_first: Any, following: Any, *constants: Any) -> Any:
-        if len(own) > 1 and not all(map(is_repeated, constants)):
+    def kernel(row_buckets: Any, is_first: Any, following: Any, *constants: Any) -> Any:
+        if len(row_buckets) > 1 and not all(map(is_repeated, constants)):
             return None
         series, low, high, *definition = (
             from_arrow(array[:1], kind)[0] for array, kind in zip(constants, types[3:], strict=True)
@@ -51,23 +51,25 @@ def _make_gap_kernel(types: Types, result: DataType) -> Callable[..., Any]:
                 f"time_bucket_gapfill would generate {count} buckets for each of {series} series, which is more than "
                 f"the limit of {limits.GAP_FILL_ROWS_MAX} rows. Use wider buckets or a shorter range"
             )
-        bucket_bytes = max(_ROW_WORK_BYTES * min(series or 1, len(own)), _ZONE_WORK_BYTES if buckets.zone else 0)
+        bucket_bytes = max(
+            _ROW_WORK_BYTES * min(series or 1, len(row_buckets)), _ZONE_WORK_BYTES if buckets.zone else 0
+        )
         reserve("time_bucket_gapfill", 0, work_bytes=count * bucket_bytes)
         grid = buckets.starts_between(low, high)
-        has_own = to_mask(own.is_valid())
-        starts = np.where(has_own, to_ticks(own), _LOWEST)
+        has_own = to_mask(row_buckets.is_valid())
+        starts = np.where(has_own, to_ticks(row_buckets), _LOWEST)
         ends = np.where(to_mask(following.is_valid()), to_ticks(following), _HIGHEST)
         # Each row lists three ranges of positions: in the grid before it, its own bucket, and in the grid after it.
         after = np.searchsorted(grid, starts, side="right")
-        firsts = np.stack((np.zeros_like(after), len(grid) + np.arange(len(own)), after), axis=1).ravel()
+        firsts = np.stack((np.zeros_like(after), len(grid) + np.arange(len(row_buckets)), after), axis=1).ravel()
         before_count = np.where(to_mask(is_first), np.searchsorted(grid, starts), 0)
         after_count = np.maximum(np.searchsorted(grid, ends) - after, 0)
         sizes = np.stack((before_count, has_own, after_count), axis=1).ravel()
         offsets: np.ndarray = np.append(0, np.cumsum(sizes))
-        if offsets[-1] > limits.GAP_FILL_ROWS_MAX + len(own):
+        if offsets[-1] > limits.GAP_FILL_ROWS_MAX + len(row_buckets):
             return None  # Only a direct call with a wrong number of series gets here.
         positions = np.arange(offsets[-1]) + np.repeat(firsts - offsets[:-1], sizes)
-        values = from_ticks(np.concatenate((grid, starts))[positions], own.type)
+        values = from_ticks(np.concatenate((grid, starts))[positions], row_buckets.type)
         return pa.ListArray.from_arrays(pa.array(offsets[::3], pa.int32()), values).cast(arrow_type(result))
 
     return kernel

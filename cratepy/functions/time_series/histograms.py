@@ -29,7 +29,7 @@ def build_histograms(*lists: Any) -> Any:
     The list arrays have the values, the start and the end of the range, and the number of buckets. A row with a NULL is
     ignored.
     """
-    arrays = [one.flatten() for one in lists]
+    arrays = [list_array.flatten() for list_array in lists]
     is_null = null_mask(*arrays)
     kept = slice(None) if is_null is None else ~is_null
     value, low, high, buckets = (to_numbers(array)[kept] for array in arrays)

@@ -62,7 +62,7 @@ class Method(IntEnum):
 _WEIGHTING_METHODS: Final = {"linear": Method.LINEAR, "trapezoidal": Method.LINEAR, "locf": Method.LOCF}
 #: The elements that are NULL in the summary of ``time_weight``.
 _COUNTER_FIELDS: Final = [
-    one for one in Field if one < Field.METHOD and one not in (Field.TIME_DELTA, Field.NUM_ELEMENTS)
+    field for field in Field if field < Field.METHOD and field not in (Field.TIME_DELTA, Field.NUM_ELEMENTS)
 ]
 _UNMERGEABLE_LENGTH: Final = Field.NUM_ELEMENTS + 1
 #: One array of doubles for each field, with an element for each summary. NULL is NaN.

@@ -88,16 +88,19 @@ def _measure(summaries: Any, *bucket: Any, is_counter: bool) -> tuple[np.ndarray
     ``bucket`` is empty, or the start and the end of the bucket and the summaries before and after it. A summary is
     extended only on a side where it has such a neighbour, but a value that is carried forward always reaches the end.
     """
-    own = _unpack(summaries, is_counter=is_counter)
-    amount, micros = own[Field.DELTA if is_counter else Field.TOTAL], own[Field.LAST_TIME] - own[Field.FIRST_TIME]
+    current = _unpack(summaries, is_counter=is_counter)
+    amount, micros = (
+        current[Field.DELTA if is_counter else Field.TOTAL],
+        current[Field.LAST_TIME] - current[Field.FIRST_TIME],
+    )
     if not bucket:
         return amount, micros
     start, end = (
-        np.where(to_mask(one.is_valid()), to_numbers(one), np.nan) * unit_of_arrow(one.type).micros
-        for one in bucket[:2]
+        np.where(to_mask(bound.is_valid()), to_numbers(bound), np.nan) * unit_of_arrow(bound.type).micros
+        for bound in bucket[:2]
     )
-    before, after = (_unpack(one, is_counter=is_counter) for one in bucket[2:])
-    if ((own[Field.FIRST_TIME] < start) | (own[Field.LAST_TIME] > end)).any():
+    before, after = (_unpack(neighbour, is_counter=is_counter) for neighbour in bucket[2:])
+    if ((current[Field.FIRST_TIME] < start) | (current[Field.LAST_TIME] > end)).any():
         raise SQLParseError(
             "A summary has readings outside the bucket that its start and interval give. For days in a time zone, "
             "the session must be in that zone"
@@ -108,18 +111,18 @@ def _measure(summaries: Any, *bucket: Any, is_counter: bool) -> tuple[np.ndarray
             "over one series, ordered by the bucket"
         )
     for earlier, later, low, high in (
-        (before, own, start, own[Field.FIRST_TIME]),
-        (own, after, own[Field.LAST_TIME], end),
+        (before, current, start, current[Field.FIRST_TIME]),
+        (current, after, current[Field.LAST_TIME], end),
     ):
         step = later[Field.FIRST_TIME] - earlier[Field.LAST_TIME]
         first, second, covered = earlier[Field.LAST_VALUE], later[Field.FIRST_VALUE], high - low
         if is_counter:
             part = measure_growth(first, second) * covered / step
         else:
-            slope = np.where(own[Field.METHOD] == Method.LINEAR, (second - first) / step, 0)
+            slope = np.where(current[Field.METHOD] == Method.LINEAR, (second - first) / step, 0)
             at_low, at_high = (first + slope * (time - earlier[Field.LAST_TIME]) for time in (low, high))
-            part = measure_area(own[Field.METHOD], at_low, at_high, covered)
-        is_extended = ((step > 0) | ((own[Field.METHOD] == Method.LOCF) & ~np.isnan(earlier[Field.METHOD]))) & (
+            part = measure_area(current[Field.METHOD], at_low, at_high, covered)
+        is_extended = ((step > 0) | ((current[Field.METHOD] == Method.LOCF) & ~np.isnan(earlier[Field.METHOD]))) & (
             covered > 0
         )
         amount, micros = amount + np.where(is_extended, part, 0), micros + np.where(is_extended, covered, 0)
@@ -178,5 +181,7 @@ DECLARATIONS: Final = (
     _declare_kernel("_interpolated_delta", _compute_delta, *_OF_BUCKET),
     _declare_kernel("_interpolated_rate", partial(_compute_quotient, is_counter=True), *_OF_BUCKET),
     _declare_kernel("_interpolated_average", partial(_compute_quotient, is_counter=False), *_OF_BUCKET),
-    _declare_kernel("_interpolated_integral", _compute_integral, *(f"{one},text -> double" for one in _IN_BUCKET)),
+    _declare_kernel(
+        "_interpolated_integral", _compute_integral, *(f"{parameters},text -> double" for parameters in _IN_BUCKET)
+    ),
 )

@@ -164,7 +164,7 @@ class Evaluation:
                 yield from self._descend(child, level + 1, first, last)
 
     def _calculate(self, step: Step, place: _Place) -> Decimal:
-        left, right = (_only_number(list(self._unwrap(self._evaluate(one, place)))) for one in step.operands)
+        left, right = (_only_number(list(self._unwrap(self._evaluate(operand, place)))) for operand in step.operands)
         if step.kind in "/%" and not right:
             raise PathMismatch("division by zero")
         found = _CALCULATE[step.kind](left, right)
@@ -188,13 +188,13 @@ class Evaluation:
         try:
             if step.kind == "exists":
                 return self._has_item(step.operands[0], place)
-            lefts, *others = (list(self._unwrap(self._evaluate(one, place))) for one in step.operands)
+            lefts, *others = (list(self._unwrap(self._evaluate(operand, place))) for operand in step.operands)
         except PathMismatch:
             return None
         rights = others[0] if others else [step.value]
         self._spend(len(lefts) * len(rights))
         # One pair that is true decides in lax mode, and one that is unknown decides in strict mode.
-        truths = {_test_pair(step.kind, one, other) for one in lefts for other in rights}
+        truths = {_test_pair(step.kind, left_value, right_value) for left_value in lefts for right_value in rights}
         if None in truths and (self._path.is_strict or True not in truths):
             return None
         return True in truths

@@ -85,14 +85,14 @@ def _translate_for_re2(pattern: str | None, *, ignores_case: bool = False) -> _R
     bare = _CLASS.sub("_", unescaped)
     if not all(map(_KNOWN_ESCAPES.fullmatch, escapes)) or _NOT_RE2.search(bare) or set(pattern) & set(_ODD_CASES):
         return None
-    if any(_ODD_CLASS.search(one[:-1]) for one in _CLASS.findall(unescaped)):
+    if any(_ODD_CLASS.search(character_class[:-1]) for character_class in _CLASS.findall(unescaped)):
         return None
     pattern_for_re2 = _ESCAPE.sub(lambda escape: r"\z" if escape[1] == "Z" else escape[0], pattern)
     source = f"(?{''.join(sorted(letters))}:{pattern_for_re2})"
     unbounded = _ESCAPE.sub(lambda escape: "(?:)" if escape[1] in "bB" else escape[0], source)
     try:
         # Try RE2 first: it immediately rejects a pattern that would expand to a million repetitions.
-        _, may_be_empty = (pc.match_substring_regex(pa.array([""]), one)[0].as_py() for one in (source, unbounded))
+        _, may_be_empty = (pc.match_substring_regex(pa.array([""]), regex)[0].as_py() for regex in (source, unbounded))
         groups = compile_bounded(pattern)[0].groups
     except (pa.ArrowInvalid, regex.error):
         return None

@@ -92,7 +92,9 @@ def _declare(name: str, build: Builder, *types: str) -> Declaration:
 
         def kernel(*arrays: Any) -> PartialResult | None:
             numbers = [to_numbers(array) for array in arrays[: len(arrays) - has_zone]]
-            micros, is_valid = build(*(one.astype(np.int64) if one.dtype.kind == "i" else one for one in numbers))
+            micros, is_valid = build(
+                *(number.astype(np.int64) if number.dtype.kind == "i" else number for number in numbers)
+            )
             ticks = np.where(is_valid, micros, 0) // unit.micros
             found = pa.array(ticks, unit.arrow, mask=null_mask(*arrays))
             if has_zone:

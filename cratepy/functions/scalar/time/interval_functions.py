@@ -71,8 +71,8 @@ def combine_and_carry(apply: Callable[[Any, Any], Any], left: Any, right: Any) -
 
     A result whose time is too long to be exact gets too many months to fit, which leaves it to the row function.
     """
-    pairs = zip(*(one if isinstance(one, tuple) else (one,) * 3 for one in (left, right)), strict=True)
-    months, days, micros = (apply(one.astype(np.float64), other) for one, other in pairs)
+    pairs = zip(*(operand if isinstance(operand, tuple) else (operand,) * 3 for operand in (left, right)), strict=True)
+    months, days, micros = (apply(first.astype(np.float64), second) for first, second in pairs)
     return _carry_hours((np.where(np.abs(micros) < 2**52, months, np.inf), days, micros))
 
 
@@ -153,6 +153,6 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
     Declaration(name="_offset_zone", signatures=signatures("interval -> text"), row=_offset_zone),
     _declare("_interval_times", "interval,double", partial(_scale, operator.mul)),
     _declare("_interval_divided", "interval,double", _divide),
-    _declare("_interval_plus", "interval,interval", lambda one, other: tuple(map(operator.add, one, other))),
-    _declare("_interval_minus", "interval,interval", lambda one, other: tuple(map(operator.sub, one, other))),
+    _declare("_interval_plus", "interval,interval", lambda first, second: tuple(map(operator.add, first, second))),
+    _declare("_interval_minus", "interval,interval", lambda first, second: tuple(map(operator.sub, first, second))),
 )

@@ -82,9 +82,9 @@ def parse_number_template(text: str) -> NumberTemplate:
         for found in _TOKEN.finditer(text)
     )
     keywords = [keyword for keyword, _ in tokens if keyword]
-    for one, other in _EXCLUSIVE:
-        if one in keywords and other in keywords:
-            raise SQLParseError(f'cannot use "{one}" and "{other}" together')
+    for first, second in _EXCLUSIVE:
+        if first in keywords and second in keywords:
+            raise SQLParseError(f'cannot use "{first}" and "{second}" together')
     if repeated := next((keyword for keyword in (".", "S", "EEEE") if keywords.count(keyword) > 1), None):
         raise SQLParseError(f'cannot use "{repeated}" twice')
     if "EEEE" in keywords[:-1] or ("PR" in keywords and {"9", "0"} & {*keywords[keywords.index("PR") :]}):

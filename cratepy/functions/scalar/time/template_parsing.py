@@ -136,7 +136,9 @@ class _Reader:
     def _read_word(self, token: Token) -> int:
         """Read the longest of a keyword's words that matches in any case, and return its index."""
         words, rest = WORDS[token.keyword][1], self._text[self._position : self._position + 10]
-        word = max((one for one in words if rest.upper().startswith(one.upper())), key=len, default="")
+        word = max(
+            (candidate for candidate in words if rest.upper().startswith(candidate.upper())), key=len, default=""
+        )
         if not word:
             raise InvalidDatetimeFormat(f'invalid value "{rest.partition(" ")[0]}" for "{token.text}"')
         self._position += len(word)

@@ -172,7 +172,7 @@ def split_template(template: str) -> tuple[Token, ...]:
 def _compile(template: str, zone: TimeZone | None, *, is_interval: bool = False) -> Pattern:
     """Turn a template into a pattern. ``zone`` is None for values without a time zone."""
     tokens = split_template(template)
-    if is_interval and (wrong := next((one for one in tokens if one.keyword in _NOT_OF_INTERVALS), None)):
+    if is_interval and (wrong := next((token for token in tokens if token.keyword in _NOT_OF_INTERVALS), None)):
         raise InvalidDatetimeFormat(f'invalid format specification for an interval value: "{wrong.text}"')
     return [_make_element(token, zone) if token.keyword else token.text for token in tokens if token.keyword != "FX"]
 

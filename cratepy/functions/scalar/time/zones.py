@@ -175,7 +175,7 @@ def _add_arrow(sign: int, _arguments: tuple[DataType, ...], result: DataType) ->
     def kernel(timestamps: Any, steps: Any, names: Any) -> PartialResult | None:
         ticks, fields = to_numbers(timestamps), [sign * field for field in interval_fields(steps)]
         found = map_by_zone(
-            lambda rows, zone: intervals.add_in_zone(ticks[rows], [one[rows] for one in fields], result.unit, zone),
+            lambda rows, zone: intervals.add_in_zone(ticks[rows], [field[rows] for field in fields], result.unit, zone),
             timestamps,
             names,
         )
