@@ -29,7 +29,7 @@ DECIMAL256_DIGITS_MAX: Final = 76
 _WIDE_CONTEXT: Final = decimal.Context(prec=200)
 
 
-_FORMS: Final = {kind: one.arrow for kind, one in DEFINITIONS.items() if one.arrow is not None}
+_FORMS: Final = {kind: definition.arrow for kind, definition in DEFINITIONS.items() if definition.arrow is not None}
 #: The kinds that are represented as strings in Arrow.
 TEXT_KINDS: Final = frozenset(kind for kind, form in _FORMS.items() if form.type == pa.string())
 #: The string kinds whose string is the JSON encoding of the SQL value.

@@ -148,7 +148,9 @@ def _common_key_type(left: DataType, right: DataType) -> DataType:
     if left.kind == right.kind == TypeKind.OBJECT or (left.is_numeric and right.is_numeric) or is_finer:
         return common_type(left, right)
     # A string mixed with a number or a boolean: each object keeps its own JSON value.
-    are_scalars = all(one.is_numeric or one.kind in (TypeKind.TEXT, TypeKind.BOOLEAN) for one in (left, right))
+    are_scalars = all(
+        data_type.is_numeric or data_type.kind in (TypeKind.TEXT, TypeKind.BOOLEAN) for data_type in (left, right)
+    )
     return UNDEFINED if are_scalars and left.kind != right.kind else left
 
 
@@ -161,6 +163,8 @@ def _common_numeric(left: DataType, right: DataType) -> DataType:
     digits = max(first[0] - first[1], second[0] - second[1]) + scale
     # Prefer a column's declared type to one that only has bounds: a column without a cast can be used for lookups.
     fitting = [
-        one for one, known in ((left, first), (right, second)) if known == (digits, scale) and not one.is_integer
+        data_type
+        for data_type, known in ((left, first), (right, second))
+        if known == (digits, scale) and not data_type.is_integer
     ]
-    return min(fitting, key=lambda one: one.precision is None, default=bounded_numeric(digits, scale))
+    return min(fitting, key=lambda data_type: data_type.precision is None, default=bounded_numeric(digits, scale))

@@ -27,7 +27,7 @@ def list_numerics(data_type: DataType) -> list[DataType]:
     if data_type.element is not None:
         return list_numerics(data_type.element)
     if data_type.kind == TypeKind.COMPOSITE:
-        return [one for field in data_type.attributes for one in list_numerics(field.type)]
+        return [numeric for field in data_type.attributes for numeric in list_numerics(field.type)]
     return [data_type] if data_type.kind == TypeKind.NUMERIC else []
 
 
@@ -36,7 +36,9 @@ def with_display_scales(data_type: DataType, scales: Iterator[Scale]) -> DataTyp
     if data_type.element is not None:
         return replace(data_type, element=with_display_scales(data_type.element, scales))
     if data_type.kind == TypeKind.COMPOSITE and data_type.named is not None:
-        fields = tuple(replace(one, type=with_display_scales(one.type, scales)) for one in data_type.attributes)
+        fields = tuple(
+            replace(attribute, type=with_display_scales(attribute.type, scales)) for attribute in data_type.attributes
+        )
         return replace(data_type, named=replace(data_type.named, attributes=fields))
     if data_type.kind != TypeKind.NUMERIC:
         return data_type

@@ -97,5 +97,5 @@ def _find_rounded(stored: DataType, value: float) -> list[Any]:
         return _find_one(stored, DOUBLE, value)
     middle = EXACT_CONTEXT.quantize(Decimal(value), step)
     near = (EXACT_CONTEXT.fma(count, step, middle) for count in range(-int(reach) - 1, int(reach) + 2))
-    found = (try_convert(numeric_text(one), NUMERIC, stored) for one in near if float(one) == value)
-    return [one for one in found if one is not None]
+    found = (try_convert(numeric_text(number), NUMERIC, stored) for number in near if float(number) == value)
+    return [stored_value for stored_value in found if stored_value is not None]

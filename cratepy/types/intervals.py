@@ -48,11 +48,11 @@ def unpack(interval: Interval) -> tuple[int, int, int]:
 
 def is_interval(fields: list[object]) -> bool:
     """Return True if a list is the SQL value of an interval."""
-    numbers = [one for one in fields if type(one) is int]
+    numbers = [field for field in fields if type(field) is int]
     if len(numbers) != len(fields) or len(numbers) not in (3, 4):
         return False
     months, days, micros = unpack(numbers)
-    return all(-(2**31) <= one < 2**31 for one in (months, days)) and abs(micros) <= TIME_MICROS_MAX
+    return all(-(2**31) <= count < 2**31 for count in (months, days)) and abs(micros) <= TIME_MICROS_MAX
 
 
 def has_micros(interval: Interval) -> bool:

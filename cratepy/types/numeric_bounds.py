@@ -70,7 +70,7 @@ def bounded_result(function: str, arguments: Sequence[DataType], result: DataTyp
     if bound is None or result != NUMERIC:
         return result
     digits = [decimal_digits(argument) for argument in arguments]
-    known = [one for one in digits if one is not None]
+    known = [digit for digit in digits if digit is not None]
     return bounded_numeric(*bound(*known)) if len(known) == len(digits) else result
 
 

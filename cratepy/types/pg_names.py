@@ -52,7 +52,11 @@ _ARRAY_OIDS: Final[dict[int, int]] = {
     1003: 19,
     1009: 25,
     1028: 26,
-    **{one.array_oid: one.oid for one in POSTGRES_TYPES if one.array_oid != one.oid},
+    **{
+        postgres_type.array_oid: postgres_type.oid
+        for postgres_type in POSTGRES_TYPES
+        if postgres_type.array_oid != postgres_type.oid
+    },
 }
 _TYPMOD_HEADER: Final = 4
 
@@ -118,8 +122,8 @@ def _oids_by_type_name() -> dict[str, int]:
         found.setdefault(name, type_oid(data_type))
         found.setdefault(f"{name}[]", type_oid(array_of(data_type)))
         found.setdefault(f"{name}_array", type_oid(array_of(data_type)))  # as pg_typeof prints it
-    for one in POSTGRES_TYPES:
-        found.setdefault(one.name, one.oid)
+    for postgres_type in POSTGRES_TYPES:
+        found.setdefault(postgres_type.name, postgres_type.oid)
     for row in pg_type_facts():
         found.setdefault(row["typname"], row["oid"])
         if row["typarray"]:

@@ -753,8 +753,8 @@ _RANGE: Final = replace(
 
 #: The definition of every kind.
 DEFINITIONS: Final[dict[TypeKind, TypeDefinition]] = {
-    one.type.kind: one
-    for one in (
+    definition.type.kind: definition
+    for definition in (
         _BOOLEAN, _BYTE, _SMALLINT, _INTEGER, _BIGINT, _REAL, _DOUBLE, _NUMERIC,
         _TIMESTAMP, _TIMESTAMPTZ, _DATE, _TIMETZ, _INTERVAL,
         _TEXT, _CHARACTER, _IP, _UUID, _TIME, _BYTEA, _BIT,
@@ -765,8 +765,8 @@ DEFINITIONS: Final[dict[TypeKind, TypeDefinition]] = {
 }  # fmt: skip
 #: The definitions of the types that differ from their kind only in how clients see them, by kind and policy.
 VARIANTS: Final[dict[tuple[TypeKind, str], TypeDefinition]] = {
-    (one.type.kind, one.type.policy): one
-    for one in (
+    (definition.type.kind, definition.type.policy): definition
+    for definition in (
         replace(_INTEGER, type=OID, names=("oid",), postgres=PostgresType("oid", _OID_OID, 1028, 4)),
         replace(
             _IP,
@@ -790,38 +790,42 @@ VARIANTS: Final[dict[tuple[TypeKind, str], TypeDefinition]] = {
 }
 #: The definitions of ``timestamp(4)`` to ``timestamp(6)``, by kind.
 MICROSECOND_DEFINITIONS: Final[dict[TypeKind, TypeDefinition]] = {
-    one.type.kind: replace(
-        one,
-        type=with_micros(one.type),
+    definition.type.kind: replace(
+        definition,
+        type=with_micros(definition.type),
         names=(),
         arrow=ArrowForm(MICROS.arrow, to_values=_to_ticks),
-        codec=_timestamp_codec(with_micros(one.type)),
+        codec=_timestamp_codec(with_micros(definition.type)),
         number=_timestamp_number(MICROS),
-        in_results=one.in_results and ExportForm(MICROS.arrow_utc),
+        in_results=definition.in_results and ExportForm(MICROS.arrow_utc),
         to_json=wire.micros_to_json,
         column_to_json=wire_columns.micros_to_json,
         to_document=wire.micros_to_document,
         to_text=partial(time_formatting.iso_timestamp_text, unit=MICROS),
     )
-    for one in (_TIMESTAMP, _TIMESTAMPTZ)
+    for definition in (_TIMESTAMP, _TIMESTAMPTZ)
 }
 
 #: The type for each name accepted in SQL. The analyzer adds parameters (``varchar(3)``, ``numeric(5,2)``).
 TYPE_NAMES: Final[dict[str, DataType]] = {
-    **{name: one.type for one in (*DEFINITIONS.values(), *VARIANTS.values()) for name in one.names},
+    **{
+        name: definition.type for definition in (*DEFINITIONS.values(), *VARIANTS.values()) for name in definition.names
+    },
     **RANGES,
 }
-POSTGRES_TYPES: Final = tuple(one.postgres for one in DEFINITIONS.values())
+POSTGRES_TYPES: Final = tuple(definition.postgres for definition in DEFINITIONS.values())
 #: PostgreSQL's short name for each OID, as clients get a regtype.
 TYPE_NAMES_BY_OID: Final[dict[int, str]] = {
-    **{one.array_oid: f"_{one.name}" for one in POSTGRES_TYPES},
-    **{one.oid: one.name for one in POSTGRES_TYPES},
-    **{one.named.oid: name for name, one in RANGES.items() if one.named is not None},
+    **{postgres_type.array_oid: f"_{postgres_type.name}" for postgres_type in POSTGRES_TYPES},
+    **{postgres_type.oid: postgres_type.name for postgres_type in POSTGRES_TYPES},
+    **{definition.named.oid: name for name, definition in RANGES.items() if definition.named is not None},
 }
 #: Kinds whose equal values have the same string, and whose values sort in the order of their strings.
-ORDERED_AS_TEXT: Final = frozenset(kind for kind, one in DEFINITIONS.items() if one.is_ordered_as_text)
+ORDERED_AS_TEXT: Final = frozenset(kind for kind, definition in DEFINITIONS.items() if definition.is_ordered_as_text)
 #: Their names, for the signatures of functions that compare values.
-NAMES_ORDERED_AS_TEXT: Final = tuple(one.names[0] for one in DEFINITIONS.values() if one.is_ordered_as_text)
+NAMES_ORDERED_AS_TEXT: Final = tuple(
+    definition.names[0] for definition in DEFINITIONS.values() if definition.is_ordered_as_text
+)
 
 
 def definition_of(data_type: DataType) -> TypeDefinition:
@@ -843,8 +847,8 @@ def codec_of(data_type: DataType) -> Codec:
 
 def http_type_id(data_type: DataType) -> int | list[object]:
     """Return the type's id in ``col_types`` of an HTTP reply: a number, or ``[100, inner]`` for an array."""
-    own = definition_of(data_type).http_id
-    return own if data_type.element is None else [own, http_type_id(data_type.element)]
+    type_id = definition_of(data_type).http_id
+    return type_id if data_type.element is None else [type_id, http_type_id(data_type.element)]
 
 
 def postgres_type_oid(data_type: DataType) -> int:

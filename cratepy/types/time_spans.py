@@ -68,11 +68,11 @@ def complement(spans: Spans) -> Spans:
     return unite(zip(edges[::2], edges[1::2], strict=True))
 
 
-def intersect(one: Spans, other: Spans) -> Spans:
+def intersect(first: Spans, second: Spans) -> Spans:
     """Return the times that are in both sets."""
-    return complement(unite((*complement(one), *complement(other))))
+    return complement(unite((*complement(first), *complement(second))))
 
 
-def subtract(one: Spans, other: Spans) -> Spans:
+def subtract(first: Spans, second: Spans) -> Spans:
     """Return the times of the first set that are not in the second."""
-    return intersect(one, complement(other))
+    return intersect(first, complement(second))

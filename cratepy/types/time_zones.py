@@ -271,7 +271,9 @@ def _load_zone(written: str) -> TimeZone | None:
             return _parse_file(name, data)
     rule = _POSIX_RULE.fullmatch(written.upper())
     zone = None if rule is None else _apply_rule(rule.string, rule, [], np.array([], np.int64), [0])
-    return zone if zone is not None and all(abs(one.offset_s) <= OFFSET_MAX_S for one in zone.settings) else None
+    return (
+        zone if zone is not None and all(abs(setting.offset_s) <= OFFSET_MAX_S for setting in zone.settings) else None
+    )
 
 
 def _parse_file(name: str, data: bytes) -> TimeZone:

@@ -72,10 +72,14 @@ def map_component_strings(text: str, data_type: DataType, change: Callable[[str,
     """
     assert data_type.named is not None
     text, attributes = text.strip(), data_type.attributes
-    as_strings = replace(data_type.named, attributes=tuple(replace(one, type=TEXT) for one in attributes))
+    as_strings = replace(data_type.named, attributes=tuple(replace(attribute, type=TEXT) for attribute in attributes))
     strings = replace(data_type, named=as_strings)
     pairs = zip(_parse_fields(text[1:-1], strings), attributes, strict=True)
-    return text[0] + _format_fields([part and change(part, one.type) for part, one in pairs], strings) + text[-1]
+    return (
+        text[0]
+        + _format_fields([part and change(part, attribute.type) for part, attribute in pairs], strings)
+        + text[-1]
+    )
 
 
 def rewrite_components(text: str, data_type: DataType, write: Callable[[Any, DataType], str]) -> str:
@@ -83,7 +87,10 @@ def rewrite_components(text: str, data_type: DataType, write: Callable[[Any, Dat
     if text == EMPTY or not data_type.attributes:
         return text
     pairs = zip(_parse_fields(text[1:-1], data_type), data_type.attributes, strict=True)
-    parts = ("" if part is None else _quote_if_needed(write(part, one.type), _BARE_PART, '""') for part, one in pairs)
+    parts = (
+        "" if part is None else _quote_if_needed(write(part, attribute.type), _BARE_PART, '""')
+        for part, attribute in pairs
+    )
     return text[0] + ",".join(parts) + text[-1]
 
 

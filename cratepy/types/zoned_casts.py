@@ -48,7 +48,7 @@ _UNTYPED_KINDS: Final = CHARACTER_KINDS | JSON_TEXT_KINDS | {TypeKind.UNDEFINED}
 def holds_moments(data_type: DataType) -> bool:
     """Return True for ``timestamptz``, and for any type that has such an element, sub-column or attribute."""
     inner = innermost(data_type)
-    return inner.kind == TypeKind.TIMESTAMPTZ or any(holds_moments(one.type) for one in _components(inner))
+    return inner.kind == TypeKind.TIMESTAMPTZ or any(holds_moments(component.type) for component in _components(inner))
 
 
 def _components(data_type: DataType) -> tuple[Field, ...]:
@@ -67,9 +67,9 @@ def depends_on_zone(source: DataType, target: DataType) -> bool:
         return source.kind in LOCAL_KINDS
     if source.kind == target.kind == TypeKind.COMPOSITE:
         pairs = zip(source.attributes, target.attributes, strict=False)
-        return any(depends_on_zone(one.type, other.type) for one, other in pairs)
+        return any(depends_on_zone(old.type, new.type) for old, new in pairs)
     fields = _components(target) if source.kind == TypeKind.OBJECT else ()
-    return any(depends_on_zone(source.field(one.name) or UNDEFINED, one.type) for one in fields)
+    return any(depends_on_zone(source.field(field.name) or UNDEFINED, field.type) for field in fields)
 
 
 def convert_in_zone(
@@ -116,9 +116,11 @@ def resolve_local_times(value: Any, source: DataType, target: DataType, zone: Ti
         return [resolve_local_times(item, source.element or UNDEFINED, target.element, zone) for item in value]
     if isinstance(value, dict):
         return value | {
-            one.name: resolve_local_times(value[one.name], source.field(one.name) or UNDEFINED, one.type, zone)
-            for one in _components(target)
-            if one.name in value
+            component.name: resolve_local_times(
+                value[component.name], source.field(component.name) or UNDEFINED, component.type, zone
+            )
+            for component in _components(target)
+            if component.name in value
         }
     if isinstance(value, str) and target.kind == TypeKind.TIMESTAMPTZ:
         return parsing.attach_offset(value, zone)

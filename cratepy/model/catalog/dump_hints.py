@@ -129,5 +129,7 @@ def spell_out_type(data_type: DataType) -> DataType:
         return array_of(spell_out_type(data_type.element))
     if data_type.is_timestamp:
         return replace(data_type, precision=data_type.second_digits)
-    fields = (Field(one.name, spell_out_type(one.type)) for one in data_type.fields if not is_undetermined(one.type))
+    fields = (
+        Field(field.name, spell_out_type(field.type)) for field in data_type.fields if not is_undetermined(field.type)
+    )
     return replace(data_type, fields=tuple(fields))

@@ -81,7 +81,7 @@ def verify_password(password: str, verifier: Verifier) -> bool:
     # A verifier from an earlier version may be of the other form. Nearly all passwords have only one.
     forms = {_saslprep(given), _saslprep(given, is_as_postgres=False)}
     found = [_derive_verifier(form, verifier.salt, verifier.iterations) for form in forms]
-    is_right = any(hmac.compare_digest(one.stored_key, verifier.stored_key) for one in found)
+    is_right = any(hmac.compare_digest(known.stored_key, verifier.stored_key) for known in found)
     return is_right and len(password) <= limits.PASSWORD_CHARS_MAX
 
 

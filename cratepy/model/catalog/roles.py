@@ -159,7 +159,9 @@ def require_owner(roles: Mapping[str, Role], owner: str, view: RelationName) -> 
 def has_agent_credentials(roles: Iterable[Role]) -> bool:
     """Return True if a role has limits, tokens or the privilege INSERT, which older nodes would drop or misread."""
     return any(
-        role.limits != NO_LIMITS or role.tokens or any(one.permission == "INSERT" for one in role.privileges)
+        role.limits != NO_LIMITS
+        or role.tokens
+        or any(privilege.permission == "INSERT" for privilege in role.privileges)
         for role in roles
     )
 
@@ -206,14 +208,16 @@ class Access:
 
     def may_read_somewhere(self, schema: str = "") -> bool:
         """Return True if the user has DQL on the schema or on one of its relations, or on anything without a schema."""
-        granted = (one.on for name in self.roles() if name in self._roles for one in self._roles[name].privileges)
+        granted = (
+            privilege.on for name in self.roles() if name in self._roles for privilege in self._roles[name].privileges
+        )
         return self.may("DQL", schema) or any(
             self.may("DQL", on.schema, on.relation) for on in granted if schema in ("", on.schema)
         )
 
     def may_read_all_of(self, other: Access) -> bool:
         """Return True if the user has DQL on every object on which the other user has it, including future ones."""
-        roles = (one._roles[name] for one in (self, other) for name in one.roles() if name in one._roles)
+        roles = (access._roles[name] for access in (self, other) for name in access.roles() if name in access._roles)
         objects = {Securable(), *(privilege.on for role in roles for privilege in role.privileges)}
         return all(
             self.may("DQL", on.schema, on.relation) for on in objects if other.may("DQL", on.schema, on.relation)

@@ -82,7 +82,11 @@ def match_keys(
             name = owners[key].name
         elif is_refused:
             numbered = (f"{wanted}_{number}" for number in itertools.count(2))
-            name = next(one for one in numbered if one not in columns and one not in taken and one not in proposed)
+            name = next(
+                candidate
+                for candidate in numbered
+                if candidate not in columns and candidate not in taken and candidate not in proposed
+            )
             found.warnings[key] = f"the key {key} gets the column {name}, because {wanted} belongs to another key"
         elif column is not None and _borrows_name(key) != _borrows_name(column.source_key):
             origin = f"was made for the key {column.source_key}" if column.source_key else "was not made for it"

@@ -21,7 +21,11 @@ DUMP_WAIT: Final = "cluster.retention.max_dump_wait"
 def replace_holds(state: ClusterState, process_id: str, holds: tuple[DumpHold, ...]) -> ClusterState:
     """Return the state with these holds for a process, and without those of processes that have left."""
     living = {node.ephemeral_id for node in state.nodes.values()}
-    kept = {one: own for one, own in {**state.dump_holds, process_id: holds}.items() if own and one in living}
+    kept = {
+        process: process_holds
+        for process, process_holds in {**state.dump_holds, process_id: holds}.items()
+        if process_holds and process in living
+    }
     return state if kept == state.dump_holds else replace(state, dump_holds=kept)
 
 
@@ -40,7 +44,9 @@ def is_held_by_dump(state: ClusterState, source: TableDefinition, now_ms: int) -
     Each hold has a time limit. Those of users without AL also share it, so that a chain of them ends too.
     """
     living = {node.ephemeral_id for node in state.nodes.values()}
-    holds = [hold for process_id, own in state.dump_holds.items() if process_id in living for hold in own]
+    holds = [
+        hold for process_id, process_holds in state.dump_holds.items() if process_id in living for hold in process_holds
+    ]
     if not holds or _needs_disk_space(state, source):
         return False
     given = state.setting(DUMP_WAIT)
@@ -48,7 +54,7 @@ def is_held_by_dump(state: ClusterState, source: TableDefinition, now_ms: int) -
     is_overdue = _find_wait_start_ms(state, source, now_ms) <= earliest_ms
     return any(
         (not is_overdue or Access(state.roles, user).may("AL"))
-        and any(one.oid == source.oid for _, one in list_dumped_rollups(state, user))
+        and any(definition.oid == source.oid for _, definition in list_dumped_rollups(state, user))
         for user in sorted({hold.user for hold in holds if min(hold.started_ms, now_ms) > earliest_ms})
     )
 

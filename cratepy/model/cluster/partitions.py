@@ -148,39 +148,39 @@ def full_definition(state: ClusterState, table: TableState) -> TableDefinition:
     columns of the table that it copies in the same way. The version rises whenever either definition changes; until
     then, the same object is returned while it stays cached.
     """
-    own = table.definition
-    if own.mirror_of is not None and not own.mirror_of.subscription:
-        return merge_definitions(full_definition(state, state.tables[own.mirror_of.uuid]), own)
-    if own.partition is None:
-        return own
-    return merge_definitions(state.tables[own.partition.table_uuid].definition, own)
+    partition = table.definition
+    if partition.mirror_of is not None and not partition.mirror_of.subscription:
+        return merge_definitions(full_definition(state, state.tables[partition.mirror_of.uuid]), partition)
+    if partition.partition is None:
+        return partition
+    return merge_definitions(state.tables[partition.partition.table_uuid].definition, partition)
 
 
-def merge_definitions(table: TableDefinition, own: TableDefinition) -> TableDefinition:
+def merge_definitions(table: TableDefinition, partition: TableDefinition) -> TableDefinition:
     """Return a table's definition with the identity, shards and settings of its partition or resize target.
 
-    ``own`` is the definition of that partition or target. The version is the sum of both versions. The result is
+    ``partition`` is the definition of that partition or target. The version is the sum of both versions. The result is
     cached.
     """
-    if (known := _MERGED_DEFINITIONS.get(own.uuid, (table, own))) is not None:
+    if (known := _MERGED_DEFINITIONS.get(partition.uuid, (table, partition))) is not None:
         return known
     full = replace(
-        build_mirror_schema(table) if own.is_hidden else table,
-        uuid=own.uuid,
-        oid=own.oid,
-        shards=own.shards,
-        routing_shards=own.routing_shards,
-        replicas=own.replicas,
-        settings=own.settings,
-        is_closed=own.is_closed,
-        partition=own.partition,
-        restored_from=own.restored_from,
-        mirror_of=own.mirror_of,
-        resize=own.resize,
-        cold=own.cold,
-        version=table.version + own.version,
+        build_mirror_schema(table) if partition.is_hidden else table,
+        uuid=partition.uuid,
+        oid=partition.oid,
+        shards=partition.shards,
+        routing_shards=partition.routing_shards,
+        replicas=partition.replicas,
+        settings=partition.settings,
+        is_closed=partition.is_closed,
+        partition=partition.partition,
+        restored_from=partition.restored_from,
+        mirror_of=partition.mirror_of,
+        resize=partition.resize,
+        cold=partition.cold,
+        version=table.version + partition.version,
     )
-    return _MERGED_DEFINITIONS.put(own.uuid, full, (table, own))
+    return _MERGED_DEFINITIONS.put(partition.uuid, full, (table, partition))
 
 
 # --- shard keys ------------------------------------------------------------------------------------------------------
@@ -250,8 +250,8 @@ def shard_key_of_row(state: ClusterState, definition: TableDefinition, values: P
     uuid = partitions_of(state, definition.uuid).by_values.get(values)
     if uuid is None:
         return NO_SHARD
-    own = state.tables[uuid].definition
-    return make_shard_key(own.oid, shard_of(routing, own))
+    partition = state.tables[uuid].definition
+    return make_shard_key(partition.oid, shard_of(routing, partition))
 
 
 def all_shard_keys(state: ClusterState, definition: TableDefinition) -> list[int]:
@@ -316,10 +316,10 @@ def parse_key_string(text: str | None, data_type: DataType) -> Any:
             return text
 
 
-def typed_values(table: TableDefinition, own: TableDefinition) -> Iterator[tuple[str, Any]]:
-    """Yield the name of each partition column with its value as in an object, for ``own`` of ``table``."""
-    assert own.partition is not None
-    return decode_values(table, own.partition.values)
+def typed_values(table: TableDefinition, partition: TableDefinition) -> Iterator[tuple[str, Any]]:
+    """Yield the name of each partition column with its value as in an object, for ``partition`` of ``table``."""
+    assert partition.partition is not None
+    return decode_values(table, partition.partition.values)
 
 
 def decode_values(table: TableDefinition, texts: Sequence[str | None]) -> Iterator[tuple[str, Any]]:

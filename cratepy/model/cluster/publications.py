@@ -44,7 +44,7 @@ class Publication(msgspec.Struct, frozen=True, gc=False, kw_only=True):
         """Return True if the publication includes the table and its owner has the privileges to publish it."""
         owner = Access(roles, self.owner)
         return self.includes(table) and all(
-            owner.may(one, table.name.schema, table.name.name) for one in OWNER_PERMISSIONS
+            owner.may(permission, table.name.schema, table.name.name) for permission in OWNER_PERMISSIONS
         )
 
 

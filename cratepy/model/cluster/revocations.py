@@ -46,8 +46,8 @@ class Revocations(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
 
     def add_tokens(self, dropped: Iterable[NamedToken]) -> Revocations:
         """Return the record with these tokens. Those that no longer fit move ``forgotten_until_ms`` instead."""
-        tokens = (*self.tokens, *(DroppedToken(one.digest[:_DIGEST_CHARS], one.created_ms) for one in dropped))
-        forgotten = (one.created_ms for one in tokens[: -limits.DROPPED_TOKENS_KEPT])
+        tokens = (*self.tokens, *(DroppedToken(token.digest[:_DIGEST_CHARS], token.created_ms) for token in dropped))
+        forgotten = (token.created_ms for token in tokens[: -limits.DROPPED_TOKENS_KEPT])
         until_ms = max((self.forgotten_until_ms, *forgotten))
         return replace(self, tokens=tokens[-limits.DROPPED_TOKENS_KEPT :], forgotten_until_ms=until_ms)
 
@@ -58,6 +58,6 @@ class Revocations(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
 
     def exclude_dropped(self, tokens: Iterable[NamedToken]) -> list[NamedToken]:
         """Return those of the tokens that have certainly not been dropped."""
-        dropped = {one.digest for one in self.tokens}
-        young = (one for one in tokens if one.created_ms > self.forgotten_until_ms)
-        return [one for one in young if one.digest[:_DIGEST_CHARS] not in dropped]
+        dropped = {token.digest for token in self.tokens}
+        young = (token for token in tokens if token.created_ms > self.forgotten_until_ms)
+        return [token for token in young if token.digest[:_DIGEST_CHARS] not in dropped]

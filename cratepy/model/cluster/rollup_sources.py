@@ -42,7 +42,7 @@ def find_skipped(state: ClusterState, name: RelationName) -> Boundary | None:
 def find_expired(state: ClusterState, name: RelationName) -> Boundary | None:
     """Return the latest boundary before which a rollup has expired rows of a table, or None if none has any."""
     progresses = (view.rollup for view in find_direct_rollups(state, name) if view.rollup)
-    found = [one.expired for one in progresses if one.expired and one.has_expired_rows]
+    found = [progress.expired for progress in progresses if progress.expired and progress.has_expired_rows]
     return reduce(Boundary.unite, found) if found else None
 
 
@@ -64,7 +64,7 @@ def may_bring_counted_rows(state: ClusterState, restored: RestoredTable) -> bool
 def _has_expired_since(state: ClusterState, copy: TableDefinition, name: RelationName) -> bool:
     clean_ms = copy.expiry.clean_ms if copy.expiry else 0
     progresses = (view.rollup for view in find_direct_rollups(state, name) if view.rollup)
-    return any(one.expired_partitions or one.expired_ms > clean_ms for one in progresses)
+    return any(progress.expired_partitions or progress.expired_ms > clean_ms for progress in progresses)
 
 
 def has_new_history(table: TableDefinition) -> bool:

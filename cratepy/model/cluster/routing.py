@@ -93,7 +93,7 @@ def key_array(array: pa.Array, data_type: DataType) -> pa.StringArray:
         return array.view(pa.int64()).cast(pa.string())
     if pa.types.is_list(array.type):
         lists = from_arrow(array, data_type)
-        return pa.array([None if one is None else key_text(one, data_type) for one in lists], pa.string())
+        return pa.array([None if value is None else key_text(value, data_type) for value in lists], pa.string())
     # Each distinct value is formatted once. Floats are compared by their bits, because 0.0 and -0.0 are different keys.
     is_float = pa.types.is_floating(array.type)
     encoded = (array.view(pa.binary(array.type.byte_width)) if is_float else array).dictionary_encode()
@@ -172,7 +172,9 @@ def composite_ids(columns: Sequence[pa.StringArray], clustered_position: int | N
 def _byte_lengths(columns: Sequence[pa.StringArray]) -> np.ndarray:
     """Return the length of each string in bytes, with one row for each of the columns."""
     assert all(texts.type == pa.string() for texts in columns)
-    offsets = np.array([np.frombuffer(one.buffers()[1], np.int32, len(one) + 1, 4 * one.offset) for one in columns])
+    offsets = np.array(
+        [np.frombuffer(column.buffers()[1], np.int32, len(column) + 1, 4 * column.offset) for column in columns]
+    )
     return offsets[:, 1:] - offsets[:, :-1]
 
 

@@ -175,7 +175,9 @@ def compute_retry_delay_ms(failures: int) -> int:
 
 def find_last_good(snapshots: Iterable[OwnSnapshot]) -> OwnSnapshot | None:
     """Return the newest good snapshot, or None."""
-    return max((one for one in snapshots if one.is_good), key=lambda one: one.number, default=None)
+    return max(
+        (snapshot for snapshot in snapshots if snapshot.is_good), key=lambda candidate: candidate.number, default=None
+    )
 
 
 def select_expired(snapshots: Iterable[OwnSnapshot], options: PolicyOptions, now_ms: int) -> list[OwnSnapshot]:
@@ -187,7 +189,7 @@ def select_expired(snapshots: Iterable[OwnSnapshot], options: PolicyOptions, now
     keep_for_ms = options.keep_for_ms
     expired = []
     newer_good = 0
-    for newer, snapshot in enumerate(sorted(snapshots, key=lambda one: one.number, reverse=True)):
+    for newer, snapshot in enumerate(sorted(snapshots, key=lambda candidate: candidate.number, reverse=True)):
         rank = newer_good if snapshot.is_good else newer
         is_surplus = options.keep_count is not None and rank >= options.keep_count
         is_old = keep_for_ms is not None and now_ms - snapshot.started_ms > keep_for_ms

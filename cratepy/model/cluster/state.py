@@ -315,6 +315,6 @@ def relation_oid(state: ClusterState, name: RelationName) -> int | None:
     if table is not None:
         return table.definition.oid
     view = state.views.get(str(name)) or next(
-        (one for one in state.objects_of_kind(ForeignTable) if one.name == name), None
+        (candidate for candidate in state.objects_of_kind(ForeignTable) if candidate.name == name), None
     )
     return None if view is None else view.oid

@@ -41,7 +41,9 @@ class StateReads(NamedTuple):
     def count_records(self) -> int:
         """Return the number of tables, partitions and rollups' shard marks that these reads keep in memory."""
         tables = self.tables[1]
-        return len(tables) + sum(len(one.definition.rollup.marks) for one in tables if one and one.definition.rollup)
+        return len(tables) + sum(
+            len(table.definition.rollup.marks) for table in tables if table and table.definition.rollup
+        )
 
     def hold_in(self, state: ClusterState, *, ignores_refreshes: bool = False) -> bool:
         """Return True if every read gives the same in this state. If that is a stand-in, it records them too.

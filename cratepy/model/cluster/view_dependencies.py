@@ -35,7 +35,10 @@ def find_materialized_view(state: ClusterState, oid: int) -> TableDefinition | N
 def find_filled_view(state: ClusterState, table_uuid: str) -> MaterializedView | None:
     """Return the record of the materialized view whose table or staging table has this uuid, or None."""
     views = list_materialized_views(state)
-    return next((view for one, view in views if table_uuid in (one.uuid, view.claim and view.claim.staging_uuid)), None)
+    return next(
+        (view for definition, view in views if table_uuid in (definition.uuid, view.claim and view.claim.staging_uuid)),
+        None,
+    )
 
 
 def may_hold_back(state: ClusterState, view: TableDefinition, source: RelationName) -> bool:
@@ -63,7 +66,7 @@ def is_awaited(state: ClusterState, view: TableDefinition, source: RelationName)
 
 def find_awaited_rollups(state: ClusterState, name: RelationName) -> list[TableDefinition]:
     """Return the rollups above a relation that must take over its rows before retention removes them."""
-    awaited = {one.oid for one in find_dependent_views(state, (name,), partial(is_awaited, state))}
+    awaited = {view.oid for view in find_dependent_views(state, (name,), partial(is_awaited, state))}
     return [view for view in find_rollups_above(state, name) if view.oid in awaited]
 
 
@@ -109,7 +112,8 @@ def find_dependent_views(
     while readers := [
         table
         for table, view in views
-        if table.name not in reached and any(one.name in reached and counts(table, one.name) for one in view.sources)
+        if table.name not in reached
+        and any(source.name in reached and counts(table, source.name) for source in view.sources)
     ]:
         found += readers
         reached.update(table.name for table in readers)

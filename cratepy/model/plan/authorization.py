@@ -161,8 +161,10 @@ def authorize_command(command: commands.Command, state: ClusterState, access: Ac
         case commands.MovePartition():
             _require_on_tables(access, "DDL", state, (command.table_uuid,))
             if (entry := state.current(command.table_uuid)) is not None and entry.definition.partition is not None:
-                own = state.tables[entry.definition.partition.table_uuid].definition.settings.get(COLD_REPOSITORY)
-                if command.repository != own:
+                table_repository = state.tables[entry.definition.partition.table_uuid].definition.settings.get(
+                    COLD_REPOSITORY
+                )
+                if command.repository != table_repository:
                     _authorize_cold_repository({COLD_REPOSITORY: command.repository}, state, access)
         case commands.AddColumns() | commands.RerouteShard():
             _require_on_tables(access, "DDL", state, (command.table_uuid,))
@@ -204,7 +206,9 @@ def authorize_command(command: commands.Command, state: ClusterState, access: Ac
         case commands.CreateSnapshotPolicy(policy=policy):
             access.require("DDL")
             permanent = (table.definition.name for table in state.tables.values() if table.definition.is_permanent)
-            _require_on_all(access, "DDL", permanent if policy.tables is None else (one.name for one in policy.tables))
+            _require_on_all(
+                access, "DDL", permanent if policy.tables is None else (table.name for table in policy.tables)
+            )
         case commands.AlterSnapshotPolicy() | commands.DropSnapshotPolicy():
             access.require("DDL")
             if (known := state.snapshot_policies.get(command.name)) is not None and known.owner != access.user:

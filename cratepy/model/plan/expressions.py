@@ -204,7 +204,9 @@ def bind_operands(operands: Sequence[Expression], build: Callable[[Sequence[Expr
 
     ``build`` makes its body from references to the operands.
     """
-    body = build([Call(BOUND_OPERAND, (Literal(index, INTEGER),), one.type) for index, one in enumerate(operands)])
+    body = build(
+        [Call(BOUND_OPERAND, (Literal(index, INTEGER),), operand.type) for index, operand in enumerate(operands)]
+    )
     return Call(BIND, (*operands, body), body.type)
 
 

@@ -69,7 +69,9 @@ class Selector(msgspec.Struct, frozen=True, tag_field="$", tag="sel", kw_only=Tr
     @property
     def metric(self) -> str | None:
         """The name that all selected series have, if a matcher fixes it."""
-        return next((one.value for one in self.matchers if (one.name, one.operator) == (NAME_LABEL, "=")), None)
+        return next(
+            (matcher.value for matcher in self.matchers if (matcher.name, matcher.operator) == (NAME_LABEL, "=")), None
+        )
 
 
 class Subquery(msgspec.Struct, frozen=True, tag_field="$", tag="sub", kw_only=True):
@@ -218,8 +220,10 @@ def bind_execution(node: Node, values: Sequence[str], compute: Callable[[str, bo
             return node if node.parameter is None else String(values[node.parameter])
         case Selector():
             matchers = [
-                one if one.parameter is None else LabelMatcher(one.name, one.operator, values[one.parameter])
-                for one in node.matchers
+                matcher
+                if matcher.parameter is None
+                else LabelMatcher(matcher.name, matcher.operator, values[matcher.parameter])
+                for matcher in node.matchers
             ]
             return replace(node, matchers=tuple(matchers))
         case Subquery() | Negation():

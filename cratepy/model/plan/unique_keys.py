@@ -51,6 +51,6 @@ class UniqueKeyProver:
                 if id(relation) not in self._joins:
                     self._joins[id(relation)] = (relation, output_ids(left), self._find_equated_ids(relation))
                 _, left_ids, equated = self._joins[id(relation)]
-                one, other = (left, right) if ids & left_ids else (right, left)
-                return self._is_unique(one, ids) and self._is_unique(other, equated)
+                first, second = (left, right) if ids & left_ids else (right, left)
+                return self._is_unique(first, ids) and self._is_unique(second, equated)
         return not children(relation) and self._is_unique_leaf(relation, ids)

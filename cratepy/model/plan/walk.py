@@ -242,7 +242,11 @@ def depth_of(expression: Expression) -> int:
 
 def column_ids(*expressions: Expression) -> frozenset[int]:
     """Return the ids of the columns that the expressions refer to, excluding those of an outer query."""
-    nodes = [n for one in expressions for n in ((one,) if type(one) is Column else subexpressions(one))]
+    nodes = [
+        n
+        for expression in expressions
+        for n in ((expression,) if type(expression) is Column else subexpressions(expression))
+    ]
     return frozenset([node.id for node in nodes if type(node) is Column])
 
 
@@ -250,8 +254,8 @@ def is_join_key(condition: Expression, left: frozenset[int]) -> bool:
     """Return True if the condition equates an expression of a join's ``left`` columns with one of its other columns."""
     if not isinstance(condition, Call) or condition.function != "op_=":
         return False
-    one, other = map(column_ids, condition.arguments)
-    return bool(one and other) and ((one <= left and not other & left) or (other <= left and not one & left))
+    first, second = map(column_ids, condition.arguments)
+    return bool(first and second) and ((first <= left and not second & left) or (second <= left and not first & left))
 
 
 def referenced_columns(items: Iterable[Item]) -> dict[int, Column]:
@@ -396,7 +400,7 @@ def map_expressions(relation: Relation, change: ExpressionMap) -> Relation:
             offset = _map_optional(relation.offset, change)
             return _replace_if_changed(relation, count=count, offset=offset)
         case SeriesEvaluation():
-            inputs = tuple([_map_series_input(one, change) for one in relation.inputs])
+            inputs = tuple([_map_series_input(source, change) for source in relation.inputs])
             texts = tuple(map(change, relation.label_values))
             lists = tuple(map(change, relation.metric_lists))
             return _replace_if_changed(
@@ -566,11 +570,11 @@ def outer_references(relation: Relation) -> frozenset[int]:
     """Return the ids of the enclosing queries' columns that the tree refers to: outer columns that no Apply in it
     binds.
     """
-    own = frozenset(i for expression in expressions_of(relation) for i in outer_column_ids(expression))
+    referenced = frozenset(i for expression in expressions_of(relation) for i in outer_column_ids(expression))
     if isinstance(relation, Apply):
         inner = outer_references(relation.right) - output_ids(relation.left)
-        return own | outer_references(relation.left) | inner
-    return own.union(*(outer_references(child) for child in children(relation)))
+        return referenced | outer_references(relation.left) | inner
+    return referenced.union(*(outer_references(child) for child in children(relation)))
 
 
 def outer_columns(relation: Relation) -> dict[int, OuterColumn]:

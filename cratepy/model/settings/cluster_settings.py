@@ -448,6 +448,10 @@ _DECLARATIONS: Final = (
         "CrateDB's address for usage data.", is_read_only=True,
     ),
 )  # fmt: skip
-CLUSTER_SETTINGS: Final[Mapping[str, Setting]] = {one.name: one for one in _DECLARATIONS if not one.name.endswith("*")}
+CLUSTER_SETTINGS: Final[Mapping[str, Setting]] = {
+    declaration.name: declaration for declaration in _DECLARATIONS if not declaration.name.endswith("*")
+}
 #: The settings whose names end in a suffix that the user chooses, by prefix.
-CLUSTER_PREFIXES: Final[Mapping[str, Setting]] = {one.name[:-1]: one for one in _DECLARATIONS if one.name.endswith("*")}
+CLUSTER_PREFIXES: Final[Mapping[str, Setting]] = {
+    declaration.name[:-1]: declaration for declaration in _DECLARATIONS if declaration.name.endswith("*")
+}

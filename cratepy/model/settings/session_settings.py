@@ -301,7 +301,7 @@ _SILENT: Final = (
 SILENT_SETTINGS: Final[dict[str, Setting]] = {definition.name: definition for definition in _SILENT}
 DEFINITIONS: Final[dict[str, Setting]] = {definition.name: definition for definition in SETTINGS}
 #: The unlisted settings that a user can have only for the SQL that they write, and not for the server's statements.
-USER_SQL_SETTINGS: Final = frozenset(one.name for one in _SILENT if not one.is_read_only) - {
+USER_SQL_SETTINGS: Final = frozenset(setting.name for setting in _SILENT if not setting.is_read_only) - {
     COMPATIBILITY,
     DUMP_MODE,
     TIME_ZONE,

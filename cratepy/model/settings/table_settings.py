@@ -192,6 +192,10 @@ _DECLARATIONS: Final = (
         "CrateDB's way of reading the files of a shard.", is_read_only=True,
     ),
 )  # fmt: skip
-TABLE_SETTINGS: Final[Mapping[str, Setting]] = {one.name: one for one in _DECLARATIONS if not one.name.endswith("*")}
+TABLE_SETTINGS: Final[Mapping[str, Setting]] = {
+    declaration.name: declaration for declaration in _DECLARATIONS if not declaration.name.endswith("*")
+}
 #: The settings whose names end in a suffix that the user chooses, by prefix.
-TABLE_PREFIXES: Final[Mapping[str, Setting]] = {one.name[:-1]: one for one in _DECLARATIONS if one.name.endswith("*")}
+TABLE_PREFIXES: Final[Mapping[str, Setting]] = {
+    declaration.name[:-1]: declaration for declaration in _DECLARATIONS if declaration.name.endswith("*")
+}
