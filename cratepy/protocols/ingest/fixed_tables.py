@@ -132,7 +132,7 @@ class _TableRows:
     """The records of one table. Each has its own values, and those that it shares with its neighbours."""
 
     table: FixedTable
-    own: list[Row] = field(default_factory=list)
+    unshared: list[Row] = field(default_factory=list)
     shared: list[Row] = field(default_factory=list)
     positions: list[int] = field(default_factory=list)
 
@@ -167,7 +167,7 @@ class RecordCollector:
         """
         self.allowance.take(_CELL_BYTES * (len(row) + len(shared)) + own_bytes)
         rows = self._tables.get(table.name) or self._tables.setdefault(table.name, _TableRows(table))
-        rows.own.append(row)
+        rows.unshared.append(row)
         rows.shared.append(shared)
         rows.positions.append(self.advance(1))
 
@@ -206,15 +206,15 @@ class RecordCollector:
             )
         return [batch for _, batch in sorted(built, key=lambda entry: entry[0])]
 
-    def _make_batch(self, table: FixedTable, own: ColumnRows, keys: TableKeys) -> TableBatch:
+    def _make_batch(self, table: FixedTable, columns: ColumnRows, keys: TableKeys) -> TableBatch:
         """Return the batch of a table's rows, and refuse those that conflict with an earlier one."""
-        target, batch, positions = table_name(self._schema, table.name), own.rows, own.positions
-        if len(own.conflicts):
+        target, batch, positions = table_name(self._schema, table.name), columns.rows, columns.positions
+        if len(columns.conflicts):
             key = ", ".join(table.find_key(keys))
             reason = f"An earlier record of the request has the same key ({key}) but other values"
-            self.outcome.refuse(positions[own.conflicts], BadRequest(reason), table=target)
-            self.outcome.repeated += len(own.conflicts)
-            kept: np.ndarray = np.delete(np.arange(len(positions)), own.conflicts)
+            self.outcome.refuse(positions[columns.conflicts], BadRequest(reason), table=target)
+            self.outcome.repeated += len(columns.conflicts)
+            kept: np.ndarray = np.delete(np.arange(len(positions)), columns.conflicts)
             batch, positions = batch.take(kept), positions[kept]
             batch = batch.select([name for name in batch.schema.names if batch[name].null_count < len(kept)])
         return TableBatch(
@@ -224,7 +224,7 @@ class RecordCollector:
             on_duplicate=table.on_duplicate,
             positions=positions,
             derived=table.derived,
-            flat=own.flat,
+            flat=columns.flat,
             is_repeated=table.is_repeated,
         )
 
@@ -233,7 +233,7 @@ class RecordCollector:
         table = rows.table
         if table.on_duplicate is not OnDuplicate.SKIP:
             return None
-        merged = list(map(operator.or_, rows.shared, rows.own))
+        merged = list(map(operator.or_, rows.shared, rows.unshared))
         given = {name for row in merged for name, value in row.items() if value is not None}
         names = tuple([name for name in table.columns if name in given])
         tuples = [list(map(row.get, names)) for row in merged]
@@ -245,9 +245,11 @@ class RecordCollector:
                     row[place] = row[place].decode()
 
         def to_batch(indexes: Sequence[int]) -> TableBatch:
-            own, shared = ([part[index] for index in indexes] for part in (rows.own, rows.shared))
+            record_values, shared = ([part[index] for index in indexes] for part in (rows.unshared, rows.shared))
             positions = [rows.positions[index] for index in indexes]
-            return self._make_batch(table, _build_columns(_TableRows(table, own, shared, positions), np.arange(0)), {})
+            return self._make_batch(
+                table, _build_columns(_TableRows(table, record_values, shared, positions), np.arange(0)), {}
+            )
 
         return TupleBatch(
             table=table_name(self._schema, table.name),
@@ -270,7 +272,7 @@ def _find_conflicts(rows: _TableRows, key: Sequence[str]) -> set[int]:
     """Return the indexes of the rows that the table would skip although they differ from the first with their key."""
     if not key or rows.table.on_duplicate is not OnDuplicate.SKIP or not rows.table.columns.keys() >= set(key):
         return set()
-    columns = (_list_values(rows.shared if name in rows.shared[0] else rows.own, name) for name in key)
+    columns = (_list_values(rows.shared if name in rows.shared[0] else rows.unshared, name) for name in key)
     values = list(zip(*columns, strict=True))
     try:
         if len(set(values)) == len(values):
@@ -279,7 +281,9 @@ def _find_conflicts(rows: _TableRows, key: Sequence[str]) -> set[int]:
         return set()
     firsts: dict[tuple[Any, ...], int] = {}
     pairs = ((index, firsts.setdefault(value, index)) for index, value in enumerate(values))
-    return {one for one, first in pairs if any(_differs(part[one], part[first]) for part in (rows.own, rows.shared))}
+    return {
+        row for row, first in pairs if any(_differs(part[row], part[first]) for part in (rows.unshared, rows.shared))
+    }
 
 
 def _list_values(rows: Sequence[Row], name: str) -> list[Any]:
@@ -291,7 +295,9 @@ def _differs(row: Row, other: Row) -> bool:
     if row == other:
         return False
     pairs = ((row.get(name), other.get(name)) for name in row.keys() | other.keys())
-    return any(one != two and (not isinstance(one, float | list) or repr(one) != repr(two)) for one, two in pairs)
+    return any(
+        first != two and (not isinstance(first, float | list) or repr(first) != repr(two)) for first, two in pairs
+    )
 
 
 def name_enum(number: int, names: Sequence[str]) -> str:
@@ -307,7 +313,7 @@ def _build_batch(rows: _TableRows) -> pa.RecordBatch:
     """Return the rows as a batch, without the columns that are NULL in all of them."""
     is_first = np.diff(np.fromiter(map(id, rows.shared), np.int64, len(rows.shared)), prepend=0) != 0
     shared, indexes = list(compress(rows.shared, is_first.tolist())), np.cumsum(is_first) - 1
-    arrays = build_arrays(rows.table, shared, indexes) | build_arrays(rows.table, rows.own, None)
+    arrays = build_arrays(rows.table, shared, indexes) | build_arrays(rows.table, rows.unshared, None)
     return pa.RecordBatch.from_pydict({name: arrays[name] for name in rows.table.columns if name in arrays})
 
 

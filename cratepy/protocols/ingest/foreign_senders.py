@@ -77,7 +77,7 @@ _STREAM_PROTOCOLS: Final = (
 
 
 def _combine(protocols: tuple[ForeignProtocol, ...]) -> re.Pattern[str]:
-    return re.compile("|".join(f"({one.pattern})" for one in protocols), re.DOTALL)
+    return re.compile("|".join(f"({protocol.pattern})" for protocol in protocols), re.DOTALL)
 
 
 _PATHS: Final = _combine(_PATH_PROTOCOLS)

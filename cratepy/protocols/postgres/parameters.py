@@ -103,8 +103,8 @@ def column_decoder(data_type: DataType, declared_oid: int, *, is_binary: bool) -
     kind = data_type.kind
     form = _column_form(data_type) if is_binary else None
     if kind == TypeKind.OBJECT:
-        one = parameter_decoder(data_type, declared_oid, is_binary=is_binary)
-        return partial(_decode_objects, one, has_version=is_binary and declared_oid == JSONB_OID)
+        decode_value = parameter_decoder(data_type, declared_oid, is_binary=is_binary)
+        return partial(_decode_objects, decode_value, has_version=is_binary and declared_oid == JSONB_OID)
     is_text = kind == TypeKind.TEXT and declared_oid not in (BYTEA_OID, JSONB_OID)
 
     def decode_column(column: Sequence[bytes | None] | RepeatedColumn) -> ParameterColumn:
@@ -211,7 +211,7 @@ def _items_decoder(
     data_type: DataType, declared_oid: int, *, is_binary: bool
 ) -> Callable[[Sequence[bytes | None]], list[Any]]:
     """Return the function that decodes a list of byte strings and Nones into a list of SQL values."""
-    one = parameter_decoder(data_type, declared_oid, is_binary=is_binary)
+    decode_value = parameter_decoder(data_type, declared_oid, is_binary=is_binary)
     is_plain = declared_oid not in (BYTEA_OID, JSONB_OID)
     form = _column_form(data_type)
     exact = with_micros(data_type) if data_type.has_micros else data_type  # A later cast rounds a parameter.
@@ -241,12 +241,14 @@ def _items_decoder(
             values = decode_all(column) if is_plain else None
         except (ValueError, TypeError, OverflowError):
             values = None
-        return [None if item is None else one(item) for item in column] if values is None else values
+        return [None if item is None else decode_value(item) for item in column] if values is None else values
 
     return decode
 
 
-def _decode_objects(one: Decoder, column: Sequence[bytes | None] | RepeatedColumn, *, has_version: bool) -> ObjectTexts:
+def _decode_objects(
+    decode_value: Decoder, column: Sequence[bytes | None] | RepeatedColumn, *, has_version: bool
+) -> ObjectTexts:
     """Check that the items are JSON, and keep them as texts, from which a write takes what it stores.
 
     With ``has_version``, each item begins with the version byte of jsonb.
@@ -255,7 +257,7 @@ def _decode_objects(one: Decoder, column: Sequence[bytes | None] | RepeatedColum
     texts = [b"null" if item is None else item[1:] if has_version else item for item in items]
     if max(map(len, texts), default=0) >= limits.LARGE_BATCH_BYTES or not _are_json(texts):
         # This decoder reserves memory, and words the errors.
-        deque((one(item) for item in items if item is not None), maxlen=0)
+        deque((decode_value(item) for item in items if item is not None), maxlen=0)
     return ObjectTexts(texts, _decode_texts, rounds_fractions=True)
 
 

@@ -62,7 +62,10 @@ class RowEncoder:
     @cached_property
     def for_object_texts(self) -> RowEncoder:
         """An encoder that takes objects as strings of JSON, which is how a batch holds them, and sends the same."""
-        columns = [OutputColumn(one.id, one.name, TEXT) if _is_json_text(one.type) else one for one in self.columns]
+        columns = [
+            OutputColumn(column.id, column.name, TEXT) if _is_json_text(column.type) else column
+            for column in self.columns
+        ]
         return self if tuple(columns) == self.columns else RowEncoder(columns, self.formats, self.styles)
 
     def encode(self, rows: Iterable[Sequence[Any]]) -> bytes:

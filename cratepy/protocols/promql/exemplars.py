@@ -62,22 +62,25 @@ class ExemplarList:
 
     def add_written(self, batch: pa.RecordBatch, *, wanted: Wanted) -> None:
         """Add the exemplars whose series match, from the metric, labels, time, value and own labels of remote write."""
-        metrics, labels, own = (batch.column(index).cast(pa.string()) for index in (0, 1, 4))
+        metrics, labels, exemplar_labels = (batch.column(index).cast(pa.string()) for index in (0, 1, 4))
         # JSON has no line break, so the first one ends the labels.
         keys = join_strings(labels.fill_null("{}"), "\n", metrics.fill_null("")).dictionary_encode()
         pairs = (key.split("\n", 1) for key in keys.dictionary.to_pylist())
         series = [{**(msgspec.json.decode(text) or {}), NAME_LABEL: metric} for text, metric in pairs]
         numbers = self._number_series(series, wanted)[keys.indices.to_numpy()]
-        own = own.fill_null("{}")
-        if (is_odd := pc.invert(pc.match_substring_regex(own, _PLAIN_LABELS))).true_count:
-            odd = [orjson.dumps(_clean(msgspec.json.decode(text) or {})) for text in own.filter(is_odd).to_pylist()]
-            own = pc.replace_with_mask(own, is_odd, pa.array(odd, pa.string()))
-        self._add(numbers, batch.column(2), batch.column(3).to_numpy(), own)
+        exemplar_labels = exemplar_labels.fill_null("{}")
+        if (is_odd := pc.invert(pc.match_substring_regex(exemplar_labels, _PLAIN_LABELS))).true_count:
+            odd = [
+                orjson.dumps(_clean(msgspec.json.decode(text) or {}))
+                for text in exemplar_labels.filter(is_odd).to_pylist()
+            ]
+            exemplar_labels = pc.replace_with_mask(exemplar_labels, is_odd, pa.array(odd, pa.string()))
+        self._add(numbers, batch.column(2), batch.column(3).to_numpy(), exemplar_labels)
 
     def add_values(self, exemplars: Sequence[Exemplar], *, wanted: Wanted) -> None:
         """Add the exemplars whose series match. At least one must be given."""
-        series, times, values, own = zip(*exemplars, strict=True)
-        texts = pa.array([orjson.dumps(_clean(labels)) for labels in own], pa.string())
+        series, times, values, exemplar_labels = zip(*exemplars, strict=True)
+        texts = pa.array([orjson.dumps(_clean(labels)) for labels in exemplar_labels], pa.string())
         self._add(self._number_series(series, wanted), pa.array(times, pa.int64()), np.array(values), texts)
 
     def remove_repeated(self) -> None:
@@ -92,17 +95,17 @@ class ExemplarList:
         ranked = ranks[rows.column(0).to_numpy()]
         rows = rows.set_column(0, "0", pa.array(ranked)).take(pa.array(ranked.argsort(kind="stable")))
         for part in slice_rows(rows, np.flatnonzero(find_changes(rows.column(0)))):
-            numbers, times, values, own = part.columns
+            numbers, times, values, exemplar_labels = part.columns
             seconds = print_plainly(times.to_numpy() / 1000, b"}").view(pa.string())
-            exemplars = join_strings('{"labels":', own, ',"value":"', values, ',"timestamp":', seconds)
+            exemplars = join_strings('{"labels":', exemplar_labels, ',"value":"', values, ',"timestamp":', seconds)
             firsts = np.flatnonzero(find_changes(numbers))
             series = pa.array([texts[rank] for rank in numbers.take(firsts).to_pylist()], pa.string())
             lists = join_groups(exemplars, firsts)
             reply.extend_strings(join_strings('{"seriesLabels":', series, ',"exemplars":[', lists, "]}"))
 
-    def _add(self, numbers: np.ndarray, times: pa.Array, values: np.ndarray, own: pa.Array) -> None:
+    def _add(self, numbers: np.ndarray, times: pa.Array, values: np.ndarray, exemplar_labels: pa.Array) -> None:
         self.offered += len(numbers)
-        columns = (pa.array(numbers), times, print_values(values).view(pa.string()), own)
+        columns = (pa.array(numbers), times, print_values(values).view(pa.string()), exemplar_labels)
         is_kept = pa.array(numbers != _REJECTED)
         self._rows.add(*(column.filter(is_kept) for column in columns))
 
@@ -110,10 +113,16 @@ class ExemplarList:
         """Return the number of each series, which may be a new one, or ``_REJECTED``."""
         series = dict(enumerate(map(_clean, given)))
         for matcher in wanted.matchers:
-            accepted = set(select_values([matcher], list({one.get(matcher.name, "") for one in series.values()})))
-            series = {index: one for index, one in series.items() if one.get(matcher.name, "") in accepted}
+            accepted = set(
+                select_values([matcher], list({label_set.get(matcher.name, "") for label_set in series.values()}))
+            )
+            series = {
+                index: label_set for index, label_set in series.items() if label_set.get(matcher.name, "") in accepted
+            }
         if wanted.is_supplied is not None:
-            mask = wanted.is_supplied(pa.array([one.get(NAME_LABEL, "") for one in series.values()], pa.string()))
+            mask = wanted.is_supplied(
+                pa.array([label_set.get(NAME_LABEL, "") for label_set in series.values()], pa.string())
+            )
             series = dict(compress(series.items(), mask.to_pylist()))
         numbers: np.ndarray = np.full(len(given), _REJECTED, np.int64)
         for index, labels in series.items():

@@ -85,7 +85,7 @@ def slice_rows(rows: pa.RecordBatch, starts: np.ndarray | None = None) -> Iterat
     for start, end in zip(cuts.tolist(), [*cuts[1:].tolist(), rows.num_rows], strict=False):
         # Taking the rows makes their offsets begin at 0, so that they fit in 32 bits.
         part = rows.take(pa.array(np.arange(start, end)))
-        arrays = [one.cast(pa.string()) if one.type == pa.large_string() else one for one in part.columns]
+        arrays = [column.cast(pa.string()) if column.type == pa.large_string() else column for column in part.columns]
         yield pa.RecordBatch.from_arrays(arrays, part.schema.names)
 
 

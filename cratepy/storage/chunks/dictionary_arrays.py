@@ -60,10 +60,10 @@ def concatenate(arrays: Sequence[pa.Array]) -> pa.Array:
     # Floats are compared by their bits, which keeps -0.0 apart from 0.0.
     bits = values if values.type == pa.string() else values.view(f"int{values.type.bit_width}")
     encoded, parts, first = bits.dictionary_encode(), [], 0
-    for array, own in zip(arrays, listed, strict=True):
-        codes = encoded.indices.slice(first, len(own))
+    for array, array_values in zip(arrays, listed, strict=True):
+        codes = encoded.indices.slice(first, len(array_values))
         parts.append(codes.take(array.indices) if is_dictionary(array) else codes)
-        first += len(own)
+        first += len(array_values)
     return pa.DictionaryArray.from_arrays(pa.concat_arrays(parts), encoded.dictionary.view(values.type), safe=False)
 
 

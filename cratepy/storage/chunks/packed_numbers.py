@@ -255,8 +255,8 @@ def unpack_numbers(packed: PackedNumbers, width: int, wanted: range | None = Non
     bits = _float_bits(integers, _unpack_planes(packed.exponents, 8, runs), lengths, width)
     if packed.positions.count:
         positions: np.ndarray = _unpack_planes(packed.positions) - start
-        if own := range(int(positions.searchsorted(0)), int(positions.searchsorted(len(bits)))):
-            bits[positions[own.start : own.stop]] += _unpack_planes(packed.corrections, width, own)
+        if corrected := range(int(positions.searchsorted(0)), int(positions.searchsorted(len(bits)))):
+            bits[positions[corrected.start : corrected.stop]] += _unpack_planes(packed.corrections, width, corrected)
     return bits[skipped:]
 
 

@@ -101,10 +101,10 @@ def _text_words(values: pa.Array) -> np.ndarray:
     )
     words = words * _ODD ^ first
     longer = np.flatnonzero(lengths > _WORD)
-    starts, rest, own = starts[longer], lengths[longer] - _WORD, words[longer]
+    starts, rest, mixed = starts[longer], lengths[longer] - _WORD, words[longer]
     for places in (starts + rest // 3, starts + 2 * rest // 3, starts + rest):
-        own *= _ODD
-        own ^= own >> 32
-        own += at[places]
-    words[longer] = own
+        mixed *= _ODD
+        mixed ^= mixed >> 32
+        mixed += at[places]
+    words[longer] = mixed
     return words

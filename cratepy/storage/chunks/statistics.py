@@ -110,7 +110,7 @@ def combine_bounds(blocks: Iterable[BlockStatistics | Bounds]) -> Bounds | None:
 
 def may_match(block: BlockStatistics, wanted: ColumnRange) -> bool:
     """Return False if the statistics prove that no row of the block is in the range, otherwise True."""
-    if wanted.alternatives and not any(may_match(block, one) for one in wanted.alternatives):
+    if wanted.alternatives and not any(may_match(block, alternative) for alternative in wanted.alternatives):
         return False
     if wanted.is_null is True:
         return block.null_count > 0

@@ -29,10 +29,10 @@ def open_string_ranges(chunk: ColumnChunk, stored: pa.Buffer, rows: int) -> Read
     pages = _PageCursor(characters)
 
     def read(start: int, end: int) -> pa.Array:
-        own = (offsets[start : end + 1] - offsets[start]).astype(np.int32)
+        range_offsets = (offsets[start : end + 1] - offsets[start]).astype(np.int32)
         bits = None if is_valid is None else pa.py_buffer(np.packbits(is_valid[start:end], bitorder="little"))
         data = pages.read(int(offsets[start]), int(offsets[end]))
-        return pa.Array.from_buffers(pa.string(), end - start, [bits, pa.py_buffer(own), data])
+        return pa.Array.from_buffers(pa.string(), end - start, [bits, pa.py_buffer(range_offsets), data])
 
     return read
 

@@ -165,13 +165,13 @@ class ColdReader:
         """Request the extents that are not under way yet, and return the request that brings the wanted one."""
         started = []
         with self._lock:
-            by_key = {one.cache_key: one for one in (wanted, *ahead)}
-            for group in _join_extents([one for key, one in by_key.items() if key not in self._running]):
+            by_key = {extent.cache_key: extent for extent in (wanted, *ahead)}
+            for group in _join_extents([extent for key, extent in by_key.items() if key not in self._running]):
                 future = Future[dict[CacheKey, pa.Buffer]]()
-                self._running.update(dict.fromkeys((one.cache_key for one in group), future))
+                self._running.update(dict.fromkeys((extent.cache_key for extent in group), future))
                 started.append((future, group))
             awaited = self._running[wanted.cache_key]
-        for future, group in sorted(started, key=lambda one: one[0] is not awaited):
+        for future, group in sorted(started, key=lambda fetch: fetch[0] is not awaited):
             future.add_done_callback(partial(self._forget, group))
             self._count_request(group[-1].offset + group[-1].size - group[0].offset)
             self._get_pool(group[0].file).submit(future, partial(self._fetch_group, group))
@@ -190,12 +190,12 @@ class ColdReader:
             if attempt:
                 self._count_request(size)
             reply = self._fetch(group[0].file, start, size)
-            for one in group:
-                data = reply[one.offset - start : one.offset - start + one.size]
-                if _has_checksum(buffer := pa.py_buffer(data), size=one.size, checksum=one.checksum):
-                    self.cache.put(one.cache_key, data)
-                    found[one.cache_key] = buffer
-            if not (group := [one for one in group if one.cache_key not in found]):
+            for extent in group:
+                data = reply[extent.offset - start : extent.offset - start + extent.size]
+                if _has_checksum(buffer := pa.py_buffer(data), size=extent.size, checksum=extent.checksum):
+                    self.cache.put(extent.cache_key, data)
+                    found[extent.cache_key] = buffer
+            if not (group := [extent for extent in group if extent.cache_key not in found]):
                 break
         return found
 
@@ -250,9 +250,9 @@ class ColdReader:
         The wait has no time limit of its own: the other thread may only be verifying a large file of the cache, and
         it fails if the repository is silent. Those that wait then fail with it, instead of trying one after the other.
         """
-        own = Future[str | None]()
+        opened = Future[str | None]()
         failure: str | None = None
-        while self._has_threads and (other := self._opening.setdefault(file.cache_key, own)) is not own:
+        while self._has_threads and (other := self._opening.setdefault(file.cache_key, opened)) is not opened:
             with contextlib.nullcontext() if _IS_AHEAD.get() else self.while_waiting():
                 if (message := other.result()) is not None:
                     self.counts.failures += 1
@@ -264,7 +264,7 @@ class ColdReader:
             raise
         finally:
             self._opening.pop(file.cache_key, None)
-            own.set_result(failure)
+            opened.set_result(failure)
 
     def _download(self, file: ColdFile, write: Callable[[bytes], object]) -> None:
         """Fetch a file with several requests at a time, and write it. Raise _Mismatch unless it is intact."""
@@ -386,9 +386,9 @@ def _join_extents(extents: Sequence[Extent]) -> list[list[Extent]]:
     for extent in extents:
         by_file.setdefault(extent.file.cache_key, []).append(extent)
     groups: list[list[Extent]] = []
-    for own in by_file.values():
+    for file_extents in by_file.values():
         start = end = wanted = 0
-        for extent in sorted(own, key=lambda one: one.offset):
+        for extent in sorted(file_extents, key=lambda candidate: candidate.offset):
             size, gaps = extent.offset + extent.size - start, extent.offset - start - wanted
             is_near = extent.offset - end <= _FREE_GAP_BYTES or gaps * limits.COLD_GAP_PARTS <= wanted + extent.size
             if not wanted or not is_near or size > limits.COLD_REQUEST_BYTES_MAX:

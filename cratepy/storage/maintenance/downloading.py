@@ -40,8 +40,8 @@ def download_segments(core: ShardCore, read_file: ReadFile) -> None:
             with core.maintenance_lock:  # A directory that was removed with the copy must not come back.
                 core.raise_if_failed_or_closed()
                 files.make_directory(target)
-            for one in entry.all_files:
-                _download_file(core, cold.find_file(entry, one.name), target / one.name, read_file)
+            for file in entry.all_files:
+                _download_file(core, cold.find_file(entry, file.name), target / file.name, read_file)
             files.sync_directory(target)
         with core.maintenance_lock:
             core.raise_if_failed_or_closed()

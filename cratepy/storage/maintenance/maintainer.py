@@ -176,16 +176,18 @@ class ShardMaintainer:
         segments, removals = state.segments, []
         ranges: tuple[LiveRange, ...] = ()
         with core.builds.record_errors():
-            for one in changes:
-                died = one.dead - one.buffer.refreshed_dead
-                removals.append(core.change_tracker.collect_removals(state.segments, one.deletes, one.buffer, died))
-                earlier = _ranges_of(one.buffer, state)
-                ranges += core.publisher.extend(earlier, one.buffer, end=one.end, dead=one.dead, layout=layout)
-                segments = segment_files.with_deletes(segments, one.deletes)
+            for change in changes:
+                died = change.dead - change.buffer.refreshed_dead
+                removals.append(
+                    core.change_tracker.collect_removals(state.segments, change.deletes, change.buffer, died)
+                )
+                earlier = _ranges_of(change.buffer, state)
+                ranges += core.publisher.extend(earlier, change.buffer, end=change.end, dead=change.dead, layout=layout)
+                segments = segment_files.with_deletes(segments, change.deletes)
         self._sync_up_to(seq_no)
         with core.write_lock:
-            for one in changes:
-                one.buffer.record_refresh(one.deletes, one.dead, now=core.clock.monotonic())
+            for change in changes:
+                change.buffer.record_refresh(change.deletes, change.dead, now=core.clock.monotonic())
             del active.frozen_deletes[:replaced]
             self._publish(ShardState(active, state.frozen, segments, ranges), seq_no, join_removals(removals))
         self._after_publishing(state.ranges, ranges)

@@ -117,7 +117,8 @@ def choose_leftovers(segments: Sequence[SegmentSize], *, bytes_max: int) -> list
     """
     is_small = [_level(segment.live_bytes) == 0 for segment in segments]
     is_done = [
-        not small and one.is_converted and not one.is_short for small, one in zip(is_small, segments, strict=True)
+        not small and segment.is_converted and not segment.is_short
+        for small, segment in zip(is_small, segments, strict=True)
     ]
     ranges, first = [], 0
     while first < len(segments):
@@ -136,7 +137,9 @@ def choose_leftovers(segments: Sequence[SegmentSize], *, bytes_max: int) -> list
 def choose_conversions(segments: Sequence[SegmentSize], *, bytes_max: int) -> list[tuple[int, int]]:
     """Return the ranges that a plain OPTIMIZE merges, so that all idle segments are converted."""
     leftovers = choose_leftovers(segments, bytes_max=bytes_max)
-    return [(first, end) for first, end in leftovers if not all(one.is_converted for one in segments[first:end])]
+    return [
+        (first, end) for first, end in leftovers if not all(segment.is_converted for segment in segments[first:end])
+    ]
 
 
 def choose_compaction(segments: Sequence[SegmentSize], *, bytes_max: int) -> tuple[int, int] | None:

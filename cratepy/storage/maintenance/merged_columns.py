@@ -35,11 +35,18 @@ def carried_schema(blocks: Sequence[StoredBlock], schema: pa.Schema, layout: Lay
             continue
         values = Counter[str]()
         for block in split:
-            values.update({one: block.row_count - _null_count(block, one) for one in stored_subcolumns(block, base)})
+            values.update(
+                {
+                    subcolumn: block.row_count - _null_count(block, subcolumn)
+                    for subcolumn in stored_subcolumns(block, base)
+                }
+            )
         chosen = choose_subcolumns(subcolumns, {source: count / rows for source, count in values.items()}, shared)
         del fields[base]
         fields[base + SHAPES_SUFFIX] = pa.field(base + SHAPES_SUFFIX, pa.string())
-        fields.update({one.source: pa.field(one.source, stored_type(one.type)) for one in chosen})
+        fields.update(
+            {subcolumn.source: pa.field(subcolumn.source, stored_type(subcolumn.type)) for subcolumn in chosen}
+        )
     return pa.schema(list(fields.values()))
 
 
@@ -63,9 +70,13 @@ def read_columns(block: StoredBlock, schema: pa.Schema, layout: Layout) -> pa.Re
             base = name.removesuffix(SHAPES_SUFFIX)
             columns |= _read_split(block, base, leaves.pop(base, []), layout)
     for base, subcolumns in leaves.items():
-        if lacking := [one for one in subcolumns if not _has_column(block, one.source, stored_type(one.type))]:
+        if lacking := [
+            subcolumn
+            for subcolumn in subcolumns
+            if not _has_column(block, subcolumn.source, stored_type(subcolumn.type))
+        ]:
             arrays = shred(_read_objects(block, base, layout), lacking)
-            columns.update(zip((one.source for one in lacking), arrays, strict=True))
+            columns.update(zip((subcolumn.source for subcolumn in lacking), arrays, strict=True))
     rest = [field for field in schema if field.name not in columns]
     if same := [field.name for field in rest if _has_column(block, field.name, field.type)]:
         columns.update(zip(same, block.batch_with_dictionaries(same).columns, strict=True))
@@ -86,20 +97,20 @@ def _read_objects(block: StoredBlock, base: str, layout: Layout) -> pa.Array:
     """Return the texts of an object column, which may be a dictionary array, or its missing value for each row."""
     if block.has(base):
         return read_texts(block, base, None)
-    column = next(one for one in layout.definition.columns if f"c{one.oid}" == base)
+    column = next(candidate for candidate in layout.definition.columns if f"c{candidate.oid}" == base)
     return fill_missing(stored_field(column), block.row_count)
 
 
 def _read_split(block: StoredBlock, base: str, wanted: Sequence[Subcolumn], layout: Layout) -> dict[str, pa.Array]:
     """Return the shapes of an object column and exactly the ``wanted`` sub-columns, by name."""
-    name, types = base + SHAPES_SUFFIX, {one.source: stored_type(one.type) for one in wanted}
+    name, types = base + SHAPES_SUFFIX, {subcolumn.source: stored_type(subcolumn.type) for subcolumn in wanted}
     stored = stored_subcolumns(block, base)
     if block.has(name) and all(types.get(source) == block.schema.field(source).type for source in stored):
         columns = dict(zip([name, *stored], block.batch_with_dictionaries([name, *stored]).columns, strict=True))
     else:
         # The shapes lack values that would not travel, or that a widened type would write differently.
         columns = {name: _read_objects(block, base, layout)}
-    if lacking := [one for one in wanted if one.source not in columns]:
+    if lacking := [subcolumn for subcolumn in wanted if subcolumn.source not in columns]:
         columns[name], arrays = split_objects(columns[name], lacking)
-        columns.update(zip((one.source for one in lacking), arrays, strict=True))
+        columns.update(zip((subcolumn.source for subcolumn in lacking), arrays, strict=True))
     return columns

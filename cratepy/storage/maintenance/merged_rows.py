@@ -118,9 +118,11 @@ class _Merge:
         self._key = find_sort_key(layout)
         segments = [source.segment for source in plan.sources]
         needed = _without_ids(schema) if _ids_are_key(plan, schema, layout) else schema
-        self._schema = carried_schema([block for one in segments for block in one.blocks], needed, layout)
+        self._schema = carried_schema([block for segment in segments for block in segment.blocks], needed, layout)
         #: The segments whose blocks can be copied.
-        self._alike = {one for one in segments if has_merged_encodings(one, layout) and one.schema.equals(schema)}
+        self._alike = {
+            segment for segment in segments if has_merged_encodings(segment, layout) and segment.schema.equals(schema)
+        }
         self._rows_done = 0
 
     def produce_blocks(self) -> _Blocks:
@@ -185,7 +187,7 @@ class _Merge:
         stored, names = part.blocks[0].segment.schema, self._schema.names
         key = [source for source in self._key if source in names]
         has_types = all(
-            one not in stored.names or stored.field(one).type == self._schema.field(one).type for one in key
+            name not in stored.names or stored.field(name).type == self._schema.field(name).type for name in key
         )
         return part.run.is_sorted and part.run.key == self._key and bool(key) and has_types
 
@@ -267,8 +269,8 @@ class _Merge:
             columns.insert(0, from_numpy(firsts.searchsorted(seq_nos, side="right").astype(np.int32), pa.int32()))
         order = _order_by(columns)
         self._note_places(order if sources is None else sources[order])
-        for own in np.split(order, ends[:-1]):
-            yield from self._note_run(_take_blocks(rows, own), is_sorted=is_sorted, is_full=is_full)
+        for run_rows in np.split(order, ends[:-1]):
+            yield from self._note_run(_take_blocks(rows, run_rows), is_sorted=is_sorted, is_full=is_full)
 
     def _note_places(self, sources: np.ndarray) -> None:
         """Note in the plan where the next rows come from, counted from where they would be if no row had moved."""
@@ -382,7 +384,7 @@ def _join_into_blocks(batches: Sequence[pa.RecordBatch], size_bytes: int) -> Ite
 def _ids_are_key(plan: MergePlan, schema: pa.Schema, layout: Layout) -> bool:
     """Return True if the ids of all sources are made by the table's recipe, which the merged segment can record."""
     searches = (source.segment.key_search for source in plan.sources)
-    return can_derive_ids(schema, layout) and all(one and one.recipe == layout.key_recipe for one in searches)
+    return can_derive_ids(schema, layout) and all(search and search.recipe == layout.key_recipe for search in searches)
 
 
 def _without_ids(schema: pa.Schema) -> pa.Schema:

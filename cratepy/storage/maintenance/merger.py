@@ -228,13 +228,17 @@ class ShardMerger:
         if text_fields(layout.definition) or indexed_sources(layout):
             return
         known = self._described if self._described_layout is layout else {}
-        described = {one.number: known.get(one.number) or describe_runs(one, layout) for one in segments}
+        described = {
+            segment.number: known.get(segment.number) or describe_runs(segment, layout) for segment in segments
+        }
         self._described, self._described_layout = described, layout
         indexes = {number: index for index, number in enumerate(described)}
         pairs = zip(sizes, described.values(), strict=True)
-        all_runs = [replace(one, times_ms=None) if size.is_busy else one for size, own in pairs for one in own]
+        all_runs = [
+            replace(run, times_ms=None) if size.is_busy else run for size, shard_runs in pairs for run in shard_runs
+        ]
         for runs in list_joins(all_runs, newest_ms=newest_ms):
-            joined = frozenset((one.segment, one.run.blocks.start) for one in runs)
+            joined = frozenset((run.segment, run.run.blocks.start) for run in runs)
             yield (indexes[runs[0].segment], indexes[runs[-1].segment] + 1), joined
 
     def enforce_segment_limit(self) -> None:
@@ -272,7 +276,7 @@ class ShardMerger:
         core, ranges = self._core, list[tuple[int, int]]()
 
         def choose(sizes: Sequence[SegmentSize]) -> list[tuple[int, int]]:
-            choice = choose_compaction([replace(one, is_compressed=True) for one in sizes], bytes_max=self._bytes_max)
+            choice = choose_compaction([replace(size, is_compressed=True) for size in sizes], bytes_max=self._bytes_max)
             ranges[:] = [choice] if choice and not self._missing_bytes([choice], core.state.segments) else []
             return ranges
 

@@ -88,13 +88,13 @@ def list_joins(runs: Sequence[RunSize], *, newest_ms: int) -> Iterator[Sequence[
     Runs are joined when that makes the longest ``MERGE_SEGMENTS`` times as long, and once more when no later run can be
     added. A row is therefore rewritten at most a few times, however its runs arrive.
     """
-    segment_rows = dict.fromkeys((one.segment for one in runs), 0)
-    for one in runs:
-        segment_rows[one.segment] += one.rows
+    segment_rows = dict.fromkeys((run.segment for run in runs), 0)
+    for run in runs:
+        segment_rows[run.segment] += run.rows
     first = 0
     while first < len(runs):
         end, is_last = _find_end(runs, first, segment_rows, old_ms=newest_ms - limits.RUN_OLD_MS)
-        rows = [one.rows for one in runs[first:end]]
+        rows = [run.rows for run in runs[first:end]]
         if len(rows) > 1 and sum(rows) >= max(rows) * (_LAST_GROWTH_MIN if is_last else limits.MERGE_SEGMENTS):
             yield runs[first:end]
             first = end
@@ -104,17 +104,17 @@ def list_joins(runs: Sequence[RunSize], *, newest_ms: int) -> Iterator[Sequence[
 
 def _find_end(runs: Sequence[RunSize], first: int, segment_rows: dict[int, int], *, old_ms: int) -> tuple[int, bool]:
     """Return the end of the runs from ``first`` that can be joined, and True unless more can be as they grow old."""
-    fitting = count_mergeable(one.block_bytes for one in runs[first : first + limits.MERGED_RUNS_MAX])
+    fitting = count_mergeable(run.block_bytes for run in runs[first : first + limits.MERGED_RUNS_MAX])
     times, rewritten = list[int](), dict[int, int]()
     for end in range(first, first + fitting):
-        if (own := runs[end].times_ms) is None:
+        if (run_times := runs[end].times_ms) is None:
             return end, False
-        times += own
+        times += run_times
         rewritten[runs[end].segment] = segment_rows[runs[end].segment]
         is_too_large = len(rewritten) > 1 and sum(rewritten.values()) > limits.MERGE_ROWS_MAX
-        is_too_long = sum(one.rows for one in runs[first : end + 1]) > limits.MERGE_ROWS_MAX
+        is_too_long = sum(run.rows for run in runs[first : end + 1]) > limits.MERGE_ROWS_MAX
         if is_too_large or is_too_long or max(times) - min(times) > limits.RUN_SPAN_MS:
             return end, True
-        if own[1] > old_ms:
+        if run_times[1] > old_ms:
             return end, False
     return first + fitting, True

@@ -139,9 +139,9 @@ class RunPlanner:
         self._is_declared = definition.sort_key is not None
         self._sort_key = find_sort_key(layout)
         #: The columns of the key that can differ between rows.
-        self._key = drop_partitioning([one for one in self._sort_key if one in schema.names], layout)
+        self._key = drop_partitioning([source for source in self._sort_key if source in schema.names], layout)
         self._time = choose_time(self._key, lambda source: schema.field(source).type)
-        self._other_times = drop_partitioning([one.name for one in schema if is_time(one.type)], layout)
+        self._other_times = drop_partitioning([field.name for field in schema if is_time(field.type)], layout)
         self._hashes: dict[int, np.ndarray] = {}
         #: Longer runs were found to gain nothing before this part, and whether more rows could change that.
         self._gainless_end, self._is_gainless_for_good = 0, False
@@ -269,16 +269,18 @@ class RunPlanner:
 
 def _has_moved(first: RunPart, last: RunPart, source: str, ticks: int) -> bool:
     """Return True if both bounds of a column differ between two parts by more than ``ticks`` and half their span."""
-    one, other = _find_bounds(first, source), _find_bounds(last, source)
-    if not one or not other:
+    first_bounds, last_bounds = _find_bounds(first, source), _find_bounds(last, source)
+    if not first_bounds or not last_bounds:
         return False
-    return min(abs(one[0] - other[0]), abs(one[1] - other[1])) > max(ticks, (one[1] - one[0]) // 2)
+    return min(abs(first_bounds[0] - last_bounds[0]), abs(first_bounds[1] - last_bounds[1])) > max(
+        ticks, (first_bounds[1] - first_bounds[0]) // 2
+    )
 
 
 def _find_bounds(part: RunPart, source: str) -> tuple[int, int] | None:
     """Return the minimum and maximum of a column of integers or times in a part, or None if it has none."""
     chunks = (block.stored.chunk_metadata(source) for block in part.blocks)
-    bounds = [one for chunk in chunks if chunk for one in (chunk.minimum, chunk.maximum) if type(one) is int]
+    bounds = [bound for chunk in chunks if chunk for bound in (chunk.minimum, chunk.maximum) if type(bound) is int]
     return (min(bounds), max(bounds)) if bounds else None
 
 

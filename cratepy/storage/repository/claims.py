@@ -73,17 +73,20 @@ class Claim:
         Renews this claim first, as its timestamp is the reference.
         """
         self.renew()
-        found = {one.name: one for one in self._store.names(CLAIMS)}
-        own = found.get(self._key)
-        if own is None:
+        found = {stored.name: stored for stored in self._store.names(CLAIMS)}
+        claim = found.get(self._key)
+        if claim is None:
             raise StoreUnavailable("what was just written to the repository is not found in it")
-        self.store_time_s = own.modified_s
-        oldest = own.modified_s - limits.REPOSITORY_CLAIM_S
+        self.store_time_s = claim.modified_s
+        oldest = claim.modified_s - limits.REPOSITORY_CLAIM_S
         start = f"{CLAIMS}/{kind}-"
         return sorted(
-            one.name
-            for one in found.values()
-            if one.name.startswith(start) and one is not own and one.modified_s >= oldest and ".tmp-" not in one.name
+            stored.name
+            for stored in found.values()
+            if stored.name.startswith(start)
+            and stored is not claim
+            and stored.modified_s >= oldest
+            and ".tmp-" not in stored.name
         )
 
     def release(self) -> None:

@@ -74,7 +74,7 @@ class _Doubt(Exception):
 def is_cleanup_due(library: SnapshotLibrary) -> bool:
     """Return True if a snapshot or a cold partition was dropped and no cleanup has finished since."""
     names = (found for found in library.store.names(DROPPED) if found.size == len(MARK))
-    return any(_DROP_MARK.fullmatch(one.name) or cold_files.CLEANUP_MARK.fullmatch(one.name) for one in names)
+    return any(_DROP_MARK.fullmatch(stored.name) or cold_files.CLEANUP_MARK.fullmatch(stored.name) for stored in names)
 
 
 def clean(library: SnapshotLibrary, claim: Claim) -> CleanupResult:
@@ -130,7 +130,7 @@ class _Cleanup:
         self._library.write_index(removed=marks.keys() - self._live)
         # A recent mark of an existing snapshot belongs to a drop that is under way. That drop may write an index that
         # still has the other dropped snapshots, so their marks are left for its own cleanup.
-        if all(one not in self._live or self._is_old(mark) for one, mark in marks.items()):
+        if all(snapshot_id not in self._live or self._is_old(mark) for snapshot_id, mark in marks.items()):
             self._delete(marks.values())
         return CleanupResult(self._objects, self._bytes, problem)
 
@@ -212,7 +212,11 @@ class _Cleanup:
             is_mark = _DAMAGE_MARK.fullmatch(found.name) and found.size == len(MARK)
             if is_mark and DATA + found.name.removeprefix(DAMAGED) not in self._needed:
                 yield found
-        gone = {note_name(VERIFIED, one): one for one in self._library.verified_ids() if one not in self._live}
+        gone = {
+            note_name(VERIFIED, snapshot_id): snapshot_id
+            for snapshot_id in self._library.verified_ids()
+            if snapshot_id not in self._live
+        }
         for found in self._store.names(VERIFIED) if gone else ():
             if found.name in gone and self._library.verification(gone[found.name]) is not None:
                 yield found

@@ -133,7 +133,9 @@ def remove_other_uploads(store: ObjectStore, manifest: Manifest) -> None:
     needed = {_contents_name(manifest), *data_names(manifest).values()}
     listed = store.names(shard_folder(manifest))
     if names := [
-        one.name for one in listed if one.name not in needed and not one.is_linked and _FILE.fullmatch(one.name)
+        stored.name
+        for stored in listed
+        if stored.name not in needed and not stored.is_linked and _FILE.fullmatch(stored.name)
     ]:
         store.delete(names)
 
@@ -202,7 +204,7 @@ def release(store: ObjectStore, cold_id: str, holder: str, uploaded: Sequence[Ma
 
     The files of the ``uploaded`` shards will be deleted even if listings omit them.
     """
-    if names := [name for one in uploaded for name in (_contents_name(one), *data_names(one).values())]:
+    if names := [name for shard in uploaded for name in (_contents_name(shard), *data_names(shard).values())]:
         data = encode_envelope(_FILES, names, is_compressed=True)
         store.put(_files_name(cold_id), [data], len(data))
     store.put(_release_name(cold_id, holder), [MARK], len(MARK))
@@ -262,9 +264,11 @@ def list_unused(
             known = ()
         yield _list_folder(store, damage_mark(f"{COLD}/{cold_id}"), _DAMAGE_MARK, ())
         restored = sorted(holders - {cold_id})
-        known = [_files_name(cold_id), _index_name(cold_id), *(f"{HOLDS}/{cold_id}/{one}" for one in restored)]
+        known = [_files_name(cold_id), _index_name(cold_id), *(f"{HOLDS}/{cold_id}/{holder}" for holder in restored)]
         yield _list_folder(store, f"{HOLDS}/{cold_id}", _HOLD, known)
-        released = {one: StoredObject(_release_name(cold_id, one), 0, 0.0) for one in holders} | marks.get(cold_id, {})
+        released = {holder: StoredObject(_release_name(cold_id, holder), 0, 0.0) for holder in holders} | marks.get(
+            cold_id, {}
+        )
         yield [found for holder, found in sorted(released.items()) if holder != cold_id]
         yield [released[cold_id]]
     if damage is not None:
@@ -274,8 +278,8 @@ def list_unused(
 def _list_folder(store: ObjectStore, folder: str, pattern: re.Pattern[str], known: Iterable[str]) -> list[StoredObject]:
     """Return the objects in a folder whose names match a pattern, including the known ones that the listing omits."""
     found = {name: StoredObject(name, 0, 0.0) for name in known if name.startswith(f"{folder}/")}
-    found.update((one.name, one) for one in store.names(folder))
-    return [one for one in found.values() if pattern.fullmatch(one.name)]
+    found.update((stored.name, stored) for stored in store.names(folder))
+    return [stored for stored in found.values() if pattern.fullmatch(stored.name)]
 
 
 def _list_holders(store: ObjectStore, cold_id: str) -> list[str]:

@@ -305,8 +305,8 @@ class SnapshotLibrary:
         ids = {snapshot_id_of(key) for key in keys}
 
         def announce() -> None:
-            for one in sorted(ids):
-                self.store.put(note_name(DROPPED, one), [MARK], len(MARK))
+            for snapshot_id in sorted(ids):
+                self.store.put(note_name(DROPPED, snapshot_id), [MARK], len(MARK))
             self.write_index(removed=ids)
 
         try:
@@ -316,8 +316,8 @@ class SnapshotLibrary:
         except RepositoryFailed:
             # The repository may be full, and dropping a snapshot is how that is cured.
             self.store.delete(list(keys))
-            own = re.compile(f"{CONTENTS}/(?:{'|'.join(ids)})-{ID}")
-            if contents := [one.name for one in self.store.names(CONTENTS) if own.fullmatch(one.name)]:
+            pattern = re.compile(f"{CONTENTS}/(?:{'|'.join(ids)})-{ID}")
+            if contents := [stored.name for stored in self.store.names(CONTENTS) if pattern.fullmatch(stored.name)]:
                 self.store.delete(contents)
             announce()
         else:
@@ -383,7 +383,7 @@ class SnapshotLibrary:
             return []  # A web server cannot list them, and many answer 403 for a file that they lack.
         start = note_name(VERIFIED, "")
         ids = (found.name.removeprefix(start) for found in self.store.names(VERIFIED))
-        return [one for one in ids if re.fullmatch(ID, one)]
+        return [snapshot_id for snapshot_id in ids if re.fullmatch(ID, snapshot_id)]
 
 
 def _decode_index(data: bytes) -> list[str]:

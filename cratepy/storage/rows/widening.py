@@ -16,14 +16,14 @@ def choose_wider_field(first: pa.Field, second: pa.Field) -> pa.Field:
     return second if first.type != second.type and _is_wider(second.type, first.type) else first
 
 
-def _is_wider(one: pa.DataType, other: pa.DataType) -> bool:
-    """Return True if a column of the stored type ``other`` can have been widened to ``one``."""
-    while pa.types.is_list(one) and pa.types.is_list(other):
-        one, other = one.value_type, other.value_type
-    if pa.types.is_decimal(one) and pa.types.is_decimal(other):
-        return bool(one.precision > other.precision)
+def _is_wider(wider: pa.DataType, narrower: pa.DataType) -> bool:
+    """Return True if a column of the stored type ``narrower`` can have been widened to ``wider``."""
+    while pa.types.is_list(wider) and pa.types.is_list(narrower):
+        wider, narrower = wider.value_type, narrower.value_type
+    if pa.types.is_decimal(wider) and pa.types.is_decimal(narrower):
+        return bool(wider.precision > narrower.precision)
     # A column that has had only NULLs or empty arrays has the type null.
-    return bool(pa.types.is_null(other) or (pa.types.is_floating(one) and pa.types.is_integer(other)))
+    return bool(pa.types.is_null(narrower) or (pa.types.is_floating(wider) and pa.types.is_integer(narrower)))
 
 
 def pad_to_scale(value: Any, scale: int) -> Any:

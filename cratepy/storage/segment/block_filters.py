@@ -89,12 +89,12 @@ class BlockFilters:
         absent: set[int] = set()
         values = {value for _, value in wanted.members} or wanted.values
         found = self._find_member_filters(wanted) if wanted.members else self._find_filters(wanted.source, layout)
-        for one, covered in found:
+        for block_filter, covered in found:
             asked = covered.intersection(among)
             rows = sum([self._blocks[index].row_count for index in asked])
             probes_max = limits.FILTER_PROBES_MIN + rows // limits.FILTER_ROWS_PER_PROBE
-            if asked and len(values) <= probes_max and (hashes := _hash_values(values, one.kind)):
-                absent |= self._find_absent(one, asked, hashes)
+            if asked and len(values) <= probes_max and (hashes := _hash_values(values, block_filter.kind)):
+                absent |= self._find_absent(block_filter, asked, hashes)
         return [index for index in among if index not in absent] if absent else among
 
     def covers(self, index: int, source: str, layout: Layout) -> bool:
@@ -108,30 +108,35 @@ class BlockFilters:
             return
         # After a widening, the column has other values than those that were hashed.
         stored_kind = INTEGERS if kind.is_integer else STRINGS if kind.kind in STRING_KINDS else None
-        for one in self.by_source.get(source, ()):
-            if one.kind == stored_kind:
-                yield one, set(one.blocks)
+        for block_filter in self.by_source.get(source, ()):
+            if block_filter.kind == stored_kind:
+                yield block_filter, set(block_filter.blocks)
         if leaf is not None and (kind == TEXT or kind.is_integer):
             # The values of a key that has a chunk are missing from the texts.
             chunk = subcolumn_path(leaf.base, *leaf.path)
-            for one in self.by_source.get(leaf.base, ()):
-                if one.kind == MEMBERS:
-                    yield one, {index for index in one.blocks if not self._blocks[index].has(chunk)}
+            for block_filter in self.by_source.get(leaf.base, ()):
+                if block_filter.kind == MEMBERS:
+                    yield block_filter, {index for index in block_filter.blocks if not self._blocks[index].has(chunk)}
 
     def _find_member_filters(self, wanted: ColumnRange) -> Iterator[tuple[Filter, set[int]]]:
         """Yield the filters of an object column, each with its blocks in which none of the wanted keys has a chunk."""
         keys = {key for key, _ in wanted.members}
-        for one in self.by_source.get(wanted.source, ()):
-            if one.kind in OBJECT_FILTERS:
-                yield one, {index for index in one.blocks if not any(map(self._blocks[index].has, keys))}
+        for block_filter in self.by_source.get(wanted.source, ()):
+            if block_filter.kind in OBJECT_FILTERS:
+                yield (
+                    block_filter,
+                    {index for index in block_filter.blocks if not any(map(self._blocks[index].has, keys))},
+                )
 
-    def _find_absent(self, one: Filter, asked: set[int], hashes: Sequence[int]) -> set[int]:
+    def _find_absent(self, block_filter: Filter, asked: set[int], hashes: Sequence[int]) -> set[int]:
         """Remove from the ``asked`` blocks those that have the fingerprint of a hash, and return the rest."""
-        entries, count = self._file.read(one.page, self._unpack_list), len(one.blocks)
+        entries, count = self._file.read(block_filter.page, self._unpack_list), len(block_filter.blocks)
         for value in hashes:
             spend_work(_PROBE_NS)
-            first = ((value >> HASH_BITS) * one.fingerprints >> HASH_BITS) * count
-            asked.difference_update([one.blocks[entry - first] for entry in entries.between(first, first + count)])
+            first = ((value >> HASH_BITS) * block_filter.fingerprints >> HASH_BITS) * count
+            asked.difference_update(
+                [block_filter.blocks[entry - first] for entry in entries.between(first, first + count)]
+            )
             if not asked:
                 break
         return asked

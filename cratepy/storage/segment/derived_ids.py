@@ -48,7 +48,7 @@ _SAME_TYPES: Final[dict[pa.DataType, DataType]] = {
     pa.int16(): SMALLINT,
     pa.int32(): INTEGER,
     pa.int64(): BIGINT,
-    **{one.unit.arrow: one for one in (TIMESTAMPTZ, TIMESTAMPTZ_MICROS)},
+    **{data_type.unit.arrow: data_type for data_type in (TIMESTAMPTZ, TIMESTAMPTZ_MICROS)},
     pa.string(): TEXT,
 }
 

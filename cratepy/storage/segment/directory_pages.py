@@ -187,7 +187,10 @@ class NumberList:
 
     def take(self, indexes: np.ndarray) -> np.ndarray:
         """Return the items at ascending indexes, of which there is at least one."""
-        parts = [self._page(number)[:, own] for number, own in _split_by_page(indexes, self._list.page_items)]
+        parts = [
+            self._page(number)[:, page_indexes]
+            for number, page_indexes in _split_by_page(indexes, self._list.page_items)
+        ]
         return parts[0] if len(parts) == 1 else np.hstack(parts)
 
     def take_bounds(self, indexes: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
@@ -198,8 +201,8 @@ class NumberList:
         items, at = self._page(low // size)[0], low % size
         if len(indexes) == 1:
             return items[at : at + 1], items[at + 1 : at + 2]
-        own = indexes if at == low else indexes - (low - at)
-        return items[own], items[1:][own]
+        in_page = indexes if at == low else indexes - (low - at)
+        return items[in_page], items[1:][in_page]
 
     def find(self, values: Iterable[int]) -> list[int]:
         """Return the ascending indexes of those of some distinct values that an ascending list has."""
@@ -255,7 +258,7 @@ class StringList:
     def take(self, indexes: np.ndarray) -> pa.Array:
         """Return the items at ascending indexes, of which there is at least one."""
         pages = _split_by_page(indexes, self._list.page_items)
-        return pa.concat_arrays([take_strings(self._page(number), own) for number, own in pages])
+        return pa.concat_arrays([take_strings(self._page(number), page_indexes) for number, page_indexes in pages])
 
     def find(self, values: Iterable[str]) -> list[int]:
         """Return the ascending indexes of those of some distinct values that the list has."""

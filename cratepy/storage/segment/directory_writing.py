@@ -171,13 +171,13 @@ class _Builder:
         """Divide the rows by a column, and list it if its type allows. Return False if it changes too often."""
         kind = self._blocks[0].schema.field(source).type
         values, changes, count = _Values(str(kind)), list[np.ndarray](), 0
-        for positions, own in self._read_changes(source):
+        for positions, changed in self._read_changes(source):
             if _is_listed(kind):
-                values.add(np.arange(count, count + len(own)), own)
+                values.add(np.arange(count, count + len(changed)), changed)
             if values.distinct_bytes > limits.DIRECTORY_VALUE_BYTES_MAX:
                 return False
             changes.append(positions)
-            count += len(own)
+            count += len(changed)
         if (rows := self._accept(changes)) is not None and _is_listed(kind):
             self.columns[source] = values.finish(rows)
         return rows is not None
@@ -192,8 +192,8 @@ class _Builder:
                 values = labels.get(name) or labels.setdefault(name, _Values(STRING))
                 values.add(label.rows + count, label.values)
                 values.type = values.type if label.is_text else JSON_TEXT
-            for values, own in zip(subcolumns.values(), shred(texts, leaves, are_distinct=True), strict=True):
-                values.add(np.arange(count, count + len(own)), own)
+            for values, changed in zip(subcolumns.values(), shred(texts, leaves, are_distinct=True), strict=True):
+                values.add(np.arange(count, count + len(changed)), changed)
             size = sum(values.distinct_bytes for values in (*labels.values(), *subcolumns.values()))
             if len(labels) > limits.DIRECTORY_LABELS_MAX or size > limits.DIRECTORY_VALUE_BYTES_MAX:
                 return
@@ -227,26 +227,29 @@ class _Builder:
         return self._to_rows(changes)
 
     def _to_rows(self, positions: Sequence[np.ndarray]) -> np.ndarray:
-        return np.concatenate([own + start for own, start in zip(positions, self._starts, strict=True)])
+        return np.concatenate(
+            [block_positions + start for block_positions, start in zip(positions, self._starts, strict=True)]
+        )
 
     def write(self, key: Sequence[str], time: str | None) -> list[bytes]:
         """Return the parts of the file."""
         rows, writer = self._to_rows(self._bounds), PageWriter()
         leading = [self.columns[source] for source in key if source in self.columns]
-        others = [one for source, one in self.columns.items() if source not in key]
-        others += [one for labels in self.labels.values() for one in labels.values()]
+        others = [column for source, column in self.columns.items() if source not in key]
+        others += [label for labels in self.labels.values() for label in labels.values()]
         series, firsts = _number_series(rows, leading, others)
         order, (timed, times) = series.argsort(kind="stable"), self._read_times(time)
         starts: np.ndarray = np.append(0, np.bincount(series).cumsum())
         lengths = np.diff(rows, append=self.row_count)
         page = writer.add(
-            [writer.add_numbers(starts), writer.add_numbers(*(one[order] for one in (rows, lengths, *times)))]
+            [writer.add_numbers(starts), writer.add_numbers(*(array[order] for array in (rows, lengths, *times)))]
         )
         series_rows, located = rows[firsts], dict[int, np.ndarray]()
 
         def write_all(columns: dict[str, _Column]) -> dict[str, ColumnEntry]:
             return {
-                name: _write_column(writer, one, one.find_codes(series_rows, located)) for name, one in columns.items()
+                name: _write_column(writer, column, column.find_codes(series_rows, located))
+                for name, column in columns.items()
             }
 
         labels = {source: write_all(columns) for source, columns in self.labels.items()}
@@ -294,10 +297,12 @@ def _number_series(
         if (codes[firsts][series] != codes).any():
             pairs = series * (len(column.values) + 1) + codes + 1
             _, firsts, series = np.unique(pairs, return_index=True, return_inverse=True)
-    frequent = sorted((one for one in others if len(one.values) > 1), key=lambda one: -len(one.codes))
-    ordering = [one for one in leading if 2 * len(one.values) <= len(firsts)]
-    ordering += sorted(frequent[:_ORDERING_COLUMNS_MAX], key=lambda one: len(one.values))
-    keys = [from_numpy(one.find_codes(rows, located)[firsts], pa.int32()) for one in ordering]
+    frequent = sorted(
+        (candidate for candidate in others if len(candidate.values) > 1), key=lambda candidate: -len(candidate.codes)
+    )
+    ordering = [candidate for candidate in leading if 2 * len(candidate.values) <= len(firsts)]
+    ordering += sorted(frequent[:_ORDERING_COLUMNS_MAX], key=lambda candidate: len(candidate.values))
+    keys = [from_numpy(candidate.find_codes(rows, located)[firsts], pa.int32()) for candidate in ordering]
     if not keys or (order := find_order(keys)) is None:
         return series, firsts
     numbers: np.ndarray = np.empty(len(order), np.int64)

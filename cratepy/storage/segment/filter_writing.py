@@ -83,12 +83,14 @@ def build_filters(segment: Segment, layout: Layout, *, is_merged: bool) -> list[
     writer, filters = PageWriter(), dict[str, list[Filter]]()
     budget = sum(map(_count_string_bytes, segment.blocks)) // _STRING_BYTES_PER_FILTER_BYTE
     candidates = _list_candidates(segment, layout, is_merged=is_merged)
-    for one in sorted(candidates, key=lambda one: (one.is_optional, one.estimated_bytes)):
-        if one.is_optional and writer.size + one.estimated_bytes > budget:
+    for candidate in sorted(candidates, key=lambda candidate: (candidate.is_optional, candidate.estimated_bytes)):
+        if candidate.is_optional and writer.size + candidate.estimated_bytes > budget:
             break
-        for first in range(0, len(one.chunks), limits.FILTER_BLOCKS_MAX):
-            if built := _build_filter(writer, one.kind, one.chunks[first : first + limits.FILTER_BLOCKS_MAX]):
-                filters.setdefault(one.source, []).append(built)
+        for first in range(0, len(candidate.chunks), limits.FILTER_BLOCKS_MAX):
+            if built := _build_filter(
+                writer, candidate.kind, candidate.chunks[first : first + limits.FILTER_BLOCKS_MAX]
+            ):
+                filters.setdefault(candidate.source, []).append(built)
     return writer.finish(FilterContents(filters)) if filters else None
 
 
@@ -112,7 +114,7 @@ def _list_candidates(segment: Segment, layout: Layout, *, is_merged: bool) -> It
         if (kind := _choose_kind(source, layout)) is None:
             continue
         found = (_find_chunk(block, source, kind, is_merged=is_merged) for block in segment.blocks)
-        if chunks := [one for one in found if one and _estimate_distinct(one[0], one[2]) >= values_min]:
+        if chunks := [chunk for chunk in found if chunk and _estimate_distinct(chunk[0], chunk[2]) >= values_min]:
             base, path = split_path(source)
             is_optional = kind == INTEGERS and not _IS_ID_NAME(path[-1] if path else names[base])
             yield _Candidate(source=source, kind=kind, chunks=chunks, is_optional=is_optional)
@@ -156,9 +158,9 @@ def _build_filter(
     """Write the filter of some blocks, leaving out those that it could not help with. Return None if that is all."""
     blocks, hashes, stored_bytes = list[int](), list[np.ndarray](), 0
     for block, name, chunk in chunks:
-        if (own := _hash_chunk(block, name, kind)) is not None:
+        if (chunk_hashes := _hash_chunk(block, name, kind)) is not None:
             blocks.append(block.index)
-            hashes.append(own)
+            hashes.append(chunk_hashes)
             stored_bytes += chunk.size
     if not blocks:
         return None
@@ -168,10 +170,10 @@ def _build_filter(
     fingerprints = min(max(count // len(blocks) << precision, 2**_PRECISION_MAX), 2**HASH_BITS)
     entries: np.ndarray = np.empty(count, np.uint64)
     end = 0
-    for position, own in enumerate(hashes):
-        scaled = own.astype(np.uint64) * np.uint64(fingerprints) >> np.uint64(HASH_BITS)
-        entries[end : end + len(own)] = scaled * np.uint64(len(blocks)) + np.uint64(position)
-        end += len(own)
+    for position, chunk_hashes in enumerate(hashes):
+        scaled = chunk_hashes.astype(np.uint64) * np.uint64(fingerprints) >> np.uint64(HASH_BITS)
+        entries[end : end + len(chunk_hashes)] = scaled * np.uint64(len(blocks)) + np.uint64(position)
+        end += len(chunk_hashes)
     if len(blocks) > 1:
         entries.sort()
     return Filter(kind, blocks, fingerprints, writer.add(writer.add_numbers(entries.view(np.int64))))

@@ -157,8 +157,8 @@ def _describe_digests(chunk: ColumnChunk, characters: np.ndarray, lows: np.ndarr
         *np.split(digests, np.sort(widest[distances[widest] > 1]) + 1),
     ]
     ranges = [
-        (prefixes[one[0]].decode(), prefixes[one[-1]].decode(), int(lows[one].min()), int(highs[one].max()))
-        for one in groups
+        (prefixes[group[0]].decode(), prefixes[group[-1]].decode(), int(lows[group].min()), int(highs[group].max()))
+        for group in groups
     ]
     return msgspec.structs.replace(
         chunk,
@@ -244,7 +244,7 @@ def _decode_counters(block: SourceBlock) -> Counters:
         listed = listed.astype(np.min_scalar_type(chunk.count - 1))
     else:
         ranges = read_id_ranges(chunk)
-        prefixes, lows = [one[0] for one in ranges], np.array([one[2] for one in ranges], np.int64)
+        prefixes, lows = [id_range[0] for id_range in ranges], np.array([id_range[2] for id_range in ranges], np.int64)
         listed = parts.array(rows, np.uint8) if len(prefixes) > 1 else np.zeros(rows, np.uint8)
     residuals = _from_zigzag(_from_planes(parts, rows, chunk.width))
     numbers = view_numbers(block.values(SEQ_NO, None))

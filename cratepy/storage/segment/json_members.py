@@ -147,15 +147,17 @@ def _number_members(keys: pa.Array, rows: np.ndarray, depths: np.ndarray, wanted
     paths, parents = list(numbers), np.flatnonzero(depths == 1)
     for depth in range(1, max(map(len, paths), default=0) + 1):
         if depth == 1:
-            members, own, own_codes = parents, [(name,) for name in names], codes[parents]
+            members, level_paths, own_codes = parents, [(name,) for name in names], codes[parents]
         else:
             level = np.flatnonzero(depths == depth)
             above = found[parents[parents.searchsorted(level) - 1]].astype(np.int64)
             members, parents = level[above >= 0], level
             pairs = from_numpy(above[above >= 0] * len(names) + codes[members], pa.int64()).dictionary_encode()
-            own = [(*paths[pair // len(names)], names[pair % len(names)]) for pair in pairs.dictionary.to_pylist()]
+            level_paths = [
+                (*paths[pair // len(names)], names[pair % len(names)]) for pair in pairs.dictionary.to_pylist()
+            ]
             own_codes = view_numbers(pairs.indices)
-        found[members] = np.array([numbers.get(path, -1) for path in own], np.int32)[own_codes]
+        found[members] = np.array([numbers.get(path, -1) for path in level_paths], np.int32)[own_codes]
         members = members[found[members] >= 0]
         found[members[_find_superseded(rows[members].astype(np.int64) * len(paths) + found[members])]] = -1
     return np.where(found < len(wanted), found, -1)

@@ -351,8 +351,8 @@ class KeySearch:
         self._parts = [at for _, _, at in sorted(ranked)] if recipe else [1, 0]
         holders: list[_Rows] = []
         for run in runs:
-            own = self.blocks[run.blocks.start : run.blocks.stop]
-            holders += [_RunKeys(own, cache.indexes, owner)] if self._is_mixed(run) else own
+            run_blocks = self.blocks[run.blocks.start : run.blocks.stop]
+            holders += [_RunKeys(run_blocks, cache.indexes, owner)] if self._is_mixed(run) else run_blocks
         entries = [(holder, box) for holder in holders for box in holder.boxes()]
         self._groups = [
             _BoxGroup(entries[first : first + _GROUP_BOXES], self._parts)

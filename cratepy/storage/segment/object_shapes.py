@@ -58,7 +58,7 @@ _SCALARS: Final = (BYTE, SMALLINT, INTEGER, BIGINT, TIMESTAMPTZ, REAL, DOUBLE, T
 #: The storage types whose values can be cut out of a text, and the SQL type that reads each as its JSON value. Arrays
 #: of booleans are left out, because their text is so much larger that it could exceed what a block can hold.
 _CUT_TYPES: Final[Mapping[pa.DataType, DataType]] = {
-    stored_type(one): one for one in (BOOLEAN, *_SCALARS, *map(array_of, _SCALARS))
+    stored_type(data_type): data_type for data_type in (BOOLEAN, *_SCALARS, *map(array_of, _SCALARS))
 }
 #: Arrow casts the plain JSON text of these types.
 _CAST_TYPES: Final = frozenset({BOOLEAN, BYTE, SMALLINT, INTEGER, BIGINT, REAL, DOUBLE})
@@ -99,13 +99,13 @@ def split_objects(texts: pa.Array, subcolumns: Sequence[Subcolumn]) -> tuple[pa.
     is_cut: np.ndarray = np.zeros(len(paths), bool)
     arrays = []
     for subcolumn in subcolumns:
-        own = by_path[numbers[member_path(subcolumn)]]
-        tokens = members.values(own)
+        member_indexes = by_path[numbers[member_path(subcolumn)]]
+        tokens = members.values(member_indexes)
         if (is_null := _to_mask(pc.equal(tokens, NULL))).any():
-            is_cut[own[is_null]], own = True, own[~is_null]
-            tokens = members.values(own)
-        values, is_cut[own] = _parse_values(tokens, subcolumn)
-        arrays.append(scatter(values, members.rows[own], len(texts)))
+            is_cut[member_indexes[is_null]], member_indexes = True, member_indexes[~is_null]
+            tokens = members.values(member_indexes)
+        values, is_cut[member_indexes] = _parse_values(tokens, subcolumn)
+        arrays.append(scatter(values, members.rows[member_indexes], len(texts)))
     return outlines if is_cut.all() else _cut_out(texts, members, members.value_pieces[is_cut]), arrays
 
 
@@ -186,8 +186,8 @@ def rebuild_objects(shapes: pa.Array, subcolumns: Mapping[str, pa.Array]) -> pa.
     else:
         lengths = np.diff(firsts)[codes] * _to_mask(shapes.is_valid())
         row_firsts = np.append(0, lengths.cumsum())
-        own = np.repeat(firsts[codes] - row_firsts[:-1], lengths) + np.arange(row_firsts[-1])
-        order = bases[own] + np.repeat(rows, lengths) * is_value[own]
+        part_indexes = np.repeat(firsts[codes] - row_firsts[:-1], lengths) + np.arange(row_firsts[-1])
+        order = bases[part_indexes] + np.repeat(rows, lengths) * is_value[part_indexes]
     arrays = list(columns.values())
     return _join_pieces([pieces, *(format_json(arrays[number]) for number in used)], order, row_firsts, shapes)
 
@@ -201,7 +201,7 @@ def derive_objects(batch: pa.RecordBatch) -> dict[str, DerivedChunk]:
     for base in (name.removesuffix(SHAPES_SUFFIX) for name in names if name.endswith(SHAPES_SUFFIX)):
         shapes = batch.column(base + SHAPES_SUFFIX)
         size = expanded_bytes(shapes) + sum(
-            expanded_bytes(batch.column(one)) for one in names if one.startswith(f"{base}[")
+            expanded_bytes(batch.column(name)) for name in names if name.startswith(f"{base}[")
         )
         chunks[base] = ColumnChunk(Encoding.OBJECT, shapes.null_count, None, None, count=size), b""
     return chunks

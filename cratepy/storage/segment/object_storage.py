@@ -46,7 +46,7 @@ def arrange_objects(
         return batch, pa.schema([])
     columns, shared = dict(zip(batch.schema.names, batch.columns, strict=True)), set(schema.names)
     for base, subcolumns in layout.object_subcolumns.items():
-        are_labels = all(one.type == TEXT for one in subcolumns)
+        are_labels = all(subcolumn.type == TEXT for subcolumn in subcolumns)
         rows_per_text = _ROWS_PER_LABEL_SET_MIN if are_labels else _ROWS_PER_TEXT_MIN
         if base + SHAPES_SUFFIX in columns:
             _join_if_repeated(columns, base, shared, rows_per_text)
@@ -62,15 +62,15 @@ def arrange_objects(
             texts = encoded if 2 * len(encoded.dictionary) <= len(texts) else expand(texts)
             chosen = choose_subcolumns(subcolumns, _sample_shares(listed_values(texts), subcolumns), shared)
             columns[base + SHAPES_SUFFIX], arrays = split_objects(texts, chosen)
-            columns.update(zip((one.source for one in chosen), arrays, strict=True))
+            columns.update(zip((subcolumn.source for subcolumn in chosen), arrays, strict=True))
             del columns[base]
-    own = [
+    block_fields = [
         pa.field(name, listed_values(array).type)
         for name, array in columns.items()
         if name.endswith(SHAPES_SUFFIX)
         or (is_subcolumn_source(name) and name not in shared and array.null_count < len(array))
     ]
-    return pa.RecordBatch.from_arrays(list(columns.values()), names=list(columns)), pa.schema(own)
+    return pa.RecordBatch.from_arrays(list(columns.values()), names=list(columns)), pa.schema(block_fields)
 
 
 def choose_subcolumns(
@@ -79,13 +79,13 @@ def choose_subcolumns(
     """Return the sub-columns that get a chunk, given the share of the rows that have each, by source."""
     frequent = {source for source, share in Counter(shares).most_common(_FREQUENT_KEYS) if share}
     wanted = frequent | required | {source for source, share in shares.items() if share * _ROWS_PER_VALUE_MAX >= 1}
-    return [one for one in subcolumns if one.source in wanted]
+    return [subcolumn for subcolumn in subcolumns if subcolumn.source in wanted]
 
 
 def _sample_shares(texts: pa.Array, subcolumns: Sequence[Subcolumn]) -> dict[str, float]:
     """Estimate the share of the objects that have each sub-column. Few sub-columns are all taken to be present."""
     if len(subcolumns) <= _FREQUENT_KEYS:
-        return {one.source: 1 for one in subcolumns}
+        return {subcolumn.source: 1 for subcolumn in subcolumns}
     if len(texts) > _SAMPLE_ROWS:
         # A fixed stride could fall in step with rows that arrive in turn.
         rows = np.random.default_rng(0).integers(len(texts), size=_SAMPLE_ROWS)
@@ -93,7 +93,10 @@ def _sample_shares(texts: pa.Array, subcolumns: Sequence[Subcolumn]) -> dict[str
     paths = list(dict.fromkeys(map(member_path, subcolumns)))
     found = find_members(texts, paths).paths
     counts = dict(zip(paths, np.bincount(found[found >= 0], minlength=len(paths)).tolist(), strict=True))
-    return {one.source: counts[member_path(one)] / max(len(texts) - texts.null_count, 1) for one in subcolumns}
+    return {
+        subcolumn.source: counts[member_path(subcolumn)] / max(len(texts) - texts.null_count, 1)
+        for subcolumn in subcolumns
+    }
 
 
 def _join_if_repeated(columns: dict[str, pa.Array], base: str, shared: set[str], rows_per_text: int) -> None:

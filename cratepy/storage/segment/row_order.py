@@ -42,13 +42,13 @@ def find_order(columns: Sequence[pa.Array]) -> np.ndarray | None:
     room = 1 << (64 - row_bits)
     ranks, count = _rank(columns[0])
     for column in columns[1:]:
-        own, own_count = _rank(column)
+        column_ranks, own_count = _rank(column)
         if count * own_count > room:
             ranks, count = _renumber(from_numpy(ranks, pa.uint64()))
         if count * own_count >= 2**64:
-            own, own_count = _renumber(from_numpy(own, pa.uint64()))
+            column_ranks, own_count = _renumber(from_numpy(column_ranks, pa.uint64()))
         ranks *= np.uint64(own_count)
-        ranks += own
+        ranks += column_ranks
         count *= own_count
     if (ranks[1:] >= ranks[:-1]).all():
         return None

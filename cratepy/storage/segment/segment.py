@@ -170,7 +170,10 @@ class Segment:
         self._columns = StoredColumns(
             opened[COLUMNS], schema, cache=cache, key=self.key, has_sound_texts=meta.has_sound_texts
         )
-        extended = {own: self._columns.extend(own) for own in {block.own_schema for block in meta.blocks}}
+        extended = {
+            block_schema: self._columns.extend(block_schema)
+            for block_schema in {block.own_schema for block in meta.blocks}
+        }
         self.blocks = tuple(
             StoredBlock(extended[block.own_schema], index, block.rows, block.pieces)
             for index, block in enumerate(meta.blocks)

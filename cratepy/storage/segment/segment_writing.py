@@ -136,9 +136,9 @@ def write_segment(
             if isinstance(batch, EncodedBlock):
                 chunks, own_schema = _copy_block(column_file, batch), batch.own_schema
             else:
-                arranged, own = arrange_objects(batch, schema, layout, is_merged=is_merged)
-                chunks = _write_block(column_file, arranged, pa.schema([*schema, *own]), layout, codec)
-                own_schema = own.serialize().to_pybytes() if len(own) else b""
+                arranged, block_fields = arrange_objects(batch, schema, layout, is_merged=is_merged)
+                chunks = _write_block(column_file, arranged, pa.schema([*schema, *block_fields]), layout, codec)
+                own_schema = block_fields.serialize().to_pybytes() if len(block_fields) else b""
             blocks.append(BlockMeta(batch.num_rows, chunks, own_schema))
             rows += batch.num_rows
         column_file.flush()

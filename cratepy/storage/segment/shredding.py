@@ -80,8 +80,8 @@ def with_subcolumn_fields(schema: pa.Schema, subcolumns: Mapping[str, Subcolumn]
     ]
     if not fields:
         return schema
-    own = [field for field in schema if not field.name.startswith("_") and not is_subcolumn_source(field.name)]
-    return pa.schema([*own, *fields, *(field for field in schema if field.name.startswith("_"))])
+    user_fields = [field for field in schema if not field.name.startswith("_") and not is_subcolumn_source(field.name)]
+    return pa.schema([*user_fields, *fields, *(field for field in schema if field.name.startswith("_"))])
 
 
 def shred_batches(

@@ -216,8 +216,8 @@ class StoredBlock:
         if found is None:
             return None
         values, is_valid = to_numpy(found)
-        own: np.ndarray = positions - wanted.start
-        return from_numpy(values[own], kind, None if is_valid is None else is_valid[own])
+        in_range: np.ndarray = positions - wanted.start
+        return from_numpy(values[in_range], kind, None if is_valid is None else is_valid[in_range])
 
     def match_strings(self, source: str, wanted: Collection[str]) -> np.ndarray:
         """Return a mask of the rows whose string in a stored column is a wanted one. It is compared where it lies."""

@@ -188,7 +188,10 @@ class KeyBatch:
 
     @cached_property
     def _arrays(self) -> list[np.ndarray]:
-        return [one if isinstance(one, np.ndarray) else one.to_numpy(zero_copy_only=False) for one in self.columns]
+        return [
+            column if isinstance(column, np.ndarray) else column.to_numpy(zero_copy_only=False)
+            for column in self.columns
+        ]
 
     @cached_property
     def hashes(self) -> np.ndarray:
@@ -262,7 +265,7 @@ def _parse_all(ids: IdArray, shape: str) -> list[KeyValues] | None:
     if texts is None:
         return None
     columns = [
-        one if letter == _TEXT else parse_canonical_integers(one) for letter, one in zip(shape, texts, strict=True)
+        text if letter == _TEXT else parse_canonical_integers(text) for letter, text in zip(shape, texts, strict=True)
     ]
     return None if any(column is None for column in columns) else columns
 

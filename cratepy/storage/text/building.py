@@ -109,7 +109,7 @@ def _build(scratch: Path, segment: Segment, fields: Sequence[TextField], check: 
         # Dropping the writer rolls back uncommitted changes, and is the only way to stop its threads.
         del writer
     meta = json.loads((scratch / "meta.json").read_bytes())
-    found = [(one["max_doc"], one["deletes"]) for one in meta["segments"]]
+    found = [(indexed["max_doc"], indexed["deletes"]) for indexed in meta["segments"]]
     if len(found) > 1:
         raise TextIndexFailed(f"the texts of {segment.rows} rows need more than {_HEAP_BYTES} bytes of memory")
     if found != [(segment.rows, None)]:

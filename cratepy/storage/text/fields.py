@@ -58,8 +58,8 @@ def text_fields(definition: TableDefinition) -> tuple[TextField, ...]:
     fields: dict[int, TextField] = {}
     for column in definition.columns:
         if column.index == "fulltext":
-            own = _analyzer(definition, column.analyzer)
-            fields[column.oid] = TextField(f"c{column.oid}", (IndexedColumn(f"c{column.oid}"),), own)
+            analyzer = _analyzer(definition, column.analyzer)
+            fields[column.oid] = TextField(f"c{column.oid}", (IndexedColumn(f"c{column.oid}"),), analyzer)
     for index in definition.indexes:
         name = "keyword" if index.method == "plain" and index.analyzer is None else index.analyzer
         columns = tuple(found for path in index.columns if (found := _indexed_column(definition, path)) is not None)
@@ -143,9 +143,9 @@ def _at_path(value: Any, path: Sequence[str]) -> Any:
     for part in path:
         inner = []
         for item in found:
-            for one in item if isinstance(item, list) else [item]:
-                if isinstance(one, dict) and part in one:
-                    inner.append(one[part])  # noqa: PERF401
+            for element in item if isinstance(item, list) else [item]:
+                if isinstance(element, dict) and part in element:
+                    inner.append(element[part])  # noqa: PERF401
         found = inner
     return found
 

@@ -181,14 +181,14 @@ class QueryBuilder:
             or options.kind in ("phrase_prefix", FORMULA)
             or options.matches_all_without_terms
             or len(query.text) > _SHORT_TEXT_CHARS
-            or any(self._analyzer(one.source, options).may_be_costly for one in query.sources)
+            or any(self._analyzer(source.source, options).may_be_costly for source in query.sources)
         ):
             return UNKNOWN_COST
         read = 0
-        for one in query.sources:
-            tokens = self._tokens(one.source, query.text, options)
-            counts = [self._frequency(one.source, token.text) for token in tokens]
-            words = self._analyzer(one.source, options).group_by_word(query.text, tokens)
+        for source in query.sources:
+            tokens = self._tokens(source.source, query.text, options)
+            counts = [self._frequency(source.source, token.text) for token in tokens]
+            words = self._analyzer(source.source, options).group_by_word(query.text, tokens)
             has_phrase = options.kind == "phrase" or any(word[0].position != word[-1].position for word in words)
             is_leapt = options.kind == "phrase" or (options.is_and and options.kind != "cross_fields")
             # If all words are required, the rarest one drives the intersection.
@@ -213,9 +213,9 @@ class QueryBuilder:
     def _match(self, query: MatchQuery) -> BuiltQuery:
         """Build the tantivy query for a MATCH over all of its fields, with their boosts."""
         options = match_options(query.kind, query.options)
-        for one in query.sources:
-            if not 0 <= one.boost <= BOOST_MAX:
-                raise BadRequest(f"a boost must be a number from 0 to {BOOST_MAX:g}, not {one.boost}")
+        for source in query.sources:
+            if not 0 <= source.boost <= BOOST_MAX:
+                raise BadRequest(f"a boost must be a number from 0 to {BOOST_MAX:g}, not {source.boost}")
         if options.kind == "cross_fields":
             built = self._cross_fields(query, options)
         else:

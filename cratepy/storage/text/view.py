@@ -290,7 +290,7 @@ class _ViewDirectory:
         with translating_errors(f"the view of {self._directory} cannot be opened"):
             searcher = self._searcher()
             found = (searcher.num_segments, searcher.num_docs)
-        wanted = (len(listed), sum(one.rows - one.deleted for one in listed))
+        wanted = (len(listed), sum(view_segment.rows - view_segment.deleted for view_segment in listed))
         if found != wanted:
             raise TextIndexFailed(f"the view of {self._directory} shows {found} segments and rows, not {wanted}")
         self._remove_obsolete_files(before)
@@ -304,9 +304,9 @@ class _ViewDirectory:
         listed = []
         for live in segments:
             segment = live.segment
-            one = ViewSegment(segment.number, segment.rows, live.deleted, 0)
+            view_segment = ViewSegment(segment.number, segment.rows, live.deleted, 0)
             if segment.number not in self._linked:
-                self._link_files(segment, one.stem)
+                self._link_files(segment, view_segment.stem)
             generation, opstamp = self._linked.get(segment.number, (-1, 0))
             if live.deletes is not None and live.deleted and generation != live.generation:
                 # Never reuse a file name, because tantivy caches memory maps by path.

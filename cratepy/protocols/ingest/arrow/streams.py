@@ -126,8 +126,8 @@ def _clear_null_views(array: pa.Array) -> pa.Array:
     if pa.types.is_struct(kind):
         fields = [_clear_null_views(array.field(index)) for index in range(kind.num_fields)]
         return pa.StructArray.from_arrays(fields, fields=list(kind), mask=array.is_null() if array.null_count else None)
-    own, children = array.buffers()[: kind.num_buffers], [_clear_null_views(array.values)]
-    return pa.Array.from_buffers(kind, len(array), own, offset=array.offset, children=children)
+    list_buffers, children = array.buffers()[: kind.num_buffers], [_clear_null_views(array.values)]
+    return pa.Array.from_buffers(kind, len(array), list_buffers, offset=array.offset, children=children)
 
 
 def _count_view_bytes(array: pa.Array) -> int:
@@ -180,16 +180,16 @@ def _check_sizes(body: bytes, bytes_max: int, allowance: Allowance) -> int:
         nodes, before = _read_pairs(metadata, batch, _NODES), size
         values += np.abs(nodes[:, 0].astype(float)).sum()
         buffers = _read_pairs(metadata, batch, _BUFFERS)
-        own = np.abs(buffers[:, 1].astype(float)).sum()
+        batch_size = np.abs(buffers[:, 1].astype(float)).sum()
         if is_compressed := _find_field(metadata, batch, _COMPRESSION) is not None:
             starts = buffers[buffers[:, 1] > 0, 0].tolist()
-            own = max(own, sum(max(struct.unpack_from("<q", data, start)[0], 0) for start in starts))
+            batch_size = max(batch_size, sum(max(struct.unpack_from("<q", data, start)[0], 0) for start in starts))
         if message.type == "dictionary":
             # Arrow copies the whole dictionary to append a delta.
             flag = _find_field(metadata, header, _IS_DELTA)
             size += dictionary_size if flag is not None and metadata[flag] else 0
-            dictionary_size += own
-        size += own
+            dictionary_size += batch_size
+        size += batch_size
         if size > bytes_max:
             raise _too_large(f"{bytes_max:,} bytes after decompression")
         if values > limits.INGEST_CELLS_MAX:

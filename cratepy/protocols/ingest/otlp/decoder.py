@@ -123,7 +123,7 @@ def _check_signal(body: bytes, signal: str, *, is_json: bool) -> None:
     field = message_class.DESCRIPTOR.fields_by_name[name]
     if is_json:
         is_empty = b"".join(body.split(None, 2)) in (b"", b"{}")
-        is_own = is_empty or any(f'"{one}"'.encode() in body for one in (name, field.json_name))
+        is_own = is_empty or any(f'"{spelling}"'.encode() in body for spelling in (name, field.json_name))
     else:
         is_own = not body or body[0] >> 3 == field.number
     if not is_own:

@@ -211,8 +211,8 @@ def _describe_origins(
     pairs = zip(codes.tolist(), scopes.to_pylist(), strict=True)
     numbers = [by_resource[code].setdefault(scope, len(by_resource[code])) for code, scope in pairs]
     request = b"".join(
-        _enclose(_RESOURCES, resource + b"".join(_enclose(_CHILDREN, scope) for scope in own))
-        for resource, own in zip(distinct.dictionary.to_pylist(), by_resource, strict=True)
+        _enclose(_RESOURCES, resource + b"".join(_enclose(_CHILDREN, scope) for scope in resource_scopes))
+        for resource, resource_scopes in zip(distinct.dictionary.to_pylist(), by_resource, strict=True)
     )
     firsts = np.cumsum([0, *map(len, by_resource)])
     if (origins := list_origins(request)) is None:
@@ -239,21 +239,23 @@ class _RecordFields:
         _require(self._tag_counts[_RECORD_TAGS].sum() == len(fields.tags))
 
     def _select(self, tag: int) -> Fields:
-        own = self._fields.select(np.flatnonzero(self._fields.tags == tag) if self._tag_counts[tag] else np.arange(0))
-        _require(tag == _ATTRIBUTE or (own.owners[1:] != own.owners[:-1]).all())
-        return own
+        fields = self._fields.select(
+            np.flatnonzero(self._fields.tags == tag) if self._tag_counts[tag] else np.arange(0)
+        )
+        _require(tag == _ATTRIBUTE or (fields.owners[1:] != fields.owners[:-1]).all())
+        return fields
 
     def read_fixed(self, tag: int, kind: type[np.uint32 | np.uint64]) -> np.ndarray:
         values: np.ndarray = np.zeros(self._count, kind)
-        own = self._select(tag)
-        values[own.owners] = self._wire.read_words(own.starts + 1).astype(kind)
+        fields = self._select(tag)
+        values[fields.owners] = self._wire.read_words(fields.starts + 1).astype(kind)
         return values
 
     def read_varints(self, tag: int) -> np.ndarray:
         values: np.ndarray = np.zeros(self._count, np.int64)
         if self._tag_counts[tag]:
-            own = self._select(tag)
-            values[own.owners] = self._wire.read_varints(own.starts + 1)[0]
+            fields = self._select(tag)
+            values[fields.owners] = self._wire.read_varints(fields.starts + 1)[0]
             _require(values.max() < 2**31)
         return values
 
@@ -261,53 +263,55 @@ class _RecordFields:
         """Return strings, with NULL for an empty one."""
         if not self._tag_counts[tag]:
             return pa.nulls(self._count, pa.string())
-        own = self._select(tag)
-        starts = self._wire.find_contents(own.starts)
-        given = np.flatnonzero(starts < own.ends)
-        return _scatter(_as_text(self._wire.slice(starts[given], own.ends[given])), own.owners[given], self._count)
+        fields = self._select(tag)
+        starts = self._wire.find_contents(fields.starts)
+        given = np.flatnonzero(starts < fields.ends)
+        return _scatter(
+            _as_text(self._wire.slice(starts[given], fields.ends[given])), fields.owners[given], self._count
+        )
 
     def read_ids(self, tag: int) -> pa.Array:
         """Return ids in hexadecimal, with NULL for one that is empty or all zeros."""
-        own = self._select(tag)
-        starts = self._wire.find_contents(own.starts)
-        if not len(given := np.flatnonzero(starts < own.ends)):
+        fields = self._select(tag)
+        starts = self._wire.find_contents(fields.starts)
+        if not len(given := np.flatnonzero(starts < fields.ends)):
             return pa.nulls(self._count, pa.string())
-        starts, sizes = starts[given], (own.ends - starts)[given]
+        starts, sizes = starts[given], (fields.ends - starts)[given]
         _require((size := int(sizes[0])) in (8, 16) and (sizes == size).all())
         words = self._wire.read_words(starts[:, None] + np.arange(0, size, 8))
         is_set = (words[:, 0] | words[:, -1]) != 0
         texts = view_strings(words[is_set].tobytes().hex().encode(), np.arange(is_set.sum() + 1) * 2 * size)
-        return _scatter(texts, own.owners[given][is_set], self._count)
+        return _scatter(texts, fields.owners[given][is_set], self._count)
 
     def read_bodies(self, allowance: Allowance) -> tuple[pa.Array, np.ndarray]:
         """Return each body as its string, or else as its JSON text, and a mask of the latter."""
-        wire, own = self._wire, self._select(_BODY)
-        starts = wire.find_contents(own.starts)
-        is_string, contents = wire.find_sole_strings(starts, own.ends)
-        texts = _as_text(wire.slice(contents[is_string], own.ends[is_string]))
-        rows = own.owners[is_string]
+        wire, fields = self._wire, self._select(_BODY)
+        starts = wire.find_contents(fields.starts)
+        is_string, contents = wire.find_sole_strings(starts, fields.ends)
+        texts = _as_text(wire.slice(contents[is_string], fields.ends[is_string]))
+        rows = fields.owners[is_string]
         is_json: np.ndarray = np.zeros(self._count, bool)
         if not is_string.all():
             others, indexes = _convert_values(
-                wire.slice(starts[~is_string], own.ends[~is_string]), _format_body, allowance
+                wire.slice(starts[~is_string], fields.ends[~is_string]), _format_body, allowance
             )
             texts = pa.concat_arrays([texts, _expand(others, indexes, allowance)])
-            rows = np.concatenate([rows, other_rows := own.owners[~is_string]])
-            is_json[other_rows] = np.array([isinstance(one, bytes) for one in others])[indexes]
+            rows = np.concatenate([rows, other_rows := fields.owners[~is_string]])
+            is_json[other_rows] = np.array([isinstance(other, bytes) for other in others])[indexes]
         return _scatter(texts, rows, self._count), is_json
 
     def read_attributes(self, allowance: Allowance) -> _Attributes:
         """Return the attributes. The keys of each record's text are sorted."""
-        own = self._select(_ATTRIBUTE)
-        if not len(own.starts):
+        fields = self._select(_ATTRIBUTE)
+        if not len(fields.starts):
             return _Attributes(pa.repeat(pa.scalar("{}", pa.string()), self._count))
-        allowance.take(_MESSAGE_BYTES * len(own.starts))
-        ranges, is_regular = self._wire.find_pairs(own.starts, own.ends)
+        allowance.take(_MESSAGE_BYTES * len(fields.starts))
+        ranges, is_regular = self._wire.find_pairs(fields.starts, fields.ends)
         _require(is_regular.all())
         keys = self._wire.slice(ranges[0], ranges[1]).dictionary_encode()
         names, codes = _as_text(keys.dictionary).to_pylist(), view_numbers(keys.indices)
         ranks = np.argsort(sorted(range(len(names)), key=names.__getitem__))
-        places = own.owners * len(names) + ranks[codes]
+        places = fields.owners * len(names) + ranks[codes]
         order = places.argsort(kind="stable")
         _require(np.diff(places[order]).all())
         prefixes = _expand([encode_json(name) + b":" for name in names], codes[order], allowance)
@@ -315,7 +319,7 @@ class _RecordFields:
         indexes = np.empty_like(order)
         indexes[np.concatenate([values.strings, values.integers, values.others])] = np.arange(len(order))
         members = pc.binary_join_element_wise(prefixes, take_items(values.texts, indexes[order]), _EMPTY)
-        firsts = from_numpy(own.owners.searchsorted(np.arange(self._count + 1)).astype(np.int32), pa.int32())
+        firsts = from_numpy(fields.owners.searchsorted(np.arange(self._count + 1)).astype(np.int32), pa.int32())
         joined = pc.binary_join(pa.ListArray.from_arrays(firsts, members), _COMMA)
         texts = pc.binary_join_element_wise(_OPENING, joined, _CLOSING, _EMPTY)
         nested = np.array(list(map(count_nested_values, values.other_texts)), np.int64)[values.other_codes].sum()
@@ -327,10 +331,10 @@ def _list_examples(names: list[str], codes: np.ndarray, values: _Values) -> list
     """Return objects of one key each: with a string, with the key's extreme integers, and with each other value."""
     has_string = np.bincount(codes[values.strings], minlength=len(names))
     examples: list[Row] = [{names[code]: ANY_STRING} for code in np.flatnonzero(has_string).tolist()]
-    own = codes[values.integers]
+    integer_codes = codes[values.integers]
     for choose, start in ((np.minimum, 2**63 - 1), (np.maximum, 0)):
-        choose.at(extremes := np.full(len(names), start), own, values.numbers)
-        examples += ({names[code]: int(extremes[code])} for code in np.flatnonzero(np.bincount(own)).tolist())
+        choose.at(extremes := np.full(len(names), start), integer_codes, values.numbers)
+        examples += ({names[code]: int(extremes[code])} for code in np.flatnonzero(np.bincount(integer_codes)).tolist())
     pairs = set(zip(codes[values.others].tolist(), values.other_codes.tolist(), strict=True))
     return examples + [{names[code]: msgspec.json.decode(values.other_texts[index])} for code, index in pairs]
 
@@ -386,7 +390,9 @@ def _convert_values(
     _require(longest <= limits.INGEST_PARSE_CHUNK_BYTES)
     try:
         with allowance.borrow(_PARSED_FACTOR * longest):
-            texts = [convert(convert_value(AnyValue.FromString(one))) for one in distinct.dictionary.to_pylist()]
+            texts = [
+                convert(convert_value(AnyValue.FromString(message))) for message in distinct.dictionary.to_pylist()
+            ]
     except DecodeError:
         raise _Unusual from None
     nested = (text for text in texts if type(text) is bytes and text[0] in b"[{")

@@ -45,7 +45,7 @@ class Fields:
 
     def select(self, indexes: np.ndarray) -> Fields:
         """Return the fields at some ascending indexes."""
-        tags, starts, ends, owners = (one.take(indexes) for one in (self.tags, self.starts, self.ends, self.owners))
+        tags, starts, ends, owners = (array.take(indexes) for array in (self.tags, self.starts, self.ends, self.owners))
         return Fields(tags=tags, starts=starts, ends=ends, owners=owners)
 
 
@@ -152,8 +152,8 @@ class WireBytes:
             found = self._bytes[at]
             last[active] = _BEYOND
             for row, tag in zip(values, tags, strict=True):
-                if len(own := np.flatnonzero(found == tag)):
-                    content, messages = at[own] + 1, active[own]
+                if len(matching := np.flatnonzero(found == tag)):
+                    content, messages = at[matching] + 1, active[matching]
                     if tag & 7 == _FIXED64:
                         row[messages], last[messages] = self._words[content].view(np.int64), content + 8
                     else:

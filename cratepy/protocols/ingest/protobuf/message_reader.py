@@ -163,8 +163,8 @@ class MessageReader:
         try:
             if fault is None:
                 # The message lives while its children are converted, so it cannot share their memory.
-                self._allowance.take(self._predict_bytes(own := Unparsed(descriptor, memoryview(rest))))
-                head = self._parse_whole(own)
+                self._allowance.take(self._predict_bytes(unparsed := Unparsed(descriptor, memoryview(rest))))
+                head = self._parse_whole(unparsed)
         except (DecodeError, *JSON_ERRORS) as error:
             fault = _describe_damage(part, error)
         if self._is_json:

@@ -30,8 +30,8 @@ def split_json(text: memoryview, fields: list[Any]) -> tuple[bytes, Iterator[tup
     members, found = _split_object(text), []
     for field in fields:
         values = [members.pop(name) for name in dict.fromkeys((field.json_name, field.name)) if name in members]
-        found += [(field, _split_array(one) if field.is_repeated else [one]) for one in values if one != _NULL]
-    return msgspec.json.encode(members), ((field, one) for field, values in found for one in values)
+        found += [(field, _split_array(value) if field.is_repeated else [value]) for value in values if value != _NULL]
+    return msgspec.json.encode(members), ((field, value) for field, values in found for value in values)
 
 
 def parse_json(text: memoryview, message_class: Any) -> Any:

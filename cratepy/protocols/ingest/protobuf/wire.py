@@ -106,4 +106,4 @@ def has_foreign_fields(message: Any) -> bool:
     The library keeps such fields among the unknown ones.
     """
     unknown = UnknownFieldSet(message)
-    return len(unknown) > 0 and any(one.field_number in message.DESCRIPTOR.fields_by_number for one in unknown)
+    return len(unknown) > 0 and any(field.field_number in message.DESCRIPTOR.fields_by_number for field in unknown)

@@ -78,9 +78,9 @@ def decode_bulk(
         raise BadRequest(f"The body does not begin with an action, which is one of {', '.join(_ACTIONS)}")
     reader, start = DocumentReader(records, names), 0
     for end in [*compress(count(), map(not_, texts)), len(texts)]:
-        if own := actions[start:end]:
-            ids = [None if one is None else one.id for one in own]
-            indexes = [index if one is None else one.index for one in own]
+        if chunk_actions := actions[start:end]:
+            ids = [None if action is None else action.id for action in chunk_actions]
+            indexes = [index if action is None else action.index for action in chunk_actions]
             reader.add(texts[start:end], indexes=indexes, ids=ids if any(ids) else None)
         if end < len(texts) and (refused := actions[end]) is not None:
             records.refuse(_explain_refusal(refused.name))

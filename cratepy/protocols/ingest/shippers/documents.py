@@ -55,8 +55,10 @@ class DocumentReader:
     ) -> None:
         """Add a record for each text, or count it as refused. ``indexes`` and ``ids`` are those of Elasticsearch."""
         for start, values in parse_chunks(texts, self._records):
-            own = slice(start, start + len(values))
-            self._add_chunk(values, texts[own], indexes[own] if indexes else [None] * len(values), ids and ids[own])
+            chunk = slice(start, start + len(values))
+            self._add_chunk(
+                values, texts[chunk], indexes[chunk] if indexes else [None] * len(values), ids and ids[chunk]
+            )
 
     def _add_chunk(
         self, values: list[Any], texts: Sequence[bytes], indexes: Sequence[str | None], ids: Sequence[str | None] | None
@@ -97,8 +99,8 @@ class DocumentReader:
             # The documents have few of the names in common.
             origins, wanted, middle = list[int](), set(names), len(documents) // 2
             for half in (slice(middle), slice(middle, None)):
-                own = sorted(wanted.intersection(chain.from_iterable(documents[half])))
-                origins += self._take_resources(documents[half], own, indexes[half])
+                field_names = sorted(wanted.intersection(chain.from_iterable(documents[half])))
+                origins += self._take_resources(documents[half], field_names, indexes[half])
             return origins
         columns = [list(map(dict.pop, documents, repeat(name), repeat(_MISSING))) for name in names]
         rows = list(zip(indexes, *columns, strict=True))

@@ -109,7 +109,11 @@ def _is_too_deep(text: bytes, value: Any) -> bool:
         return False
     level = [value]
     for _ in range(limits.LOG_RECORD_DEPTH_MAX):
-        containers = (one.values() if type(one) is dict else one for one in level if type(one) in (dict, list))
+        containers = (
+            container.values() if type(container) is dict else container
+            for container in level
+            if type(container) in (dict, list)
+        )
         if not (level := [child for children in containers for child in children if type(child) in (dict, list)]):
             return False
     return True

@@ -83,8 +83,8 @@ def decode_json_push(body: bytes, target: Target, *, tenant: str) -> tuple[list[
 
     def add_pending() -> None:
         for start, entries in parse_chunks(texts, records):
-            own = slice(start, start + len(entries))
-            _add_json_entries(entries, texts[own], origins[own], records)
+            chunk = slice(start, start + len(entries))
+            _add_json_entries(entries, texts[chunk], origins[chunk], records)
         del texts[:], origins[:]
 
     for raw in streams:

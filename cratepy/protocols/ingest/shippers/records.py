@@ -111,7 +111,7 @@ class LogRecords:
         numbers = usual.read_repeated(usual.number_severity, texts)
         if "severity_number" in present:
             given = take_field(attributes, present, ("severity_number",), _read_severity_numbers)
-            numbers = [own or named for own, named in zip(given, numbers, strict=True)]
+            numbers = [explicit or named for explicit, named in zip(given, numbers, strict=True)]
         columns = self._columns
         columns["severity_text"] += texts
         columns["severity_number"] += numbers
@@ -202,8 +202,8 @@ class LogRecords:
         objects = {"attributes": self._attribute_examples, "resource": self._resource_examples}
         return FlatRows(
             text_bytes=rows.nbytes + shared_bytes,
-            keys={name: frozenset(one.keys) for name, one in objects.items()} | {"scope": frozenset[str]()},
-            examples={name: one.list_examples() for name, one in objects.items()} | {"scope": [{}]},
+            keys={name: frozenset(examples.keys) for name, examples in objects.items()} | {"scope": frozenset[str]()},
+            examples={name: examples.list_examples() for name, examples in objects.items()} | {"scope": [{}]},
             nested_values=self._attribute_examples.nested_values + shared_values,
         )
 

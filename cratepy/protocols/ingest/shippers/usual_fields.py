@@ -85,7 +85,7 @@ def read_texts(values: list[Any]) -> list[str | None]:
 
 def read_repeated(read: Callable[[Any], _Value], values: list[Any]) -> list[_Value]:
     """Return what ``read`` makes of each value. It is called only once for equal strings."""
-    return list(map({one: read(one) for one in set(values)}.__getitem__ if _are_texts(values) else read, values))
+    return list(map({value: read(value) for value in set(values)}.__getitem__ if _are_texts(values) else read, values))
 
 
 def _are_texts(values: list[Any]) -> bool:
