@@ -113,7 +113,7 @@ class Database:
         found = self.sql("SELECT current_user, port['psql'] FROM sys.nodes WHERE name = ?", [name]).rows()
         if not found or not found[0][1]:
             raise Error(f"sys.nodes has no PostgreSQL port for the node {name}")
-        user, schema = (quote(one, safe="") for one in (found[0][0], self._connection.schema or "doc"))
+        user, schema = (quote(part, safe="") for part in (found[0][0], self._connection.schema or "doc"))
         return f"postgresql://{user}@{self._connection.host}:{found[0][1]}/{schema}"
 
     def sql(self, statement: str, parameters: Parameters = ()) -> Result:

@@ -55,7 +55,7 @@ def _open_reader(data: Any, warnings: list[str]) -> pa.RecordBatchReader:
         data = _build_table(((series.name, series) for series in data.get_columns()), warnings)
     elif isinstance(data, Mapping):
         data = _build_table(data.items(), warnings)
-    elif isinstance(data, list) and all(issubclass(one, Mapping) for one in set(map(type, data))):
+    elif isinstance(data, list) and all(issubclass(item_class, Mapping) for item_class in set(map(type, data))):
         names = dict.fromkeys(itertools.chain.from_iterable(data))
         data = _build_table(((name, [row.get(name) for row in data]) for name in names), warnings)
     if not hasattr(data, "__arrow_c_stream__"):
@@ -127,7 +127,7 @@ def _check_names(names: list[str]) -> None:
 
 def _convert_column(name: str, values: Any, warnings: list[str]) -> pa.Array | pa.ChunkedArray:
     """Convert a column as a whole if it has a type, and otherwise by the classes of its values."""
-    is_pandas = any(_is_instance(values, "pandas", one) for one in ("Series", "Index", "Categorical"))
+    is_pandas = any(_is_instance(values, "pandas", class_name) for class_name in ("Series", "Index", "Categorical"))
     if is_pandas:
         values = _prepare_series(values)
         if values.dtype != object:

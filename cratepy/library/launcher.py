@@ -146,7 +146,7 @@ class Cluster:
         for name, http_port, psql_port, transport_port in zip(
             names, ports, ports[self.size :], transports, strict=False
         ):
-            own = (
+            node_settings = (
                 f"cluster.name={self.name}",
                 f"node.name={name}",
                 f"http.port={http_port}",
@@ -162,7 +162,7 @@ class Cluster:
                     http_port=http_port,
                     psql_port=psql_port,
                     transport_port=transport_port,
-                    settings=own + self.settings,
+                    settings=node_settings + self.settings,
                     processes=self.processes,
                 )
             )
@@ -193,9 +193,9 @@ class Cluster:
         for node in running:
             for _ in polls(limits.LIBRARY_START_S):
                 # Check every node, because the others would wait forever for one that has exited.
-                for one in self.nodes:
-                    if one.process is not None and (status := one.process.poll()) is not None:
-                        raise StartFailed(f"{one.name} ended with {status}:\n{tail(one.log)}")
+                for started in self.nodes:
+                    if started.process is not None and (status := started.process.poll()) is not None:
+                        raise StartFailed(f"{started.name} ended with {status}:\n{tail(started.log)}")
                 if node.is_ready_among(members, level):
                     break
             else:

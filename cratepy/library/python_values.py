@@ -93,14 +93,14 @@ class _Converter:
             if not self._has_wide_integers:  # As decimals, they would be stored as strings in JSON.
                 return structs
         self.has_cut_nanoseconds = False
-        return _wrap_json([orjson.dumps(convert_to_json(one, is_nan_null=self._is_nan_null)) for one in values])
+        return _wrap_json([orjson.dumps(convert_to_json(value, is_nan_null=self._is_nan_null)) for value in values])
 
     def _classify(self, values: list[Any]) -> tuple[list[Any], set[str]]:
         """Return the values with None for each missing one, and the kinds of the others."""
         classes = set(map(type, values))
-        if missing := {one for one in classes if one.__name__ in MISSING_VALUE_CLASSES}:
+        if missing := {value_class for value_class in classes if value_class.__name__ in MISSING_VALUE_CLASSES}:
             values = [None if type(value) in missing else value for value in values]
-        numbers = {one for one in classes if issubclass(one, float | np.floating | Decimal)}
+        numbers = {value_class for value_class in classes if issubclass(value_class, float | np.floating | Decimal)}
         if numbers and self._is_nan_null:
             values = [None if type(value) in numbers and value != value else value for value in values]
         if missing or (numbers and self._is_nan_null):
@@ -162,9 +162,9 @@ class _Converter:
     def _convert_datetimes(self, values: list[Any]) -> pa.Array:
         """Convert datetimes, among which a date stands for its midnight."""
         classes = set(map(type, values)) - {type(None), datetime.datetime}
-        if days := {one for one in classes if not issubclass(one, datetime.datetime)}:
+        if days := {value_class for value_class in classes if not issubclass(value_class, datetime.datetime)}:
             midnight = datetime.time()
-            values = [datetime.datetime.combine(one, midnight) if type(one) in days else one for one in values]
+            values = [datetime.datetime.combine(value, midnight) if type(value) in days else value for value in values]
         are_naive = {value.tzinfo is None for value in values if value is not None}
         if len(are_naive) > 1:
             raise ValueError("the column has times with a zone and times without one")
@@ -196,7 +196,7 @@ def _holds_dicts(values: list[Any], kinds: set[str]) -> bool:
         _check_depth(depth)
         if "dict" in kinds or "list" not in kinds or _are_vectors(values):
             break
-        lists = {one for one in set(map(type, values)) if _find_kind(one) == "list"}
+        lists = {value_class for value_class in set(map(type, values)) if _find_kind(value_class) == "list"}
         values = list(itertools.chain.from_iterable(value for value in values if type(value) in lists))
         kinds = set(map(_find_kind, set(map(type, values))))
     return "dict" in kinds

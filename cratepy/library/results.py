@@ -206,9 +206,12 @@ def _convert_intervals(column: pa.ChunkedArray) -> pa.ChunkedArray:
     if not pa.types.is_interval(column.type):
         return column
     intervals = column.to_pylist()
-    if any(one is not None and one.months for one in intervals):
+    if any(interval is not None and interval.months for interval in intervals):
         return column
-    micros = [None if one is None else one.days * 86_400_000_000 + one.nanoseconds // 1000 for one in intervals]
+    micros = [
+        None if interval is None else interval.days * 86_400_000_000 + interval.nanoseconds // 1000
+        for interval in intervals
+    ]
     return pa.chunked_array([micros], pa.duration("us"))
 
 
@@ -260,4 +263,6 @@ def _format_cell(value: Any) -> str:
 
 def _escape_unprintable(text: str) -> str:
     """Escape the characters that would act on a terminal instead of being shown."""
-    return "".join(one if one.isprintable() else one.encode("unicode_escape").decode() for one in text)
+    return "".join(
+        character if character.isprintable() else character.encode("unicode_escape").decode() for character in text
+    )

@@ -273,20 +273,24 @@ class Share:
         if now < self._checked_at + limits.CLIENT_PACE_CHECK_S:
             return
         self._checked_at = now
-        if self._has_spare(max((one.wanted_bytes - own.size_bytes for own, one in self._waiters.items()), default=0)):
+        if self._has_spare(
+            max((waiter.wanted_bytes - holding.size_bytes for holding, waiter in self._waiters.items()), default=0)
+        ):
             return
         # Thousands of small holdings can arrive within the usual patience.
         is_flooded = self._active_bytes > 2 * self.capacity_bytes
         patience_s = limits.CLIENT_PACE_CHECK_S if is_flooded else limits.CLIENT_BEHIND_S
-        slow = [one for one in self._holdings if one.pace.seconds_behind(now) > patience_s]
-        others = sorted((one for one in slow if one is not self._overdrawn), key=lambda one: one.size_bytes)
-        slow_bytes, evicted = sum(one.size_bytes for one in others), []
+        slow = [client for client in self._holdings if client.pace.seconds_behind(now) > patience_s]
+        others = sorted(
+            (client for client in slow if client is not self._overdrawn), key=lambda client: client.size_bytes
+        )
+        slow_bytes, evicted = sum(client.size_bytes for client in others), []
         while slow_bytes > self.capacity_bytes // 2:
             evicted.append(others.pop())
             slow_bytes -= evicted[-1].size_bytes
         oldest = next(iter(self._waiters.values()), None)
         if not evicted and oldest is not None and now > oldest.since + limits.CLIENT_BEHIND_S:
-            evicted = [one for one in slow if one is self._overdrawn]
+            evicted = [client for client in slow if client is self._overdrawn]
         for holding in evicted:
             evict, holding.pace.evict = holding.pace.evict, None
             assert evict is not None

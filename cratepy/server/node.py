@@ -315,8 +315,8 @@ class _Node:
         self._cluster = cluster
         self._options = options
         self._ports = ports
-        own = config.path_data / "nodes" / "0"
-        spill = own / "tmp"
+        node_path = config.path_data / "nodes" / "0"
+        spill = node_path / "tmp"
         shutil.rmtree(spill, ignore_errors=True)  # left behind by a crash; spill files never outlive their job
         spill.mkdir(parents=True)
         self._outside = ExternalAccessPolicy(
@@ -326,7 +326,7 @@ class _Node:
         )
         self._statements = StatementServices(
             cluster,
-            path=own,
+            path=node_path,
             spill_path=spill,
             clock=clock,
             memory_bytes=machine.memory_bytes(limit=config.memory_limit),
@@ -341,7 +341,7 @@ class _Node:
         #: Set when the services are cancelled.
         self._is_stopping = trio.Event()
         self._close_hooks: Callable[[], None] = lambda: None
-        self._supervised = None if assignment is None else SupervisedProcess(assignment, cluster, own)
+        self._supervised = None if assignment is None else SupervisedProcess(assignment, cluster, node_path)
         self._metrics = Metrics(cluster, self._statements, memory_bytes=machine.memory_bytes(limit=config.memory_limit))
 
     def install_statement_hooks(self, stack: contextlib.ExitStack, clock: Clock) -> None:

@@ -35,10 +35,14 @@ class QuietPartitions:
         async with aclosing(session):
             result = await session.execute(await session.compile(_COUNT_WRITES), (table.name.schema, table.name.name))
             counts = {row[0]: row[1] for row in await collect_rows(result)}
-        now = {one.uuid: counts.get(ident_of(one)) for one in partitions}
+        now = {partition.uuid: counts.get(ident_of(partition)) for partition in partitions}
         self._writes[table.uuid] = now
-        return [one for one in partitions if one.uuid in before and before[one.uuid] == now[one.uuid]]
+        return [
+            partition
+            for partition in partitions
+            if partition.uuid in before and before[partition.uuid] == now[partition.uuid]
+        ]
 
     def keep_only(self, table_uuids: Collection[str]) -> None:
         """Forget all other tables."""
-        self._writes = {uuid: own for uuid, own in self._writes.items() if uuid in table_uuids}
+        self._writes = {uuid: table_writes for uuid, table_writes in self._writes.items() if uuid in table_uuids}

@@ -213,7 +213,7 @@ class RetentionSchedule:
             time, bound_ms = table.column(removal.boundary.column), removal.boundary.to_ticks(MILLIS)
             old = None if time is None else self._find_old_partitions(table, time, bound_ms)
             await self._downsampler.drop_partitions(
-                table, [one for one in old or () if one.uuid in partitions], removal
+                table, [partition for partition in old or () if partition.uuid in partitions], removal
             )
         else:
             await self._downsampler.delete_rows(table, removal)
@@ -224,7 +224,7 @@ class RetentionSchedule:
         for view in find_locked_out_rollups(state, table.name):
             return "error", f"The owner of rollup '{view.name}' does not exist or may not read its source"
         above = find_awaited_rollups(state, table.name)
-        if above and any(state.is_being_saved(one.uuid) for one in (table, *above)):
+        if above and any(state.is_being_saved(definition.uuid) for definition in (table, *above)):
             return "snapshot", "A snapshot is reading the table or one of its rollups"
         if is_held_by_dump(state, table, self._clock.wall_ms()):
             return "snapshot", "A dump is reading the table or one of its rollups"

@@ -53,6 +53,10 @@ class AuditProblems:
 
     def _on_report(self, source: str, report: AuditProblem) -> None:
         members = self._cluster.state.nodes
-        others = {node_id: one for node_id, one in self._reports.items() if node_id != source and node_id in members}
-        own = {source: (report.description, self._clock.monotonic())} if report.description else {}
-        self._reports = others | own
+        others = {
+            node_id: other_report
+            for node_id, other_report in self._reports.items()
+            if node_id != source and node_id in members
+        }
+        updated = {source: (report.description, self._clock.monotonic())} if report.description else {}
+        self._reports = others | updated

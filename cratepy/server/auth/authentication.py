@@ -118,7 +118,7 @@ class Authenticator:
         not a browser. The owner of any other name can point it at this node (DNS rebinding), and a page of that name
         would then be trusted like the person who opened it. An IP address cannot be pointed elsewhere.
         """
-        if not host or any(fnmatchcase(host, own) for own in self._own_hosts):
+        if not host or any(fnmatchcase(host, pattern) for pattern in self._own_hosts):
             return True
         try:
             ip_address(host)

@@ -61,6 +61,8 @@ class TokenIndex:
         if not secret.startswith(TOKEN_PREFIX):
             return None
         if (roles := self._roles()) is not self._indexed:
-            self._by_digest = {one.digest: (role.name, one) for role in roles.values() for one in role.tokens.values()}
+            self._by_digest = {
+                token.digest: (role.name, token) for role in roles.values() for token in role.tokens.values()
+            }
             self._indexed = roles
         return self._by_digest.get(digest_secret(secret))

@@ -51,7 +51,7 @@ class Inventory:
             await self._identities.open(repository)
         state = self._cluster.state
         recorded = state.backups.get(repository, BackupOutcomes()).last_good
-        policies = [one for one in state.snapshot_policies.values() if one.repository == repository]
+        policies = [candidate for candidate in state.snapshot_policies.values() if candidate.repository == repository]
         found, *of_policies = await self._repositories.run_read(self._find_last_good, repository, policies)
         if found != recorded:
             await self._cluster.submit(CorrectLastGood(repository=repository, recorded=recorded, found=found))
@@ -144,7 +144,7 @@ class Inventory:
 
         A snapshot is damaged if its last verification failed, or if anything that reads files has marked one of it.
         """
-        failed = {one.snapshot_id for one in self._integrity.results(repository).values() if one.failures}
+        failed = {result.snapshot_id for result in self._integrity.results(repository).values() if result.failures}
         marks = library.damage_marks()
 
         def is_intact(key: str) -> bool:

@@ -129,7 +129,7 @@ class PolicyUpkeep:
                 await self._execute(policy, "DROP", snapshot)
                 logger.info("snapshot policy [%s] has dropped snapshot [%s]", policy.name, snapshot.name)
         keep_for_ms = policy.options.keep_for_ms
-        expiries = () if keep_for_ms is None else (one.started_ms + keep_for_ms + 1 for one in snapshots)
+        expiries = () if keep_for_ms is None else (kept.started_ms + keep_for_ms + 1 for kept in snapshots)
         wait_ms = min((ms for ms in expiries if ms > now_ms), default=math.inf) - self._clock.wall_ms()
         return min(wait_ms, compute_retry_delay_ms(1)) if _list_restored(self._cluster.state, policy) else wait_ms
 
@@ -153,7 +153,11 @@ def _needs_another_look(seen: SnapshotPolicy, state: ClusterState) -> bool:
 def _list_restored(state: ClusterState, policy: SnapshotPolicy) -> set[str]:
     """Return the names of the policy's snapshots that are being restored, under any name of the repository."""
     restores = state.restores.values()
-    return {one.snapshot for one in restores if one.is_running and one.snapshot.startswith(f"{policy.name}-")}
+    return {
+        restore.snapshot
+        for restore in restores
+        if restore.is_running and restore.snapshot.startswith(f"{policy.name}-")
+    }
 
 
 def _describe(error: CrateError) -> str:

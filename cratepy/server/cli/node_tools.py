@@ -71,10 +71,10 @@ def run_tool(parsed: argparse.Namespace, clock: Clock) -> int:
         _run_on_process(_TOOLS[parsed.tool], parsed, config, clock)
         further = _TOOLS_OF_FURTHER_PROCESSES.get(parsed.tool)
         for number in find_further_processes(config.path_data):
-            own = replace(config, path_data=get_process_path(config.path_data, number), node_master=False)
-            if further is not None and NodeDirectory.exists(own.path_data / "nodes" / "0"):
+            process_config = replace(config, path_data=get_process_path(config.path_data, number), node_master=False)
+            if further is not None and NodeDirectory.exists(process_config.path_data / "nodes" / "0"):
                 print(f"Process {number} of this machine:")
-                _run_on_process(further, parsed, own, clock)
+                _run_on_process(further, parsed, process_config, clock)
     except _Declined:
         print("nothing was changed")
         return 1

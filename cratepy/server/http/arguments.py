@@ -162,7 +162,7 @@ class BulkArguments:
         for index, (column, kind) in enumerate(zip(self.columns, types, strict=False)):
             if holds_moments(kind):
                 self.columns[index] = [
-                    resolve_local_times(one, UNDEFINED, kind, zone) for one in values_of_column(column)
+                    resolve_local_times(value, UNDEFINED, kind, zone) for value in values_of_column(column)
                 ]
 
     def matches_types(self, inferred: Sequence[DataType]) -> bool:

@@ -178,7 +178,7 @@ class HttpConnection:
         events = self._fast_path.take_events() + parser.feed(data)
         if events:
             size_bytes = parser.body_bytes + sum(
-                [len(one.body) + len(one.query) for one in events if type(one) is Request]
+                [len(request.body) + len(request.query) for request in events if type(request) is Request]
             )
             client.request_memory.hold(size_bytes if size_bytes > limits.UNCOUNTED_REQUEST_BYTES else 0)
         for event in events:

@@ -50,7 +50,7 @@ def choose_format(accept: str) -> str:
     for item in accept.lower().split(","):
         name, *parameters = (part.strip() for part in item.split(";"))
         try:
-            weight = next((float(one[2:]) for one in parameters if one.startswith("q=")), 1.0)
+            weight = next((float(parameter[2:]) for parameter in parameters if parameter.startswith("q=")), 1.0)
         except ValueError:
             continue
         if name in _FORMATS and (rank := (weight, "*" not in name, name == JSON)) > best_rank:

@@ -162,7 +162,12 @@ async def _describe_file(session: Session, uri: str, options: dict[str, str]) ->
     options = {name: value for name, value in options.items() if name != "time_unit" or "time_field" in options}
     plan = (await session.compile(_build_read_query(uri, options, {}))).plan
     assert isinstance(plan, QueryPlan)
-    scan = next(one for phase in plan.phases for one in operators(phase.relation) if isinstance(one, ExternalScan))
+    scan = next(
+        operator
+        for phase in plan.phases
+        for operator in operators(phase.relation)
+        if isinstance(operator, ExternalScan)
+    )
     assert isinstance(scan.origin, FileTable)
     return scan.origin
 
@@ -174,7 +179,7 @@ async def _match_keys(
     from cratepy.execution.external.files.formats.csv_header import match_table_columns
 
     columns = {column.source: column for column in files.columns if not column.is_hidden}
-    names = match_table_columns([one.name for one in columns.values()], [one.name for one in table.columns])
+    names = match_table_columns([column.name for column in columns.values()], [column.name for column in table.columns])
     proposed, cluster = dict(zip(columns, names, strict=True)), session.services.execution.cluster
     separates = files.options["format"] == "json"
     if early is None:
@@ -210,9 +215,9 @@ async def _match_lines(
         options["keep_unmatched"] = "false"
     # Where the names of groups are simplified, the table has the simple ones.
     return {
-        one.name: targets[one.source] if targets.get(one.source) in known else one.name
-        for one in files.columns
-        if one.source in targets or (not one.is_hidden and one.origin != "content")
+        column.name: targets[column.source] if targets.get(column.source) in known else column.name
+        for column in files.columns
+        if column.source in targets or (not column.is_hidden and column.origin != "content")
     }, warnings
 
 

@@ -16,10 +16,10 @@ def collect_cold_metrics(state: ClusterState, reader: ColdReader) -> Iterator[An
     tiers = [cold for table in state.tables.values() if (cold := table.definition.cold) is not None]
     cache, counts = reader.cache, reader.counts
     for name, text, value in (
-        ("cold_partitions", "Partitions that are read from a repository", sum(one.is_remote for one in tiers)),
-        ("cold_bytes", "Size of the files of cold partitions", sum(one.size_bytes for one in tiers)),
-        ("cold_moves", "Partitions that are being moved", sum(one.phase != "cold" for one in tiers)),
-        ("cold_moves_failing", "Moves that keep failing", sum(bool(one.problem) for one in tiers)),
+        ("cold_partitions", "Partitions that are read from a repository", sum(tier.is_remote for tier in tiers)),
+        ("cold_bytes", "Size of the files of cold partitions", sum(tier.size_bytes for tier in tiers)),
+        ("cold_moves", "Partitions that are being moved", sum(tier.phase != "cold" for tier in tiers)),
+        ("cold_moves_failing", "Moves that keep failing", sum(bool(tier.problem) for tier in tiers)),
         ("cold_partitions_damaged", "Cold partitions with damaged files", sum(bool(cold.damaged) for cold in tiers)),
         ("cold_releases", "Dropped cold partitions whose files are still to be deleted", len(state.cold_releases)),
         ("cold_cache_bytes", "Disk space of this node's cache of cold partitions", cache.size_bytes),

@@ -32,7 +32,11 @@ def escape_unprintable(text: str) -> str:
     """Escape the unprintable characters of a string, so that text from a client cannot forge log lines or control a
     terminal.
     """
-    return text if text.isprintable() else "".join(one if one.isprintable() else ascii(one)[1:-1] for one in text)
+    return (
+        text
+        if text.isprintable()
+        else "".join(character if character.isprintable() else ascii(character)[1:-1] for character in text)
+    )
 
 
 class NodeLogFormatter(logging.Formatter):

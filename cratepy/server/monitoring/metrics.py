@@ -109,7 +109,7 @@ class Metrics:
         connections = GaugeMetricFamily("cratepy_connections", "Open sessions", labels=["protocol"])
         for protocol in ("http", "psql"):
             connections.add_metric(
-                [protocol], sum(one.protocol == protocol for one in self._services.for_sessions.sessions)
+                [protocol], sum(session.protocol == protocol for session in self._services.for_sessions.sessions)
             )
         paths = CounterMetricFamily(
             "cratepy_access_paths", "Statements that took or declined an access path", labels=["path", "outcome"]
@@ -238,12 +238,12 @@ class Metrics:
             SHARD_METRICS.items(), zip([0] * len(SHARD_METRICS), *figures, strict=True), strict=True
         ):
             yield name, text, sum(values)
-        running = [one for one in list(view.recoveries().values()) if one.ended_s is None]
+        running = [recovery for recovery in list(view.recoveries().values()) if recovery.ended_s is None]
         yield "recoveries", "File-based recoveries in progress", len(running)
         yield (
             "recovery_bytes_left",
             "Bytes that running recoveries still have to receive",
-            sum(one.bytes - one.bytes_reused - one.bytes_recovered for one in running),
+            sum(recovery.bytes - recovery.bytes_reused - recovery.bytes_recovered for recovery in running),
         )
         disk = shutil.disk_usage(self._services.store.path.parent)
         yield "disk_free_bytes", "Free space on the data disk", disk.free
@@ -308,8 +308,8 @@ def _buckets(durations: DurationHistogram) -> list[tuple[str, float]]:
 class MachineMetrics:
     """The Prometheus collector for all ``count`` processes of a machine, in the process with the given number."""
 
-    def __init__(self, own: Metrics, cluster: ClusterService, *, number: int, count: int) -> None:
-        self._own, self._cluster, self._number, self._count = own, cluster, number, count
+    def __init__(self, local_metrics: Metrics, cluster: ClusterService, *, number: int, count: int) -> None:
+        self._own, self._cluster, self._number, self._count = local_metrics, cluster, number, count
         cluster.transport.register(_COLLECT_ACTION, _Collect, self._on_collect)
 
     def render(self, user: str) -> bytes:
@@ -337,7 +337,12 @@ class MachineMetrics:
 
     def _collect_own(self, user: str) -> _Collected:
         families = [
-            _Family(one.name, one.documentation, one.type, [(s.name, s.labels, float(s.value)) for s in one.samples])
-            for one in self._own.collect(user)
+            _Family(
+                family.name,
+                family.documentation,
+                family.type,
+                [(s.name, s.labels, float(s.value)) for s in family.samples],
+            )
+            for family in self._own.collect(user)
         ]
         return _Collected(self._number, families)

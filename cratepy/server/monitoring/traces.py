@@ -69,15 +69,15 @@ class Traces:
         ended: CompletionEvent,
         trace: int,
         parent: int | None,
-        own: int,
+        span_id: int,
         kind: SpanKind,
         attributes: dict[str, Any],
     ) -> None:
-        """Build a span from the event and pass it to the exporter. ``parent`` and ``own`` are span ids."""
+        """Build a span from the event and pass it to the exporter. ``parent`` and ``span_id`` are span ids."""
         sampled, end_ns = TraceFlags(TraceFlags.SAMPLED), ended.ended_ms * 10**6
         span = ReadableSpan(
             ended.name,
-            SpanContext(trace, own, False, sampled),
+            SpanContext(trace, span_id, False, sampled),
             None if parent is None else SpanContext(trace, parent, True, sampled),
             self._resource,
             attributes | {"db.system.name": "cratepy", "cratepy.job": ended.context.job_id, "cratepy.rows": ended.rows},

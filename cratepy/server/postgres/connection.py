@@ -144,7 +144,9 @@ class PostgresConnection:
                         return
                     message = await self._receive(
                         flushable_bytes=0 if self._batch is None else self._batch.size_bytes,
-                        kept_bytes=sum(one.parameter_bytes for one in self._portals.values()) if self._portals else 0,
+                        kept_bytes=sum(portal.parameter_bytes for portal in self._portals.values())
+                        if self._portals
+                        else 0,
                     )
                     # The node may have found the connection idle and cancelled it after this task was woken. The client
                     # then gets 57P01, so its statement must not begin.

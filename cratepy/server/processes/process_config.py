@@ -59,7 +59,7 @@ def _choose_transport_ports(config: NodeConfig, first: FirstProcess, number: int
 
     They are the rest of the configured range, or any port if that is too short. A forwarded port must be exact.
     """
-    own = first.transport_port + number
+    port = first.transport_port + number
     if config.transport_publish_port:
-        return PortRange(own, own)
-    return PortRange(own, config.transport_port.last) if own <= config.transport_port.last else _ANY_PORT
+        return PortRange(port, port)
+    return PortRange(port, config.transport_port.last) if port <= config.transport_port.last else _ANY_PORT

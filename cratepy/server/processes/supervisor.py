@@ -204,7 +204,9 @@ class Supervisor:
     def _wait_for_event(self, signals: socket.socket) -> Sequence[object]:
         """Wait for a signal, a report, the end of a process or the next deadline. Return what is readable."""
         sources: list[Connection | socket.socket | int] = [signals]
-        sources += (one.process.sentinel if one.connection.closed else one.connection for one in self._list_running())
+        sources += (
+            child.process.sentinel if child.connection.closed else child.connection for child in self._list_running()
+        )
         deadline_s = min([self._kill_s, self._check_s, *(slot.due_s for slot in self._list_waiting())])
         return wait(sources, min(max(0.0, deadline_s - self._clock.monotonic()), self._service_manager.interval_s))
 
@@ -311,7 +313,7 @@ class Supervisor:
                 layout.finish_removals(self._data)
             case Report.READY:
                 slot.was_ready = True
-                if all(one.was_ready for one in self._list_admitted() if one.number < self._count):
+                if all(child.was_ready for child in self._list_admitted() if child.number < self._count):
                     self._service_manager.report_ready()
             case Report.MAY_GROW:
                 self._held_back.clear()

@@ -122,5 +122,8 @@ def _convert_otlp(promoted: Sequence[str], *row: Any) -> Exemplar:
     if kind == "histogram":
         labels[NAME_LABEL] += "_bucket"
         labels["le"] = print_bound(next((bound for bound in bounds or () if value <= bound), math.inf))
-    own = {**(exemplar.get("attributes") or {}), **{key: exemplar.get(key) for key in ("trace_id", "span_id")}}
-    return labels, time_ms, float(value), own
+    exemplar_labels = {
+        **(exemplar.get("attributes") or {}),
+        **{key: exemplar.get(key) for key in ("trace_id", "span_id")},
+    }
+    return labels, time_ms, float(value), exemplar_labels

@@ -51,8 +51,8 @@ async def list_metadata(api: ApiCall) -> Reply:
         texts = [column.cast(pa.string()) for column in columns]
         if is_supplied is not None:
             mask = is_supplied(texts[0])
-            texts = [one.filter(mask) for one in texts]
-        entries.add(*([one.filter(pc.equal(texts[0], metric)) for one in texts] if metric else texts))
+            texts = [column.filter(mask) for column in texts]
+        entries.add(*([column.filter(pc.equal(texts[0], metric)) for column in texts] if metric else texts))
 
     def add_points(points: Iterable[Row]) -> None:
         described = [_describe_point(*point) for point in points]

@@ -25,7 +25,9 @@ def keep_created(old: Plan, new: Plan, state: ClusterState) -> Plan:
     assert isinstance(new, CreateTableAsPlan)
     assert old.insert.query is not None
     assert new.insert.query is not None
-    before, after = ([(one.name, one.type) for one in query.columns] for query in (old.insert.query, new.insert.query))
+    before, after = (
+        [(column.name, column.type) for column in query.columns] for query in (old.insert.query, new.insert.query)
+    )
     if before != after:
         raise VersionConflict(f"The columns of the query changed while '{old.insert.table}' was created")
     return replace(old, insert=replace(old.insert, query=new.insert.query))

@@ -131,15 +131,19 @@ class DumpHolds:
 
     async def _hold(self, session: DumpSession, dump: _Dump) -> None:
         """Ask retention to wait, and let it finish deleting the rows that rollups have already taken over."""
-        own = sum(one.hold is not None and one.hold.user == session.user for one in self._dumps.values())
-        if dump.hold is None and own < limits.DUMP_HOLDS_PER_USER_MAX:
+        user_holds = sum(
+            other_dump.hold is not None and other_dump.hold.user == session.user for other_dump in self._dumps.values()
+        )
+        if dump.hold is None and user_holds < limits.DUMP_HOLDS_PER_USER_MAX:
             dump.hold = DumpHold(user=session.user, started_ms=self._clock.wall_ms())
         with suppress(CrateError):  # The dump needs the hold only if rows expire, and `run` tries again.
             await self._publish()
 
         def is_settled(state: ClusterState) -> bool:
             sources = (source for _, source in list_dumped_rollups(state, session.user))
-            return not any(one.seal and not one.seal.is_lasting and find_skipped(state, one.name) for one in sources)
+            return not any(
+                source.seal and not source.seal.is_lasting and find_skipped(state, source.name) for source in sources
+            )
 
         try:
             await self._cluster.wait_for(is_settled, timeout_s=limits.DUMP_EXPIRY_WAIT_S)

@@ -169,7 +169,9 @@ async def _add_and_check(session: Session, compiled: CompiledStatement) -> Resul
 
 def _is_verified(plan: ConstraintPlan) -> bool:
     """Return True if the table has the constraint already, and no other statement is still verifying it."""
-    return not plan.undo and all(one.constraint != plan.constraint for one in plan.command.definition.unverified)
+    return not plan.undo and all(
+        verification.constraint != plan.constraint for verification in plan.command.definition.unverified
+    )
 
 
 async def _check_rows(session: Session, plan: ConstraintPlan) -> None:

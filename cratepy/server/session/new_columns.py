@@ -60,9 +60,9 @@ async def _try_to_add(session: Session, compiled: CompiledStatement) -> Result:
         return await session.execute(replace(compiled, plan=plan.rewrite))
     except (BadRequest, ResizeFailed) as error:
         # There may be no room for new shards, which an empty table does not need.
-        filled = {one.name: b"" for one in plan.rewrite.target.columns if one.missing_value == b""}
-        required = tuple(one.name for one in plan.columns if not one.is_nullable)
-        checks = tuple(one.name for one in plan.conversion.checks)
+        filled = {column.name: b"" for column in plan.rewrite.target.columns if column.missing_value == b""}
+        required = tuple(column.name for column in plan.columns if not column.is_nullable)
+        checks = tuple(check.name for check in plan.conversion.checks)
         added = AddedValues(missing_values=filled, error=error, null_columns=required, failed_checks=checks)
         return await _add_in_place(session, compiled, plan, added)
 
@@ -78,7 +78,9 @@ async def _add_in_place(
 
 def _plan_command(plan: AddColumnsPlan, added: AddedValues) -> CommandPlan:
     """Return the plan that adds the columns with their missing values, and only to an empty table if one is invalid."""
-    columns = tuple(replace(one, missing_value=added.missing_values.get(one.name)) for one in plan.command.columns)
+    columns = tuple(
+        replace(column, missing_value=added.missing_values.get(column.name)) for column in plan.command.columns
+    )
     command = replace(plan.command, columns=columns)
     if added.error is None:
         return CommandPlan(command=command)
@@ -90,15 +92,22 @@ async def _check_concurrent_rows(session: Session, plan: AddColumnsPlan, added: 
 
     The columns stay, because other clients may have written to them. A user who may not read the table is not checked.
     """
-    name, texts = quoted_name(plan.table.schema, plan.table.name), {one.name: one.sql for one in plan.command.checks}
+    name, texts = (
+        quoted_name(plan.table.schema, plan.table.name),
+        {check.name: check.sql for check in plan.command.checks},
+    )
     constraints = [
         *(
-            (f"{column} IS NOT NULL", f"ALTER COLUMN {column} DROP NOT NULL", null_values_error(plan.table, one))
-            for one, column in ((one, quoted_name(one)) for one in added.null_columns)
+            (
+                f"{column} IS NOT NULL",
+                f"ALTER COLUMN {column} DROP NOT NULL",
+                null_values_error(plan.table, null_column),
+            )
+            for null_column, column in zip(added.null_columns, map(quoted_name, added.null_columns), strict=True)
         ),
         *(
-            (texts[one], f"DROP CONSTRAINT {quoted_name(one)}", violated_check_error(plan.table, one))
-            for one in added.failed_checks
+            (texts[check], f"DROP CONSTRAINT {quoted_name(check)}", violated_check_error(plan.table, check))
+            for check in added.failed_checks
         ),
     ]
     errors = []

@@ -96,7 +96,7 @@ class PlanTemplate:
         try:
             for index, converters in self.slots:
                 if index in lists:
-                    values += [to_value(one) for to_value, one in zip(converters, lists[index], strict=True)]
+                    values += [to_value(literal) for to_value, literal in zip(converters, lists[index], strict=True)]
                 else:
                     values.append(converters[0](tokens[index]))
             if self.constants and None not in values:
@@ -151,7 +151,7 @@ class PlanTemplates:
         """Return the key of the text's shape, with the values of the lists that cannot be parameters."""
         key: tuple[Any, ...] = split.shape, scope
         while (shape := self._shapes.peek(key)) is not None and shape.pinned:
-            key = (*key, tuple([split.tokens[one] for one in shape.pinned]))
+            key = (*key, tuple([split.tokens[position] for position in shape.pinned]))
         return key
 
     def note_compiled(
@@ -229,7 +229,7 @@ def make_template(
         return Refusal("it has parameters beside the literals that vary", varied)
     if not isinstance(compiled.plan, QueryPlan | InsertPlan):
         return Refusal("it updates or deletes rows", varied)
-    literals = [(index, one) for index in sorted(varied) for one in split.list_literals(index)]
+    literals = [(index, token_index) for index in sorted(varied) for token_index in split.list_literals(index)]
     try:
         generic = _compile_with_parameters(split, literals, compile_text, view)
         if not isinstance(generic.plan, QueryPlan | InsertPlan):
@@ -251,7 +251,9 @@ def make_template(
             cuts_intervals=False,
             path_notes=compiled.path_notes,
         )
-        template = PlanTemplate(shared, tuple((key, tuple(own)) for key, own in converters.items()), fixed, constants)
+        template = PlanTemplate(
+            shared, tuple((key, tuple(key_converters)) for key, key_converters in converters.items()), fixed, constants
+        )
         if (bound := template.bind(split)) is None:
             return Refusal("a literal does not convert exactly to the type of its parameter")
         filled = replace(bound, plan=fill_in(plan, bound.literals, state), literals=())
@@ -291,7 +293,9 @@ def _compile_with_parameters(
     if generic.search_parameters:
         raise Unsuitable("the text of a search decides the plan", generic.search_parameters)
     # Unlike a parameter, a string does not take the length of the varchar that it is stored in.
-    unbounded = [TEXT if one.kind == TypeKind.TEXT and one.length else None for one in generic.parameter_types]
+    unbounded = [
+        TEXT if data_type.kind == TypeKind.TEXT and data_type.length else None for data_type in generic.parameter_types
+    ]
     if any(unbounded):
-        return compile_text(text, [own or other for own, other in zip(types, unbounded, strict=True)])[0]
+        return compile_text(text, [declared or other for declared, other in zip(types, unbounded, strict=True)])[0]
     return generic

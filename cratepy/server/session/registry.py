@@ -85,7 +85,11 @@ class SessionRegistry:
         """
         for role in old.roles.values() if new.roles is not old.roles else ():
             if role.name not in new.roles or new.roles[role.name].id != role.id:
-                spared = {one.running_job_id for one in self if one.may_drop_user and one.running_job_id is not None}
+                spared = {
+                    running.running_job_id
+                    for running in self
+                    if running.may_drop_user and running.running_job_id is not None
+                }
                 reason = JobKilled(f"Job killed. User '{role.name}' was dropped")
                 execution.cancel_for_user(role.name, reason, spared=spared)
                 for session in self:

@@ -25,7 +25,7 @@ async def bind_searches(session: Session, compiled: CompiledStatement, parameter
     if any(len(text or "") > limits.SEARCH_CHARS_MAX for _, text in texts):  # They become a key of the plan cache.
         raise InvalidSearch.for_length(limits.SEARCH_CHARS_MAX)
     bound = await session.compile(compiled.text, compiled.parameter_types, search_texts=texts)
-    if [one.type.kind for one in bound.columns or ()] != [one.type.kind for one in compiled.columns or ()]:
+    if [column.type.kind for column in bound.columns or ()] != [column.type.kind for column in compiled.columns or ()]:
         raise UnsupportedFeature("cached plan must not change result type")
     return replace(bound, is_described=compiled.is_described)
 

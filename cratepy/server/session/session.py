@@ -778,12 +778,12 @@ class Session:
         Each entry is (set in which to record the refresh, uuid of the table or partition). The list is empty for an
         HTTP session, for access by primary key, and if the session has turned off reading its own writes.
         """
-        own, committed = self._written, self.services.committed
-        if not (own.tables or committed.tables) or scans_nothing(plan) or self.protocol == "http":
+        written, committed = self._written, self.services.committed
+        if not (written.tables or committed.tables) or scans_nothing(plan) or self.protocol == "http":
             return []
         if self.settings.show(READ_OWN_WRITES) not in ("on", "true"):
             return []
-        return [*own.find_needed_refreshes(plan), *committed.find_needed_refreshes(plan)]
+        return [*written.find_needed_refreshes(plan), *committed.find_needed_refreshes(plan)]
 
     def _apply_effects(self, context: StatementContext, plan: Plan) -> None:
         """Apply an executed statement's effects to the session: changed settings, written tables and temporary
@@ -862,7 +862,7 @@ class Session:
             self.finish()
             self._record_write(compiled.plan)  # Even after an error, some of the rows may have been written.
             if warnings is not None:
-                warnings += [one for one in context.warnings if one not in warnings]
+                warnings += [warning for warning in context.warnings if warning not in warnings]
 
     async def insert_batch(
         self,
@@ -894,7 +894,10 @@ class Session:
         if self.settings.is_read_only:
             return [None] * len(statements)
         try:
-            jobs = [RowStatement(one, self.make_context(one, ()), rows, ids) for one, rows, ids in statements]
+            jobs = [
+                RowStatement(statement, self.make_context(statement, ()), rows, ids)
+                for statement, rows, ids in statements
+            ]
             return await self.services.execution.row_statements.insert(
                 jobs, timeout_s=self.settings.statement_timeout_s
             )
@@ -921,7 +924,9 @@ class Session:
         self.target_uuid = getattr(compiled.plan, "table_uuid", "")
         if compiled.cuts_intervals:
             typed = zip(parameters, compiled.parameter_types, strict=False)
-            parameters = [intervals.without_micros(one) if one and kind == INTERVAL else one for one, kind in typed]
+            parameters = [
+                intervals.without_micros(value) if value and kind == INTERVAL else value for value, kind in typed
+            ]
         settings = self._context_settings
         if self.transaction_status != "I" and (dumps := self._get_dump_holds()) is not None:
             settings = {**settings, DUMP_SNAPSHOT: dumps.export_snapshot(self)}

@@ -197,7 +197,9 @@ async def _deallocate_plan(session: Session, compiled: CompiledStatement, parame
     assert isinstance(plan, DeallocatePlan)
     session.deallocate(plan.name)
     session.prepared = {name: known for name, known in session.prepared.items() if plan.name not in (None, name)}
-    session.prepared_memory.hold(limits.PREPARED_TEXT_COPIES * sum(len(one.text) for one in session.prepared.values()))
+    session.prepared_memory.hold(
+        limits.PREPARED_TEXT_COPIES * sum(len(prepared.text) for prepared in session.prepared.values())
+    )
     if plan.discards_session:
         if session.user != session.login_user:
             session.set_authorization(None)

@@ -65,11 +65,11 @@ class SessionSignals:
         if outcome.is_allowed or self._cluster is None:
             return outcome
         others = await ask_siblings(self._cluster, _SIGNAL_ACTION, signal, SignalOutcome)
-        return max((outcome, *others), key=lambda one: (one.is_allowed, one.is_found))
+        return max((outcome, *others), key=lambda candidate: (candidate.is_allowed, candidate.is_found))
 
     def _deliver(self, signal: SessionSignal) -> SignalOutcome:
         """Deliver a signal to a session of this node."""
-        session = next((one for one in self._sessions if one.backend_pid == signal.pid > 0), None)
+        session = next((candidate for candidate in self._sessions if candidate.backend_pid == signal.pid > 0), None)
         if session is None:
             return SignalOutcome()
         if signal.secret != session.backend_secret and signal.user not in (SUPERUSER, session.login_user):

@@ -99,7 +99,11 @@ class TemporaryRelations:
     def _find_oids(self, state: ClusterState) -> dict[RelationName, int]:
         """Return the oids of the tables and views in the session's temporary schema, by name."""
         schema, definitions = self._schema, (table.definition for table in state.tables.values())
-        oids = {one.name: one.oid for one in definitions if one.name.schema == schema and one.is_relation}
+        oids = {
+            definition.name: definition.oid
+            for definition in definitions
+            if definition.name.schema == schema and definition.is_relation
+        }
         return oids | {view.name: view.oid for view in state.views.values() if view.name.schema == schema}
 
 
@@ -118,11 +122,13 @@ async def sweep_temporary_tables(cluster: ClusterService, sessions: SessionRegis
             version, schemas = state.version, _temporary_schemas(state)
         if not schemas or cluster.node_id not in state.nodes:
             return
-        own = process_prefix(state.nodes[cluster.node_id].ephemeral_id)
+        local_prefix = process_prefix(state.nodes[cluster.node_id].ephemeral_id)
         living = tuple(process_prefix(node.ephemeral_id) for node in state.nodes.values())
         unused = sorted(schemas.difference(session.settings.temporary_schema for session in sessions))
         ended = tuple(
-            name for name in unused if name.startswith(own) or (cluster.is_master and not name.startswith(living))
+            name
+            for name in unused
+            if name.startswith(local_prefix) or (cluster.is_master and not name.startswith(living))
         )
         if ended:
             await cluster.submit(DropSchema(names=ended, if_exists=True, cascade=True))

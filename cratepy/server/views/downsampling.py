@@ -97,7 +97,7 @@ class Downsampler:
                 await trio.sleep(limits.RETENTION_PUBLISHED_PARTITION_WAIT_S)
             await handover.write(lambda _view: ExpiringRows(partitions=drop.partitions))
             if not has_boundaries:
-                values = [one.partition.values for one in partitions if one.partition is not None]
+                values = [partition.partition.values for partition in partitions if partition.partition is not None]
                 handover.change_progress(
                     lambda view, old: old.with_expired_partitions(values if reads_directly(view, table.name) else ())
                 )
@@ -114,7 +114,7 @@ class Downsampler:
         finally:
             with trio.move_on_after(limits.VIEW_RELEASE_WAIT_S) as scope, suppress(CrateError):
                 scope.shield = True
-                for partition in (one for one in writable if one.uuid in self._cluster.state.tables):
+                for partition in (candidate for candidate in writable if candidate.uuid in self._cluster.state.tables):
                     await self._set_write_block(table, partition, partition.settings.get(WRITE_BLOCK))
 
     async def _set_write_block(self, table: TableDefinition, partition: TableDefinition, value: object) -> None:
@@ -137,10 +137,12 @@ class Downsampler:
             return
         views = find_direct_rollups(self._cluster.state, table.name)
         unbounded = [view for view in views if view.rollup and view.rollup.expired_partitions]
-        if estimates := [one for view in unbounded if (one := await self._estimate_boundary(table, view))]:
+        if estimates := [estimate for view in unbounded if (estimate := await self._estimate_boundary(table, view))]:
             await self._count_rows(table, reduce(Boundary.unite, estimates))
         progresses = [view.rollup for view in find_direct_rollups(self._cluster.state, table.name) if view.rollup]
-        open_ones = [one.expired for one in progresses if one.expired and one.expired != one.skipped]
+        open_ones = [
+            progress.expired for progress in progresses if progress.expired and progress.expired != progress.skipped
+        ]
         if open_ones:
             latest = max(open_ones, key=lambda boundary: boundary.before_us)
             if await self.has_rows_before(table, latest):
@@ -297,7 +299,9 @@ class Downsampler:
         passes_all = await self._may_pass_earlier_rows(rollup)
         if is_handed or passes_all or start > progress.start:
             await self._move_start(view, start, end if is_handed else EARLIEST, passes_all=passes_all)
-        elif start < progress.start or progress.removed or any(one[0][0] == EARLIEST for _, one in progress.replaced):
+        elif (
+            start < progress.start or progress.removed or any(spans[0][0] == EARLIEST for _, spans in progress.replaced)
+        ):
             # This also deletes the rows that the last round has removed.
             await self._refresher.refresh(view.oid, frees_space=True)
 
@@ -312,7 +316,7 @@ class Downsampler:
             return False
         table = self._cluster.state.tables[rollup.groups.scan.table_uuid].definition
         partitions = (self._cluster.state.tables[uuid] for uuid in tables_with_shards(self._cluster.state, table.uuid))
-        if any(one.definition.is_closed for one in partitions):
+        if any(partition.definition.is_closed for partition in partitions):
             return False
         return not await self.has_rows_before(table, Boundary(time.name, progress.kept_from * time.type.unit.micros))
 
@@ -330,10 +334,10 @@ class Downsampler:
         now_ms, is_top = self._services.clock.wall_ms(), not find_rollups_above(self._cluster.state, view.name)
         opened = unite([(EARLIEST, rollup.progress.kept_from)]) if passes_all else ()
 
-        def move(one: TableDefinition, progress: RollupProgress) -> RollupProgress:
-            if one.oid != view.oid:
+        def move(rollup_table: TableDefinition, progress: RollupProgress) -> RollupProgress:
+            if rollup_table.oid != view.oid:
                 # A late row can make a value unknown as it is handed over, which no shard of the table shows.
-                pending = opened if reads_directly(one, view.name) else unite((*handed, *opened))
+                pending = opened if reads_directly(rollup_table, view.name) else unite((*handed, *opened))
                 return replace(progress, pending=pending)
             moved = progress.with_start(start).without_buckets_before(start, now_ms)
             removed = (*moved.removed, (moved.generation, end)) if handed else moved.removed

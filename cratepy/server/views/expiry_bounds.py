@@ -89,7 +89,7 @@ def find_end_of_partitions(
 ) -> Boundary:
     """Return the earliest boundary that all rows of these partitions are before, given that ``bound_ms`` is one."""
     columns = compile_partition_columns(table, state=state, fold=fold, new_id=str)
-    uuids, low, high = {one.uuid for one in partitions}, MILLIS.year_1, bound_ms
+    uuids, low, high = {partition.uuid for partition in partitions}, MILLIS.year_1, bound_ms
     while high - low > 1:
         middle = (low + high) // 2
         are_before = uuids.issubset(partitions_before(state, table.uuid, columns, time, middle) or ())
@@ -108,4 +108,4 @@ def _describe_readers(state: ClusterState, source: TableDefinition) -> list[Roll
 
 
 def _find_shortest_bucket_ms(rollups: Sequence[Rollup]) -> int:
-    return min(one.bucketing.width // one.bucketing.column.type.unit.per_millisecond for one in rollups)
+    return min(rollup.bucketing.width // rollup.bucketing.column.type.unit.per_millisecond for rollup in rollups)

@@ -45,9 +45,9 @@ class ExpiryWaits:
         timeout_s = min(self._limit_s, self._readers_s / len(self._readers)) if is_readers else self._limit_s
         try:
             with self._supervisor.supervise(view.oid, timeout_s=timeout_s):
-                async with AsyncExitStack() as own:
-                    yield own
-                    stack.push_async_exit(own.pop_all())
+                async with AsyncExitStack() as attempt_stack:
+                    yield attempt_stack
+                    stack.push_async_exit(attempt_stack.pop_all())
         except CrateError as error:
             # The restart of a node must not cost a reader's view its history.
             is_passing = isinstance(error, NodeUnavailable | ShardUnavailable) and self._waits_for_shards

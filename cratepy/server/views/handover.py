@@ -76,10 +76,12 @@ class Handover:
             is_split = keeps_whole_rows and reads_directly(listed, source.name) and _has_unmergeable(state, listed)
             added = (ColumnDefinition(oid=0, name=WHOLE_COLUMN, type=BIGINT),) if is_split else ()
             stack = await self._stack.enter_async_context(AsyncExitStack())
-            async with waits.attempt(listed, stack) as own:
+            async with waits.attempt(listed, stack) as attempt_stack:
                 claiming = self._refresher.claim_rollup(listed.oid, added=added, frees_space=True)
-                view, claim = await own.enter_async_context(claiming)
-                session = await own.enter_async_context(aclosing(MaintenanceSession(self._services, view, view.uuid)))
+                view, claim = await attempt_stack.enter_async_context(claiming)
+                session = await attempt_stack.enter_async_context(
+                    aclosing(MaintenanceSession(self._services, view, view.uuid))
+                )
                 refresh = IncrementalRefresh(self._cluster, self._services, session, view)
                 self._claimed.append(_Claimed(view=view, claim=claim, refresh=refresh, stack=stack))
 
@@ -90,30 +92,35 @@ class Handover:
     async def write(self, choose: Callable[[TableDefinition], ExpiringRows]) -> None:
         """Refresh the claimed rollups. ``choose`` returns the rows that one directly above the relation takes over."""
         waits = self._start_waits()
-        for one in self._claimed:
-            expiring = choose(one.view) if reads_directly(one.view, self._source.name) else ExpiringRows()
-            async with waits.attempt(one.view, one.stack) as own:
-                own.push_async_exit(one.stack.pop_all())
-                written = await one.refresh.write(expiring)
-                one.progress = written.progress
-                one.expired_marks = written.expired_marks if expiring.partitions else None
-        self._claimed = [one for one in self._claimed if one.progress is not None]
+        for claimed in self._claimed:
+            expiring = choose(claimed.view) if reads_directly(claimed.view, self._source.name) else ExpiringRows()
+            async with waits.attempt(claimed.view, claimed.stack) as attempt_stack:
+                attempt_stack.push_async_exit(claimed.stack.pop_all())
+                written = await claimed.refresh.write(expiring)
+                claimed.progress = written.progress
+                claimed.expired_marks = written.expired_marks if expiring.partitions else None
+        self._claimed = [claimed for claimed in self._claimed if claimed.progress is not None]
 
     def change_progress(self, change: Callable[[TableDefinition, RollupProgress], RollupProgress]) -> None:
         """Change the progress that each refreshed rollup is going to publish."""
-        for one in self._claimed:
-            one.progress = one.progress and change(one.view, one.progress)
+        for claimed in self._claimed:
+            claimed.progress = claimed.progress and change(claimed.view, claimed.progress)
 
     async def publish(self, command: ExpireRows) -> None:
         """Submit the command with the ends of all refreshes. Raises VersionConflict if something came in between."""
         partitions = () if command.drop is None else command.drop.partitions
-        for one in self._claimed:
-            if one.expired_marks is not None and await one.refresh.find_marks(partitions) != one.expired_marks:
+        for claimed in self._claimed:
+            if (
+                claimed.expired_marks is not None
+                and await claimed.refresh.find_marks(partitions) != claimed.expired_marks
+            ):
                 raise VersionConflict("A write that was under way has changed an expired partition")
         ended_ms = self._services.clock.wall_ms()
         ends = (
-            EndRefresh(view_oid=one.view.oid, claim_id=one.claim.id, ended_ms=ended_ms, progress=one.progress)
-            for one in self._claimed
+            EndRefresh(
+                view_oid=claimed.view.oid, claim_id=claimed.claim.id, ended_ms=ended_ms, progress=claimed.progress
+            )
+            for claimed in self._claimed
         )
         await self._cluster.submit(replace(command, ends=tuple(ends)))
 

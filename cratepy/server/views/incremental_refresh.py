@@ -283,9 +283,12 @@ class IncrementalRefresh:
         rollup = self._describe()
         stored = rollup.stored_values
         if kind == "whole":
-            unmergeable = (rollup.stored_aggregates[canonical_key(one)] for one in list_unmergeable(rollup))
+            unmergeable = (rollup.stored_aggregates[canonical_key(aggregate)] for aggregate in list_unmergeable(rollup))
             stored = [*rollup.stored_keys.values(), *unmergeable]
-        values = {name: quoted_name(name) for name in (*rollup.filled_outputs, *(one.column_name for one in stored))}
+        values = {
+            name: quoted_name(name)
+            for name in (*rollup.filled_outputs, *(stored_aggregate.column_name for stored_aggregate in stored))
+        }
         values |= {GENERATION_COLUMN: "$1::bigint", EXPIRED_COLUMN: str(kind != "live")}
         if kind == "whole":
             values[WHOLE_COLUMN] = rollup.stored_aggregates[canonical_key(COUNT_ALL)].column_name
@@ -300,7 +303,9 @@ class IncrementalRefresh:
         phases = (
             replace(
                 phase,
-                shards=tuple(one for one in phase.shards if one.scanned_uuid != base_uuid or reads(one.table_uuid)),
+                shards=tuple(
+                    shard for shard in phase.shards if shard.scanned_uuid != base_uuid or reads(shard.table_uuid)
+                ),
             )
             for phase in query.phases
         )

@@ -74,7 +74,9 @@ class MaintenanceSession:
         async with aclosing(await self.run(text, parameters)) as result:
             rows, columns = list(result.rows or ()), result.columns or ()
             while result.rows is None and (batch := await result.receive()) is not None:
-                rows += zip(*(from_arrow(batch.column(f"c{one.id}"), one.type) for one in columns), strict=True)
+                rows += zip(
+                    *(from_arrow(batch.column(f"c{column.id}"), column.type) for column in columns), strict=True
+                )
         return rows
 
     async def execute(self, compiled: CompiledStatement, parameters: Sequence[Any] = ()) -> Result:

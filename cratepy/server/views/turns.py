@@ -42,7 +42,15 @@ def choose_turn(
     short_turns = sum(not turn.is_long for turn in running)
     has_short_turn = short_turns < (1 if are_clients_busy else limits.VIEW_SHORT_TURNS_MAX)
     defers_long = are_clients_busy and short_turns < len(running)
-    for view in sorted(waiting, key=lambda one: (served.get(one.owner, -1), one.is_slow, -one.overdue_ms, one.oid)):
+    for view in sorted(
+        waiting,
+        key=lambda candidate: (
+            served.get(candidate.owner, -1),
+            candidate.is_slow,
+            -candidate.overdue_ms,
+            candidate.oid,
+        ),
+    ):
         if view.is_slow and not defers_long and has_long_turn(view.owner, running):
             return Turn(oid=view.oid, owner=view.owner, is_long=True)
         # A view may have been slow only once, so it does not wait for a long turn for ever.

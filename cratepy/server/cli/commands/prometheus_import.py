@@ -120,7 +120,10 @@ def import_history(
 
 def _read(source: Endpoint, matchers: Sequence[LabelMatcher], first_ms: int, last_ms: int) -> Iterable[Any]:
     """Return the series that have samples from the first to the last millisecond."""
-    conditions = [{"type": _OPERATORS.index(one.operator), "name": one.name, "value": one.value} for one in matchers]
+    conditions = [
+        {"type": _OPERATORS.index(matcher.operator), "name": matcher.name, "value": matcher.value}
+        for matcher in matchers
+    ]
     query = {"start_timestamp_ms": first_ms, "end_timestamp_ms": last_ms, "matchers": conditions}
     reply = source.post(ReadRequest(queries=[query]))
     try:
@@ -137,10 +140,10 @@ def _read(source: Endpoint, matchers: Sequence[LabelMatcher], first_ms: int, las
 def _split(series: Iterable[Any]) -> Iterator[tuple[Any, int]]:
     """Yield requests of remote write with these series, and the number of samples in each."""
     request, samples, size_bytes = WriteRequest(), 0, 0
-    for one in series:
-        if count := len(one.samples) + len(one.histograms):
-            request.timeseries.append(one)
-            samples, size_bytes = samples + count, size_bytes + one.ByteSize()
+    for time_series in series:
+        if count := len(time_series.samples) + len(time_series.histograms):
+            request.timeseries.append(time_series)
+            samples, size_bytes = samples + count, size_bytes + time_series.ByteSize()
         if size_bytes >= limits.PROMETHEUS_IMPORT_WRITE_BYTES:
             yield request, samples
             request, samples, size_bytes = WriteRequest(), 0, 0

@@ -25,11 +25,15 @@ _UNITS: Final = {
 def all_settings() -> list[Setting]:
     """Return the settings that a user can set, ordered by scope and name."""
     found = [
-        *(one.declaration for one in NODE_SETTINGS.values()),
+        *(setting.declaration for setting in NODE_SETTINGS.values()),
         *TABLE_SETTINGS.values(),
         *TABLE_PREFIXES.values(),
         *CLUSTER_PREFIXES.values(),
-        *(one for one in (*CLUSTER_SETTINGS.values(), *SETTINGS, *SILENT_SETTINGS.values()) if not one.is_read_only),
+        *(
+            setting
+            for setting in (*CLUSTER_SETTINGS.values(), *SETTINGS, *SILENT_SETTINGS.values())
+            if not setting.is_read_only
+        ),
     ]
     return sorted(found, key=lambda setting: (setting.scope, setting.name))
 
