@@ -783,4 +783,6 @@ _DECLARATIONS: Final = (
         "The credentials, groups and tags with which the ec2 provider finds seed addresses.",
     ),
 )  # fmt: skip
-NODE_SETTINGS: Final[Mapping[str, NodeSetting]] = {one.declaration.name: one for one in _DECLARATIONS}
+NODE_SETTINGS: Final[Mapping[str, NodeSetting]] = {
+    declaration.declaration.name: declaration for declaration in _DECLARATIONS
+}

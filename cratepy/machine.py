@@ -89,9 +89,9 @@ def find_external_address() -> str:
 
     interfaces = psutil.net_if_addrs()
     for name in (*portability.default_route_interfaces(), *interfaces):
-        for one in interfaces.get(name, ()):
-            if one.family == socket.AF_INET and not one.address.startswith("127."):
-                return str(one.address)
+        for interface in interfaces.get(name, ()):
+            if interface.family == socket.AF_INET and not interface.address.startswith("127."):
+                return str(interface.address)
     return "127.0.0.1"
 
 
@@ -155,13 +155,17 @@ def descriptors_max() -> int:
 
 def _smallest_limit(root: Path, controller: str, limit_of: Callable[[Path], float]) -> float:
     """Return the smallest limit of the process's control groups and their ancestors, or infinity if there is none."""
-    found = [limit_of(group) for mount, own in _find_cgroups(root, controller) for group in _walk_up(mount, own)]
+    found = [
+        limit_of(group)
+        for mount, process_group in _find_cgroups(root, controller)
+        for group in _walk_up(mount, process_group)
+    ]
     return min(found, default=math.inf)
 
 
-def _walk_up(mount: Path, own: Path) -> Iterator[Path]:
-    """Yield the directory ``own`` and each of its parents up to and including ``mount``."""
-    group = own
+def _walk_up(mount: Path, process_group: Path) -> Iterator[Path]:
+    """Yield the directory ``process_group`` and each of its parents up to and including ``mount``."""
+    group = process_group
     while group != mount:
         yield group
         group = group.parent
@@ -170,15 +174,15 @@ def _walk_up(mount: Path, own: Path) -> Iterator[Path]:
 
 def _find_cgroups(root: Path, controller: str) -> Iterator[tuple[Path, Path]]:
     """Yield (mount point, this process's cgroup directory) for cgroup v2 and for the v1 hierarchy of ``controller``."""
-    own: dict[str, str] = {}
+    group_paths: dict[str, str] = {}
     for line in _read_lines(root / "proc/self/cgroup"):
         if group := _GROUP.fullmatch(line):
-            own.update(dict.fromkeys(group["controllers"].split(","), group["path"]))
+            group_paths.update(dict.fromkeys(group["controllers"].split(","), group["path"]))
     for line in _read_lines(root / "proc/self/mountinfo"):
         mounted = _MOUNT.match(line)
         if mounted is None or (mounted["version"] == "" and controller not in mounted["options"].split(",")):
             continue
-        path = own.get("" if mounted["version"] else controller)
+        path = group_paths.get("" if mounted["version"] else controller)
         if path is not None:
             mount = root / _unescape(mounted["point"]).lstrip("/")
             yield mount, _cgroup_directory(mount, PurePosixPath(path), PurePosixPath(_unescape(mounted["root"])))
@@ -191,8 +195,8 @@ def _cgroup_directory(mount: Path, path: PurePosixPath, mount_root: PurePosixPat
     """
     if not path.is_relative_to(mount_root) or ".." in path.parts:
         return mount
-    own = mount / path.relative_to(mount_root)
-    return own if own.is_dir() else mount
+    process_group = mount / path.relative_to(mount_root)
+    return process_group if process_group.is_dir() else mount
 
 
 def _unescape(field: str) -> str:

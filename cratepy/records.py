@@ -32,9 +32,9 @@ else:
 
 
 def _build_dataclass(cls: type, *, is_frozen: bool, has_slots: bool, is_kw_only: bool) -> type:
-    own = cls.__dict__.keys()
-    has_hash = "__hash__" in own and not (cls.__dict__["__hash__"] is None and "__eq__" in own)
-    added = {"__init__", "__repr__", "__eq__"} - own
+    defined = cls.__dict__.keys()
+    has_hash = "__hash__" in defined and not (cls.__dict__["__hash__"] is None and "__eq__" in defined)
+    added = {"__init__", "__repr__", "__eq__"} - defined
     made: type[Any] = dataclasses.dataclass(init=False, repr=False, eq=False, slots=has_slots, kw_only=is_kw_only)(cls)
     fields = dataclasses.fields(made)
     methods: dict[str, Any] = {
@@ -109,7 +109,7 @@ def _make_values_getter(fields: _Fields) -> Callable[[Any], tuple[Any, ...]]:
     if not names:
         return lambda _: ()
     get = attrgetter(*names)
-    return lambda one: (get(one),)
+    return lambda instance: (get(instance),)
 
 
 def _make_repr(fields: _Fields) -> Any:

@@ -169,10 +169,10 @@ def compile_partition_columns(
 def _fold_to_milliseconds(fold: Fold, expressions: Sequence[Expression]) -> list[Expression]:
     """Fold constants for a cluster with older nodes, which cannot read an interval with microseconds."""
     return [
-        Literal(intervals.without_micros(one.value), INTERVAL)
-        if isinstance(one, Literal) and one.type == INTERVAL and one.value is not None
-        else one
-        for one in fold(expressions)
+        Literal(intervals.without_micros(folded.value), INTERVAL)
+        if isinstance(folded, Literal) and folded.type == INTERVAL and folded.value is not None
+        else folded
+        for folded in fold(expressions)
     ]
 
 

@@ -94,7 +94,7 @@ def _get_index(state: ClusterState) -> _Index:
             DEFAULT_SCHEMA,
             *state.schemas,
             *(known.name.schema for known in state.objects.values() if known.name.schema),
-            *(name.schema for name in (*relations, *(one.name for one in state.sequences.values()))),
+            *(name.schema for name in (*relations, *(sequence.name for sequence in state.sequences.values()))),
         }
     )
     rollups: dict[RelationName, list[str]] = {}
@@ -242,9 +242,13 @@ class CatalogView:
     def functions(self, parts: tuple[str, ...]) -> list[UserFunction]:
         """Return the overloads of a user-defined function from the first schema in which the user can see any."""
         named = self.state.look_up(_list_functions, parts[-1])
-        found = [name for name in (self.candidates(parts) if named else ()) if any(one.name == name for one in named)]
+        found = [
+            name
+            for name in (self.candidates(parts) if named else ())
+            if any(function.name == name for function in named)
+        ]
         name = self._choose_visible(
-            found, lambda one: self._is_stored_name(parts) or self.access.sees(one.schema, one.name)
+            found, lambda candidate: self._is_stored_name(parts) or self.access.sees(candidate.schema, candidate.name)
         )
         return [known for known in named if known.name == name]
 
@@ -291,10 +295,10 @@ class CatalogView:
         Return None if no such one is visible.
         """
         schema, name = split_name(parts)
-        named = [one for one in self.state.all_sequences() if one.name.name == name]
+        named = [sequence for sequence in self.state.all_sequences() if sequence.name.name == name]
         places = (schema,) if schema else self._effective_search_path()
-        found = [one for place in places for one in named if one.name.schema == place]
-        return self._choose_visible(found, lambda one: self.access.sees(*one.privilege_target))
+        found = [sequence for place in places for sequence in named if sequence.name.schema == place]
+        return self._choose_visible(found, lambda sequence: self.access.sees(*sequence.privilege_target))
 
     def relation(self, parts: tuple[str, ...], *, permission: Permission | None = "DQL") -> CatalogRelation:
         """Return the relation with this name, after checking that the user has the permission on it.
@@ -385,7 +389,11 @@ class CatalogView:
     def _list_schemas_for(self, name: str) -> Sequence[str]:
         """Return the search path for a relation. In a view, the schema that the name is bound to comes first."""
         path, binding = self._effective_search_path(), self.binding
-        return path if binding is None else sorted(path, key=lambda one: RelationName(one, name) not in binding.sources)
+        return (
+            path
+            if binding is None
+            else sorted(path, key=lambda schema: RelationName(schema, name) not in binding.sources)
+        )
 
     def _find_exact(self, name: RelationName) -> CatalogRelation | None:
         """Return the user or system relation with this qualified name, or None. Privileges are not checked."""

@@ -29,23 +29,23 @@ def similar_names(name: str, known: Iterable[str]) -> list[str]:
     return [other for _, other in alike[:SUGGESTED_NAMES_MAX]]
 
 
-def _may_be_similar(one: str, other: str) -> bool:
+def _may_be_similar(first: str, second: str) -> bool:
     """Return True if the lengths of two names are close enough for the names to be similar."""
-    longer, shorter = max(len(one), len(other)), min(len(one), len(other))
+    longer, shorter = max(len(first), len(second)), min(len(first), len(second))
     return shorter > _SIMILARITY_THRESHOLD * longer
 
 
-def _similarity(one: str, other: str) -> float:
+def _similarity(first: str, second: str) -> float:
     """Return the similarity of two names, from 1 for equal names to 0 for names with nothing in common."""
-    return 1 - _edit_distance(one, other) / max(len(one), len(other), 1)
+    return 1 - _edit_distance(first, second) / max(len(first), len(second), 1)
 
 
-def _edit_distance(one: str, other: str) -> int:
+def _edit_distance(first: str, second: str) -> int:
     """Return the Levenshtein distance between two names."""
-    before = list(range(len(other) + 1))
-    for position, character in enumerate(one, start=1):
+    before = list(range(len(second) + 1))
+    for position, character in enumerate(first, start=1):
         row = [position]
-        for column, known in enumerate(other, start=1):
+        for column, known in enumerate(second, start=1):
             row.append(min(before[column] + 1, row[-1] + 1, before[column - 1] + (character != known)))
         before = row
     return before[-1]

@@ -66,11 +66,13 @@ def _names_catalog(tokens: list[Token]) -> bool:
 
 def _translate_statement(text: str, tokens: list[Token], end: int, name: str) -> str:
     """Translate one statement from the dialect ``name``, or pass it through if its kind is not translated."""
-    own = text[tokens[0].start : end]
-    if (explain := _EXPLAIN.match(own)) and (explained := translate_statements(own[explain.end() :], name)):
+    statement_text = text[tokens[0].start : end]
+    if (explain := _EXPLAIN.match(statement_text)) and (
+        explained := translate_statements(statement_text[explain.end() :], name)
+    ):
         return explain[0] + explained[0][1]
-    if tokens[0].text.lower() not in _TRANSLATED and not _DEFINITION.match(own):
-        return _pass_through(own, text, tokens, name)
+    if tokens[0].text.lower() not in _TRANSLATED and not _DEFINITION.match(statement_text):
+        return _pass_through(statement_text, text, tokens, name)
     for token, following in itertools.pairwise(tokens):
         if token.token_type is TokenType.VAR and following.token_type is TokenType.L_PAREN:
             token.text = KEPT_CALLS.get(token.text.lower(), token.text)
@@ -81,7 +83,7 @@ def _translate_statement(text: str, tokens: list[Token], end: int, name: str) ->
     try:
         tree = _parse(text, tokens, name)
         if tree is None or isinstance(tree, exp.Command):
-            return _pass_through(own, text, tokens, name)
+            return _pass_through(statement_text, text, tokens, name)
         _refuse_token(find_pasted_keyword(tree, tokens), name)
         output = _generate_checked_sql(rewrite_tree(tree, name, source_chars=len(text)), tokens[0], name)
         _refuse_token(find_unquoted(tokens, output, lambda: _translate_again(text, tokens, name)), name)
@@ -128,13 +130,13 @@ def _type_nesting(tokens: list[Token], type_tokens: Container[TokenType]) -> int
     return deepest
 
 
-def _pass_through(own: str, text: str, tokens: list[Token], name: str) -> str:
-    """Return ``own``, one statement of ``text``, unchanged after checking its quoted tokens.
+def _pass_through(statement_text: str, text: str, tokens: list[Token], name: str) -> str:
+    """Return ``statement_text``, one statement of ``text``, unchanged after checking its quoted tokens.
 
     Raises UnsupportedFeature if our parser would end one of them elsewhere than the dialect ``name`` does.
     """
     _refuse_token(find_incompatible_escape(text, tokens), name)
-    return own
+    return statement_text
 
 
 def _translate_again(text: str, tokens: list[Token], name: str) -> str:

@@ -124,11 +124,11 @@ def convert_literals(columns: Sequence[Sequence[str]]) -> statement_tree.Literal
     converted = [_convert_column(column) for column in columns]
     values: list[list[object]] = []
     kinds: list[frozenset[str]] = []
-    for one in converted:
-        if one is None or ("n" in one[1] and _has_huge_number(one[0])):
+    for converted_column in converted:
+        if converted_column is None or ("n" in converted_column[1] and _has_huge_number(converted_column[0])):
             return None
-        values.append(one[0])
-        kinds.append(one[1])
+        values.append(converted_column[0])
+        kinds.append(converted_column[1])
     return statement_tree.LiteralRows(tuple(values), tuple(kinds))
 
 

@@ -175,7 +175,7 @@ def kind_of(literal: str) -> Kind:
 
 def _describe_list(literals: list[str], *, is_set: bool) -> tuple[list[str], object]:
     """Return the literals of a list, filled up if they are a set of one kind, and what stands for them in the shape."""
-    kinds = [Kind.TEXT] if literals[0][0] == "'" else [(kind_of(one), one[0] == "-") for one in literals]
+    kinds = [Kind.TEXT] if literals[0][0] == "'" else [(kind_of(literal), literal[0] == "-") for literal in literals]
     if is_set and len(set(kinds)) == 1:
         literals += literals[-1:] * ((1 << (len(literals) - 1).bit_length()) - len(literals))
         kinds = kinds[:1]

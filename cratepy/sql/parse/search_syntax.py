@@ -287,10 +287,12 @@ def _find_misspelled(name: str, fields: Collection[str]) -> str | None:
     return min(similar, default=None)
 
 
-def _is_typo(one: str, other: str) -> bool:
+def _is_typo(first: str, second: str) -> bool:
     """Return True if two names are equal, or long and equal but for one wrong, extra or displaced character."""
-    if one == other or max(len(one), len(other)) < _MISSPELLED_CHARS_MIN:
-        return one == other
-    same = next((at for at, (a, b) in enumerate(zip(one, other, strict=False)) if a != b), min(len(one), len(other)))
-    one, other = one[same:], other[same:]
-    return other in (one[1:], one[1::-1] + one[2:]) or other[1:] in (one, one[1:])
+    if first == second or max(len(first), len(second)) < _MISSPELLED_CHARS_MIN:
+        return first == second
+    same = next(
+        (at for at, (a, b) in enumerate(zip(first, second, strict=False)) if a != b), min(len(first), len(second))
+    )
+    first, second = first[same:], second[same:]
+    return second in (first[1:], first[1::-1] + first[2:]) or second[1:] in (first, first[1:])

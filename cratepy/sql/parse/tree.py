@@ -473,11 +473,11 @@ class Query(msgspec.Struct, frozen=True):
 QueryBody = Select | SetNode | ValuesNode | Query
 
 
-def is_same_syntax(one: Any, other: Any) -> bool:
+def is_same_syntax(first: Any, second: Any) -> bool:
     """Return True if two syntax nodes are equal, ignoring their positions in the SQL text."""
-    if isinstance(one, tuple) and isinstance(other, tuple):
-        return len(one) == len(other) and all(map(is_same_syntax, one, other))
-    if not isinstance(one, msgspec.Struct) or type(one) is not type(other):
-        return bool(one == other)
-    names = [name for name in one.__struct_fields__ if name != "start" or not isinstance(getattr(one, name), int)]
-    return all(is_same_syntax(getattr(one, name), getattr(other, name)) for name in names)
+    if isinstance(first, tuple) and isinstance(second, tuple):
+        return len(first) == len(second) and all(map(is_same_syntax, first, second))
+    if not isinstance(first, msgspec.Struct) or type(first) is not type(second):
+        return bool(first == second)
+    names = [name for name in first.__struct_fields__ if name != "start" or not isinstance(getattr(first, name), int)]
+    return all(is_same_syntax(getattr(first, name), getattr(second, name)) for name in names)

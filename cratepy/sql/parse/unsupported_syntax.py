@@ -145,7 +145,7 @@ def name_unsupported_syntax(cursor: Cursor) -> UnsupportedFeature | None:
             return UnsupportedFeature(f"The operator {found[0]} is not supported")
     index = cursor.index
     before = sorted({*range(min(index, _TOKENS_MAX)), *range(max(index - _TOKENS_MAX, 0), index)})
-    text = "".join(f"{cursor.peek(one - index)} " for one in before) + "§"
+    text = "".join(f"{cursor.peek(position - index)} " for position in before) + "§"
     text += "".join(f"{key} " for key in map(cursor.peek, range(_TOKENS_MAX)) if key)
     for pattern, message in _CONSTRUCTS:
         found_words = re.search(pattern.replace("NAME", _NAME), text)

@@ -92,9 +92,9 @@ def _pull_filter(relation: Filter, outer: Ids) -> Decorrelated | None:
     below = _pull(relation.child, outer)
     if below is None:
         return None
-    own, pulled = _split_correlated(conjuncts(relation.predicate), outer)
-    pulled += [predicate for predicate in own if needs_outer_match(predicate, relation.child)]
-    predicate = merge_predicates([predicate for predicate in own if not needs_outer_match(predicate, relation.child)])
+    local, pulled = _split_correlated(conjuncts(relation.predicate), outer)
+    pulled += [predicate for predicate in local if needs_outer_match(predicate, relation.child)]
+    predicate = merge_predicates([predicate for predicate in local if not needs_outer_match(predicate, relation.child)])
     child = below.relation if predicate is None else Filter(below.relation, predicate)
     return Decorrelated(child, (*below.predicates, *pulled))
 
@@ -116,7 +116,7 @@ def is_joinable(subquery: Relation, outer: Ids) -> bool:
         if not isinstance(operator, Filter):
             return False
         # A join computes its keys for all rows, whether or not the other keys match.
-        keys = [key for one in conjuncts(operator.predicate) if (key := split_outer_equality(one, outer))]
+        keys = [key for conjunct in conjuncts(operator.predicate) if (key := split_outer_equality(conjunct, outer))]
         if len(keys) > 1 and any(may_fail(inside) for _, inside in keys):
             return False
     return not varies_by_outer_row(subquery)
@@ -154,8 +154,8 @@ def _pull_join(relation: Join, outer: Ids) -> Decorrelated | None:
     if relation.kind == "left":
         # The condition of a left join decides which rows match, not which are returned, so it has to stay.
         return Decorrelated(msgspec.structs.replace(relation, left=left.relation), left.predicates)
-    own, pulled = _split_correlated(conjuncts(relation.condition), outer)
-    condition = merge_predicates(own)
+    local, pulled = _split_correlated(conjuncts(relation.condition), outer)
+    condition = merge_predicates(local)
     join = Join("cross" if condition is None else "inner", left.relation, right.relation, condition)
     return Decorrelated(join, (*left.predicates, *right.predicates, *pulled))
 
@@ -164,8 +164,8 @@ def _split_correlated(predicates: Sequence[Expression], outer: Ids) -> tuple[lis
     """Split predicates into those that do not refer to ``outer`` columns and those that do, rewritten to ordinary
     columns.
     """
-    own = [p for p in predicates if not outer_column_ids(p) & outer]
-    return own, [localize_outer_columns(p, outer) for p in predicates if outer_column_ids(p) & outer]
+    local = [p for p in predicates if not outer_column_ids(p) & outer]
+    return local, [localize_outer_columns(p, outer) for p in predicates if outer_column_ids(p) & outer]
 
 
 def localize_outer_columns(expression: Expression, outer: Ids) -> Expression:
@@ -184,8 +184,8 @@ def split_correlated_equality(predicate: Expression, outer: Ids) -> tuple[Expres
     otherwise None.
     """
     match predicate:
-        case Call(function="op_=", arguments=(one, other)):
-            for outside, inside in ((one, other), (other, one)):
+        case Call(function="op_=", arguments=(first, second)):
+            for outside, inside in ((first, second), (second, first)):
                 named = column_ids(outside)
                 if named and named <= outer and column_ids(inside) and not column_ids(inside) & outer:
                     return outside, inside

@@ -114,7 +114,11 @@ def as_key_read(relation: Relation, state: ClusterState, *, has_subqueries: bool
     expressions, needs an index or reads a system column that a read by key cannot return. Return None if no filter
     names a key. ``has_subqueries`` tells that other queries run before this one.
     """
-    keyed = [one for one in operators(relation) if isinstance(one, Scan) and _filters_by_key(one, state)]
+    keyed = [
+        candidate
+        for candidate in operators(relation)
+        if isinstance(candidate, Scan) and _filters_by_key(candidate, state)
+    ]
     if not keyed:
         return None
     if has_subqueries:
@@ -132,7 +136,9 @@ def as_key_read(relation: Relation, state: ClusterState, *, has_subqueries: bool
     expressions = [expression for operator in above for expression in expressions_of(operator)]
     if scan.matches or any(map(_needs_index, (scan.filter, *expressions))):
         return Declined("the query searches an index")
-    if is_volatile(scan.filter) or any(is_volatile(one, counts_user_functions=False) for one in expressions):
+    if is_volatile(scan.filter) or any(
+        is_volatile(expression, counts_user_functions=False) for expression in expressions
+    ):
         return Declined("the query calls a function whose value may change between calls")
     read = KeyRead(
         table_uuid=scan.table_uuid,
@@ -166,7 +172,9 @@ def find_converted_keys(relation: Relation, state: ClusterState) -> tuple[str, .
             table = state.tables[scan.table_uuid].definition
             ids = {column.source: column.id for column in scan.columns}
             key = {ids.get(get_key_column(table, name).source) for name in table.primary_key}
-            compared = [one for one in _list_equal_operands(restrictions_of(scan)) if column_ids(one) <= key]
+            compared = [
+                operand for operand in _list_equal_operands(restrictions_of(scan)) if column_ids(operand) <= key
+            ]
             if key <= column_ids(*compared) and any(map(_is_conversion, compared)):
                 found.append(scan.table_uuid)
     return tuple(found)
@@ -273,8 +281,10 @@ def _extract_keys(scan: Scan, table: TableDefinition) -> _PinnedKeys | None:
         found = [_allowed_keys(part, kept) for part in parts]
         keyed = _combine_and([keys for keys in found if keys is not None])
         if keyed is not None and all(assignment.keys() == set(wanted) for assignment in keyed.assignments):
-            keys = _deduplicate_keys([tuple(one[source] for source in wanted) for one in keyed.assignments])
-            others = [condition for condition, own in zip(conditions, found, strict=True) if own is None]
+            keys = _deduplicate_keys(
+                [tuple(assignment[source] for source in wanted) for assignment in keyed.assignments]
+            )
+            others = [condition for condition, pinned in zip(conditions, found, strict=True) if pinned is None]
             return _PinnedKeys(keys, merge_predicates(others) if keyed.is_exact else scan.filter, is_by_id)
         for condition, part in zip(conditions, parts, strict=True) if len(wanted) == 1 else ():
             if isinstance(part, Term) and (key_list := _as_key_list(part, kept)) is not None:
@@ -309,7 +319,9 @@ def _deduplicate_keys(keys: list[tuple[Expression, ...]]) -> tuple[tuple[Express
     """Remove duplicate keys if all their values are literals. Otherwise return the keys unchanged."""
     if all(isinstance(value, Literal) for key in keys for value in key):
         # Compare as strings, which distinguishes 0.0 from -0.0.
-        seen = {tuple((str(one.value), one.type) for one in key if isinstance(one, Literal)): key for key in keys}
+        seen = {
+            tuple((str(value.value), value.type) for value in key if isinstance(value, Literal)): key for key in keys
+        }
         return tuple(seen.values())
     return tuple(keys)
 

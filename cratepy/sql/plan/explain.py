@@ -255,7 +255,7 @@ def logical_tree(plan: QueryPlan, optimized: Optimized, count_rows: Callable[[Re
 
     if direct_leaf(plan) is not None:
         return describe(plan.phases[0].relation)
-    trees = [describe(one) for one in (optimized.relation, *(subquery.relation for subquery in optimized.subqueries))]
+    trees = [describe(root) for root in (optimized.relation, *(subquery.relation for subquery in optimized.subqueries))]
     return operator_node("MultiPhase", trees) if optimized.subqueries else trees[0]
 
 
@@ -369,8 +369,18 @@ def row_by_row_text(plan: QueryPlan) -> str:
     These are the ones that are applied to columns and have neither engine SQL nor an Arrow kernel. Subplans are not
     examined, and a read by key or a row count gives an empty string.
     """
-    used = (one for phase in plan.phases for operator in operators(phase.relation) for one in expressions_of(operator))
-    parts = (part for one in used for part in subexpressions(one) if isinstance(part, Call | Cast) and column_ids(part))
+    used = (
+        expression
+        for phase in plan.phases
+        for operator in operators(phase.relation)
+        for expression in expressions_of(operator)
+    )
+    parts = (
+        part
+        for expression in used
+        for part in subexpressions(expression)
+        if isinstance(part, Call | Cast) and column_ids(part)
+    )
     names = sorted({name for part in parts if (name := _name_if_row_by_row(part))})
     return f"In Python, row by row: {', '.join(names)}" if names and direct_leaf(plan) is None else ""
 

@@ -148,8 +148,8 @@ class _RemoteQuery:
             raise _NotPushable
         return self._finish(
             {
-                ScanColumn(one.id, one.name, one.expression.type, one.name): self._translate(one.expression)
-                for one in items
+                ScanColumn(item.id, item.name, item.expression.type, item.name): self._translate(item.expression)
+                for item in items
             }
         )
 
@@ -165,7 +165,11 @@ class _RemoteQuery:
             self._origin,
             sql=select.sql("postgres"),
             parameters=tuple(self._parameters),
-            columns=tuple(Field(one.source, one.type) for one in self._scan.columns if one.source in named),
+            columns=tuple(
+                Field(scan_column.source, scan_column.type)
+                for scan_column in self._scan.columns
+                if scan_column.source in named
+            ),
             compared=tuple(sorted(self._compared)),
             keys=tuple(sorted(self._keys)),
         )

@@ -74,14 +74,14 @@ def extract_constants(plan: _Plan, types: Sequence[DataType]) -> tuple[_Plan, li
             )
         if not isinstance(node, Call | Cast | InList | Case | Parameter) or not (found := _list_parameters(node)):
             return None
-        if any(types[one.index] != one.type for one in found):
+        if any(types[parameter.index] != parameter.type for parameter in found):
             raise Unsuitable("a literal is used with several types")
         if isinstance(node, Call) and _is_comparison(node) and any(map(_is_widened_column, node.arguments)):
             raise Unsuitable("the size of a literal decides whether a column is cast")
         if isinstance(node, Parameter) or not all(map(_is_computable, subexpressions(node))):
             used.update([node.index] if isinstance(node, Parameter) else ())
             return None
-        used.update(one.index for one in found)
+        used.update(parameter.index for parameter in found)
         if node not in constants:
             constants.append(node)
         return Parameter(len(types) + constants.index(node), node.type)
@@ -99,10 +99,14 @@ def check_inserted_values(plan: InsertPlan) -> None:
     if plan.new_columns:
         raise Unsuitable("its values decide the type of a column")
     # The writer reads a parameter for an object or for an inferred type as if a client had sent it as JSON.
-    raw = {one.name for one in plan.table_columns if one.is_inferred or innermost(one.type).kind == TypeKind.OBJECT}
+    raw = {
+        table_column.name
+        for table_column in plan.table_columns
+        if table_column.is_inferred or innermost(table_column.type).kind == TypeKind.OBJECT
+    }
     for row in plan.rows:
         for name, value in zip(plan.targets, row, strict=True):
-            if name in raw and not all(is_plain_json(one.type) for one in _list_parameters(value)):
+            if name in raw and not all(is_plain_json(parameter.type) for parameter in _list_parameters(value)):
                 raise Unsuitable("a value for an object or an inferred column has a type that JSON lacks")
 
 
@@ -132,7 +136,7 @@ def is_plain_json(kind: DataType) -> bool:
 def _list_parameters(expression: Expression) -> list[Parameter]:
     found = list(subexpressions(expression))
     spend_steps(len(found) // 8)
-    return [one for one in found if isinstance(one, Parameter)]
+    return [node for node in found if isinstance(node, Parameter)]
 
 
 def _is_computable(node: Expression) -> bool:
@@ -157,7 +161,7 @@ def _is_widened_column(node: Expression) -> bool:
 
 
 def _refuse_constant_arguments(expressions: Sequence[Expression]) -> None:
-    nodes = (node for one in expressions if _list_parameters(one) for node in subexpressions(one))
+    nodes = (node for expression in expressions if _list_parameters(expression) for node in subexpressions(expression))
     functions = (node for node in nodes if isinstance(node, Call) and not _is_comparison(node) and has_columns(node))
     constants = (argument for call in functions for argument in call.arguments if not has_columns(argument))
     if blamed := [parameter.index for constant in constants for parameter in _list_parameters(constant)]:
@@ -181,7 +185,7 @@ def _prune_shards(plan: QueryPlan, state: ClusterState) -> QueryPlan:
         plan,
         phases=prune_phases(plan.phases, state),
         uncut_phases=prune_phases(plan.uncut_phases, state),
-        subplans=tuple([replace(one, plan=_prune_shards(one.plan, state)) for one in plan.subplans]),
+        subplans=tuple([replace(subplan, plan=_prune_shards(subplan.plan, state)) for subplan in plan.subplans]),
     )
 
 
@@ -216,20 +220,20 @@ class _Rewriter:
         return self._after(replace(node, **dict(zip(node.__struct_fields__, changed, strict=True))))
 
 
-def is_equivalent(one: Any, other: Any) -> bool:
+def is_equivalent(first: Any, second: Any) -> bool:
     """Return True if two statements, or parts of them, differ at most in estimates, shown names and repeated items."""
-    if one == other:
+    if first == second:
         return True
-    if type(one) is not type(other):
+    if type(first) is not type(second):
         return False
-    if isinstance(one, tuple):
-        return len(one) == len(other) and all(map(is_equivalent, one, other))
-    if not isinstance(one, msgspec.Struct) or isinstance(one, Literal):
+    if isinstance(first, tuple):
+        return len(first) == len(second) and all(map(is_equivalent, first, second))
+    if not isinstance(first, msgspec.Struct) or isinstance(first, Literal):
         return False
-    ignored = {"name"} if isinstance(one, _DISPLAYED_NAMES) else _ESTIMATES
-    one, other = _drop_repeated(one), _drop_repeated(other)
-    names = (name for name in one.__struct_fields__ if name not in ignored)
-    return all(is_equivalent(getattr(one, name), getattr(other, name)) for name in names)
+    ignored = {"name"} if isinstance(first, _DISPLAYED_NAMES) else _ESTIMATES
+    first, second = _drop_repeated(first), _drop_repeated(second)
+    names = (name for name in first.__struct_fields__ if name not in ignored)
+    return all(is_equivalent(getattr(first, name), getattr(second, name)) for name in names)
 
 
 def _drop_repeated(node: Any) -> Any:

@@ -30,15 +30,17 @@ def find_equi_join_keys(join: Join) -> list[KeyPair]:
     for predicate in conjuncts(join.condition):
         if not (isinstance(predicate, Call) and predicate.function == "op_=" and len(predicate.arguments) == 2):
             continue
-        one, other = predicate.arguments
-        if _uses_only(one, right_ids) and _uses_only(other, left_ids):
-            one, other = other, one
-        if not (_uses_only(one, left_ids) and _uses_only(other, right_ids)):
+        first, second = predicate.arguments
+        if _uses_only(first, right_ids) and _uses_only(second, left_ids):
+            first, second = second, first
+        if not (_uses_only(first, left_ids) and _uses_only(second, right_ids)):
             continue
         # Equal decimals of different scale have different bits.
-        same = one.type == other.type or (one.type.kind == other.type.kind and one.type.kind != TypeKind.NUMERIC)
-        if same and is_partitionable(one.type) and not is_volatile(predicate):
-            found.append((one, other))
+        same = first.type == second.type or (
+            first.type.kind == second.type.kind and first.type.kind != TypeKind.NUMERIC
+        )
+        if same and is_partitionable(first.type) and not is_volatile(predicate):
+            found.append((first, second))
     return found
 
 

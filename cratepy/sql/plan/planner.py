@@ -210,7 +210,11 @@ def _dispatch_statement(statement: AnalyzedStatement, context: PlannerContext) -
 def _plan_multi_step(statement: AnalyzedMultiStep, context: PlannerContext) -> PlannedStatement:
     """Plan each step of a MERGE or data-modifying WITH, and combine them into one plan."""
     planned = [plan_statement(step, replace(context, is_step=True)) for step in statement.steps]
-    steps = tuple(one.plan for one in planned if isinstance(one.plan, QueryPlan | InsertPlan | UpdatePlan | DeletePlan))
+    steps = tuple(
+        planned_part.plan
+        for planned_part in planned
+        if isinstance(planned_part.plan, QueryPlan | InsertPlan | UpdatePlan | DeletePlan)
+    )
     plan = MultiStepPlan(steps=steps, first_parameter=statement.first_parameter, merge=statement.merge)
     return PlannedStatement(plan, planned[-1].columns if statement.merge is None else None)
 
@@ -294,7 +298,10 @@ def _plan_phases(
     )
     if query.scales:
         pairs = zip(columns, query.scales, strict=True)
-        columns = tuple(OutputColumn(one.id, one.name, with_display_scales(one.type, iter(own))) for one, own in pairs)
+        columns = tuple(
+            OutputColumn(column.id, column.name, with_display_scales(column.type, iter(scales)))
+            for column, scales in pairs
+        )
         plan = msgspec.structs.replace(plan, columns=columns)
     return PlannedQuery(attach_reads(plan, reads) if reads else plan, columns, optimized)
 
@@ -454,7 +461,9 @@ def _plan_explain(statement: AnalyzedExplain, context: PlannerContext) -> Planne
     if statement.is_json:
         estimates, is_counted = context.estimates, statement.shows_costs and direct_leaf(planned.plan) is None
         tree = logical_tree(
-            planned.plan, planned.optimized, lambda one: _estimate_rows(one, estimates) if is_counted else None
+            planned.plan,
+            planned.optimized,
+            lambda operator: _estimate_rows(operator, estimates) if is_counted else None,
         )
         tree = tree if head is None else operator_node(head, [tree])
         return _explain_as_json(tree, analyzed, statement.text)

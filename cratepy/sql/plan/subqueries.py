@@ -153,7 +153,7 @@ def _precompute_metric_lists(evaluation: SeriesEvaluation, subqueries: Subquerie
     for child in evaluation.children[count:]:
         (column,) = output_columns(child)
         values[column.id] = SubqueryValue(subqueries.add("array", child), array_of(column.type))
-    lists = tuple(substitute(one, values) for one in evaluation.metric_lists)
+    lists = tuple(substitute(metric_list, values) for metric_list in evaluation.metric_lists)
     return msgspec.structs.replace(evaluation, children=evaluation.children[:count], metric_lists=lists)
 
 
@@ -223,8 +223,8 @@ def _filter_before_knn_match(joined: Relation, subqueries: Subqueries) -> Relati
     match joined:
         case Filter(child=Join() as join):
             return with_children(joined, [_filter_before_knn_match(join, subqueries)])
-        case Join(condition=Call("op_=", (one, other))) if _has_knn_match(joined.left):
-            operand, value = (one, other) if column_ids(one) <= output_ids(joined.left) else (other, one)
+        case Join(condition=Call("op_=", (first, second))) if _has_knn_match(joined.left):
+            operand, value = (first, second) if column_ids(first) <= output_ids(joined.left) else (second, first)
             values = Project(joined.right, (Item(subqueries.new_id(), "value", value),))
             is_separable = column_ids(operand) <= output_ids(joined.left) and column_ids(value) <= output_ids(
                 joined.right

@@ -84,11 +84,11 @@ def place_subqueries(relation: Relation) -> Relation:
 def lower_correlated_conditions(operator: Filter) -> Relation:
     """Move the correlated conditions of a filter below the operators that can raise. Volatile ones pass subqueries."""
     written = conjuncts(operator.predicate)
-    stuck = [one for one in written if outer_column_ids(one) or is_volatile(one)]
+    stuck = [condition for condition in written if outer_column_ids(condition) or is_volatile(condition)]
     if not stuck or (lowered := _lower_conditions(operator.child, stuck)) is None:
         return operator
     child, moved = lowered
-    return _filter(child, [one for one in written if all(one is not other for other in moved)])
+    return _filter(child, [condition for condition in written if all(condition is not other for other in moved)])
 
 
 def _lower_conditions(relation: Relation, conditions: Sequence[Expression]) -> tuple[Relation, list[Expression]] | None:
@@ -104,21 +104,25 @@ def _lower_conditions(relation: Relation, conditions: Sequence[Expression]) -> t
             passed = [{item.id: item.expression for item in items if isinstance(item.expression, Column)}]
         case SetOperation():
             ids = [column.id for column in relation.columns]
-            passed = [dict(zip(ids, map(reference, output_columns(one)), strict=True)) for one in relation.children]
+            passed = [dict(zip(ids, map(reference, output_columns(child)), strict=True)) for child in relation.children]
         case _:
             return None
-    moved = [one for one in conditions if column_ids(one) <= passed[0].keys()]
+    moved = [condition for condition in conditions if column_ids(condition) <= passed[0].keys()]
     if isinstance(relation, Apply):
         moved = moved if _has_failing_subquery(relation) else []
     else:
-        moved = [one for one in moved if column_ids(one) and not is_volatile(one) and not may_fail(one)]
+        moved = [
+            condition
+            for condition in moved
+            if column_ids(condition) and not is_volatile(condition) and not may_fail(condition)
+        ]
     if not moved or not any(map(operator_may_fail, operators(relation))):
         return None
     if isinstance(relation, Filter):
         return lower_correlated_conditions(Filter(relation.child, conjunction([*moved, relation.predicate]))), moved
     inputs = list(children(relation))
     for index, values in enumerate(passed):
-        below = Filter(inputs[index], conjunction([substitute(one, values) for one in moved]))
+        below = Filter(inputs[index], conjunction([substitute(condition, values) for condition in moved]))
         inputs[index] = lower_correlated_conditions(below)
     return with_children(relation, inputs), moved
 
@@ -141,18 +145,22 @@ def _postpone_subqueries(operator: Filter | Project | Join) -> Relation:
 
     The operator's own subqueries stay directly below it, where they can become joins.
     """
-    own: list[Apply] = []
+    applies: list[Apply] = []
     inputs = list(children(operator))
     while not isinstance(operator, Join) and isinstance(inputs[0], Apply):
-        own.append(inputs[0])
+        applies.append(inputs[0])
         inputs = [inputs[0].left]
     movable = _PRESERVED_SIDES.get(operator.kind, ()) if isinstance(operator, Join) else (0,)
-    selects = {at: one for at in movable if isinstance(one := inputs[at], Project) and _has_failing_subquery(one.child)}
+    selects = {
+        at: project
+        for at in movable
+        if isinstance(project := inputs[at], Project) and _has_failing_subquery(project.child)
+    }
     # Above a join with the previous iteration of a recursion, a subquery would have to read those rows twice.
     if not selects or (isinstance(operator, Join) and has_outer_recursion(operator)):
         return operator
     needed = set() if isinstance(operator, Project) else set(column_ids(*expressions_of(operator)))
-    for apply in own:
+    for apply in applies:
         needed |= outer_references(apply.right) | column_ids(*expressions_of(apply))
     later: list[Apply] = []
     values: dict[int, Expression] = {}
@@ -163,7 +171,7 @@ def _postpone_subqueries(operator: Filter | Project | Join) -> Relation:
             values |= split.values
     if not later:
         return operator
-    inputs[0] = _stack_subqueries(inputs[0], own)
+    inputs[0] = _stack_subqueries(inputs[0], applies)
     if isinstance(operator, Project):
         rows, items = inputs[0], operator.items
     else:

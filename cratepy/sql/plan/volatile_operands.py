@@ -108,7 +108,7 @@ def _isolate_operands(
                 return part
             key = expression_key(part)
             if not is_shared or key not in known:
-                is_filtered = isinstance(call, Aggregate) or any(part is one for one in call.arguments)
+                is_filtered = isinstance(call, Aggregate) or any(part is argument for argument in call.arguments)
                 known[key] = compute(case_when(condition, part) if condition and is_filtered else part, operands)
             return known[key]
 
@@ -147,7 +147,7 @@ def _isolate_join_keys(operator: Filter | Join, new_id: Callable[[], int]) -> Re
         return msgspec.structs.replace(condition, arguments=tuple(sides))
 
     (written,) = expressions_of(operator)
-    condition = conjunction([isolate(one) for one in conjuncts(written)])
+    condition = conjunction([isolate(conjunct) for conjunct in conjuncts(written)])
     return with_output(map_expressions(changed, lambda _: condition), output_columns(operator))
 
 

@@ -52,7 +52,7 @@ def _list_measurements(
     """Return the tables that have a field whose metric satisfies the matchers."""
     metric = next((matcher.value for matcher in matchers if matcher.operator == "="), None)
     found = []
-    for table in (one.definition for one in state.tables.values() if one.definition.is_relation):
+    for table in (entry.definition for entry in state.tables.values() if entry.definition.is_relation):
         if (schemas and table.name.schema not in schemas) or not _is_measurement(
             table, metric, is_chosen=bool(schemas)
         ):
@@ -118,7 +118,7 @@ def describe_fields(
         known = {field.name: (f"{_TAGS}[{quote_literal(field.name)}]", field.type) for field in tags.type.fields}
         keys, labels = (_SERIES if _SERIES in table.primary_key else _TAGS,), _TAGS
     has_others = tags is not None and (tags.type.policy == "ignored" or keeps_undeclared_keys(table))
-    of_missing = [one for one in matchers if one.name != NAME_LABEL and one.name not in known]
+    of_missing = [matcher for matcher in matchers if matcher.name != NAME_LABEL and matcher.name not in known]
     if not has_others and not all(matches_missing_label(matcher) for matcher in of_missing):
         return []
     # The columns that are read as they are stored get a scan of their own, so that the others do not slow it down.
@@ -135,12 +135,12 @@ def describe_fields(
             time=quoted_name(time.name),
             value=None,
             layout=METRIC_FIELDS,
-            fields=own,
+            fields=field_group,
             keys=keys,
             name="''",
             labels=labels,
             label_columns={name: text for name, (text, kind) in known.items() if kind == TEXT and name != NAME_LABEL},
         )
-        for own in (stored, converted)
-        if own
+        for field_group in (stored, converted)
+        if field_group
     ]

@@ -141,16 +141,16 @@ class _Converter:
         else:
             metric = node.name and node.name.removeprefix(NAME_PREFIX)
             matchers = [] if metric is None else [LabelMatcher(NAME_LABEL, "=", metric)]
-        for one in (one for one in node.matchers.matchers if one.name != ADDED_LABEL):
-            name, value = self._masked.unmask(one.name), self._masked.unmask(one.value)
+        for written in (matcher for matcher in node.matchers.matchers if matcher.name != ADDED_LABEL):
+            name, value = self._masked.unmask(written.name), self._masked.unmask(written.value)
             if name == NAME_LABEL and metric is not None:
                 raise ValueError(f'metric name must not be set twice: "{metric}" or "{value}"')
-            parameter = self._masked.parameters.get(one.value)
-            matchers.append(LabelMatcher(name, _MATCH_OPERATORS[_name_of(one.op)], value, parameter))
-        if all([matches_missing_label(one) for one in matchers]):  # noqa: C419 - this also checks each pattern
+            parameter = self._masked.parameters.get(written.value)
+            matchers.append(LabelMatcher(name, _MATCH_OPERATORS[_name_of(written.op)], value, parameter))
+        if all([matches_missing_label(matcher) for matcher in matchers]):  # noqa: C419 - this also checks each pattern
             raise ValueError("vector selector must contain at least one non-empty matcher")
         self._selectors += 1
-        added = next((one.value for one in node.matchers.matchers if one.name == ADDED_LABEL), None)
+        added = next((matcher.value for matcher in node.matchers.matchers if matcher.name == ADDED_LABEL), None)
         return Selector(
             number=self._selectors - 1,
             matchers=tuple(matchers),
@@ -209,11 +209,16 @@ class _Converter:
             raise UnsupportedFeature(f"The PromQL function {name} is not supported")
         kind = SCALAR if _name_of(node.func.return_type) == "Scalar" else VECTOR
         arguments = tuple([self.convert(argument) for argument in node.args])
-        for one in arguments:
-            if isinstance(one, Selector) and one.range_ms and one.modifier and name not in _TAKERS[one.modifier]:
-                takers = ", ".join(_TAKERS[one.modifier])
+        for operand in arguments:
+            if (
+                isinstance(operand, Selector)
+                and operand.range_ms
+                and operand.modifier
+                and name not in _TAKERS[operand.modifier]
+            ):
+                takers = ", ".join(_TAKERS[operand.modifier])
                 raise PromqlEvaluationError(
-                    f"{one.modifier} modifier can only be used with: {takers} - not with {name}"
+                    f"{operand.modifier} modifier can only be used with: {takers} - not with {name}"
                 )
         # The library lets functions such as ln take a number for which they have no finite result.
         if arguments and _name_of(node.func.arg_types[0]) == "Vector" and type_of(arguments[0]) != VECTOR:
@@ -294,13 +299,13 @@ def _list_absent_labels(node: Node) -> list[String]:
 
     labels: dict[str, String] = {}
     seen = set(METRIC_LABELS)
-    for one in node.matchers if isinstance(node, Selector) else ():
-        if one.operator == "=" and one.name not in seen:
-            labels[one.name] = String(one.value, one.parameter)
-            seen.add(one.name)
+    for matcher in node.matchers if isinstance(node, Selector) else ():
+        if matcher.operator == "=" and matcher.name not in seen:
+            labels[matcher.name] = String(matcher.value, matcher.parameter)
+            seen.add(matcher.name)
         else:
-            labels.pop(one.name, None)
-    return [one for name, given in labels.items() if given.value for one in (String(name), given)]
+            labels.pop(matcher.name, None)
+    return [part for name, given in labels.items() if given.value for part in (String(name), given)]
 
 
 def _name_of(member: Any) -> str:

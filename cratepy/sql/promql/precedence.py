@@ -116,10 +116,12 @@ def _read_schema_order(state: ClusterState) -> tuple[str, ...]:
 def _list_writers(state: ClusterState, tables: tuple[RelationName, ...]) -> tuple[frozenset[str], ...]:
     """Return for each table the users who may change its rows or its definition."""
     users = [Access(state.roles, role.name) for role in state.roles.values() if role.is_user]
-    named = {(one.on.schema, one.on.relation) for role in state.roles.values() for one in role.privileges}
+    named = {
+        (privilege.on.schema, privilege.on.relation) for role in state.roles.values() for privilege in role.privileges
+    }
     places = [(table.schema, table.name if (table.schema, table.name) in named else "") for table in tables]
     writers = {
-        place: frozenset(one.user for one in users if any(one.may(permission, *place) for permission in _WRITING))
+        place: frozenset(user.user for user in users if any(user.may(permission, *place) for permission in _WRITING))
         for place in set(places)
     }
     return tuple(writers[place] for place in places)

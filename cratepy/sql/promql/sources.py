@@ -220,7 +220,7 @@ def describe_series_table(
         keys=("series_id",) if _has_series_ids(catalog, name) else ("metric", "labels"),
         name="metric",
         labels="labels",
-        label_columns={**{one: f"labels[{quote_literal(one)}]" for one in sorted(names)}, NAME_LABEL: "metric"},
+        label_columns={**{label: f"labels[{quote_literal(label)}]" for label in sorted(names)}, NAME_LABEL: "metric"},
         is_histogram=is_histogram,
     )
 

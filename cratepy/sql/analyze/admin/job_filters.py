@@ -38,7 +38,7 @@ _HARMLESS_VOLATILE: Final = frozenset({"random", "gen_random_text_uuid", "gen_ra
 def compile_job_filter(text: str, fold: Fold) -> JobFilter | bool:
     """Return the compiled filter, or its value if that is constant. Raise a CrateError if it cannot be used."""
     expression, source = _analyze(text, CatalogView(ClusterState(), SessionView().search_path), fold)
-    calls = [declaration_of(one.function) for one in subexpressions(expression) if isinstance(one, Call)]
+    calls = [declaration_of(node.function) for node in subexpressions(expression) if isinstance(node, Call)]
     for call in calls:
         is_volatile = call.volatility is Volatility.VOLATILE
         if call.reads_catalog or call.has_side_effect or (is_volatile and call.name not in _HARMLESS_VOLATILE):

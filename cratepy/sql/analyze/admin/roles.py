@@ -123,9 +123,9 @@ def _create_role(context: Context, node: statement_tree.CreateRoleNode) -> Analy
         raise UnsupportedFeature(f"Creating a ROLE with {what} is not allowed, use CREATE USER instead")
     changes = _analyze_limits(context, node.login, node.options)
     changes["is_locked"] = is_user and node.login.can_login is False
-    if (own := msgspec.structs.replace(NO_LIMITS, **changes)) != NO_LIMITS:
+    if (role_limits := msgspec.structs.replace(NO_LIMITS, **changes)) != NO_LIMITS:
         context.require(Capability.AGENT_CREDENTIALS, "The limits of a user")
-    role = Role(name=node.name, is_user=is_user, jwt=jwt, settings=settings, limits=own)
+    role = Role(name=node.name, is_user=is_user, jwt=jwt, settings=settings, limits=role_limits)
     return AnalyzedDirect(plan=RolePlan(command=CreateRole(role), password=password), columns=None, tag="CREATE")
 
 

@@ -64,7 +64,7 @@ def _create(context: Context, node: statement_tree.CreateSnapshotPolicyNode) -> 
         name=node.name,
         owner=context.session.user,
         repository=node.repository,
-        tables=None if node.tables is None else tuple(_resolve_table(context, one, options) for one in node.tables),
+        tables=None if node.tables is None else tuple(_resolve_table(context, table, options) for table in node.tables),
         options=options,
     )
     return CreateSnapshotPolicy(policy=policy, if_not_exists=node.if_not_exists)

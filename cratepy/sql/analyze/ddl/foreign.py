@@ -37,7 +37,7 @@ def analyze_foreign_ddl(context: Context, node: ForeignNode) -> Plan:
     if node.action == "drop":
         return CommandPlan(
             command=DropObjects(
-                objects=tuple(one for name in node.names for one in _objects_to_drop(context, node, name))
+                objects=tuple(dropped for name in node.names for dropped in _objects_to_drop(context, node, name))
             )
         )
     made = (
@@ -125,6 +125,8 @@ def _objects_to_drop(context: Context, node: ForeignNode, name: tuple[str, ...])
     if node.is_optional and all(known.name.name != name[-1] for known in state.objects_of_kind(ForeignServer)):
         return []
     users = [
-        one for one in state.objects.values() if isinstance(one, UserMapping | ForeignTable) and one.server == name[-1]
+        dependent
+        for dependent in state.objects.values()
+        if isinstance(dependent, UserMapping | ForeignTable) and dependent.server == name[-1]
     ]
     return [state.server(name[-1]), *(users if node.cascade else ())]

@@ -133,8 +133,8 @@ def _settings_of_query(context: Context) -> dict[str, SettingValue]:
     }
     if context.is_postgres == context.session.is_postgres:
         return settings
-    own = {COMPATIBILITY: POSTGRES if context.is_postgres else CRATEDB}
-    return {name: value for name, value in settings.items() if name not in POSTGRES_DEFAULTS} | own
+    compatibility = {COMPATIBILITY: POSTGRES if context.is_postgres else CRATEDB}
+    return {name: value for name, value in settings.items() if name not in POSTGRES_DEFAULTS} | compatibility
 
 
 def _choose_maintenance(context: Context, table: TableDefinition) -> TableDefinition:
@@ -158,7 +158,7 @@ def _choose_maintenance(context: Context, table: TableDefinition) -> TableDefini
     warn_of_inexact_values(context, rollup.table, rollup)
     assert rollup.table.materialized is not None
     view = replace(rollup.table.materialized, rollup=RollupProgress().start_generation(0), is_plain_rollup=is_plain)
-    view = replace(view, sources=tuple(sorted(view.sources, key=lambda one: one.name != source.name)))
+    view = replace(view, sources=tuple(sorted(view.sources, key=lambda candidate: candidate.name != source.name)))
     return replace(table, columns=complete_columns(rollup), materialized=view)
 
 

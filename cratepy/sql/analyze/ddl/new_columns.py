@@ -101,6 +101,6 @@ def _plan_fill(
 ) -> RewritePlan:
     """Return the plan of a rewrite that adds the columns and stores their values in every row."""
     filled = {item.id for item in conversion.new_values if not is_null_literal(item.expression)}
-    columns = tuple(replace(one, missing_value=b"") if one.oid in filled else one for one in target.columns)
+    columns = tuple(replace(column, missing_value=b"") if column.oid in filled else column for column in target.columns)
     changed = (old.oid for old, new in zip(table.columns, columns, strict=False) if old != new)
     return plan_rewrite(context, table, replace(target, columns=columns), conversion, used=changed)

@@ -67,7 +67,11 @@ def _check_not_in_keys(table: TableDefinition, path: tuple[str, ...]) -> None:
 def _change_key(table: TableDefinition, path: tuple[str, ...], new_name: str | None) -> TableDefinition:
     """Return the definition with the key at ``path`` renamed everywhere or, without a new name, removed."""
     expressions = [(f"CHECK CONSTRAINT: {check.name}", check.sql) for check in table.checks]
-    expressions += [(f"generated column `{one.name}`", one.generated_sql) for one in table.columns if one.generated_sql]
+    expressions += [
+        (f"generated column `{other_column.name}`", other_column.generated_sql)
+        for other_column in table.columns
+        if other_column.generated_sql
+    ]
     column = column_at(table, path[:1])
     if column.generated_sql or column.default_sql:
         raise UnsupportedFeature(f"The keys of {column.name} cannot be changed: an expression computes its values")

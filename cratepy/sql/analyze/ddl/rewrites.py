@@ -102,7 +102,10 @@ def with_added_columns(table: TableDefinition, added: AddColumns) -> TableDefini
         table,
         columns=(*(grown.get(column.oid, column) for column in table.columns), *columns),
         indexes=(*table.indexes, *indexes),
-        analyzers=(*table.analyzers, *(one for one in added.analyzers if one.name not in known_analyzers)),
+        analyzers=(
+            *table.analyzers,
+            *(analyzer for analyzer in added.analyzers if analyzer.name not in known_analyzers),
+        ),
         checks=(*table.checks, *added.checks),
         next_column_oid=first + len(columns) + len(indexes),
     )
@@ -175,8 +178,10 @@ def change_index(
     if column == old:
         return NoOperationPlan(notice=f'column "{old.name}" already has this index, skipping')
     # If the table has a copy of a custom analyzer of that name, its other indexes depend on that copy.
-    used = {one.analyzer for one in table.columns if one is not old} | {one.analyzer for one in table.indexes}
-    kept = tuple(one for one in table.analyzers if one.name in used)
+    used = {other_column.analyzer for other_column in table.columns if other_column is not old} | {
+        other_index.analyzer for other_index in table.indexes
+    }
+    kept = tuple(definition for definition in table.analyzers if definition.name in used)
     added = () if analyzer in used else custom_analyzers(context, [column], [])
     target = replace(with_column(table, column), analyzers=(*kept, *added))
     return plan_rewrite(context, table, target, RowConversion(), used=[column.oid])

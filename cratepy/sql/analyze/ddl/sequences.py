@@ -151,7 +151,7 @@ def drop_sequences(context: Context, node: statement_tree.DropNode) -> DropSeque
 def plan_truncate_restart(context: Context, node: statement_tree.DeleteNode) -> ScriptPlan | None:
     """Return a script for TRUNCATE … RESTART IDENTITY on a table with sequences, or None for any other DELETE."""
     owned = own_sequences([context.catalog.table(node.name, "DELETE")] if node.restarts_identity else [])
-    restarts = [f"ALTER SEQUENCE {quoted_name(one.name.schema, one.name.name)} RESTART" for one in owned]
+    restarts = [f"ALTER SEQUENCE {quoted_name(sequence.name.schema, sequence.name.name)} RESTART" for sequence in owned]
     return ScriptPlan(texts=(f"TRUNCATE {quoted_name(*node.name)}", *restarts)) if restarts else None
 
 

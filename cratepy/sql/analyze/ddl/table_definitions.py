@@ -438,7 +438,8 @@ def _find_inferred(context: Context, relation: Relation) -> dict[int, ColumnDefi
         case ExternalScan(columns=columns):
             inferred = (column for column in columns if column.id in context.inferred_ids)
             found |= {
-                one.id: mark_as_inferred(ColumnDefinition(oid=0, name=one.name, type=one.type)) for one in inferred
+                output.id: mark_as_inferred(ColumnDefinition(oid=0, name=output.name, type=output.type))
+                for output in inferred
             }
     return found
 
@@ -469,11 +470,11 @@ def _with_source_keys(definition: TableDefinition, relation: Relation) -> TableD
 
     The table of an upload of JSON is also made dynamic, because later records tend to have more keys.
     """
-    origins = [one.origin for one in operators(relation) if isinstance(one, ExternalScan)]
+    origins = [operator.origin for operator in operators(relation) if isinstance(operator, ExternalScan)]
     if len(origins) != 1 or not isinstance(files := origins[0], FileTable):
         return definition
     keys = {column.name: choose_source_key(column.source, column.name) for column in files.columns}
-    columns = tuple(msgspec.structs.replace(one, source_key=keys.get(one.name)) for one in definition.columns)
+    columns = tuple(msgspec.structs.replace(column, source_key=keys.get(column.name)) for column in definition.columns)
     is_dynamic = files.options.get("format") == "json" and files.uris[0].startswith("upload://")
     return msgspec.structs.replace(
         definition, columns=columns, column_policy="dynamic" if is_dynamic else definition.column_policy

@@ -40,7 +40,7 @@ def add_aggregates(context: Context, node: statement_tree.AlterTableNode, view: 
     context.require(Capability.EXPIRY_BOUNDARIES, "Adding a column to a materialized view")
     check_blocks(view, "ALTER")
     old = describe_rollup(view, context.catalog.state, context.fold)
-    record, own = view.materialized, list(view.visible_columns)
+    record, visible = view.materialized, list(view.visible_columns)
     if context.all_nodes_have(Capability.EXACT_ROLLUPS):
         if not may_differ_from_query(view, context.catalog.state, context.fold):
             record = replace(record, has_exact_values=True)
@@ -49,11 +49,11 @@ def add_aggregates(context: Context, node: statement_tree.AlterTableNode, view: 
         if column.generated is None or column != statement_tree.ColumnDef(name=column.name, generated=column.generated):
             raise UnsupportedFeature("Add a column to a materialized view as in ADD COLUMN lowest AS min(value)")
         check_column_name(column.name)
-        if any(known.name == column.name for known in own):
+        if any(known.name == column.name for known in visible):
             raise SQLParseError(f"The table {view.name} already has a column named {column.name}")
         record = _add_output(context, record, column.name, *column.generated)
-        own.append(ColumnDefinition(oid=oid, name=column.name, type=BOOLEAN))
-    table = replace(view, materialized=record, columns=(*own, *view.columns[len(old.outputs) :]))
+        visible.append(ColumnDefinition(oid=oid, name=column.name, type=BOOLEAN))
+    table = replace(view, materialized=record, columns=(*visible, *view.columns[len(old.outputs) :]))
     try:
         new = analyze_rollup(table, context.catalog.state, context.fold)
     except NotIncremental as reason:
@@ -62,13 +62,20 @@ def add_aggregates(context: Context, node: statement_tree.AlterTableNode, view: 
     warn_of_inexact_values(context, table, new)
     if new.has_documents:
         context.require(Capability.OBJECTS_IN_ROLLUPS, "An aggregate of objects in an incremental materialized view")
-    added = range(len(old.outputs), len(own))
+    added = range(len(old.outputs), len(visible))
     for position in added:
-        own[position] = replace(own[position], type=choose_shown_type(new.outputs[position]))
-    table = replace(table, columns=(*own, *table.columns[len(own) :]))
+        visible[position] = replace(visible[position], type=choose_shown_type(new.outputs[position]))
+    table = replace(table, columns=(*visible, *table.columns[len(visible) :]))
     columns = complete_columns(analyze_rollup(table, context.catalog.state, context.fold))
     # The keys of the view's objects follow its source, and are not stored as columns.
-    check_total_columns(replace(table, columns=tuple(replace(one, type=without_keys(one.type)) for one in columns)))
+    check_total_columns(
+        replace(
+            table,
+            columns=tuple(
+                replace(visible_column, type=without_keys(visible_column.type)) for visible_column in columns
+            ),
+        )
+    )
     return ExtendViewPlan(
         view=view.name,
         view_oid=view.oid,
@@ -96,10 +103,12 @@ def _add_output(context: Context, record: MaterializedView, name: str, node: tre
         offset -= len(part if isinstance(part, str) else part.sql)
     else:
         raise UnsupportedFeature("Cannot add a column to a materialized view whose query is in parentheses")
-    named = [one.parts[-1] for one in walk_syntax(node) if isinstance(one, tree.Name)]
+    named = [child.parts[-1] for child in walk_syntax(node) if isinstance(child, tree.Name)]
     source, *others = record.sources
     table = context.catalog.state.table(source.name)
-    read = (one for one in named if table is not None and table.definition.column(one) is not None)
+    read = (
+        column_name for column_name in named if table is not None and table.definition.column(column_name) is not None
+    )
     source = replace(source, columns=tuple(dict.fromkeys((*source.columns, *read))))
     return replace(record, query=tuple(query), sources=(source, *others), output_names=(*record.output_names, name))
 
@@ -108,7 +117,7 @@ def _check_same_groups(old: Rollup, new: Rollup) -> None:
     """Raise UnsupportedFeature unless everything that is stored for the old query means the same in the new one."""
     names = {key: value.column_name for key, value in {**new.stored_keys, **new.stored_aggregates}.items()}
     is_kept = all(
-        names.get(key) == one.column_name for key, one in {**old.stored_keys, **old.stored_aggregates}.items()
+        names.get(key) == stored.column_name for key, stored in {**old.stored_keys, **old.stored_aggregates}.items()
     )
     if not is_kept or old.stored_keys.keys() != new.stored_keys.keys():
         raise UnsupportedFeature(f"The new column would change what materialized view '{old.table.name}' has stored")
@@ -121,7 +130,7 @@ def _find_unknown_rows(old: Rollup, new: Rollup, position: int) -> tuple[str, tu
     """
     used = column_ids(new.outputs[position])
     needed = list_needed_values(item.expression for item in new.groups.aggregates if item.id in used)
-    if not all(canonical_key(one) in old.stored_aggregates for one in needed):
+    if not all(canonical_key(aggregate) in old.stored_aggregates for aggregate in needed):
         return name_unknown_column(position), ()
     names = (column.name for column in old.table.columns)
     marks = tuple(name for name in names if name == IMPORTED_COLUMN or name.startswith(f"{HISTORY_PREFIX}unknown_"))

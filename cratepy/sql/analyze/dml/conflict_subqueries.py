@@ -35,12 +35,17 @@ def build_conflict_query(
     The query returns the index of each row that meets the condition, in order, and the values of ``applies``.
     """
     subqueries = (*where_applies, *applies)
-    own = {column.id for one in subqueries for operator in operators(one.right) for column in output_columns(operator)}
-    own |= {one.id for one in subqueries}
+    inner_ids = {
+        column.id
+        for subquery in subqueries
+        for operator in operators(subquery.right)
+        for column in output_columns(operator)
+    }
+    inner_ids |= {subquery.id for subquery in subqueries}
     inputs: dict[int, tuple[Column, OutputColumn]] = {}
 
     def read_input(node: Expression) -> Expression:
-        if not isinstance(node, Column | OuterColumn) or node.id in own:
+        if not isinstance(node, Column | OuterColumn) or node.id in inner_ids:
             return node
         if node.id not in inputs:
             inputs[node.id] = (
@@ -54,21 +59,25 @@ def build_conflict_query(
 
     def rebind_all(given: Sequence[PendingApply]) -> list[PendingApply]:
         return [
-            replace(one, right=map_all_expressions(one.right, rebind), operand=one.operand and rebind(one.operand))
-            for one in given
+            replace(
+                apply, right=map_all_expressions(apply.right, rebind), operand=apply.operand and rebind(apply.operand)
+            )
+            for apply in given
         ]
 
     computed, tests, condition = rebind_all(applies), rebind_all(where_applies), rebind(where or TRUE)
     # These are needed only for the guards of their subqueries. The writer evaluates the assignments itself.
-    users = [rebind(item.expression) for item in assignments if not column_ids(item.expression).isdisjoint(own)]
+    users = [rebind(item.expression) for item in assignments if not column_ids(item.expression).isdisjoint(inner_ids)]
     index = OutputColumn(context.next_id(), "index", BIGINT)
     columns = (index, *(column for _, column in inputs.values()))
     if untyped := next((column for column in columns if innermost(column.type).kind == TypeKind.UNDEFINED), None):
         raise UnsupportedFeature(f"A subquery of ON CONFLICT cannot use the column {untyped.name} before it has a type")
-    record = DataType(TypeKind.RECORD, fields=tuple(Field(str(place), one.type) for place, one in enumerate(columns)))
+    record = DataType(
+        TypeKind.RECORD, fields=tuple(Field(str(place), column.type) for place, column in enumerate(columns))
+    )
     rows = TableFunction(function="_rows", arguments=(Parameter(CONFLICT_ROWS, array_of(record)),), columns=columns)
     relation = with_applies(filter_with_applies(rows, tests, condition), computed, users)
-    result = (index, *(OutputColumn(one.id, one.name, one.type) for one in applies))
+    result = (index, *(OutputColumn(apply.id, apply.name, apply.type) for apply in applies))
     ordered = Sort(with_output(relation, result), (SortKey(reference(index), False, False),))
     action = ConflictAction(assignments=assignments, query_inputs=tuple(column for column, _ in inputs.values()))
     return action, AnalyzedQuery(relation=ordered, columns=result, tables=tuple(context.tables))

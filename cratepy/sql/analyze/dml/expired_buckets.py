@@ -133,7 +133,7 @@ def _analyze_import(
         )
         relation = Values(rows=tuple(rows), columns=columns)
     positions = {column.name: position for position, column in enumerate(shown.columns)}
-    given = {positions[name]: reference(one) for name, one in zip(written.plan.targets, columns, strict=True)}
+    given = {positions[name]: reference(column) for name, column in zip(written.plan.targets, columns, strict=True)}
     keys = _find_keys(rollup, given)
     row = {rollup.stored_keys[canonical_key(key.expression)].column_name: keys[key.id] for key in rollup.groups.keys}
     change = _build_insert(context, rollup, relation, row | _list_aggregates(rollup, given), keys, tables=tables)
@@ -179,10 +179,16 @@ def _list_aggregates(rollup: Rollup, given: Mapping[int, Expression]) -> _Row:
     known = [(aggregate, given[position]) for position, aggregate in plain.items() if position in given]
     known += _list_sums_of_means(rollup, given, known)
     derived = {key: _derive(value.expression, known) for key, value in rollup.stored_aggregates.items()}
-    row: _Row = {rollup.stored_aggregates[key].column_name: one for key, one in derived.items() if one is not None}
+    row: _Row = {
+        rollup.stored_aggregates[key].column_name: derivation
+        for key, derivation in derived.items()
+        if derivation is not None
+    }
     for position, output in enumerate(rollup.outputs):
-        needed = list_needed_values(aggregates[one] for one in column_ids(output) if one in aggregates)
-        is_known = all(derived[canonical_key(one)] is not None for one in needed)
+        needed = list_needed_values(
+            aggregates[column_id] for column_id in column_ids(output) if column_id in aggregates
+        )
+        is_known = all(derived[canonical_key(needed_aggregate)] is not None for needed_aggregate in needed)
         aggregate, value = plain.get(position), given.get(position)
         function = aggregate.function if isinstance(aggregate, Aggregate) else ""
         is_key = isinstance(output, Column) and aggregate is None
@@ -214,7 +220,9 @@ def _list_sums_of_means(
     for position, mean in given.items():
         match rollup.outputs[position]:
             case Call("_postgres_divide", (Column(total) | Cast(Column(total)), Cast(Column(count)))):
-                rows = next((value for one, value in known if one == aggregates.get(count)), None)
+                rows = next(
+                    (value for known_aggregate, value in known if known_aggregate == aggregates.get(count)), None
+                )
                 if rows is not None and total in aggregates:
                     product = _multiply(mean, rows)
                     # A cast to an integer may cut off the fraction, and one to a numeric rounds.
@@ -244,9 +252,18 @@ def _derive(stored: Expression, known: list[tuple[Expression, Expression]]) -> E
 
     def find(function: str) -> Expression | None:
         wanted = canonical_key(_without_type(stored, function))
-        return next((value for one, value in known if canonical_key(_without_type(one, None)) == wanted), None)
+        return next(
+            (
+                value
+                for known_aggregate, value in known
+                if canonical_key(_without_type(known_aggregate, None)) == wanted
+            ),
+            None,
+        )
 
-    value = next((value for one, value in known if canonical_key(one) == canonical_key(stored)), None)
+    value = next(
+        (value for known_aggregate, value in known if canonical_key(known_aggregate) == canonical_key(stored)), None
+    )
     if value is None and stored.function in ("sum", "_sum_exact") and (value := find("sum")) is None:
         mean, count = find("avg"), find("count")
         if mean is not None and count is not None and stored.type == DOUBLE:
@@ -257,7 +274,10 @@ def _derive(stored: Expression, known: list[tuple[Expression, Expression]]) -> E
 def _without_type(aggregate: Expression, function: str | None) -> Aggregate:
     """Return an aggregate, with another function if one is given, as it is whatever type it computes in."""
     assert isinstance(aggregate, Aggregate)
-    arguments = (one.argument if isinstance(one, Cast) and one.is_implicit else one for one in aggregate.arguments)
+    arguments = (
+        argument.argument if isinstance(argument, Cast) and argument.is_implicit else argument
+        for argument in aggregate.arguments
+    )
     return replace(aggregate, function=function or aggregate.function, arguments=tuple(arguments), type=DOUBLE)
 
 
@@ -306,18 +326,29 @@ def analyze_history_restore(context: Context, name: tuple[str, ...]) -> Analyzed
     context.require(Capability.EXPIRY_BOUNDARIES, "Restoring the expired buckets of a materialized view")
     context.catalog.access.require("DQL", table.name.schema, table.name.name)
     rollup, described = describe_rollup(view, context.catalog.state, context.fold), read_history_comment(table)
-    scanned = tuple(ScanColumn(context.next_id(), one.name, one.type, f"c{one.oid}") for one in table.columns)
-    row: _Row = {HIDDEN_PREFIX + one.name: Column(one.id, one.name, one.type) for one in scanned}
+    scanned = tuple(
+        ScanColumn(context.next_id(), stored_column.name, stored_column.type, f"c{stored_column.oid}")
+        for stored_column in table.columns
+    )
+    row: _Row = {
+        HIDDEN_PREFIX + scan_column.name: Column(scan_column.id, scan_column.name, scan_column.type)
+        for scan_column in scanned
+    }
     dumped = [
-        ColumnDefinition(oid=0, name=HIDDEN_PREFIX + one.name, type=one.type, roles=described.roles.get(one.name, ()))
-        for one in table.columns
+        ColumnDefinition(
+            oid=0,
+            name=HIDDEN_PREFIX + stored_column.name,
+            type=stored_column.type,
+            roles=described.roles.get(stored_column.name, ()),
+        )
+        for stored_column in table.columns
     ]
     completed = replace(view, columns=add_columns(view, complete_columns(rollup), dumped))
 
     def read(expression: Expression, source: Rollup = rollup) -> Expression:
         value, kind = {**source.stored_keys, **source.stored_aggregates}[canonical_key(expression)], expression.type
         columns = find_columns(dataclasses.replace(source, table=completed), value)
-        found = [cast_stored(row[one.name], kind) for one in columns if one.name in row]
+        found = [cast_stored(row[stored_column.name], kind) for stored_column in columns if stored_column.name in row]
         if not found:
             raise TypeMismatch(f"'{table.name}' has no column for {value.label} of materialized view '{view.name}'")
         return Call("coalesce", tuple(found), kind) if len(found) > 1 else found[0]
@@ -329,12 +360,20 @@ def analyze_history_restore(context: Context, name: tuple[str, ...]) -> Analyzed
         except TypeMismatch:
             # An earlier version may have stored another aggregate, such as the average of intervals without their sum.
             earlier = describe_rollup(view, context.catalog.state, context.fold, has_exact_values=False)
-            positions = [position for position, one in enumerate(rollup.outputs) if item.id in column_ids(one)]
-            if rollup.join is not None or any(item.id in column_ids(one) for one in rollup.having):
+            positions = [
+                position
+                for position, rollup_output in enumerate(rollup.outputs)
+                if item.id in column_ids(rollup_output)
+            ]
+            if rollup.join is not None or any(item.id in column_ids(condition) for condition in rollup.having):
                 raise
             for position in positions:
                 output, stored = earlier.outputs[position], (*earlier.groups.keys, *earlier.groups.aggregates)
-                values = {one.id: read(one.expression, earlier) for one in stored if one.id in column_ids(output)}
+                values = {
+                    stored_item.id: read(stored_item.expression, earlier)
+                    for stored_item in stored
+                    if stored_item.id in column_ids(output)
+                }
                 given = cast_if_needed(substitute(output, values), _choose_given_type(rollup.outputs[position].type))
                 for column, value in _store_given(position, given).items():
                     row[column] = Call("coalesce", (row[column], value), value.type) if column in row else value

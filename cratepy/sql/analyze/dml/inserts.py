@@ -178,14 +178,16 @@ def _analyze_long_values(
     read_long_values(values, list(columns.values()))
     sequences.given.update(name for name, column in columns.items() if not column.has_only_defaults)
     generated = {column.name for column in table.columns if column.generated_sql is not None}
-    return {name: one for name, one in columns.items() if not (name in generated and one.has_only_defaults)} or columns
+    return {
+        name: column for name, column in columns.items() if not (name in generated and column.has_only_defaults)
+    } or columns
 
 
 def _finish_long_column(
     context: Context, table: TableDefinition, name: str, column: LongColumn, numbered: SequencesByColumn
 ) -> DataType:
     """Check one target of a long VALUES list, and return the type of its values."""
-    kind, expressions = _target_type(table, name), [one for _, run in column.computed for one in run]
+    kind, expressions = _target_type(table, name), [expression for _, run in column.computed for expression in run]
     if name in table.primary_key and name not in numbered and column.values.count(None) > len(expressions):
         raise NotNullViolation("A primary key value must not be NULL", fault=Fault.NULL_KEY)
     if kind.kind == TypeKind.UNDEFINED and expressions:
@@ -405,7 +407,9 @@ def _analyze_value(
         return expression
     if cuts_digits(table, name):
         _watch_digits(context, cut_key_warning(name), expression)
-    elif column.is_inferred and all(one.is_timestamp and not one.has_micros for one in (kind, expression.type)):
+    elif column.is_inferred and all(
+        data_type.is_timestamp and not data_type.has_micros for data_type in (kind, expression.type)
+    ):
         _watch_digits(context, cut_inferred_warning(name), expression)
     if takes_raw_values(column):
         return keep_raw_value(context, expression, kind)

@@ -58,7 +58,7 @@ def _find_obstacle(
         return "with RETURNING"
     key = {column.oid for column in table.columns if column.name in table.primary_key}
     deciding = (condition, *(item.expression for item in assigned))
-    if any(is_volatile(one) or column_ids(one) - key for one in deciding):
+    if any(is_volatile(expression) or column_ids(expression) - key for expression in deciding):
         return "unless the new key and WHERE use only columns of the key, constants and parameters"
     oids = {column.oid for column in table.columns}
     if context.reads_catalog or any(column_ids(item.expression) - oids for item in update.assignments):

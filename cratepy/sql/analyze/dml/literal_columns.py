@@ -50,7 +50,9 @@ def needs_analysis(context: Context, types: list[DataType], rows: LiteralRows) -
     for target, values, kinds in zip(types, rows.columns, rows.kinds, strict=False):
         if "s" in kinds and target.kind in DATETIME_KINDS:
             short = [value for value in values if type(value) is str and len(value) <= _SPECIAL_TIME_CHARS_MAX]
-            if any(prepare_cast_operand(context, one := Literal(text, TEXT), target) is not one for text in short):
+            if any(
+                prepare_cast_operand(context, literal := Literal(text, TEXT), target) is not literal for text in short
+            ):
                 return True
         if context.is_postgres and "s" in kinds and holds_times(target):
             strings = values if kinds == {"s"} else [value for value in values if type(value) is str]

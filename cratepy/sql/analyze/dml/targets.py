@@ -226,7 +226,9 @@ def _with_short_numerics(declared: DataType, kind: DataType, source: DataType) -
             known in (BIGINT, DOUBLE) and field.type.kind == TypeKind.NUMERIC and digits and digits[0] <= _DOUBLE_DIGITS
         ):
             types.setdefault(field.name, DOUBLE)
-    return msgspec.structs.replace(declared, fields=tuple(Field(name, one) for name, one in types.items()))
+    return msgspec.structs.replace(
+        declared, fields=tuple(Field(name, field_type) for name, field_type in types.items())
+    )
 
 
 def _convert_undeclared_numerics(expression: Expression, declared: DataType) -> Expression:

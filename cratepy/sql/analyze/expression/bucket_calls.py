@@ -76,7 +76,9 @@ def name_arguments(
             break
         found[name] = value
     if not found.keys() >= set(positional[:required]):
-        valid = ", ".join(positional[:required]) + "".join(f" [, {one}]" for one in (*positional[required:], *others))
+        valid = ", ".join(positional[:required]) + "".join(
+            f" [, {optional}]" for optional in (*positional[required:], *others)
+        )
         raise FunctionUnknown(f"Invalid arguments in a call of {node.name[-1]}. Valid arguments: ({valid})")
     return {k: v for k, v in found.items() if k in positional[:required] or not isinstance(v, tree.NullLiteral)}
 
@@ -141,7 +143,9 @@ def _build_bucket(a: ExpressionAnalyzer, given: dict[str, Expression], node: tre
             )
         if _is_quoted_integer(width):
             context.integer_buckets.add(format_syntax_node(node))
-        arguments = [cast_to(context, one, BIGINT) for one in (width, time, given.get("offset", Literal(0, BIGINT)))]
+        arguments = [
+            cast_to(context, argument, BIGINT) for argument in (width, time, given.get("offset", Literal(0, BIGINT)))
+        ]
     else:
         is_ambiguous = time.type.is_integer and width.type == TEXT and not isinstance(width, Literal)
         if is_ambiguous and context.all_nodes_have(Capability.LEVEL_8_FUNCTIONS):
@@ -179,13 +183,16 @@ def simplify_bucket(a: ExpressionAnalyzer, bucket: Call, node: tree.Node) -> Exp
 def _analyze_gapfill(a: ExpressionAnalyzer, node: tree.Function) -> Expression:
     """Analyze ``time_bucket_gapfill`` into a placeholder whose arguments are the bucket, the start and the finish."""
     order = ["bucket_width", "ts", "start", "finish", "origin", "offset"]
-    positional = [one for one in node.arguments[2:] if not _split_name(one)[0]]
+    positional = [argument for argument in node.arguments[2:] if not _split_name(argument)[0]]
     third = a.analyze(positional[0]) if positional else ABSENT
     has_zone = _is_zone(third, node, len(positional))
     if has_zone:
         order.insert(2, "timezone")
     named = name_arguments(node, order, required=2, others=() if has_zone else ("timezone",))
-    given = {name: third if positional and one is positional[0] else a.analyze(one) for name, one in named.items()}
+    given = {
+        name: third if positional and argument is positional[0] else a.analyze(argument)
+        for name, argument in named.items()
+    }
     is_open = third.type in (TEXT, UNDEFINED) and not isinstance(third, Literal) and len(positional) == 1
     may_have_zone = not _counts_integers(a, given) and given["ts"].type.kind != TypeKind.DATE
     if is_open and may_have_zone and "timezone" not in given:

@@ -501,7 +501,7 @@ def _resolve_window(
     if with_fractions := keep_key_fractions(a.context, chosen, arguments, is_aggregate=True):
         return _resolve_window(a, name, with_fractions, node)
     if fitted := cast_shared_arguments(a.context, chosen, arguments):
-        return registry.resolve_window(name, [one.type for one in fitted]), fitted
+        return registry.resolve_window(name, [argument.type for argument in fitted]), fitted
     return chosen, arguments
 
 

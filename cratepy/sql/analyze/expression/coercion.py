@@ -210,11 +210,13 @@ def keep_key_digits(context: Context, expression: Expression, target: DataType) 
 
 def _with_numeric_keys(source: DataType, target: DataType) -> DataType:
     """Return ``source`` with the type numeric for each double at which ``target`` has a numeric."""
-    own, wanted = innermost(source), innermost(target)
-    if own == DOUBLE and wanted.kind == TypeKind.NUMERIC:
+    given, wanted = innermost(source), innermost(target)
+    if given == DOUBLE and wanted.kind == TypeKind.NUMERIC:
         return with_element(source, NUMERIC)
-    fields = (Field(key.name, _with_numeric_keys(key.type, wanted.field(key.name) or UNDEFINED)) for key in own.fields)
-    return with_element(source, object_of(tuple(fields), own.policy)) if own.fields else source
+    fields = (
+        Field(key.name, _with_numeric_keys(key.type, wanted.field(key.name) or UNDEFINED)) for key in given.fields
+    )
+    return with_element(source, object_of(tuple(fields), given.policy)) if given.fields else source
 
 
 def deepen_array(target: DataType, depth: int) -> DataType:
@@ -425,10 +427,10 @@ def find_common_type(types: Sequence[DataType]) -> DataType:
     result = UNDEFINED
     #: The last type that left the result unchanged. Lists of thousands of literals have only one or two types.
     settling: DataType | None = None
-    for one in types:
-        if one is not settling:
-            before, result = result, merge_types(result, one)
-            settling = one if result == before else None
+    for data_type in types:
+        if data_type is not settling:
+            before, result = result, merge_types(result, data_type)
+            settling = data_type if result == before else None
     return result
 
 

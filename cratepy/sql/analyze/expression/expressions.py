@@ -230,7 +230,7 @@ class ExpressionAnalyzer:
         if with_fractions := keep_key_fractions(self.context, chosen, arguments):
             return self._bind(node, name, with_fractions)
         if fitted := cast_shared_arguments(self.context, chosen, arguments):
-            chosen, arguments = registry.resolve(name, [one.type for one in fitted]), fitted
+            chosen, arguments = registry.resolve(name, [argument.type for argument in fitted]), fitted
         if chosen.protocol_level:
             self.context.require(Capability(chosen.protocol_level), f"The call {self.format_node(node)}")
         if chosen.function in _KEEPS_PADDING:
@@ -243,8 +243,8 @@ class ExpressionAnalyzer:
         )
         if chosen.function in registry.CATALOG_READERS:
             self.context.reads_catalog = True
-        if chosen.function in ("op_||", "concat") and all(one.type.fields for one in arguments):
-            return Call(chosen.function, tuple(arguments), common_type(*(one.type for one in arguments)))
+        if chosen.function in ("op_||", "concat") and all(argument.type.fields for argument in arguments):
+            return Call(chosen.function, tuple(arguments), common_type(*(argument.type for argument in arguments)))
         return Call(chosen.function, cast, chosen.result_type)
 
     def read_all_digits(self, arguments: list[Expression], wanted: Sequence[DataType]) -> list[Expression] | None:
@@ -252,12 +252,15 @@ class ExpressionAnalyzer:
         takes_times = self.context.is_postgres and any(innermost(kind).is_timestamp for kind in wanted)
         if not takes_times or not follows_postgres(self.context):
             return None
-        exact = [widen_for_operands(self.context, kind, (one,)) for one, kind in zip(arguments, wanted, strict=True)]
+        exact = [
+            widen_for_operands(self.context, kind, (argument,))
+            for argument, kind in zip(arguments, wanted, strict=True)
+        ]
         if exact == list(wanted):
             return None
         return [
-            one if finer == kind else cast_to(self.context, one, finer)
-            for one, kind, finer in zip(arguments, wanted, exact, strict=True)
+            argument if finer == kind else cast_to(self.context, argument, finer)
+            for argument, kind, finer in zip(arguments, wanted, exact, strict=True)
         ]
 
     def unknown_function(self, error: FunctionUnknown, types: list[DataType], node: Node) -> FunctionUnknown:
@@ -469,7 +472,7 @@ def _analyze_is_distinct(a: ExpressionAnalyzer, node: tree.IsDistinct) -> Expres
     if isinstance(node.left, tree.RowNode) and isinstance(node.right, tree.RowNode):
         if len(node.left.items) == len(node.right.items) > 0:
             pairs = zip(node.left.items, node.right.items, strict=True)
-            tests = [a.analyze(replace(node, left=one, right=other)) for one, other in pairs]
+            tests = [a.analyze(replace(node, left=left_item, right=right_item)) for left_item, right_item in pairs]
             return build_balanced_tree("op_and" if node.is_negated else "op_or", tests)
     left, right = align_compared_objects(a.context, a.analyze(node.left), a.analyze(node.right))
     left, right = coerce_for_comparison(a.context, *align_with_time(a.context, left, right))
@@ -493,8 +496,8 @@ def _analyze_between(a: ExpressionAnalyzer, node: tree.Between) -> Expression:
         return Call("op_and", (compare(a, ">=", value, lower, node), compare(a, "<=", value, upper, node)), BOOLEAN)
 
     def within_either(shared: Sequence[Expression]) -> Expression:
-        value, one, other = shared
-        return Call("op_or", (within(value, one, other), within(value, other, one)), BOOLEAN)
+        value, first, second = shared
+        return Call("op_or", (within(value, first, second), within(value, second, first)), BOOLEAN)
 
     if node.is_symmetric:
         inside = share_operands([operand, low, high], within_either, uses=4)

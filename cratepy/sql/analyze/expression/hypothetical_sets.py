@@ -22,7 +22,7 @@ def rewrite_hypothetical_set(node: tree.Function) -> tree.Node:
         raise SQLParseError(f"{name} must be written as {name}(value, …) WITHIN GROUP (ORDER BY key, …)")
 
     def count(condition: tree.Node | None, distinct: tree.Node | None = None) -> tree.Node:
-        conditions = tuple(one for one in (node.filter, condition) if one is not None)
+        conditions = tuple(term for term in (node.filter, condition) if term is not None)
         return tree.Function(
             ("count",),
             () if distinct is None else (distinct,),

@@ -38,7 +38,9 @@ JSON_CALLS: Final = frozenset({*_AGGREGATES, "to_json", "to_jsonb", "row_to_json
 def order_json_options(node: tree.Function) -> tree.Function:
     """Return a call of a JSON function by position, if its optional arguments are given by name."""
     required, options = _OPTIONS.get(node.name[-1], ((), {}))
-    if not options or not any(isinstance(one, tree.Binary) and one.operator == "=>" for one in node.arguments):
+    if not options or not any(
+        isinstance(argument, tree.Binary) and argument.operator == "=>" for argument in node.arguments
+    ):
         return node
     named = options | name_arguments(node, (*required, *options), required=len(required))
     return replace(node, arguments=tuple(named[name] for name in (*required, *options)))

@@ -53,10 +53,15 @@ def keep_key_fractions(
         return None
     is_statistic = is_aggregate and chosen.result_type == DOUBLE
     count = 2 if chosen.function in _ARITHMETIC else int(is_statistic or chosen.function in _OF_ONE_NUMBER)
-    if not any(map(_is_key, arguments[:count])) or not all(one.is_integer for one in chosen.argument_types[:count]):
+    if not any(map(_is_key, arguments[:count])) or not all(
+        data_type.is_integer for data_type in chosen.argument_types[:count]
+    ):
         return None
     kind = DOUBLE if is_statistic and not (context.is_postgres and chosen.function == "avg") else NUMERIC
-    return [cast_to(context, one, kind) if at < count and _is_key(one) else one for at, one in enumerate(arguments)]
+    return [
+        cast_to(context, argument, kind) if at < count and _is_key(argument) else argument
+        for at, argument in enumerate(arguments)
+    ]
 
 
 def build_with_key_numbers(context: Context, build: Build, name: str, arguments: list[Expression]) -> Expression:
@@ -66,7 +71,7 @@ def build_with_key_numbers(context: Context, build: Build, name: str, arguments:
         arguments = [count_time_units(context, left, right.type), count_time_units(context, right, left.type)]
     found = build(name, arguments)
     if name == "op_/" and found.type == NUMERIC and _are_key_numbers(context, arguments):
-        numbers = [cast_to(context, one, NUMERIC) for one in arguments]
+        numbers = [cast_to(context, argument, NUMERIC) for argument in arguments]
         found = share_operands(numbers, lambda shared: _divide(build, *shared), uses=4)
     return note_key_number(context, name, arguments, found)
 
@@ -120,13 +125,13 @@ def _is_key(expression: Expression) -> bool:
 
 def _are_key_numbers(context: Context, operands: Sequence[Expression]) -> bool:
     """Return True if some operands are undeclared keys or key numbers, and all other numbers are integers."""
-    others = [one.type for one in operands if not _is_key(one) and not is_key_number(context, one)]
+    others = [operand.type for operand in operands if not _is_key(operand) and not is_key_number(context, operand)]
     has_fractions = any(kind.is_numeric and not kind.is_integer for kind in others)
-    return len(others) < len(operands) and not has_fractions and all(one != TEXT for one in others)
+    return len(others) < len(operands) and not has_fractions and all(other != TEXT for other in others)
 
 
 def _divide(build: Build, dividend: Expression, divisor: Expression) -> Expression:
     """Build a quotient of numerics that drops the remainder if both are whole."""
-    are_whole = tuple(build("op_=", [one, build("floor", [one])]) for one in (dividend, divisor))
+    are_whole = tuple(build("op_=", [operand, build("floor", [operand])]) for operand in (dividend, divisor))
     remainder = Branch(Call("op_and", are_whole, BOOLEAN), build("op_%", [dividend, divisor]))
     return build("op_/", [build("op_-", [dividend, Case((remainder,), Literal("0", NUMERIC), NUMERIC)]), divisor])

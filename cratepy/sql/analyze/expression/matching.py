@@ -215,9 +215,11 @@ def find_index_analyzer(a: ExpressionAnalyzer, node: tree.Node) -> AnalyzerDefin
     except (SQLParseError, UnsupportedFeature, ColumnUnknown):
         return None
     definition = target.definition
-    indexed: list[ColumnDefinition | IndexDefinition] = [one for one in definition.columns if one.index == "fulltext"]
-    indexed += [one for one in definition.indexes if one.method == "fulltext"]
-    found = next((one for one in indexed if f"c{one.oid}" == target.index), None)
+    indexed: list[ColumnDefinition | IndexDefinition] = [
+        column for column in definition.columns if column.index == "fulltext"
+    ]
+    indexed += [index for index in definition.indexes if index.method == "fulltext"]
+    found = next((candidate for candidate in indexed if f"c{candidate.oid}" == target.index), None)
     return None if found is None else find_analyzer(found.analyzer, definition.analyzers)
 
 
@@ -233,8 +235,8 @@ def may_lack_row(a: ExpressionAnalyzer, node: tree.Node) -> bool:
     """Return True if an outer join may fill in the row of an indexed column. A MATCH on it is then NULL."""
     source = _resolve_target(a, node, None).source
     inner = operators(source.built) if isinstance(source, DerivedSource) else ()
-    joins = (one for one in inner if isinstance(one, Join))
-    return source.marker.new_id is not None or any(one.kind not in ("inner", "cross") for one in joins)
+    joins = (operator for operator in inner if isinstance(operator, Join))
+    return source.marker.new_id is not None or any(join.kind not in ("inner", "cross") for join in joins)
 
 
 def identify_column(a: ExpressionAnalyzer, node: tree.Node) -> tuple[int, tuple[str, ...]] | None:
@@ -251,7 +253,7 @@ def identify_column(a: ExpressionAnalyzer, node: tree.Node) -> tuple[int, tuple[
     keys = _split_subscripts(node)[1]
     for source in a.scope.sources:
         if isinstance(source, DerivedSource) and (scanned := _trace_to_scan(source.built, column.id)) is not None:
-            return next(one.id for one in scanned[0].columns if one.source == scanned[1]), keys
+            return next(candidate.id for candidate in scanned[0].columns if candidate.source == scanned[1]), keys
     return column.id, keys
 
 
@@ -268,7 +270,9 @@ def analyze_highlight(a: ExpressionAnalyzer, node: tree.Function) -> Expression:
     assert isinstance(call, Call)
     definition, path, matches = _find_scan_matches(a, node.arguments[0]) or (None, "", ())
     analyzers = {} if definition is None else _find_index_analyzers(definition, path)
-    found = [(one, analyzers[index.source]) for one in matches for index in one.columns if index.source in analyzers]
+    found = [
+        (match, analyzers[index.source]) for match in matches for index in match.columns if index.source in analyzers
+    ]
     identity = identify_column(a, node.arguments[0])
     terms = None if identity is None else a.context.searched_terms.get(identity)
     if not found and terms is None:
@@ -276,13 +280,14 @@ def analyze_highlight(a: ExpressionAnalyzer, node: tree.Function) -> Expression:
             f"highlight needs a column that a MATCH searches through a fulltext index, "
             f"and {format_syntax_node(node.arguments[0])} is not one"
         )
-    found = [(one, name) for one, name in found if one.name not in a.context.search_lookups]
-    values = [value for one, _ in found for value in (one.text, *(late for _, late in one.late_options))]
+    found = [(match, name) for match, name in found if match.name not in a.context.search_lookups]
+    values = [value for match, _ in found for value in (match.text, *(late for _, late in match.late_options))]
     if any(isinstance(part, Column | OuterColumn) for value in values for part in subexpressions(value)):
         raise UnsupportedFeature("highlight cannot be used with a MATCH whose query term is a subquery")
     searches = Searches(
         tuple(
-            Search(name, one.kind, one.options, tuple(option for option, _ in one.late_options)) for one, name in found
+            Search(name, match.kind, match.options, tuple(option for option, _ in match.late_options))
+            for match, name in found
         ),
         () if definition is None else definition.analyzers,
         tuple(terms or ()),
@@ -305,11 +310,13 @@ def _find_scan_matches(
         if isinstance(source, TableSource):
             name = next((name for name, used in source.used.items() if used.id == column.id), None)
             if name is not None and isinstance(source.definition, TableDefinition):
-                return source.definition, subcolumn_path(name, *keys), [one for one, _ in source.matches]
+                return source.definition, subcolumn_path(name, *keys), [match for match, _ in source.matches]
         elif (scanned := _trace_to_scan(source.built, column.id)) is not None:
             scan, physical = scanned
             definition = a.context.catalog.state.tables[scan.table_uuid].definition
-            name = next((one.name for one in definition.columns if f"c{one.oid}" == physical), physical)
+            name = next(
+                (candidate.name for candidate in definition.columns if f"c{candidate.oid}" == physical), physical
+            )
             return definition, subcolumn_path(name, *keys), scan.matches
     return None
 

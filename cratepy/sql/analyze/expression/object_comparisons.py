@@ -102,14 +102,15 @@ def _cast_if_possible(wanted: DataType, untyped: DataType, operands: Sequence[Ex
     return Call("coalesce", tuple(Cast(choice, untyped, is_implicit=True) for choice in choices), untyped)
 
 
-def _replace_keys(own: DataType, other: DataType, choose: Callable[[DataType], DataType]) -> DataType:
-    """Return the type ``own`` with ``choose(other type)`` for each key that ``other`` has as another sort of scalar."""
-    if own.element is not None and other.kind in (TypeKind.ARRAY, TypeKind.OBJECT):
-        return array_of(_replace_keys(own.element, other.element or other, choose))
-    if own.kind == other.kind == TypeKind.OBJECT:
+def _replace_keys(data_type: DataType, other: DataType, choose: Callable[[DataType], DataType]) -> DataType:
+    """Return the type with ``choose(other type)`` for each key that ``other`` has as another sort of scalar."""
+    if data_type.element is not None and other.kind in (TypeKind.ARRAY, TypeKind.OBJECT):
+        return array_of(_replace_keys(data_type.element, other.element or other, choose))
+    if data_type.kind == other.kind == TypeKind.OBJECT:
         fields = (
-            Field(key.name, _replace_keys(key.type, other.field(key.name) or UNDEFINED, choose)) for key in own.fields
+            Field(key.name, _replace_keys(key.type, other.field(key.name) or UNDEFINED, choose))
+            for key in data_type.fields
         )
-        return object_of(changed, own.policy) if (changed := tuple(fields)) != own.fields else own
-    sorts = {"number" if kind.is_numeric else kind.kind for kind in (own, other)}
-    return choose(other) if len(sorts) == 2 and sorts <= {"number", TypeKind.TEXT, TypeKind.BOOLEAN} else own
+        return object_of(changed, data_type.policy) if (changed := tuple(fields)) != data_type.fields else data_type
+    sorts = {"number" if kind.is_numeric else kind.kind for kind in (data_type, other)}
+    return choose(other) if len(sorts) == 2 and sorts <= {"number", TypeKind.TEXT, TypeKind.BOOLEAN} else data_type

@@ -86,10 +86,10 @@ def fit_operands(
     elif element.is_timestamp:
         return widen_for_operands(context, common, operands)
     elif element.kind in (*CHARACTER_KINDS, TypeKind.BIT) and element.length is not None:
-        if not all(_has_length_of(element, one) for one in operands):
+        if not all(_has_length_of(element, operand) for operand in operands):
             element = DataType(TypeKind.BIT) if element.kind == TypeKind.BIT else TEXT
     elif element.fields and is_comparison:
-        element = _fit_keys(element, [innermost(one.type) for one in operands if not is_null_literal(one)])
+        element = _fit_keys(element, [innermost(operand.type) for operand in operands if not is_null_literal(operand)])
     return common if element == innermost(common) else with_element(common, element)
 
 
@@ -97,43 +97,47 @@ def _fit_numbers(
     context: Context, common: DataType, operands: Sequence[Expression], *, is_comparison: bool
 ) -> DataType:
     """Apply :func:`fit_operands` to operands whose common type is a number."""
-    numbers = [one for one in operands if innermost(one.type).is_numeric]
+    numbers = [operand for operand in operands if innermost(operand.type).is_numeric]
     if is_comparison and (narrow := _find_type_without_literals(numbers)) is not None:
-        has_parameter = any(isinstance(one, Parameter) and _is_untyped(one) for one in operands)
+        has_parameter = any(isinstance(operand, Parameter) and _is_untyped(operand) for operand in operands)
         keeps_width = (has_parameter and common.is_integer) or (
             context.is_postgres and not _reads_strings(narrow, operands)
         )
         common = common if keeps_width else narrow
-    elif common == REAL and is_comparison and any(_may_round(one, REAL) for one in numbers):
+    elif common == REAL and is_comparison and any(_may_round(number, REAL) for number in numbers):
         common = DOUBLE
     if common == DOUBLE and _needs_exact_digits(operands, is_comparison=is_comparison):
         return NUMERIC
-    for one in operands if len(numbers) < len(operands) else ():
-        if not _is_untyped(one):
+    for operand in operands if len(numbers) < len(operands) else ():
+        if not _is_untyped(operand):
             continue
-        is_key = innermost(one.type).kind not in CHARACTER_KINDS and not isinstance(one, Parameter)
+        is_key = innermost(operand.type).kind not in CHARACTER_KINDS and not isinstance(operand, Parameter)
         if is_key and is_comparison and common.is_integer and not any(_may_round(n, DOUBLE) for n in numbers):
             common = DOUBLE  # JSON's fractions are doubles, and an integer that is rounded stays beyond the others.
-        elif is_comparison or isinstance(one, Literal) or not context.is_earlier_rollup:
-            common = _fit_untyped_number(context, common, one, is_comparison=is_comparison)
+        elif is_comparison or isinstance(operand, Literal) or not context.is_earlier_rollup:
+            common = _fit_untyped_number(context, common, operand, is_comparison=is_comparison)
     return common
 
 
 def _find_type_without_literals(numbers: Sequence[Expression]) -> DataType | None:
     """Return the integer or decimal type that the numbers have apart from the literals, if it holds those too."""
-    kind = find_common_type([innermost(one.type) for one in numbers if not isinstance(one, Literal)])
+    kind = find_common_type([innermost(number.type) for number in numbers if not isinstance(number, Literal)])
     if not kind.is_integer and kind.precision is None:
         return None
-    literals = [one for one in numbers if isinstance(one, Literal) and innermost(one.type) != kind]
-    if kind.is_integer and any(innermost(one.type).kind == TypeKind.NUMERIC for one in literals):
+    literals = [number for number in numbers if isinstance(number, Literal) and innermost(number.type) != kind]
+    if kind.is_integer and any(innermost(literal.type).kind == TypeKind.NUMERIC for literal in literals):
         return None  # The stored columns of rollups are named after these literals as they are.
-    return kind if all(_holds(kind, value) for one in literals for value in _list_values(one)) else None
+    return kind if all(_holds(kind, value) for literal in literals for value in _list_values(literal)) else None
 
 
 def _reads_strings(kind: DataType, operands: Sequence[Expression]) -> bool:
     """Return False if an integer type would refuse a string constant among the operands."""
-    strings = [one for one in operands if isinstance(one, Literal) and _is_untyped(one)] if kind.is_integer else []
-    return all(try_convert(str(value), TEXT, kind) is not None for one in strings for value in _list_values(one))
+    strings = (
+        [operand for operand in operands if isinstance(operand, Literal) and _is_untyped(operand)]
+        if kind.is_integer
+        else []
+    )
+    return all(try_convert(str(value), TEXT, kind) is not None for string in strings for value in _list_values(string))
 
 
 def _holds(kind: DataType, value: int | float | str) -> bool:
@@ -156,36 +160,42 @@ def _may_round(number: Expression, floating: DataType) -> bool:
 
 def _needs_exact_digits(operands: Sequence[Expression], *, is_comparison: bool) -> bool:
     """Return True if only constants make doubles of some numbers, and a double would round another constant."""
-    numbers = [one for one in operands if innermost(one.type).is_numeric]
-    floats = [one for one in numbers if innermost(one.type).kind in FLOAT_KINDS]
+    numbers = [operand for operand in operands if innermost(operand.type).is_numeric]
+    floats = [number for number in numbers if innermost(number.type).kind in FLOAT_KINDS]
     if not is_comparison:
-        are_written = all(isinstance(one, Literal) for one in numbers)
-        return are_written and any(_may_round(one, DOUBLE) for one in numbers) and all(map(_is_finite, floats))
-    if len(floats) == len(numbers) or any(has_columns(one) or not _is_finite(one) for one in floats):
+        are_written = all(isinstance(number, Literal) for number in numbers)
+        return are_written and any(_may_round(number, DOUBLE) for number in numbers) and all(map(_is_finite, floats))
+    if len(floats) == len(numbers) or any(has_columns(operand) or not _is_finite(operand) for operand in floats):
         return False
-    if any(one.type.element is not None and _may_hold_infinity(one) for one in floats):
+    if any(operand.type.element is not None and _may_hold_infinity(operand) for operand in floats):
         return False  # An array of numerics cannot hold infinities or NaN.
-    is_long = any(isinstance(one, Literal) and one.written is not None for one in floats)
-    if is_long or any(_may_round(one, DOUBLE) and not has_columns(one) for one in numbers):
+    is_long = any(isinstance(operand, Literal) and operand.written is not None for operand in floats)
+    if is_long or any(_may_round(number, DOUBLE) and not has_columns(number) for number in numbers):
         return True
-    if any(isinstance(one, Parameter) and one.type == UNDEFINED for one in operands):
-        if any(_may_round(one, DOUBLE) for one in numbers):
+    if any(isinstance(operand, Parameter) and operand.type == UNDEFINED for operand in operands):
+        if any(_may_round(number, DOUBLE) for number in numbers):
             return True  # A client that is told of a double would round a long integer before sending it.
-    strings = [one for one in operands if innermost(one.type).kind in CHARACTER_KINDS and not has_columns(one)]
+    strings = [
+        operand for operand in operands if innermost(operand.type).kind in CHARACTER_KINDS and not has_columns(operand)
+    ]
     return _may_round_strings(strings, numbers)
 
 
 def _may_round_strings(strings: Sequence[Expression], numbers: Sequence[Expression]) -> bool:
     """Return True if reading constant strings as doubles could change how they compare with the numbers."""
-    literals = [one for one in strings if isinstance(one, Literal) and not _spells_infinity(one)]
-    values = [value for one in literals for value in _list_values(one)]
+    literals = [string for string in strings if isinstance(string, Literal) and not _spells_infinity(string)]
+    values = [value for literal in literals for value in _list_values(literal)]
     texts = [try_convert(str(value), TEXT, NUMERIC) for value in values]
     exact = [Decimal(text) for text in texts if text is not None]
-    if len(exact) < len(texts) or not all(one.is_finite() for one in exact):
+    if len(exact) < len(texts) or not all(number.is_finite() for number in exact):
         return False  # Only a double can read that string, or its cast reports it.
-    if any(abs(one) >= EXACT_INTEGER_LIMITS[DOUBLE.kind] or one != Decimal(repr(float(one))) for one in exact):
+    if any(
+        abs(number) >= EXACT_INTEGER_LIMITS[DOUBLE.kind] or number != Decimal(repr(float(number))) for number in exact
+    ):
         return True
-    return not all(isinstance(one, Literal) for one in strings) and any(_may_round(one, DOUBLE) for one in numbers)
+    return not all(isinstance(string, Literal) for string in strings) and any(
+        _may_round(number, DOUBLE) for number in numbers
+    )
 
 
 def _spells_infinity(string: Expression) -> bool:
@@ -200,8 +210,8 @@ def _spells_infinity(string: Expression) -> bool:
 def _may_hold_infinity(array: Expression) -> bool:
     """Return True if a cast, a parameter or a string may put an infinity or NaN into a constant array of floats."""
     return isinstance(array, Cast) or any(
-        isinstance(one, Parameter) or (isinstance(one, Literal) and _may_be_infinite(one))
-        for one in subexpressions(array)
+        isinstance(node, Parameter) or (isinstance(node, Literal) and _may_be_infinite(node))
+        for node in subexpressions(array)
     )
 
 
@@ -267,8 +277,8 @@ def _fit_keys(common: DataType, objects: Sequence[DataType]) -> DataType:
     for field in common.fields:
         element = innermost(field.type)
         if element.fields:
-            element = _fit_keys(element, [innermost(one.field(field.name) or TEXT) for one in objects])
-        elif any(one.field(field.name) is None for one in objects):
+            element = _fit_keys(element, [innermost(object_type.field(field.name) or TEXT) for object_type in objects])
+        elif any(object_type.field(field.name) is None for object_type in objects):
             is_limited_text = element.kind == TypeKind.TEXT and element.length is not None
             element = NUMERIC if decimal_digits(element) else TEXT if is_limited_text else element
         fields.append(Field(field.name, with_element(field.type, element)))
@@ -322,11 +332,13 @@ def cast_to_compared_array(context: Context, operand: Expression, array: Express
 
 def _cast_compared(context: Context, operands: Sequence[Expression], target: DataType) -> tuple[Expression, ...]:
     """Cast the operands of a comparison."""
-    types = [one.type for one in operands]
+    types = [operand.type for operand in operands]
     replaces_floats = (
         target == NUMERIC and adjust_common_type(context, find_common_type(types), types).kind in FLOAT_KINDS
     )
-    return tuple(_cast_compared_operand(context, one, target, replaces_floats=replaces_floats) for one in operands)
+    return tuple(
+        _cast_compared_operand(context, operand, target, replaces_floats=replaces_floats) for operand in operands
+    )
 
 
 def _cast_compared_operand(
@@ -401,10 +413,10 @@ def read_decimals_as_reals(context: Context, choices: Sequence[Expression]) -> l
     """
     if not context.is_postgres or context.has_stored_results:
         return list(choices)
-    types = {one.type for one in choices if not _is_read_as_real(one)}
+    types = {choice.type for choice in choices if not _is_read_as_real(choice)}
     if REAL not in types or any(kind.is_numeric and not kind.is_integer and kind != REAL for kind in types):
         return list(choices)
-    return [cast_to(context, one, REAL) if _is_read_as_real(one) else one for one in choices]
+    return [cast_to(context, choice, REAL) if _is_read_as_real(choice) else choice for choice in choices]
 
 
 def _is_read_as_real(item: Expression) -> bool:
@@ -465,7 +477,9 @@ def coerce_for_comparison(context: Context, left: Expression, right: Expression)
     if (padded := _pad_character_operands(context, (left, right))) is not None:
         return padded[0], padded[1]
     pairs = ((left, right), (right, left))
-    if any(_is_text_column(one) and isinstance(other, Literal) and other.type.is_numeric for one, other in pairs):
+    if any(
+        _is_text_column(first) and isinstance(second, Literal) and second.type.is_numeric for first, second in pairs
+    ):
         target = TEXT  # As in CrateDB, the number becomes text, so the column's values need not be numbers.
     elif {left.type, right.type} == {TEXT, INTERVAL} and any(is_untyped_string(e, INTERVAL) for e in (left, right)):
         target = INTERVAL

@@ -36,7 +36,7 @@ def move_to_outer_query(scope: Scope, name: str, aggregate: Expression) -> Outer
     around = None if not named or column_ids(aggregate) else scope.parent
     host: object = None
     while around is not None:
-        if own := named & around.column_ids():
+        if inner_ids := named & around.column_ids():
             if not isinstance(host, ExpressionAnalyzer) or host.scope is not around or "aggregate" not in host.allows:
                 return None
             if not around.takes_aggregates:
@@ -44,6 +44,6 @@ def move_to_outer_query(scope: Scope, name: str, aggregate: Expression) -> Outer
             if any(apply.id in named and apply.kind == OUTER_VALUE for apply in host.applies):
                 raise NestedAggregate(f"Aggregate functions cannot be nested: {name} has another one of the same query")
             host.has_aggregate = around.has_taken_aggregate = True
-            return add_outer_value(host, name, localize_outer_columns(aggregate, own))
+            return add_outer_value(host, name, localize_outer_columns(aggregate, inner_ids))
         host, around = around.host, around.parent
     return None

@@ -53,7 +53,7 @@ def as_json(context: Context, value: Expression, *, keeps_array: bool = False) -
 
 def adapt_format(context: Context, call: Call) -> Call:
     """Return a call of ``format`` that writes its values as PostgreSQL does."""
-    if not writes_as_postgres(context) or not any(_needs_output(context, one) for one in call.arguments[1:]):
+    if not writes_as_postgres(context) or not any(_needs_output(context, argument) for argument in call.arguments[1:]):
         return call
     return Call(FORMAT_OUTPUT, (*_build_constants(context, call.arguments[1:]), *call.arguments), TEXT)
 

@@ -26,20 +26,22 @@ def analyze_overlaps(a: ExpressionAnalyzer, node: tree.Binary) -> Expression:
     if [len(row) for row in rows] != [2, 2]:
         raise SQLParseError("Each side of OVERLAPS must be a pair: a start, and an end or a length")
     given = [a.analyze(item) for row in rows for item in row]
-    lengths = [one for one in given[1::2] if one.type == INTERVAL]
-    known = [one.type for one in given if not _is_untyped(one) and one not in lengths]
+    lengths = [argument for argument in given[1::2] if argument.type == INTERVAL]
+    known = [argument.type for argument in given if not _is_untyped(argument) and argument not in lengths]
     if not (all(kind.is_timestamp or kind == DATE for kind in known) or set(known) == {TIME}):
-        types = ", ".join(one.type.name for one in given)
+        types = ", ".join(argument.type.name for argument in given)
         raise FunctionUnknown(f"Invalid arguments in: {a.format_node(node)} with ({types}). Valid are dates and times")
     is_local = bool(known) and all(kind.kind in (DATE.kind, TIMESTAMP.kind) for kind in known)
     moment = TIME if TIME in known else TIMESTAMP if is_local else TIMESTAMPTZ
-    given = [cast_to(a.context, one, moment) if one.type == DATE else one for one in given]
-    given = [cast_to(a.context, one, with_micros(moment)) if _is_untyped(one) else one for one in given]
+    given = [cast_to(a.context, argument, moment) if argument.type == DATE else argument for argument in given]
+    given = [
+        cast_to(a.context, argument, with_micros(moment)) if _is_untyped(argument) else argument for argument in given
+    ]
 
     def build(shared: Sequence[Expression]) -> Expression:
         points = [
-            a.call("op_+", [shared[index - 1], one], node) if index % 2 and one.type == INTERVAL else one
-            for index, one in enumerate(shared)
+            a.call("op_+", [shared[index - 1], argument], node) if index % 2 and argument.type == INTERVAL else argument
+            for index, argument in enumerate(shared)
         ]
         return _build_overlap(cast_to_common_type(a.context, points, is_comparison=True))
 
@@ -63,12 +65,14 @@ def _build_overlap(points: Sequence[Expression]) -> Expression:
     return Case(branches, Literal(None, BOOLEAN), BOOLEAN)
 
 
-def _order_ends(one: Expression, other: Expression) -> tuple[Expression, Expression]:
+def _order_ends(first: Expression, second: Expression) -> tuple[Expression, Expression]:
     """Return the start and the end of a period. If only one of its points is known, that is the start."""
     end = Case(
-        (Branch(_test("<=", one, other), other), Branch(_test(">", one, other), one)), Literal(None, one.type), one.type
+        (Branch(_test("<=", first, second), second), Branch(_test(">", first, second), first)),
+        Literal(None, first.type),
+        first.type,
     )
-    return Call("least", (one, other), one.type), end
+    return Call("least", (first, second), first.type), end
 
 
 def _test(operator: str, left: Expression, right: Expression) -> Expression:

@@ -110,14 +110,16 @@ def numerics_to_doubles(
     It is wrong if it takes a float as a numeric next to another one, because PostgreSQL computes with floats then, or
     if it takes a numeric as a narrower number than a double. Return None if the arguments can stay as they are.
     """
-    casts = [(innermost(one.type).kind, innermost(kind).kind) for one, kind in zip(arguments, wanted, strict=True)]
+    casts = [
+        (innermost(argument.type).kind, innermost(kind).kind) for argument, kind in zip(arguments, wanted, strict=True)
+    ]
     taken_as = {target for source, target in casts if source == TypeKind.NUMERIC}
     is_mixed = taken_as and any(source in FLOAT_KINDS and target == TypeKind.NUMERIC for source, target in casts)
     if not is_mixed and taken_as.isdisjoint(NUMERIC_KINDS - {TypeKind.NUMERIC, TypeKind.DOUBLE}):
         return None
     return [
-        cast_to(context, one, with_element(one.type, DOUBLE)) if source == TypeKind.NUMERIC else one
-        for one, (source, _) in zip(arguments, casts, strict=True)
+        cast_to(context, argument, with_element(argument.type, DOUBLE)) if source == TypeKind.NUMERIC else argument
+        for argument, (source, _) in zip(arguments, casts, strict=True)
     ]
 
 
@@ -179,7 +181,7 @@ def _adapt_arithmetic(calls: _Calls, name: str, arguments: list[Expression]) -> 
     """Adapt ``+``, ``-``, ``*`` and ``/``."""
     left, right = arguments
     if name == "op_-" and DATE in (left.type, right.type) and all(map(_may_be_date, arguments)):
-        ticks = calls.call(name, *(Cast(calls.cast(one, DATE), BIGINT) for one in arguments))
+        ticks = calls.call(name, *(Cast(calls.cast(argument, DATE), BIGINT) for argument in arguments))
         return Cast(calls.call("op_/", ticks, Literal(TICKS_PER_DAY, BIGINT)), INTEGER)
     if (left.type == REAL) != (right.type == REAL) and left.type.is_numeric and right.type.is_numeric:
         left, right = calls.cast(left, DOUBLE), calls.cast(right, DOUBLE)
@@ -215,15 +217,17 @@ def _adapt_log(calls: _Calls, name: str, arguments: list[Expression]) -> Express
     if len(arguments) != 2:
         return None
     base, value = arguments
-    if not all(one.type.is_integer or one.type.kind == TypeKind.NUMERIC for one in arguments):
+    if not all(argument.type.is_integer or argument.type.kind == TypeKind.NUMERIC for argument in arguments):
         return calls.call(name, value, base)
     # The quotient of these exact logarithms is a whole number where it should be. It is rounded like a short one.
-    exact = calls.call("op_/", *(calls.call("ln", calls.cast(one, NUMERIC)) for one in (value, base)))
+    exact = calls.call("op_/", *(calls.call("ln", calls.cast(operand, NUMERIC)) for operand in (value, base)))
     return calls.call("round", exact, Literal(16, INTEGER))
 
 
 def _adapt_to_doubles(calls: _Calls, name: str, arguments: list[Expression]) -> Expression | None:
-    return calls.call(name, *(calls.cast(one, DOUBLE) if one.type.is_numeric else one for one in arguments))
+    return calls.call(
+        name, *(calls.cast(argument, DOUBLE) if argument.type.is_numeric else argument for argument in arguments)
+    )
 
 
 # --- strings ---------------------------------------------------------------------------------------------------------
@@ -247,7 +251,7 @@ def _translate_patterns(context: Context, name: str, arguments: list[Expression]
         flags_at += 2  # The start and the number of the match come first.
 
     def apply(function: str, *given: Expression) -> Expression:
-        return Call(function, tuple(cast_to(context, one, TEXT) for one in given), TEXT)
+        return Call(function, tuple(cast_to(context, operand, TEXT) for operand in given), TEXT)
 
     flags = arguments[flags_at : flags_at + 1]
     adapted[1] = apply("_postgres_pattern", arguments[1], *flags)
@@ -294,14 +298,18 @@ def _adapt_concat_operator(calls: _Calls, name: str, arguments: list[Expression]
     found = calls.call(name, *arguments)
     if not isinstance(found, Call) or found.type.element is None or calls.context.has_stored_results:
         return found
-    return replace(found, function="array_cat") if all(one.type == found.type for one in found.arguments) else found
+    return (
+        replace(found, function="array_cat")
+        if all(argument.type == found.type for argument in found.arguments)
+        else found
+    )
 
 
 def _adapt_concat(calls: _Calls, name: str, arguments: list[Expression]) -> Expression | None:
     """Adapt ``concat`` and ``concat_ws``, which write a boolean as a client receives it and not as a cast does."""
-    if any(one.type.element is None for one in arguments):  # CrateDB's concat of arrays is an array.
-        arguments = [_as_text(calls.context, one) for one in arguments]
-    return calls.call(name, *(Cast(one, TEXT) if one.type == BOOLEAN else one for one in arguments))
+    if any(argument.type.element is None for argument in arguments):  # CrateDB's concat of arrays is an array.
+        arguments = [_as_text(calls.context, argument) for argument in arguments]
+    return calls.call(name, *(Cast(argument, TEXT) if argument.type == BOOLEAN else argument for argument in arguments))
 
 
 def _as_text(context: Context, value: Expression) -> Expression:
@@ -317,7 +325,7 @@ def _as_text(context: Context, value: Expression) -> Expression:
 
 
 def _adapt_quote(calls: _Calls, name: str, arguments: list[Expression]) -> Expression | None:
-    return calls.call(name, *(_as_text(calls.context, one) for one in arguments))
+    return calls.call(name, *(_as_text(calls.context, argument) for argument in arguments))
 
 
 def _adapt_format(calls: _Calls, name: str, arguments: list[Expression]) -> Expression | None:
@@ -334,12 +342,14 @@ def _adapt_array_to_string(calls: _Calls, name: str, arguments: list[Expression]
 
 def _adapt_to_json(calls: _Calls, name: str, arguments: list[Expression]) -> Expression | None:
     """Adapt the functions that build JSON from values of any type, or from the elements of an array."""
-    return calls.call(name, *(as_json(calls.context, one, keeps_array=name in _JSON_OF_ARRAYS) for one in arguments))
+    return calls.call(
+        name, *(as_json(calls.context, argument, keeps_array=name in _JSON_OF_ARRAYS) for argument in arguments)
+    )
 
 
 def _adapt_decode(calls: _Calls, name: str, arguments: list[Expression]) -> Expression | None:
     """Adapt ``decode``, which gives a ``bytea``, and skips white space in ``base64`` and ``hex``."""
-    match arguments[:1] + [strip_casts(one) for one in arguments[1:]]:
+    match arguments[:1] + [strip_casts(argument) for argument in arguments[1:]]:
         case [text, Literal(str() as form)] if form.lower() in ("base64", "hex"):
             bare = calls.call("translate", text, Literal(" \t\r\n", TEXT), Literal("", TEXT))
             arguments = [bare, Literal(form.lower(), TEXT)]
@@ -350,7 +360,7 @@ def _adapt_build_object(calls: _Calls, name: str, arguments: list[Expression]) -
     """Adapt ``json_build_object`` and ``jsonb_build_object``, which give JSON and not an object."""
     if not arguments or len(arguments) % 2:
         return None
-    document = calls.call("_whole_row", *(as_json(calls.context, one) for one in arguments))
+    document = calls.call("_whole_row", *(as_json(calls.context, argument) for argument in arguments))
     return Cast(document, JSONB) if name.startswith("jsonb") else document
 
 
@@ -389,8 +399,10 @@ def _adapt_age(calls: _Calls, name: str, arguments: list[Expression]) -> Express
         return None
     times = arguments if len(arguments) == 2 else [calls.call("current_date"), *arguments]
     local = (
-        calls.cast(one, with_timestamp_kind(one.type, TypeKind.TIMESTAMP)) if one.type.kind in DATETIME_KINDS else one
-        for one in times
+        calls.cast(time, with_timestamp_kind(time.type, TypeKind.TIMESTAMP))
+        if time.type.kind in DATETIME_KINDS
+        else time
+        for time in times
     )
     return calls.call(f"_postgres_{name}", *local)
 

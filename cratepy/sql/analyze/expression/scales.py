@@ -72,8 +72,8 @@ def find_scales(context: Context, expression: Expression, bound: Sequence[Scales
     ``bound`` has the scales of the operands that the expression may refer to (``bind_operands``).
     """
     numerics = list_numerics(expression.type)
-    if all(one.precision is not None for one in numerics):
-        return tuple((one.scale or 0,) * 2 for one in numerics)
+    if all(numeric.precision is not None for numeric in numerics):
+        return tuple((numeric.scale or 0,) * 2 for numeric in numerics)
     found = _derive(context, expression, bound)
     return found if len(found) == len(numerics) else (_WHOLE,) * len(numerics)
 
@@ -94,7 +94,7 @@ def show_scales(context: Context, expression: Expression) -> Expression:
 
 def has_derived_scale(data_type: DataType) -> bool:
     """Return True if the type has a numeric without a precision."""
-    return any(one.precision is None for one in list_numerics(data_type))
+    return any(numeric.precision is None for numeric in list_numerics(data_type))
 
 
 def note_scales(context: Context, relation: Relation) -> None:
@@ -112,7 +112,9 @@ def find_column_scales(context: Context, relation: Relation, columns: Sequence[O
     if not context.is_postgres:
         return ()
     note_scales(context, relation)
-    found = tuple(find_scales(context, reference(one)) if has_derived_scale(one.type) else () for one in columns)
+    found = tuple(
+        find_scales(context, reference(column)) if has_derived_scale(column.type) else () for column in columns
+    )
     return found if any(any(scale) for scales in found for scale in scales) else ()
 
 
@@ -175,23 +177,23 @@ def _derive(context: Context, expression: Expression, bound: Sequence[Scales]) -
 def _derive_from_call(context: Context, name: str, arguments: Sequence[Expression], bound: Sequence[Scales]) -> Scales:
     match arguments:
         case [*operands, body] if name == BIND:
-            return find_scales(context, body, [find_scales(context, one, bound) for one in operands])
+            return find_scales(context, body, [find_scales(context, operand, bound) for operand in operands])
         case [Literal(int(index))] if name == BOUND_OPERAND and index < len(bound):
             return bound[index]
         case [_, Literal(int(digits))] if name in ("round", "trunc"):
             return (_limit(digits, digits),)
         case [row, Literal(int(index))] if name == "_attribute":
-            *before, count = (len(list_numerics(one.type)) for one in row.type.attributes[: index + 1])
+            *before, count = (len(list_numerics(attribute.type)) for attribute in row.type.attributes[: index + 1])
             return find_scales(context, row, bound)[sum(before) :][:count]
         case [start, _, *step] if name == "generate_series":
             return _derive_from_call(context, "op_+", (start, *step), bound)
         case [first, *_] if name in _AS_FIRST:
             return find_scales(context, first, bound)
     if name in _AS_ANY:
-        return _merge(context, [one for one in arguments if list_numerics(one.type)], bound)
+        return _merge(context, [argument for argument in arguments if list_numerics(argument.type)], bound)
     if name not in _WIDEST and name not in ("op_*", "_row"):
         return ()
-    scales = tuple(scale for one in arguments for scale in find_scales(context, one, bound))
+    scales = tuple(scale for argument in arguments for scale in find_scales(context, argument, bound))
     if name == "_row" or not scales:
         return scales
     of_others, of_zero = zip(*scales, strict=True)
@@ -230,6 +232,6 @@ def _merge(context: Context, choices: Sequence[Expression], bound: Sequence[Scal
         elif not is_null_literal(choice):
             others.append(find_scales(context, choice, bound) or (_WHOLE,))
     return tuple(
-        (min(scale[0] for scale in scales), min(scale[1] for scale in (*scales, *(one[0] for one in zeros))))
+        (min(scale[0] for scale in scales), min(scale[1] for scale in (*scales, *(zero[0] for zero in zeros))))
         for scales in zip(*(others or constants or zeros), strict=False)
     )

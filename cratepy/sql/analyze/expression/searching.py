@@ -74,15 +74,17 @@ def analyze_search(a: ExpressionAnalyzer, node: tree.Function) -> Expression:
     column, text = node.arguments[0], placeholder.arguments[1]
     if has_columns(text):
         raise UnsupportedFeature("The text of search must be a constant or a parameter")
-    parameters = [one for one in subexpressions(text) if isinstance(one, Parameter)]
-    if any(one.type.kind != TypeKind.TEXT for one in parameters):
+    parameters = [part for part in subexpressions(text) if isinstance(part, Parameter)]
+    if any(parameter.type.kind != TypeKind.TEXT for parameter in parameters):
         raise SQLParseError("A parameter in the text of search must be a string")
     known = dict(a.context.session.search_texts)
-    if unknown := {one.index for one in parameters} - set(known):
+    if unknown := {parameter.index for parameter in parameters} - set(known):
         a.context.search_parameters |= unknown
         _record_for_highlight(a, column, None)
         return placeholder
-    text = transform(text, lambda one: Literal(known[one.index], one.type) if isinstance(one, Parameter) else one)
+    text = transform(
+        text, lambda child: Literal(known[child.index], child.type) if isinstance(child, Parameter) else child
+    )
     (text,) = a.context.fold([text])
     if not isinstance(text, Literal):
         raise UnsupportedFeature("The text of search must be a constant or a parameter")
@@ -148,11 +150,17 @@ class _Fields(Mapping[str, list[_Field]]):
         if (found := self._by_name.get(name)) is not None:
             return found
         for dot in (at for at, character in enumerate(name) if character == "."):
-            objects = [one for one in self._by_name.get(name[:dot], ()) if self._has_any_keys(one.type)]
+            objects = [
+                candidate for candidate in self._by_name.get(name[:dot], ()) if self._has_any_keys(candidate.type)
+            ]
             if objects and name[dot + 1 :]:
                 # Nothing says whether the dots are in one key or nest, so both are tried.
                 paths = dict.fromkeys([(name[dot + 1 :],), tuple(name[dot + 1 :].split("."))])
-                return [_Field(one.column, (*one.keys, *path), UNDEFINED) for one in objects for path in paths]
+                return [
+                    _Field(candidate.column, (*candidate.keys, *path), UNDEFINED)
+                    for candidate in objects
+                    for path in paths
+                ]
         raise KeyError(name)
 
     def _has_any_keys(self, kind: DataType) -> bool:
@@ -274,7 +282,9 @@ class _Translator:
             # This analyzer was chosen to decide which words are alike, for example by their stems.
             return a.analyze(tree.MatchNode(((column, None),), tree.StringLiteral(term.value), "phrase"))
         text = cast_to(a.context, a.analyze(column), TEXT)
-        text = a.call("regexp_replace", [text, *(Literal(one, TEXT) for one in (COLORS, ESCAPE, "g"))], column)
+        text = a.call(
+            "regexp_replace", [text, *(Literal(constant, TEXT) for constant in (COLORS, ESCAPE, "g"))], column
+        )
         return a.call("_postgres_match", [text, Literal(wanted.regex, TEXT)], column)
 
     def _test_fields(self, term: Term, *, is_wanted: bool) -> Expression:
@@ -284,7 +294,11 @@ class _Translator:
         tests = [test for field in fields if (test := self._test_field(field, term, is_wanted=is_wanted)) is not None]
         if term.operator == ":" and not term.has_wildcards and self._a.context.tables_with_conflicts:
             # This decodes every object, so a value that fits its key is looked for only if quotes say it is a string.
-            others = [one for one in fields if term.is_quoted and one.type.kind in _UNQUOTED_KINDS] if tests else fields
+            others = (
+                [field for field in fields if term.is_quoted and field.type.kind in _UNQUOTED_KINDS]
+                if tests
+                else fields
+            )
             tests += [self._test_kept_value(field, term) for field in others if field.keys]
         if not tests and not term.is_tentative:
             problem = f'the field {term.field} has the type {fields[0].type.name}, so it cannot be compared with "'

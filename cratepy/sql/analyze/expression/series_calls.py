@@ -25,7 +25,7 @@ def adapt_series_arguments(
 
     ``call`` builds the call of a scalar function.
     """
-    known = [one.type for one in arguments if one.type.kind != TypeKind.UNDEFINED]
+    known = [argument.type for argument in arguments if argument.type.kind != TypeKind.UNDEFINED]
     is_number = (kind.is_numeric or kind.kind == TypeKind.TEXT for kind in known)
     if len(arguments) not in (2, 3) or not known or not all(is_number):
         return arguments
@@ -46,8 +46,13 @@ def adapt_series_arguments(
             rounded = call("floor" if increment > 0 else "ceil", [last])
             return [first, cast_to(context, rounded, last.type), *rest]
     context.require(Capability.NUMERIC_SERIES, "generate_series of numerics")
-    exact = (keep_scales(context, to_exact_numeric(one), one) if isinstance(one, Literal) else one for one in arguments)
-    return [one if one.type.kind == TypeKind.NUMERIC else cast_to(context, one, NUMERIC) for one in exact]
+    exact = (
+        keep_scales(context, to_exact_numeric(argument), argument) if isinstance(argument, Literal) else argument
+        for argument in arguments
+    )
+    return [
+        operand if operand.type.kind == TypeKind.NUMERIC else cast_to(context, operand, NUMERIC) for operand in exact
+    ]
 
 
 def _has_fraction(argument: Expression) -> bool:

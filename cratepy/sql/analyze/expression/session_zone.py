@@ -123,11 +123,15 @@ def adjust_common_type(context: Context, common: DataType, types: Collection[Dat
     without a zone would confuse the two occurrences of an hour. PostgreSQL also prefers a double to a numeric.
     """
     kind = innermost(common).kind
-    if kind == TypeKind.NUMERIC and context.is_postgres and any(innermost(one).kind in FLOAT_KINDS for one in types):
+    if (
+        kind == TypeKind.NUMERIC
+        and context.is_postgres
+        and any(innermost(data_type).kind in FLOAT_KINDS for data_type in types)
+    ):
         return with_element(common, DOUBLE)
     if kind != TypeKind.TIMESTAMP or not context.has_local_times:
         return common
-    has_zone = any(innermost(one).kind == TypeKind.TIMESTAMPTZ for one in types)
+    has_zone = any(innermost(data_type).kind == TypeKind.TIMESTAMPTZ for data_type in types)
     return with_timestamp_kind(common, TypeKind.TIMESTAMPTZ) if has_zone else common
 
 

@@ -26,7 +26,7 @@ _Call = TypeVar("_Call", Aggregate, Window)
 def expand_statistic(call: _Call) -> Expression:
     """Return the value of one of ``STATISTICS_OF_PAIRS`` as an expression over simpler aggregates or windows."""
     y, x = call.arguments
-    known: list[Expression] = [Call("op_not", (Call("op_isnull", (one,), BOOLEAN),), BOOLEAN) for one in (y, x)]
+    known: list[Expression] = [Call("op_not", (Call("op_isnull", (operand,), BOOLEAN),), BOOLEAN) for operand in (y, x)]
     condition = conjunction([*conjuncts(call.filter), *known])
 
     def aggregate(function: str, *arguments: Expression, result: DataType = DOUBLE) -> Expression:

@@ -151,7 +151,9 @@ def expand_fields(a: ExpressionAnalyzer, node: tree.FieldOf) -> list[tuple[str, 
         return [(field.name, build_attribute_access(base, index)) for index, field in enumerate(base.type.attributes)]
     if base.type.kind != TypeKind.RECORD:
         raise TypeMismatch(f"(value).* needs a composite type, and not {base.type.name}")
-    return [(one.name, Call("subscript", (base, Literal(one.name, TEXT)), one.type)) for one in base.type.fields]
+    return [
+        (field.name, Call("subscript", (base, Literal(field.name, TEXT)), field.type)) for field in base.type.fields
+    ]
 
 
 def build_attribute_access(row: Expression, index: int) -> Expression:
@@ -166,8 +168,8 @@ def _build_subscript(a: ExpressionAnalyzer, base: Expression, index: Expression,
     if kind == TypeKind.JSONB:
         return a.call("op_->", [base, index], node)
     if base.type == CATALOG_NAME_TYPE and index.type.is_integer:  # A name is an array of characters, indexed from 0.
-        one = Literal(1, INTEGER)
-        return a.call("substr", [base, a.call("op_+", [index, one], node), one], node)
+        offset = Literal(1, INTEGER)
+        return a.call("substr", [base, a.call("op_+", [index, offset], node), offset], node)
     if kind not in (TypeKind.ARRAY, TypeKind.OBJECT, TypeKind.UNDEFINED):
         if index.type.kind == TypeKind.TEXT and _is_column_or_subcolumn(base):
             raise ColumnUnknown(f"Column {format_syntax_node(node)} unknown", subject=format_syntax_node(node))
@@ -258,10 +260,10 @@ def _declared_field_type(
 def may_have_undeclared_keys(a: ExpressionAnalyzer, object_type: DataType) -> bool:
     """Return True if the type is that of an object in a table of the statement that keeps keys beyond its limit."""
     columns = (
-        one
+        column
         for table in a.context.tables_with_conflicts.values()
         if keeps_undeclared_keys(table)
-        for one in table.columns
+        for column in table.columns
     )
     return any(innermost(kind) == object_type for column in columns for _, kind in types_by_keys(column.type))
 

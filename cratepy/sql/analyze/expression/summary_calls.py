@@ -37,7 +37,9 @@ _AGGREGATE_ARGUMENTS: Final = {
 def order_named_arguments(node: tree.Function) -> tree.Function:
     """Return a call of a built-in function by position, if it is an aggregate whose arguments are given by name."""
     names = _AGGREGATE_ARGUMENTS.get(node.name[-1])
-    if names is None or not any(isinstance(one, tree.Binary) and one.operator == "=>" for one in node.arguments):
+    if names is None or not any(
+        isinstance(argument, tree.Binary) and argument.operator == "=>" for argument in node.arguments
+    ):
         return node
     named = name_arguments(node, names, required=len(names))
     return replace(node, arguments=tuple(named[name] for name in names))
@@ -51,12 +53,14 @@ def analyze_summary_call(a: ExpressionAnalyzer, name: str, node: tree.Function) 
     context, names = a.context, SUMMARY_CALLS[name]
     context.require(Capability.LEVEL_8_FUNCTIONS, f"The function {name}")
     named = name_arguments(node, names, required=3 if "start" in names else 1)
-    given = {one: a.analyze(argument) for one, argument in named.items()}
+    given = {parameter: a.analyze(argument) for parameter, argument in named.items()}
     arguments = [cast_to(context, given[names[0]], _SUMMARY)]
     if "start" in names:
         start = given["start"] if given["start"].type.is_timestamp else cast_to(context, given["start"], TIMESTAMPTZ)
         arguments += [start, a.call("op_+", [start, to_interval(a, given["interval"])], node)]
-        arguments += [cast_to(context, given.get(one, Literal(None, _SUMMARY)), _SUMMARY) for one in ("prev", "next")]
+        arguments += [
+            cast_to(context, given.get(parameter, Literal(None, _SUMMARY)), _SUMMARY) for parameter in ("prev", "next")
+        ]
     if "unit" in names:
         arguments.append(cast_to(context, given.get("unit", Literal("second", TEXT)), TEXT))
     return a.call(f"_{name}", arguments, node)

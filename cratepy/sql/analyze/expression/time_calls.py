@@ -95,14 +95,14 @@ def as_moments(context: Context, arguments: list[Expression], wanted: Sequence[D
     Return None if the arguments can stay as they are.
     """
     kinds = [innermost(argument.type).kind for argument in arguments]
-    casts = zip(kinds, (innermost(one).kind for one in wanted), strict=True)
+    casts = zip(kinds, (innermost(data_type).kind for data_type in wanted), strict=True)
     if TypeKind.TIMESTAMP not in kinds or (TypeKind.TIMESTAMPTZ, TypeKind.TIMESTAMP) not in casts:
         return None
     return [
-        cast_to(context, one, with_timestamp_kind(one.type, TypeKind.TIMESTAMPTZ))
+        cast_to(context, argument, with_timestamp_kind(argument.type, TypeKind.TIMESTAMPTZ))
         if kind == TypeKind.TIMESTAMP
-        else one
-        for one, kind in zip(arguments, kinds, strict=True)
+        else argument
+        for argument, kind in zip(arguments, kinds, strict=True)
     ]
 
 
@@ -171,7 +171,8 @@ def _keeps_old_form(context: Context, *, may_be_right: bool) -> bool:
 def _with_interval_at(index: int) -> _Adapter:
     """Return the adapter of a function whose argument at this index is an interval."""
     return lambda context, bind, name, arguments: bind(
-        name, [_as_interval(context, one) if place == index else one for place, one in enumerate(arguments)]
+        name,
+        [_as_interval(context, argument) if place == index else argument for place, argument in enumerate(arguments)],
     )
 
 
@@ -191,10 +192,15 @@ def _adapt_sum(context: Context, bind: Bind, name: str, arguments: list[Expressi
     if name == "op_-" and arguments[0].type == INTERVAL and arguments[1].type == TIME:
         return bind(name, list(map(time_as_interval, arguments)))
     if TypeKind.TIMETZ in kinds or (name == "op_+" and TypeKind.TIME in kinds):
-        return bind(name, [_as_interval(context, one) if is_interval_string(one) else one for one in arguments])
+        return bind(
+            name,
+            [_as_interval(context, argument) if is_interval_string(argument) else argument for argument in arguments],
+        )
     if TypeKind.TEXT not in kinds or kinds.isdisjoint({*DATETIME_KINDS, TypeKind.INTERVAL}):
         return None
-    return bind(name, [_as_interval(context, one) if is_interval_string(one) else one for one in arguments])
+    return bind(
+        name, [_as_interval(context, argument) if is_interval_string(argument) else argument for argument in arguments]
+    )
 
 
 def _adapt_product(context: Context, bind: Bind, name: str, arguments: list[Expression]) -> Expression | None:
@@ -285,18 +291,27 @@ def _adapt_negation(context: Context, bind: Bind, _name: str, arguments: list[Ex
 
 def _adapt_comparison(_context: Context, bind: Bind, name: str, arguments: list[Expression]) -> Expression | None:
     """Adapt the comparison of a time of day with an interval."""
-    is_mixed = arguments[0].type.kind != arguments[1].type.kind and {one.type for one in arguments} == {TIME, INTERVAL}
+    is_mixed = arguments[0].type.kind != arguments[1].type.kind and {argument.type for argument in arguments} == {
+        TIME,
+        INTERVAL,
+    }
     return bind(name, list(map(time_as_interval, arguments))) if is_mixed else None
 
 
 def _adapt_concatenation(context: Context, bind: Bind, name: str, arguments: list[Expression]) -> Expression | None:
     """Adapt ``||`` and ``concat``, which join intervals and times of day with text although no implicit cast does."""
-    kinds = {one.type.kind for one in arguments}
+    kinds = {argument.type.kind for argument in arguments}
     if kinds.isdisjoint(_JOINED_KINDS) or TypeKind.ARRAY in kinds:
         return None
     if name == "op_||" and kinds.isdisjoint(CHARACTER_KINDS):
         return None
-    return bind(name, [build_cast(context, one, TEXT) if one.type.kind in _JOINED_KINDS else one for one in arguments])
+    return bind(
+        name,
+        [
+            build_cast(context, argument, TEXT) if argument.type.kind in _JOINED_KINDS else argument
+            for argument in arguments
+        ],
+    )
 
 
 def _adapt_timeofday(context: Context, bind: Bind, _name: str, arguments: list[Expression]) -> Expression | None:

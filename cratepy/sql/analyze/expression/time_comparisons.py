@@ -45,10 +45,10 @@ def align_list_with_time(context: Context, operand: Expression, items: list[Expr
 
     :func:`cast_to_time` decides which numbers are converted.
     """
-    time = next((one.type for one in (operand, *items) if _is_time(one.type)), None)
+    time = next((compared.type for compared in (operand, *items) if _is_time(compared.type)), None)
     if time is None:
         return [operand, *items]
-    return [cast_to_time(context, one, time) for one in (operand, *items)]
+    return [cast_to_time(context, compared, time) for compared in (operand, *items)]
 
 
 def cast_to_time(context: Context, number: Expression, other: DataType) -> Expression:

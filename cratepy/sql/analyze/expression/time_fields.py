@@ -71,7 +71,9 @@ def analyze_date_part(a: ExpressionAnalyzer, node: tree.Function) -> Expression:
         if not values:
             raise FunctionUnknown(f"Invalid arguments in: {a.format_node(node)}. date_part takes a time or an interval")
         chosen = Call("_time_field", (shared[0], Literal(list(values), array_of(TEXT))), TEXT)
-        branches = (Branch(Call("op_=", (chosen, Literal(name, TEXT)), BOOLEAN), one) for name, one in values.items())
+        branches = (
+            Branch(Call("op_=", (chosen, Literal(name, TEXT)), BOOLEAN), value) for name, value in values.items()
+        )
         return Case(tuple(branches), Literal(None, DOUBLE), DOUBLE)
 
     return share_operands([cast_to(a.context, field, TEXT), _analyze_time(a, operand)], choose, uses=len(_FIELDS))

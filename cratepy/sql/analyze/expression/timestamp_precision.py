@@ -86,7 +86,9 @@ def widen_for_operands(context: Context, common: DataType, operands: Iterable[Ex
     if not innermost(common).is_timestamp or (exact := operand_type(context, common)) == common:
         return common
     rounds_millis = innermost(common).second_digits < MILLIS.digits
-    loses = (may_have_finer_digits(one) or (rounds_millis and innermost(one.type) == TEXT) for one in operands)
+    loses = (
+        may_have_finer_digits(operand) or (rounds_millis and innermost(operand.type) == TEXT) for operand in operands
+    )
     return exact if any(loses) else common
 
 
@@ -141,7 +143,9 @@ def keep_micros(context: Context, expression: Expression) -> Expression:
         case Cast(Parameter() as parameter) if innermost(parameter.type).is_timestamp:
             return replace(expression, argument=keep_micros(context, parameter), type=finer)
         case Call("op_+" | "op_-" | "date_add" | "date_subtract" | "_array" | "coalesce", arguments):
-            return replace(expression, arguments=tuple(_as_micros(context, one) for one in arguments), type=finer)
+            return replace(
+                expression, arguments=tuple(_as_micros(context, argument) for argument in arguments), type=finer
+            )
         case _:
             return expression
 
@@ -153,10 +157,10 @@ def widen_for_intervals(context: Context, function: str, arguments: Sequence[Exp
     """
     if (
         function.removeprefix("pg_catalog.") in _SHIFTING_FUNCTIONS
-        and any(one.type == INTERVAL and _brings_micros(context, one) for one in arguments)
+        and any(argument.type == INTERVAL and _brings_micros(context, argument) for argument in arguments)
         and context.all_nodes_have(Capability.MICROSECONDS)
     ):
-        return [_as_micros(context, one) for one in arguments]
+        return [_as_micros(context, argument) for argument in arguments]
     return list(arguments)
 
 

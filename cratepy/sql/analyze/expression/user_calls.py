@@ -32,19 +32,25 @@ def analyze_user_call(a: ExpressionAnalyzer, node: tree.Function, overloads: lis
     if a.clause not in _STORED_CLAUSES or a.context.is_ddl:
         a.context.catalog.access.require("DQL", overloads[0].name.schema)
     if overloads[0].is_aggregate and not (node.is_distinct and len(node.arguments) > 1):
-        arguments = [a.analyze(replace(node, name=("array_agg",), arguments=(one,))) for one in node.arguments]
+        arguments = [
+            a.analyze(replace(node, name=("array_agg",), arguments=(argument,))) for argument in node.arguments
+        ]
     elif node.over or node.filter or node.is_distinct or node.order_by:
         raise UnsupportedFeature(f"{format_syntax_node(node)} takes no DISTINCT, ORDER BY, FILTER or OVER")
     else:
-        arguments = [a.analyze(one) for one in node.arguments]
-    types = [UNDEFINED if one.type == ANY_JSON else one.type for one in arguments]
-    candidates = [Signature(argument_types(one), one.result) for one in overloads]
+        arguments = [a.analyze(argument) for argument in node.arguments]
+    types = [UNDEFINED if argument.type == ANY_JSON else argument.type for argument in arguments]
+    candidates = [Signature(argument_types(overload), overload.result) for overload in overloads]
     chosen = bind(candidates, types)
     if chosen is None:
         raise a.unknown_function(FunctionUnknown(", ".join(map(str, candidates))), types, node)
     function = next(
-        one for one, signature in zip(overloads, candidates, strict=True) if bind([signature], types) == chosen
+        overload
+        for overload, signature in zip(overloads, candidates, strict=True)
+        if bind([signature], types) == chosen
     )
     a.context.calls_user_functions = True
     pairs = zip(arguments, argument_types(function), strict=True)
-    return Call(planned_name(function), tuple(cast_to(a.context, one, kind) for one, kind in pairs), function.result)
+    return Call(
+        planned_name(function), tuple(cast_to(a.context, argument, kind) for argument, kind in pairs), function.result
+    )

@@ -30,12 +30,12 @@ def find_whole_row(node: tree.Node, scope: Scope) -> tuple[str, ...]:
 
 def list_row_columns(relation: tuple[str, ...], scope: Scope) -> list[tree.Name]:
     """Return the qualified name of each column of a relation that :func:`find_whole_row` has found."""
-    own = _find_scope(relation, scope)
-    assert own is not None
-    if own.excluded is not None and relation == _EXCLUDED:
-        shown = set(own.sources[0].names())
-        return [tree.Name((*relation, name)) for name in own.excluded if name in shown]
-    return [tree.Name((*relation, name)) for name, _ in own.expand_star(relation)]
+    relation_scope = _find_scope(relation, scope)
+    assert relation_scope is not None
+    if relation_scope.excluded is not None and relation == _EXCLUDED:
+        shown = set(relation_scope.sources[0].names())
+        return [tree.Name((*relation, name)) for name in relation_scope.excluded if name in shown]
+    return [tree.Name((*relation, name)) for name, _ in relation_scope.expand_star(relation)]
 
 
 def null_if_missing(row: tree.Node, relation: tuple[str, ...], scope: Scope) -> tree.Node:
@@ -55,7 +55,9 @@ def analyze_whole_row(a: ExpressionAnalyzer, node: tree.Node) -> Expression | No
     row = a.analyze(tree.RowNode(tuple(columns)))
     assert row.type.named is not None
     if isinstance(row, Call):
-        fields = tuple(Field(name.parts[-1], one.type) for name, one in zip(columns, row.type.attributes, strict=True))
+        fields = tuple(
+            Field(name.parts[-1], attribute.type) for name, attribute in zip(columns, row.type.attributes, strict=True)
+        )
         kind = msgspec.structs.replace(row.type, named=msgspec.structs.replace(row.type.named, attributes=fields))
         row = msgspec.structs.replace(row, type=kind)
     marker = TRUE if relation == _EXCLUDED else a.scope.resolve((*relation, ROW_MARKER))

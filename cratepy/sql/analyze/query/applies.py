@@ -64,13 +64,15 @@ def filter_with_applies(relation: Relation, applies: Sequence[PendingApply], con
     if not applies:
         return Filter(relation, condition)
     terms = conjuncts(condition)
-    return Filter(_add_applies(relation, applies, _find_paths(applies, [(one, ()) for one in terms]), terms), condition)
+    return Filter(
+        _add_applies(relation, applies, _find_paths(applies, [(term, ()) for term in terms]), terms), condition
+    )
 
 
 def read_ids(apply: PendingApply) -> frozenset[int]:
     """Return the ids of the columns that a subquery and its operand refer to."""
-    own = frozenset(outer_columns(apply.right))
-    return own if apply.operand is None else own | column_ids(apply.operand)
+    referenced = frozenset(outer_columns(apply.right))
+    return referenced if apply.operand is None else referenced | column_ids(apply.operand)
 
 
 def _add_applies(
@@ -159,12 +161,12 @@ def _find_paths(applies: Sequence[PendingApply], users: list[tuple[Expression, _
 
     visit(users)
     for apply in reversed(applies):  # A subquery can read the ones before it.
-        own = paths[apply.id] or [()]
+        apply_paths = paths[apply.id] or [()]
         for column_id in outer_columns(apply.right).keys() & paths.keys():
-            paths[column_id] += own
+            paths[column_id] += apply_paths
         if apply.operand is not None:
             # ANY and ALL compute their operand for every row.
-            visit([(apply.operand, path) for path in (own if apply.kind == OUTER_VALUE else [()])])
+            visit([(apply.operand, path) for path in (apply_paths if apply.kind == OUTER_VALUE else [()])])
     return paths
 
 
@@ -181,7 +183,7 @@ def _list_operands(node: Expression, path: _Path) -> list[tuple[Expression, _Pat
         case Call("if", (condition, value, *otherwise)):
             is_taken = _test("op_is_true", condition)
             found = [(condition, path), (value, (*path, is_taken))]
-            return found + [(one, (*path, _test("op_not", is_taken))) for one in otherwise]
+            return found + [(alternative, (*path, _test("op_not", is_taken))) for alternative in otherwise]
         case Call("coalesce" | "op_and" | "op_or" as function):
             for operand in operands(node, function):
                 found.append((operand, path))

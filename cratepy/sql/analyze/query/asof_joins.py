@@ -47,11 +47,11 @@ def build_asof_join(context: Context, join: Join) -> Relation:
     ordering: Call | None = None
 
     def with_right_column(comparison: Call) -> Call:
-        one, other = comparison.arguments
-        if not isinstance(other, Column):
-            computed.append(Item(context.next_id(), "key", other))
-            other = Column(computed[-1].id, "key", other.type)
-        return Call(comparison.function, (one, other), BOOLEAN)
+        left_value, right_value = comparison.arguments
+        if not isinstance(right_value, Column):
+            computed.append(Item(context.next_id(), "key", right_value))
+            right_value = Column(computed[-1].id, "key", right_value.type)
+        return Call(comparison.function, (left_value, right_value), BOOLEAN)
 
     for term in conjuncts(join.condition):
         comparison = _orient_comparison(term, left_ids, right_ids)
@@ -100,12 +100,12 @@ def _is_tolerance(term: Expression, ordering: Call, right_ids: frozenset[int]) -
         match value:
             case Cast(inner, is_try=False) if _is_on_a_line(inner.type) and _is_on_a_line(value.type):
                 return trends(inner)
-            case Call("op_+", (one, other)) if _is_on_a_line(value.type):
-                return trends(one) | trends(other)
-            case Call("op_-", (one, other)) if _is_on_a_line(value.type):
-                return trends(one) | {-trend for trend in trends(other)}
-            case Call("op_>" | "op_>=", (one, other)) | Call("op_<" | "op_<=", (other, one)):
-                return trends(one) | {-trend for trend in trends(other)}
+            case Call("op_+", (first, second)) if _is_on_a_line(value.type):
+                return trends(first) | trends(second)
+            case Call("op_-", (first, second)) if _is_on_a_line(value.type):
+                return trends(first) | {-trend for trend in trends(second)}
+            case Call("op_>" | "op_>=", (first, second)) | Call("op_<" | "op_<=", (second, first)):
+                return trends(first) | {-trend for trend in trends(second)}
             case Call("extract_epoch", (inner,)):
                 return trends(inner)
             case Call("op_*" | "op_/", (inner, Literal(int() | float() as factor))) if factor > 0:
@@ -133,10 +133,10 @@ def _orient_comparison(term: Expression, left_ids: frozenset[int], right_ids: fr
     match term:
         case Call("op_not", (Call("op_is_distinct_from", arguments),)):
             return _orient_comparison(Call("op_is_not_distinct_from", arguments, BOOLEAN), left_ids, right_ids)
-        case Call(function, (one, other)) if function in _ORDERINGS or function in _EQUALITIES:
-            first, second = column_ids(one), column_ids(other)
-            if first and second and first <= left_ids and second <= right_ids:
+        case Call(function, (first, second)) if function in _ORDERINGS or function in _EQUALITIES:
+            first_ids, second_ids = column_ids(first), column_ids(second)
+            if first_ids and second_ids and first_ids <= left_ids and second_ids <= right_ids:
                 return term
-            if first and second and first <= right_ids and second <= left_ids:
-                return Call(_ORDERINGS.get(function, function), (other, one), BOOLEAN)
+            if first_ids and second_ids and first_ids <= right_ids and second_ids <= left_ids:
+                return Call(_ORDERINGS.get(function, function), (second, first), BOOLEAN)
     return None

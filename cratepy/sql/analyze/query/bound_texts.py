@@ -41,7 +41,9 @@ def drop_schemas_of_columns(text: str, catalog: CatalogView, *, is_stored: bool 
         elif isinstance(node, tree.DerivedTable | tree.FunctionTable) and node.alias is not None:
             schemas.setdefault(node.alias, set()).add(None)
     indexes = _index_tokens(cursor)
-    places = [(indexes[one.start], one.parts[:-1]) for one in nodes if isinstance(one, tree.Name) and one.start >= 0]
+    places = [
+        (indexes[child.start], child.parts[:-1]) for child in nodes if isinstance(child, tree.Name) and child.start >= 0
+    ]
     places += ((first, star.qualifier) for star, first, _ in _list_stars(cursor))
     edits = {
         (first, first + 2 * len(qualifier) - 2, "")
@@ -99,7 +101,9 @@ def _narrow_whole_rows(cursor: Cursor, query: tree.Query, trace: NameTrace) -> l
     nodes = list(walk_syntax(query))
     functions = (node for node in nodes if isinstance(node, tree.Function))
     calls = (node for node in functions if node.name[-1] in JSON_CALLS or node.is_distinct)
-    arguments = [one for call in calls for one in call.arguments if isinstance(one, tree.Name | tree.Star)]
+    arguments = [
+        argument for call in calls for argument in call.arguments if isinstance(argument, tree.Name | tree.Star)
+    ]
     listed_stars = {id(star) for star, _ in trace.stars}
     columns = {name for _, names, _ in trace.relations for name in names}
     counted = {id(node.arguments[0]) for node in nodes if isinstance(node, tree.Function) and _is_row_count(node)}
@@ -107,7 +111,7 @@ def _narrow_whole_rows(cursor: Cursor, query: tree.Query, trace: NameTrace) -> l
         is_row = isinstance(node, tree.Star) and id(node) not in listed_stars
         is_row |= isinstance(node, tree.Name) and len(node.parts) == 1 and node.parts[0] not in columns
         arguments += [node] if is_row and id(node) not in counted else []
-    used = {(one.parts if isinstance(one, tree.Name) else one.qualifier)[-1:] for one in arguments}
+    used = {(argument.parts if isinstance(argument, tree.Name) else argument.qualifier)[-1:] for argument in arguments}
     indexes, edits = _index_tokens(cursor), []
     for table, names, unbound in list(trace.relations):
         if unbound and (table.alias or table.parts[-1],) in used:
@@ -173,11 +177,15 @@ def _list_star_columns(scope: Scope, qualifier: tuple[str, ...]) -> Sequence[str
     for source in sources:
         items += map(format_identifier, () if qualifier else scope.list_merged_before(source))
         is_shared = sum(other.alias == source.alias for other in scope.sources) > 1
-        prefix = "".join(f"{format_identifier(one)}." for one in (is_shared and source.schema, source.alias) if one)
+        prefix = "".join(f"{format_identifier(part)}." for part in (is_shared and source.schema, source.alias) if part)
         if prefix and not source.unbound and not merged:
             items.append(f"{prefix}*")
         else:
-            names = (name for name in source.names() if not any(source is one for one in merged.get(name, ())))
+            names = (
+                name
+                for name in source.names()
+                if not any(source is merged_source for merged_source in merged.get(name, ()))
+            )
             items += (prefix + format_identifier(name) for name in names)
     return items
 

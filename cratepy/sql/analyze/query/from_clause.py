@@ -105,10 +105,10 @@ class FromClause:
 def _has_asof_join(table: tree.TableNode) -> bool:
     pending = [table]
     while pending:
-        if isinstance(one := pending.pop(), tree.JoinTable):
-            if one.is_asof:
+        if isinstance(item := pending.pop(), tree.JoinTable):
+            if item.is_asof:
                 return True
-            pending += one.left, one.right
+            pending += item.left, item.right
     return False
 
 
@@ -153,10 +153,10 @@ def _analyze_next_table(context: Context, table: tree.TableNode, scope: Scope) -
 
     def build(left: Relation) -> Relation:
         # In ``a, b CROSS JOIN unnest(a.tags)``, the arguments refer to a table outside this join.
-        own = output_ids(left)
+        left_ids = output_ids(left)
 
         def mark_outer(node: Expression) -> Expression:
-            return as_outer(node) if isinstance(node, Column) and node.id not in own else node
+            return as_outer(node) if isinstance(node, Column) and node.id not in left_ids else node
 
         return source.marker.add_to(ProjectSet(left, map_items(items, lambda call: transform(call, mark_outer))))
 
@@ -300,7 +300,7 @@ def _find_unbound(
 
 def _refuse_closed_partitions(context: Context, table: TableDefinition) -> None:
     """Raise UnsupportedFeature if the table has a closed partition. A query would skip it, but a dump must not."""
-    for entry in (one.definition for one in context.catalog.state.tables.values()):
+    for entry in (table_state.definition for table_state in context.catalog.state.tables.values()):
         if entry.is_closed and entry.partition is not None and entry.partition.table_uuid == table.uuid:
             raise UnsupportedFeature(f"Table {table.name} has a closed partition. Open it, or exclude the table")
 

@@ -92,7 +92,7 @@ def find_gap_filler(
     ``shown`` are the expressions that follow the grouping, and ``rows`` is its input with all subqueries of the SELECT.
     Raise SQLParseError for a misplaced placeholder.
     """
-    used = [part for one in (*keys, *shown) for part in _placeholders_in(one)]
+    used = [part for expression in (*keys, *shown) for part in _placeholders_in(expression)]
     if not used:
         return None
     buckets = {expression_key(call): call for call in used if call.function == _BUCKET}
@@ -120,7 +120,9 @@ class GapFiller:
         width, time, *rest = bucket.arguments
         self._definition = (width, *rest)
         steps = list(list_row_steps(rows))
-        self._subqueries = {one.id: one for one in steps if isinstance(one, Apply) and _is_constant_subquery(one, rows)}
+        self._subqueries = {
+            step.id: step for step in steps if isinstance(step, Apply) and _is_constant_subquery(step, rows)
+        }
         if not column_ids(*self._definition, start, finish) <= self._subqueries.keys():
             raise SQLParseError(
                 f"The bucket width, time zone, origin, offset, start and finish of {_BUCKET} cannot use columns"
@@ -163,10 +165,10 @@ class GapFiller:
         renamed: dict[int, Expression] = {}
         if not self._series:
             relation, renamed = self._add_row_without_bucket(relation)
-        own = renamed.get(key.id, item_reference(key))
-        assert isinstance(own, Column)
-        self._own, self._filled = own, Column(self._a.context.next_id(), key.name, own.type)
-        self._next = self._add_window("lead", (own,), own.type)
+        bucket = renamed.get(key.id, item_reference(key))
+        assert isinstance(bucket, Column)
+        self._own, self._filled = bucket, Column(self._a.context.next_id(), key.name, bucket.type)
+        self._next = self._add_window("lead", (bucket,), bucket.type)
         is_first = _call("op_=", self._add_window("row_number", (), INTEGER), Literal(1, INTEGER))
         after: dict[int, Expression] = {key.id: self._filled}
         for item in aggregation.aggregates:
@@ -180,7 +182,7 @@ class GapFiller:
             if not isinstance(expression, Call) or expression.function not in _PLACEHOLDERS:
                 return map_child_expressions(expression, rewrite)
             value = expression.arguments[0]
-            is_nested = any(_placeholders_in(value)) or any(isinstance(one, Window) for one in subexpressions(value))
+            is_nested = any(_placeholders_in(value)) or any(isinstance(node, Window) for node in subexpressions(value))
             if is_nested or not column_ids(value) <= grouped_ids:
                 raise UnsupportedFeature(f"The value of {expression.function} can use only aggregates and group keys")
             value, rest = substitute(value, renamed), list(map(rewrite, expression.arguments[1:]))
@@ -192,8 +194,8 @@ class GapFiller:
         count = Item(self._a.context.next_id(), "series", Window("count", (), BIGINT, filter=is_first))
         relation = WindowCalculation(WindowCalculation(relation, tuple(self._windows)), (count,))
         relation, constants = self._add_subqueries(relation)
-        buckets = self._a.call("_gap_buckets", [own, is_first, self._next, item_reference(count), *constants], _CALL)
-        return ProjectSet(relation, (Item(self._filled.id, key.name, Call("unnest", (buckets,), own.type)),))
+        buckets = self._a.call("_gap_buckets", [bucket, is_first, self._next, item_reference(count), *constants], _CALL)
+        return ProjectSet(relation, (Item(self._filled.id, key.name, Call("unnest", (buckets,), bucket.type)),))
 
     def _add_subqueries(self, groups: Relation) -> tuple[Relation, list[Expression]]:
         """Add a copy of each subquery that the range or the buckets need, and return those arguments over the copies.
@@ -251,11 +253,11 @@ class GapFiller:
     def _add_row_without_bucket(self, groups: Relation) -> tuple[Relation, dict[int, Expression]]:
         """Add a row of NULLs to the groups. Return the result, and its columns by the ids of the groups' columns."""
         old, next_id = output_columns(groups), self._a.context.next_id
-        added, united = (tuple(OutputColumn(next_id(), one.name, one.type) for one in old) for _ in range(2))
-        nulls = Values(rows=(tuple(Literal(None, one.type) for one in old),), columns=added)
-        shown = Project(groups, tuple(Item(next_id(), one.name, reference(one)) for one in old))
+        added, united = (tuple(OutputColumn(next_id(), column.name, column.type) for column in old) for _ in range(2))
+        nulls = Values(rows=(tuple(Literal(None, column.type) for column in old),), columns=added)
+        shown = Project(groups, tuple(Item(next_id(), column.name, reference(column)) for column in old))
         union = SetOperation(kind="union_all", children=(shown, nulls), columns=united)
-        return union, {one.id: reference(new) for one, new in zip(old, united, strict=True)}
+        return union, {column.id: reference(new) for column, new in zip(old, united, strict=True)}
 
     def _add_window(
         self, function: str, arguments: tuple[Expression, ...], result: DataType, *, ignores_nulls: bool = False
@@ -280,16 +282,16 @@ class GapFiller:
 
     def _interpolate(self, height: Expression, rest: Sequence[Expression]) -> Expression:
         """Build ``interpolate``: a group's own value, or the point on the line between the groups around a gap."""
-        a, own = self._a, self._own
+        a, bucket = self._a, self._own
         first_time, first_height, last_time, last_height, exact = rest
-        first_time, last_time = (cast_to(a.context, time, own.type) for time in (first_time, last_time))
+        first_time, last_time = (cast_to(a.context, time, bucket.type) for time in (first_time, last_time))
         is_after, is_before = self._compare("op_>"), self._compare("op_<")
         is_last = _call("op_isnull", self._next)
         next_height = self._add_window("lead", (height,), height.type)
         points = [
-            _case(is_after, own, first_time),
+            _case(is_after, bucket, first_time),
             _case(is_after, height, first_height),
-            _case(is_before, own, _case(is_last, last_time, self._next)),
+            _case(is_before, bucket, _case(is_last, last_time, self._next)),
             _case(is_before, height, _case(is_last, last_height, next_height)),
         ]
         estimate = a.call("_interpolate", [self._filled, *points], _CALL)

@@ -61,7 +61,9 @@ def find_comparisons(
         if is_any_spelling or (isinstance(condition, Call) and condition.function in MIRRORED_COMPARISONS):
             for term in required_parts(analyze_condition(condition, is_constant)):
                 if isinstance(term, Term) and term.values and not term.is_negated:
-                    is_discrete = all(one.type.is_integer or one.type.kind in DATETIME_KINDS for one in term.values)
+                    is_discrete = all(
+                        value.type.is_integer or value.type.kind in DATETIME_KINDS for value in term.values
+                    )
                     if is_discrete and expression_key(strip_implicit_casts(term.operand)) == wanted:
                         yield term.operator, term.values
 

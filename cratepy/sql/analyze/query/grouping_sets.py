@@ -101,7 +101,10 @@ class GroupingSets:
             raise GroupingError("arguments to GROUPING must be grouping expressions of the associated query level")
         if len(keys) > _GROUPING_ARGUMENTS_MAX:
             raise SQLParseError(f"GROUPING must have fewer than {_GROUPING_ARGUMENTS_MAX + 1} arguments")
-        masks = [sum(1 << bit for bit, key in enumerate(reversed(key_ids)) if key not in one) for one in self.sets]
+        masks = [
+            sum(1 << bit for bit, key in enumerate(reversed(key_ids)) if key not in grouping_set)
+            for grouping_set in self.sets
+        ]
         if len(masks) == 1:
             return Literal(masks[0], INTEGER)
         position = Call("op_+", (self.number, Literal(1, INTEGER)), INTEGER)
@@ -142,7 +145,9 @@ class GroupingSets:
             values[-1] = Call("coalesce", (number, total), INTEGER)
         values += (default_for_empty_group(item_reference(item), item.expression) for item in aggregates)
         names: tuple[Item | Column, ...] = (*aggregation.keys, self.number, *aggregation.aggregates)
-        return Project(groups, tuple(Item(one.id, one.name, value) for one, value in zip(names, values, strict=True)))
+        return Project(
+            groups, tuple(Item(name.id, name.name, value) for name, value in zip(names, values, strict=True))
+        )
 
     def _mask_key(self, key_id: int, value: Column, number: Column) -> Expression:
         """Return the value of a key in the sets that have it, and NULL in the others."""

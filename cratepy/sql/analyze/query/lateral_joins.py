@@ -172,8 +172,14 @@ def _keep_asked_rows(left: Relation, where: Expression | None) -> Relation:
     A later outer join may pad its other side with NULLs instead of these rows, so the parts have to reject NULLs.
     """
     ids = output_ids(left)
-    known = (one for one in conjuncts(where) if column_ids(one) <= ids and not outer_column_ids(one))
-    kept = [one for one in known if rejects_nulls(one, ids) and not is_volatile(one) and not may_fail(one)]
+    known = (
+        conjunct for conjunct in conjuncts(where) if column_ids(conjunct) <= ids and not outer_column_ids(conjunct)
+    )
+    kept = [
+        condition
+        for condition in known
+        if rejects_nulls(condition, ids) and not is_volatile(condition) and not may_fail(condition)
+    ]
     return Filter(left, conjunction(kept)) if kept else left
 
 

@@ -44,7 +44,7 @@ def keep_duplicates(context: Context, operation: SetOperation) -> Relation:
         for test, number in tests
     )
     found: tuple[Expression, ...] = tuple(Column(item.id, item.name, BIGINT) for item in counts)
-    copies, one = Call("least" if is_intersection else "op_-", found, BIGINT), Literal(1, BIGINT)
-    kept = Filter(Aggregation(rows, identity_items(operation.columns), counts), Call("op_>=", (copies, one), BOOLEAN))
-    repeated = ProjectSet(kept, (Item(context.next_id(), "copy", Call("generate_series", (one, copies), BIGINT)),))
+    copies, start = Call("least" if is_intersection else "op_-", found, BIGINT), Literal(1, BIGINT)
+    kept = Filter(Aggregation(rows, identity_items(operation.columns), counts), Call("op_>=", (copies, start), BOOLEAN))
+    repeated = ProjectSet(kept, (Item(context.next_id(), "copy", Call("generate_series", (start, copies), BIGINT)),))
     return Project(repeated, identity_items(operation.columns))

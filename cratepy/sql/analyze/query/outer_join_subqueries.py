@@ -33,12 +33,16 @@ def join_through_pairs(context: Context, join: Join, applies: Sequence[PendingAp
     assert join.condition is not None
     left, right = (evaluate_once(context, side, "JOIN") for side in (join.left, join.right))
     read = column_ids(join.condition).union(*map(read_ids, applies))
-    of_left, of_right = ({one.id: one for one in output_columns(side) if one.id in read} for side in (left, right))
+    of_left, of_right = (
+        {column.id: column for column in output_columns(side) if column.id in read} for side in (left, right)
+    )
     keys = [*of_left.values(), *of_right.values()]
     matches = filter_with_applies(Join("cross", left, right, None), applies, join.condition)
     pairs = renumber_columns(Aggregation(matches, identity_items(keys), ()), context.next_id)
     copies = zip(keys, output_columns(pairs), strict=True)
     equal = {key.id: not_distinct_from(reference(key), reference(copy)) for key, copy in copies}
     is_pair = Item(context.next_id(), "is_pair", TRUE)
-    paired = Join("left", left, with_items(pairs, [is_pair]), conjunction([equal[one] for one in of_left]))
-    return Join(join.kind, paired, right, conjunction([item_reference(is_pair), *(equal[one] for one in of_right)]))
+    paired = Join("left", left, with_items(pairs, [is_pair]), conjunction([equal[column_id] for column_id in of_left]))
+    return Join(
+        join.kind, paired, right, conjunction([item_reference(is_pair), *(equal[column_id] for column_id in of_right)])
+    )

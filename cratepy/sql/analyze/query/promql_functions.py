@@ -237,7 +237,11 @@ def _analyze_label_values(a: ExpressionAnalyzer, node: tree.Node) -> tuple[Expre
 
 
 def _check_parameters(context: Context, selector: promql.Selector, arguments: _Arguments) -> None:
-    for matcher in (one for one in selector.matchers if one.parameter is not None):
+    for matcher in (
+        matcher_with_parameter
+        for matcher_with_parameter in selector.matchers
+        if matcher_with_parameter.parameter is not None
+    ):
         if matcher.name == promql.NAME_LABEL or matcher.operator != "=":
             context.require(Capability.PROMQL_GENERIC_QUERIES, "A name or a pattern in label_values")
         if matcher.name == promql.NAME_LABEL and not arguments.schemas:
@@ -370,11 +374,11 @@ def _analyze_source(
 
     context = a.context
     listed = [
-        (source.label_columns[one.name], texts)
+        (source.label_columns[matcher.name], texts)
         # Statistics rule out the blocks of other metrics, so the name is the least useful condition within a block.
-        for one in sorted(selector.matchers, key=lambda one: one.name == promql.NAME_LABEL)
-        if one.name in source.label_columns
-        if (texts := _list_required_values(one, arguments))
+        for matcher in sorted(selector.matchers, key=lambda matcher: matcher.name == promql.NAME_LABEL)
+        if matcher.name in source.label_columns
+        if (texts := _list_required_values(matcher, arguments))
     ]
     fields = {name: f'"{name}"' for name in HISTOGRAM_FIELDS} if source.is_histogram else {"value": str(source.value)}
     fields = dict(source.fields) or fields
@@ -438,9 +442,9 @@ class _MetricLists:
         within = conjunction([compare(a, ">=", at, first, call), compare(a, "<", at, bounds[1], call)])
         found: Relation = Project(Filter(rows.child, within), tuple(outputs))
         if query.rows_max > 1:
-            keys = (Item(context.next_id(), one.name, Column(one.id, one.name, TEXT)) for one in outputs)
+            keys = (Item(context.next_id(), output.name, Column(output.id, output.name, TEXT)) for output in outputs)
             found = Aggregation(found, tuple(keys), ())
-        columns = tuple(Column(one.id, one.name, TEXT) for one in output_columns(found))
+        columns = tuple(Column(column.id, column.name, TEXT) for column in output_columns(found))
         item = Item(context.next_id(), "metric", Call("_array", columns, array_of(TEXT)))
         self.queries.append(Project(Limit(found, Literal(query.rows_max, BIGINT)), (item,)))
         return Column(item.id, item.name, item.expression.type)

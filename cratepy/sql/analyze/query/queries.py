@@ -207,7 +207,7 @@ def build_set_operation(context: Context, kind: str, results: list[QueryRelation
     if any(len(result.columns) != width for result in results):
         raise UnsupportedFeature(f"Number of output columns must be the same for all parts of a {shown.upper()}")
     types = [
-        choose_operand_type(context, [projected_value(one.relation, one.columns[index]) for one in results])
+        choose_operand_type(context, [projected_value(result.relation, result.columns[index]) for result in results])
         for index in range(width)
     ]
     first = results[0].columns
@@ -339,13 +339,15 @@ def _analyze_limit_value(a: ExpressionAnalyzer, node: tree.Node | None) -> Expre
     added = a.applies[known:]
     if added or isinstance(node, tree.Name | tree.CaseNode):
         a.context.require_in_definition("A computed LIMIT or OFFSET")
-    if all(is_self_contained(one.right) and not outer_column_ids(one.operand or expression) for one in added):
+    if all(is_self_contained(apply.right) and not outer_column_ids(apply.operand or expression) for apply in added):
         return None if is_null_literal(expression) else expression
     # A correlated subquery has one value for each row of the enclosing query, so that query computes it.
     host = a.scope.parent and a.scope.parent.host
     if not isinstance(host, ExpressionAnalyzer):
         raise UnsupportedFeature("A correlated subquery in the LIMIT or OFFSET of a LATERAL query is not supported")
-    own = frozenset(host.scope.column_ids())
-    host.applies += [replace(one, operand=one.operand and localize_outer_columns(one.operand, own)) for one in added]
+    host_ids = frozenset(host.scope.column_ids())
+    host.applies += [
+        replace(apply, operand=apply.operand and localize_outer_columns(apply.operand, host_ids)) for apply in added
+    ]
     del a.applies[known:]
     return as_outer(expression)

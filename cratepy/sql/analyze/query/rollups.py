@@ -108,8 +108,10 @@ def analyze_rollup(table: TableDefinition, state: ClusterState, fold: Fold, *, i
 
     def find_table(scan: Scan) -> TableDefinition:
         source = state.tables[scan.table_uuid].definition
-        scans = [one for one in operators(result.relation) if isinstance(one, Scan)]
-        if {one.name for one in view.sources} != {state.tables[one.table_uuid].definition.name for one in scans}:
+        scans = [operator for operator in operators(result.relation) if isinstance(operator, Scan)]
+        if {view_source.name for view_source in view.sources} != {
+            state.tables[table_scan.table_uuid].definition.name for table_scan in scans
+        }:
             raise NotIncremental("it reads a table through a view, or names a table that it does not read")
         return source
 
@@ -136,7 +138,11 @@ def is_same_computation(first: Rollup, second: Rollup) -> bool:
     """Return True if two analyses of one query store and show the same values."""
 
     def summarize(rollup: Rollup) -> object:
-        return rollup.fingerprint, rollup.join, [expression_key(one) for one in (*rollup.having, *rollup.outputs)]
+        return (
+            rollup.fingerprint,
+            rollup.join,
+            [expression_key(expression) for expression in (*rollup.having, *rollup.outputs)],
+        )
 
     return summarize(first) == summarize(second)
 
@@ -179,8 +185,10 @@ def with_current_types(table: TableDefinition, state: ClusterState, fold: Fold) 
         outputs = describe_rollup(table, state, fold).outputs
     except CrateError:
         return table
-    own = (replace(column, type=unbounded(one.type)) for column, one in zip(table.columns, outputs, strict=False))
-    return replace(table, columns=(*own, *table.columns[len(outputs) :]))
+    widened = (
+        replace(column, type=unbounded(output.type)) for column, output in zip(table.columns, outputs, strict=False)
+    )
+    return replace(table, columns=(*widened, *table.columns[len(outputs) :]))
 
 
 def list_tables_with_conflicts(view: TableDefinition, state: ClusterState) -> dict[str, TableDefinition]:

@@ -509,10 +509,15 @@ def _add_aggregation(clauses: Clauses, relation: Relation) -> Relation:
     for apply in reversed(clauses.applies):
         # An operand may add aggregates, whose subqueries go below the Aggregation. Iterate in reverse, because a
         # subquery's users come after it.
-        if all(one.id != apply.id for one in _split_applies(clauses, keys, aggregates)[0]):
+        if all(candidate.id != apply.id for candidate in _split_applies(clauses, keys, aggregates)[0]):
             operands[apply.id] = None if apply.operand is None else replaced(apply.operand)
     early, late = _split_applies(clauses, keys, aggregates)
-    if any(isinstance(node, Aggregate) for one in early if one.operand for node in subexpressions(one.operand)):
+    if any(
+        isinstance(node, Aggregate)
+        for candidate in early
+        if candidate.operand
+        for node in subexpressions(candidate.operand)
+    ):
         raise GroupingError("Aggregate functions are not allowed in GROUP BY")
     for column_id in sorted(
         {i for apply in late for i in outer_columns(apply.right)} & dependent.keys() - plain_keys.keys()
@@ -545,7 +550,7 @@ def _add_filled_aggregation(clauses: Clauses, relation: Relation, filler: GapFil
 
     def rewrite(change: Callable[[Expression], Expression]) -> None:
         clauses.rewrite(change)
-        clauses.applies = [replace(one, operand=one.operand and change(one.operand)) for one in clauses.applies]
+        clauses.applies = [replace(apply, operand=apply.operand and change(apply.operand)) for apply in clauses.applies]
 
     clauses.group_keys = [(filler.replace_bucket(key), name) for key, name in clauses.group_keys]
     rewrite(filler.replace_bucket)
@@ -605,7 +610,9 @@ def _partition_applies(applies: list[PendingApply], ids: Set[int]) -> tuple[list
     for apply in reversed(applies):
         if apply.id in needed:
             needed |= read_ids(apply)
-    return [one for one in applies if one.id in needed], [one for one in applies if one.id not in needed]
+    return [candidate for candidate in applies if candidate.id in needed], [
+        candidate for candidate in applies if candidate.id not in needed
+    ]
 
 
 # --- window functions, set-returning functions, projection ------------------------------------------------------------

@@ -116,8 +116,16 @@ def _show_create_table(context: Context, node: statement_tree.ShowStatement) -> 
     column = OutputColumn(context.next_id(), f"SHOW CREATE TABLE {found.name}", TEXT)
     shown = show_table(found, is_postgres=context.is_postgres)
     if context.session.settings.get(CATALOG_TYPES) == POSTGRES:
-        shown = replace(shown, columns=tuple(replace(one, type=one.declared_type) for one in shown.columns))
+        shown = replace(
+            shown,
+            columns=tuple(replace(shown_column, type=shown_column.declared_type) for shown_column in shown.columns),
+        )
     if context.is_postgres:  # A timestamp without a precision would get microseconds.
-        shown = replace(shown, columns=tuple(replace(one, type=spell_out_type(one.type)) for one in shown.columns))
+        shown = replace(
+            shown,
+            columns=tuple(
+                replace(shown_column, type=spell_out_type(shown_column.type)) for shown_column in shown.columns
+            ),
+        )
     values = Values(rows=((Literal(create_table_text(shown), TEXT),),), columns=(column,))
     return AnalyzedQuery(relation=values, columns=(column,))

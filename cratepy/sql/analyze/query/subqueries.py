@@ -115,12 +115,12 @@ def _compare_row_with_each(
     if operator.endswith("like"):
         raise UnsupportedFeature(f"{operator.upper()} {kind.upper()} (subquery) is not supported")
     a.context.require_in_definition("This comparison of a row with a subquery")
-    own = [a.analyze(item) for item in row.items]
-    own = [value if is_constant(value) else add_outer_value(a, "operand", value) for value in own]
+    operands = [a.analyze(item) for item in row.items]
+    operands = [value if is_constant(value) else add_outer_value(a, "operand", value) for value in operands]
     columns = output_columns(relation)
     others = tree.RowNode(tuple(tree.Name((column.name,)) for column in columns))
     inner = ExpressionAnalyzer(a.context, Scope(), clause=a.clause)
-    inner.analyzed.update(zip(map(id, (*row.items, *others.items)), (*own, *map(reference, columns)), strict=True))
+    inner.analyzed.update(zip(map(id, (*row.items, *others.items)), (*operands, *map(reference, columns)), strict=True))
     decides = negate_if(inner.analyze(tree.Binary(operator, row, others)), kind == "all")
     no, unknown, yes = (Literal(rank, INTEGER) for rank in range(3))
     rank = Case((Branch(decides, yes), Branch(Call("op_isnull", (decides,), BOOLEAN), unknown)), no, INTEGER)

@@ -41,9 +41,9 @@ def find_view_sources(view: ViewDefinition, state: ClusterState) -> list[Relatio
 def format_dumped_view(context: Context, oid: str) -> Literal:
     """Return what ``pg_get_viewdef`` gives pg_dump: the view's query with a schema before each name, or NULL."""
     state, access = context.catalog.state, context.catalog.access
-    view, hint = next((one for one in state.views.values() if str(one.oid) == oid), None), ""
+    view, hint = next((candidate for candidate in state.views.values() if str(candidate.oid) == oid), None), ""
     binding = None if view is None else ViewBinding(view)
-    for table in (one.definition for one in state.tables.values()):
+    for table in (entry.definition for entry in state.tables.values()):
         if str(table.oid) == oid and (stored := table.materialized) is not None:
             view = ViewDefinition(table.name, table.oid, stored.sql, stored.owner, stored.search_path)
             binding = ViewBinding(stored)
@@ -130,7 +130,7 @@ def _catalogs_of(view: ViewDefinition, state: ClusterState, user: str) -> list[C
     The second finds what the owner may no longer see.
     """
     search_path = view.search_path or (view.name.schema,)
-    catalogs = [CatalogView(state, search_path, one) for one in dict.fromkeys((view.owner, user))]
+    catalogs = [CatalogView(state, search_path, name) for name in dict.fromkeys((view.owner, user))]
     for catalog in catalogs:
         catalog.binding = ViewBinding(view)
     return catalogs

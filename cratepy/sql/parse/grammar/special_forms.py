@@ -157,8 +157,8 @@ def _finish_similar_substring(cursor: Cursor, text: Node, pattern: Node, escape:
     """Consume the end of ``substring(text SIMILAR pattern ESCAPE escape)``, and return it as a ``regexp_substr``."""
     cursor.expect(")")
     cursor.new_syntax.append("substring with a pattern of SIMILAR TO")
-    regex, one = tree.Function(("_similar_part_pattern",), (pattern, escape)), tree.NumberLiteral("1")
-    arguments = (text, regex, one, one, tree.StringLiteral(""), one)
+    regex, number_one = tree.Function(("_similar_part_pattern",), (pattern, escape)), tree.NumberLiteral("1")
+    arguments = (text, regex, number_one, number_one, tree.StringLiteral(""), number_one)
     return tree.Function(("pg_catalog", "regexp_substr"), arguments, label="substring")
 
 

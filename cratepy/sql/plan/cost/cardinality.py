@@ -105,7 +105,10 @@ def is_lookup(scan: Scan, estimates: Estimates) -> bool:
     return any(
         _selectivity(part, scan, estimates) <= _LOOKUP_SELECTIVITY_MAX
         for part in required_parts(restrictions_of(scan))
-        if all(isinstance(one, Term) and one.is_equality for one in (part.parts if isinstance(part, AnyOf) else [part]))
+        if all(
+            isinstance(alternative, Term) and alternative.is_equality
+            for alternative in (part.parts if isinstance(part, AnyOf) else [part])
+        )
     )
 
 
@@ -115,7 +118,10 @@ def _estimate_join(join: Join, estimates: Estimates) -> float | None:
     if left is None or right is None:
         return None
     pairs = find_equi_join_keys(join)
-    selectivities = [equi_join_selectivity([(one, join.left), (other, join.right)], estimates) for one, other in pairs]
+    selectivities = [
+        equi_join_selectivity([(left_key, join.left), (right_key, join.right)], estimates)
+        for left_key, right_key in pairs
+    ]
     rows = left * right * combine_selectivities(selectivities, children(join), estimates)
     rows *= DEFAULT_SELECTIVITY ** (len(conjuncts(join.condition)) - len(pairs))
     by_kind = {
@@ -158,7 +164,7 @@ def _selectivity(restriction: Restriction, relation: Relation, estimates: Estima
     within: dict[frozenset[int], float] = {}
     for part in required_parts(restriction):
         if isinstance(part, AnyOf):
-            selectivity *= min(1.0, sum(_selectivity(one, relation, estimates) for one in part.parts))
+            selectivity *= min(1.0, sum(_selectivity(alternative, relation, estimates) for alternative in part.parts))
         elif (outside := _fraction_outside_range(part, relation, estimates)) is None:
             selectivity *= _term_selectivity(part, relation, estimates)
         else:

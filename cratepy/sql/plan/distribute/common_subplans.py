@@ -41,8 +41,8 @@ def mark_common_aggregations(plan: QueryPlan, estimates: Estimates) -> QueryPlan
     """
     found = [
         (operator, phase)
-        for one in (plan, *(sub.plan for sub in plan.subplans))
-        for phase in one.phases
+        for query_plan in (plan, *(sub.plan for sub in plan.subplans))
+        for phase in query_plan.phases
         for operator in operators(phase.relation)
         if isinstance(operator, Aggregation)
     ]
@@ -58,10 +58,10 @@ def mark_common_aggregations(plan: QueryPlan, estimates: Estimates) -> QueryPlan
             return msgspec.structs.replace(relation, shared=digest)
         return with_children(relation, [marked(child) for child in children(relation)])
 
-    def with_marks(one: QueryPlan) -> QueryPlan:
-        phases = tuple(msgspec.structs.replace(phase, relation=marked(phase.relation)) for phase in one.phases)
-        subplans = tuple(msgspec.structs.replace(sub, plan=with_marks(sub.plan)) for sub in one.subplans)
-        return msgspec.structs.replace(one, phases=phases, subplans=subplans)
+    def with_marks(query_plan: QueryPlan) -> QueryPlan:
+        phases = tuple(msgspec.structs.replace(phase, relation=marked(phase.relation)) for phase in query_plan.phases)
+        subplans = tuple(msgspec.structs.replace(sub, plan=with_marks(sub.plan)) for sub in query_plan.subplans)
+        return msgspec.structs.replace(query_plan, phases=phases, subplans=subplans)
 
     return with_marks(plan) if max(counts.values(), default=0) > 1 else plan
 

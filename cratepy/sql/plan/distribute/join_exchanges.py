@@ -54,11 +54,11 @@ def add_key_summary(join: Join, placed: Fragment, builder: FragmentBuilder) -> F
 def _choose_filter(join: Join, left: int, right: int) -> JoinFilter | Declined:
     """Return the filter by one side's keys that is likely to pay off, given the phases that send the two sides."""
     rows = join.likely_rows or (0, 0)
-    for side, own, other, kinds, summary in (
+    for side, side_rows, other_rows, kinds, summary in (
         (join.right, rows[1], rows[0], DROPS_LEFT, JoinFilter(right, left)),
         (join.left, rows[0], rows[1], DROPS_RIGHT, JoinFilter(left, right)),
     ):
-        is_few = own <= limits.EXCHANGE_FILTER_KEYS_MAX and own * _FILTERED_ROWS_FACTOR <= other
+        is_few = side_rows <= limits.EXCHANGE_FILTER_KEYS_MAX and side_rows * _FILTERED_ROWS_FACTOR <= other_rows
         if join.kind in kinds and is_few and _is_filtered(side):
             return summary
     return Declined("neither side is both filtered and much smaller than the other")

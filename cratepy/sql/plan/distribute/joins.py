@@ -127,7 +127,7 @@ def _join_by_partitioning(
 ) -> Fragment:
     """Join by hash-partitioning on the key pairs. A side that is already partitioned suitably is not moved."""
     nodes = tuple(sorted({*left.nodes, *right.nodes}))
-    left_keys, right_keys = [one for one, _ in pairs], [other for _, other in pairs]
+    left_keys, right_keys = [left_key for left_key, _ in pairs], [other for _, other in pairs]
     if (order := _exchange_order(left, left_keys)) is not None:
         right = builder.repartition_by(right, [right_keys[i] for i in order], left.nodes)
     elif (order := _exchange_order(right, right_keys)) is not None:
@@ -161,7 +161,7 @@ def _is_copartitioned(left: Partitioning | None, right: Partitioning | None, pai
     """Return True if both sides are partitioned in the same way by the same join key pairs, in the same order."""
     if left is None or right is None or left.layout != right.layout:
         return False
-    left_order = _pair_order(left, [one for one, _ in pairs])
+    left_order = _pair_order(left, [left_key for left_key, _ in pairs])
     return left_order is not None and left_order == _pair_order(right, [other for _, other in pairs])
 
 

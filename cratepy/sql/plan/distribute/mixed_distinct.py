@@ -70,18 +70,22 @@ def _split_aggregation(step: Aggregation, new_id: Callable[[], int], *, may_repe
     Return None if its aggregates do not allow that, or if rows would have to be repeated and ``may_repeat`` is False.
     """
     distinct = [
-        (item, one) for item in step.aggregates if isinstance(one := item.expression, Aggregate) and one.is_distinct
+        (item, aggregate)
+        for item in step.aggregates
+        if isinstance(aggregate := item.expression, Aggregate) and aggregate.is_distinct
     ]
-    if not distinct or any(len(one.arguments) != 1 or one.order_by for _, one in distinct):
+    if not distinct or any(len(aggregate.arguments) != 1 or aggregate.order_by for _, aggregate in distinct):
         return None
     ids = {item.id for item, _ in distinct}
     parts = split_aggregates(tuple(item for item in step.aggregates if item.id not in ids), new_id)
     if parts is None:
         return None
-    given = [(one.arguments[0], one.filter) for _, one in distinct]
-    inputs = [one for index, one in enumerate(given) if one not in given[:index]]
-    positions = [inputs.index(one) for one in given]
-    if (len(inputs) > 1 or inputs[0][1] is not None) and any(one.function not in _IGNORE_NULLS for _, one in distinct):
+    given = [(aggregate.arguments[0], aggregate.filter) for _, aggregate in distinct]
+    inputs = [argument for index, argument in enumerate(given) if argument not in given[:index]]
+    positions = [inputs.index(argument) for argument in given]
+    if (len(inputs) > 1 or inputs[0][1] is not None) and any(
+        aggregate.function not in _IGNORE_NULLS for _, aggregate in distinct
+    ):
         return None
     rows, partial = step.child, parts.partial
     if len(inputs) > 1:
@@ -93,12 +97,12 @@ def _split_aggregation(step: Aggregation, new_id: Callable[[], int], *, may_repe
     values = [Item(new_id(), "value", _mask(argument, condition)) for argument, condition in inputs]
     columns = [Column(value.id, value.name, value.expression.type) for value in values]
     plain = (
-        Item(item.id, item.name, Aggregate(one.function, (columns[position],), one.type))
-        for (item, one), position in zip(distinct, positions, strict=True)
+        Item(item.id, item.name, Aggregate(aggregate.function, (columns[position],), aggregate.type))
+        for (item, aggregate), position in zip(distinct, positions, strict=True)
     )
     inner = Aggregation(rows, (*step.keys, *values), partial)
     finals = {item.id: item for item in parts.final}
-    items = tuple(finals.get(one.id) or pass_through(one) for one in output_columns(step))
+    items = tuple(finals.get(column.id) or pass_through(column) for column in output_columns(step))
     return Project(Aggregation(inner, pass_through_keys(step), (*plain, *parts.merged)), items)
 
 

@@ -43,9 +43,9 @@ def distribute_series(evaluation: SeriesEvaluation, inputs: Sequence[Fragment], 
     """Place an evaluation above the fragments of its children."""
     nodes = tuple(sorted({node for fragment in inputs for node in fragment.nodes})) or (builder.handler_id,)
     # A node without shards of a table reads no rows of it. Any other input would be repeated on each node.
-    if len(nodes) > 1 and not all(one.is_row_local or is_empty_relation(one.relation) for one in inputs):
+    if len(nodes) > 1 and not all(source.is_row_local or is_empty_relation(source.relation) for source in inputs):
         inputs, nodes = [builder.move_to_handler(fragment) for fragment in inputs], (builder.handler_id,)
-    whole, shards = with_children(evaluation, [one.relation for one in inputs]), merge_shard_sources(inputs)
+    whole, shards = with_children(evaluation, [source.relation for source in inputs]), merge_shard_sources(inputs)
     # The warnings of another node reach the client only as rows of a partial stage.
     if nodes == (builder.handler_id,):
         return Fragment(relation=whole, nodes=nodes, shards=shards)

@@ -212,7 +212,7 @@ def _has_open_numerics(kind: DataType) -> bool:
 
 def cast_stored(expression: Expression, kind: DataType) -> Expression:
     """Convert a key or an aggregate to the type of its hidden column, or the value of that column back."""
-    is_json, becomes_json = (innermost(one).kind in _DOCUMENT_KINDS for one in (expression.type, kind))
+    is_json, becomes_json = (innermost(data_type).kind in _DOCUMENT_KINDS for data_type in (expression.type, kind))
     if is_json == becomes_json:
         return cast_if_needed(expression, kind)
     if expression.type.kind == TypeKind.CHARACTER:
@@ -313,22 +313,24 @@ def define_rollup(
     bucket = written if start is written.expression else Item(new_id(), written.name, start)
     keys = (bucket, *(key for key in groups.keys if key is not bucket))
     aggregates = [*_list_stored_aggregates(item.expression for item in groups.aggregates)]
-    has_documents = any(is_document(one.type) for one in (*(key.expression for key in keys), *aggregates))
+    has_documents = any(is_document(expression.type) for expression in (*(key.expression for key in keys), *aggregates))
     has_documents |= lower is not None and any(level.has_documents for level in lower.levels)
 
     def identify(expressions: Iterable[Expression]) -> list[Expression]:
         # The fingerprints of the rollups that earlier versions can maintain have to stay the same.
-        return [transform(one, _forget_keys) if has_documents else one for one in expressions]
+        return [transform(expression, _forget_keys) if has_documents else expression for expression in expressions]
 
     identity = (
         identify(key.expression for key in keys),
         identify(groups.conditions),
         # Rows without the refinements of their means stay valid.
-        identify(one for one in aggregates if not is_mean_refinement(one)),
+        identify(aggregate for aggregate in aggregates if not is_mean_refinement(aggregate)),
         lower and (lower.table.uuid, lower.fingerprint, identify(lower.having), identify(lower.outputs)),
     )
     # The stored summaries of an earlier version have to be computed again before they can be merged.
-    has_counters = any(isinstance(one, Aggregate) and one.function == "counter_agg" for one in aggregates)
+    has_counters = any(
+        isinstance(aggregate, Aggregate) and aggregate.function == "counter_agg" for aggregate in aggregates
+    )
     rollup = Rollup(
         table=table,
         groups=GroupedScan(scan=groups.scan, conditions=groups.conditions, keys=keys, aggregates=groups.aggregates),
@@ -372,9 +374,9 @@ def _choose_bucket(keys: Sequence[Item], lower: Rollup | None) -> tuple[Item, Ex
         oids = [
             column.oid for column, output in zip(lower.table.columns, lower.outputs, strict=False) if output == below
         ]
-        if not (found := [one for one in found if one[1].column.id in oids]):
+        if not (found := [candidate for candidate in found if candidate[1].column.id in oids]):
             raise NotIncremental(f"it does not group by a time bucket of the bucket of '{lower.table.name}'")
-    key, bucketing, scale = min(found, key=lambda one: one[1].preference)
+    key, bucketing, scale = min(found, key=lambda candidate: candidate[1].preference)
     time = bucketing.column
     if lower is None or lower.written_bucket is lower.groups.keys[0]:
         return key, time, bucketing, scale

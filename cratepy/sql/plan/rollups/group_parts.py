@@ -34,12 +34,16 @@ def list_unmergeable(rollup: Rollup) -> list[Aggregate]:
     """Return the aggregates of a rollup that have no partial results, such as an exact percentile."""
     inputs = GroupInputs(rollup, int)
     aggregates = (item.expression for item in rollup.groups.aggregates)
-    return [one for one in aggregates if isinstance(one, Aggregate) and inputs.merge(one) is None]
+    return [
+        aggregate for aggregate in aggregates if isinstance(aggregate, Aggregate) and inputs.merge(aggregate) is None
+    ]
 
 
 def may_leave_out_parts(rollup: Rollup) -> bool:
     """Return True if a rollup has values that cannot be merged: such aggregates, or values that were inserted."""
-    return any(one.name.startswith(GIVEN_PREFIX) for one in rollup.table.columns) or bool(list_unmergeable(rollup))
+    return any(column.name.startswith(GIVEN_PREFIX) for column in rollup.table.columns) or bool(
+        list_unmergeable(rollup)
+    )
 
 
 class GroupParts:
@@ -83,7 +87,9 @@ class GroupParts:
         # Nodes of an earlier version may read any other rollup, and know only the cast.
         convert = cast_stored if self._inputs.rollup.has_documents else cast_if_needed
         unmerged: Expression = Literal(None, kind)
-        for name in (one.name for one in self._table.columns if one.name.startswith(name_given_column(position))):
+        for name in (
+            stored.name for stored in self._table.columns if stored.name.startswith(name_given_column(position))
+        ):
             column = self._read(name)
             assert column is not None
             given = self._add_over_parts("any_value", column)
@@ -116,7 +122,7 @@ class GroupParts:
         """
         self.may_leave_out = True
         most, last = Literal(_RANKED_ROWS, BIGINT), Literal(_RANKED_GENERATIONS - 1, BIGINT)
-        counts = (one for one in (self._whole, self._inputs.find(COUNT_ALL)) if one is not None)
+        counts = (stored for stored in (self._whole, self._inputs.find(COUNT_ALL)) if stored is not None)
         rows = Call("least", (Call("coalesce", (*counts, most), BIGINT), most), BIGINT)
         generation = self._read(GENERATION_COLUMN)
         assert generation is not None

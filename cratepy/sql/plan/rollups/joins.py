@@ -71,8 +71,8 @@ class RollupJoin:
         """Return the join for one read of the view, with column ids of the reading statement."""
         copy = renumber_columns(self.aggregation, new_id)
         assert isinstance(copy, Aggregation)
-        (groups,) = (one for one in operators(self.aggregation) if isinstance(one, Values))
-        pairs = zip(*((*one.keys, *one.aggregates) for one in (self.aggregation, copy)), strict=True)
+        (groups,) = (operator for operator in operators(self.aggregation) if isinstance(operator, Values))
+        pairs = zip(*((*step.keys, *step.aggregates) for step in (self.aggregation, copy)), strict=True)
         columns: dict[int, Expression] = {old.id: item_reference(new) for old, new in pairs}
         return JoinRead(aggregation=copy, key_ids=tuple(column.id for column in groups.columns), columns=columns)
 
@@ -114,12 +114,12 @@ def split_join(aggregation: Aggregation, new_id: Callable[[], int]) -> tuple[Agg
         raise NotIncremental("it has both a join and MATCH")
     if len(scans) < len(leaves) or len({scan.table_uuid for scan in scans}) < len(scans):
         raise NotIncremental("it joins a table to itself or to anything but tables, or has a FULL or ASOF join")
-    if not all(is_immutable(one) for step in operators(aggregation) for one in expressions_of(step)):
+    if not all(is_immutable(expression) for step in operators(aggregation) for expression in expressions_of(step)):
         raise NotIncremental("it has a function whose result can change, such as now()")
     buckets = [found[0] for key in aggregation.keys if (found := find_time_bucket(key.expression))]
     candidates = (
         (scan, bucketing.column)
-        for bucketing in sorted(buckets, key=lambda one: one.preference)
+        for bucketing in sorted(buckets, key=lambda bucket: bucket.preference)
         for scan, (_, is_kept) in zip(scans, leaves, strict=True)
         if is_kept and bucketing.column.id in output_ids(scan)
     )
@@ -130,7 +130,9 @@ def split_join(aggregation: Aggregation, new_id: Callable[[], int]) -> tuple[Agg
     joined = series.rewrite_joins(aggregation.child)
     stored, late = series.split_aggregates(aggregation.aggregates)
     columns = tuple(OutputColumn(key.id, key.name, key.expression.type) for key in series.keys.values())
-    joined = map_relations(joined, lambda one: Values(rows=(), columns=columns) if one == series.scan else one)
+    joined = map_relations(
+        joined, lambda operator: Values(rows=(), columns=columns) if operator == series.scan else operator
+    )
     rows = Filter(series.scan, conjunction(series.conditions)) if series.conditions else series.scan
     others = tuple(scan for scan in scans if scan is not series.scan)
     join = RollupJoin(aggregation=Aggregation(joined, keys, late), scans=others)
@@ -281,13 +283,13 @@ def _keeps_groups(series: Aggregation, join: RollupJoin, find_table: Callable[[S
         holds = isinstance(step, Filter) or (isinstance(step, Join) and step.kind == "inner")
         # An outer join's condition restricts only the side that it can replace by NULLs.
         restricted = step if holds or not isinstance(step, Join) else step.right if step.kind == "left" else step.left
-        for one, other in _list_equal_columns(condition):
-            if one in stored and other in output_ids(restricted):
-                matched.add(other)
-                known |= {one} if holds and other in known else set()
+        for first, second in _list_equal_columns(condition):
+            if first in stored and second in output_ids(restricted):
+                matched.add(second)
+                known |= {first} if holds and second in known else set()
     return stored <= known and all(
         (key := find_table(scan).primary_key)
-        and {one.name for one in scan.columns if one.id in matched}.issuperset(key)
+        and {column.name for column in scan.columns if column.id in matched}.issuperset(key)
         for scan in join.scans
     )
 
@@ -297,8 +299,10 @@ def _list_equal_columns(condition: Expression | None) -> Iterator[tuple[int, ...
     for term in conjuncts(condition):
         if isinstance(term, Call) and term.function == "op_=":
             sides = [
-                one.argument if isinstance(one, Cast) and one.type.is_integer and one.is_implicit else one
-                for one in term.arguments
+                argument.argument
+                if isinstance(argument, Cast) and argument.type.is_integer and argument.is_implicit
+                else argument
+                for argument in term.arguments
             ]
             if len(ids := tuple(side.id for side in sides if isinstance(side, Column))) == 2:
                 yield from (ids, ids[::-1])

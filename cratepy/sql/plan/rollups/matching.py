@@ -174,7 +174,7 @@ def _derive(expression: Expression, found: Match) -> Expression | None:
     Return None if it needs more than those.
     """
     inputs, is_complete = found.inputs, not is_volatile(expression)
-    own = inputs.rollup.bucketing
+    bucketing = inputs.rollup.bucketing
 
     def to_key(node: Expression) -> Expression | None:
         nonlocal is_complete
@@ -185,9 +185,11 @@ def _derive(expression: Expression, found: Match) -> Expression | None:
             return column
         if is_exact and (part := _read_from_key(node, inputs)) is not None:
             return part
-        coarse = find_time_bucket(node) if column_ids(node) == {own.column.id} else None
-        start = None if coarse is None else own.find_start_of_nesting(coarse[0])
-        if start is not None and (inputs.bucket.type == own.column.type or own.column.type.precision in (None, 3, 6)):
+        coarse = find_time_bucket(node) if column_ids(node) == {bucketing.column.id} else None
+        start = None if coarse is None else bucketing.find_start_of_nesting(coarse[0])
+        if start is not None and (
+            inputs.bucket.type == bucketing.column.type or bucketing.column.type.precision in (None, 3, 6)
+        ):
             if start <= EARLIEST:
                 return inputs.rollup.apply_to_bucket(node, inputs.bucket)
             found.usable_from = max(found.usable_from, start)

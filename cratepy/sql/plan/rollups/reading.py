@@ -121,9 +121,13 @@ def read_rollups(
 
 def attach_reads(plan: QueryPlan, reads: Sequence[RollupRead]) -> QueryPlan:
     """Return the plan in which it and each of its subplans lists the reads whose placeholders it has."""
-    expressions = (one for phase in plan.phases for step in operators(phase.relation) for one in expressions_of(step))
-    slots = {found[2] for one in expressions for node in subexpressions(one) if (found := as_placeholder(node))}
-    subplans = tuple(replace(one, plan=attach_reads(one.plan, reads)) for one in plan.subplans)
+    expressions = (
+        expression for phase in plan.phases for step in operators(phase.relation) for expression in expressions_of(step)
+    )
+    slots = {
+        found[2] for expression in expressions for node in subexpressions(expression) if (found := as_placeholder(node))
+    }
+    subplans = tuple(replace(subplan, plan=attach_reads(subplan.plan, reads)) for subplan in plan.subplans)
     return replace(plan, rollups=tuple(read for read in reads if read.slot in slots), subplans=subplans)
 
 
@@ -131,7 +135,7 @@ def follow_refreshes(plan: QueryPlan, state: ClusterState) -> QueryPlan:
     """Return a cached plan as the compiler would make it now, if only refreshes of its rollups have happened since."""
     if not plan.rollups and not plan.subplans:
         return plan
-    subplans = tuple([replace(one, plan=follow_refreshes(one.plan, state)) for one in plan.subplans])
+    subplans = tuple([replace(subplan, plan=follow_refreshes(subplan.plan, state)) for subplan in plan.subplans])
     reads = tuple([_with_last_refresh(read, state) for read in plan.rollups])
     is_current = reads == plan.rollups and subplans == plan.subplans
     return plan if is_current else replace(plan, rollups=reads, subplans=subplans)
@@ -205,7 +209,9 @@ class _Rewriter:
             raise ViewNotPopulated(f'materialized view "{scan.table}" has not been populated')
         rollup = self._catalog.describe(table.definition)
         if has_system_columns(scan):
-            return compute_system_columns(scan, rollup, self._new_id, lambda own: self._expand(own, reader))
+            return compute_system_columns(
+                scan, rollup, self._new_id, lambda stored_scan: self._expand(stored_scan, reader)
+            )
         # A refresh must fail if it cannot read the source. A reader still gets what the view has stored.
         blocked = self._find_blocked_source(rollup) if self._is_fresh and not self._catalog.maintained_uuid else None
         is_fresh = self._is_fresh and blocked is None
@@ -340,11 +346,11 @@ class _Rewriter:
             return Declined("the query counts all rows or filters by the whole primary key") if visible else None
         outcomes: dict[str, Rollup | Match | Declined] = {str(view.name): self._describe_usable(view) for view in views}
         usable = [rollup for rollup in outcomes.values() if isinstance(rollup, Rollup)]
-        for rollup in sorted(usable, key=lambda one: (-one.bucketing.width, len(one.stored_keys))):
+        for rollup in sorted(usable, key=lambda candidate: (-candidate.bucketing.width, len(candidate.stored_keys))):
             found = outcomes[str(rollup.table.name)] = match_rollup(query, rollup, self._new_id)
             if isinstance(found, Match):
                 return query, found
-        reasons = [f"{name} {one.reason}" for name in visible if isinstance(one := outcomes[name], Declined)]
+        reasons = [f"{name} {outcome.reason}" for name in visible if isinstance(outcome := outcomes[name], Declined)]
         return Declined("; ".join(reasons)) if reasons else None
 
     def _describe_usable(self, view: TableDefinition) -> Rollup | Declined:
@@ -439,7 +445,12 @@ class _Rewriter:
         is_changed = build_placeholder(IS_RECOMPUTED, rollup.time, read.slot)
         conditions = (is_changed, *rollup.groups.conditions, *conditions)
         expressions = (*conditions, *(value.expression for value, _ in inputs.columns.values()))
-        used = {node.id: node for one in expressions for node in subexpressions(one) if isinstance(node, Column)}
+        used = {
+            node.id: node
+            for expression in expressions
+            for node in subexpressions(expression)
+            if isinstance(node, Column)
+        }
         renamed = {oid: replace(column, id=self._new_id()) for oid, column in used.items()}
         columns = tuple(ScanColumn(new.id, new.name, new.type, f"c{oid}") for oid, new in renamed.items())
         # A text index has only the current rows, and this scan may have to read earlier ones.
@@ -492,8 +503,8 @@ def _may_be_direct_read(query: GroupedScan, table: TableDefinition) -> bool:
     """Return True for a bare row count, and for a filter on the whole primary key, which sees unrefreshed rows."""
     if not query.keys and not query.conditions and all(item.expression == COUNT_ALL for item in query.aggregates):
         return True
-    compared = [one for one in query.conditions if not _is_range(one)]
-    names = {node.name for one in compared for node in subexpressions(one) if isinstance(node, Column)}
+    compared = [condition for condition in query.conditions if not _is_range(condition)]
+    names = {node.name for expression in compared for node in subexpressions(expression) if isinstance(node, Column)}
     return bool(table.primary_key) and names.issuperset(table.primary_key)
 
 

@@ -80,10 +80,12 @@ class StoredRows:
         Raise UnsupportedFeature for one of the view's own columns that is not computed from the group keys.
         """
         rollup, items = self._rollup, []
-        own = {f"c{column.oid}": output for column, output in zip(rollup.table.columns, rollup.outputs, strict=False)}
+        outputs = {
+            f"c{column.oid}": output for column, output in zip(rollup.table.columns, rollup.outputs, strict=False)
+        }
         keys = {key.id: rollup.stored_keys[canonical_key(key.expression)] for key in rollup.groups.keys}
         for column in columns:
-            if (output := own.get(column.source)) is None or column.name in rollup.filled_outputs:
+            if (output := outputs.get(column.source)) is None or column.name in rollup.filled_outputs:
                 read = self._columns.setdefault(column.source, replace(column, id=self._new_id()))
                 value: Expression = Column(read.id, read.name, read.type)
             elif column_ids(output) <= keys.keys():

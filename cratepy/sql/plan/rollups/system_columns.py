@@ -31,13 +31,17 @@ def compute_system_columns(
 ) -> Relation:
     """Return the rows for a scan of a rollup. ``expand`` returns those for a scan without system columns."""
     pairs = zip(rollup.table.columns, rollup.outputs, strict=False)
-    own = tuple(ScanColumn(new_id(), column.name, output.type, f"c{column.oid}") for column, output in pairs)
-    entries = (part for column in own for part in (Literal(column.name, TEXT), reference(column)))
-    document = Call("_map", tuple(entries), object_of(tuple(Field(one.name, one.type) for one in own), "ignored"))
+    stored_columns = tuple(ScanColumn(new_id(), column.name, output.type, f"c{column.oid}") for column, output in pairs)
+    entries = (part for column in stored_columns for part in (Literal(column.name, TEXT), reference(column)))
+    document = Call(
+        "_map",
+        tuple(entries),
+        object_of(tuple(Field(stored.name, stored.type) for stored in stored_columns), "ignored"),
+    )
     digest = Call("md5", (text := Cast(document, TEXT),), TEXT)
     values: dict[str, Expression] = {"_doc": document, "_raw": text, "_id": digest, "_uid": digest}
     values |= {name: Literal(value, SYSTEM_COLUMNS[name]) for name, value in _CONSTANTS.items()}
     wanted = tuple(replace(column, id=new_id()) for column in scan.columns if column.source not in SYSTEM_COLUMNS)
     values |= {column.source: reference(column) for column in wanted}
     items = (Item(to.id, to.name, cast_if_needed(values[to.source], to.type)) for to in scan.columns)
-    return Project(expand(replace(scan, columns=(*own, *wanted))), tuple(items))
+    return Project(expand(replace(scan, columns=(*stored_columns, *wanted))), tuple(items))

@@ -115,7 +115,8 @@ def prune(relation: Relation, needed: Ids) -> Relation:
             # The second stage has no expressions over its input, and reads all of it.
             used = column_ids(*expressions_of(relation))
             kept = [
-                prune(one, used & output_ids(one) if relation.inputs else output_ids(one)) for one in relation.children
+                prune(child, used & output_ids(child) if relation.inputs else output_ids(child))
+                for child in relation.children
             ]
             return with_children(relation, kept)
         case RecursiveQuery():

@@ -35,7 +35,9 @@ def split_disjunctions(relation: Relation) -> Relation:
 
     if len(tables) < 2:
         return relation
-    return map_relations(relation, lambda one: map_expressions(one, split) if isinstance(one, Filter | Join) else one)
+    return map_relations(
+        relation, lambda operator: map_expressions(operator, split) if isinstance(operator, Filter | Join) else operator
+    )
 
 
 def _factor_disjunction(condition: Expression, tables: Sequence[frozenset[int]]) -> list[Expression]:
@@ -51,11 +53,13 @@ def _factor_disjunction(condition: Expression, tables: Sequence[frozenset[int]])
         return [condition]
     common = [part for part in branches[0] if all(part in branch for branch in branches)]
     branches = [[part for part in branch if part not in common] for branch in branches]
-    own = [[[part for part in branch if set() < column_ids(part) <= table] for branch in branches] for table in tables]
-    return [*common, *(_build_disjunction(of_table) for of_table in (*own, branches) if all(of_table))]
+    by_table = [
+        [[part for part in branch if set() < column_ids(part) <= table] for branch in branches] for table in tables
+    ]
+    return [*common, *(_build_disjunction(of_table) for of_table in (*by_table, branches) if all(of_table))]
 
 
 def _build_disjunction(branches: Sequence[Sequence[Expression]]) -> Expression:
     """Build the OR of the branches, each of which is the AND of its terms."""
     whole = [merge_predicates(branch) or TRUE for branch in branches]
-    return functools.reduce(lambda one, other: Call("op_or", (one, other), BOOLEAN), whole)
+    return functools.reduce(lambda left, right: Call("op_or", (left, right), BOOLEAN), whole)

@@ -77,10 +77,10 @@ def _push_predicates(relation: Relation, predicates: Predicates) -> Relation:
     """
     match relation:
         case Filter():
-            own = conjuncts(relation.predicate)
-            stuck = [p for p in own if not _is_movable(p)]
+            conditions = conjuncts(relation.predicate)
+            stuck = [p for p in conditions if not _is_movable(p)]
             # The lower filter's predicates come first, because they were written to be evaluated first.
-            moved = [*_without(own, stuck), *predicates]
+            moved = [*_without(conditions, stuck), *predicates]
             if any(map(outer_column_ids, stuck)):
                 stuck += [p for p in moved if needs_outer_match(p, relation.child)]
             return _add_filter(_push_predicates(relation.child, _without(moved, stuck)), stuck)
@@ -257,8 +257,8 @@ def _derive_transitive_predicates(predicates: Predicates, on: Predicates, ids: f
     equal: dict[int, list[Column]] = {}
     for predicate in on:
         match predicate:
-            case Call(function="op_=", arguments=(Column() as one, Column() as other)) if one.type == other.type:
-                for named, meant in ((one, other), (other, one)):
+            case Call(function="op_=", arguments=(Column() as first, Column() as second)) if first.type == second.type:
+                for named, meant in ((first, second), (second, first)):
                     if meant.id in ids:
                         equal.setdefault(named.id, []).append(meant)
     found: list[Expression] = []

@@ -145,12 +145,12 @@ def _collect_conditions(relation: Relation, members: Sequence[Relation], estimat
     def known(predicate: Expression) -> _Condition:
         sides, selectivity = None, DEFAULT_SELECTIVITY
         if isinstance(predicate, Call) and predicate.function == "op_=":
-            one, other = map(named, predicate.arguments)
-            sides = (one, other) if one and other and not one & other else None
-            if len(one) == len(other) == 1 and sides is not None:
-                of_sides = [members[number] for number in (*one, *other)]
+            first, second = map(named, predicate.arguments)
+            sides = (first, second) if first and second and not first & second else None
+            if len(first) == len(second) == 1 and sides is not None:
+                of_sides = [members[number] for number in (*first, *second)]
                 selectivity = equi_join_selectivity(list(zip(predicate.arguments, of_sides, strict=True)), estimates)
-                selectivities = so_far.setdefault(one | other, [])
+                selectivities = so_far.setdefault(first | second, [])
                 selectivities.append(selectivity)
                 selectivity = combine_selectivities(selectivities, of_sides, estimates) / combine_selectivities(
                     selectivities[:-1], of_sides, estimates
@@ -188,8 +188,10 @@ def _order_greedily(subtrees: Sequence[_JoinTree], conditions: Sequence[_Conditi
         left, right = _choose_next_pair(subtrees, conditions)
         members, is_last = left.members | right.members, len(subtrees) == 2
         is_ready = [condition.members <= members and (condition.is_early or is_last) for condition in conditions]
-        joined = _join_subtrees(left, right, [one for one, ready in zip(conditions, is_ready, strict=True) if ready])
-        conditions = [one for one, ready in zip(conditions, is_ready, strict=True) if not ready]
+        joined = _join_subtrees(
+            left, right, [condition for condition, ready in zip(conditions, is_ready, strict=True) if ready]
+        )
+        conditions = [condition for condition, ready in zip(conditions, is_ready, strict=True) if not ready]
         subtrees = [joined if subtree is left else subtree for subtree in subtrees if subtree is not right]
     assert not conditions, "a join condition names a column of none of the joined relations"
     return subtrees[0]
@@ -228,8 +230,8 @@ def _equates(condition: _Condition, left: _JoinTree, right: _JoinTree) -> bool:
     """Return True if the condition equates an expression of one subtree with an expression of the other."""
     if condition.sides is None:
         return False
-    one, other = condition.sides
-    return (one <= left.members and other <= right.members) or (one <= right.members and other <= left.members)
+    first, second = condition.sides
+    return (first <= left.members and second <= right.members) or (first <= right.members and second <= left.members)
 
 
 def _join_subtrees(left: _JoinTree, right: _JoinTree, conditions: Sequence[_Condition]) -> _JoinTree:

@@ -110,10 +110,10 @@ def _is_limited(branch: Relation, wanted: Expression) -> bool:
         branch = branch.child
     if not isinstance(branch, Limit):
         return False
-    own = max_input_rows(branch)
-    if own == wanted:
+    branch_limit = max_input_rows(branch)
+    if branch_limit == wanted:
         return True
-    return isinstance(own, Literal) and isinstance(wanted, Literal) and own.value <= wanted.value
+    return isinstance(branch_limit, Literal) and isinstance(wanted, Literal) and branch_limit.value <= wanted.value
 
 
 def push_sorts_down(relation: Relation) -> Relation:

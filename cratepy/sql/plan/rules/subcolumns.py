@@ -99,30 +99,30 @@ class _SubcolumnRewriter:
             case RecursiveReference() | ExchangeInput():
                 return relation
             case Filter() | Sort() | Limit() | ProjectSet() | WindowCalculation() | Aggregation():
-                own, keys = self._rewrite_expressions(relation)
-                return with_children(own, [self.rewrite(relation.child, wanted | keys)])
+                rewritten, keys = self._rewrite_expressions(relation)
+                return with_children(rewritten, [self.rewrite(relation.child, wanted | keys)])
             case Project():
                 return self._rewrite_project(relation, wanted)
             case Join():
-                own, keys = self._rewrite_expressions(relation)
-                return self._rewrite_inputs(own, wanted | keys)
+                rewritten, keys = self._rewrite_expressions(relation)
+                return self._rewrite_inputs(rewritten, wanted | keys)
             case Apply():
-                own, keys = self._rewrite_expressions(relation)
+                rewritten, keys = self._rewrite_expressions(relation)
                 left = self.rewrite(relation.left, wanted | keys)
-                return with_children(own, [left, self._rewrite_keeping_output(relation.right)])
+                return with_children(rewritten, [left, self._rewrite_keeping_output(relation.right)])
             case SeriesEvaluation():
-                own, keys = self._rewrite_expressions(relation)
-                return self._rewrite_inputs(own, keys)
+                rewritten, keys = self._rewrite_expressions(relation)
+                return self._rewrite_inputs(rewritten, keys)
             case SetOperation() | RecursiveQuery():
                 return with_children(relation, [self._rewrite_keeping_output(child) for child in children(relation)])
 
-    def _rewrite_inputs(self, own: Relation, keys: frozenset[Key]) -> Relation:
+    def _rewrite_inputs(self, rewritten: Relation, keys: frozenset[Key]) -> Relation:
         """Rewrite the inputs of an operator, asking each for the sub-columns of the objects that it provides."""
         sides = []
-        for child in children(own):
+        for child in children(rewritten):
             available = self._available_objects(child)
             sides.append(self.rewrite(child, frozenset(key for key in keys if key[0] in available)))
-        return with_children(own, sides)
+        return with_children(rewritten, sides)
 
     def _rewrite_keeping_output(self, relation: Relation) -> Relation:
         """Rewrite a subtree whose output columns must stay exactly the same, because they are read by position or not
@@ -132,9 +132,9 @@ class _SubcolumnRewriter:
 
     def _rewrite_project(self, project: Project, wanted: frozenset[Key]) -> Relation:
         """Rewrite a projection and its input, and pass the ``wanted`` sub-columns through it."""
-        own, keys = self._rewrite_expressions(project)
-        assert isinstance(own, Project)
-        given = {item.id for item in own.items}
+        rewritten, keys = self._rewrite_expressions(project)
+        assert isinstance(rewritten, Project)
+        given = {item.id for item in rewritten.items}
         added = []
         for key in sorted(wanted):
             column = self._column_for_key(key)
@@ -142,18 +142,18 @@ class _SubcolumnRewriter:
             if column.id not in given:
                 added.append(pass_through(OutputColumn(column.id, column.name, column.type)))
         if added:
-            own = Project(own.child, (*own.items, *added))
-        return with_children(own, [self.rewrite(project.child, wanted | keys)])
+            rewritten = Project(rewritten.child, (*rewritten.items, *added))
+        return with_children(rewritten, [self.rewrite(project.child, wanted | keys)])
 
     def _rewrite_scan(self, scan: Scan, wanted: frozenset[Key]) -> Relation:
         """Rewrite a scan's own expressions, and add the sub-columns that they or the operators above it need."""
-        own, keys = self._rewrite_expressions(scan)
-        assert isinstance(own, Scan)
+        rewritten, keys = self._rewrite_expressions(scan)
+        assert isinstance(rewritten, Scan)
         known = {column.id for column in scan.columns}
         added = [
             column for key in sorted(wanted | keys) if (column := self._column_for_key(key)) and column.id not in known
         ]
-        return msgspec.structs.replace(own, columns=(*own.columns, *added)) if added else own
+        return msgspec.structs.replace(rewritten, columns=(*rewritten.columns, *added)) if added else rewritten
 
     # --- expressions -------------------------------------------------------------------------------------------------
 
