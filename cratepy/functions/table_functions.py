@@ -13,10 +13,10 @@ from decimal import Decimal
 from typing import Any, Final
 
 from cratepy.errors import RowOverflow, SQLParseError, UnsupportedFeature
-from cratepy.functions.scalar.arrays import element_of, flatten_array
+from cratepy.functions.scalar.arrays.elements import element_of, flatten_array
 from cratepy.functions.scalar.operators import array_depth
 from cratepy.functions.scalar.text.patterns import regexp_matches
-from cratepy.functions.scalar.text.strings import string_to_array
+from cratepy.functions.scalar.text.splitting import string_to_array
 from cratepy.functions.signatures import Columns, Row, TableFunctionDeclaration, signatures
 from cratepy.functions.size_prediction import with_size_check
 from cratepy.model.catalog.keywords import KEYWORDS

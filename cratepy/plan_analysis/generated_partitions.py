@@ -14,7 +14,7 @@ from cratepy.caches import Cache, CacheName
 from cratepy.errors import CrateError
 from cratepy.functions.evaluate import evaluate_expression
 from cratepy.functions.registry import declaration_of
-from cratepy.functions.scalar.datetimes import offset_change_ms
+from cratepy.functions.scalar.time.datetimes import offset_change_ms
 from cratepy.model.plan.expressions import Call, Cast, Column, Expression, Literal
 from cratepy.model.plan.plans import NO_STATEMENT
 from cratepy.model.plan.relations import PartitionColumn

@@ -18,7 +18,7 @@ import pytest
 from cratepy.errors import CrateError
 from cratepy.functions.evaluate import evaluate_expression
 from cratepy.functions.scalar.text.pattern_values import list_matches
-from cratepy.functions.scalar.text.postgres_patterns import translate_pattern
+from cratepy.functions.scalar.text.regex_translation import translate_pattern
 from cratepy.model.cluster.routing import key_text
 from cratepy.model.plan.expressions import FALSE, TRUE, Call, Cast, Column, Expression, InList, Literal, Parameter
 from cratepy.model.plan.plans import StatementContext

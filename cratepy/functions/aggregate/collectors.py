@@ -15,7 +15,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from cratepy.errors import NumericOverflow, SQLParseError
-from cratepy.functions.scalar.arithmetic import decimal_quotient, truncated_division
+from cratepy.functions.scalar.numbers.arithmetic import decimal_quotient, truncated_division
 from cratepy.types import intervals
 from cratepy.types.casts import to_document_value, to_json_value
 from cratepy.types.data_types import DataType, TypeKind

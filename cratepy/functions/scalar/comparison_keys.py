@@ -25,8 +25,8 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy.functions.kernel_utils import as_large_string, to_mask
-from cratepy.functions.scalar.datetime_kernels import interval_fields
 from cratepy.functions.scalar.engine_casts import arrow_cast
+from cratepy.functions.scalar.time.datetime_kernels import interval_fields
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.model.plan.expressions import (
     Call,

@@ -15,7 +15,7 @@ from cratepy.errors import CardinalityViolation
 from cratepy.functions.kernel_utils import to_mask
 from cratepy.functions.scalar.operators import make_comparator
 from cratepy.functions.signatures import Declaration, signatures
-from cratepy.model.plan.expressions import BIND, BOUND_OPERAND
+from cratepy.model.plan.expressions import BIND, BOUND_OPERAND, NEAREST_ROW
 from cratepy.model.plan.rollup_reads import PLACEHOLDERS
 from cratepy.types.data_types import DataType, TypeKind
 from cratepy.types.ordering import order_key
@@ -144,5 +144,13 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         signatures=signatures("boolean...,T... -> T"),
         row=lambda *values: next((v for c, v in zip(values[::2], values[1::2], strict=False) if c), None),
         takes_null=True,
+    ),
+    Declaration(
+        name=NEAREST_ROW,
+        signatures=signatures("boolean,boolean -> boolean"),
+        row=lambda ordering, tolerance: bool(ordering and tolerance),
+        sql="(({0} AND {1}) IS TRUE)",
+        takes_null=True,
+        can_raise=False,
     ),
 )

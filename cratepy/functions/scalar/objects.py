@@ -12,7 +12,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from cratepy.functions.scalar.array_kernels import elements_at
-from cratepy.functions.scalar.arrays import element_at
+from cratepy.functions.scalar.arrays.elements import element_at
 from cratepy.functions.scalar.operators import array_depth
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.functions.stored_keys import find_stored_value, read_stored_value

@@ -7,8 +7,8 @@ Their canonical names are::
   op_|| op_<< op_&&                                      concatenation, IP in CIDR block, overlap
   op_any_= … op_any_>=  op_all_= … op_all_>=             operand OP ANY/ALL (array), operand first
 
-Arithmetic operators are in ``arithmetic``, LIKE and regular expressions in ``patterns``, and bitwise operators in
-``bitwise``. As in CrateDB, comparisons other than equality exist only for primitive types.
+Arithmetic operators are in ``arithmetic``, LIKE in ``like``, regular expressions in ``patterns``, and bitwise operators
+in ``bitwise``. As in CrateDB, comparisons other than equality exist only for primitive types.
 """
 
 from __future__ import annotations
@@ -19,8 +19,8 @@ from typing import Any, Final
 
 from cratepy.functions.kernel_utils import PartialResult
 from cratepy.functions.scalar.array_kernels import COMPARISONS, quantified_kernel
-from cratepy.functions.scalar.datetime_kernels import interval_lengths
 from cratepy.functions.scalar.ip_addresses import in_network, in_network_kernel, make_address_comparison
+from cratepy.functions.scalar.time.datetime_kernels import interval_lengths
 from cratepy.functions.signatures import ArrowMaker, Declaration, Signature, signatures
 from cratepy.types import lazy_compute as pc
 from cratepy.types.data_types import (

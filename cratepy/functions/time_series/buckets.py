@@ -16,7 +16,7 @@ import pyarrow as pa
 
 from cratepy.errors import RowOverflow, SQLParseError
 from cratepy.functions.kernel_utils import is_repeated, null_mask, to_numbers
-from cratepy.functions.scalar.datetime_kernels import map_by_day
+from cratepy.functions.scalar.time.datetime_kernels import map_by_day
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.records import dataclass
 from cratepy.types import intervals

@@ -17,7 +17,7 @@ from typing import Final
 import msgspec
 
 from cratepy import limits
-from cratepy.functions.scalar.extended_numerics import EXTENDED_NUMERIC
+from cratepy.functions.scalar.numbers.extended_numerics import EXTENDED_NUMERIC
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.subcolumns import get_key_column
 from cratepy.model.cluster.state import ClusterState

@@ -22,8 +22,8 @@ from typing import TypeGuard, assert_never
 from cratepy.functions.registry import declaration_of, is_table_function
 from cratepy.functions.scalar.cast_kernels import cast_name, find_cast_kernel
 from cratepy.functions.scalar.engine_casts import native_cast
-from cratepy.functions.scalar.text.patterns import expand_quantified_like
-from cratepy.functions.scalar.text.strings import is_native_split_part
+from cratepy.functions.scalar.text.like import expand_quantified_like
+from cratepy.functions.scalar.text.splitting import is_native_split_part
 from cratepy.functions.user_functions import USER_FUNCTION
 from cratepy.model.cluster.partitions import partitions_of
 from cratepy.model.cluster.state import ClusterState

@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from cratepy.execution.engine.inputs import rows_input
-from cratepy.functions.scalar.text.date_format import _MYSQL
+from cratepy.functions.scalar.time.date_format import _MYSQL
 from cratepy.functions.scalar.time.templates import _SPELLINGS
 from cratepy.model.plan.expressions import Call, Column, Literal
 from cratepy.model.plan.relations import OutputColumn

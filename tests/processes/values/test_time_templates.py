@@ -13,7 +13,7 @@ from cratepy.errors import CrateError
 from cratepy.functions.evaluate import row_function
 from cratepy.functions.kernel_utils import PartialResult
 from cratepy.functions.registry import declaration_of
-from cratepy.functions.scalar.time.number_templates import is_number_template
+from cratepy.functions.scalar.numbers.number_templates import is_number_template
 from cratepy.functions.scalar.time.templates import _NOT_OF_INTERVALS, _SPELLINGS
 from cratepy.types import intervals
 from cratepy.types.arrow import arrow_type, from_arrow, to_arrow

@@ -57,9 +57,9 @@ from cratepy.functions.aggregate.moments import MOMENT_MERGERS, SHIFT_INVARIANT,
 from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
 from cratepy.functions.kernel_utils import to_numbers
 from cratepy.functions.registry import aggregate_of, window_of
-from cratepy.functions.scalar.arithmetic import decimal_quotient
 from cratepy.functions.scalar.comparison_keys import SORTED_BY, canonicalize_nan, comparison_key, has_several_forms
 from cratepy.functions.scalar.engine_casts import arrow_cast, arrow_name
+from cratepy.functions.scalar.numbers.arithmetic import decimal_quotient
 from cratepy.functions.size_prediction import aggregate_growth_bytes
 from cratepy.model.plan.expressions import Aggregate, Expression, FrameBound, Literal, SortKey, Window, WindowFrame
 from cratepy.model.plan.walk import has_columns

@@ -61,8 +61,8 @@ from cratepy.functions.scalar.cast_kernels import cast_name, find_cast_kernel
 from cratepy.functions.scalar.comparison_keys import SORTED_BY, canonicalize_nan, comparison_key
 from cratepy.functions.scalar.engine_casts import arrow_cast, arrow_name, native_cast
 from cratepy.functions.scalar.operators import array_depth, flatten_levels
-from cratepy.functions.scalar.text.patterns import compile_like, expand_quantified_like
-from cratepy.functions.scalar.text.strings import is_native_split_part
+from cratepy.functions.scalar.text.like import compile_like, expand_quantified_like
+from cratepy.functions.scalar.text.splitting import is_native_split_part
 from cratepy.functions.signatures import Volatility
 from cratepy.functions.user_functions import USER_FUNCTION, planned_function
 from cratepy.model.plan.expressions import (

@@ -21,7 +21,7 @@ from cratepy.execution.engine.kernels import encode_values
 from cratepy.functions.aggregate.collectors import Collector, make_collector
 from cratepy.functions.aggregate.frame_aggregates import Ranges, aggregate_ranges, fold_frames, is_numpy_aggregate
 from cratepy.functions.kernel_utils import to_mask, to_numbers
-from cratepy.functions.scalar.arithmetic import decimal_quotient
+from cratepy.functions.scalar.numbers.arithmetic import decimal_quotient
 from cratepy.model.plan.expressions import Window
 from cratepy.types.arrow import arrow_type, from_arrow
 from cratepy.types.casts import convert

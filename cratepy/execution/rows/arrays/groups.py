@@ -25,7 +25,7 @@ from cratepy.execution.rows.arrays.ordering import (
 )
 from cratepy.execution.rows.arrays.vectors import Vector
 from cratepy.functions.evaluate import evaluate_expression
-from cratepy.functions.scalar.datetime_kernels import TICKS_MAX
+from cratepy.functions.scalar.time.datetime_kernels import TICKS_MAX
 from cratepy.model.plan.plans import NO_STATEMENT
 from cratepy.plan_analysis.time_buckets import TimeBucket
 from cratepy.types.fixed_width import from_numpy, view_numbers

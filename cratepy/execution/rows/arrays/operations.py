@@ -26,8 +26,8 @@ from cratepy.execution.rows.arrays.vectors import (
 )
 from cratepy.functions.aggregate.aggregates import NATIVE_ORDER
 from cratepy.functions.evaluate import row_function
-from cratepy.functions.scalar.datetime_kernels import TICKS_MAX, interval_fields, map_by_day
 from cratepy.functions.scalar.engine_casts import native_cast
+from cratepy.functions.scalar.time.datetime_kernels import TICKS_MAX, interval_fields, map_by_day
 from cratepy.model.plan.expressions import Call, Cast
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import arrow_type

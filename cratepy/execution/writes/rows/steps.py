@@ -31,7 +31,7 @@ from cratepy.execution.writes.rows.layout import TableLayout
 from cratepy.execution.writes.rows.row_block import RowBlock, encode_json_column
 from cratepy.execution.writes.rows.row_expressions import evaluate, is_deterministic
 from cratepy.functions.evaluate import evaluate_expression
-from cratepy.functions.scalar.json_documents import to_document
+from cratepy.functions.scalar.json.json_documents import to_document
 from cratepy.model.catalog.schema import ColumnDefinition
 from cratepy.model.catalog.stored_compatibility import without_mark
 from cratepy.model.catalog.subcolumns import split_path

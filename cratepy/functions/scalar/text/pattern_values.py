@@ -28,7 +28,7 @@ def list_matches(pattern: str, *, is_searched: bool) -> tuple[list[str], bool] |
     """Return the strings that the pattern matches, and True if it matches all that start with them.
 
     Return None for any other pattern. It has to match the whole string unless it ``is_searched``. Then it must be as
-    ``postgres_patterns`` translates it, and anchored at the start.
+    ``regex_translation`` translates it, and anchored at the start.
     """
     if len(pattern) > limits.PLAN_TEMPLATE_CHARS_MAX:
         return None

@@ -14,7 +14,7 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy import limits
-from cratepy.functions.scalar.datetime_kernels import dictionary_encode, take_as_views
+from cratepy.functions.scalar.time.datetime_kernels import dictionary_encode, take_as_views
 from cratepy.types import lazy_compute as pc
 from cratepy.types.temporal import DAYS_PER_MONTH, MICROS, TimeUnit, civil_from_days, days_from_civil
 from cratepy.types.time_zones import TimeZone

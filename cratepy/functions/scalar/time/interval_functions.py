@@ -15,7 +15,7 @@ import numpy as np
 
 from cratepy.errors import RowDivisionByZero, RowOverflow, SQLParseError
 from cratepy.functions.kernel_utils import PartialResult, constant_value_of, null_mask, to_numbers
-from cratepy.functions.scalar.datetime_kernels import build_intervals, interval_fields
+from cratepy.functions.scalar.time.datetime_kernels import build_intervals, interval_fields
 from cratepy.functions.scalar.time.fields import divide
 from cratepy.functions.scalar.time.truncation import truncate_interval
 from cratepy.functions.signatures import Declaration, signatures

@@ -13,7 +13,7 @@ from typing import Any, Final, NamedTuple
 from cratepy import limits
 from cratepy.errors import InvalidDatetimeFormat
 from cratepy.functions.kernel_utils import constant_value_of
-from cratepy.functions.scalar.datetime_kernels import interval_fields, time_kernel
+from cratepy.functions.scalar.time.datetime_kernels import interval_fields, time_kernel
 from cratepy.functions.scalar.time.fields import (
     Element,
     Fields,

@@ -5,6 +5,7 @@ No function reads the session's zone. The analyzer passes it as an argument (``s
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
@@ -21,7 +22,7 @@ from cratepy.functions.kernel_utils import (
     to_numbers,
 )
 from cratepy.functions.scalar.cast_kernels import find_cast_kernel
-from cratepy.functions.scalar.datetime_kernels import TICKS_MAX, interval_fields, time_kernel
+from cratepy.functions.scalar.time.datetime_kernels import TICKS_MAX, interval_fields, time_kernel
 from cratepy.functions.scalar.time.fields import divide, remainder
 from cratepy.functions.scalar.time.truncation import truncate_in_zone
 from cratepy.functions.signatures import Declaration, signatures
@@ -201,6 +202,15 @@ def _declare_offset_field(field: str, part: Callable[[Any], Any]) -> Declaration
     )
 
 
+_OFFSET_SIGN: Final = re.compile(r"(?:UTC|GMT|UT)?([+-])(?=\d)")
+
+
+def _iso_zone_name(name: str) -> str:
+    """Reverse the sign of an offset, which is positive west of Greenwich for PostgreSQL and east of it for CrateDB."""
+    found = _OFFSET_SIGN.match(name)
+    return name if found is None else ("-" if found[1] == "+" else "+") + name[found.end() :]
+
+
 DECLARATIONS: Final[tuple[Declaration, ...]] = (
     _declare_offset_field("timezone", lambda offset_s: offset_s),
     _declare_offset_field("timezone_hour", lambda offset_s: divide(offset_s, 3600)),
@@ -231,4 +241,5 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         )
         for name, sign in (("date_add", 1), ("date_subtract", -1))
     ),
+    Declaration(name="_postgres_zone", signatures=signatures("text -> text"), row=_iso_zone_name, can_raise=False),
 )

@@ -24,8 +24,8 @@ from cratepy.functions.aggregate.aggregates import NATIVE_ORDER, ORDERED_SETS, R
 from cratepy.functions.analysis.search_terms import SEARCH
 from cratepy.functions.analysis.snippets import HIGHLIGHT
 from cratepy.functions.scalar.comparison_keys import SORTED_BY
-from cratepy.functions.scalar.json_records import TO_RECORD
-from cratepy.functions.scalar.text.postgres_strings import NORMAL_FORMS
+from cratepy.functions.scalar.json.json_records import TO_RECORD
+from cratepy.functions.scalar.text.code_points import NORMAL_FORMS
 from cratepy.model.plan.expressions import (
     Aggregate,
     Call,

@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from cratepy.errors import CrateError
 from cratepy.functions.registry import Resolution
-from cratepy.functions.scalar.extended_numerics import EXTENDED_NUMERIC, NUMERICS_BEYOND_DOUBLES, try_extend
+from cratepy.functions.scalar.numbers.extended_numerics import EXTENDED_NUMERIC, NUMERICS_BEYOND_DOUBLES, try_extend
 from cratepy.functions.scalar.operators import array_depth
 from cratepy.model.plan.expressions import (
     Branch,

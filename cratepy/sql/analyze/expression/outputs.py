@@ -7,7 +7,8 @@ from __future__ import annotations
 import json
 from collections.abc import Sequence
 
-from cratepy.functions.scalar.postgres_texts import FORMAT_OUTPUT, OUTPUT, PAD_NUMBER
+from cratepy.functions.scalar.numbers.scales import PAD_NUMBER
+from cratepy.functions.scalar.output import FORMAT_OUTPUT, OUTPUT
 from cratepy.model.plan.expressions import Call, Cast, Expression, Literal
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.context import Context

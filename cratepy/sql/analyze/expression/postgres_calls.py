@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from cratepy.functions import registry
 from cratepy.functions.scalar.operators import array_depth
-from cratepy.functions.scalar.text.postgres_patterns import FLAGS
+from cratepy.functions.scalar.text.regex_translation import FLAGS
 from cratepy.model.plan.expressions import (
     Aggregate,
     Branch,

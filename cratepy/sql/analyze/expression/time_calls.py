@@ -14,7 +14,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from cratepy.errors import SQLParseError
-from cratepy.functions.scalar.time.number_templates import is_number_template
+from cratepy.functions.scalar.numbers.number_templates import is_number_template
 from cratepy.functions.scalar.time.template_parsing import reads_microseconds
 from cratepy.functions.scalar.time.zones import TRUNCATE_IN_ZONE
 from cratepy.model.plan.expressions import Call, Cast, Expression, Literal, Parameter

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 from cratepy.errors import FunctionUnknown, SQLParseError
 from cratepy.functions import registry
-from cratepy.functions.scalar.datetimes import find_field
+from cratepy.functions.scalar.time.datetimes import find_field
 from cratepy.model.plan.expressions import Branch, Call, Case, Expression, Literal, strip_casts
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.expression.coercion import cast_to

@@ -7,7 +7,7 @@ then gets the columns that read the keys of that object.
 from __future__ import annotations
 
 from cratepy.errors import SQLParseError
-from cratepy.functions.scalar.json_records import POPULATE_RECORD, TO_RECORD
+from cratepy.functions.scalar.json.json_records import POPULATE_RECORD, TO_RECORD
 from cratepy.model.plan.expressions import Call, Expression, Literal
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.coercion import cast_to, resolve_type_name

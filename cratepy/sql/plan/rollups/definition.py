@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from cratepy import limits
 from cratepy.functions.aggregate.moments import is_mean_refinement
 from cratepy.functions.aggregate.partial import EXACT_SUM, split_aggregate
-from cratepy.functions.scalar.json_texts import FROM_JSON_TEXT, TO_JSON_TEXT
+from cratepy.functions.scalar.json.json_texts import FROM_JSON_TEXT, TO_JSON_TEXT
 from cratepy.model.catalog.kept_conflicts import without_keys
 from cratepy.model.catalog.rollups import BUCKET_COLUMN, DOCUMENT_SUFFIX, HIDDEN_PREFIX, RollupProgress
 from cratepy.model.catalog.schema import TableDefinition

@@ -8,8 +8,8 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, Final
 
 from cratepy.errors import BadRequest
-from cratepy.functions.scalar import json_documents as documents
-from cratepy.functions.scalar.json_documents import document_to_sql_value, expect, to_document
+from cratepy.functions.scalar.json import json_documents as documents
+from cratepy.functions.scalar.json.json_documents import document_to_sql_value, expect, to_document
 from cratepy.functions.signatures import Columns, Declaration, Row, TableFunctionDeclaration, signatures
 from cratepy.types.canonical_strings import document_text, jsonb_text
 from cratepy.types.data_types import JSON, JSONB, TEXT, DataType

@@ -1,27 +1,18 @@
-"""Implements ``overlay`` and the patterns of SIMILAR TO. Source: PostgreSQL's manual, sections 9.4 and 9.7.2."""
+"""Translates the patterns of SIMILAR TO into regular expressions. Source: PostgreSQL's manual, section 9.7.2."""
 
 from __future__ import annotations
 
 import re
-from typing import Final, TypeVar
+from typing import Final
 
-from cratepy.errors import BadRequest, SQLParseError
+from cratepy.errors import SQLParseError
 from cratepy.functions.signatures import Declaration, signatures
 
-_String = TypeVar("_String", str, bytes)
 #: Matches the start of a bracket expression, in which a ``]`` that comes first is an ordinary character.
 _BRACKET_START: Final = re.compile(r"\[\^?\]?")
 _TRANSLATED: Final = {"%": ".*", "_": ".", "(": "(?:", "\\": r"\\", ".": r"\.", "^": r"\^", "$": r"\$"}
 #: What the first and the second escaped double quote become. They mark the part that ``substring`` returns.
 _SEPARATORS: Final = ("){1,1}?(", "){1,1}(?:")
-
-
-def overlay(text: _String, replacement: _String, start: int, count: int | None = None) -> _String:
-    """Replace ``count`` characters from the 1-based position ``start``, or as many as the replacement has."""
-    if start < 1:
-        raise BadRequest("negative substring length not allowed")
-    end = start - 1 + (len(replacement) if count is None else count)
-    return text[: start - 1] + replacement + text[max(end, 0) :]
 
 
 def similar_to_regex(pattern: str, escape: str = "\\", *, has_lazy_start: bool = False) -> str:
@@ -61,11 +52,6 @@ def similar_to_regex(pattern: str, escape: str = "\\", *, has_lazy_start: bool =
 
 
 DECLARATIONS: Final[tuple[Declaration, ...]] = (
-    Declaration(
-        name="overlay",
-        signatures=signatures("text,text,integer -> text", "text,text,integer,integer -> text"),
-        row=overlay,
-    ),
     Declaration(
         name="similar_to_escape", signatures=signatures("text -> text", "text,text -> text"), row=similar_to_regex
     ),

@@ -16,8 +16,8 @@ from typing import Any, Final
 
 from cratepy import limits
 from cratepy.errors import RowDivisionByZero, RowOverflow
-from cratepy.functions.scalar.datetime_kernels import subtract_timestamps
-from cratepy.functions.scalar.numeric_kernels import checked_arithmetic, float_power
+from cratepy.functions.scalar.numbers.numeric_kernels import checked_arithmetic, float_power
+from cratepy.functions.scalar.time.datetime_kernels import subtract_timestamps
 from cratepy.functions.scalar.time.interval_functions import combine_and_carry, make_interval_kernel
 from cratepy.functions.signatures import ArrowMaker, Declaration, Signature, signatures
 from cratepy.model.plan.expressions import Call, Literal

@@ -1,32 +1,43 @@
-"""Implements the mathematical functions that PostgreSQL has and CrateDB lacks (PostgreSQL's manual, section 9.3).
+"""Implements the functions of angles in radians and in degrees, and the hyperbolic functions.
 
 The functions of angles in degrees are exact where the result is 0, 0.5 or 1, and at the angles that give those values.
+Source: PostgreSQL's manual, section 9.3.
 """
 
 from __future__ import annotations
 
-import functools
 import math
 from collections.abc import Callable
-from decimal import Decimal
 from typing import Any, Final
 
 import numpy as np
 import pyarrow as pa
 
-from cratepy import limits
-from cratepy.errors import RowDivisionByZero, RowOverflow
-from cratepy.functions.kernel_utils import PartialResult, null_mask, to_numbers
-from cratepy.functions.scalar import mathematics
-from cratepy.functions.scalar.arithmetic import check_digit_limit
-from cratepy.functions.scalar.numeric_kernels import double_kernel
+from cratepy.errors import RowOverflow, SQLParseError
+from cratepy.functions.kernel_utils import null_mask, to_numbers
+from cratepy.functions.scalar.numbers.declaring import declare_math_function, real_or_numeric
+from cratepy.functions.scalar.numbers.numeric_kernels import double_kernel
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.types import lazy_compute as pc
-from cratepy.types.data_types import DataType, TypeKind
-from cratepy.types.values import EXACT_CONTEXT, checked_integer, decimal_of, numeric_text
+from cratepy.types.float_format import float_text
 
-#: The factors of a factorial that are multiplied as integers, before their product becomes a decimal.
-_FACTORS_PER_STEP: Final = 128
+
+def _in_unit_range(function: Callable[[float], float]) -> Callable[[float], float]:
+    """Wrap a function so that it raises SQLParseError for an argument outside [-1, 1]."""
+
+    def checked(value: float) -> float:
+        if abs(value) > 1:
+            raise SQLParseError(
+                f"input value {float_text(value)} is out of range. Values must be in range of [-1.0, 1.0]"
+            )
+        return function(value)
+
+    return checked
+
+
+def _cot(value: float) -> float:
+    tangent = math.tan(value)
+    return 1 / tangent if tangent else math.copysign(math.inf, tangent)
 
 
 def _out_of_range(name: str) -> RowOverflow:
@@ -125,62 +136,23 @@ def _declare_hyperbolic(name: str) -> Declaration:
     )
 
 
-# --- whole numbers ---------------------------------------------------------------------------------------------------
-
-
-def _divide_truncating(left: str, right: str) -> str:
-    """Implement ``div``: return the quotient of two numerics without its fraction."""
-    if not decimal_of(right):
-        raise RowDivisionByZero("/ by zero")
-    check_digit_limit("div", len(left) + len(right))
-    return numeric_text(EXACT_CONTEXT.divide_int(decimal_of(left), decimal_of(right)))
-
-
-def _factorial(number: int) -> str:
-    if number < 0:
-        raise RowOverflow("factorial of a negative number is undefined")
-    if number > limits.FACTORIAL_ARGUMENT_MAX:
-        raise RowOverflow(f"the argument of factorial exceeds the limit of {limits.FACTORIAL_ARGUMENT_MAX}")
-    starts = range(1, number + 1, _FACTORS_PER_STEP)
-    parts = (Decimal(math.prod(range(start, min(start + _FACTORS_PER_STEP, number + 1)))) for start in starts)
-    return numeric_text(functools.reduce(EXACT_CONTEXT.multiply, parts, Decimal(1)))
-
-
-def _declare_common(name: str, compute: Callable[[int, int], int]) -> Declaration:
-    """Declare ``gcd`` or ``lcm``. Numerics are scaled to whole numbers for ``compute``."""
-
-    def of_numerics(*texts: str) -> str:
-        check_digit_limit(name, sum(map(len, texts)))
-        scale = max(len(text.partition(".")[2]) for text in texts)
-        left, right = (int(decimal_of(text).scaleb(scale, EXACT_CONTEXT)) for text in texts)
-        return numeric_text(Decimal(compute(left, right)).scaleb(-scale, EXACT_CONTEXT))
-
-    def row_of(_arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any]:
-        if result.kind == TypeKind.NUMERIC:
-            return of_numerics
-        return lambda left, right: checked_integer(compute(left, right), result.kind)
-
-    def kernel(left: pa.Array, right: pa.Array) -> PartialResult:
-        first, second = to_numbers(left), to_numbers(right)
-        divisors = np.gcd(first, second)
-        # Only the smallest integer has no absolute value, and a product of floats shows where a multiple may overflow.
-        may_overflow = divisors < 0
-        if name == "lcm":
-            may_overflow |= abs(first / np.maximum(divisors, 1) * second) >= np.iinfo(first.dtype).max / 2
-        found = divisors if name == "gcd" else np.lcm(first, second)
-        return PartialResult(pa.array(found, left.type, mask=null_mask(left, right)), may_overflow)
-
-    return Declaration(
-        name=name,
-        signatures=signatures(*(f"{kind},{kind} -> {kind}" for kind in ("integer", "bigint", "numeric"))),
-        row_of=row_of,
-        arrow=lambda _arguments, result: kernel if result.is_integer else None,
-    )
-
-
-_LOG: Final = next(declaration for declaration in mathematics.DECLARATIONS if declaration.name == "log")
-
 DECLARATIONS: Final[tuple[Declaration, ...]] = (
+    Declaration(name="pi", signatures=signatures("-> double"), row=lambda: math.pi),
+    declare_math_function("sin", math.sin),
+    declare_math_function("cos", math.cos),
+    declare_math_function("tan", math.tan),
+    declare_math_function("cot", _cot, sql="cot({0})"),
+    declare_math_function("asin", _in_unit_range(math.asin)),
+    declare_math_function("acos", _in_unit_range(math.acos)),
+    declare_math_function("atan", math.atan),
+    Declaration(
+        name="atan2",
+        signatures=signatures("double,double -> double", "numeric,numeric -> numeric"),
+        row_of=real_or_numeric("atan2", math.atan2),
+        arrow=double_kernel(lambda y, x: pc.atan2(y, x)),
+    ),
+    declare_math_function("degrees", math.degrees, sql="degrees({0})"),
+    declare_math_function("radians", math.radians, sql="radians({0})"),
     _declare_in_degrees("sind", lambda angle: _sine_and_cosine(angle)[0], is_total=False),
     _declare_in_degrees("cosd", lambda angle: _sine_and_cosine(angle)[1], is_total=False),
     _declare_in_degrees("tand", _tangent, is_total=False),
@@ -190,17 +162,4 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
     _declare_in_degrees("atand", lambda value: np.arctan(value) / np.arctan(1.0) * 45, is_total=True),
     _declare_in_degrees("atan2d", lambda y, x: np.arctan2(y, x) / np.arctan(1.0) * 45, count=2, is_total=True),
     *map(_declare_hyperbolic, ("sinh", "cosh", "tanh", "asinh", "acosh", "atanh")),
-    Declaration(
-        name="cbrt", signatures=signatures("double -> double"), row=math.cbrt, sql="cbrt({0})", can_raise=False
-    ),
-    Declaration(
-        name="log10",
-        signatures=signatures("double -> double", "numeric -> numeric"),
-        row_of=_LOG.row_of,
-        arrow=_LOG.arrow,
-    ),
-    Declaration(name="div", signatures=signatures("numeric,numeric -> numeric"), row=_divide_truncating),
-    Declaration(name="factorial", signatures=signatures("bigint -> numeric"), row=_factorial, is_costly=True),
-    _declare_common("gcd", math.gcd),
-    _declare_common("lcm", math.lcm),
 )

@@ -7,9 +7,9 @@ from typing import Any, Final
 
 from cratepy import limits
 from cratepy.errors import BadRequest
-from cratepy.functions.scalar.json_documents import expect, to_document
-from cratepy.functions.scalar.json_path.evaluation import Evaluation, PathMismatch
-from cratepy.functions.scalar.json_path.parser import parse_path
+from cratepy.functions.scalar.json.json_documents import expect, to_document
+from cratepy.functions.scalar.json.path_evaluation import Evaluation, PathMismatch
+from cratepy.functions.scalar.json.path_parser import parse_path
 from cratepy.functions.signatures import Declaration, Row, Signature, TableFunctionDeclaration, signatures
 from cratepy.functions.size_prediction import with_size_check
 from cratepy.types.canonical_strings import jsonb_text

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final
 
 from cratepy.errors import FunctionUnknown
-from cratepy.functions.scalar.json_documents import document_to_sql_value, expect, to_document
+from cratepy.functions.scalar.json.json_documents import document_to_sql_value, expect, to_document
 from cratepy.functions.signatures import Declaration, Row, TableFunctionDeclaration, signatures
 from cratepy.types.casts import convert
 from cratepy.types.data_types import JSON, JSON_TEXT_KINDS, JSONB, TEXT, DataType, TypeKind

@@ -1,4 +1,4 @@
-"""Implements the functions by which values become text or JSON as in PostgreSQL, and those of a numeric's scale.
+"""Implements the functions by which values of any type become text or JSON as in PostgreSQL.
 
 The analyzer passes the session's time zone and the display scales as constants (``sql.analyze.expression.outputs``).
 The scales are the JSON text of :data:`cratepy.types.display_scales.Scales`.
@@ -12,22 +12,38 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
-from cratepy.functions.kernel_utils import as_large_string, constant_value_of
-from cratepy.functions.scalar.json_documents import to_document
+from cratepy.functions.scalar.json.json_documents import to_document
 from cratepy.functions.scalar.text.java_format import java_format
+from cratepy.functions.scalar.text.string_kernels import array_text_kernel
 from cratepy.functions.signatures import Declaration, signatures
+from cratepy.types.array_format import array_text
 from cratepy.types.canonical_strings import document_text
-from cratepy.types.data_types import DataType, TypeKind, innermost
-from cratepy.types.display_scales import pad_number, pad_numbers, with_display_scales
+from cratepy.types.data_types import BIGINT, INTEGER, TEXT, DataType, TypeKind, innermost
+from cratepy.types.display_scales import with_display_scales
+from cratepy.types.float_format import float_texts, postgres_float_text
 from cratepy.types.postgres_output import output_text
+from cratepy.types.time_formatting import postgres_interval_text
 from cratepy.types.time_zones import require_zone
 
 #: ``_output(value, zone, scales)`` gives text or JSON, or an array of them, as the type of the call says.
 OUTPUT: Final = "_output"
 #: ``_format_output(zone, scales, template, value, …)`` is PostgreSQL's ``format``.
 FORMAT_OUTPUT: Final = "_format_output"
-#: ``_pad_number(text, digits, digits of zero)`` appends zeros to the text of a numeric.
-PAD_NUMBER: Final = "_pad_number"
+
+
+def _text_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[[Any], str]:
+    """Return the row function that casts a boolean, a float or an interval to text."""
+    match arguments[0].kind:
+        case TypeKind.BOOLEAN:
+            return lambda truth: "true" if truth else "false"
+        case TypeKind.INTERVAL:
+            return postgres_interval_text
+    return partial(postgres_float_text, is_single=arguments[0].kind == TypeKind.REAL)
+
+
+def _text_sql(arguments: tuple[DataType, ...], _result: DataType) -> str | None:
+    is_boolean = arguments[0].kind == TypeKind.BOOLEAN
+    return "arrow_cast({0}, 'Utf8View')" if is_boolean else None
 
 
 def _scaled_types(types: tuple[DataType, ...]) -> Callable[[str], list[DataType]]:
@@ -68,35 +84,22 @@ def _format_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[
     return fill
 
 
-def _pad_kernel(texts: Any, digits: Any, zero_digits: Any) -> Any:
-    scale = constant_value_of(digits), constant_value_of(zero_digits)
-    return None if None in scale else pad_numbers(as_large_string(texts), scale)
-
-
-def _count_digits(text: str) -> int:
-    """Return the digits after the point of a numeric, without trailing zeros."""
-    return len(text.partition(".")[2].rstrip("0"))
-
-
-#: The internal functions have no signature, so that no statement can call them with constants that are not valid.
+#: OUTPUT and FORMAT_OUTPUT have no signature, so that no statement can call them with constants that are not valid.
 DECLARATIONS: Final[tuple[Declaration, ...]] = (
     Declaration(name=OUTPUT, signatures=(), row_of=_output_row),
     Declaration(name=FORMAT_OUTPUT, signatures=(), row_of=_format_row, takes_null=True),
     Declaration(
-        name=PAD_NUMBER,
-        signatures=(),
-        row=lambda text, *scale: pad_number(text, (scale[0], scale[1])),
-        arrow=lambda _arguments, _result: _pad_kernel,
+        name="_postgres_text",
+        signatures=signatures(*(f"{kind} -> text" for kind in ("boolean", "real", "double", "interval"))),
+        row_of=_text_row,
+        sql=_text_sql,
+        arrow=lambda arguments, _result: partial(float_texts, is_postgres=True) if arguments[0].is_numeric else None,
+        can_raise=False,
     ),
     Declaration(
-        name="scale",
-        signatures=signatures("numeric -> integer"),
-        row_of=lambda arguments, _result: lambda text: arguments[0].scale or _count_digits(text),
-    ),
-    Declaration(name="min_scale", signatures=signatures("numeric -> integer"), row=_count_digits),
-    Declaration(
-        name="trim_scale",
-        signatures=signatures("numeric -> numeric"),
-        row=lambda text: text.rstrip("0").rstrip(".") if "." in text else text,
+        name="_array_text",
+        signatures=signatures("E[] -> text"),
+        row_of=lambda arguments, _result: partial(array_text, data_type=arguments[0]),
+        arrow=lambda arguments, _result: array_text_kernel if arguments[0].element in (TEXT, INTEGER, BIGINT) else None,
     ),
 )

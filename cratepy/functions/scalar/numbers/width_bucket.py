@@ -1,4 +1,4 @@
-"""Implements ``width_bucket`` as PostgreSQL does, and the internal functions of TABLESAMPLE and ASOF JOIN."""
+"""Implements ``width_bucket`` as PostgreSQL does."""
 
 from __future__ import annotations
 
@@ -14,13 +14,11 @@ import pyarrow as pa
 from cratepy.errors import SQLParseError
 from cratepy.functions.kernel_utils import PartialResult, is_repeated, null_mask, to_numbers
 from cratepy.functions.signatures import Declaration, signatures
-from cratepy.model.plan.expressions import NEAREST_ROW
 from cratepy.types.data_types import FLOAT_KINDS, DataType, TypeKind
 from cratepy.types.ordering import order_key
 from cratepy.types.values import checked_integer, decimal_of
 
 _INTEGER_MAX: Final = 2**31 - 1
-_HASH_DIGITS: Final = 12
 
 
 def _make_width_bucket(arguments: tuple[DataType, ...], _result: DataType) -> Callable[..., int]:
@@ -97,23 +95,6 @@ def _search_thresholds(values: pa.Array, lists: pa.Array) -> pa.Array | None:
     return pa.array(thresholds.searchsorted(to_numbers(values), side="right"), pa.int32(), mask=null_mask(values))
 
 
-def _sample_fraction(percentage: float | None) -> float:
-    """Check the percentage of TABLESAMPLE, and return it as a fraction."""
-    if percentage is None:
-        raise SQLParseError("TABLESAMPLE parameter cannot be null")
-    if not 0 <= percentage <= 100:
-        raise SQLParseError("sample percentage must be between 0 and 100")
-    return percentage / 100
-
-
-def _sample_hash_bound(percentage: float | None, seed: float | None) -> str:
-    """Return a string that sorts after the given percentage of all hashes that are written in hexadecimal."""
-    if seed is None:
-        raise SQLParseError("TABLESAMPLE REPEATABLE parameter cannot be null")
-    fraction = _sample_fraction(percentage)
-    return "g" if fraction == 1 else f"{int(fraction * 16**_HASH_DIGITS):0{_HASH_DIGITS}x}"
-
-
 DECLARATIONS: Final[tuple[Declaration, ...]] = (
     Declaration(
         name="width_bucket",
@@ -122,22 +103,5 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         ),
         row_of=_make_width_bucket,
         arrow=_width_bucket_kernel,
-    ),
-    Declaration(
-        name="_sample_fraction", signatures=signatures("double -> double"), row=_sample_fraction, takes_null=True
-    ),
-    Declaration(
-        name="_sample_hash_bound",
-        signatures=signatures("double,double -> text"),
-        row=_sample_hash_bound,
-        takes_null=True,
-    ),
-    Declaration(
-        name=NEAREST_ROW,
-        signatures=signatures("boolean,boolean -> boolean"),
-        row=lambda ordering, tolerance: bool(ordering and tolerance),
-        sql="(({0} AND {1}) IS TRUE)",
-        takes_null=True,
-        can_raise=False,
     ),
 )

@@ -9,7 +9,7 @@ from decimal import Decimal
 from typing import Final
 
 from cratepy.errors import ConversionError, NumericOverflow, UnsupportedFeature
-from cratepy.functions.scalar.time.number_templates import NumberTemplate, parse_number_template
+from cratepy.functions.scalar.numbers.number_templates import NumberTemplate, parse_number_template
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.types.values import EXACT_CONTEXT, numeric_text
 

@@ -1,4 +1,4 @@
-"""Implements the string functions that PostgreSQL has and CrateDB lacks (PostgreSQL's manual, section 9.4)."""
+"""Implements the functions of Unicode's code points and normal forms, such as ``chr`` and ``normalize``."""
 
 from __future__ import annotations
 
@@ -11,14 +11,20 @@ import pyarrow as pa
 
 from cratepy.errors import BadRequest, SQLParseError
 from cratepy.functions.kernel_utils import PartialResult, as_large_string, constant_value_of, to_mask
+from cratepy.functions.scalar.text.declaring import declare_string_function
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.types import lazy_compute as pc
-from cratepy.types.data_types import INTEGER, DataType
 
 NORMAL_FORMS: Final = ("NFC", "NFD", "NFKC", "NFKD")
 _UNICODE_ESCAPE: Final = re.compile(
     r"\\(?:(\\)|u?([0-9a-fA-F]{4})|\+([0-9a-fA-F]{6})|U([0-9a-fA-F]{8}))?",
 )
+
+
+def _chr(code: int) -> str:
+    if not 0 < code < 0x110000 or 0xD800 <= code < 0xE000:
+        raise SQLParseError(f"requested character too large for encoding: {code}")
+    return chr(code)
 
 
 def _check_form(form: str) -> Any:
@@ -57,35 +63,16 @@ def _unescape_unicode(text: str) -> str:
         raise SQLParseError("invalid Unicode surrogate pair") from None
 
 
-def _split_part(text: str, delimiter: str, index: int) -> str:
-    """Return the field at a 1-based index, which counts from the end if it is negative."""
-    if index == 0:
-        raise BadRequest("field position must not be zero")
-    count = text.count(delimiter) + 1 if delimiter else 1
-    if abs(index) > count:
-        return ""
-    return text.split(delimiter)[index - (index > 0)] if delimiter else text
-
-
-def _hex_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[[int], str]:
-    """Return the row function of ``to_hex``, which writes a negative number as its two's complement."""
-    modulus = 2**32 if arguments[0] == INTEGER else 2**64
-    return lambda number: f"{number % modulus:x}"
-
-
-def _hex_sql(arguments: tuple[DataType, ...], _result: DataType) -> str:
-    number = "CAST({0} AS BIGINT) & 4294967295" if arguments[0] == INTEGER else "{0}"
-    return f"arrow_cast(to_hex({number}), 'Utf8View')"
-
-
 DECLARATIONS: Final[tuple[Declaration, ...]] = (
-    Declaration(
-        name="character_length",
-        signatures=signatures("text -> integer"),
-        row=len,
-        sql="CAST(character_length({0}) AS INT)",
+    declare_string_function(
+        "ascii",
+        "text -> integer",
+        lambda text: ord(text[0]) if text else 0,
+        sql="CAST(ascii({0}) AS INT)",
         can_raise=False,
     ),
+    declare_string_function("chr", "integer -> text", _chr),
+    Declaration(name="unistr", signatures=signatures("text -> text"), row=_unescape_unicode),
     Declaration(
         name="normalize",
         signatures=signatures("text -> text", "text,text -> text"),
@@ -97,18 +84,5 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         signatures=signatures("text -> boolean", "text,text -> boolean"),
         row=lambda text, form="NFC": unicodedata.is_normalized(_check_form(form), text),
         arrow=lambda _arguments, _result: _for_ascii(pc.string_is_ascii),
-    ),
-    Declaration(
-        name="to_hex",
-        signatures=signatures("integer -> text", "bigint -> text"),
-        row_of=_hex_row,
-        sql=_hex_sql,
-        can_raise=False,
-    ),
-    Declaration(name="unistr", signatures=signatures("text -> text"), row=_unescape_unicode),
-    Declaration(
-        name="_postgres_split_part",
-        signatures=signatures("text,text,integer -> text", protocol_level=13),
-        row=_split_part,
     ),
 )

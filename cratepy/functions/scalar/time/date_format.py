@@ -8,7 +8,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from cratepy import limits
-from cratepy.functions.scalar.datetime_kernels import time_kernel
+from cratepy.functions.scalar.time.datetime_kernels import time_kernel
 from cratepy.functions.scalar.time.fields import (
     Element,
     Fields,

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from cratepy.errors import SQLParseError
-from cratepy.functions.scalar.datetime_kernels import (
+from cratepy.functions.scalar.time.datetime_kernels import (
     in_microseconds,
     interval_lengths,
     interval_seconds,
@@ -36,6 +36,7 @@ from cratepy.types.temporal import (
     TimeUnit,
     civil_from_days,
     days_from_civil,
+    days_of_month,
 )
 from cratepy.types.time_zones import find_iso_zone, require_iso_zone
 from cratepy.types.values import checked_integer
@@ -325,6 +326,24 @@ def _declare_extract(field: str) -> Declaration:
     )
 
 
+def _postgres_age(later: int, earlier: int) -> list[int]:
+    """Subtract two timestamps field by field. Missing days are borrowed from the month of the earlier one."""
+    if later < earlier:
+        return intervals.negate(_postgres_age(earlier, later))
+    (end_days, end_time), (start_days, start_time) = divmod(later, MICROS.per_day), divmod(earlier, MICROS.per_day)
+    end, start = civil_from_days(end_days), civil_from_days(start_days)
+    borrowed, micros = divmod(end_time - start_time, MICROS.per_day)
+    months, days = 12 * (end[0] - start[0]) + end[1] - start[1], end[2] - start[2] + borrowed
+    if days < 0:
+        months, days = months - 1, days + days_of_month(start[0], start[1])
+    return intervals.keep_hours(months, days, micros)
+
+
+def _postgres_century(year: int) -> int:
+    """Return the century of a year. The first begins with the year 1, and the one before it is -1."""
+    return (year + 99) // 100 if year > 0 else -((100 - year) // 100)
+
+
 _DATE_TRUNC_SIGNATURES: Final = tuple(
     text
     for kind in ("timestamp", "timestamptz", "bigint", "date")
@@ -421,5 +440,13 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         row_of=in_microseconds(_age, takes_context=True),
         takes_context=True,
         volatility=Volatility.STABLE,
+    ),
+    Declaration(
+        name="_postgres_age",
+        signatures=signatures("timestamp,timestamp -> interval"),
+        row_of=in_microseconds(_postgres_age),
+    ),
+    Declaration(
+        name="_postgres_century", signatures=signatures("integer -> integer"), row=_postgres_century, can_raise=False
     ),
 )

@@ -15,12 +15,12 @@ from typing import Any, Final, NamedTuple
 
 from cratepy import limits
 from cratepy.errors import BadRequest, StatementTooComplex
-from cratepy.functions.scalar.arithmetic import check_digit_limit
-from cratepy.functions.scalar.json_documents import type_of
-from cratepy.functions.scalar.json_path.parser import LAST_LEVEL, PREDICATES, Path, Step
-from cratepy.functions.scalar.postgres_meanings import divide_numerics
+from cratepy.functions.scalar.json.json_documents import type_of
+from cratepy.functions.scalar.json.path_parser import LAST_LEVEL, PREDICATES, Path, Step
+from cratepy.functions.scalar.numbers.arithmetic import check_digit_limit
+from cratepy.functions.scalar.numbers.division import divide_numerics
 from cratepy.functions.scalar.text.patterns import contains_match
-from cratepy.functions.scalar.text.postgres_patterns import translate_pattern
+from cratepy.functions.scalar.text.regex_translation import translate_pattern
 from cratepy.types.values import EXACT_CONTEXT
 
 _COMPARE: Final[dict[str, Callable[[Any, Any], bool]]] = {
