@@ -159,6 +159,41 @@ PROGRAM_VARIANTS_MAX: Final = 8
 #: Pairs of edges that may cross in one comparison of shapes: about a second, and far more than two countries need.
 SHAPE_CHECKS_MAX: Final = 300_000
 
+# --- results of pure functions that a process keeps -------------------------------------------------------------------
+
+#: The CSV delimiters for which patterns and lookup tables are kept.
+CSV_DELIMITERS_CACHED_MAX: Final = 8
+#: The array types of foreign tables whose decoders are kept.
+FOREIGN_ARRAY_DECODERS_CACHED_MAX: Final = 256
+#: The text analyzers that stay built.
+ANALYZERS_CACHED_MAX: Final = 256
+#: The words whose filtered form each token filter remembers.
+FILTERED_WORDS_CACHED_MAX: Final = 16_384
+#: The combinations of options of MATCH that stay validated.
+MATCH_OPTIONS_CACHED_MAX: Final = 1_024
+#: The combinations of a function and argument types whose row function is kept.
+ROW_FUNCTIONS_CACHED_MAX: Final = 4_096
+#: The combinations of a function and argument types whose chosen overload is kept.
+OVERLOADS_CACHED_MAX: Final = 4_096
+#: The constant shapes that stay parsed for the kernel of ``within``.
+SHAPES_CACHED_MAX: Final = 16
+#: The parsed lists of display scales for each row function. One call has the same list in every row.
+DISPLAY_SCALES_CACHED_MAX: Final = 1
+#: The regular expressions whose translation for RE2 is kept.
+RE2_PATTERNS_CACHED_MAX: Final = 256
+#: The short replacement strings of ``regexp_replace`` that stay parsed.
+REPLACEMENTS_CACHED_MAX: Final = 512
+#: The stored expressions, such as defaults and checks, whose syntax trees are kept.
+STORED_EXPRESSIONS_CACHED_MAX: Final = 4_096
+#: The widths of rows in VALUES whose patterns stay compiled.
+ROW_PATTERNS_CACHED_MAX: Final = 256
+#: The patterns for long lists of VALUES that stay compiled.
+LONG_VALUES_PATTERNS_CACHED_MAX: Final = 64
+#: The types whose function for reading the text of a parameter is kept.
+PARAMETER_READERS_CACHED_MAX: Final = 256
+#: The exponents of sortable numerics whose headers are kept, for encoding and again for decoding.
+NUMERIC_HEADERS_CACHED_MAX: Final = 512
+
 # --- client connections ----------------------------------------------------------------------------------------------
 #: Setting ``http.max_content_length``; CrateDB's default. Bytes after decompression count, too.
 HTTP_BODY_BYTES_MAX: Final = 100 * MIB

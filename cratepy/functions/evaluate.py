@@ -12,6 +12,7 @@ from collections import ChainMap
 from collections.abc import Callable, Mapping
 from typing import Any, Final, assert_never
 
+from cratepy import limits
 from cratepy.errors import CircuitBreaking, CrateError
 from cratepy.functions.registry import declaration_of
 from cratepy.functions.scalar.operators import any_of, make_comparator
@@ -41,7 +42,6 @@ from cratepy.types.data_types import DataType
 Row = Mapping[int, Any]
 #: The row to pass for an expression that reads no columns.
 NO_COLUMNS: Final[Row] = {}
-_ROW_FUNCTIONS_CACHED: Final = 4096
 #: The key under which a row holds the values of bound operands. No column has this id.
 OPERANDS_KEY: Final = -(2**62)
 
@@ -136,7 +136,7 @@ def _evaluate_in_list(expression: InList, row: Row, context: StatementContext) -
     return any_of(make_comparator("=", expression.operand.type), operand, items)
 
 
-@functools.lru_cache(maxsize=_ROW_FUNCTIONS_CACHED)
+@functools.lru_cache(limits.ROW_FUNCTIONS_CACHED_MAX)
 def row_function(name: str, arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any]:
     """Return the Python implementation of a scalar function for these types, which computes one row per call.
 

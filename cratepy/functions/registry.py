@@ -15,6 +15,7 @@ from typing import Final
 
 import msgspec
 
+from cratepy import limits
 from cratepy.errors import FunctionUnknown
 from cratepy.functions import table_functions
 from cratepy.functions.aggregate import aggregates, windows
@@ -446,7 +447,7 @@ def _null_as_array(data_type: DataType) -> DataType:
     return array_of(data_type) if data_type.kind == TypeKind.UNDEFINED else data_type
 
 
-@functools.lru_cache(maxsize=4096)
+@functools.lru_cache(limits.OVERLOADS_CACHED_MAX)
 def _cached_bind(candidates: tuple[Signature, ...], argument_types: tuple[DataType, ...]) -> Binding | None:
     """Match the argument types to one of the signatures, with caching. None means that none fits."""
     return bind(candidates, argument_types)

@@ -88,7 +88,7 @@ def read_argument(value: Any, data_type: DataType) -> Any:
     return convert_raw(value, data_type)
 
 
-@functools.lru_cache(maxsize=256)
+@functools.lru_cache(limits.PARAMETER_READERS_CACHED_MAX)
 def make_text_reader(data_type: DataType) -> Callable[[str], Any]:
     """Return the function that reads the text of a parameter. It raises ValueError or ConversionError."""
     if data_type.element is not None:

@@ -16,6 +16,7 @@ from typing import Final
 
 import pyarrow as pa
 
+from cratepy import limits
 from cratepy.errors import NumericOverflow
 from cratepy.types import lazy_compute as pc
 
@@ -111,7 +112,7 @@ def out_of_range() -> NumericOverflow:
     )
 
 
-@functools.lru_cache(maxsize=512)
+@functools.lru_cache(limits.NUMERIC_HEADERS_CACHED_MAX)
 def _encode_header(exponent: int) -> str:
     """Encode a signed, biased exponent as the three-character header."""
     high, low = divmod(_ZERO + exponent, _BASE)
@@ -119,7 +120,7 @@ def _encode_header(exponent: int) -> str:
     return chr(_FIRST + high) + chr(_FIRST + middle) + chr(_FIRST + low)
 
 
-@functools.lru_cache(maxsize=512)
+@functools.lru_cache(limits.NUMERIC_HEADERS_CACHED_MAX)
 def _decode_header(head: str) -> int:
     """Decode a three-character header to its signed, biased exponent."""
     high, middle, low = (ord(character) - _FIRST for character in head)

@@ -14,6 +14,7 @@ from typing import Any, Final
 
 import pyarrow as pa
 
+from cratepy import limits
 from cratepy.errors import CrateError
 from cratepy.execution.column_values import column_of_raw_values
 from cratepy.model.catalog.names import quoted_name
@@ -165,7 +166,7 @@ def decode_column(cells: list[bytes | None], oid: int, declared: DataType) -> pa
     return array.cast(arrow_type(declared))
 
 
-@functools.lru_cache(maxsize=256)
+@functools.lru_cache(limits.FOREIGN_ARRAY_DECODERS_CACHED_MAX)
 def _array_decoder(element: DataType, oid: int, dimensions: int) -> Decoder:
     """Return a decoder for binary arrays with the given number of dimensions.
 

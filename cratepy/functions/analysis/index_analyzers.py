@@ -50,8 +50,6 @@ _POSITION_GAP: Final = 100
 _WORD_TOKENIZERS: Final = frozenset(
     {"standard", "classic", "thai", "logs", "letter", "lowercase", "whitespace", "uax_url_email"}
 )
-#: The number of words whose filtered form is cached per filter.
-_REMEMBERED_WORDS: Final = 16_384
 #: The maximum length of a term that tantivy indexes, in bytes.
 TERM_BYTES_MAX: Final = 65_000
 
@@ -212,7 +210,7 @@ class Analyzer:
         return text
 
 
-@functools.lru_cache(maxsize=256)
+@functools.lru_cache(limits.ANALYZERS_CACHED_MAX)
 def get_analyzer(definition: AnalyzerDefinition) -> Analyzer:
     """Return the cached analyzer for a definition.
 
@@ -261,7 +259,7 @@ def _as_token_filter(token_filter: NativeFilter | TokenFilter) -> TokenFilter:
 def _word_by_word(native: tantivy.TextAnalyzer) -> Callable[[str], str | None]:
     """Return a cached function that runs one word through a tantivy analyzer, returning None if the word is dropped."""
 
-    @functools.lru_cache(maxsize=_REMEMBERED_WORDS)
+    @functools.lru_cache(limits.FILTERED_WORDS_CACHED_MAX)
     def change(word: str) -> str | None:
         found = native.analyze(word)
         return found[0] if found else None

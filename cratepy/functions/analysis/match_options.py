@@ -13,6 +13,7 @@ import re
 from collections.abc import Sequence
 from typing import Final
 
+from cratepy import limits
 from cratepy.errors import BadRequest
 from cratepy.functions.analysis.tokenizers import TOKEN_CHARS_MAX
 from cratepy.records import dataclass
@@ -109,7 +110,7 @@ def check_option_names(kind: str | None, names: Sequence[str]) -> str:
     return kind
 
 
-@functools.lru_cache(maxsize=1_024)
+@functools.lru_cache(limits.MATCH_OPTIONS_CACHED_MAX)
 def _match_options(kind: str | None, options: tuple[tuple[str, str], ...]) -> MatchOptions:
     """Validate the match type and options of a MATCH predicate, and fill in the defaults."""
     kind = check_option_names(kind, [name for name, _ in options])

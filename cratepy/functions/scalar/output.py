@@ -12,6 +12,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
+from cratepy import limits
 from cratepy.functions.scalar.json.json_documents import to_document
 from cratepy.functions.scalar.text.java_format import java_format
 from cratepy.functions.scalar.text.string_kernels import array_text_kernel
@@ -49,7 +50,7 @@ def _text_sql(arguments: tuple[DataType, ...], _result: DataType) -> str | None:
 def _scaled_types(types: tuple[DataType, ...]) -> Callable[[str], list[DataType]]:
     """Return a function that puts encoded display scales on the types. It parses them only once."""
 
-    @functools.lru_cache(1)
+    @functools.lru_cache(limits.DISPLAY_SCALES_CACHED_MAX)
     def apply(encoded: str) -> list[DataType]:
         scales = ((digits, zero) for digits, zero in json.loads(encoded))
         return [with_display_scales(data_type, scales) for data_type in types]

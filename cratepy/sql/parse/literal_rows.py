@@ -73,7 +73,7 @@ def _parse_identifiers(text: str) -> tuple[str, ...] | None:
     return tuple(names)
 
 
-@functools.lru_cache(maxsize=256)
+@functools.lru_cache(limits.ROW_PATTERNS_CACHED_MAX)
 def _compile_row_patterns(width: int) -> tuple[re.Pattern[str], re.Pattern[str]]:
     """Return two patterns for rows of ``width`` literals: one validates all rows, and one captures the literals of a
     row.

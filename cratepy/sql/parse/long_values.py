@@ -43,7 +43,7 @@ _VALUE: Final = "(?>{})++".format(
 _HEAD: Final = rf"{_SPACE}(insert\b(?>{_QUOTED_NAME}|{_COMMENT}|(?!(?:values|select)\b)\w++|[^\w\";])*+values)\b"
 
 
-@functools.lru_cache(maxsize=64)
+@functools.lru_cache(limits.LONG_VALUES_PATTERNS_CACHED_MAX)
 def _compile(pattern: str) -> re.Pattern[str]:
     return re.compile(pattern, _FLAGS)
 

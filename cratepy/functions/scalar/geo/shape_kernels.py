@@ -9,13 +9,14 @@ import msgspec
 import numpy as np
 import pyarrow as pa
 
+from cratepy import limits
 from cratepy.functions.kernel_utils import constant_value_of
 
 if TYPE_CHECKING:
     from cratepy.functions.scalar.geo.shape_relations import Planar
 
 
-@functools.lru_cache(maxsize=16)
+@functools.lru_cache(limits.SHAPES_CACHED_MAX)
 def _parse_planar(text: str) -> Planar:
     """Parse GeoJSON text into a planar shape."""
     from cratepy.functions.scalar.geo.shape_relations import Planar

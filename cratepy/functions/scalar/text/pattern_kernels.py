@@ -25,7 +25,6 @@ from cratepy.records import dataclass
 from cratepy.types import lazy_compute as pc
 from cratepy.types.memory_checks import batch_bytes_max
 
-_PATTERNS_CACHED: Final = 256
 _SPACE: Final = ord(" ")
 _ESCAPE: Final = re.compile(r"\\(.)", re.DOTALL)
 _KNOWN_ESCAPES: Final = re.compile(r"[dDwWsSbBAZntrfx]|[ -/:-@\[-`{-~]")
@@ -72,7 +71,7 @@ class _Re2Pattern:
         return to_mask(pc.match_substring_regex(texts, f"[{self.unsafe_characters}]"))
 
 
-@functools.lru_cache(maxsize=_PATTERNS_CACHED)
+@functools.lru_cache(limits.RE2_PATTERNS_CACHED_MAX)
 def _translate_for_re2(pattern: str | None, *, ignores_case: bool = False) -> _Re2Pattern | None:
     """Translate a pattern for RE2, or return None if RE2 does not support it or may read it differently."""
     if pattern is None or len(pattern) > limits.REGEX_PATTERN_CHARS_MAX:

@@ -30,7 +30,6 @@ from cratepy.functions.signatures import Declaration, signatures
 from cratepy.functions.size_prediction import check_text_length
 from cratepy.types.memory_checks import check_result
 
-_PATTERNS_CACHED: Final = 512
 _REPLACEMENT_CACHED_CHARS: Final = 1_024
 #: The memory of a match object, and the memory that the matcher keeps for each repetition of a group.
 _MATCH_BYTES: Final = 400
@@ -200,7 +199,7 @@ def _parse_replacement(expression: regex.Pattern[str], written: str) -> tuple[st
     return (*parts, written[end:])
 
 
-_short_replacement = functools.lru_cache(maxsize=_PATTERNS_CACHED)(_parse_replacement)
+_short_replacement = functools.lru_cache(limits.REPLACEMENTS_CACHED_MAX)(_parse_replacement)
 
 
 def regexp_replace(text: str, pattern: str, written: str, flags: str = "", *, start: int = 0, skipped: int = 0) -> str:

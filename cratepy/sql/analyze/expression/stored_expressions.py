@@ -14,6 +14,7 @@ from typing import Any, Final
 
 import msgspec
 
+from cratepy import limits
 from cratepy.functions import registry
 from cratepy.model.catalog.catalog_objects import CatalogObject, user_type
 from cratepy.model.catalog.full_text import subcolumn_path
@@ -234,7 +235,7 @@ def _closes_last(text: str) -> bool:
     return cursor.start == len(text) - 1
 
 
-@functools.lru_cache(maxsize=4096)
+@functools.lru_cache(limits.STORED_EXPRESSIONS_CACHED_MAX)
 def _parse_expression(text: str) -> tree.Node:
     (statement,) = parse(_SELECT + text)
     query = statement.tree

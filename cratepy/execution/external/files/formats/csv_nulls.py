@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 from functools import lru_cache
 
+from cratepy import limits
 from cratepy.execution.external.files.options import NULL_MARKER
 
 
@@ -25,7 +26,7 @@ def mark_nulls(data: bytes, delimiter: str, *, is_single_column: bool) -> bytes:
     return marked.removesuffix(marker).removesuffix(marker)
 
 
-@lru_cache(maxsize=8)
+@lru_cache(limits.CSV_DELIMITERS_CACHED_MAX)
 def _up_to_empty_cell(delimiter: str, is_single_column: bool) -> re.Pattern[bytes]:
     """Return a pattern with two groups: all cells before the next empty one, and the delimiter or line
     ending after it.

@@ -82,7 +82,7 @@ def find_chunk_end(data: bytes, delimiter: str) -> tuple[int, bool]:
         end = int(quotes[before_end - 1])
 
 
-@lru_cache(maxsize=8)
+@lru_cache(limits.CSV_DELIMITERS_CACHED_MAX)
 def _quote_neighbours(delimiter: str) -> np.ndarray[tuple[int], np.dtype[np.bool_]]:
     """Return a lookup table of the bytes that may be adjacent to a quote in regular CSV."""
     table: np.ndarray[tuple[int], np.dtype[np.bool_]] = np.zeros(256, dtype=np.bool_)
@@ -219,7 +219,7 @@ class _Patterns:
     open: re.Pattern[str]
 
 
-@lru_cache(maxsize=8)
+@lru_cache(limits.CSV_DELIMITERS_CACHED_MAX)
 def _patterns(delimiter: str) -> _Patterns:
     """Compile the CSV patterns for a delimiter.
 
