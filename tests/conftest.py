@@ -8,13 +8,11 @@ from __future__ import annotations
 import contextlib
 import fcntl
 import gc
-import itertools
 import os
 import subprocess
 import tempfile
 import zoneinfo
-from collections import defaultdict
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
@@ -25,7 +23,8 @@ from cratepy import limits, portability
 from harness.fork_server import USUAL_MODULES, ForkServers
 from harness.processes import Node
 from tests import effort
-from tests.shares import is_in_share, parse_share
+
+pytest_plugins = ["tests.scheduling"]
 
 # Use the same examples in every run, so that a failure means a change. --seed and HYPOTHESIS_PROFILE=default search for
 # new ones. There is no deadline, because tests never assert on time.
@@ -34,11 +33,6 @@ settings.register_profile("fresh", derandomize=False, deadline=None, database=No
 if "HYPOTHESIS_PROFILE" not in os.environ:
     settings.load_profile("seeded")
 
-#: The marker that every test in one of these folders gets. ``make test-quick`` leaves out both markers.
-FOLDER_MARKERS = {
-    **dict.fromkeys(("chaos", "clients", "postgres", "processes", "stress"), "processes"),
-    **dict.fromkeys(("corpus", "costs", "crash", "fuzz", "privileges", "simulation"), "slow"),
-}
 #: Temporary files go here if there is this much room, because the tests would otherwise mostly wait for fsync.
 MEMORY_FILE_SYSTEM = "/dev/shm"
 MEMORY_FILE_SYSTEM_BYTES_MIN = 8 << 30
@@ -55,16 +49,8 @@ def pytest_configure(config: pytest.Config) -> None:
         # Hypothesis would parse every module of ours that is loaded, and draw from their constants. That takes twenty
         # seconds, and makes a test's examples depend on the other tests of its process.
         providers.is_local_module_file = lambda _path: False
-    if config.getoption("--quick"):
-        config.option.markexpr = "not processes and not slow"
     _keep_temporary_files_in_memory()
     _use_the_systems_time_zones()
-
-
-def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """Do not even import the folders whose tests ``--quick`` leaves out."""
-    is_marked = collection_path.parent == Path(__file__).parent and collection_path.name in FOLDER_MARKERS
-    return True if is_marked and config.getoption("--quick") else None
 
 
 def _keep_temporary_files_in_memory() -> None:
@@ -107,63 +93,15 @@ def pytest_make_collect_report(collector: pytest.Collector) -> Iterator[None]:
         return (yield)
 
 
-@pytest.hookimpl(tryfirst=True)  # before -m selects by marker
-def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    if not effort.is_long:
-        # A test that is named on the command line always runs.
-        named = {argument.partition("::")[2] for argument in config.args}
-        cases = defaultdict(itertools.count)
-        _select(
-            config, items, lambda item: _is_in_gate(item, cases) or item.name in named or item.originalname in named
-        )
-    if share := config.getoption("--share"):
-        _select(config, items, lambda item: is_in_share(item, share))
-    _mark_and_order(items)
-
-
 def pytest_runtest_setup(item: pytest.Item) -> None:
     if not portability.IS_LINUX and item.get_closest_marker("linux"):
         pytest.skip("needs the calls that only Linux has")
 
 
-def _select(config: pytest.Config, items: list[pytest.Item], is_kept: Callable[[pytest.Item], bool]) -> None:
-    kept, dropped = [], []
-    for item in items:
-        (kept if is_kept(item) else dropped).append(item)
-    config.hook.pytest_deselected(items=dropped)
-    items[:] = kept
-
-
-def _is_in_gate(item: pytest.Item, cases: Mapping[str, Iterator[int]]) -> bool:
-    """Return True if the next test belongs to the short form. ``cases`` numbers the cases of each test function."""
-    if sampled := item.get_closest_marker("sampled"):
-        return next(cases[item.nodeid.partition("[")[0]]) % sampled.args[0] == 0
-    return item.get_closest_marker("long") is None
-
-
-def _mark_and_order(items: list[pytest.Item]) -> None:
-    """Mark the tests of the slow folders and run them first, so that the workers end together on short files.
-
-    A folder's shared cluster uses the processors from its first test to the end of the folder, even when it is idle. So
-    the files that need it come last, and last of all those that need three nodes. Its subfolders share the cluster.
-    """
-    root, slow, quick = Path(__file__).parent, [], []
-    folders = {path: path.relative_to(root).parts[0] for path in {item.path for item in items}}
-    for item in items:
-        if marker := FOLDER_MARKERS.get(folders[item.path]):
-            item.add_marker(marker)
-        (slow if marker else quick).append(item)
-    sharing = (item for item in slow if {"cluster", "flights"}.intersection(item.fixturenames))
-    nodes = {item.path: 1 if item.get_closest_marker("one_node") else 3 for item in sharing}
-    items[:] = sorted(slow, key=lambda item: (folders[item.path], nodes.get(item.path, 0))) + quick
-
-
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--update-goldens", action="store_true", help="write what the code gives into the golden files")
     parser.addoption("--long", action="store_true", help="run the long form of each test: more seeds, larger inputs")
-    parser.addoption("--quick", action="store_true", help="leave out the tests that are marked processes or slow")
     parser.addoption("--seed", type=int, help="draw other random inputs in the seeded tests and the property tests")
-    parser.addoption("--share", type=parse_share, metavar="K/N", help="run only the K-th of N shares of the tests")
 
 
 @pytest.fixture(scope="session", autouse=True)

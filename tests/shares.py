@@ -1,40 +1,76 @@
-"""Divides the tests into shares for several machines: ``pytest --share 2/4``.
+"""Divides the tests into shares of about equal duration, for several machines or nights: ``pytest --share 2/4``.
 
-A test's share depends only on its file and its parameters, so every machine divides the tests in the same way.
+The division depends only on the collected tests and the recorded durations, so every machine finds the same one.
 """
 
 from __future__ import annotations
 
 import argparse
-import zlib
+import math
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
+from typing import Final, NamedTuple
 
 import pytest
 
-#: So many consecutive records of the corpus go to the same share, because neighbours often have the same setup.
-RECORDS_PER_SHARE = 50
-#: So many consecutive histories of the rollups' model go to the same share. They alternate between one and three nodes.
-HISTORIES_PER_SHARE = 4
+from tests import effort
+from tests.durations import Durations, get_file, get_function
+
+#: At most so many consecutive cases of a divided function go to the same share. Neighbours often have the same setup,
+#: as the records of the corpus do, but they also tend to be slow together.
+CONSECUTIVE_CASES_MAX: Final = 50
 
 
-def parse_share(text: str) -> tuple[int, int]:
-    """Return the number of a share and the count of all shares."""
-    number, _, count = text.partition("/")
-    if not (number.isdecimal() and count.isdecimal() and 1 <= int(number) <= int(count)):
+class Share(NamedTuple):
+    """The ``number``-th of ``total`` shares, counted from 1."""
+
+    number: int
+    total: int
+
+
+def parse_share(text: str) -> Share:
+    number, _, total = text.partition("/")
+    if not (number.isdecimal() and total.isdecimal() and 1 <= int(number) <= int(total)):
         raise argparse.ArgumentTypeError(f"{text} is not a share like 2/3")
-    return int(number), int(count)
+    return Share(int(number), int(total))
 
 
-def is_in_share(item: pytest.Item, share: tuple[int, int]) -> bool:
-    number, count = share
-    return _hash_for_share(item) % count == number - 1
+def select_share(items: Sequence[pytest.Item], share: Share, durations: Durations) -> set[pytest.Item]:
+    """Return the tests of one share.
+
+    The tests of a file stay together, because they have fixtures in common. Only the cases of a function that could
+    fill a share are spread over all shares.
+    """
+    files = {get_file(item.nodeid) for item in items}
+    file_shares = _place_files(files, share.total, durations)
+    share_seconds = sum(durations[path].seconds for path in sorted(files)) / share.total
+    functions = defaultdict[tuple[str, str], list[pytest.Item]](list)
+    for item in items:
+        functions[get_file(item.nodeid), get_function(item.nodeid)].append(item)
+    selected = set()
+    for (path, _), cases in functions.items():
+        blocks = 1
+        if durations[path].seconds >= share_seconds or _grows_with_seeds(cases[0], durations):
+            # With four shares, 16 histories form four blocks of 4, and 1,000 records form twenty blocks of 50.
+            blocks = share.total * math.ceil(len(cases) / (share.total * CONSECUTIVE_CASES_MAX))
+        for index, case in enumerate(cases):
+            block = index * blocks // len(cases)
+            if (file_shares[path] + block) % share.total == share.number - 1:
+                selected.add(case)
+    return selected
 
 
-def _hash_for_share(item: pytest.Item) -> int:
-    """Return a number that all tests of a file have in common. Only the longest files are divided further."""
-    if item.path.name == "test_awkward_dumps.py" and "seed" in item.fixturenames:
-        return item.callspec.indices["seed"]
-    if item.path.name == "test_rollup_model.py":
-        return item.callspec.indices["seed"] // HISTORIES_PER_SHARE
-    if item.path.name == "test_corpus.py" and hasattr(item, "callspec"):
-        return item.callspec.indices.get("record", 0) // RECORDS_PER_SHARE
-    return zlib.crc32(item.nodeid.partition("::")[0].encode())
+def _place_files(files: Iterable[str], total: int, durations: Durations) -> dict[str, int]:
+    """Return the index of each file's share. The longest file is placed first, each in the emptiest share so far."""
+    share_seconds = [0.0] * total
+    file_shares = {}
+    for path in sorted(files, key=lambda path: (-durations[path].seconds, path)):
+        emptiest = share_seconds.index(min(share_seconds))
+        share_seconds[emptiest] += durations[path].seconds
+        file_shares[path] = emptiest
+    return file_shares
+
+
+def _grows_with_seeds(item: pytest.Item, durations: Durations) -> bool:
+    """Return True for the long form of a slow test with a case for each seed, which takes far longer than recorded."""
+    return effort.is_long and "seed" in item.fixturenames and durations.is_slow(item.nodeid)

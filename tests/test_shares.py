@@ -6,18 +6,33 @@ import argparse
 import os
 import subprocess
 import sys
+from collections import Counter
+from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
 import yaml
 
-from tests.shares import is_in_share, parse_share
+from tests import effort
+from tests.durations import Durations, FileDuration, read_durations
+from tests.shares import Share, parse_share, select_share
 
 ROOT = Path(__file__).parents[1]
 JOB = yaml.safe_load((ROOT / ".github/workflows/gate.yml").read_text())["jobs"]["test"]
 SHARES = JOB["strategy"]["matrix"]["share"]
 #: These files import little, so they are collected quickly.
 FILES = [f"tests/test_{name}.py" for name in ("caches", "decisions", "future", "machine", "records", "shares", "tasks")]
+
+
+@dataclass(frozen=True)
+class FakeItem:
+    nodeid: str
+    fixturenames: tuple[str, ...] = ()
+
+
+def divide(items: list[FakeItem], total: int, durations: Durations) -> list[list[str]]:
+    shares = [select_share(items, Share(number, total), durations) for number in range(1, total + 1)]
+    return [[item.nodeid for item in items if item in share] for share in shares]
 
 
 def collect(*options: str, hash_seed: int) -> list[str]:
@@ -36,9 +51,32 @@ def test_the_workflow_runs_every_share_on_every_python() -> None:
 
 
 def test_each_test_of_this_run_is_in_exactly_one_share(request: pytest.FixtureRequest) -> None:
-    shares = [parse_share(text) for text in SHARES]
     items = request.session.items
-    assert [item.nodeid for item in items if sum(is_in_share(item, share) for share in shares) != 1] == []
+    for durations in (read_durations(ROOT), Durations()):
+        counts = Counter(item for text in SHARES for item in select_share(items, parse_share(text), durations))
+        assert [item.nodeid for item in items if counts[item] != 1] == []
+
+
+def test_shares_have_whole_files_of_about_equal_duration() -> None:
+    durations = Durations(a=FileDuration(9), b=FileDuration(6), c=FileDuration(4), d=FileDuration(1))
+    items = [FakeItem(f"{path}::test[{case}]") for path in "dcba" for case in (1, 2)]
+    assert [{test[0] for test in share} for share in divide(items, 2, durations)] == [{"a", "d"}, {"b", "c"}]
+
+
+@pytest.mark.parametrize(("cases", "total"), [(16, 4), (16, 16), (1_400, 48), (1_423, 6)])
+def test_the_cases_of_a_file_that_would_fill_a_share_are_spread_evenly(cases: int, total: int) -> None:
+    items = [FakeItem(f"a::test[{case}]") for case in range(cases)]
+    shares = divide(items, total, Durations())
+    assert sum(map(len, shares)) == cases
+    assert all(0.9 <= len(share) * total / cases <= 1.1 for share in shares)
+
+
+@pytest.mark.parametrize(("is_long", "counts"), [(False, [0, 4]), (True, [2, 2])])
+def test_the_seeds_of_a_slow_test_are_spread_in_the_long_form(monkeypatch, is_long: bool, counts: list[int]) -> None:
+    monkeypatch.setattr(effort, "is_long", is_long)
+    durations = Durations(a=FileDuration(50), b=FileDuration(3, {"test": 3}))
+    items = [FakeItem("a::test"), *(FakeItem(f"b::test[{seed}]", ("seed",)) for seed in range(4))]
+    assert [sum(test.startswith("b") for test in share) for share in divide(items, 2, durations)] == counts
 
 
 @pytest.mark.slow

@@ -1,0 +1,173 @@
+"""A pytest plugin that decides which tests of a run are left out, and in which order the others start."""
+
+from __future__ import annotations
+
+import argparse
+import itertools
+import random
+import re
+import time
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Mapping
+from pathlib import Path
+from typing import Final
+
+import pytest
+
+from tests import effort
+from tests.durations import DurationRecorder, Durations, get_file, read_durations
+from tests.shares import parse_share, select_share
+
+#: Every test in these folders starts real servers, and gets the marker ``processes``.
+PROCESS_FOLDERS: Final = ("chaos", "clients", "postgres", "processes", "stress")
+#: The reason for skipping a test after ``--seconds`` have passed.
+OUT_OF_TIME: Final = "the time of this run is over"
+
+#: These options leave out some tests of a file or change their size, so the file's duration would be wrong.
+_OPTIONS_AGAINST_RECORDING: Final = (
+    "long",
+    "every_way",
+    "quick",
+    "quick_in",
+    "share",
+    "seconds",
+    "keyword",
+    "markexpr",
+    "deselect",
+    "lf",
+)
+_DEADLINE: Final = pytest.StashKey[float]()
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--quick", action="store_true", help="leave out the tests that are marked processes or slow")
+    parser.addoption(
+        "--quick-in",
+        action="append",
+        default=[],
+        metavar="FILE[=WORD,…]",
+        help="leave out the slow tests of this file, except those whose names or parameters have one of the words",
+    )
+    parser.addoption("--share", type=parse_share, metavar="K/N", help="run only the K-th of N shares of the tests")
+    parser.addoption(
+        "--seconds", type=_parse_seconds, help="skip the tests that have not begun by then; --seed orders the files"
+    )
+    parser.addoption("--record-durations", action="store_true", help="update tests/durations.txt for the files run")
+
+
+def _parse_seconds(text: str) -> float:
+    if not float(text) > 0:
+        raise argparse.ArgumentTypeError(f"{text} is not a positive number")
+    return float(text)
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    if config.getoption("--record-durations"):
+        is_partial = any(config.getoption(name, default=None) for name in _OPTIONS_AGAINST_RECORDING)
+        if is_partial or any("::" in argument for argument in config.args):
+            raise pytest.UsageError("--record-durations needs whole files or folders, in the form that the gate runs")
+        if not hasattr(config, "workerinput"):
+            config.pluginmanager.register(DurationRecorder())
+    if config.getoption("--quick"):
+        config.option.markexpr = "not processes and not slow"
+    if config.getoption("--seconds"):
+        config.stash[_DEADLINE] = time.monotonic() + config.getoption("--seconds")
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Do not even import the folders whose tests ``--quick`` leaves out."""
+    starts_processes = collection_path.parent == config.rootpath / "tests" and collection_path.name in PROCESS_FOLDERS
+    return True if starts_processes and config.getoption("--quick") else None
+
+
+@pytest.hookimpl(tryfirst=True)  # before -m selects by marker
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    durations = read_durations(config.rootpath)
+    if not effort.is_long:
+        # A test that is named on the command line always runs.
+        named = {argument.partition("::")[2] for argument in config.args}
+        cases = defaultdict(itertools.count)
+        _select(
+            config, items, lambda item: _is_in_gate(item, cases) or item.name in named or item.originalname in named
+        )
+    if share := config.getoption("--share"):
+        in_share = select_share(items, share, durations)
+        _select(config, items, lambda item: item in in_share)
+    for item in items:
+        if _get_folder(item) in PROCESS_FOLDERS:
+            item.add_marker("processes")
+        if durations.is_slow(item.nodeid):
+            item.add_marker("slow")
+    if config.getoption("--quick-in"):
+        _leave_out_slow_tests(config, items)
+    _order(items, durations, is_shuffled=_DEADLINE in config.stash)
+
+
+@pytest.hookimpl(tryfirst=True)  # before the test's fixtures are set up
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    if _DEADLINE in item.config.stash and time.monotonic() > item.config.stash[_DEADLINE]:
+        pytest.skip(OUT_OF_TIME)
+
+
+def _select(config: pytest.Config, items: list[pytest.Item], is_kept: Callable[[pytest.Item], bool]) -> None:
+    kept, dropped = [], []
+    for item in items:
+        (kept if is_kept(item) else dropped).append(item)
+    config.hook.pytest_deselected(items=dropped)
+    items[:] = kept
+
+
+def _is_in_gate(item: pytest.Item, cases: Mapping[str, Iterator[int]]) -> bool:
+    """Return True if the next test belongs to the short form. ``cases`` numbers the cases of each test function."""
+    if sampled := item.get_closest_marker("sampled"):
+        return next(cases[item.nodeid.partition("[")[0]]) % sampled.args[0] == 0
+    return item.get_closest_marker("long") is None
+
+
+def _leave_out_slow_tests(config: pytest.Config, items: list[pytest.Item]) -> None:
+    """Apply ``--quick-in``. For example, ``tests/test_a.py=abs`` keeps the slow ``test_b[abs-int]`` in that file."""
+    kept_words = {}
+    for argument in config.getoption("--quick-in"):
+        path, _, words = argument.partition("=")
+        kept_words[path] = [word for word in words.split(",") if word]
+
+    def is_kept(item: pytest.Item) -> bool:
+        path = get_file(item.nodeid)
+        if path not in kept_words or item.get_closest_marker("slow") is None:
+            return True
+        return any(re.search(rf"(?<![a-z\d]){re.escape(word)}(?![a-z\d])", item.name) for word in kept_words[path])
+
+    _select(config, items, is_kept)
+
+
+def _get_folder(item: pytest.Item) -> str:
+    """Return ``storage`` for a test in ``tests/storage/text``."""
+    return item.nodeid.removeprefix("tests/").partition("/")[0]
+
+
+def _order(items: list[pytest.Item], durations: Durations, *, is_shuffled: bool) -> None:
+    """Put the longest files first, so that the workers end together on short ones.
+
+    A folder's shared cluster lives from the first test that needs it until a worker leaves the folder, and uses the
+    processors even when it is idle. So the files that need it follow each other, first those that need one node.
+
+    A run that ends by the clock takes the files in the order of its seed, so that it does not always skip the same.
+    """
+    priorities = {get_file(item.nodeid): durations[get_file(item.nodeid)].seconds for item in items}
+    if is_shuffled:
+        priorities = {path: random.Random(f"{effort.first_seed}/{path}").random() for path in priorities}
+    # A group is either the files of a folder that share its cluster, or a single other file.
+    groups = {path: path for path in priorities}
+    shared_nodes = dict.fromkeys(priorities, 0)
+    for item in items:
+        if _get_folder(item) in PROCESS_FOLDERS and {"cluster", "flights"}.intersection(item.fixturenames):
+            groups[get_file(item.nodeid)] = _get_folder(item)
+            shared_nodes[get_file(item.nodeid)] = 1 if item.get_closest_marker("one_node") else 3
+    group_priorities = defaultdict[str, float](float)
+    for path, group in groups.items():
+        group_priorities[group] = max(group_priorities[group], priorities[path])
+    positions = {
+        path: (-group_priorities[group], group, shared_nodes[path], -priorities[path], path)
+        for path, group in groups.items()
+    }
+    items.sort(key=lambda item: positions[get_file(item.nodeid)])
