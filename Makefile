@@ -16,7 +16,7 @@ SPHINX := $(BIN)/python -m sphinx --quiet --fail-on-warning --conf-dir docs
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: nightly coverage client-tools docs docs-check costs privileges packages console reference clients drivers corpus fuzz smith netns crash-sim crash-kill bit-flips sim histories help demo demo-check test test-portable test-long test-quick chaos stress soak check lint types layers bench bench-storage bench-cluster clean setup
+.PHONY: nightly coverage client-tools docs docs-check costs privileges packages console reference clients drivers corpus fuzz smith netns crash-sim crash-kill bit-flips sim histories help demo demo-check test test-portable test-long test-quick test-changed test-durations chaos stress soak check lint types layers bench bench-storage bench-cluster clean setup
 
 help:  ## this list
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{printf "  make %-14s %s\n", $$1, $$2}'
@@ -45,15 +45,21 @@ demo: $(DEMO_STAMP)  ## three nodes with live metrics, logs and traces, until Ct
 demo-check: $(DEMO_STAMP)  ## both tours, with every answer checked; prints N passed, N failed
 	@$(BIN)/python -m demo --check
 
-test: $(COMPILED)  ## the gate for every change: 18 to 28 minutes on two cores, in three processes (WORKERS=0: in one; ARGS="--share 2/4")
+test: $(COMPILED)  ## the gate for every change, in three processes (WORKERS=0: in one; ARGS="--share 2/4")
 	@$(PYTEST) -n $(or $(WORKERS),3) $(ARGS)
+
+test-changed: $(COMPILED)  ## the quick tests of what differs from main, and a smoke test, in about two minutes (BASE=commit ARGS=--list)
+	@$(BIN)/python -m tests.changed $(if $(BASE),--base $(BASE)) --dist loadfile --no-loadscope-reorder -n $(or $(WORKERS),2) $(ARGS)
+
+test-durations: $(COMPILED)  ## the gate, which then rewrites tests/durations.txt (ARGS=tests/storage: only for these files)
+	@$(PYTEST) -n $(or $(WORKERS),3) --record-durations $(ARGS)
 
 test-portable: $(COMPILED)  ## the tests with real processes, whose nodes use the forms of system calls that macOS needs
 	@CRATEPY_PORTABLE=1 $(PYTEST) -n $(or $(WORKERS),3) $(or $(ARGS),tests/processes)
 
 # exec lets the runner receive the signal that ends make, so that it stops its parts.
-nightly: $(COMPILED)  ## every long suite with fresh seeds, for over seven hours; resumes (PARTS="fuzz chaos" MINUTES=30 SEED=n ARGS=--help)
-	@exec $(BIN)/python -m tests.nightly $(PARTS) $(if $(MINUTES),--minutes $(MINUTES)) $(if $(SEED),--seed $(SEED)) $(ARGS)
+nightly: $(COMPILED)  ## every long suite with fresh seeds, within two and a half hours; resumes (DEEP=1 PARTS="fuzz chaos" MINUTES=30 SEED=n ARGS=--help)
+	@exec $(BIN)/python -m tests.nightly $(PARTS) $(if $(filter-out 0,$(DEEP)),--deep) $(if $(MINUTES),--minutes $(MINUTES)) $(if $(SEED),--seed $(SEED)) $(ARGS)
 
 # Measuring slows everything down, so a test that fails here does not prevent the report.
 coverage: $(COMPILED)  ## the lines that the tests and their nodes run, as a report in build/coverage (ARGS=tests/storage)
@@ -68,7 +74,7 @@ coverage: $(COMPILED)  ## the lines that the tests and their nodes run, as a rep
 test-long: $(COMPILED)  ## the gate with more seeds, examples and combinations, the tests marked long, and screenshots of the console
 	@$(PYTEST) -n $(or $(WORKERS),2) --long $(ARGS)
 
-test-quick: $(COMPILED)  ## the tests without real processes, long simulations or large data
+test-quick: $(COMPILED)  ## all tests that start no real processes and take under two seconds
 	@$(PYTEST) -n $(or $(WORKERS),2) --quick $(ARGS)
 
 corpus: $(COMPILED)  ## every SQL record of tests/corpus in every combination of ways to its answer (ARGS="-k joins")

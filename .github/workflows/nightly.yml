@@ -1,3 +1,4 @@
+# Each part has a machine of its own here, so there is time for the deep form.
 name: Nightly
 
 on:
@@ -26,7 +27,7 @@ jobs:
       - id: list
         shell: bash
         run: |
-          parts=$(.venv/bin/python -m tests.nightly --names | jq -c '. - ["fuzz-total"]')
+          parts=$(.venv/bin/python -m tests.nightly --deep --names | jq -c '. - ["fuzz-total"]')
           echo "parts=$parts" >> "$GITHUB_OUTPUT"
 
   part:
@@ -59,12 +60,12 @@ jobs:
       # Network namespaces and small file systems need root. Docker's rules would drop the packets between the nodes.
       - run: |
           sudo iptables -P FORWARD ACCEPT
-          sudo env "PATH=$PATH" .venv/bin/python -m tests.nightly "$PART" --seed "$SEED"
+          sudo env "PATH=$PATH" .venv/bin/python -m tests.nightly "$PART" --deep --seed "$SEED"
       - if: always()
         uses: actions/upload-artifact@v7
         with:
           name: part-${{ matrix.part }}
-          path: build/nightly/${{ env.SEED }}/${{ matrix.part }}.*
+          path: build/nightly/deep/${{ env.SEED }}/${{ matrix.part }}.*
           overwrite: true
 
   report:
@@ -79,11 +80,11 @@ jobs:
         with:
           pattern: part-*
           merge-multiple: true
-          path: build/nightly/${{ env.SEED }}
+          path: build/nightly/deep/${{ env.SEED }}
       # This part adds up the results of others. The report shows whether it has failed.
-      - run: .venv/bin/python -m tests.nightly fuzz-total --seed "$SEED" || true
+      - run: .venv/bin/python -m tests.nightly fuzz-total --deep --seed "$SEED" || true
       - shell: bash
-        run: .venv/bin/python -m tests.nightly --report --seed "$SEED" | sed 's/^/    /' | tee "$GITHUB_STEP_SUMMARY"
+        run: .venv/bin/python -m tests.nightly --deep --report --seed "$SEED" | sed 's/^/    /' | tee "$GITHUB_STEP_SUMMARY"
 
   coverage:
     runs-on: ubuntu-24.04

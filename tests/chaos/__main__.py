@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import argparse
 import contextlib
+import math
 import random
 import shutil
 import sys
@@ -69,6 +70,7 @@ def main() -> int:
     """Run the chaos test and return the exit status."""
     parser = argparse.ArgumentParser(prog="python -m tests.chaos", description=(__doc__ or "").split("\n\n")[0])
     parser.add_argument("--rounds", type=int, default=100)
+    parser.add_argument("--seconds", type=float, default=math.inf, help="start no further round after this time")
     parser.add_argument("--seed", type=int, default=int(time.time()) % 100_000, help="chance by default")
     parser.add_argument("--kinds", nargs="+", choices=KINDS, default=[*KINDS], help="only these faults")
     parser.add_argument(
@@ -90,7 +92,7 @@ def main() -> int:
     print(f"chaos: {options.rounds} rounds, seed {options.seed}, {directory}", flush=True)
     run = Run(directory, plan, options.seed, options.processes, closed_paths, options.without)
     try:
-        run.run()
+        run.run(deadline=time.monotonic() + options.seconds)
     except Exception:  # a fault that the cluster does not survive is a test result
         traceback.print_exc()
         run.failures.append("see above")
@@ -174,8 +176,8 @@ class Run:
         self._findings: list[Finding] = []
         self._recoveries: list[float] = []
 
-    def run(self) -> None:
-        """Run all rounds. Raise AssertionError as soon as a guarantee is violated."""
+    def run(self, *, deadline: float) -> None:
+        """Run the rounds until one ends after the deadline. Raise AssertionError as soon as a guarantee is violated."""
         with contextlib.ExitStack() as stack:
             network = stack.enter_context(self._network)
             stack.enter_context(self._bucket.store.serving(HARNESS_ADDRESS))
@@ -197,6 +199,8 @@ class Run:
                 with self._operations:
                     for number, one in enumerate(self._plan):
                         self._round(number, one)
+                        if time.monotonic() > deadline and not one.is_followed_at_once:
+                            break
                     self._check_copies()
                     self._operations.wait_for_all_checks(self._checks)
                 self._recoveries.append(wait_green(network))

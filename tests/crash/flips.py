@@ -24,6 +24,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from tests.crash.damage import Damage, Specimen, examine, make_specimen
+from tests.shares import parse_share
 
 _HANG_S: Final = 60.0
 _PROGRESS_S: Final = 10.0
@@ -140,6 +141,7 @@ class Examination:
 def main() -> int:
     parser = argparse.ArgumentParser(prog="make bit-flips", description=__doc__)
     parser.add_argument("--every", type=int, default=1, help="examine one of so many damages")
+    parser.add_argument("--share", type=parse_share, default="1/1", help="examine only the K-th of N shares: K/N")
     parser.add_argument("--seed", type=int, default=0)
     parser.add_argument("--processes", type=int, default=len(os.sched_getaffinity(0)))
     arguments = parser.parse_args()
@@ -148,6 +150,7 @@ def main() -> int:
         specimen = make_specimen(Path(directory) / "made")
         assert examine(specimen, None, Path(directory) / "whole") == "right"
     damages = list(specimen.damages(seed=arguments.seed, every=arguments.every))
+    damages = damages[arguments.share.number - 1 :: arguments.share.total]
     size = sum(len(content) for content in specimen.files.values())
     examination = Examination(specimen, damages, arguments.processes)
     examination.run(len(damages))

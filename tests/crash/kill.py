@@ -8,6 +8,7 @@ client load (``--server-rounds``).
 from __future__ import annotations
 
 import argparse
+import math
 import multiprocessing
 import os
 import sys
@@ -17,7 +18,7 @@ from concurrent.futures import ProcessPoolExecutor
 from dataclasses import dataclass
 
 from tests.crash.killing import Chain, strace_refusal
-from tests.crash.serving import serve_and_kill
+from tests.crash.serving import ServerKills, serve_and_kill
 
 _LIVES_AT_ONCE = 25
 
@@ -43,6 +44,7 @@ def main() -> int:
     parser.add_argument("--points", type=int, default=600)
     parser.add_argument("--rounds", type=int, default=300)
     parser.add_argument("--server-rounds", type=int, default=24)
+    parser.add_argument("--seconds", type=float, default=math.inf, help="give each kind of round a third of this time")
     parser.add_argument("--processes", type=int, default=len(os.sched_getaffinity(0)))
     parser.add_argument("--seed", type=int, default=0)
     arguments = parser.parse_args()
@@ -58,9 +60,13 @@ def main() -> int:
         while not failed:
             wanted = arguments.points - points.total() if refusal is None else 0
             batch = []
-            if wanted > 0:
+            # Each kind of round runs at least once, however short the time is.
+            elapsed_s = time.monotonic() - started
+            has_time_for_points = not lives or elapsed_s < arguments.seconds / 3
+            has_time_for_rounds = not random_kills or elapsed_s < arguments.seconds * 2 / 3
+            if wanted > 0 and has_time_for_points:
                 batch = [(seed + i, True) for i in range(min(arguments.processes, 1 + wanted // 15))]
-            elif random_kills < arguments.rounds:
+            elif random_kills < arguments.rounds and has_time_for_rounds:
                 left = (arguments.rounds - random_kills + _LIVES_AT_ONCE - 1) // _LIVES_AT_ONCE
                 batch = [(seed + i, False) for i in range(min(arguments.processes, left))]
             if not batch:
@@ -76,20 +82,20 @@ def main() -> int:
                 for failure in done.failures:
                     print(failure, flush=True)
             print(f"{points.total()} kills at calls, {random_kills} at any time, {failed} failed", flush=True)
-    changes = reads = 0
+    server = ServerKills(kills=0, changes=0, reads=0, wrong=[])
     if arguments.server_rounds:
-        changes, reads, wrong = serve_and_kill(arguments.server_rounds, arguments.seed)
-        failed += len(wrong)
-        for line in wrong[:20]:
+        server = serve_and_kill(arguments.server_rounds, arguments.seed, deadline=started + arguments.seconds)
+        failed += len(server.wrong)
+        for line in server.wrong[:20]:
             print(f"server: {line}", flush=True)
     by_call = ", ".join(f"{name} {count}" for name, count in points.most_common())
     print(
         f"{points.total()} kills of a shard process at calls ({by_call}), "
         f"{random_kills} at any time beside maintenance, "
-        f"{arguments.server_rounds} of a server with {changes:,} acknowledged changes and {reads:,} reads beside "
-        f"them; {time.monotonic() - started:,.0f} s"
+        f"{server.kills} of a server with {server.changes:,} acknowledged changes and {server.reads:,} reads "
+        f"beside them; {time.monotonic() - started:,.0f} s"
     )
-    print(f"{points.total() + random_kills + arguments.server_rounds - failed} passed, {failed} failed")
+    print(f"{points.total() + random_kills + server.kills - failed} passed, {failed} failed")
     return 1 if failed else 0
 
 

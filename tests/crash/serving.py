@@ -8,9 +8,11 @@ being written, and any value it saw, or a later one, must survive too. Other cli
 
 from __future__ import annotations
 
+import math
 import random
 import tempfile
 import threading
+import time
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
@@ -114,8 +116,20 @@ class Client:
         return wrong
 
 
-def serve_and_kill(rounds: int, seed: int) -> tuple[int, int, list[str]]:
-    """Kill the server ``rounds`` times, and return (acknowledged row changes, concurrent reads, errors found)."""
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ServerKills:
+    """What the clients of a server that was killed repeatedly have done and found."""
+
+    kills: int
+    #: The acknowledged changes of rows, and the reads that ran at the same time.
+    changes: int
+    reads: int
+    wrong: list[str]
+
+
+def serve_and_kill(rounds: int, seed: int, *, deadline: float = math.inf) -> ServerKills:
+    """Kill the server ``rounds`` times, or until a round ends after the deadline."""
+    kills = 0
     chance = random.Random(seed)
     wrong: list[str] = []
     with (
@@ -147,6 +161,7 @@ def serve_and_kill(rounds: int, seed: int) -> tuple[int, int, list[str]]:
                 one.has_written.wait()
             is_over.wait(0.2 + chance.expovariate(3))
             node.kill()
+            kills += 1
             is_over.set()
             for thread in threads:
                 thread.join()
@@ -156,9 +171,10 @@ def serve_and_kill(rounds: int, seed: int) -> tuple[int, int, list[str]]:
             appended = _read_table(cluster, "metrics", appending.SELECT)
             wrong += [line for client in clients for line in client.check(found)]
             wrong += [line for one in appenders for line in one.check(appended)]
-            if wrong:
+            if wrong or time.monotonic() > deadline:
                 break
-    return sum(client.acknowledged for client in (*clients, *appenders)), sum(client.reads for client in clients), wrong
+    changes = sum(client.acknowledged for client in (*clients, *appenders))
+    return ServerKills(kills=kills, changes=changes, reads=sum(client.reads for client in clients), wrong=wrong)
 
 
 def _read_table(cluster: Cluster, table: str, query: str) -> list[Any]:

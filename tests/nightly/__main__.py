@@ -16,7 +16,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final
 
-from tests.nightly.parts import PART_MINUTES_MAX, ROOT, Part, list_parts
+from tests.nightly.parts import PART_MINUTES_MAX, ROOT, Part, Run, list_parts
 from tests.nightly.report import format_report
 from tests.nightly.results import Status, format_command, load_attempts
 from tests.nightly.runner import choose_parts, run_parts
@@ -25,22 +25,27 @@ EXIT_FAILED, EXIT_UNFINISHED = 1, 3
 #: A run in which every part has one of these results is over.
 _SETTLED: Final = {Status.PASSED, Status.INCOMPLETE, Status.NOT_RUN}
 
-PartLister = Callable[[int, float], list[Part]]
+PartLister = Callable[[Run], list[Part]]
 
 
 def main(arguments: Sequence[str], list_parts: PartLister = list_parts) -> int:
     parser = _build_parser()
     options = parser.parse_args(arguments)
-    # A trial must never count as a part of a real run.
-    runs = options.directory.resolve() / ("" if options.scale == 1 else f"scale-{options.scale:g}")
+    # A trial must never count as a part of a real run, nor a short part as a deep one.
+    runs = options.directory.resolve()
+    if options.deep:
+        runs /= "deep"
+    if options.scale != 1:
+        runs /= f"scale-{options.scale:g}"
     seed = _choose_seed(runs, options, list_parts)
-    directory, parts = runs / str(seed), list_parts(seed, options.scale)
+    directory = runs / str(seed)
+    parts = list_parts(_describe_run(seed, options))
     if unknown := [name for name in options.parts if not any(_is_named(part, name) for part in parts)]:
         parser.error(f"there is no part {unknown[0]}; the parts are {', '.join(part.name for part in parts)}")
     chosen = [part for part in parts if not options.parts or any(_is_named(part, name) for name in options.parts)]
     if options.list:
         print(
-            *(f"{part.name:23}{part.minutes:3.0f} min  {format_command(part.arguments)}" for part in chosen), sep="\n"
+            *(f"{part.name:23}{part.minutes:4.1f} min  {format_command(part.arguments)}" for part in chosen), sep="\n"
         )
         return 0
     if options.names:
@@ -57,7 +62,9 @@ def main(arguments: Sequence[str], list_parts: PartLister = list_parts) -> int:
             _run(directory, chosen if options.again else choose_parts(directory, chosen), options)
     elif not directory.exists():
         parser.error(f"there is no run to report in {runs}")
-    title = f"Nightly run with seed {seed}" + ("" if options.scale == 1 else f", at {options.scale:g} of its size")
+    title = f"{'Deep nightly' if options.deep else 'Nightly'} run with seed {seed}"
+    if options.scale != 1:
+        title += f", at {options.scale:g} of its size"
     report = format_report(title, directory, {part: load_attempts(directory, part) for part in parts})
     (directory / "report.txt").write_text(report + "\n")
     print(f"\n{report}")
@@ -72,6 +79,7 @@ def _build_parser() -> argparse.ArgumentParser:
     which = parser.add_mutually_exclusive_group()
     which.add_argument("--seed", type=int, help="start or resume the run with this seed")
     which.add_argument("--new", action="store_true", help="start a new run although the latest is unfinished")
+    add("--deep", action="store_true", help="run each part whole, with fixed numbers of seeds: about ten hours")
     add("--minutes", type=_positive, default=math.inf, help="start only parts that should end within this time")
     add("--again", action="store_true", help="also run the parts that have passed")
     add("--part-minutes", type=_positive, default=PART_MINUTES_MAX, help="the time limit of a part (%(default)s)")
@@ -89,20 +97,29 @@ def _positive(text: str) -> float:
     return float(text)
 
 
+def _describe_run(seed: int, options: argparse.Namespace) -> Run:
+    return Run(seed=seed, scale=options.scale, is_deep=options.deep)
+
+
 def _is_named(part: Part, name: str) -> bool:
     return part.name == name or part.name.startswith(f"{name}-")
 
 
 def _choose_seed(runs: Path, options: argparse.Namespace, list_parts: PartLister) -> int:
-    """Return the given seed, or that of the latest run if it is unfinished or asked about, or else a fresh one."""
+    """Return the given seed, or that of the latest run if it is unfinished or asked about, or else a fresh one.
+
+    A fresh seed follows the latest, so that successive runs take the slices of fixed work in turn.
+    """
     if options.seed is not None:
         return options.seed
-    if not options.new and (runs / "latest").exists():
-        seed = int((runs / "latest").read_text())
-        is_over = _find_statuses(runs / str(seed), list_parts(seed, options.scale)) <= _SETTLED
+    if not (runs / "latest").exists():
+        return random.randrange(1_000_000)
+    seed = int((runs / "latest").read_text())
+    if not options.new:
+        is_over = _find_statuses(runs / str(seed), list_parts(_describe_run(seed, options))) <= _SETTLED
         if not is_over or options.parts or options.again or options.report or options.list:
             return seed
-    return random.randrange(1_000_000)
+    return seed + 1
 
 
 def _find_statuses(directory: Path, parts: Sequence[Part]) -> set[Status | None]:

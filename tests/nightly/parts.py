@@ -1,4 +1,11 @@
-"""Lists the parts of the nightly run, with their seeds, sizes and expected times."""
+"""Lists the parts of the nightly run, with their seeds and their shares of the time.
+
+The usual run and the deep one have the same parts. In the deep run, each does all its work, or a fixed number of seeds.
+The usual run has to end within ``RUN_MINUTES_MAX``, so its parts are cut in two ways:
+
+- A part that draws seeds stops by the clock, and reports how many it has run. A slow machine runs fewer.
+- A part with too much fixed work runs one slice of it. The run's seed chooses the slice, so successive runs cover all.
+"""
 
 from __future__ import annotations
 
@@ -9,16 +16,18 @@ import shutil
 import subprocess
 import zlib
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from tests.crash.killing import strace_refusal
 from tests.netns.network import unavailable
+from tests.netns.scenarios import SCENARIOS
+from tests.shares import Share
 
 ROOT: Final = Path(__file__).parents[2]
 CORES: Final = 2
-RUN_MINUTES_MAX: Final = 450
+RUN_MINUTES_MAX: Final = 150
 #: A part that takes longer is stopped, and has failed.
 PART_MINUTES_MAX: Final = 40
 
@@ -27,15 +36,17 @@ _CORPUS_SHARES: Final = 6
 _ROLLUP_SHARES: Final = 4
 #: The tests that have parts of their own.
 _CLIENTS, _COSTS, _ROLLUP_MODEL = "tests/clients", "tests/costs", "tests/processes/views/test_rollup_model.py"
-#: The compatibility, the number of nodes and the number of queries of each part of the fuzzer.
+#: The compatibility, the number of nodes and the deep number of queries of each part of the fuzzer.
 _FUZZ: Final = (
     *[("cratedb", 1, 15_000), ("cratedb", 3, 9_000)] * 3,
     *[("postgres", 1, 14_000)] * 2,
 )
-#: The number of histories, the options and the minutes of each part of the model of the whole database.
+#: The deep number of histories, the options and the deep minutes of each part of the model of the whole database.
 _HISTORIES: Final = ((1_200, "", 17), (500, "--steps 40", 18), (300, "--nodes 3 --steps 20", 12))
-#: Together, the fuzzer's parts must take each access path of reads so often.
+#: Together, the fuzzer's parts of a deep run must take each access path of reads so often. Otherwise once is enough.
 _PATH_TAKEN_MIN: Final = 100
+#: In their shares of the time, even a slow machine runs this fraction of the deep run's queries.
+_QUERIES_FRACTION_MIN: Final = 0.05
 
 #: Returns what the machine lacks for a part, or None.
 Need = Callable[[], str | None]
@@ -48,12 +59,14 @@ class Part:
     name: str
     #: The arguments of Python, which runs in the root of the checkout.
     arguments: tuple[str, ...]
-    #: The expected time on two idle cores of 2 GHz.
+    #: The part's share of the time. In a deep run, it is the expected time on two idle cores of 2 GHz.
     minutes: float
     #: Two parts that each use one core run at the same time.
     cores: int = CORES
     needs: tuple[Need, ...] = ()
     seed: int | None = None
+    #: Which slice of its work the part does in this run, or None if it does all.
+    slice: Share | None = None
     #: For a part that is run by pytest, the options that repeat one of its tests.
     test_options: tuple[str, ...] | None = None
     #: The report shows so many lines from the end of a program's output, where its figures are.
@@ -64,12 +77,108 @@ class Part:
         return next(filter(None, (need() for need in self.needs)), None)
 
 
-def list_parts(run_seed: int, scale: float = 1.0) -> list[Part]:
-    """Return the parts of the run with this seed. Those of one core come first, and then the suites take turns.
+class Minutes(NamedTuple):
+    """The times of one part."""
 
-    ``scale`` multiplies the counts and time budgets of the parts that have any.
+    #: Its share of the usual run.
+    share: float
+    #: The end of its share, which it needs to finish its last seed and to check the result.
+    ending: float
+    #: Its expected time in a deep run.
+    deep: float
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Run:
+    """Derives the seeds, sizes and slices of one run's parts."""
+
+    seed: int
+    #: Multiplies the counts and times of the parts that have any, for a trial.
+    scale: float = 1.0
+    is_deep: bool = False
+
+    @property
+    def directory(self) -> str:
+        """The place for the files that the parts write themselves."""
+        return f"build/nightly/deep/{self.seed}" if self.is_deep else f"build/nightly/{self.seed}"
+
+    def derive_seed(self, name: str) -> int:
+        """Return a part's first seed. Consecutive runs get unrelated ones. 200 seeds of the fuzzer share tables."""
+        return zlib.crc32(f"{self.seed}/{name}".encode()) % 500_000 * 200
+
+    def count(self, full: float) -> int:
+        return math.ceil(full * self.scale)
+
+    def choose_slice(self, slices: int) -> Share | None:
+        """Return this run's slice of some fixed work, or None if the run is deep and does all of it."""
+        return None if self.is_deep else Share(self.seed % slices + 1, slices)
+
+    def program(
+        self,
+        name: str,
+        command: str,
+        minutes: Minutes,
+        *,
+        deep_options: str = "",
+        clock: str | None = "--seconds",
+        cores: int = CORES,
+        needs: tuple[Need, ...] = (),
+    ) -> Part:
+        """Return a part that runs a module which takes ``--seed``. ``clock`` is the option that stops it in time."""
+        if self.is_deep:
+            command += f" {deep_options}"
+        elif clock is not None:
+            command += f" {clock} {self._count_seconds(minutes)}"
+        seed = self.derive_seed(name)
+        arguments = ("-m", *shlex.split(command), "--seed", str(seed))
+        expected = minutes.deep if self.is_deep else minutes.share
+        return Part(name=name, arguments=arguments, minutes=expected * self.scale, cores=cores, needs=needs, seed=seed)
+
+    def pytest(
+        self,
+        name: str,
+        selection: str,
+        minutes: Minutes,
+        *,
+        share: Share | None = None,
+        slices: int = 1,
+        cores: int = CORES,
+        needs: tuple[Need, ...] = (),
+        options: str = "",
+    ) -> Part:
+        """Return a part that runs the long form of some tests, or this run's slice of a share of them."""
+        chosen = self.choose_slice(slices) if slices > 1 else None
+        if share is not None and chosen is not None:
+            # The part for share 3 of 8 runs 3/64 in the first of eight nights, 11/64 in the second, and so on.
+            share = Share((chosen.number - 1) * share.total + share.number, share.total * slices)
+        if share is not None:
+            selection += f" --share {share.number}/{share.total}"
+        if not self.is_deep:
+            selection += f" --seconds {self._count_seconds(minutes)}"
+        seed = self.derive_seed(name)
+        common = ("--long", "--seed", str(seed), *options.split())
+        return Part(
+            name=name,
+            arguments=("-m", "pytest", *shlex.split(selection), *common),
+            minutes=minutes.deep if self.is_deep else minutes.share * self.scale,
+            cores=cores,
+            needs=needs,
+            seed=seed,
+            slice=chosen,
+            test_options=common,
+        )
+
+    def _count_seconds(self, minutes: Minutes) -> int:
+        """Return the time after which a part begins nothing new."""
+        return self.count((minutes.share - minutes.ending) * 60)
+
+
+def list_parts(run: Run) -> list[Part]:
+    """Return the parts of a run.
+
+    Those of one core come first, the longest first, so that both cores become free at about the same time. Then the
+    suites take turns, so that a run which is cut short has something of each.
     """
-    sizes = _Sizes(run_seed, scale)
     suites = (
         _tests,
         _fuzz,
@@ -82,139 +191,153 @@ def list_parts(run_seed: int, scale: float = 1.0) -> list[Part]:
         _storage,
         _single_suites,
     )
-    numbered = [(turn, part) for suite in suites for turn, part in enumerate(suite(sizes))]
-    return [part for turn, part in sorted(numbered, key=lambda one: (one[1].cores, one[0]))]
+    turns = {part: turn for suite in suites for turn, part in enumerate(suite(run))}
+    narrow = sorted((part for part in turns if part.cores < CORES), key=lambda part: -part.minutes)
+    return narrow + sorted((part for part in turns if part.cores == CORES), key=turns.__getitem__)
 
 
-@dataclass(frozen=True, slots=True)
-class _Sizes:
-    """Derives the seeds and the sizes of one run's parts."""
-
-    run_seed: int
-    scale: float
-
-    def seed(self, name: str) -> int:
-        """Return a part's first seed. Consecutive runs get unrelated ones. 200 seeds of the fuzzer share tables."""
-        return zlib.crc32(f"{self.run_seed}/{name}".encode()) % 500_000 * 200
-
-    def count(self, full: int) -> int:
-        return math.ceil(full * self.scale)
-
-    def program(
-        self, name: str, command: str, *, minutes: float, cores: int = CORES, needs: tuple[Need, ...] = ()
-    ) -> Part:
-        """Return a part that runs a module which takes ``--seed``."""
-        seed = self.seed(name)
-        arguments = ("-m", *shlex.split(command), "--seed", str(seed))
-        return Part(name=name, arguments=arguments, minutes=minutes * self.scale, cores=cores, needs=needs, seed=seed)
-
-    def pytest(
-        self,
-        name: str,
-        selection: str,
-        *,
-        minutes: float,
-        cores: int = CORES,
-        needs: tuple[Need, ...] = (),
-        options: str = "",
-    ) -> Part:
-        """Return a part that runs the long form of some tests."""
-        seed = self.seed(name)
-        common = ("--long", "--seed", str(seed), *options.split())
-        arguments = ("-m", "pytest", *shlex.split(selection), *common)
-        return Part(
-            name=name, arguments=arguments, minutes=minutes, cores=cores, needs=needs, seed=seed, test_options=common
+def _tests(run: Run) -> Iterator[Part]:
+    """Yield what ``make test-long`` runs. A slice has too few files to keep several workers busy, so it gets one."""
+    selection = " ".join(f"--ignore {path}" for path in (_CLIENTS, _COSTS, _ROLLUP_MODEL))
+    cores = 1
+    if run.is_deep:
+        selection += " -n 3 --dist loadfile --no-loadscope-reorder"
+        cores = CORES
+    minutes = Minutes(share=6.5, ending=0.5, deep=14)
+    for number in range(1, _TEST_SHARES + 1):
+        yield run.pytest(
+            f"tests-{number}", selection, minutes, share=Share(number, _TEST_SHARES), slices=8, cores=cores
         )
 
 
-def _tests(sizes: _Sizes) -> Iterator[Part]:
-    """Yield what ``make test-long`` runs."""
-    others = " ".join(f"--ignore {path}" for path in (_CLIENTS, _COSTS, _ROLLUP_MODEL))
-    for share in range(1, _TEST_SHARES + 1):
-        selection = f"{others} --share {share}/{_TEST_SHARES} -n 3 --dist loadfile --no-loadscope-reorder"
-        yield sizes.pytest(f"tests-{share}", selection, minutes=14)
+def _corpus(run: Run) -> Iterator[Part]:
+    minutes = Minutes(share=2, ending=0.3, deep=9)
+    for number in range(1, _CORPUS_SHARES + 1):
+        yield run.pytest(
+            f"corpus-{number}",
+            "tests/corpus/test_corpus.py",
+            minutes,
+            share=Share(number, _CORPUS_SHARES),
+            slices=8,
+            options="--every-way --timeout 1800",
+        )
 
 
-def _corpus(sizes: _Sizes) -> Iterator[Part]:
-    for share in range(1, _CORPUS_SHARES + 1):
-        selection = f"tests/corpus/test_corpus.py --share {share}/{_CORPUS_SHARES}"
-        yield sizes.pytest(f"corpus-{share}", selection, minutes=9, options="--every-way --timeout 1800")
+def _rollup_model(run: Run) -> Iterator[Part]:
+    """Yield the sixteen histories of rollups. A slice is one history, which cannot stop by the clock."""
+    minutes = Minutes(share=4.5, ending=0, deep=14)
+    for number in range(1, _ROLLUP_SHARES + 1):
+        share = Share(number, _ROLLUP_SHARES)
+        yield run.pytest(
+            f"rollup-model-{number}", _ROLLUP_MODEL, minutes, share=share, slices=4, cores=1, needs=(_needs_postgres,)
+        )
 
 
-def _rollup_model(sizes: _Sizes) -> Iterator[Part]:
-    for share in range(1, _ROLLUP_SHARES + 1):
-        selection = f"{_ROLLUP_MODEL} --share {share}/{_ROLLUP_SHARES}"
-        yield sizes.pytest(f"rollup-model-{share}", selection, minutes=14, cores=1, needs=(_needs_postgres,))
-
-
-def _histories(sizes: _Sizes) -> Iterator[Part]:
+def _histories(run: Run) -> Iterator[Part]:
     """Yield the histories of the whole database, each part with its report of pairs, and then the mutants."""
-    module, directory = "tests.simulation.database", f"build/nightly/{sizes.run_seed}/histories-at-{sizes.scale:g}"
-    for number, (count, options, minutes) in enumerate(_HISTORIES, 1):
-        command = f"{module} run --histories {sizes.count(count)} {options} --processes {CORES}"
-        yield sizes.program(f"histories-{number}", f"{command} --directory {directory}-{number}", minutes=minutes)
-    yield Part(name="histories-mutants", arguments=("-m", module, "mutants"), minutes=3, cores=1)
+    module = "tests.simulation.database"
+    for number, (count, options, deep_minutes) in enumerate(_HISTORIES, 1):
+        command = f"{module} run --histories {run.count(count)} {options} --processes {CORES}"
+        command += f" --directory {run.directory}/histories-at-{run.scale:g}-{number}"
+        yield run.program(f"histories-{number}", command, Minutes(share=2.5, ending=0.2, deep=deep_minutes))
+    yield Part(name="histories-mutants", arguments=("-m", module, "mutants"), minutes=4, cores=1)
 
 
-def _fuzz(sizes: _Sizes) -> Iterator[Part]:
+def _fuzz(run: Run) -> Iterator[Part]:
     """Yield the random queries and expressions, and then the part that adds up what the queries have reached."""
-    reports, total = [], 0
+    needs = (_needs_postgres,)
+    reports = []
     for number, (compatibility, nodes, queries) in enumerate(_FUZZ, 1):
-        reports.append(f"build/nightly/{sizes.run_seed}/fuzz-{number}.counts-at-{sizes.scale:g}.json")
-        total += sizes.count(queries)
-        command = f"tests.fuzz --queries {sizes.count(queries)} --compatibility {compatibility} --nodes {nodes}"
-        yield sizes.program(f"fuzz-{number}", f"{command} --report {reports[-1]}", minutes=9, needs=(_needs_postgres,))
+        reports.append(f"{run.directory}/fuzz-{number}.counts-at-{run.scale:g}.json")
+        command = f"tests.fuzz --queries {run.count(queries)} --compatibility {compatibility} --nodes {nodes}"
+        command += f" --report {reports[-1]}"
+        yield run.program(f"fuzz-{number}", command, Minutes(share=1.5, ending=0.2, deep=9), needs=needs)
     for compatibility in ("cratedb", "postgres"):
-        command = f"tests.fuzz --grammar scalars --queries {sizes.count(10_000)} --compatibility {compatibility}"
-        yield sizes.program(f"fuzz-scalars-{compatibility}", command, minutes=3, needs=(_needs_postgres,))
-    command, needs = f"tests.fuzz.smith --seconds {sizes.count(600)}", (_needs_postgres, _needs_sqlsmith)
-    yield sizes.program("fuzz-smith", command, minutes=10, cores=1, needs=needs)
-    least = ("--queries-min", str(total), "--taken-min", str(int(_PATH_TAKEN_MIN * sizes.scale)))
-    arguments = ("-m", "tests.fuzz.report", *least, *reports)
-    yield Part(name="fuzz-total", arguments=arguments, minutes=0, needs=(_needs_postgres,), last_lines=40)
+        command = f"tests.fuzz --grammar scalars --queries {run.count(10_000)} --compatibility {compatibility}"
+        yield run.program(f"fuzz-scalars-{compatibility}", command, Minutes(share=0.6, ending=0.1, deep=3), needs=needs)
+    yield run.program(
+        "fuzz-smith",
+        "tests.fuzz.smith",
+        Minutes(share=3, ending=0.3, deep=10),
+        deep_options=f"--seconds {run.count(600)}",
+        cores=1,
+        needs=(_needs_postgres, _needs_sqlsmith),
+    )
+    queries_min = sum(run.count(queries) for _, _, queries in _FUZZ)
+    taken_min = int(_PATH_TAKEN_MIN * run.scale)
+    if not run.is_deep:
+        queries_min = int(queries_min * _QUERIES_FRACTION_MIN)
+        taken_min = min(1, int(run.scale))
+    arguments = ("-m", "tests.fuzz.report", "--queries-min", str(queries_min), "--taken-min", str(taken_min), *reports)
+    yield Part(name="fuzz-total", arguments=arguments, minutes=0, needs=needs, last_lines=40)
 
 
-def _chaos(sizes: _Sizes) -> Iterator[Part]:
+def _chaos(run: Run) -> Iterator[Part]:
+    minutes = Minutes(share=5, ending=1.5, deep=10)
     for number, options in enumerate(("", "--closed-paths all"), 1):
-        command = f"tests.chaos --rounds {sizes.count(20)} {options}"
-        yield sizes.program(f"chaos-{number}", command, minutes=10, needs=(unavailable,))
+        command = f"tests.chaos --rounds {run.count(20)} {options}"
+        yield run.program(f"chaos-{number}", command, minutes, needs=(unavailable,))
 
 
-def _stress(sizes: _Sizes) -> Iterator[Part]:
+def _stress(run: Run) -> Iterator[Part]:
+    minutes = Minutes(share=1.5, ending=0.6, deep=5)
     for nodes in (1, 3):
-        command = f"tests.stress --only races --nodes {nodes} --seconds {sizes.count(240)}"
-        yield sizes.program(f"stress-{nodes}", command, minutes=5)
-    yield sizes.program("stress-connections", f"tests.stress --only connections --sample {sizes.count(15)}", minutes=2)
+        command = f"tests.stress --only races --nodes {nodes}"
+        yield run.program(f"stress-{nodes}", command, minutes, deep_options=f"--seconds {run.count(240)}")
+    command = f"tests.stress --only connections --sample {run.count(15)}"
+    yield run.program("stress-connections", command, Minutes(share=1.5, ending=0.3, deep=2), clock="--crowd-seconds")
 
 
-def _simulations(sizes: _Sizes) -> Iterator[Part]:
+def _simulations(run: Run) -> Iterator[Part]:
     """Yield the explorers, which repeat turns of the given scale until their time is over, and then the mutants."""
-    explorations = (("nodes", "nodes", 4, 6), ("coordination", "kernel cluster trio replication", 0.5, 4))
-    for name, explorers, turn, minutes in explorations:
-        command = f"tests.simulation {explorers} --scale {turn * sizes.scale:g} --seconds {sizes.count(minutes * 60)}"
-        yield sizes.program(f"sim-{name}", command, minutes=minutes + 1)
-    arguments = ("-m", "tests.simulation", "mutants", "nodes-mutants", "determinism")
-    yield Part(name="sim-mutants", arguments=arguments, minutes=5)
+    for name, explorers, turn, deep_seconds, minutes in (
+        ("nodes", "nodes", 4, 360, Minutes(share=2.5, ending=0.4, deep=7)),
+        ("coordination", "kernel cluster trio replication", 0.5, 240, Minutes(share=1.5, ending=0.4, deep=5)),
+    ):
+        # Shorter turns end closer to the deadline.
+        scale = (turn if run.is_deep else turn / 4) * run.scale
+        command = f"tests.simulation {explorers} --scale {scale:g}"
+        yield run.program(f"sim-{name}", command, minutes, deep_options=f"--seconds {run.count(deep_seconds)}")
+    checks = ("mutants", "nodes-mutants", "determinism")
+    yield _slice_names(run, "sim-mutants", "tests.simulation", checks, Minutes(share=3.5, ending=0, deep=5))
 
 
-def _storage(sizes: _Sizes) -> Iterator[Part]:
-    yield sizes.program("crash-sim", f"tests.crash.simulate --seconds {sizes.count(300)}", minutes=6)
-    kills = f"--points {sizes.count(300)} --rounds {sizes.count(150)} --server-rounds {sizes.count(12)}"
-    yield sizes.program("crash-kill", f"tests.crash.kill {kills}", minutes=6, needs=(strace_refusal,))
-    yield sizes.program("bit-flips", f"tests.crash.flips --every {math.ceil(1 / sizes.scale)}", minutes=6)
+def _storage(run: Run) -> Iterator[Part]:
+    minutes = Minutes(share=3, ending=1.2, deep=6)  # The mutants come after the deadline.
+    yield run.program("crash-sim", "tests.crash.simulate", minutes, deep_options=f"--seconds {run.count(300)}")
+    command = f"tests.crash.kill --points {run.count(300)} --rounds {run.count(150)} --server-rounds {run.count(12)}"
+    yield run.program("crash-kill", command, Minutes(share=2.5, ending=0.3, deep=6), needs=(strace_refusal,))
+    command = f"tests.crash.flips --every {math.ceil(1 / run.scale)}"
+    chosen = run.choose_slice(4)
+    if chosen is not None:
+        command += f" --share {chosen.number}/{chosen.total}"
+    yield replace(run.program("bit-flips", command, Minutes(share=2, ending=0, deep=6), clock=None), slice=chosen)
 
 
-def _single_suites(sizes: _Sizes) -> Iterator[Part]:
-    yield sizes.pytest("costs", _COSTS, minutes=6, cores=1)
-    yield sizes.program("privileges", f"tests.privileges --users {sizes.count(200)}", minutes=16, cores=1)
-    yield sizes.pytest("clients", _CLIENTS, minutes=8, cores=1)
+def _single_suites(run: Run) -> Iterator[Part]:
+    """Yield the suites that have one part each. Those of pytest run whole, unless the machine is too slow for that."""
+    yield run.pytest("costs", _COSTS, Minutes(share=8, ending=0.3, deep=6), cores=1)
+    command = f"tests.privileges --users {run.count(200)}"
+    yield run.program("privileges", command, Minutes(share=5, ending=0.2, deep=16), cores=1)
+    yield run.pytest("clients", _CLIENTS, Minutes(share=11, ending=0.5, deep=8), cores=1)
     packages = "tests/packages/installs.py tests/packages/upgrades.py"
-    yield sizes.pytest("packages", packages, minutes=8, cores=1, needs=(_needs_history,))
-    yield Part(name="demo-check", arguments=("-m", "demo", "--check"), minutes=2, cores=1)
-    # A shorter soak would end before its caches are full, so the scale does not apply.
+    yield run.pytest("packages", packages, Minutes(share=12, ending=0.7, deep=8), cores=1, needs=(_needs_history,))
+    yield Part(name="demo-check", arguments=("-m", "demo", "--check"), minutes=3, cores=1)
+    # A shorter soak would end before its caches are full, so it has the same length in every run.
     yield Part(name="soak", arguments=("-m", "tests.soak", "--minutes", "18"), minutes=20, last_lines=40)
     # It measures how fast a master is replaced, and uses the same addresses as the chaos rounds.
-    yield Part(name="netns", arguments=("-m", "tests.netns"), minutes=8, needs=(unavailable,))
+    scenarios = tuple(scenario.__name__ for scenario in SCENARIOS)
+    netns = _slice_names(run, "netns", "tests.netns", scenarios, Minutes(share=4, ending=0, deep=8))
+    yield replace(netns, needs=(unavailable,))
+
+
+def _slice_names(run: Run, name: str, module: str, names: tuple[str, ...], minutes: Minutes) -> Part:
+    """Return a part whose program takes the names of what it runs. The usual run passes every third."""
+    chosen = run.choose_slice(3)
+    if chosen is None:
+        return Part(name=name, arguments=("-m", module, *names), minutes=minutes.deep)
+    arguments = ("-m", module, *names[chosen.number - 1 :: chosen.total])
+    return Part(name=name, arguments=arguments, minutes=minutes.share, slice=chosen)
 
 
 def _needs_postgres() -> str | None:

@@ -9,6 +9,7 @@ from typing import Final
 
 from tests.nightly.parts import Part
 from tests.nightly.results import Result, Status
+from tests.shares import Share
 
 _REPEATS_SHOWN_MAX: Final = 20
 _NOTE_LENGTH_MAX: Final = 400
@@ -26,11 +27,17 @@ def format_report(title: str, directory: Path, attempts: Mapping[Part, Sequence[
             lines.append(f"{part.name:23}{_WAITING}")
     for part, results in attempts.items():
         if details := list(_describe(results)):
+            if part.slice is not None:
+                details.insert(0, _describe_slice(part.slice))
             lines += ["", f"{part.name}: {results[-1].status.value}", *(f"  {line}" for line in details)]
     counts = Counter(results[-1].status.value.lower() if results else _WAITING for results in attempts.values())
     totals = ", ".join(f"{count} {status}" for status, count in ({"passed": 0, "failed": 0} | counts).items())
     minutes = sum(results[-1].seconds for results in attempts.values() if results) / 60
     return "\n".join([*(line.rstrip() for line in lines), "", f"{totals}; {minutes:.0f} minutes in all parts"])
+
+
+def _describe_slice(chosen: Share) -> str:
+    return f"slice {chosen.number} of {chosen.total}; runs with the following seeds take the others"
 
 
 def _describe(results: Sequence[Result]) -> Iterator[str]:

@@ -18,6 +18,7 @@ from xml.etree import ElementTree
 import msgspec
 
 from tests.nightly.parts import Part
+from tests.scheduling import OUT_OF_TIME
 
 #: A test that is skipped with these words has nothing to check. Any other skipped test lacks something.
 NOT_APPLICABLE: Final = "not applicable"
@@ -87,16 +88,22 @@ def _read_tests(path: Path) -> tuple[Status, list[str], list[str]]:
         cases = list(ElementTree.parse(path).iter("testcase"))
     except (OSError, ElementTree.ParseError):
         return Status.FAILED, [], []
-    passed, failed, lacks = 0, [], Counter[str]()
+    passed = out_of_time = 0
+    failed: list[str] = []
+    lacks = Counter[str]()
     for case in cases:
         skipped = case.find("skipped")
         if case.find("failure") is not None or case.find("error") is not None:
             failed.append(_get_test_id(case))
         elif skipped is None:
             passed += 1
+        elif skipped.get("message") == OUT_OF_TIME:
+            out_of_time += 1
         elif skipped.get("type") != "pytest.xfail" and not skipped.get("message", "").startswith(NOT_APPLICABLE):
             lacks[skipped.get("message", "")] += 1
     notes = [f"{passed:,} tests passed, {len(failed):,} failed"]
+    if out_of_time:
+        notes.append(f"{out_of_time:,} tests did not begin within the time of this part; --deep runs them")
     notes += [f"{count:,} not run: {reason}" for reason, count in lacks.items()]
     if failed:
         return Status.FAILED, notes, failed

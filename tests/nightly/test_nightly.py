@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import itertools
+import re
 import shlex
 import signal
 import subprocess
@@ -15,8 +17,10 @@ import pytest
 from harness.processes import is_alive, polls
 from tests.nightly import runner
 from tests.nightly.__main__ import EXIT_FAILED, EXIT_UNFINISHED, main
-from tests.nightly.parts import CORES, PART_MINUTES_MAX, ROOT, RUN_MINUTES_MAX, Part, list_parts
+from tests.nightly.parts import CORES, PART_MINUTES_MAX, ROOT, RUN_MINUTES_MAX, Part, Run, list_parts
 from tests.nightly.results import Status, load_attempts
+from tests.scheduling import OUT_OF_TIME
+from tests.shares import Share
 
 #: Starts a process that leaves its parent and its session, as PostgreSQL does, and writes its pid to a file.
 DETACH = """
@@ -29,10 +33,11 @@ if os.fork() == 0:
     time.sleep(600)
 os.wait()
 """
-TESTS = """
+TESTS = f"""
 import pytest
 def test_good(): pass
 def test_lacking(): pytest.skip("needs a tool")
+def test_late(): pytest.skip({OUT_OF_TIME!r})
 def test_pointless(): pytest.skip("not applicable: no numbers")
 @pytest.mark.parametrize("text", ["a b.c"])
 def test_bad(text): assert not text
@@ -44,18 +49,77 @@ def script(name: str, code: str = "", **fields: object) -> Part:
 
 
 def run(directory: Path, parts: list[Part], *arguments: str) -> int:
-    return main(["--directory", str(directory), *arguments], lambda seed, scale: parts)
+    return main(["--directory", str(directory), *arguments], lambda _run: parts)
 
 
 def history(directory: Path, part: Part) -> list[Status]:
     return [result.status for result in load_attempts(directory / (directory / "latest").read_text(), part)]
 
 
-def test_the_parts_fit_the_limits_and_have_the_promised_queries() -> None:
-    parts = list_parts(1)
+def get_option(part: Part, name: str) -> str | None:
+    return dict(itertools.pairwise(part.arguments)).get(name)
+
+
+def test_the_shares_of_the_time_add_up_within_the_limit() -> None:
+    """Schedule the parts as the runner does, so that a core which waits for the other counts too."""
+    free_at = [0.0] * CORES
+    for part in list_parts(Run(seed=1)):
+        free_at.sort()
+        free_at[: part.cores] = [free_at[part.cores - 1] + part.minutes] * part.cores
+    assert max(free_at) <= RUN_MINUTES_MAX == 150
+
+
+def test_each_part_stops_by_the_clock_within_its_share_or_has_fixed_work() -> None:
+    fixed = set()
+    for part in list_parts(Run(seed=1)):
+        seconds = get_option(part, "--seconds") or get_option(part, "--crowd-seconds")
+        if seconds is None:
+            fixed.add(part.name)
+        else:
+            assert part.minutes * 30 <= int(seconds) <= part.minutes * 60, part.name
+    assert fixed == {"bit-flips", "demo-check", "fuzz-total", "histories-mutants", "netns", "sim-mutants", "soak"}
+
+
+def test_every_suite_of_the_makefile_has_a_part_in_both_forms() -> None:
+    usual, deep = list_parts(Run(seed=1)), list_parts(Run(seed=1, is_deep=True))
+    assert {part.name for part in usual} == {part.name for part in deep}
+    commands = re.findall(r"python -m (tests\.[\w.]+|pytest tests/\S+)", (ROOT / "Makefile").read_text())
+    suites = {command.removeprefix("pytest ") for command in commands}
+    suites -= {"tests.changed", "tests.nightly", "tests.reference"}
+    assert len(suites) > 10
+    for parts in (usual, deep):
+        programs = {part.arguments[2] if part.arguments[1] == "pytest" else part.arguments[1] for part in parts}
+        assert suites <= programs | {str(Path(program).parent) for program in programs}
+
+
+def test_successive_runs_cover_all_fixed_work() -> None:
+    parts = [part for seed in range(77, 85) for part in list_parts(Run(seed=seed))]
+    for suite in ("tests", "corpus", "rollup-model", "bit-flips"):
+        shares = {get_option(part, "--share") for part in parts if part.name.startswith(suite)}
+        assert shares == {f"{number}/{len(shares)}" for number in range(1, len(shares) + 1)}
+    for whole in list_parts(Run(seed=1, is_deep=True)):
+        if whole.name in ("netns", "sim-mutants"):
+            assert {name for part in parts if part.name == whole.name for name in part.arguments} == {*whole.arguments}
+
+
+def test_a_new_run_takes_the_next_seed_and_reports_its_slices(tmp_path, capsys) -> None:
+    part = script("sliced", "print('done')", slice=Share(2, 3))
+    assert run(tmp_path, [part], "--seed", "41") == run(tmp_path, [part]) == 0
+    assert (tmp_path / "latest").read_text() == "42"
+    assert "slice 2 of 3" in capsys.readouterr().out
+
+
+def test_a_usual_part_does_not_count_for_a_deep_run(tmp_path) -> None:
+    assert run(tmp_path, [script("part")], "--seed", "1") == 0
+    assert run(tmp_path, [script("part", "raise SystemExit(1)")], "--seed", "1", "--deep") == EXIT_FAILED
+
+
+def test_the_deep_parts_fit_the_limits_and_have_the_promised_queries() -> None:
+    parts = list_parts(Run(seed=1, is_deep=True))
+    assert not any(part.slice or (part.test_options and "--seconds" in part.arguments) for part in parts)
     assert len({part.name for part in parts}) == len(parts)
     assert max(part.minutes for part in parts) <= PART_MINUTES_MAX / 2
-    assert sum(part.minutes * part.cores / CORES for part in parts) <= RUN_MINUTES_MAX
+    assert sum(part.minutes * part.cores / CORES for part in parts) <= 450
     options = [dict(zip(part.arguments, part.arguments[1:], strict=False)) for part in parts]
     assert sum(int(one.get("--queries", 0)) for one in options) >= 100_000
     shares = {one["--share"] for one in options if "--share" in one}
@@ -64,10 +128,10 @@ def test_the_parts_fit_the_limits_and_have_the_promised_queries() -> None:
 
 
 def test_every_part_has_its_own_seed_which_the_runs_seed_determines() -> None:
-    first, second = ([part.seed for part in list_parts(seed) if part.seed is not None] for seed in (1, 2))
+    first, second = ([part.seed for part in list_parts(Run(seed=seed)) if part.seed is not None] for seed in (1, 2))
     assert len({*first, *second}) == len(first) + len(second)
-    assert list_parts(1) == list_parts(1)
-    assert all(str(part.seed) in part.arguments for part in list_parts(1) if part.seed is not None)
+    assert list_parts(Run(seed=1)) == list_parts(Run(seed=1))
+    assert all(str(part.seed) in part.arguments for part in list_parts(Run(seed=1)) if part.seed is not None)
 
 
 def test_a_run_resumes_with_its_failed_parts_and_remembers_the_failure(tmp_path, capsys) -> None:
@@ -119,6 +183,8 @@ def test_a_part_that_lacks_a_tool_has_not_passed(tmp_path, capsys) -> None:
     [
         ("good or pointless", Status.PASSED, "1 tests passed"),
         ("good or lacking", Status.INCOMPLETE, "1 not run: needs a tool"),
+        ("good or late", Status.PASSED, "1 tests did not begin within the time"),
+        ("late", Status.NOT_RUN, "1 tests did not begin within the time"),
         ("lacking", Status.NOT_RUN, "1 not run: needs a tool"),
         ("bad", Status.FAILED, "-m pytest 'test_some.py::test_bad[a b.c]' --seed 3"),
     ],

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import argparse
+import math
 import sys
+import time
 
 import trio
 
@@ -46,28 +48,40 @@ async def _check_trace(script: str) -> list[str]:
         return [f"{script}: does nothing for the superuser: {reply}"]
 
 
-async def _run(seeds: range, *, checks_traces: bool) -> int:
-    faults = 0
-    users = [*FIXED_USERS, *map(draw_user, seeds)]
+async def _run(seeds: range, *, checks_traces: bool, deadline: float) -> int:
     scripts = [script for needs, script in STATEMENTS if checks_traces and needs]
-    checks = [(_check_trace, script) for script in scripts if not script.startswith(_WITHOUT_TRACE)]
-    checks += [(_check_user, user) for user in users]
-    for check, subject in checks:
-        for fault in await check(subject):
-            faults += 1
-            print(fault, flush=True)
-    print(f"{len(users)} users, {len(STATEMENTS)} statements, {faults} faults")
+    faults = random_users = 0
+    for script in scripts:
+        if not script.startswith(_WITHOUT_TRACE):
+            faults += _report(await _check_trace(script))
+    for user in FIXED_USERS:
+        faults += _report(await _check_user(user))
+    for seed in seeds:
+        faults += _report(await _check_user(draw_user(seed)))
+        random_users += 1
+        if time.monotonic() > deadline:
+            break
+    print(f"{len(FIXED_USERS)} fixed and {random_users} random users, {len(STATEMENTS)} statements, {faults} faults")
     return 1 if faults else 0
+
+
+def _report(faults: list[str]) -> int:
+    """Print the faults, and return their number."""
+    for fault in faults:
+        print(fault, flush=True)
+    return len(faults)
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.privileges", description=__doc__)
     parser.add_argument("--seed", type=int, default=0, help="of the first random user; each has its own")
     parser.add_argument("--users", type=int, default=200)
+    parser.add_argument("--seconds", type=float, default=math.inf, help="draw no further user after this time")
     parser.add_argument("--users-only", action="store_true", help="do not run the statements as the superuser")
     options = parser.parse_args()
     seeds = range(options.seed, options.seed + options.users)
-    return trio.run(lambda: _run(seeds, checks_traces=not options.users_only))
+    deadline = time.monotonic() + options.seconds
+    return trio.run(lambda: _run(seeds, checks_traces=not options.users_only, deadline=deadline))
 
 
 if __name__ == "__main__":

@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import argparse
+import math
 import random
 import shutil
 import sys
 import tempfile
+import time
+from collections.abc import Iterable, Iterator
 from functools import partial
 from pathlib import Path
 
 from tests.stress.connections import run_crowds
-from tests.stress.crowds import list_crowds
+from tests.stress.crowds import Crowd, list_crowds
 from tests.stress.run import run_stress
 
 _FINDINGS_SHOWN_MAX = 6
@@ -26,6 +29,7 @@ def main() -> int:
     parser.add_argument("--only", choices=("races", "connections"), help="run one of the two parts")
     parser.add_argument("--crowds", default="", help="send only the crowds of connections whose names contain this")
     parser.add_argument("--sample", type=int, help="send only this many crowds, which the seed chooses")
+    parser.add_argument("--crowd-seconds", type=float, default=math.inf, help="send no further crowd after this time")
     parser.add_argument("--commit", help="send the crowds to a node of this commit")
     options = parser.parse_args()
     directory, report = Path(tempfile.mkdtemp(prefix="cratepy-stress-")), partial(print, flush=True)
@@ -39,13 +43,25 @@ def main() -> int:
         if options.sample is not None:
             crowds = random.Random(options.seed).sample(crowds, min(options.sample, len(crowds)))
         (directory / "connections").mkdir()
-        findings += run_crowds(directory / "connections", crowds, commit=options.commit, report=report)
+        in_time = _take_until(crowds, deadline=time.monotonic() + options.crowd_seconds)
+        findings += run_crowds(directory / "connections", in_time, commit=options.commit, report=report)
     if findings:
         print(*findings[:_FINDINGS_SHOWN_MAX], f"FAILED. The logs and data are kept in {directory}", sep="\n\n")
         return 1
     shutil.rmtree(directory)
     print("nothing was found")
     return 0
+
+
+def _take_until(crowds: Iterable[Crowd], *, deadline: float) -> Iterator[Crowd]:
+    """Yield the crowds until one ends after the deadline, and then print how many were sent."""
+    sent = 0
+    for crowd in crowds:
+        yield crowd
+        sent += 1
+        if time.monotonic() > deadline:
+            break
+    print(f"{sent} crowds were sent", flush=True)
 
 
 if __name__ == "__main__":

@@ -10,6 +10,7 @@ mutants                                          count the histories that it tak
 from __future__ import annotations
 
 import argparse
+import math
 import sys
 import traceback
 from collections.abc import Sequence
@@ -31,6 +32,7 @@ def main(arguments: Sequence[str]) -> int:
     parser.add_argument("script", nargs="?", type=Path)
     parser.add_argument("--seed", type=int, default=0, help="the first seed")
     parser.add_argument("--histories", type=int, default=500)
+    parser.add_argument("--seconds", type=float, default=math.inf, help="start no further history after this time")
     parser.add_argument("--share", default="1/1", help="run only the n-th of so many shares of the seeds")
     parser.add_argument("--processes", type=int, default=1)
     parser.add_argument("--steps", type=int, default=STEPS, help="the random steps of each history")

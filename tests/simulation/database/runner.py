@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import gc
+import math
 import multiprocessing
 import os
 import time
@@ -22,7 +23,8 @@ _SEARCHED_PER_HISTORY: Final = 10
 
 
 def run_histories(options: argparse.Namespace) -> bool:
-    """Run the histories that have not passed yet. Return False if a process has crashed."""
+    """Run the histories that have not passed yet, until the time is over. Return False if a process has crashed."""
+    deadline = time.monotonic() + options.seconds
     share, shares = map(int, options.share.split("/"))
     passed = {key for key, result in Results(options.directory).read().items() if not result.failure}
     seeds = [
@@ -34,7 +36,7 @@ def run_histories(options: argparse.Namespace) -> bool:
     for start in range(0, len(seeds), size):
         turns = [seeds[start : start + size][number :: options.processes] for number in range(options.processes)]
         processes = [
-            context.Process(target=_run_seeds, args=(some, options, share + number), daemon=True)
+            context.Process(target=_run_seeds, args=(some, options, share + number, deadline), daemon=True)
             for number, some in enumerate(turns)
         ]
         for process in processes:
@@ -43,6 +45,8 @@ def run_histories(options: argparse.Namespace) -> bool:
             process.join()
         if any(process.exitcode for process in processes):
             return False
+        if time.monotonic() > deadline:
+            break
     return True
 
 
@@ -58,7 +62,7 @@ def run_unmet_pairs(options: argparse.Namespace) -> None:
             unmet = set(find_unmet_pairs(results.count_pairs()))
 
 
-def _run_seeds(seeds: list[int], options: argparse.Namespace, worker: int) -> None:
+def _run_seeds(seeds: list[int], options: argparse.Namespace, worker: int, deadline: float = math.inf) -> None:
     if hasattr(os, "sched_setaffinity"):  # Simulated threads take turns, which costs more between processors.
         processors = sorted(os.sched_getaffinity(0))
         os.sched_setaffinity(0, {processors[worker % len(processors)]})
@@ -77,3 +81,5 @@ def _run_seeds(seeds: list[int], options: argparse.Namespace, worker: int) -> No
             if not options.no_shrinking and history.signature not in signatures:
                 signatures.add(history.signature)
                 results.write_script(shrink(history))
+        if time.monotonic() > deadline:
+            break
