@@ -79,7 +79,6 @@ def test_the_seeds_of_a_slow_test_are_spread_in_the_long_form(monkeypatch, is_lo
     assert [sum(test.startswith("b") for test in share) for share in divide(items, 2, durations)] == counts
 
 
-@pytest.mark.slow
 def test_separate_processes_collect_shares_that_are_disjoint_and_complete() -> None:
     shares = [collect("--share", text, hash_seed=seed) for seed, text in enumerate(SHARES, 1)]
     assert sum(map(bool, shares)) > 1

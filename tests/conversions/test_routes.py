@@ -109,7 +109,6 @@ async def compare_routes(
     return faults
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(effort.choose(short=300, long=3600))
 def test_a_value_has_the_same_outcome_on_every_route(tmp_path: Path) -> None:
     keys, used, faults = itertools.count(), set[Difference](), list[str]()
@@ -162,7 +161,6 @@ async def compare_rewrites(session: Session, folder: Path, column: str, values: 
     return faults
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(effort.choose(short=300, long=3600))
 def test_a_rewrite_converts_values_as_an_insert_does(tmp_path: Path) -> None:
     """This route is compared by itself, because each of its statements builds a new table."""

@@ -208,7 +208,6 @@ async def assert_idle(made: list[Server]) -> None:
     assert time.process_time() - before < 0.1
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("join", list(ENDLESS_JOINS))
 def test_a_timeout_frees_the_processors_of_all_nodes(tmp_path: Path, join: str) -> None:
     async def test(made: list[Server]) -> None:

@@ -56,7 +56,6 @@ def evaluate_with_edge_values(expression: Expression, types: list[DataType]) -> 
         evaluate_expression(expression, dict(enumerate(row, 1)), CONTEXT)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "call", TOTAL_CALLS, ids=lambda call: f"{call.function}({','.join(a.type.name for a in call.arguments)})"
 )

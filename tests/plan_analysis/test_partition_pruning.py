@@ -108,7 +108,6 @@ def _condition(generator: random.Random, depth: int) -> str:
     return generator.choice(["({} AND {})", "({} OR {})", "(NOT ({}) AND {})", "(NOT ({} OR {}))"]).format(*parts)
 
 
-@pytest.mark.slow
 def test_a_pruned_partition_has_no_matching_row() -> None:
     """Compare random conditions with a full evaluation, and check that pruning is effective overall."""
     generator = random.Random(11)

@@ -26,8 +26,6 @@ from tests.postgres.function_calls import (
 )
 from tests.postgres.function_differences import LEFT_OUT_OVERLOADS, is_known
 
-pytestmark = pytest.mark.slow
-
 #: The functions for users whose types cratepy has, without those that implement operators, casts, indexes and
 #: aggregates, or that administer the server.
 FUNCTIONS_OF_OUR_TYPES = """

@@ -5,8 +5,6 @@ from __future__ import annotations
 import subprocess
 import sys
 
-import pytest
-
 #: Modules that are imported on first use. Together they cost a second of CPU and 100 MiB, and startup should take less
 #: than a second.
 HEAVY = {
@@ -33,14 +31,12 @@ def output_of(script: str) -> str:
     return subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True).stdout
 
 
-@pytest.mark.slow
 def test_a_start_loads_nothing_that_only_some_nodes_need() -> None:
     loaded = output_of("import sys, cratepy.server.cli, cratepy.server.node\nprint(*sys.modules)").split()
     assert "cratepy.server.node" in loaded
     assert sorted(HEAVY.keys() & loaded) == []
 
 
-@pytest.mark.slow
 def test_a_compiler_that_has_compiled_once_loads_nothing_for_other_statements() -> None:
     """A node compiles one statement before it is ready, so that its first client does not wait for imports."""
     script = """

@@ -42,7 +42,6 @@ def leaks(dialect: str, functions: list[str]) -> list[str]:
     return found
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("dialect", ["postgres", "snowflake"])
 def test_no_string_argument_of_a_time_or_json_function_escapes_its_quotes(
     dialect: str, caplog: pytest.LogCaptureFixture

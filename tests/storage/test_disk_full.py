@@ -330,7 +330,6 @@ def _work(shard: Shard, now: dict[str, int], chance: random.Random, steps: int) 
     return refused
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", effort.seeds(short=8, long=15))
 def test_random_work_on_a_repeatedly_full_disk_loses_no_accepted_write(
     seed: int, monkeypatch: pytest.MonkeyPatch

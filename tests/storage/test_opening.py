@@ -6,8 +6,6 @@ import subprocess
 import sys
 from pathlib import Path
 
-import pytest
-
 PROGRAM = """
 import sys, threading
 from pathlib import Path
@@ -39,7 +37,6 @@ store.close()
 """
 
 
-@pytest.mark.slow
 def test_the_first_shards_of_a_process_may_open_on_many_threads(tmp_path: Path) -> None:
     """msgspec inspects types lazily and crashed when several threads did so at once, so that must happen at import."""
     for attempt in range(8):

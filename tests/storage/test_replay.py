@@ -56,7 +56,6 @@ def opened(directory: Path) -> Shard:
     return open_shard(directory, create=False)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", effort.seeds(short=4, long=8))
 def test_rows_replaced_or_deleted_during_a_background_refresh_stay_deleted(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int

@@ -22,7 +22,6 @@ from tests import effort
 from tests.types.samples import LOOK_ALIKES, WRITTEN
 
 
-@pytest.mark.slow
 @settings(max_examples=effort.choose(short=500, long=1000), deadline=None)
 @given(st.one_of(LOOK_ALIKES, WRITTEN), st.booleans())
 def test_the_fast_timestamp_parser_agrees_with_the_general_one(text: str, keeps_zone: bool) -> None:

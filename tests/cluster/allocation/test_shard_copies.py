@@ -170,7 +170,6 @@ def _check(before: ShardRouting, after: ShardRouting) -> None:
         assert next(copy for copy in after.copies if copy.allocation_id == name).state == "started"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("replicas", ["0", "1", "2", "0-all"])
 def test_only_in_sync_copies_become_primary_in_random_histories(replicas: str) -> None:
     # With the first seed, the only in-sync copy is on the disk of a node that has been given a new replica.

@@ -27,8 +27,6 @@ from cratepy.cluster.discovery.seeds import Seeds
 from cratepy.cluster.options import SeedOptions
 from cratepy.cluster.transport.network import Address
 
-pytestmark = pytest.mark.slow
-
 QUERY = "_crate._srv.example.com."
 
 

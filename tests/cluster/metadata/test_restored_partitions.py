@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from pathlib import Path
 
-import pytest
-
 from cratepy.errors import RestoreIncompatible
 from tests.simulation.nodes.scripts import LocalNode, fetch, run_local_script
 
@@ -45,7 +43,6 @@ async def restore_partition(node: LocalNode, snapshot: str) -> str:
     return ""
 
 
-@pytest.mark.slow
 def test_a_partition_is_restored_into_another_table_only_if_the_definitions_are_compatible(tmp_path: Path) -> None:
     async def script(node: LocalNode) -> None:
         await node.sql("CREATE REPOSITORY r TYPE fs WITH (location = 'r')")

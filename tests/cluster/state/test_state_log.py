@@ -110,7 +110,6 @@ def test_a_committed_configuration_of_the_same_version_is_saved(tmp_path: Path) 
     assert StateLog(tmp_path, cluster_name="c").state == committed
 
 
-@pytest.mark.slow
 def test_a_torn_last_record_is_cut_off_at_every_byte(tmp_path: Path) -> None:
     states = _states(2)
     file = _saved(tmp_path, states[:2])

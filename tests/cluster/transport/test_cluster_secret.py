@@ -89,7 +89,6 @@ def test_legacy_nodes_are_expected_for_a_limited_time() -> None:
     assert not others.are_expected, "nodes do not keep each other from forgetting"
 
 
-@pytest.mark.slow
 def test_a_cluster_is_upgraded_node_by_node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async def main() -> None:
         async with running_cluster(tmp_path) as cluster:

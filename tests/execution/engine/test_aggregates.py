@@ -60,8 +60,6 @@ from tests import effort
 from tests.execution.engine.tables import TABLES, Table, rows
 from tests.functions.edge_values import MONEY, values_of
 
-pytestmark = pytest.mark.slow
-
 OBJECT = DataType("object", policy="dynamic")
 LONG = numeric(38, 4)
 NUMBERS = (BYTE, SMALLINT, INTEGER, BIGINT, REAL, DOUBLE)

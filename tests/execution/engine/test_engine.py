@@ -601,7 +601,6 @@ def test_a_hash_does_not_change_between_processes() -> None:
 GOLDEN_TARGETS = [[54039], [35562], [401674]]
 
 
-@pytest.mark.slow
 @pytest.mark.long
 def test_a_join_that_exceeds_its_memory_falls_back_to_a_merge_join(tmp_path: Path) -> None:
     small = Engine(memory_bytes=64 * 1024 * 1024, spill_path=tmp_path, partitions=2)

@@ -48,8 +48,6 @@ from tests import effort
 from tests.execution.engine.evaluation import CONTEXT, computed, expected
 from tests.functions.edge_values import MONEY, VALUES, values_of
 
-pytestmark = pytest.mark.slow
-
 KINDS = (BOOLEAN, BYTE, SMALLINT, INTEGER, BIGINT, REAL, DOUBLE, NUMERIC, TEXT, IP, UUID, TIMESTAMP, TIMESTAMPTZ, DATE)
 
 

@@ -65,7 +65,6 @@ def test_repeated_values_give_the_same_results_as_row_by_row_evaluation(engine):
         check(engine, expression, ["", None, "a b", "longer than a view is", "longer than a view"] * 100)
 
 
-@pytest.mark.slow
 def test_regexp_replace_in_the_engine_agrees_with_python_on_random_patterns(engine):
     chance = random.Random(2)
     atoms = ["a", "b*", "/", ".", ".*", ".+?", "[^/]+", "[a-b]?", "(a|ab)", "(.*)", "(?:b/)?", "(b)?", r"\."]

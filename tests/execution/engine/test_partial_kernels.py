@@ -185,7 +185,6 @@ def call_of(name, arguments):
     return Call(name, tuple(parts), resolve(name, [kind for kind, _ in arguments]).result_type)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_try", [False, True])
 @pytest.mark.parametrize(("source", "target", "values"), CASTS, ids=lambda one: getattr(one, "name", ""))
 def test_cast_kernels_agree_with_the_row_functions_and_handle_most_rows(engine, source, target, values, is_try):
@@ -245,7 +244,6 @@ PATTERN_CALLS = [
 ]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("call", PATTERN_CALLS, ids=" ".join)
 def test_regex_kernels_agree_with_the_row_functions_on_random_patterns(engine, call):
     r, shares = random.Random(" ".join(call)), []

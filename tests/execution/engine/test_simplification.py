@@ -65,7 +65,6 @@ class Grammar:
         return Call(f"op_{symbol}", (operand, self.value(data_type, min(depth, 1))), BOOLEAN)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", effort.seeds(short=6, long=12))
 def test_a_condition_is_the_same_in_the_engine_and_in_python(engine: Engine, seed: int) -> None:
     grammar = Grammar(seed)

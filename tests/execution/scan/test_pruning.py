@@ -220,7 +220,6 @@ def whole(shards: list[Shard]) -> tuple[list[tuple[int, str]], pa.RecordBatch]:
     return rows, pa.concat_batches(batches)
 
 
-@pytest.mark.slow
 @settings(max_examples=effort.choose(short=200, long=600), deadline=None)
 @given(predicate=_predicates())
 def test_no_matching_row_is_in_a_pruned_block(

@@ -89,7 +89,6 @@ def random_rows(rng: random.Random, kind: str, count: int) -> list[list[Any]]:
     return rows
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("owners", [("n1",), ("n1", "n2")], ids=["here", "two-nodes"])
 @pytest.mark.parametrize("kind", ["insert", "update", "delete"])
 def test_batched_statements_have_the_same_effect_as_single_ones(

@@ -107,7 +107,6 @@ VALUES = [
 ]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", TYPES)
 @pytest.mark.parametrize("is_parameter", [True, False])
 def test_a_value_has_the_same_outcome_on_both_paths(
@@ -254,7 +253,6 @@ UPSERTS: dict[str, list[tuple[str, Any]]] = {
 }
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", UPSERTS)
 @pytest.mark.parametrize("needs_a", [False, True])
 def test_an_upsert_has_the_same_outcome_on_both_paths(

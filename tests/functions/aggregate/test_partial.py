@@ -100,7 +100,6 @@ def in_two_steps(aggregate: Aggregate, parts: int) -> Relation:
     return Project(Aggregation(union, (), split.merge), (Item(next(ids), "x", split.final),))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "aggregate", AGGREGATES, ids=lambda a: f"{a.function}({','.join(x.name for x in a.arguments)})"
 )

@@ -48,7 +48,6 @@ def test_all_matches_for_one_text_share_a_time_budget() -> None:
         assert len(expression.matches("aa")) == 1
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "settings", "text"),
     [

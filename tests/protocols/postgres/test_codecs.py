@@ -124,7 +124,6 @@ VALUES: list[tuple[DataType, st.SearchStrategy[Any]]] = [
 ]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("data_type", "strategy"), VALUES, ids=lambda v: getattr(v, "name", ""))
 @pytest.mark.parametrize("is_binary", [False, True])
 def test_values_round_trip(data_type: DataType, strategy: st.SearchStrategy[Any], is_binary: bool) -> None:

@@ -60,7 +60,6 @@ _TEXTS = st.one_of(
 _ROWS = st.lists(st.tuples(_TEXTS, st.one_of(st.none(), st.integers(-(2**63), 2**63 - 1)), _TEXTS), max_size=5)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", FORMATS)
 @given(rows=_ROWS, step=st.integers(1, 40))
 def test_copy_output_round_trips_through_copy_input(name: str, rows: list[tuple[Any, ...]], step: int) -> None:

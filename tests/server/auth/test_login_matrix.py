@@ -141,7 +141,6 @@ class Clients:
             connection.close()
 
 
-@pytest.mark.slow
 def test_every_login_ends_as_the_rules_say(pki: Path, issuer: Issuer, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "LOGIN_DELAY_FIRST_S", 0.0)
     monkeypatch.setattr(limits, "PASSWORD_ITERATIONS", 1)  # the client pays for each iteration

@@ -53,7 +53,6 @@ def test_a_signed_token_is_accepted_and_keys_are_cached_and_rotated(issuer: Issu
         _check(authenticator, _token(issuer, exp=None))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("changed", "error"),
     [

@@ -443,7 +443,6 @@ def test_a_disconnect_cancels_the_running_statement() -> None:
     talk(client, fakes)
 
 
-@pytest.mark.slow
 def test_a_client_that_does_not_read_blocks_only_itself() -> None:
     fakes = Fakes()
     fakes.know("big", columns_of(("a", BIGINT), ("b", TEXT)), run=big_result(300_000, 8192))

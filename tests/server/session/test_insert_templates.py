@@ -72,7 +72,6 @@ async def write_all(session, kind, values):
 
 
 @pytest.mark.sampled(2)
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "setting", ["compatibility = cratedb", "compatibility = postgres", "TIME ZONE 'Europe/Berlin'"]
 )

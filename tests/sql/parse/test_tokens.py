@@ -85,7 +85,6 @@ def test_a_lexical_error_reports_its_position(text: str, place: str) -> None:
         parse(text)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "text",
     [
@@ -159,7 +158,6 @@ def test_a_pair_of_surrogates_is_one_character() -> None:
     assert "😀" in repr(statement.tree)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("text", ["/*" * 120_000, "$a$" + "/*" * 120_000, "$$" + "e'" * 100_001, "'" * 200_001])
 def test_an_unterminated_string_or_comment_is_scanned_only_once(text: str) -> None:
     """Rescanning it from every position would take minutes."""

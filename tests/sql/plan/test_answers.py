@@ -57,7 +57,6 @@ def _check(relation: Relation) -> None:
         assert multiset(cluster.execute(plan)) == wanted, f"{where}, sizes {sizes}"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", CASES)
 def test_case_gives_the_same_rows_however_it_is_distributed(name: str) -> None:
     relation = CASES[name](Builder())
@@ -66,7 +65,6 @@ def test_case_gives_the_same_rows_however_it_is_distributed(name: str) -> None:
     _check(relation)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", effort.seeds(short=SEEDS, long=4 * SEEDS))
 def test_random_relation_gives_the_same_rows_however_it_is_distributed(seed: int) -> None:
     _check(random_relation(random.Random(seed)))

@@ -14,7 +14,6 @@ from cratepy.storage.rows.ids import IdArray
 from tests import effort
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", effort.seeds(short=4, long=8))
 def test_an_id_maps_to_its_newest_row_across_batches_of_any_size(seed: int) -> None:
     chance = random.Random(seed)

@@ -52,7 +52,6 @@ COLUMNS: dict[str, tuple[DataType, Make]] = {
 }
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("nulls", [0.0, 0.3])
 @pytest.mark.parametrize("codec", ["default", "best_compression"])
 def test_bulk_reads_equal_single_row_reads(tmp_path: Path, codec: str, nulls: float) -> None:

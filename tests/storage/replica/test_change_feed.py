@@ -18,7 +18,6 @@ from tests.storage.shards import delete, insert, open_shard, rows, scanned, tabl
 ALL = HashRange(4, 0, 4)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", effort.seeds(short=4, long=8))
 def test_applying_all_pages_reproduces_the_rows_of_a_hash_range(tmp_path, monkeypatch, seed):
     chance = random.Random(seed)

@@ -71,7 +71,6 @@ def test_a_demoted_primary_refuses_to_create_a_log_reader(tmp_path: Path) -> Non
         primary.replication.log_reader(after=-1)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", effort.seeds(short=12, long=36))
 def test_a_replica_has_the_rows_of_its_primary(tmp_path: Path, seed: int) -> None:
     chance = random.Random(seed)
@@ -164,7 +163,6 @@ class _Copies:
         self.join(before)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", effort.seeds(short=10, long=25))
 def test_no_replicated_operation_is_lost_in_a_failover(tmp_path: Path, seed: int) -> None:
     chance = random.Random(seed)

@@ -102,7 +102,6 @@ def _fails() -> int | None:
     return None
 
 
-@pytest.mark.slow
 def test_a_completed_snapshot_never_loses_a_file() -> None:
     made = 0
     for seed in effort.seeds(short=_HISTORIES, long=3 * _HISTORIES):

@@ -37,8 +37,6 @@ from cratepy.types.data_types import (
 from tests import effort
 from tests.storage.shards import open_shard, table
 
-pytestmark = pytest.mark.slow
-
 CODECS = ("default", "best_compression")
 
 VALUES: dict[str, tuple[DataType, list[Any]]] = {

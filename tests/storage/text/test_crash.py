@@ -5,8 +5,6 @@ from __future__ import annotations
 import random
 from pathlib import Path
 
-import pytest
-
 from cratepy.storage.shard import Shard
 from tests.storage.shards import delete, insert, open_shard, scanned
 from tests.storage.simulated_disk import PowerCut, SimulatedDisk
@@ -30,7 +28,6 @@ def life(shard: Shard, durable: dict[str, str]) -> None:
     shard.optimize(max_num_segments=1)
 
 
-@pytest.mark.slow
 def test_what_is_durable_is_found_after_a_power_cut_anywhere() -> None:
     disk = SimulatedDisk()
     life(open_shard(DIRECTORY, files=disk, definition=fulltext()), {})

@@ -349,7 +349,6 @@ def test_where_links_are_not_possible_files_are_copied(tmp_path: Path, monkeypat
     assert shard.text_view_failure is None
 
 
-@pytest.mark.slow
 def test_searches_keep_working_while_segments_are_added_and_merged(tmp_path: Path) -> None:
     """Four searchers run against one writer.
 

@@ -348,7 +348,6 @@ def test_fields_keep_their_numbers_when_columns_are_added_and_dropped(tmp_path: 
     assert shard.text_view_failure is None
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", effort.seeds(short=2, long=6))
 def test_a_search_finds_the_same_rows_as_a_brute_force_scan(tmp_path: Path, seed: int) -> None:
     """Compares random inserts, updates, deletes, refreshes, merges and reopens with a simple model."""

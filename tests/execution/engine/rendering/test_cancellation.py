@@ -245,7 +245,6 @@ async def becomes_idle() -> bool:
     return False
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "rows"), [(name, ROWS) for name in FRAGMENTS] + [(name, SMALL_ROWS) for name in LONG_EVEN_IF_SMALL]
 )

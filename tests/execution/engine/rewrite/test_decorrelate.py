@@ -48,8 +48,6 @@ from tests.execution.engine.tables import (
     rows_async,
 )
 
-pytestmark = pytest.mark.slow
-
 AGE = OuterColumn(1, "x1", INTEGER)
 NAME = OuterColumn(2, "x2", TEXT)
 

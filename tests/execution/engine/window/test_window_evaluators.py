@@ -177,7 +177,6 @@ def test_many_partitions_need_only_one_python_call(engine: Engine, evaluations: 
     assert evaluations == [600]
 
 
-@pytest.mark.slow
 def test_rows_that_exceed_the_memory_are_streamed_unless_the_frames_are_huge(
     tmp_path: Path, evaluations: list[int]
 ) -> None:

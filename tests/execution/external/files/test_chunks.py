@@ -58,7 +58,6 @@ def changed(data: bytes, changes: list[tuple[int, bytes | int]]) -> bytes:
     return data
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("text", "ending"), [(CSV[0], "csv"), (CSV[1], "csv"), (JSON, "json")])
 @settings(
     max_examples=effort.choose(short=15, long=40),

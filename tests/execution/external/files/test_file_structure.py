@@ -31,7 +31,6 @@ def spread(value: Any, chance: random.Random) -> str:
     return "".join(token + chance.choice(gaps) for token in json.JSONEncoder(ensure_ascii=False).iterencode(value))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", effort.seeds(short=40, long=120))
 def test_json_gives_the_same_rows_and_correct_lines_wherever_its_lines_break(tmp_path: Path, seed: int) -> None:
     chance = random.Random(seed)

@@ -331,7 +331,6 @@ def test_reads_of_a_lost_shard_fail_immediately_and_name_it(tmp_path: Path) -> N
     trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0.5))
 
 
-@pytest.mark.slow
 def test_reads_wait_for_a_shard_that_is_being_opened(tmp_path: Path, monkeypatch: Any) -> None:
     monkeypatch.setattr(limits, "ROUTING_RETRIES_MAX", 3)
 
@@ -391,7 +390,6 @@ def test_a_retry_of_a_forgotten_request_is_not_executed_again(tmp_path: Path, mo
     trio.run(main)
 
 
-@pytest.mark.slow
 def test_writes_wait_for_a_primary_that_moves(tmp_path: Path) -> None:
     async def main() -> None:
         async with open_cluster(tmp_path, nodes=2, owners=("n2",)) as cluster:

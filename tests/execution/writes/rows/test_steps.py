@@ -121,7 +121,6 @@ def _in_column(value: Any, data_type: DataType) -> Any:
     return errors[0] if errors else from_arrow(array, data_type)[0]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("data_type", "taken_min"), TYPES, ids=lambda value: getattr(value, "name", ""))
 def test_a_value_is_converted_identically_on_the_single_row_and_columnar_paths(
     data_type: DataType, taken_min: int

@@ -117,13 +117,11 @@ def circle(count: int, radius: float) -> dict[str, Any]:
     return {"type": "Polygon", "coordinates": [[*ring, ring[0]]]}
 
 
-@pytest.mark.slow
 def test_large_shapes_are_compared_within_the_budget() -> None:
     assert Planar(circle(5_000, 20.0)).covers(Planar(circle(5_000, 19.9)))
     assert not Planar(circle(5_000, 19.9)).covers(Planar(circle(5_000, 20.0)))
 
 
-@pytest.mark.slow
 def test_a_comparison_that_exceeds_the_budget_is_rejected() -> None:
     fan = {"type": "LineString", "coordinates": [[(x % 2) * 80.0, (x % 2) * 80.0 - x / 100] for x in range(3_000)]}
     with pytest.raises(SQLParseError, match=f"too large to be compared: more than {limits.SHAPE_CHECKS_MAX} checks"):

@@ -92,7 +92,6 @@ def test_aggregates_that_need_the_joined_rows_are_left_alone(what: str) -> None:
     assert _early(relation, STAR) == relation
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["inner", "left", "right", "full", "semi", "anti"])
 @pytest.mark.parametrize("is_swapped", [False, True])
 @pytest.mark.parametrize("has_keys", [False, True])

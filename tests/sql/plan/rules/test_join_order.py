@@ -151,7 +151,6 @@ def _key(chance: random.Random, relation: Relation) -> Column:
     return chance.choice([Column(c.id, c.name, c.type) for c in output_columns(relation) if c.name.endswith("id")])
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", effort.seeds(short=4, long=16))
 def test_joins_in_any_order_give_the_same_rows(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """Every tree is reordered, whatever the estimated gain."""
