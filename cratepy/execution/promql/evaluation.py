@@ -1,4 +1,9 @@
-"""Evaluates a PromQL expression at all steps at once, by calling the array functions of ``functions.promql``."""
+"""Evaluates a PromQL expression at all steps at once, by calling the array functions of ``functions.promql``.
+
+The tree is walked from the top until a part is reached (:mod:`cratepy.execution.promql.parts`). For example, in
+``sum(rate(a[5m])) / 2`` the left side is a part. Each chunk of its series gives a partial sum, these sums are merged,
+and the division is then applied to the complete vector.
+"""
 
 from __future__ import annotations
 
@@ -59,7 +64,9 @@ class Evaluator:
     """Evaluates the expressions of one query. Its methods raise PromqlEvaluationError, and what the context raises."""
 
     def __init__(self, times: QueryTimes, supply: SampleSupply, context: Context) -> None:
-        self._times, self._supply, self._context = times, supply, context
+        self._times = times
+        self._supply = supply
+        self._context = context
 
     def evaluate(self, node: Node, steps: Steps) -> Value:
         """Return the value of an expression that is no range vector."""
@@ -78,6 +85,7 @@ class Evaluator:
         assert node.range_ms is not None
         steps = self._times.steps
         if isinstance(node, Subquery):
+            # rate(a[5m])[1h:1m]
             return self._evaluate_subquery(node, steps)
         end_ms = self._times.shift(node, steps).start_ms
         chunks = self._supply.read_chunks(Part(node, node, node, is_local=False), steps)
@@ -86,7 +94,9 @@ class Evaluator:
         selected = [select_range(samples, end_ms=end_ms + reach.after_ms, range_ms=length_ms) for samples, _ in chunks]
         merged = series.merge_samples(selected or [series.to_samples(series.empty_vector(1), steps)])
         if node.modifier is None:
+            # a[5m]
             return merged
+        # ``a[5m] anchored`` and ``a[5m] smoothed`` also use the samples around the range.
         return boundaries.select_range(merged, reach, self._context, end_ms=end_ms, range_ms=node.range_ms)
 
     def compute_part(self, part: Part, steps: Steps, chunks: Iterable[tuple[Samples, Mask | None]]) -> list[Vector]:
@@ -95,6 +105,7 @@ class Evaluator:
         known: dict[int, Value] = {}
 
         def evaluate_once(node: Node) -> Value:
+            """Evaluate an operand that is the same for all chunks, such as the 8 in ``a * 8``."""
             if id(node) not in known:
                 known[id(node)] = self.evaluate(node, steps)
             return known[id(node)]
@@ -102,21 +113,30 @@ class Evaluator:
         results: list[Vector] = []
         for samples, mask in chunks:
             selected = self._read_samples(part, samples, steps, evaluate_once)
-            selected = selected if mask is None else series.restrict(selected, mask)
+            if mask is not None:
+                # The other stage computes the remaining steps.
+                selected = series.restrict(selected, mask)
             vector = _as_vector(self._evaluate_series(part, steps, selected, evaluate_once, part.top))
-            if (aggregate := part.aggregate) is None:
+            if part.aggregate is None:
                 results.append(series.compact(vector))
             else:
-                parameter = None if aggregate.parameter is None else _as_parameter(evaluate_once(aggregate.parameter))
-                how = _grouping_of(aggregate), self._context, parameter
-                vector = _sort_series(vector) if aggregate.name in _CHOOSING else vector
-                results.append(aggregations.partial(aggregate.name, vector, *how))
-                if len(results) >= limits.PROMQL_STATES_MAX:
-                    results = [
-                        aggregations.combine(aggregate.name, series.concat(results, results[0].step_count), *how)
-                    ]
-            self._context.reserve(sum([one.values.size for one in results]) * series.CELL_BYTES)  # to join them
+                self._add_partial_state(results, part.aggregate, vector, evaluate_once)
+            # The results will be joined, which takes as much memory again.
+            self._context.reserve(sum([result.values.size for result in results]) * series.CELL_BYTES)
         return results
+
+    def _add_partial_state(
+        self, states: list[Vector], aggregate: SeriesAggregate, vector: Vector, evaluate: Callable[[Node], Value]
+    ) -> None:
+        """Append the partial state of an aggregation for one chunk, and merge the states if they are many."""
+        parameter = None if aggregate.parameter is None else _as_parameter(evaluate(aggregate.parameter))
+        grouping = _grouping_of(aggregate)
+        if aggregate.name in _CHOOSING:
+            vector = _sort_series(vector)
+        states.append(aggregations.partial(aggregate.name, vector, grouping, self._context, parameter))
+        if len(states) >= limits.PROMQL_STATES_MAX:
+            joined = series.concat(states, states[0].step_count)
+            states[:] = [aggregations.combine(aggregate.name, joined, grouping, self._context, parameter)]
 
     def _evaluate_series(
         self, part: Part, steps: Steps, selected: Vector, evaluate_once: Callable[[Node], Value], node: Node
@@ -126,23 +146,27 @@ class Evaluator:
         As a nested function it would refer to itself, and that cycle would keep the query's segments mapped.
         """
         if node is part.reader:
+            # In abs(rate(a[5m]) * 8), this is the rate.
             return _announce_use(selected)
         if type_of(node) != VECTOR:
+            # This is the 8.
             return evaluate_once(node)
         evaluate_operand = partial(self._evaluate_series, part, steps, selected, evaluate_once)
         return _announce_use(self._compute(node, steps, evaluate_operand))
 
     def _finish_part(self, part: Part, steps: Steps) -> Vector:
+        """Return the complete value of a part, from the results of this node and of the others."""
         aggregate = part.aggregate
         width = steps.count * (1 if aggregate is None else aggregations.state_width(aggregate.name))
         received = self._supply.read_results(part, width)
         results = received + self.compute_part(part, steps, self._supply.read_chunks(part, steps))
-        # What was received can have several states in one vector.
         if aggregate is not None and aggregate.name not in _CHOOSING and len(results) == 1 and not received:
+            # For sum(a) over one chunk, nothing has to be merged. A received vector may hold several states of a group.
             return _sort_series(aggregations.finalize(aggregate.name, results[0], self._context))
-        self._context.reserve(sum(one.values.size for one in results) * series.CELL_BYTES)
+        self._context.reserve(sum(result.values.size for result in results) * series.CELL_BYTES)
         joined = series.concat(results, width)
         if aggregate is None:
+            # For rate(a[5m]), two nodes may each have computed some steps of one series.
             return _sort_series(joined if len(results) <= 1 else series.merge_duplicates(joined))
         parameter = None if aggregate.parameter is None else _as_parameter(self.evaluate(aggregate.parameter, steps))
         vector = aggregations.finish(aggregate.name, joined, _grouping_of(aggregate), self._context, parameter)
@@ -151,11 +175,14 @@ class Evaluator:
     def _read_samples(self, part: Part, samples: Samples, steps: Steps, evaluate: Callable[[Node], Value]) -> Vector:
         """Apply the selector of a part, or the function that takes its range, to a chunk."""
         if part.selector.range_ms is not None:
+            # rate(a[5m])
             assert isinstance(part.reader, FunctionCall)
             return self._apply_to_ranges(part.reader, part.selector, samples, steps, evaluate)
         if part.selector.modifier == SMOOTHED and part.reader is part.selector:
+            # ``a smoothed`` interpolates between the samples around each step.
             shifted = self._times.shift(part.selector, steps)
             return boundaries.select_smoothed(samples, shifted, self._context, lookback_ms=self._times.lookback_ms)
+        # a, or timestamp(a)
         return select_instant(
             samples,
             self._times.shift(part.selector, steps),
@@ -179,7 +206,7 @@ class Evaluator:
             self._times.shift(ranges, steps),
             self._context,
             range_ms=ranges.range_ms,
-            arguments=[_as_scalar(evaluate(one)) for one in call.arguments if one is not ranges],
+            arguments=[_as_scalar(evaluate(argument)) for argument in call.arguments if argument is not ranges],
             query_steps=steps,
             reach=self._times.find_reach(ranges) if isinstance(ranges, Selector) and ranges.modifier else None,
         )
@@ -206,9 +233,11 @@ class Evaluator:
                     names=node.labels, is_on=node.is_on, group=node.group, include=node.included
                 )
                 left = _as_operand(evaluate(node.left))
-                self._context.held_bytes += (size := _count_bytes(left))
+                # The left side stays in memory while the right one is computed.
+                left_bytes = _count_bytes(left)
+                self._context.held_bytes += left_bytes
                 right = _as_operand(evaluate(node.right))
-                self._context.held_bytes -= size
+                self._context.held_bytes -= left_bytes
                 return operators.binary(
                     node.operator, left, right, self._context, matching=matching, returns_bool=node.returns_bool
                 )
@@ -226,10 +255,12 @@ class Evaluator:
     def _call(self, call: FunctionCall, steps: Steps, evaluate: Callable[[Node], Value]) -> Value:
         for argument in call.arguments:
             if isinstance(argument, Subquery):
+                # max_over_time(rate(a[5m])[1h:1m])
                 samples = self._evaluate_subquery(argument, steps)
                 return self._apply_to_ranges(call, argument, samples, steps, evaluate)
         values = [evaluate(argument) for argument in call.arguments]
         if call.name == "absent":
+            # The parser has turned absent(a{job="x"}) into absent(a{job="x"}, "job", "x"), for the result's labels.
             texts = [str(value) for value in values[1:]]
             return instant.absent(_as_vector(values[0]), dict(zip(texts[::2], texts[1::2], strict=True)))
         return instant.call(call.name, values, steps, self._context)

@@ -1,4 +1,8 @@
-"""Reads rows whose columns each belong to another metric, as the fields of line protocol do."""
+"""Reads rows whose columns each belong to another metric, as the fields of line protocol do.
+
+For example, the line ``net,host=a bytes=10,errors=1`` is one row. It has a sample of ``net_bytes{host="a"}``, and one
+of ``net_errors{host="a"}``.
+"""
 
 from __future__ import annotations
 
@@ -16,21 +20,26 @@ from cratepy.model.plan.relations import SeriesInput
 
 
 def split_fields(
-    given: SeriesInput, parts: Sequence[Runs], stored: np.ndarray, tags: Labels, context: Context
+    given: SeriesInput, parts: Sequence[Runs], tag_rows: np.ndarray, tags: Labels, context: Context
 ) -> NumberedRuns:
-    """Return the runs of each field with the input that reads it, given the row of ``tags`` for each run."""
-    numbers: list[np.ndarray] = [np.zeros(0, np.int64)]
-    pieces, first = [], 0
-    inputs = [replace(given, fields=(field,)) for field in given.fields]
+    """Return the runs of each field with the input that reads it. ``tag_rows`` has the row of ``tags`` for each run."""
+    field_inputs = [replace(given, fields=(field,)) for field in given.fields]
+    field_count = len(field_inputs)
+    field_parts = []
+    # A series is a set of tags and a field, so ``row of tags * field_count + index of the field`` identifies it.
+    series_ids: list[np.ndarray] = [np.zeros(0, np.int64)]
+    first_run = 0
     for runs in parts:
         context.check()
-        for index, own_input in enumerate(inputs):
-            own, indexes = keep_runs_with_values(runs, as_column(own_input.fields[0].expression))
-            if len(indexes):
-                pieces.append((own, own_input))
-                numbers.append(stored[first + indexes] * len(inputs) + index)
-        first += len(runs.starts)
-    used, series = np.unique(np.concatenate(numbers), return_inverse=True)
-    context.reserve(sum(column.nbytes for column in tags.columns.values()) * len(used) // tags.count)
-    names = pa.array([field.name for field in given.fields], pa.string()).take(used % len(inputs))
-    return NumberedRuns(pieces, series, label_sets.with_column(label_sets.take(tags, used // len(inputs)), NAME, names))
+        for field_index, field_input in enumerate(field_inputs):
+            # A host that never reports errors has no series net_errors.
+            field_runs, run_indexes = keep_runs_with_values(runs, as_column(field_input.fields[0].expression))
+            if len(run_indexes):
+                field_parts.append((field_runs, field_input))
+                series_ids.append(tag_rows[first_run + run_indexes] * field_count + field_index)
+        first_run += len(runs.starts)
+    used_ids, series = np.unique(np.concatenate(series_ids), return_inverse=True)
+    context.reserve(sum(column.nbytes for column in tags.columns.values()) * len(used_ids) // tags.count)
+    names = pa.array([field.name for field in given.fields], pa.string()).take(used_ids % field_count)
+    labels = label_sets.with_column(label_sets.take(tags, used_ids // field_count), NAME, names)
+    return NumberedRuns(field_parts, series, labels)

@@ -1,7 +1,12 @@
 """Replaces the PromQL operators of a fragment with their results, before the other operators run.
 
 A scan directly below such an operator stays a list of unread blocks, from which the series are read. Any other input is
-computed first, by the usual executors.
+computed first, by the usual executors::
+
+    Sort                                      Sort
+    └ SeriesEvaluation of rate(a[5m])    →    └ the rows of that result
+      ├ Scan of prometheus.samples            stays in its blocks
+      └ Project of a view                     is computed into batches first
 """
 
 from __future__ import annotations
@@ -10,7 +15,7 @@ import contextlib
 import itertools
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import numpy as np
 import pyarrow as pa
@@ -22,7 +27,7 @@ from cratepy.errors import CircuitBreaking
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.engine.inputs import FragmentInput
 from cratepy.execution.local_operators import OperatorResult, run_operators
-from cratepy.execution.promql.sample_rows import ComputedRows, InputRows, StoredRows, as_column
+from cratepy.execution.promql.sample_rows import ComputedRows, InputRows, Omission, SelectedRows, StoredRows, as_column
 from cratepy.execution.promql.turns import EvaluationTurn, TurnTaken
 from cratepy.execution.scan.block_rows import BlockRows
 from cratepy.execution.scan.programs import leaves
@@ -56,6 +61,13 @@ if TYPE_CHECKING:
 _STEP_NS: Final = 30_000
 
 
+class Fragment(NamedTuple):
+    """Operators, and the inputs of their leaves."""
+
+    relation: Relation
+    inputs: list[FragmentInput]
+
+
 def read_series_leaf(
     leaf: Scan | SystemScan, phase: Phase, context: StatementContext, sources: LocalSources
 ) -> FragmentInput:
@@ -65,19 +77,29 @@ def read_series_leaf(
     """
     from cratepy.execution.promql.selector_scans import read_selected_rows
 
-    for operator in operators(phase.relation) if isinstance(leaf, Scan) else ():
-        if isinstance(operator, SeriesEvaluation) and isinstance(leaf, Scan):
-            for number, (child, given) in enumerate(zip(operator.children, operator.inputs, strict=False)):
-                if child is leaf or (not isinstance(child, Scan) and any(one is leaf for one in leaves(child))):
-                    shards = list(local_shards(leaf, phase, sources))
-                    for shard in shards:
-                        shard.refresh_if_older(limits.PROMQL_STALENESS_S)
-                    if child is leaf and _reads_columns(given) and not leaf.matches:
-                        if (
-                            found := read_selected_rows(operator, number, shards, context, _check_progress)
-                        ) is not None:
-                            return found
+    if not isinstance(leaf, Scan):
+        return read_leaf(leaf, phase, context, sources)
+    for operator in operators(phase.relation):
+        if not isinstance(operator, SeriesEvaluation):
+            continue
+        for number, (child, given) in enumerate(zip(operator.children, operator.inputs, strict=False)):
+            if not _has_leaf(child, leaf):
+                continue
+            shards = list(local_shards(leaf, phase, sources))
+            for shard in shards:
+                shard.refresh_if_older(limits.PROMQL_STALENESS_S)
+            # The matchers can choose the rows of a table of samples, but not those below a view's expressions.
+            if child is leaf and _reads_columns(given) and not leaf.matches:
+                selected = read_selected_rows(operator, number, shards, context, _check_progress)
+                if selected is not None:
+                    return selected
     return read_leaf(leaf, phase, context, sources)
+
+
+def _has_leaf(relation: Relation, leaf: Scan) -> bool:
+    if isinstance(relation, Scan):
+        return relation is leaf
+    return any(candidate is leaf for candidate in leaves(relation))
 
 
 def _check_progress() -> None:
@@ -94,32 +116,41 @@ def _list_row_expressions(given: SeriesInput) -> list[Expression]:
 
 
 def _reads_columns(given: SeriesInput) -> bool:
-    return all(isinstance(one, Column) for one in _list_row_expressions(given))
+    return all(isinstance(expression, Column) for expression in _list_row_expressions(given))
 
 
 class SeriesFragment:
     """Evaluates the PromQL operators in one execution of a fragment. Its methods raise CrateError."""
 
     def __init__(self, context: StatementContext, *, engine: Engine, workers: Workers) -> None:
-        self._context, self._engine, self._workers = context, engine, workers
+        self._context = context
+        self._engine = engine
+        self._workers = workers
         self._memory_bytes_max = engine.memory_limit(context)
 
     def run_without_engine(self, relation: Relation, inputs: Sequence[FragmentInput]) -> OperatorResult:
         """Evaluate a fragment in one call that announces its work. Return the inputs if :meth:`finish` has to."""
         if (operator := _find_evaluation(relation)) is None:
             return OperatorResult(inputs=inputs)
-        turn, remaining = EvaluationTurn(self._engine.promql_limiter), iter(inputs)
+        turn = EvaluationTurn(self._engine.promql_limiter)
         try:
-            if operator.spreads and not operator.inputs:
+            if _is_second_stage(operator):
                 return _pick_columns(relation, self._finish(operator, inputs[0], turn))
-            omitted, rows = self._decide_contests(operator) if operator.contests else {}, []
+            omissions = self._find_omissions(operator) if operator.precedences else {}
+            remaining = iter(inputs)
+            all_rows = []
             for number, (child, given) in enumerate(zip(operator.children, operator.inputs, strict=True)):
-                own_inputs, names = [next(remaining) for _ in leaves(child)], omitted.get(number, frozenset())
-                own = InputRows(given, (), {}) if names is None else _find_stored_rows(child, own_inputs, given)
-                if own is None:
+                child_inputs = [next(remaining) for _ in leaves(child)]
+                omission = omissions.get(number)
+                if omission is not None and omission.is_whole_input:
+                    all_rows.append(InputRows(given, (), {}))
+                    continue
+                rows = _find_stored_rows(child, child_inputs, given)
+                if rows is None:
+                    # For example, a view computes the values, which needs the engine.
                     return OperatorResult(inputs=inputs)
-                rows.append(InputRows(own.given, own.parts, own.sources, names) if names else own)
-            return _pick_columns(relation, self._evaluate(operator, rows, turn))
+                all_rows.append(_omit_metrics(rows, omission))
+            return _pick_columns(relation, self._evaluate(operator, all_rows, turn))
         except TurnTaken:
             return OperatorResult(inputs=inputs)
 
@@ -130,29 +161,33 @@ class SeriesFragment:
         _, (result,) = await self.replace_evaluations(operator, inputs)
         return _pick_columns(relation, result.partitions[0])
 
-    async def replace_evaluations(
-        self, relation: Relation, inputs: Sequence[FragmentInput]
-    ) -> tuple[Relation, list[FragmentInput]]:
-        """Return a fragment without PromQL that has the same result, and the inputs of its leaves."""
+    async def replace_evaluations(self, relation: Relation, inputs: Sequence[FragmentInput]) -> Fragment:
+        """Return a fragment without PromQL that has the same result."""
         if isinstance(relation, Scan | SystemScan | ExchangeInput):
-            return relation, list(inputs)
+            return Fragment(relation, list(inputs))
         remaining = iter(inputs)
         below = [
-            await self.replace_evaluations(one, [next(remaining) for _ in leaves(one)]) for one in children(relation)
+            await self.replace_evaluations(child, [next(remaining) for _ in leaves(child)])
+            for child in children(relation)
         ]
         if not isinstance(relation, SeriesEvaluation):
-            return with_children(relation, [child for child, _ in below]), [one for _, own in below for one in own]
-        omitted = await self._workers.compute(self._decide_contests, relation) if relation.contests else {}
-        if relation.spreads and not relation.inputs:
-            batches = await self._compute(partial(self._finish, relation, below[0][1][0]))
+            # For example, a sort or a join above the query stays as it is.
+            replaced = with_children(relation, [child.relation for child in below])
+            return Fragment(replaced, [leaf_input for child in below for leaf_input in child.inputs])
+        omissions = await self._workers.compute(self._find_omissions, relation) if relation.precedences else {}
+        if _is_second_stage(relation):
+            batches = await self._compute(partial(self._finish, relation, below[0].inputs[0]))
         else:
-            rows = []
-            for number, (pair, given) in enumerate(zip(below, relation.inputs, strict=True)):
-                names = omitted.get(number, frozenset())
-                own = InputRows(given, (), {}) if names is None else await self._prepare_rows(*pair, given)
-                rows.append(InputRows(own.given, own.parts, own.sources, names) if names else own)
-            batches = await self._compute(partial(self._evaluate, relation, rows))
-        return ExchangeInput(0, relation.columns), [FragmentInput(relation.columns, [batches])]
+            all_rows = []
+            for number, (child, given) in enumerate(zip(below, relation.inputs, strict=True)):
+                omission = omissions.get(number)
+                if omission is not None and omission.is_whole_input:
+                    all_rows.append(InputRows(given, (), {}))
+                else:
+                    rows = await self._prepare_rows(child.relation, child.inputs, given)
+                    all_rows.append(_omit_metrics(rows, omission))
+            batches = await self._compute(partial(self._evaluate, relation, all_rows))
+        return Fragment(ExchangeInput(0, relation.columns), [FragmentInput(relation.columns, [batches])])
 
     async def _prepare_rows(self, child: Relation, inputs: Sequence[FragmentInput], given: SeriesInput) -> InputRows:
         """Return the rows of one input, as blocks if they can be read as they are stored."""
@@ -160,27 +195,31 @@ class SeriesFragment:
             return stored
         child, given = _compute_row_expressions(child, given)
         batches = await self._run(child, inputs)
-        return InputRows(given, [(ComputedRows(one), None, one.num_rows) for one in batches if one.num_rows], {})
+        parts = [SelectedRows(ComputedRows(batch), None, batch.num_rows) for batch in batches if batch.num_rows]
+        return InputRows(given, parts, {})
 
     async def _run(self, relation: Relation, inputs: Sequence[FragmentInput]) -> list[pa.RecordBatch]:
         """Return all rows of a relation without PromQL."""
-        context, engine, workers, columns = self._context, self._engine, self._workers, output_columns(relation)
+        context, engine, workers = self._context, self._engine, self._workers
+        columns = output_columns(relation)
         relation, inputs = await reduce_scans(relation, inputs, context, engine=engine, workers=workers)
         result = await run_operators(relation, inputs, context, engine=engine, workers=workers)
         if (batches := result.as_batches(columns)) is not None:
             return batches
-        batches, size = [], 0
+        batches = []
+        held_bytes = 0
         async with engine.open(relation, inputs, context) as fragment:
-            while (item := await fragment.receive()) is not None:
-                size += item[1].nbytes
-                self._reserve(item[1].nbytes, held_bytes=size)
-                batches.append(item[1])
+            while (received := await fragment.receive()) is not None:
+                _, batch = received
+                held_bytes += batch.nbytes
+                self._reserve(batch.nbytes, held_bytes=held_bytes)
+                batches.append(batch)
         return batches
 
-    def _decide_contests(self, operator: SeriesEvaluation) -> dict[int, frozenset[str] | None]:
-        from cratepy.execution.promql.contests import decide_contests
+    def _find_omissions(self, operator: SeriesEvaluation) -> dict[int, Omission]:
+        from cratepy.execution.promql.omitted_metrics import find_omissions
 
-        return decide_contests(operator, self._context)
+        return find_omissions(operator, self._context)
 
     async def _compute(self, evaluate: Callable[[EvaluationTurn], list[pa.RecordBatch]]) -> list[pa.RecordBatch]:
         return await EvaluationTurn(self._engine.promql_limiter).run(self._workers, evaluate)
@@ -232,6 +271,14 @@ def _find_evaluation(relation: Relation) -> SeriesEvaluation | None:
     return relation if isinstance(relation, SeriesEvaluation) else None
 
 
+def _is_second_stage(operator: SeriesEvaluation) -> bool:
+    return bool(operator.spreads) and not operator.inputs
+
+
+def _omit_metrics(rows: InputRows, omission: Omission | None) -> InputRows:
+    return rows if omission is None else InputRows(rows.given, rows.parts, rows.sources, omission.metrics)
+
+
 def _pick_columns(relation: Relation, batches: Sequence[pa.RecordBatch]) -> OperatorResult:
     """Return the result of a fragment that :func:`_find_evaluation` accepts, given that of its evaluation."""
     if not isinstance(relation, Project):
@@ -244,22 +291,24 @@ def _pick_columns(relation: Relation, batches: Sequence[pa.RecordBatch]) -> Oper
 def _find_stored_rows(child: Relation, inputs: Sequence[FragmentInput], given: SeriesInput) -> InputRows | None:
     """Return the rows of one input if they can be read as they are stored, and None if they have to be computed."""
     if isinstance(child, Values) and not child.rows:
+        # The planner has found that no row can match.
         return InputRows(given, (), {})
-    if isinstance(child, Scan) and child.filter is None and _reads_columns(given) and not inputs[0].partitions:
-        blocks = [one for one in inputs[0].unread if isinstance(one, BlockRows)]
-        if len(blocks) == len(inputs[0].unread):
-            sources = {column.id: column.source for column in child.columns}
-            parts = [(StoredRows(one.block, sources), one.positions, one.row_count) for one in blocks]
-            return InputRows(given, [part for part in parts if part[2]], sources, listed=inputs[0].label_sets)
-    return None
+    if not isinstance(child, Scan) or child.filter is not None or not _reads_columns(given) or inputs[0].partitions:
+        return None
+    blocks = [rows for rows in inputs[0].unread if isinstance(rows, BlockRows)]
+    if len(blocks) < len(inputs[0].unread):
+        return None
+    sources = {column.id: column.source for column in child.columns}
+    parts = [SelectedRows(StoredRows(rows.block, sources), rows.positions, rows.row_count) for rows in blocks]
+    return InputRows(given, [part for part in parts if part.row_count], sources, listed=inputs[0].label_sets)
 
 
 def _compute_row_expressions(child: Relation, given: SeriesInput) -> tuple[Relation, SeriesInput]:
     """Return a projection that computes what an input needs for each row, and the input that reads its columns."""
-    used = column_ids(
-        given.name, given.labels, *(one for one in _list_row_expressions(given) if isinstance(one, Column))
-    )
-    items, ids = [item for item in identity_items(output_columns(child)) if item.id in used], unused_ids(child)
+    plain_columns = [expression for expression in _list_row_expressions(given) if isinstance(expression, Column)]
+    used = column_ids(given.name, given.labels, *plain_columns)
+    items = [item for item in identity_items(output_columns(child)) if item.id in used]
+    ids = unused_ids(child)
 
     def compute(expression: Expression) -> Expression:
         if isinstance(expression, Column):

@@ -1,6 +1,11 @@
-"""Says what a selector or a list needs of the stored series of OTLP, whose names and labels are computed.
+"""Turns the matchers of a selector into tests for the stored series of OTLP, whose names and labels are computed.
 
-The conditions are necessary but not sufficient. The labels of the series that pass them are tested afterwards.
+::
+
+  http_duration_seconds_count     metric is one that can get this name, such as "http.duration"
+  {k8s_pod="a"}                   attributes['k8s.pod'] = 'a' OR resource['k8s.pod'] = 'a'
+
+The tests are necessary but not sufficient. The labels of the series that pass them are tested afterwards.
 """
 
 from __future__ import annotations
@@ -13,12 +18,10 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy.errors import ParsingError
-from cratepy.execution.promql.representatives import ListDemand
 from cratepy.functions.promql import otlp_names
 from cratepy.functions.promql.matchers import list_accepted, matches_missing_label, select_values
 from cratepy.model.catalog.full_text import subcolumn_path
 from cratepy.model.plan.promql import NAME_LABEL, LabelMatcher
-from cratepy.model.plan.relations import SeriesEvaluation
 from cratepy.storage.read.series_selection import Options, ValueTest
 from cratepy.storage.segment.blocks import Layout
 from cratepy.storage.segment.series_directory import STRING, SeriesDirectory
@@ -38,35 +41,36 @@ Sources = Mapping[str, str | None]
 
 def check_metrics(source: str | None, matchers: Sequence[LabelMatcher]) -> Iterator[ValueTest]:
     """Yield a test for the metrics that can have a selected name, unless that may be the one that any row has."""
-    of_names = tuple(matcher for matcher in matchers if matcher.name == NAME_LABEL)
-    if source is not None and not select_values(of_names, [otlp_names.TARGET_INFO]):
-        may_match = otlp_names.make_metric_test(of_names)
+    name_matchers = tuple(matcher for matcher in matchers if matcher.name == NAME_LABEL)
+    if source is not None and not select_values(name_matchers, [otlp_names.TARGET_INFO]):
+        may_match = otlp_names.make_metric_test(name_matchers)
 
         def evaluate(metrics: pa.Array) -> np.ndarray:
             spend_work(_METRIC_NS * len(metrics))
             return np.array([may_match(metric or "") for metric in metrics.to_pylist()], bool)
 
-        yield ValueTest(source=source, evaluate=evaluate, name=("OTLP", of_names))
+        yield ValueTest(source=source, evaluate=evaluate, name=("OTLP", name_matchers))
 
 
 def check_labels(
     sources: Sources, matchers: Sequence[LabelMatcher], make_test: MakeTest
 ) -> Iterator[Callable[[SeriesDirectory, Layout], Options | None]]:
     """Yield for each matcher that needs a label the function that finds its tests in a directory."""
-    if objects := _list_objects(sources):
+    if objects := list_label_objects(sources):
         for matcher in matchers:
             if matcher.name not in (NAME_LABEL, *_ROW_LABELS) and _needs_label(matcher):
                 yield partial(_find_options, matcher, objects, make_test)
 
 
 def _needs_label(matcher: LabelMatcher) -> bool:
+    """Return True if a series without the label cannot match, as for ``pod="a"`` but not for ``pod!="a"``."""
     try:
         return matcher.operator in ("=", "=~") and not matches_missing_label(matcher)
     except ParsingError:
         return False  # The evaluation refuses a pattern that came as a parameter.
 
 
-def _list_objects(sources: Sources) -> list[str]:
+def list_label_objects(sources: Sources) -> list[str]:
     """Return the sources of the table's attributes and resource, or none if one of them is computed."""
     found = [sources[name] for name in ("attributes", "resource") if name in sources]
     return [] if None in found else list(filter(None, found))
@@ -89,47 +93,29 @@ def _find_options(
         )
         is_job = keys == [otlp_names.SERVICE, otlp_names.NAMESPACE]
         if are_strings and len(keys) == 1:
+            # For k8s_pod="a", the only key is "k8s.pod", and its string is the label.
             tests.append(make_test(matcher, source, keys[0]))
         elif are_strings and is_job and (jobs := list_accepted(matcher)):
+            # job="shop/api" is made of the namespace "shop" and the service "api".
             evaluate = partial(_ends_any, jobs)
             tests.append(ValueTest(source=source, label=otlp_names.SERVICE, evaluate=evaluate, name=("job", *jobs)))
         else:
+            # The keys "a.b" and "a_b" give a_b="x;y" together, and the number 200 gives code="200".
             tests += [ValueTest(source=source, label=key, evaluate=_has_value, name="exists") for key in keys]
-    return [(test,) for test in tests or [make_test(matcher, objects[0], matcher.name)]]
+    if not tests:
+        # No key can give the label, so the test of a key that no series has rules out the whole segment.
+        tests.append(make_test(matcher, objects[0], matcher.name))
+    return [(test,) for test in tests]
 
 
 def _ends_any(jobs: Sequence[str], services: pa.Array) -> np.ndarray:
     """Return which names of services are the end of a job, which begins with the namespace if there is one."""
     spend_work(_METRIC_NS * len(services) * len(jobs) // 32)
-    return np.array([own is not None and any(job.endswith(own) for job in jobs) for own in services.to_pylist()], bool)
+    return np.array(
+        [service is not None and any(job.endswith(service) for job in jobs) for service in services.to_pylist()], bool
+    )
 
 
 def _has_value(values: pa.Array) -> np.ndarray:
     is_valid: np.ndarray = values.is_valid().to_numpy(zero_copy_only=False)
     return is_valid
-
-
-def describe_list(operator: SeriesEvaluation, sources: Sources, matchers: Sequence[LabelMatcher]) -> ListDemand | None:
-    """Return what the names or the values that an operator lists depend on, or None if a column is computed."""
-    labels = {matcher.name for matcher in matchers} | {operator.listed_label or NAME_LABEL}
-    is_named = NAME_LABEL in labels or bool(operator.contests)
-    columns = [name for name in ("kind", "metric", "unit")[: 3 if is_named else 1] if name in sources]
-    nullable = [name for name in ("sum", "is_monotonic") if name in sources and is_named]
-    keyed = [name for name in ("resource", "attributes")[: 1 + operator.lists_names] if name in sources]
-    if any(sources.get(name, "") is None for name in (*columns, *nullable, "attributes", "resource")):
-        return None
-
-    # A histogram's count is its last bucket, so it has that name and label whatever its list of buckets is.
-    kinds_with_lists = ["summary"] if "count" in sources and "le" not in labels else ["summary", "histogram"]
-
-    def list_sources(names: Sequence[str]) -> tuple[str, ...]:
-        return tuple(sources[name] or "" for name in names)
-
-    return ListDemand(
-        columns=list_sources(columns),
-        labels=tuple((source, frozenset(labels - {NAME_LABEL})) for source in _list_objects(sources)),
-        name_labels=otlp_names.list_labels_of,
-        keyed=list_sources(keyed),
-        nullable=list_sources(nullable),
-        exempt=(sources["kind"] or "", frozenset(kinds_with_lists)),
-    )

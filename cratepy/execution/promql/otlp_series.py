@@ -10,6 +10,9 @@ exponential_histogram      ``name``, a native histogram
 any                        ``target_info`` for the resource, which is 1 at the time of each point
 =========================  =======================================================================
 
+For example, a row of the histogram ``http.duration`` in ``s`` with the bounds ``[1]`` has one sample of each of
+``http_duration_seconds_sum``, ``…_count``, ``…_bucket{le="1"}`` and ``…_bucket{le="+Inf"}``.
+
 The fields of the input are named like the columns of the table, and any but ``metric`` and ``kind`` may be missing.
 Names and labels are computed once for each stored series. Values are computed only when they are read.
 """
@@ -20,7 +23,7 @@ import functools
 import math
 from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import msgspec
 import numpy as np
@@ -32,9 +35,9 @@ from cratepy.caches import Cache, CacheName
 from cratepy.execution.promql.sample_rows import (
     DerivedRows,
     InputRows,
-    Positions,
     Runs,
     SampleRows,
+    SelectedRows,
     as_column,
     encode_values,
     find_runs,
@@ -52,17 +55,46 @@ from cratepy.types.data_types import BOOLEAN, DOUBLE, TypeKind
 from cratepy.work_budget import spend_bytes, spend_work
 
 LabelSet = Mapping[str, str]
-#: Some runs, the input that reads their samples, and the indexes of their label sets.
-_Piece = tuple[Runs, SeriesInput, list[int]]
 #: Computes a column for the rows at some positions.
 _Derive = Callable[[np.ndarray], pa.Array]
 
-_IDENTITY: Final = ("metric", "kind", "unit", "is_monotonic", "attributes", "resource")
-#: The ending of the name, the label, and the columns with the label's values and the samples, for the kinds with lists.
+
+class SeriesRuns(NamedTuple):
+    """Runs that each have samples of one of Prometheus' series."""
+
+    runs: Runs
+    #: Says how the samples are read from the rows.
+    given: SeriesInput
+    #: For each run, the index of its label set.
+    label_numbers: list[int]
+
+
+class _ListColumns(NamedTuple):
+    """Says how a kind of metric that has lists, such as a histogram's buckets, gives a series for each item."""
+
+    ending: str
+    label: str
+    #: The columns with the values of the label, and with the samples.
+    bounds: str
+    values: str
+
+
+class _ItemTable(NamedTuple):
+    """The lists of some rows as a matrix, with a row for each item and a column for each of those rows."""
+
+    runs: Runs
+    positions: np.ndarray
+    items: np.ndarray
+
+
+#: The columns that decide the name of a series, and all that decide its name and labels.
+_NAMING: Final = ("metric", "kind", "unit", "is_monotonic")
+_IDENTITY: Final = (*_NAMING, "attributes", "resource")
 _LISTS: Final = {
-    "histogram": ("_bucket", "le", "bucket_bounds", "bucket_counts"),
-    "summary": ("", "quantile", "quantiles", "quantile_values"),
+    "histogram": _ListColumns(ending="_bucket", label="le", bounds="bucket_bounds", values="bucket_counts"),
+    "summary": _ListColumns(ending="", label="quantile", bounds="quantiles", values="quantile_values"),
 }
+#: Computed columns have negative ids, which no column of a plan has.
 _IS_STALE: Final = Column(-1, "is_stale", BOOLEAN)
 #: The memory of a cached series, and of each of its labels apart from the characters.
 _SERIES_BYTES, _LABEL_BYTES = 700, 130
@@ -88,14 +120,19 @@ _SERIES: Final[Cache[tuple[Hashable, Hashable, Hashable], _Series]] = Cache(
 class OtlpSeries:
     """Finds the series in the rows of one input that can match a selector, and appends their labels to a list."""
 
-    def __init__(self, one: InputRows, selector: Selector, label_sets: list[LabelSet]) -> None:
-        self._input, self._label_sets = one, label_sets
-        self._columns = {field.name: as_column(field.expression) for field in one.given.fields}
-        self._keys = list(map(as_column, one.given.keys))
-        self._signature = tuple(one.sources.get(self._columns[name].id) for name in _IDENTITY if name in self._columns)
-        self._signature += one.given.promoted
-        of_names = [matcher for matcher in selector.matchers if matcher.name == NAME_LABEL]
-        self._accepts = functools.cache(lambda name: bool(select_values(of_names, [name])))
+    def __init__(self, input_rows: InputRows, selector: Selector, label_sets: list[LabelSet]) -> None:
+        given = input_rows.given
+        self._input = input_rows
+        self._label_sets = label_sets
+        self._columns = {field.name: as_column(field.expression) for field in given.fields}
+        self._keys = list(map(as_column, given.keys))
+        #: Two queries give a stored series the same labels if they agree in this.
+        self._signature = (
+            *(input_rows.sources.get(self._columns[name].id) for name in _IDENTITY if name in self._columns),
+            *given.promoted,
+        )
+        name_matchers = [matcher for matcher in selector.matchers if matcher.name == NAME_LABEL]
+        self._accepts = functools.cache(lambda name: bool(select_values(name_matchers, [name])))
         self._may_match = functools.cache(otlp_names.make_metric_test(selector.matchers))
         self._listed = [
             (matcher.name, frozenset(values))
@@ -104,39 +141,44 @@ class OtlpSeries:
         ]
         self._known: dict[Hashable, _Series] = {}
         self._numbers: dict[Hashable, int] = {}
-        #: The rows and positions whose lists were read last, and those lists. Each of their buckets asks for them.
-        self._last_lists: tuple[Runs, np.ndarray, np.ndarray] | None = None
+        #: The lists that were read last. Each bucket of a histogram asks for the same ones.
+        self._last_table: _ItemTable | None = None
 
-    def split(self, *, needs_only_names: bool) -> Iterator[_Piece]:
+    def split(self, *, needs_only_names: bool) -> Iterator[SeriesRuns]:
         """Yield at least the runs of the series that match, or with ``needs_only_names`` of one with each name."""
-        has_targets = self._accepts(otlp_names.TARGET_INFO)
-        for rows, positions, count in self._input.parts:
-            if not has_targets:
-                positions, count = self._narrow(rows, positions, count)
-            if not count:
+        needs_targets = self._accepts(otlp_names.TARGET_INFO)
+        for part in self._input.parts:
+            # A row of any metric gives a sample of target_info, so none can be ruled out for that.
+            selected = part if needs_targets else self._keep_matching_metrics(part)
+            if not selected.row_count:
                 continue
-            runs = find_runs(rows, positions, count, self._keys)
-            runs = self._keep_each_name(runs, needs_targets=has_targets) if needs_only_names else runs
+            runs = find_runs(selected.rows, selected.positions, selected.row_count, self._keys)
+            if needs_only_names:
+                runs = self._keep_each_name(runs, needs_targets=needs_targets)
             spend_work(_PART_NS + _RUN_NS * len(runs.starts))
             series = self._describe(runs)
-            if has_targets:
+            if needs_targets:
                 yield from self._split_targets(runs, series)
-                has_targets = not (needs_only_names and any(one.target for one in series))
-            kinds = [one.kind if self._has_listed_values(one.labels) else "" for one in series]
+                if needs_only_names and any(stored.target for stored in series):
+                    # The list of metrics now has target_info.
+                    needs_targets = False
+            kinds = [stored.kind if self._has_listed_values(stored.labels) else "" for stored in series]
             for kind in sorted(set(kinds) - {""}):
-                yield from self._split_kind(kind, *_keep(runs, series, [one == kind for one in kinds]))
+                yield from self._split_kind(kind, *_keep(runs, series, [found == kind for found in kinds]))
 
-    def _narrow(self, rows: SampleRows, positions: Positions, count: int) -> tuple[Positions, int]:
-        """Return the rows whose metric can have a name that the selector wants, and their number."""
-        codes, by_metric = rows.texts(self._columns["metric"], positions)
-        spend_work(_RUN_NS * len(by_metric))
-        wanted = [code for metric, code in by_metric.items() if self._may_match(metric or "")]
-        if len(wanted) in (0, len(by_metric)):
-            return positions, count if wanted else 0
-        is_wanted: np.ndarray = np.zeros(len(by_metric), np.bool_)
+    def _keep_matching_metrics(self, part: SelectedRows) -> SelectedRows:
+        """Return the rows whose metric can have a name that the selector wants."""
+        codes, code_of_metric = part.rows.texts(self._columns["metric"], part.positions)
+        spend_work(_RUN_NS * len(code_of_metric))
+        wanted = [code for metric, code in code_of_metric.items() if self._may_match(metric or "")]
+        if not wanted:
+            return SelectedRows(part.rows, part.positions, 0)
+        if len(wanted) == len(code_of_metric):
+            return part
+        is_wanted: np.ndarray = np.zeros(len(code_of_metric), np.bool_)
         is_wanted[wanted] = True
         kept = is_wanted[codes].nonzero()[0]
-        return kept if positions is None else positions[kept], len(kept)
+        return SelectedRows(part.rows, kept if part.positions is None else part.positions[kept], len(kept))
 
     def _keep_each_name(self, runs: Runs, *, needs_targets: bool) -> Runs:
         """Return one of the runs that give the same names, and with ``needs_targets`` one of each resource."""
@@ -145,122 +187,150 @@ class OtlpSeries:
         def encode(name: str) -> np.ndarray:
             return encode_values(read_array(runs.rows, self._columns[name], runs.first_positions))
 
-        codes = [encode(name) for name in _IDENTITY[:4] if name in self._columns]
+        codes = [encode(name) for name in _NAMING if name in self._columns]
         if "sum" in self._columns:
-            codes.append(np.isin(np.arange(len(runs.starts)), keep_runs_with_values(runs, self._columns["sum"])[1]))
+            # Only some series of a histogram may have a _sum.
+            _, with_sums = keep_runs_with_values(runs, self._columns["sum"])
+            codes.append(np.isin(np.arange(len(runs.starts)), with_sums))
         kept = [np.unique(np.stack(codes, axis=1), axis=0, return_index=True)[1]]
-        kinds, by_kind = runs.rows.texts(self._columns["kind"], None)
-        named_by_lists = [by_kind.get(kind, -1) for kind in (["summary"] if "count" in self._columns else _LISTS)]
+        # A summary has its plain name only if some row has a quantile, so all its runs are needed. The same goes for
+        # _bucket, unless the count supplies the bucket le="+Inf".
+        kinds, code_of_kind = runs.rows.texts(self._columns["kind"], None)
+        named_by_lists = [code_of_kind.get(kind, -1) for kind in (["summary"] if "count" in self._columns else _LISTS)]
         kept.append(np.isin(kinds[runs.first_positions], named_by_lists).nonzero()[0])
         if needs_targets and "resource" in self._columns:
             kept.append(np.unique(encode("resource"), return_index=True)[1])
         return runs.take(np.unique(np.concatenate(kept)))
 
     def _has_listed_values(self, labels: LabelSet) -> bool:
+        """Return False if a matcher such as ``job=~"a|b"`` rules out a series before it is split."""
         return all([labels.get(name, "") in values for name, values in self._listed])  # noqa: C419 - it is faster
 
     def _describe(self, runs: Runs) -> list[_Series]:
         """Return the stored series of each run."""
-        keys, known, origin = _read_keys(runs, self._keys), self._known, runs.rows.origin
+        keys = _read_keys(runs, self._keys)
+        known = self._known
+        origin = runs.rows.origin
+        # A series is described once for each query, and once for each segment among all queries.
+        run_of_new_key = {key: index for index, key in enumerate(keys) if key not in known}
         missing = {}
-        for key, index in {key: index for index, key in enumerate(keys) if key not in known}.items():
+        for key, index in run_of_new_key.items():
             if origin is not None and (cached := _SERIES.get((origin, self._signature, key))) is not None:
                 known[key] = cached
             else:
                 missing[key] = index
         if missing:
             spend_bytes(_DESCRIPTION_NS * len(missing))
-            firsts = runs.first_positions[list(missing.values())]
-            for key, *identity in zip(missing, *(self._read(runs, name, firsts) for name in _IDENTITY), strict=True):
-                known[key] = series = _describe_series(self._input.given.promoted, *identity)
+            positions = runs.first_positions[list(missing.values())]
+            columns = [self._read(runs, name, positions) for name in _IDENTITY]
+            for key, *identity in zip(missing, *columns, strict=True):
+                series = _describe_series(self._input.given.promoted, *identity)
+                known[key] = series
                 if origin is not None:
-                    texts = [name + text for name, text in (*series.labels.items(), *series.target)]
-                    size = _SERIES_BYTES + _LABEL_BYTES * len(texts) + sum(map(len, texts))
-                    _SERIES.put((origin, self._signature, key), series, size=size)
+                    _SERIES.put((origin, self._signature, key), series, size=_measure_series(series))
         return [known[key] for key in keys]
 
     def _read(self, runs: Runs, name: str, positions: np.ndarray) -> list[Any]:
         column = self._columns.get(name)
         return [None] * len(positions) if column is None else read_values(runs.rows, column, positions)
 
-    def _split_targets(self, runs: Runs, series: Sequence[_Series]) -> Iterator[_Piece]:
+    def _split_targets(self, runs: Runs, series: Sequence[_Series]) -> Iterator[SeriesRuns]:
         """Yield the runs of ``target_info``. Most series of a resource have the same times, and one of them will do."""
         times: np.ndarray = runs.rows.numbers(as_column(self._input.given.time), runs.positions)[0].view(np.int64)
-        spans = (times[runs.starts].tolist(), np.add.reduceat(times, runs.starts).tolist(), runs.lengths.tolist())
-        distinct = {key: index for index, key in enumerate(zip((one.target for one in series), *spans, strict=True))}
-        if chosen := sorted(index for key, index in distinct.items() if key[0]):
-            targets = [series[index].target for index in chosen]
-            numbers = [self._number(target, partial(dict, target)) for target in targets]
-            ones = {"value": lambda positions: pa.array(np.ones(len(positions)))}
-            yield *self._derive(runs.take(np.array(chosen)), ones, has_markers=False), numbers
+        # Runs count as having the same times if they agree in the first time, in the sum of all, and in their length.
+        fingerprints = zip(
+            [stored.target for stored in series],
+            times[runs.starts].tolist(),
+            np.add.reduceat(times, runs.starts).tolist(),
+            runs.lengths.tolist(),
+            strict=True,
+        )
+        run_of_fingerprint = {fingerprint: index for index, fingerprint in enumerate(fingerprints)}
+        chosen = sorted(index for index in run_of_fingerprint.values() if series[index].target)
+        if chosen:
+            numbers = [self._number_target(series[index].target) for index in chosen]
+            always_one = {"value": lambda positions: pa.array(np.ones(len(positions)))}
+            yield self._derive(runs.take(np.array(chosen)), always_one, numbers, has_markers=False)
 
-    def _split_kind(self, kind: str, runs: Runs, series: Sequence[_Series]) -> Iterator[_Piece]:
+    def _split_kind(self, kind: str, runs: Runs, series: Sequence[_Series]) -> Iterator[SeriesRuns]:
+        """Yield the series that the module's table gives for one kind of metric."""
         if kind in ("gauge", "sum"):
             yield from self._split_column(runs, series, "value", "")
         elif kind in _LISTS:
             yield from self._split_column(runs, series, "sum", "_sum")
             yield from self._split_column(runs, series, "count", "_count")
-            yield from self._split_lists(kind, *self._keep_named(runs, series, _LISTS[kind][0]))
+            yield from self._split_lists(kind, *self._keep_named(runs, series, _LISTS[kind].ending))
         elif kind == "exponential_histogram":
             runs, series = self._keep_named(runs, series, "")
             if series:
-                yield *self._derive(runs, self._list_native_columns(runs.rows)), self._number_all(series, "")
+                yield self._derive(runs, self._list_native_columns(runs.rows), self._number_all(series, ""))
 
     def _keep_named(self, runs: Runs, series: Sequence[_Series], ending: str) -> tuple[Runs, Sequence[_Series]]:
-        return _keep(runs, series, [self._accepts(one.name + ending) for one in series])
+        """Return the runs, and their series, whose name with an ending such as ``_sum`` the selector accepts."""
+        return _keep(runs, series, [self._accepts(stored.name + ending) for stored in series])
 
-    def _split_column(self, runs: Runs, series: Sequence[_Series], name: str, ending: str) -> Iterator[_Piece]:
+    def _split_column(self, runs: Runs, series: Sequence[_Series], name: str, ending: str) -> Iterator[SeriesRuns]:
         """Yield the runs of the series whose samples are the values of a column."""
+        if name not in self._columns:
+            return
         runs, series = self._keep_named(runs, series, ending)
-        if series and name == "sum" and name in self._columns:
+        if series and name == "sum":
             # A histogram of measurements that may be negative has no sum.
             runs, indexes = keep_runs_with_values(runs, self._columns[name])
             series = [series[index] for index in indexes.tolist()]
-        if series and name in self._columns:
-            yield *self._derive(runs, {"value": self._columns[name]}), self._number_all(series, ending)
+        if series:
+            yield self._derive(runs, {"value": self._columns[name]}, self._number_all(series, ending))
 
-    def _split_lists(self, kind: str, runs: Runs, series: Sequence[_Series]) -> Iterator[_Piece]:
+    def _split_lists(self, kind: str, runs: Runs, series: Sequence[_Series]) -> Iterator[SeriesRuns]:
         """Split the points of histograms or summaries into one series for each bucket or quantile."""
         if not series:
             return
-        ending, label, bounds_name, values_name = _LISTS[kind]
-        lengths, bounds = self._read_lists(runs.rows, bounds_name, runs.all_positions)
-        counts = _count_items(self._read_array(runs.rows, values_name, runs.all_positions, pa.list_(pa.float64())))
-        # The bounds of a series change when its program is configured anew.
+        columns = _LISTS[kind]
+        lengths, bounds = self._read_lists(runs.rows, columns.bounds, runs.all_positions)
+        counts = _count_items(self._read_array(runs.rows, columns.values, runs.all_positions, pa.list_(pa.float64())))
+        # The bounds of a series change when its program is configured anew, as from [1, 5] to [1, 2, 5]. A new run
+        # starts there, so that all rows of a run have the same bounds.
         starts = np.union1d(runs.starts, _find_changes(lengths, bounds, counts))
         series = [series[index] for index in (runs.starts.searchsorted(starts, side="right") - 1).tolist()]
         runs = Runs(runs.rows, runs.positions, starts, np.diff(starts, append=len(lengths)))
-        firsts, widths = to_offsets(lengths)[starts].tolist(), np.minimum(lengths, counts)[starts].tolist()
-        by_bounds: dict[bytes, list[int]] = {}
-        for index, (first, width) in enumerate(zip(firsts, widths, strict=True)):
-            by_bounds.setdefault(bounds[first : first + width].tobytes(), []).append(index)
-        for packed, indexes in by_bounds.items():
-            own, own_series, own_bounds = (
-                runs.take(np.array(indexes)),
-                [series[i] for i in indexes],
-                np.frombuffer(packed),
-            )
-            read = partial(self._read_item, own, values_name, len(own_bounds), is_cumulative=kind == "histogram")
-            values: list[tuple[float, Column | _Derive]] = [
-                (bound, partial(read, index)) for index, bound in enumerate(own_bounds.tolist())
-            ]
-            if kind == "histogram" and "count" in self._columns:
-                values.append((math.inf, self._columns["count"]))
-            spend_work(len(values) * (_PART_NS + _RUN_NS * len(indexes)) // 4)
-            for bound, value in values:
-                further = ((label, otlp_names.print_bound(bound)),)
-                yield *self._derive(own, {"value": value}), self._number_all(own_series, ending, further)
+        # A bound without a value gives no series.
+        widths = np.minimum(lengths, counts)[starts].tolist()
+        offsets = to_offsets(lengths)[starts].tolist()
+        runs_by_bounds: dict[bytes, list[int]] = {}
+        for index, (offset, width) in enumerate(zip(offsets, widths, strict=True)):
+            runs_by_bounds.setdefault(bounds[offset : offset + width].tobytes(), []).append(index)
+        for packed_bounds, indexes in runs_by_bounds.items():
+            alike = [series[index] for index in indexes]
+            yield from self._split_items(kind, runs.take(np.array(indexes)), alike, np.frombuffer(packed_bounds))
+
+    def _split_items(
+        self, kind: str, runs: Runs, series: Sequence[_Series], bounds: np.ndarray
+    ) -> Iterator[SeriesRuns]:
+        """Yield the runs once for each of the bounds or quantiles that all their rows have."""
+        columns = _LISTS[kind]
+        # OTLP counts each bucket alone, and Prometheus counts all up to its bound: [2, 3] becomes 2 and 5.
+        read = partial(self._read_item, runs, columns.values, len(bounds), is_cumulative=kind == "histogram")
+        values: list[tuple[float, Column | _Derive]] = [
+            (bound, partial(read, index)) for index, bound in enumerate(bounds.tolist())
+        ]
+        if kind == "histogram" and "count" in self._columns:
+            values.append((math.inf, self._columns["count"]))
+        spend_work(len(values) * (_PART_NS + _RUN_NS * len(series)) // 4)
+        for bound, value in values:
+            further = ((columns.label, otlp_names.print_bound(bound)),)
+            yield self._derive(runs, {"value": value}, self._number_all(series, columns.ending, further))
 
     def _read_item(
         self, runs: Runs, name: str, width: int, index: int, positions: np.ndarray, *, is_cumulative: bool
     ) -> pa.Array:
         """Return one of the first ``width`` items of each row's list, or the sum of the items up to it."""
-        last = self._last_lists
-        if last is None or last[0] is not runs or not np.array_equal(last[1], positions):
-            lengths, items = self._read_lists(runs.rows, name, positions)
-            table = items[to_offsets(lengths)[:-1] + np.arange(width)[:, None]]
-            self._last_lists = last = runs, positions, table.cumsum(axis=0) if is_cumulative else table
-        return pa.array(last[2][index])
+        table = self._last_table
+        if table is None or table.runs is not runs or not np.array_equal(table.positions, positions):
+            lengths, all_items = self._read_lists(runs.rows, name, positions)
+            items = all_items[to_offsets(lengths)[:-1] + np.arange(width)[:, None]]
+            table = _ItemTable(runs, positions, items.cumsum(axis=0) if is_cumulative else items)
+            self._last_table = table
+        return pa.array(table.items[index])
 
     def _read_array(self, rows: SampleRows, name: str, positions: np.ndarray, missing: pa.DataType) -> pa.Array:
         column = self._columns.get(name)
@@ -298,22 +368,27 @@ class OtlpSeries:
         return columns | {"reset_hint": read_hints}
 
     def _derive(
-        self, runs: Runs, fields: Mapping[str, Column | _Derive], *, has_markers: bool = True
-    ) -> tuple[Runs, SeriesInput]:
-        """Return the runs and the input whose fields are these stored or computed columns."""
+        self, runs: Runs, fields: Mapping[str, Column | _Derive], label_numbers: list[int], *, has_markers: bool = True
+    ) -> SeriesRuns:
+        """Return runs whose samples are read from these stored or computed columns."""
         computed: dict[int, _Derive] = {}
         items: list[Item] = []
         for name, field in fields.items():
-            if not isinstance(field, Column):
-                computed[-2 - len(items)], field = field, Column(-2 - len(items), name, DOUBLE)
-            items.append(Item(field.id, name, field))
+            if isinstance(field, Column):
+                column = field
+            else:
+                column = Column(_IS_STALE.id - 1 - len(items), name, DOUBLE)
+                computed[column.id] = field
+            items.append(Item(column.id, name, column))
+        is_stale = None
         flags = self._columns.get("flags")
-        if has_markers := has_markers and flags is not None and runs.rows.may_be_true(flags):
+        if has_markers and flags is not None and runs.rows.may_be_true(flags):
+            # A point without a recorded value ends its series, like a staleness marker.
+            is_stale = _IS_STALE
             computed[_IS_STALE.id] = partial(self._read_markers, runs.rows)
-        given = msgspec.structs.replace(
-            self._input.given, fields=tuple(items), is_stale=_IS_STALE if has_markers else None
-        )
-        return Runs(DerivedRows(runs.rows, computed), runs.all_positions, runs.starts, runs.lengths), given
+        given = msgspec.structs.replace(self._input.given, fields=tuple(items), is_stale=is_stale)
+        derived = Runs(DerivedRows(runs.rows, computed), runs.all_positions, runs.starts, runs.lengths)
+        return SeriesRuns(derived, given, label_numbers)
 
     def _read_markers(self, rows: SampleRows, positions: np.ndarray) -> pa.Array:
         """Return which points have the flag that they have no recorded value."""
@@ -324,26 +399,31 @@ class OtlpSeries:
         self, series: Sequence[_Series], ending: str, further: tuple[tuple[str, str], ...] = ()
     ) -> list[int]:
         """Return the indexes of the label sets that stored series have with an ending and further labels."""
-        numbers, label_sets = self._numbers, self._label_sets
-        for one in series:
-            if (key := (one, ending, further)) not in numbers:
-                numbers[key] = len(label_sets)
-                label_sets.append({**one.labels, **dict(further), NAME_LABEL: one.name + ending})
-        return [numbers[one, ending, further] for one in series]
+        numbers = self._numbers
+        for stored in series:
+            key = (stored, ending, further)
+            if key not in numbers:
+                numbers[key] = len(self._label_sets)
+                self._label_sets.append({**stored.labels, **dict(further), NAME_LABEL: stored.name + ending})
+        return [numbers[stored, ending, further] for stored in series]
 
-    def _number(self, key: Hashable, make_labels: Callable[[], LabelSet]) -> int:
-        if key not in self._numbers:
-            self._numbers[key] = len(self._label_sets)
-            self._label_sets.append(make_labels())
-        return self._numbers[key]
+    def _number_target(self, target: tuple[tuple[str, str], ...]) -> int:
+        """Return the index of the label set of a ``target_info``."""
+        if target not in self._numbers:
+            self._numbers[target] = len(self._label_sets)
+            self._label_sets.append(dict(target))
+        return self._numbers[target]
 
 
 def _read_keys(runs: Runs, keys: Sequence[Column]) -> list[Hashable]:
     """Return the key of each run's series."""
     columns = []
     for key in keys:
-        values, is_nested = read_values(runs.rows, key, runs.first_positions), key.type.kind is TypeKind.OBJECT
-        columns.append(list(map(msgspec.json.encode, values)) if is_nested else values)
+        values = read_values(runs.rows, key, runs.first_positions)
+        if key.type.kind is TypeKind.OBJECT:
+            # A table without series_id is keyed by its attributes, and a dictionary cannot be hashed.
+            values = list(map(msgspec.json.encode, values))
+        columns.append(values)
     return columns[0] if len(columns) == 1 else list(zip(*columns, strict=True))
 
 
@@ -356,8 +436,15 @@ def _describe_series(
     attributes: Any,
     resource: Any,
 ) -> _Series:
-    name, target = otlp_names.name_metric(metric, kind, unit, is_monotonic), otlp_names.label_target(resource or {})
+    name = otlp_names.name_metric(metric, kind, unit, is_monotonic)
+    target = otlp_names.label_target(resource or {})
     return _Series(name, kind or "", otlp_names.label_point(attributes, resource, promoted), tuple(target.items()))
+
+
+def _measure_series(series: _Series) -> int:
+    """Return the memory of a cached series in bytes."""
+    labels = (*series.labels.items(), *series.target)
+    return _SERIES_BYTES + sum([_LABEL_BYTES + len(name) + len(value) for name, value in labels])
 
 
 def _keep(runs: Runs, series: Sequence[_Series], is_kept: Sequence[bool]) -> tuple[Runs, Sequence[_Series]]:
@@ -379,6 +466,7 @@ def _to_floats(numbers: pa.Array) -> np.ndarray:
 def _find_changes(lengths: np.ndarray, bounds: np.ndarray, counts: np.ndarray) -> np.ndarray:
     """Return the rows whose bounds, or whose number of values, differ from those of the row before."""
     differs = (np.diff(lengths, prepend=-1) != 0) | (np.diff(counts, prepend=-1) != 0)
+    # Each bound is compared with the one that lies a list's length before it.
     owners = owners_of(lengths)
     differs[owners[bounds != bounds[np.arange(len(bounds)) - lengths[owners]]]] = True
     return differs.nonzero()[0]

@@ -46,6 +46,7 @@ class QueryTimes:
         """Return the times at which a selector or a subquery looks, after ``@`` and ``offset``."""
         if node.at is None:
             return Steps(steps.start_ms - node.offset_ms, steps.step_ms, steps.count)
+        # With ``@ 100`` or ``@ start()``, every step looks at the same time.
         at = {AT_START: self.steps.start_ms, AT_END: self.end_ms}[node.at] if isinstance(node.at, str) else node.at
         return Steps(at - node.offset_ms, 0, steps.count)
 
@@ -58,7 +59,8 @@ class QueryTimes:
 
     def list_inner_steps(self, subquery: Subquery, steps: Steps) -> Steps:
         """Return the multiples of a subquery's step that are in its ranges. There may be none."""
-        ends, step = self.shift(subquery, steps), subquery.step_ms
+        ends = self.shift(subquery, steps)
+        step = subquery.step_ms
         first = (ends.start_ms - subquery.range_ms) // step + 1
         last = (ends.start_ms + ends.step_ms * (ends.count - 1)) // step
         return make_steps(first * step, last * step, step)
@@ -92,32 +94,50 @@ def as_part(node: Node) -> Part | None:
     """Return the expression as a part, or None if it is not one."""
     match node:
         case Selector(range_ms=None):
+            # up
             return Part(node, node, node)
         case FunctionCall("timestamp", (Selector() as selector,)):
+            # timestamp(up) needs the times of the samples, which a vector no longer has.
             return Part(selector, node, node)
-        case FunctionCall() if ranges := [one for one in node.arguments if isinstance(one, Selector) and one.range_ms]:
-            others = [one for one in node.arguments if one is not ranges[0]]
-            return Part(ranges[0], node, node, is_local=not any(map(_has_selector, others)))
+        case FunctionCall() if (ranges := _find_range_selector(node)) is not None:
+            # rate(a[5m]) is local, but quantile_over_time(scalar(b), a[5m]) needs b from all nodes.
+            others = [argument for argument in node.arguments if argument is not ranges]
+            return Part(ranges, node, node, is_local=not any(map(_has_selector, others)))
         case FunctionCall(name) if name not in SERIES_WISE:
+            # histogram_quantile(0.9, a) combines several series.
             return None
         case SeriesAggregate(name=name) if name not in MERGEABLE:
+            # quantile(0.9, a) has no partial state.
             return None
         case FunctionCall() | Negation() | Operation() | SeriesAggregate():
+            # abs(a), -a, a * 8 and sum(a) are parts if a is one.
             return _extend_part(node)
         case _:
             return None
 
 
+def _find_range_selector(call: FunctionCall) -> Selector | None:
+    for argument in call.arguments:
+        if isinstance(argument, Selector) and argument.range_ms:
+            return argument
+    return None
+
+
 def _extend_part(node: Node) -> Part | None:
     """Return the part of an expression whose only vector is a part, if it can be extended."""
-    vectors = [one for one in operands_of(node) if type_of(one) == VECTOR]
-    if len(vectors) != 1 or any(_has_selector(one) for one in operands_of(node) if one is not vectors[0]):
+    operands = operands_of(node)
+    vectors = [operand for operand in operands if type_of(operand) == VECTOR]
+    if len(vectors) != 1 or any(_has_selector(operand) for operand in operands if operand is not vectors[0]):
+        # In a / b and in a * scalar(b), a series of a depends on other series.
         return None
     below = as_part(vectors[0])
     if below is None or below.aggregate is not None or not below.is_local:
+        # In sum(a) * 8, the sum has to be complete first.
         return None
-    # Series of several metrics can collide once their names are dropped, which only shows when all are together.
-    if below.selector.metric is None and not (isinstance(node, SeriesAggregate) and below.top is below.selector):
+    is_aggregated_directly = isinstance(node, SeriesAggregate) and below.top is below.selector
+    if below.selector.metric is None and not is_aggregated_directly:
+        # In abs({job="a"}), series of several metrics can collide once their names are dropped. That is an error, which
+        # shows only when all are together.
         return None
     if isinstance(node, SeriesAggregate):
         return Part(below.selector, below.reader, below.top, node)
@@ -131,15 +151,20 @@ def _has_selector(node: Node) -> bool:
 def list_parts(node: Node, steps: Steps, times: QueryTimes) -> Iterator[tuple[Part, Steps]]:
     """Yield the parts of an expression with the steps at which they are evaluated."""
     if isinstance(node, Subquery):
+        # In max_over_time(a[1h:1m]), a is evaluated every minute, whatever the query's step is.
         steps = times.list_inner_steps(node, steps)
     if not steps.count:
         return
     if isinstance(node, Selector) and node.range_ms:
+        # The whole query is a[5m], so its samples are the result.
         yield Part(node, node, node, is_local=False), steps
     elif (part := as_part(node)) is not None:
         yield part, steps
-        for other in () if part.is_local else operands_of(part.reader):
-            yield from () if other is part.selector else list_parts(other, steps, times)
+        if not part.is_local:
+            # In quantile_over_time(scalar(b), a[5m]), b is a part too.
+            for operand in operands_of(part.reader):
+                if operand is not part.selector:
+                    yield from list_parts(operand, steps, times)
     else:
         for operand in operands_of(node):
             yield from list_parts(operand, steps, times)

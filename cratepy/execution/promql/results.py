@@ -1,4 +1,11 @@
-"""Turns the series that a PromQL query has computed into the rows of its table function."""
+"""Turns the series that a PromQL query has computed into the rows of its table function.
+
+For example, the series ``up{job="a"}`` with the values 1 and 0 at the times 10 and 20 becomes::
+
+    promql          ('up', {job='a'}, 10, 1), ('up', {job='a'}, 20, 0)
+    promql_arrays   ({__name__='up', job='a'}, [10, 20], [1, 0], NULL, NULL)
+    promql_series   ({__name__='up', job='a'})
+"""
 
 from __future__ import annotations
 
@@ -37,35 +44,39 @@ def build_result_batches(samples: Samples, operator: SeriesEvaluation, context: 
     """Return the rows for the series that have values. Those of a range query are ordered by their labels."""
     context.reserve(_POINT_BYTES * len(samples.times) + _measure_labels(samples.labels))
     lengths = samples.offsets[1:] - samples.offsets[:-1]
-    is_vector = operator.step is None and type_of(operator.expression) != MATRIX
-    order = np.arange(len(lengths)) if is_vector else label_sets.order(samples.labels)
+    if operator.step is None and type_of(operator.expression) != MATRIX:
+        # The order of an instant vector can have a meaning, as for ``sort(up)``.
+        order = np.arange(len(lengths))
+    else:
+        order = label_sets.order(samples.labels)
     order = order[lengths[order] > 0]
-    numbers = lengths[order].cumsum() // limits.PROMQL_CHUNK_VALUES
-    cuts = ((numbers[1:] != numbers[:-1]).nonzero()[0] + 1).tolist()
+    if not len(order):
+        return []
+    # A batch has whole series, and about PROMQL_CHUNK_VALUES values.
+    batch_numbers = lengths[order].cumsum() // limits.PROMQL_CHUNK_VALUES
+    cuts = ((batch_numbers[1:] != batch_numbers[:-1]).nonzero()[0] + 1).tolist()
+    build_columns = _build_arrays if operator.output == ARRAYS else _build_points
     batches = []
-    for start, end in pairwise([0, *cuts, len(order)]) if len(order) else ():
-        rows = order[start:end]
+    for start, end in pairwise([0, *cuts, len(order)]):
         context.check()
-        chunk = _take_series(samples, rows, lengths[rows])
-        build = _build_arrays if operator.output == ARRAYS else _build_points
-        batches.append(cast_batch(build(chunk, context), operator.columns))
+        rows = order[start:end]
+        batches.append(cast_batch(build_columns(_take_series(samples, rows, lengths[rows])), operator.columns))
     return batches
 
 
 def build_label_batches(labels: Labels, columns: Sequence[OutputColumn], context: Context) -> list[pa.RecordBatch]:
     """Return a row for each label set, in Prometheus' order."""
     context.reserve(_measure_labels(labels))
-    return (
-        [cast_batch([print_label_sets(label_sets.take(labels, label_sets.order(labels)))], columns)]
-        if labels.count
-        else []
-    )
+    if not labels.count:
+        return []
+    ordered = label_sets.take(labels, label_sets.order(labels))
+    return [cast_batch([print_label_sets(ordered)], columns)]
 
 
 def cast_batch(arrays: Sequence[pa.Array], columns: Sequence[OutputColumn]) -> pa.RecordBatch:
     """Return arrays as a batch with the names and types that the columns have during execution."""
     schema, kinds = _describe_columns(tuple(columns))
-    typed = [one if one.type == kind else one.cast(kind) for one, kind in zip(arrays, kinds, strict=True)]
+    typed = [array if array.type == kind else array.cast(kind) for array, kind in zip(arrays, kinds, strict=True)]
     return pa.RecordBatch.from_arrays(typed, schema=schema)
 
 
@@ -85,26 +96,33 @@ def _measure_labels(labels: Labels) -> int:
 def _take_series(samples: Samples, rows: np.ndarray, lengths: np.ndarray) -> Samples:
     if len(rows) == samples.labels.count and (rows[1:] > rows[:-1]).all():
         return samples
-    cells, positions = samples.histograms, expand_runs(samples.offsets[rows], lengths)
-    cells = cells and HistogramCells(cells.slots[positions], cells.table)
+    positions = expand_runs(samples.offsets[rows], lengths)
+    cells = samples.histograms
+    if cells is not None:
+        cells = HistogramCells(cells.slots[positions], cells.table)
     labels = label_sets.take(samples.labels, rows)
     return Samples(labels, to_offsets(lengths), samples.times[positions], samples.values[positions], cells)
 
 
-def _build_arrays(samples: Samples, context: Context) -> list[pa.Array]:
+def _build_arrays(samples: Samples) -> list[pa.Array]:
     """Return the columns of ``promql_arrays``."""
-    count, floats = samples.labels.count, samples
-    histograms = [pa.nulls(count, kind) for kind in _HISTOGRAM_TYPES]
-    if samples.histograms is not None:
-        floats, others = (
-            filter_samples(samples, mask) for mask in (samples.histograms.slots < 0, samples.histograms.slots >= 0)
-        )
-        histograms = [_to_lists(others, from_numpy(others.times, pa.int64())), _to_lists(others, _describe(others))]
-    times, values = from_numpy(floats.times, pa.int64()), from_numpy(floats.values, pa.float64())
+    if samples.histograms is None:
+        floats = samples
+        histograms = [pa.nulls(samples.labels.count, kind) for kind in _HISTOGRAM_TYPES]
+    else:
+        # One series can have both floats and native histograms. Each kind gets its own times.
+        floats = filter_samples(samples, samples.histograms.slots < 0)
+        others = filter_samples(samples, samples.histograms.slots >= 0)
+        histograms = [
+            _to_lists(others, from_numpy(others.times, pa.int64())),
+            _to_lists(others, _print_histograms(others)),
+        ]
+    times = from_numpy(floats.times, pa.int64())
+    values = from_numpy(floats.values, pa.float64())
     return [print_label_sets(samples.labels), _to_lists(floats, times), _to_lists(floats, values), *histograms]
 
 
-def _build_points(samples: Samples, context: Context) -> list[pa.Array]:
+def _build_points(samples: Samples) -> list[pa.Array]:
     """Return the columns of ``promql``. The value of a native histogram is NULL."""
     rows: np.ndarray = np.repeat(np.arange(samples.labels.count), np.diff(samples.offsets))
     names = pa.array([name or None for name in samples.labels.column(NAME).to_pylist()], pa.string_view())
@@ -118,11 +136,13 @@ def _to_lists(samples: Samples, items: pa.Array) -> pa.Array:
     return pa.ListArray.from_arrays(from_numpy(samples.offsets.astype(np.int32), pa.int32()), items)
 
 
-def _describe(samples: Samples) -> pa.Array:
+def _print_histograms(samples: Samples) -> pa.Array:
     """Return the JSON of Prometheus' API for samples that are all native histograms."""
     assert samples.histograms is not None
     described = native.to_api(samples.histograms.table, samples.histograms.slots)
-    return pa.array([msgspec.json.encode(_with_number_texts(one)).decode() for one in described], pa.string_view())
+    return pa.array(
+        [msgspec.json.encode(_with_number_texts(histogram)).decode() for histogram in described], pa.string_view()
+    )
 
 
 def _with_number_texts(value: Any) -> Any:

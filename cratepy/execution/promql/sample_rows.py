@@ -1,12 +1,13 @@
 """Reads the columns of rows that are samples, from a block of a shard or from a batch, and finds their series.
 
 Only the keys of the series are read for every row. A name and labels are computed from one row of each series.
+For example, rows with the keys ``7 7 7 9 9`` are two *runs*, and only the labels of rows 0 and 3 are read.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Mapping, Sequence
-from typing import Any, Final, Protocol
+from typing import Any, Final, NamedTuple, Protocol
 
 import numpy as np
 import pyarrow as pa
@@ -30,7 +31,7 @@ Positions = np.ndarray | None
 
 
 class SampleRows(Protocol):
-    """Rows whose columns are read on demand."""
+    """Rows whose columns are read only when they are needed."""
 
     @property
     def origin(self) -> Hashable | None:
@@ -164,13 +165,30 @@ class DerivedRows:
         return _encode_texts(self.array(column, positions))
 
 
+class SelectedRows(NamedTuple):
+    """The rows of a block or a batch that a scan has selected."""
+
+    rows: SampleRows
+    positions: Positions
+    row_count: int
+
+
+@dataclass(frozen=True, slots=True)
+class Omission:
+    """The metrics that an input leaves to the tables of other schemas."""
+
+    metrics: frozenset[str]
+    #: True if the input supplies no other metric either, so that none of its rows is read.
+    is_whole_input: bool
+
+
 @dataclass(frozen=True, slots=True)
 class InputRows:
     """The rows of one input. Its expressions other than the name and the labels are columns."""
 
     given: SeriesInput
-    #: Each part has rows, the positions of those that are selected, and their number, which is not 0.
-    parts: Sequence[tuple[SampleRows, Positions, int]]
+    #: No part is empty.
+    parts: Sequence[SelectedRows]
     #: The names of stored columns by their ids.
     sources: Mapping[int, str]
     #: The metrics that other schemas supply instead.
@@ -253,7 +271,7 @@ def find_runs(rows: SampleRows, positions: Positions, count: int, keys: Sequence
     bounds = _find_bounds(codes, count)
     if len(bounds) > 2 + count // _RUN_ROWS_MIN:
         order = np.argsort(codes[0], kind="stable") if len(codes) == 1 else np.lexsort(codes)
-        bounds = _find_bounds([one[order] for one in codes], count)
+        bounds = _find_bounds([key_codes[order] for key_codes in codes], count)
         positions = order if positions is None else positions[order]
     if positions is not None:
         positions = positions.astype(np.uint16 if isinstance(rows, StoredRows) else np.int64, copy=False)
@@ -264,8 +282,8 @@ def _find_bounds(codes: Sequence[np.ndarray], count: int) -> np.ndarray:
     """Return the indexes at which any of the codes changes, with 0 and ``count``."""
     changes: np.ndarray = np.zeros(count + 1, np.bool_)
     changes[0] = changes[-1] = True
-    for one in codes:
-        changes[1:-1] |= one[1:] != one[:-1]
+    for key_codes in codes:
+        changes[1:-1] |= key_codes[1:] != key_codes[:-1]
     return changes.nonzero()[0]
 
 

@@ -2,6 +2,7 @@
 
 A first pass reads only the keys of the rows. The matchers are then tested once for each label set, and the times and
 values of the series that are left are read chunk by chunk, so that a long query needs little memory.
+For example, ``up{job="api"}`` over 10,000 series with 1,000 samples each is never held as ten million samples.
 """
 
 from __future__ import annotations
@@ -60,22 +61,22 @@ class SelectedSeries:
         """With ``needs_only_names``, a series may be left out if another has its name."""
         self._context = context
         numbered = [
-            (one, _number_points(one, selector, context, needs_only_names=needs_only_names))
-            if one.given.layout == OTLP_POINTS
-            else (one, _number_runs(one, statement, context))
-            for one in inputs
-            if one.parts
+            (input_rows, _number_points(input_rows, selector, context, needs_only_names=needs_only_names))
+            if input_rows.given.layout == OTLP_POINTS
+            else (input_rows, _number_runs(input_rows, statement, context))
+            for input_rows in inputs
+            if input_rows.parts
         ]
-        self._parts = [part for _, own in numbered for part in own.parts]
-        labels = label_sets.concat([own.labels for _, own in numbered] or [Labels(0, {})])
+        self._parts = [part for _, runs in numbered for part in runs.parts]
+        labels = label_sets.concat([runs.labels for _, runs in numbered] or [Labels(0, {})])
         is_kept, first = match_labels(labels, selector.matchers), 0
         numbers: list[np.ndarray] = [np.zeros(0, np.int64)]
-        for one, own in numbered:
-            if one.omitted:
-                is_omitted = pc.is_in(own.labels.column(NAME_LABEL), pa.array(one.omitted, pa.string()))
-                is_kept[first : first + own.labels.count] &= ~unpack_booleans(is_omitted)
-            numbers.append(own.series + first)
-            first += own.labels.count
+        for input_rows, runs in numbered:
+            if input_rows.omitted:
+                is_omitted = pc.is_in(runs.labels.column(NAME_LABEL), pa.array(input_rows.omitted, pa.string()))
+                is_kept[first : first + runs.labels.count] &= ~unpack_booleans(is_omitted)
+            numbers.append(runs.series + first)
+            first += runs.labels.count
         kept = is_kept.nonzero()[0]
         labels = labels if len(kept) == labels.count else label_sets.take(labels, kept)
         ids, firsts = label_sets.group(labels)
@@ -115,17 +116,18 @@ class SelectedSeries:
         is_float: np.ndarray = np.ones(len(wanted), np.bool_)
         used, ends = (cuts[1:] > cuts[:-1]).nonzero()[0].tolist(), cuts.tolist()
         for part in used:
-            (runs, given), own = self._parts[part], slice(ends[part], ends[part + 1])
+            runs, given = self._parts[part]
+            in_part = slice(ends[part], ends[part + 1])
             positions = runs.positions
-            if own.stop - own.start < len(runs.starts):
-                rows = expand_runs(runs.starts[wanted[own] - self._offsets[part]], lengths[own])
+            if in_part.stop - in_part.start < len(runs.starts):
+                rows = expand_runs(runs.starts[wanted[in_part] - self._offsets[part]], lengths[in_part])
                 positions = rows if positions is None else positions[rows]
             if len(given.fields) == 1:
                 floats.append(_read_floats(runs.rows, positions, given))
             else:
-                is_float[own] = False
+                is_float[in_part] = False
                 others.append(
-                    _read_histograms(labels, np.repeat(series[own], lengths[own]), runs.rows, positions, given)
+                    _read_histograms(labels, np.repeat(series[in_part], lengths[in_part]), runs.rows, positions, given)
                 )
         if not others:
             return _arrange(labels, series, lengths, floats)
@@ -134,29 +136,33 @@ class SelectedSeries:
         )
 
 
-def _number_runs(one: InputRows, statement: StatementContext, context: Context) -> NumberedRuns:
+def _number_runs(input_rows: InputRows, statement: StatementContext, context: Context) -> NumberedRuns:
     """Return the runs of an input that has rows, with their series."""
-    keys, parts = list(map(as_column, one.given.keys)), []
-    for rows, positions, count in one.parts:
+    keys, parts = list(map(as_column, input_rows.given.keys)), []
+    for rows, positions, count in input_rows.parts:
         context.check()
         spend_work(_KEY_NS * count)
         parts.append(runs := find_runs(rows, positions, count, keys))
         context.reserve((0 if runs.positions is None else runs.positions.nbytes) + _RUN_BYTES * len(runs.starts))
-    series, labels = number_series(one.given, parts, statement, context)
-    if one.given.layout == METRIC_FIELDS:
-        return split_fields(one.given, parts, series, labels, context)
-    return NumberedRuns([(runs, one.given) for runs in parts], series, labels)
+    series, labels = number_series(input_rows.given, parts, statement, context)
+    if input_rows.given.layout == METRIC_FIELDS:
+        return split_fields(input_rows.given, parts, series, labels, context)
+    return NumberedRuns([(runs, input_rows.given) for runs in parts], series, labels)
 
 
-def _number_points(one: InputRows, selector: Selector, context: Context, *, needs_only_names: bool) -> NumberedRuns:
+def _number_points(
+    input_rows: InputRows, selector: Selector, context: Context, *, needs_only_names: bool
+) -> NumberedRuns:
     found: list[LabelSet] = []
-    parts, numbers, known = [], [], 0
-    for runs, given, own in OtlpSeries(one, selector, found).split(needs_only_names=needs_only_names):
+    parts = []
+    numbers = []
+    known = 0
+    for runs, given, run_numbers in OtlpSeries(input_rows, selector, found).split(needs_only_names=needs_only_names):
         context.check()
-        numbers += own
+        numbers += run_numbers
         parts.append((runs, given))
         position_bytes = 0 if runs.positions is None else runs.positions.nbytes
-        context.reserve(position_bytes + _RUN_BYTES * len(own) + _SERIES_BYTES * (len(found) - known))
+        context.reserve(position_bytes + _RUN_BYTES * len(run_numbers) + _SERIES_BYTES * (len(found) - known))
         known = len(found)
     labels = label_sets.from_dicts(found, lambda size: (context.check(), context.reserve(size)))
     return NumberedRuns(parts, np.array(numbers, np.int64), labels)
@@ -208,7 +214,9 @@ def _arrange(
     """Put runs of samples into the order of their series and times. Whole runs are moved if that is enough."""
     times, values = (np.concatenate([part[index] for part in parts]) for index in (0, 1))
     if any(part[2] is not None for part in parts):
-        is_valid = np.concatenate([np.ones(len(own), np.bool_) if mask is None else mask for own, _, mask in parts])
+        is_valid = np.concatenate(
+            [np.ones(len(part_times), np.bool_) if mask is None else mask for part_times, _, mask in parts]
+        )
         return samples_from_rows(labels, np.repeat(series, lengths)[is_valid], times[is_valid], values[is_valid])
     bounds = to_offsets(lengths)
     order = np.lexsort((times[bounds[:-1]], series))
@@ -230,4 +238,4 @@ def _move_runs(columns: Sequence[np.ndarray], starts: np.ndarray, lengths: np.nd
         rows = expand_runs(starts, lengths)
         return [column[rows] for column in columns]
     slices = list(map(slice, starts.tolist(), (starts + lengths).tolist()))
-    return [np.concatenate([column[one] for one in slices]) for column in columns]
+    return [np.concatenate([column[run] for run in slices]) for column in columns]

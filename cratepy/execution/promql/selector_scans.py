@@ -18,13 +18,14 @@ from msgspec.structs import replace
 
 from cratepy.execution.engine.inputs import FragmentInput
 from cratepy.execution.promql import otlp_selection
-from cratepy.execution.promql.listed_labels import LabelLister
-from cratepy.execution.promql.representatives import ListDemand, Representatives
+from cratepy.execution.promql.label_lists import LabelLister
+from cratepy.execution.promql.list_keys import describe_field_list, describe_otlp_list
 from cratepy.execution.scan.block_rows import BlockRows, find_decided
 from cratepy.execution.scan.block_scan import BlockScan
 from cratepy.execution.scan.programs import bind_fragment
 from cratepy.execution.scan.reduction import choose_blocks
 from cratepy.execution.scan.row_selection import plan_row_selection
+from cratepy.execution.scan.series_groups import GroupReducer
 from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
 from cratepy.functions.promql.labels import EMPTY
 from cratepy.functions.promql.matchers import list_accepted, match_values
@@ -66,20 +67,20 @@ def read_selected_rows(
         name = _find_source(scan, given.name, TypeKind.TEXT)
         labels = _find_source(scan, given.labels, TypeKind.OBJECT)
         matchers = _bind_matchers(operator, given.selector, context)
-        demand, first = None, len(state.program.conditions)
+        listed_rows, first = None, len(state.program.conditions)
         is_listing = operator.output == LABEL_SETS and (operator.lists_names or operator.listed_label is not None)
         if given.layout == OTLP_POINTS:
             sources = {one.name: _find_source(scan, one.expression) for one in given.fields}
             name = sources["metric"]
             tests = list(otlp_selection.check_metrics(name, matchers))
             finders = list(otlp_selection.check_labels(sources, matchers, _make_value_test))
-            demand = otlp_selection.describe_list(operator, sources, matchers) if is_listing else None
+            listed_rows = describe_otlp_list(operator, sources, matchers) if is_listing else None
         else:
             listed = {source: wanted.values for source, (wanted, _) in series.exact.items()}
             tests = [test for one in matchers if (test := _make_test(one, name, labels))]
             tests, finders = [test for test in tests if not _is_implied(test, listed)], []
             if given.layout == METRIC_FIELDS and is_listing and labels:
-                demand = _describe_field_list(
+                listed_rows = describe_field_list(
                     operator, labels, [_find_source(scan, f.expression) for f in given.fields]
                 )
         series.matchers = [
@@ -87,13 +88,13 @@ def read_selected_rows(
             *(SeriesCondition(1 << bit, (), find) for bit, find in enumerate(finders, first + len(tests))),
         ]
         series.constant_sources = frozenset(filter(None, (name, labels)))
-        # What a contest leaves out is known only later.
-        is_whole = not given.layout and all(contest.input != number for contest in operator.contests)
+        # Which metrics are left to other schemas is known only later.
+        is_whole = not given.layout and all(precedence.input != number for precedence in operator.precedences)
         if operator.output == LABEL_SETS and is_whole and name and labels:
             lister = LabelLister(operator, name=name, labels=labels, check=check)
             series.reducer = lister.list_directories
-        elif demand is not None:
-            series.reducer = Representatives(demand, check).reduce
+        elif listed_rows is not None:
+            series.reducer = GroupReducer(listed_rows, check).reduce
     if (blocks := _apply_filter(state, check)) is None:
         return None
     reserve("a PromQL query", 0, work_bytes=sum([one.positions.nbytes for one in blocks if one.positions is not None]))
@@ -123,17 +124,6 @@ def _apply_filter(state: BlockScan, check: Callable[[], None]) -> Sequence[Block
             reserve("a PromQL query", 0, work_bytes=2 * rows.row_count)
             selected.append(block.with_positions(rows.positions.astype(np.uint16)))
     return selected
-
-
-def _describe_field_list(operator: SeriesEvaluation, tags: str, fields: Sequence[str | None]) -> ListDemand | None:
-    """Return what a list of line protocol depends on, once the directory has decided the matchers of its tags."""
-    if None in fields:
-        return None
-    return ListDemand(
-        labels=((tags, frozenset(filter(None, [operator.listed_label]))),),
-        keyed=(tags,) if operator.lists_names else (),
-        nullable=tuple(filter(None, fields)),
-    )
 
 
 def _find_source(scan: Scan, expression: Expression, kind: TypeKind | None = None) -> str | None:

@@ -1,4 +1,7 @@
-"""Numbers the series in runs of rows, and reads the labels of each from one of its rows, as columns of strings."""
+"""Numbers the series in runs of rows, and reads the labels of each from one of its rows, as columns of strings.
+
+For example, runs with the keys ``7 9 7`` get the numbers ``0 1 0``, and only the first two have their labels read.
+"""
 
 from __future__ import annotations
 
@@ -47,19 +50,18 @@ def number_series(
 
     Series are numbered as they are found. The keys of ``given`` are columns, and there is at least one part.
     """
-    positions = [runs.first_positions for runs in parts]
-    rows = [(runs.rows, own) for runs, own in zip(parts, positions, strict=True)]
-    numbers: np.ndarray = np.zeros(sum(map(len, positions)), np.int64)
+    rows = [(runs.rows, runs.first_positions) for runs in parts]
+    numbers: np.ndarray = np.zeros(sum([len(positions) for _, positions in rows]), np.int64)
     for index, key in enumerate(given.keys):
         codes = _encode_key(as_column(key), rows)
         numbers = codes if not index else _encode(from_numpy(numbers * len(codes) + codes, pa.int64()))
     is_first: np.ndarray = np.ones(len(numbers), np.bool_)
     np.greater(numbers[1:], np.maximum.accumulate(numbers)[:-1], out=is_first[1:])
     firsts, start = [], 0
-    for own_rows, own in rows:
-        if len(new := own[is_first[start : start + len(own)]]):
-            firsts.append((own_rows, new))
-        start += len(own)
+    for part_rows, positions in rows:
+        if len(new := positions[is_first[start : start + len(positions)]]):
+            firsts.append((part_rows, new))
+        start += len(positions)
     if isinstance(given.labels, Column) and given.labels.type.kind in (TypeKind.OBJECT, TypeKind.TEXT):
         labels = _split_texts(_read_strings(given.labels, firsts), context)
     else:
@@ -76,10 +78,10 @@ def number_series(
 def _encode_key(key: Column, rows: Sequence[_FirstRows]) -> np.ndarray:
     """Return a code for the key of each row, counting from 0 as they first occur."""
     if is_fixed_width(kind := arrow_type(key.type)):
-        found = [own_rows.numbers(key, positions) for own_rows, positions in rows]
+        found = [part_rows.numbers(key, positions) for part_rows, positions in rows]
         if all(is_valid is None for _, is_valid in found):
             return _encode(from_numpy(np.concatenate([values for values, _ in found]), kind))
-    values = pa.concat_arrays([read_array(own_rows, key, positions) for own_rows, positions in rows])
+    values = pa.concat_arrays([read_array(part_rows, key, positions) for part_rows, positions in rows])
     return _encode(values.cast(pa.large_string()) if kind == pa.string_view() else values)
 
 
@@ -88,7 +90,9 @@ def _encode(values: pa.Array) -> np.ndarray:
 
 
 def _read_strings(column: Column, rows: Sequence[_FirstRows]) -> pa.Array:
-    return pa.concat_arrays([read_array(own, column, positions).cast(pa.large_string()) for own, positions in rows])
+    return pa.concat_arrays(
+        [read_array(part_rows, column, positions).cast(pa.large_string()) for part_rows, positions in rows]
+    )
 
 
 def _evaluate(
@@ -98,10 +102,10 @@ def _evaluate(
     if not has_columns(expression):
         return [evaluate_expression(expression, NO_COLUMNS, statement)] * sum(len(positions) for _, positions in rows)
     columns, found = {part.id: part for part in subexpressions(expression) if isinstance(part, Column)}, []
-    for own, positions in rows:
+    for part_rows, positions in rows:
         context.check()
         spend_work(_EXPRESSION_NS * len(positions))
-        values = zip(*(read_values(own, column, positions) for column in columns.values()), strict=True)
+        values = zip(*(read_values(part_rows, column, positions) for column in columns.values()), strict=True)
         found += [evaluate_expression(expression, dict(zip(columns, row, strict=True)), statement) for row in values]
     return found
 
@@ -109,7 +113,7 @@ def _evaluate(
 def _from_objects(objects: Sequence[Any], context: Context) -> Labels:
     """Return the label sets of objects, or of their JSON texts."""
     try:
-        sets = [{name: to_label_text(value) for name, value in parse_labels(one).items()} for one in objects]
+        sets = [{name: to_label_text(value) for name, value in parse_labels(labels).items()} for labels in objects]
     except (msgspec.DecodeError, RecursionError):
         raise _invalid_labels() from None
     return label_sets.from_dicts(sets, lambda size: (context.check(), context.reserve(size)))
@@ -123,16 +127,17 @@ def _split_texts(texts: pa.Array, context: Context) -> Labels:
         return _from_objects(texts.to_pylist(), context)
     parts = []
     for start in range(0, len(texts), _SLICE_SERIES):
-        own, columns = texts.slice(start, _SLICE_SERIES), dict[str, pa.Array]()
+        some_texts = texts.slice(start, _SLICE_SERIES)
+        columns: dict[str, pa.Array] = {}
         try:
-            found = split_labels(pa.concat_arrays([own]).cast(pa.string()))
+            found = split_labels(pa.concat_arrays([some_texts]).cast(pa.string()))
         except (msgspec.DecodeError, RecursionError):
             raise _invalid_labels() from None
         for name in sorted(found):
             context.check()
             context.reserve(_CELL_BYTES * len(texts) * (len(columns) + 1))
-            columns[name] = _fill_in(found[name].rows, found[name].values, len(own))
-        parts.append(Labels(len(own), columns))
+            columns[name] = _fill_in(found[name].rows, found[name].values, len(some_texts))
+        parts.append(Labels(len(some_texts), columns))
     return label_sets.concat(parts)
 
 

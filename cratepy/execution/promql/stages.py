@@ -7,14 +7,22 @@ the samples are. For the other steps, the nodes send the samples of those window
     partitions   |---- day 1 on node A ----|---- day 2 on node B ----|
     steps          A   A   A   A   A   A     2   2   B   B   B   B        2 = in the second stage
 
-A row of the first stage is one of three things. With ``times``, it has the samples of a series from the input with the
-number ``input``. Without, it is a result for the selector with that number, or has annotations if that is -1.
+The columns ``input`` and ``times`` say what a row of the first stage holds:
+
+==============================  =========  ================================================
+``input``                       ``times``  The row
+==============================  =========  ================================================
+the number of an input          not NULL   samples of one series from that input
+the number of a selector        NULL       a series or a partial state of that one's part
+-1                              NULL       a warning or another annotation
+==============================  =========  ================================================
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
-from typing import Final
+from itertools import pairwise
+from typing import Final, NamedTuple
 
 import numpy as np
 import pyarrow as pa
@@ -22,7 +30,7 @@ from msgspec.structs import replace
 
 from cratepy.errors import BadRequest
 from cratepy.execution.promql.evaluation import Evaluator, to_vector
-from cratepy.execution.promql.listed_labels import reduce_to_listed
+from cratepy.execution.promql.label_lists import reduce_to_listed
 from cratepy.execution.promql.parts import Part, QueryTimes, list_parts, make_steps
 from cratepy.execution.promql.results import build_label_batches, build_result_batches, cast_batch
 from cratepy.execution.promql.sample_rows import InputRows
@@ -32,6 +40,7 @@ from cratepy.functions.promql import exchange, series
 from cratepy.functions.promql import labels as label_sets
 from cratepy.functions.promql.arrays import Mask
 from cratepy.functions.promql.durations import compute_duration
+from cratepy.functions.promql.labels import Labels
 from cratepy.functions.promql.matchers import matches_empty_string
 from cratepy.functions.promql.series import Context, Samples, Steps, Vector
 from cratepy.model.plan.expressions import Column, Expression
@@ -58,33 +67,58 @@ _DISTANCE_MS_MAX: Final = 2**60
 _LABEL_NS: Final = 150
 
 
+class _Windows(NamedTuple):
+    """The times whose samples a selector sees at each step."""
+
+    #: The last millisecond of each window. These do not decrease.
+    ends: np.ndarray
+    length_ms: int
+
+
+class _InputGroup(NamedTuple):
+    """The inputs of a selector whose series are spread alike over the nodes."""
+
+    numbers: list[int]
+    #: Which steps no node can compute alone, so that they are left to the second stage.
+    is_shared: Mask
+
+
 def run_on_samples(
     operator: SeriesEvaluation, inputs: Sequence[InputRows], statement: StatementContext, context: Context
 ) -> list[pa.RecordBatch]:
     """Return the result of an evaluation, or of its first stage, over the rows of its inputs."""
-    operator = _bind(operator, times := _evaluate_times(operator, statement), statement)
-    supply = _ScannedSamples(inputs, statement, context)
+    times = _evaluate_times(operator, statement)
+    operator = _bind(operator, times, statement)
     if operator.output == LABEL_SETS:
-        assert isinstance(operator.expression, Selector)
-        selector = operator.expression
-        only_names = {operator.listed_label, *(matcher.name for matcher in selector.matchers)} == {NAME_LABEL}
-        labels = SelectedSeries(selector, inputs, statement, context, needs_only_names=only_names).labels
-        found = [reduce_to_listed(labels, operator), *(own for one in inputs for own in one.listed)]
-        labels = reduce_to_listed(label_sets.concat([own for own in found if own.count] or found), operator)
-        if not operator.is_partial:
-            return build_label_batches(labels, operator.columns, context)
-        listed = Vector(labels, np.zeros((labels.count, 1)), np.ones((labels.count, 1), np.bool_))
-        return [_tag(exchange.to_batch(listed), 0, operator)]
+        labels = _list_label_sets(operator, inputs, statement, context)
+        if operator.is_partial:
+            return [_tag(_encode_label_sets(labels), 0, operator)]
+        return build_label_batches(labels, operator.columns, context)
     if operator.is_partial:
         return list(_run_first_stage(operator, inputs, times, statement, context))
+    supply = _ScannedSamples(inputs, statement, context)
     return _evaluate(operator, Evaluator(times, supply, context), times, context)
+
+
+def _list_label_sets(
+    operator: SeriesEvaluation, inputs: Sequence[InputRows], statement: StatementContext, context: Context
+) -> Labels:
+    """Return what an operator lists, from the rows of its inputs and from what their scans have found without rows."""
+    selector = operator.expression
+    assert isinstance(selector, Selector)
+    # This is so for /api/v1/label/__name__/values, unless it has a matcher such as job="api".
+    needs_only_names = {operator.listed_label, *(matcher.name for matcher in selector.matchers)} == {NAME_LABEL}
+    in_rows = SelectedSeries(selector, inputs, statement, context, needs_only_names=needs_only_names).labels
+    found = [reduce_to_listed(in_rows, operator), *(labels for rows in inputs for labels in rows.listed)]
+    return reduce_to_listed(label_sets.concat([labels for labels in found if labels.count] or found), operator)
 
 
 def run_second_stage(
     operator: SeriesEvaluation, batches: Iterable[pa.RecordBatch], statement: StatementContext, context: Context
 ) -> list[pa.RecordBatch]:
     """Return the result of an evaluation, given the rows of its first stage from all nodes."""
-    operator = _bind(operator, times := _evaluate_times(operator, statement), statement)
+    times = _evaluate_times(operator, statement)
+    operator = _bind(operator, times, statement)
     supply = _ReceivedSamples(batches, operator.spreads, times, context)
     if operator.output == LABEL_SETS:
         labels = exchange.from_batches(supply.results.get(0, ()), 1).labels
@@ -94,19 +128,21 @@ def run_second_stage(
 
 def _bind(operator: SeriesEvaluation, times: QueryTimes, statement: StatementContext) -> SeriesEvaluation:
     """Return the operator with the label values and the durations of this execution. Raises BadRequest."""
-    values = [evaluate_expression(one, NO_COLUMNS, statement) for one in operator.label_values]
+    values = [evaluate_expression(value, NO_COLUMNS, statement) for value in operator.label_values]
     if not all(values):
         # The scans have left out the series without the label, which an empty string would select.
         raise BadRequest('The label_values of a PromQL query must not be NULL or empty. Write label="" instead')
-    matchers = (one for selector, _ in list_selectors(operator.expression) for one in selector.matchers)
-    if any(
-        matches_empty_string(values[one.parameter])
-        for one in matchers
-        if one.parameter is not None and "~" in one.operator
-    ):
-        raise BadRequest("A pattern in the label_values of a PromQL query must not match the empty string")
+    for selector, _ in list_selectors(operator.expression):
+        for matcher in selector.matchers:
+            if (
+                matcher.parameter is not None
+                and "~" in matcher.operator
+                and matches_empty_string(values[matcher.parameter])
+            ):
+                raise BadRequest("A pattern in the label_values of a PromQL query must not match the empty string")
 
     def compute(formula: str, is_length: bool) -> int:
+        """Compute a duration that depends on the times, as that of ``a[4 * step()]`` does."""
         step_ms = 0 if operator.step is None else times.steps.step_ms
         return compute_duration(formula, step_ms, times.end_ms - times.steps.start_ms, is_length)
 
@@ -124,7 +160,8 @@ def _evaluate_times(operator: SeriesEvaluation, statement: StatementContext) -> 
             raise BadRequest(f"The {name} of a PromQL query must be at least a millisecond")
         return max(-_DISTANCE_MS_MAX, min(value, _DISTANCE_MS_MAX))
 
-    start, end = evaluate("start", operator.start), evaluate("end", operator.end)
+    start = evaluate("start", operator.start)
+    end = evaluate("end", operator.end)
     if end < start:
         raise BadRequest("The end of a PromQL query must not be before its start")
     steps = Steps(start, 1, 1) if operator.step is None else make_steps(start, end, evaluate("step", operator.step))
@@ -145,14 +182,15 @@ class _ScannedSamples:
     """Supplies the samples of this node's scans."""
 
     def __init__(self, inputs: Sequence[InputRows], statement: StatementContext, context: Context) -> None:
-        self._inputs, self._statement, self._context = inputs, statement, context
+        self._inputs = inputs
+        self._statement = statement
+        self._context = context
 
     def read_chunks(self, part: Part, steps: Steps) -> Iterator[tuple[Samples, None]]:
-        inputs = [one for one in self._inputs if one.given.selector == part.selector.number and one.parts]
+        inputs = [rows for rows in self._inputs if rows.given.selector == part.selector.number and rows.parts]
         if inputs:
-            for samples in SelectedSeries(part.selector, inputs, self._statement, self._context).read_chunks(
-                steps.count
-            ):
+            selected = SelectedSeries(part.selector, inputs, self._statement, self._context)
+            for samples in selected.read_chunks(steps.count):
                 yield samples, None
 
     def read_results(self, part: Part, width: int) -> list[Vector]:
@@ -169,50 +207,61 @@ def _run_first_stage(
     statement: StatementContext,
     context: Context,
 ) -> Iterator[pa.RecordBatch]:
+    """Yield what this node can compute of each part, and the samples for the steps that it cannot."""
     evaluator = Evaluator(times, _ScannedSamples((), statement, context), context)
     for part, steps in list_parts(operator.expression, times.steps, times):
-        for numbers, is_shared in _group_inputs(part, steps, operator.spreads, times, context):
-            supply = _ScannedSamples([inputs[number] for number in numbers], statement, context)
-            sent: list[pa.RecordBatch] = []
-            chunks = _set_aside(
-                supply.read_chunks(part, steps), _list_windows(part, steps, times), is_shared, sent, context
-            )
+        for group in _group_inputs(part, steps, operator.spreads, times, context):
+            supply = _ScannedSamples([inputs[number] for number in group.numbers], statement, context)
+            windows = _list_windows(part, steps, times)
+            shared: list[pa.RecordBatch] = []
+            chunks = _set_aside(supply.read_chunks(part, steps), windows, group.is_shared, shared, context)
             for result in evaluator.compute_part(part, steps, chunks):
                 yield _tag(exchange.to_batch(result), part.selector.number, operator)
-            yield from (_tag(batch, numbers[0], operator) for batch in sent)
+            for batch in shared:
+                yield _tag(batch, group.numbers[0], operator)
     if texts := sorted(context.warnings | context.infos):
-        notes = label_sets.from_dicts([{"text": text} for text in texts])
-        listed = Vector(notes, np.zeros((notes.count, 1)), np.ones((notes.count, 1), np.bool_))
-        yield _tag(exchange.to_batch(listed), _ANNOTATIONS, operator)
+        annotations = label_sets.from_dicts([{"text": text} for text in texts])
+        yield _tag(_encode_label_sets(annotations), _ANNOTATIONS, operator)
 
 
 def _set_aside(
     chunks: Iterable[tuple[Samples, None]],
-    windows: tuple[np.ndarray, int],
+    windows: _Windows,
     is_shared: Mask,
-    sent: list[pa.RecordBatch],
+    shared: list[pa.RecordBatch],
     context: Context,
 ) -> Iterator[tuple[Samples, Mask | None]]:
-    """Append the samples in the windows of the shared steps to ``sent``, and yield the chunks for the other steps."""
-    ends, length_ms = windows[0][is_shared], windows[1]
+    """Append the samples in the windows of the shared steps to ``shared``, and yield the chunks for the other steps."""
+    shared_ends = windows.ends[is_shared]
     for samples, _ in chunks:
-        if len(ends):
-            following = ends[ends.searchsorted(samples.times).clip(max=len(ends) - 1)]
-            needed = series.filter_samples(
-                samples, (samples.times <= following) & (samples.times > following - length_ms)
-            )
-            if len(needed.times):
-                sent.append(exchange.samples_to_batch(needed))
-                context.reserve(sent[-1].nbytes)
-        if len(ends) < len(is_shared):
-            yield samples, ~is_shared if len(ends) else None
+        if not len(shared_ends):
+            # For example, the query looks at one day, and that partition is on this node.
+            yield samples, None
+            continue
+        # A sample is in some window exactly if it is in the first one that ends at or after its time.
+        next_ends = shared_ends[shared_ends.searchsorted(samples.times).clip(max=len(shared_ends) - 1)]
+        is_needed = (samples.times <= next_ends) & (samples.times > next_ends - windows.length_ms)
+        needed = series.filter_samples(samples, is_needed)
+        if len(needed.times):
+            shared.append(exchange.samples_to_batch(needed))
+            context.reserve(shared[-1].nbytes)
+        if len(shared_ends) < len(is_shared):
+            # For example, only the steps just after midnight are shared.
+            yield samples, ~is_shared
+
+
+def _encode_label_sets(labels: Labels) -> pa.RecordBatch:
+    """Return label sets in the form in which vectors are sent, with one step whose values mean nothing."""
+    shape = (labels.count, 1)
+    return exchange.to_batch(Vector(labels, np.zeros(shape), np.ones(shape, np.bool_)))
 
 
 def _tag(batch: pa.RecordBatch, number: int, operator: SeriesEvaluation) -> pa.RecordBatch:
-    """Return series as rows of the first stage."""
-    columns = batch.columns
-    times = [] if "times" in batch.schema.names else [pa.nulls(batch.num_rows, pa.list_(pa.int64()))]
-    return cast_batch([pa.array(np.full(batch.num_rows, number, np.int32)), *times, *columns], operator.columns)
+    """Return series as rows of the first stage, with this number in the column ``input``."""
+    columns = [pa.array(np.full(batch.num_rows, number, np.int32))]
+    if "times" not in batch.schema.names:
+        columns.append(pa.nulls(batch.num_rows, pa.list_(pa.int64())))
+    return cast_batch([*columns, *batch.columns], operator.columns)
 
 
 class _ReceivedSamples:
@@ -221,29 +270,39 @@ class _ReceivedSamples:
     def __init__(
         self, batches: Iterable[pa.RecordBatch], spreads: Sequence[SeriesSpread], times: QueryTimes, context: Context
     ) -> None:
-        self._spreads, self._times, self._context = spreads, times, context
+        self._spreads = spreads
+        self._times = times
+        self._context = context
+        #: The results by the number of their selector, and the samples by that of their input.
         self.results: dict[int, list[pa.RecordBatch]] = {}
         self._samples: dict[int, list[pa.RecordBatch]] = {}
         for batch in batches:
             context.reserve(batch.nbytes)
-            # An exchange may have joined batches of different kinds.
-            kinds = 2 * to_numpy(batch.column(0))[0] + batch.column(1).is_valid().to_numpy(zero_copy_only=False)
-            starts = [0, *((kinds[1:] != kinds[:-1]).nonzero()[0] + 1).tolist()] if batch.num_rows else []
-            for start, end in zip(starts, [*starts[1:], batch.num_rows], strict=False):
-                number, has_times = divmod(int(kinds[start]), 2)
-                rows = batch.slice(start, end - start).select(range(2 - has_times, batch.num_columns))
-                (self._samples if has_times else self.results).setdefault(number, []).append(rows)
-        if notes := self.results.get(_ANNOTATIONS):
-            context.warnings.update(
-                note["text"] for note in label_sets.to_dicts(exchange.from_batches(notes, 1).labels)
-            )
+            if batch.num_rows:
+                self._add_rows(batch)
+        if annotation_batches := self.results.get(_ANNOTATIONS):
+            annotations = label_sets.to_dicts(exchange.from_batches(annotation_batches, 1).labels)
+            context.warnings.update(annotation["text"] for annotation in annotations)
+
+    def _add_rows(self, batch: pa.RecordBatch) -> None:
+        """File the rows of a batch as results or as samples. An exchange may have joined batches of different kinds."""
+        numbers, _ = to_numpy(batch.column(0))
+        has_times = batch.column(1).is_valid().to_numpy(zero_copy_only=False)
+        changes = (numbers[1:] != numbers[:-1]) | (has_times[1:] != has_times[:-1])
+        for start, end in pairwise([0, *(changes.nonzero()[0] + 1).tolist(), batch.num_rows]):
+            rows = batch.slice(start, end - start)
+            number = int(numbers[start])
+            if has_times[start]:
+                self._samples.setdefault(number, []).append(rows.select(range(1, batch.num_columns)))
+            else:
+                self.results.setdefault(number, []).append(rows.select(range(2, batch.num_columns)))
 
     def read_chunks(self, part: Part, steps: Steps) -> Iterator[tuple[Samples, Mask | None]]:
-        for numbers, is_shared in _group_inputs(part, steps, self._spreads, self._times, self._context):
-            if batches := self._samples.pop(numbers[0], None):
+        for group in _group_inputs(part, steps, self._spreads, self._times, self._context):
+            if batches := self._samples.pop(group.numbers[0], None):
                 self._context.reserve(4 * sum(batch.nbytes for batch in batches))
                 samples = series.merge_samples([exchange.samples_from_batch(batch) for batch in batches])
-                yield samples, None if is_shared.all() else is_shared
+                yield samples, None if group.is_shared.all() else group.is_shared
 
     def read_results(self, part: Part, width: int) -> list[Vector]:
         batches = self.results.pop(part.selector.number, ())
@@ -253,52 +312,60 @@ class _ReceivedSamples:
         return [exchange.from_batches([batch], width) for batch in batches]
 
 
-def _list_windows(part: Part, steps: Steps, times: QueryTimes) -> tuple[np.ndarray, int]:
-    """Return the last millisecond that a part's selector sees at each step, and the length of those windows."""
+def _list_windows(part: Part, steps: Steps, times: QueryTimes) -> _Windows:
+    """Return the times that a part's selector sees at each step."""
     reach = times.find_reach(part.selector)
     length_ms = reach.before_ms + (part.selector.range_ms or 0) + reach.after_ms
-    return times.shift(part.selector, steps).times + reach.after_ms, length_ms
+    return _Windows(times.shift(part.selector, steps).times + reach.after_ms, length_ms)
 
 
 def _group_inputs(
     part: Part, steps: Steps, spreads: Sequence[SeriesSpread], times: QueryTimes, context: Context
-) -> Iterator[tuple[list[int], Mask]]:
-    """Yield the numbers of a part's inputs that are spread alike, with the steps that no node can compute alone."""
-    groups: dict[bytes, tuple[list[int], Mask]] = {}
+) -> Iterable[_InputGroup]:
+    """Return the inputs of a part, in groups that have the same shared steps. Both stages find the same groups."""
+    groups: dict[bytes, _InputGroup] = {}
     for number, spread in enumerate(spreads):
-        if spread.selector == part.selector.number:
-            is_shared = np.full(steps.count, spread.partitions is None or not part.is_local)
-            for column in spread.partitions or ():
-                is_shared |= _find_crossings(column, *_list_windows(part, steps, times), context)
-            groups.setdefault(is_shared.tobytes(), ([], is_shared))[0].append(number)
-    yield from groups.values()
+        if spread.selector != part.selector.number:
+            continue
+        # All steps are shared if a series can be on any node, or if the part needs other series.
+        is_shared = np.full(steps.count, spread.partitions is None or not part.is_local)
+        for partition in spread.partitions or ():
+            is_shared |= _find_crossings(partition, _list_windows(part, steps, times), context)
+        groups.setdefault(is_shared.tobytes(), _InputGroup([], is_shared)).numbers.append(number)
+    return groups.values()
 
 
-def _find_crossings(partition: PartitionColumn, ends: np.ndarray, length_ms: int, context: Context) -> Mask:
-    """Return which windows begin in one bucket of time and end in another. ``ends`` do not decrease."""
+def _find_crossings(partition: PartitionColumn, windows: _Windows, context: Context) -> Mask:
+    """Return which windows begin in one bucket of time and end in another.
+
+    The bucket is any SQL expression, such as ``date_trunc('day', time)``, which is too slow to evaluate for each step.
+    So ranges of steps are halved until all their windows have the same answer.
+    """
     bucket = partition.generated
     assert bucket is not None
-    time = next(one for one in subexpressions(bucket) if isinstance(one, Column))
-    per_ms = 1000 if time.type.has_micros else 1
+    time = next(expression for expression in subexpressions(bucket) if isinstance(expression, Column))
+    ticks_per_ms = 1000 if time.type.has_micros else 1
 
     def find_bucket(time_ms: int) -> object:
-        ticks = max(TIME_MS_MIN, min(time_ms, TIME_MS_MAX)) * per_ms
+        ticks = max(TIME_MS_MIN, min(time_ms, TIME_MS_MAX)) * ticks_per_ms
         return evaluate_expression(bucket, {time.id: ticks}, NO_STATEMENT)
 
-    spans = [(0, len(ends) - 1)]
-    is_crossing: np.ndarray = np.zeros(len(ends), np.bool_)
-    while spans:
+    is_crossing: np.ndarray = np.zeros(len(windows.ends), np.bool_)
+    step_ranges = [(0, len(windows.ends) - 1)]
+    while step_ranges:
         context.check()
-        first, last = spans.pop()
-        begin = find_bucket(int(ends[first]) - length_ms + 1)
-        if begin == find_bucket(int(ends[last])):
+        first, last = step_ranges.pop()
+        first_end = int(windows.ends[first])
+        last_end = int(windows.ends[last])
+        first_start = first_end - windows.length_ms + 1
+        last_start = last_end - windows.length_ms + 1
+        if find_bucket(first_start) == find_bucket(last_end):
+            # For example, the windows lie between 08:00 and 17:00 of one day.
             continue
-        # Every window between two others contains the times that those two have in common.
-        if (common := int(ends[last]) - length_ms + 1) <= ends[first] and find_bucket(common) != find_bucket(
-            int(ends[first])
-        ):
+        if last_start <= first_end and find_bucket(last_start) != find_bucket(first_end):
+            # For example, the first and the last window both contain 23:59 to 00:01, and so do all between them.
             is_crossing[first : last + 1] = True
         else:
             middle = (first + last) // 2
-            spans += [(first, middle), (middle + 1, last)]
+            step_ranges += [(first, middle), (middle + 1, last)]
     return is_crossing

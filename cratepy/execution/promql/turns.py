@@ -2,6 +2,7 @@
 
 An evaluation learns its size only while it runs. It starts at once, and asks for the turn when it has become large in a
 node that is nearly full. If another has the turn, it drops its work, waits without a thread, and starts again.
+For example, ten panels that each need a fifth of the memory then run one after the other, and none of them fails.
 """
 
 from __future__ import annotations
@@ -53,10 +54,13 @@ class EvaluationTurn:
         """Count memory that the evaluation is about to use. The evaluation must let any exception pass."""
         self._requested_bytes += size_bytes
         limit_bytes = NODE_MEMORY.limit_bytes
-        if self._is_held or not 0 < limit_bytes // limits.PROMQL_LARGE_MEMORY_FRACTION < self._requested_bytes:
+        is_large = 0 < limit_bytes // limits.PROMQL_LARGE_MEMORY_FRACTION < self._requested_bytes
+        if self._is_held or not is_large:
             return
-        is_full = machine.private_memory_bytes() + size_bytes > limit_bytes * limits.PROMQL_FULL_MEMORY_SHARE
-        if is_full and not (self._is_running and trio.from_thread.run_sync(self._try_take)):
+        if machine.private_memory_bytes() + size_bytes <= limit_bytes * limits.PROMQL_FULL_MEMORY_SHARE:
+            # The node has room, so large evaluations run side by side.
+            return
+        if not self._is_running or not trio.from_thread.run_sync(self._try_take):
             raise TurnTaken
 
     def _try_take(self) -> bool:

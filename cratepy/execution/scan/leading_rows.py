@@ -34,9 +34,10 @@ from cratepy.execution.engine.direct_kernels import evaluate_with_kernels
 from cratepy.execution.scan.block_rows import BlockRows, UnsearchedRows, row_count
 from cratepy.execution.scan.block_scan import BlockScan
 from cratepy.execution.scan.cutoffs import SAMPLE_BLOCKS_MAX, Cutoff, GroupCutoffs, can_rank_blocks, has_bounds
+from cratepy.execution.scan.group_keys import ColumnValue
 from cratepy.execution.scan.programs import ScanProgram
 from cratepy.execution.scan.row_selection import NO_CONDITIONS, RowSelection, plan_row_selection
-from cratepy.execution.scan.series_groups import GroupDemand, keep_group_rows
+from cratepy.execution.scan.series_groups import RowPerGroup, TimeOrder, keep_group_rows
 from cratepy.functions.evaluate import limit_end
 from cratepy.model.plan.expressions import Aggregate, Call, Column, Expression, Literal, SortKey, Window, conjuncts
 from cratepy.model.plan.relations import Aggregation, Filter, Item, Limit, Sort, WindowCalculation
@@ -77,11 +78,11 @@ def select_leading_rows(scan: BlockScan) -> list[BlockRows] | Declined | None:
     """Return, in scan order, a subset of the scan's rows that has all those that the operators above it need."""
     demands = scan.program.analyze(_find_demands)
     if scan.series is not None and not scan.matches and not scan.context.calls_user_functions:
-        if (of_groups := scan.program.analyze(_find_group_demand)) is not None:
+        if (of_groups := scan.program.analyze(_find_row_per_group)) is not None:
             scan.series.reducer = partial(keep_group_rows, of_groups)
             blocks = scan.list_blocks()
             if not demands:
-                return _keep_distinct(scan, blocks, of_groups.groups) if blocks and scan.series.has_reduced else None
+                return _keep_distinct(scan, blocks, of_groups) if blocks and scan.series.has_reduced else None
             if scan.series.has_reduced and row_count(blocks) <= limits.LEADING_ROWS_MAX:
                 return list(blocks)  # Ranking so few rows would cost more than it saves.
     if not demands or scan.has_peers:
@@ -110,9 +111,10 @@ def select_leading_rows(scan: BlockScan) -> list[BlockRows] | Declined | None:
     return [kept[place] for place in sorted(kept) if kept[place].row_count]
 
 
-def _keep_distinct(scan: BlockScan, blocks: Sequence[BlockRows], groups: Sequence[str]) -> list[BlockRows]:
+def _keep_distinct(scan: BlockScan, blocks: Sequence[BlockRows], wanted: RowPerGroup) -> list[BlockRows]:
     """Return the rows that directories have left, with one row for each value of a block that passes as a whole."""
     selection = plan_row_selection(scan, blocks) or NO_CONDITIONS
+    groups = [part.source for part in wanted.key if isinstance(part, ColumnValue)]
 
     def reduce(block: BlockRows) -> BlockRows:
         is_tested = (selection.conditions | block.decided) == scan.program.all_conditions
@@ -166,17 +168,19 @@ def _find_demands(program: ScanProgram) -> list[_Demand]:
     return []
 
 
-def _find_group_demand(program: ScanProgram) -> GroupDemand | None:
+def _find_row_per_group(program: ScanProgram) -> RowPerGroup | None:
     """Return the rows that are enough of each group, if the operators above a scan need only any one or the first."""
     sources = {column.id: column.source for column in program.plan.columns if not column.source.startswith("_")}
     match program.parents, program.analyze(_find_demands):
         case [Aggregation(keys=keys, aggregates=()), *_], _ if not any(is_volatile(one.expression) for one in keys):
             ids, key = sorted(column_ids(*(item.expression for item in keys))), None
         case _, [_Demand(SortKey(Column(id=first)) as order, groups=groups)] if first in sources:
-            ids, key = sorted(column_ids(*groups)), (sources[first], order.is_descending)
+            ids, key = sorted(column_ids(*groups)), TimeOrder(sources[first], is_last=order.is_descending)
         case _:
             return None
-    return GroupDemand(tuple(map(sources.__getitem__, ids)), *key or ()) if ids and sources.keys() >= {*ids} else None
+    if not ids or not sources.keys() >= {*ids}:
+        return None
+    return RowPerGroup(tuple(ColumnValue(sources[column_id]) for column_id in ids), key)
 
 
 def _find_demands_of_extremes(step: Aggregation) -> list[_Demand]:

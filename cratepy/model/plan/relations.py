@@ -393,15 +393,15 @@ class SeriesInput(msgspec.Struct, frozen=True, kw_only=True):
     promoted: tuple[str, ...] = ()
 
 
-class SeriesContest(msgspec.Struct, frozen=True, kw_only=True):
+class SeriesPrecedence(msgspec.Struct, frozen=True, kw_only=True):
     """Says that an input of a SeriesEvaluation supplies no metric that certain tables of other schemas have."""
 
     input: int
     selector: int
     schema: str
     #: Indexes of :attr:`SeriesEvaluation.metric_lists`, for the input's own metrics and for those of the other tables.
-    own: int
-    rivals: tuple[int, ...]
+    offered: int = msgspec.field(name="own")
+    preferred: tuple[int, ...] = msgspec.field(name="rivals")
     #: True if the input supplies nothing as soon as the other tables have any metric that the selector accepts.
     is_exclusive: bool
 
@@ -441,7 +441,7 @@ class SeriesEvaluation(msgspec.Struct, frozen=True, tag_field="$", tag="promql",
     spreads: tuple[SeriesSpread, ...] = ()
     #: The strings for the parameters of ``expression``. They refer to no columns.
     label_values: tuple[Expression, ...] = ()
-    contests: tuple[SeriesContest, ...] = ()
+    precedences: tuple[SeriesPrecedence, ...] = msgspec.field(default=(), name="contests")
     #: Arrays of metrics, each of which is an array with the arguments of ``otlp_names.list_series_names``. The analyzer
     #: may give the column of a further child instead, which the planner turns into a subquery that runs first.
     metric_lists: tuple[Expression, ...] = ()

@@ -49,11 +49,13 @@ async def _list_taken(api: ApiCall, table: RelationName, matchers: Sequence[Labe
     stored = [name for kind in ("samples", "histograms", "metrics") for name in list_readable(catalog, (), kind)]
     measurements = await trio.to_thread.run_sync(find_measurements, catalog, (), matchers)
     groups = group_by_precedence(catalog, list(dict.fromkeys((table, *stored, *measurements))))
-    rivals = await trio.to_thread.run_sync(lambda: next(earlier for group, earlier in groups if table in group))
-    taken = {metric for rival in rivals for metric in measurements.get(rival, ())}
-    for kind in sorted({rival.name for rival in rivals if rival in stored}):
+    preferred = await trio.to_thread.run_sync(
+        lambda: next(group.preferred for group in groups if table in group.tables)
+    )
+    taken = {metric for other in preferred for metric in measurements.get(other, ())}
+    for kind in sorted({other.name for other in preferred if other in stored}):
         for name, columns in await api.find_tables(kind):
-            if name in rivals and columns.keys() >= {"time", "metric"}:
+            if name in preferred and columns.keys() >= {"time", "metric"}:
                 taken |= await _select_names(api, write_metric_query(name, columns, matchers))
     return taken
 

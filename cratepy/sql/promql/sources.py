@@ -33,7 +33,7 @@ from cratepy.records import dataclass
 from cratepy.sql.analyze.catalog import CatalogView
 from cratepy.sql.promql.line_sources import describe_fields, find_measurements
 from cratepy.sql.promql.otlp_sources import NEEDED_COLUMNS, describe_otlp_metrics
-from cratepy.sql.promql.precedence import MetricQuery, group_by_precedence, write_metric_query
+from cratepy.sql.promql.precedence import MetricQuery, TableGroup, group_by_precedence, write_metric_query
 from cratepy.sql.promql.sample_source import HISTOGRAM_FIELDS, SampleSource
 from cratepy.types.data_types import TEXT, DataType, TypeKind
 
@@ -50,18 +50,18 @@ Columns = Mapping[str, DataType]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Contest:
+class Precedence:
     """The metrics of a source, and those of other schemas to which it yields. Each is a query or a list of names."""
 
-    own: MetricQuery | tuple[str, ...]
-    rivals: tuple[MetricQuery | tuple[str, ...], ...]
+    offered: MetricQuery | tuple[str, ...]
+    preferred: tuple[MetricQuery | tuple[str, ...], ...]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FoundSources:
-    """The sources of a selector. One has a contest if only the rows of tables can tell what it may supply."""
+    """The sources of a selector. One has a precedence if only the rows of tables can tell what it may supply."""
 
-    sources: list[tuple[SampleSource, Contest | None]]
+    sources: list[tuple[SampleSource, Precedence | None]]
     #: The tables that yield to others, even if nothing has to be left out.
     yielding: set[RelationName]
     warnings: list[str]
@@ -85,28 +85,32 @@ def find_sources(
     measurements = find_measurements(catalog, schemas, matchers)
     tables = list(dict.fromkeys((*stored, *measurements)))
     found = FoundSources(sources=[], yielding=set(), warnings=[])
-    for group, rivals in [(tables, [])] if schemas else group_by_precedence(catalog, tables):
-        taken = {metric for rival in rivals for metric in measurements.get(rival, ())}
-        queries = tuple(write_metric_query(one, stored[one][1], matchers) for one in rivals if one in stored)
-        found.yielding.update(group if rivals else ())
-        for table in group:
-            is_unplaced = catalog.state.look_up(_has_unplaced_shard, table) if rivals else False
+    groups = [TableGroup(tables=tables, preferred=[])] if schemas else group_by_precedence(catalog, tables)
+    for group in groups:
+        preferred = group.preferred
+        taken = {metric for other in preferred for metric in measurements.get(other, ())}
+        queries = tuple(write_metric_query(other, stored[other][1], matchers) for other in preferred if other in stored)
+        found.yielding.update(group.tables if preferred else ())
+        for table in group.tables:
+            is_unplaced = catalog.state.look_up(_has_unplaced_shard, table) if preferred else False
             if is_unplaced:
                 found.warnings.append(f"The table {table} was left out, because one of its shards has never started")
                 continue
             if table in stored:
                 source, columns = stored[table]
-                contest = Contest(
-                    own=write_metric_query(table, columns, matchers),
-                    rivals=(*queries, tuple(sorted(taken))) if taken else queries,
+                precedence = Precedence(
+                    offered=write_metric_query(table, columns, matchers),
+                    preferred=(*queries, tuple(sorted(taken))) if taken else queries,
                 )
-                found.sources.append((source, contest if rivals else None))
+                found.sources.append((source, precedence if preferred else None))
             if metrics := measurements.get(table):
                 kept = [] if is_exclusive and taken else [metric for metric in metrics if metric not in taken]
                 if len(kept) < len(metrics) and describe_fields(catalog, table, metrics, matchers):
                     found.warnings.append(describe_omission(table.schema))
                 for source in describe_fields(catalog, table, kept, matchers):
-                    found.sources.append((source, Contest(own=(*source.fields,), rivals=queries) if queries else None))
+                    found.sources.append(
+                        (source, Precedence(offered=(*source.fields,), preferred=queries) if queries else None)
+                    )
     return replace(found, sources=_mark_shared_series(found.sources))
 
 
@@ -157,23 +161,25 @@ def _has_unplaced_shard(state: ClusterState, name: RelationName) -> bool:
 
 
 def _mark_shared_series(
-    sources: Sequence[tuple[SampleSource, Contest | None]],
-) -> list[tuple[SampleSource, Contest | None]]:
+    sources: Sequence[tuple[SampleSource, Precedence | None]],
+) -> list[tuple[SampleSource, Precedence | None]]:
     """Mark the sources whose series may also be in another source, and so on another node."""
     written = Counter(one.is_histogram for one, _ in sources if not one.layout)
     fields = Counter(metric for one, _ in sources if one.layout == METRIC_FIELDS for metric in one.fields)
     samples = {one.table for one, _ in sources if not one.layout and not one.is_histogram}
 
-    def may_repeat_samples(source: SampleSource, contest: Contest | None) -> bool:
+    def may_repeat_samples(source: SampleSource, precedence: Precedence | None) -> bool:
         # Telegraf gives its metrics the same names and labels when it sends them by remote write.
-        rivals = {one.table for one in contest.rivals if isinstance(one, MetricQuery)} if contest else set()
-        return source.layout == METRIC_FIELDS and bool(samples - rivals)
+        preferred = (
+            {query.table for query in precedence.preferred if isinstance(query, MetricQuery)} if precedence else set()
+        )
+        return source.layout == METRIC_FIELDS and bool(samples - preferred)
 
     are_samples_repeated = any(may_repeat_samples(*pair) for pair in sources)
 
-    def is_shared(source: SampleSource, contest: Contest | None) -> bool:
+    def is_shared(source: SampleSource, precedence: Precedence | None) -> bool:
         if source.layout == METRIC_FIELDS:
-            return may_repeat_samples(source, contest) or any(fields[metric] > 1 for metric in source.fields)
+            return may_repeat_samples(source, precedence) or any(fields[metric] > 1 for metric in source.fields)
         return written[source.is_histogram] > 1 or (are_samples_repeated and not source.is_histogram)
 
     return [(replace(one, has_unique_keys=False) if is_shared(one, own) else one, own) for one, own in sources]

@@ -30,9 +30,9 @@ from cratepy.model.plan.relations import (
     OutputColumn,
     Project,
     Relation,
-    SeriesContest,
     SeriesEvaluation,
     SeriesInput,
+    SeriesPrecedence,
     output_columns,
 )
 from cratepy.model.plan.walk import conjunction
@@ -118,7 +118,7 @@ def analyze_promql(context: Context, call: tree.Function) -> SeriesEvaluation:
         raise SQLParseError(f'invalid expression type "{shown}" for {query}, must be Scalar or instant Vector')
     is_listing = output == LABEL_SETS
     scans: list[tuple[Relation, SeriesInput]] = []
-    contests: list[SeriesContest] = []
+    precedences: list[SeriesPrecedence] = []
     with _as_generated_sql(context):
         a = ExpressionAnalyzer(context, Scope(), clause="a function in FROM")
         lists = _MetricLists(a, call)
@@ -138,9 +138,9 @@ def analyze_promql(context: Context, call: tree.Function) -> SeriesEvaluation:
             context.notices += map(WarningText, found.warnings)
             wanted += [(one[0].table in found.yielding, *one, selector, bounds, is_exclusive) for one in found.sources]
         if any(one[2] for one in wanted) and not context.all_nodes_have(Capability.SCHEMA_ISOLATION):
-            # Older nodes decide no contests, so the tables are merged and any series may be in several.
+            # Older nodes know no precedence, so the tables are merged and any series may be in several.
             wanted = [(one[0], replace(one[1], has_unique_keys=False), None, *one[3:]) for one in wanted]
-        for is_yielding, source, contest, selector, bounds, is_exclusive in sorted(wanted, key=lambda one: one[0]):
+        for is_yielding, source, precedence, selector, bounds, is_exclusive in sorted(wanted, key=lambda one: one[0]):
             # A list has one selector, so the number of tables bounds its scans.
             if not is_listing and len(scans) >= limits.PROMQL_SCANS_MAX:
                 too_many = f"A PromQL query may scan {limits.PROMQL_SCANS_MAX} tables"
@@ -148,14 +148,16 @@ def analyze_promql(context: Context, call: tree.Function) -> SeriesEvaluation:
                     raise StatementTooComplex(too_many)
                 context.notices.append(WarningText(f"{too_many}, so some of '{source.table.schema}' were left out"))
                 continue
-            if contest is not None:
-                contests.append(
-                    SeriesContest(
+            if precedence is not None:
+                precedences.append(
+                    SeriesPrecedence(
                         input=len(scans),
                         selector=selector.number,
                         schema=source.table.schema,
-                        own=lists.add(contest.own, bounds, looks_back=False),
-                        rivals=tuple(lists.add(rival, bounds, looks_back=True) for rival in contest.rivals),
+                        offered=lists.add(precedence.offered, bounds, looks_back=False),
+                        preferred=tuple(
+                            lists.add(metrics, bounds, looks_back=True) for metrics in precedence.preferred
+                        ),
                         is_exclusive=is_exclusive,
                     )
                 )
@@ -163,7 +165,7 @@ def analyze_promql(context: Context, call: tree.Function) -> SeriesEvaluation:
     return SeriesEvaluation(
         children=(*(child for child, _ in scans), *lists.queries),
         inputs=tuple(given for _, given in scans),
-        contests=tuple(contests),
+        precedences=tuple(precedences),
         metric_lists=tuple(lists.expressions),
         expression=expression,
         text=" ".join(arguments.text.split()),
@@ -411,7 +413,7 @@ def _analyze_source(
 
 
 class _MetricLists:
-    """Collects the lists of metrics that the contests of one evaluation compare, each of them once."""
+    """Collects the lists of metrics that one evaluation compares between schemas, each of them once."""
 
     def __init__(self, a: ExpressionAnalyzer, call: tree.Function) -> None:
         self._a, self._call = a, call
