@@ -1,19 +1,34 @@
-"""Pushes a dependent join down into a correlated subquery, so that the subquery is computed for all outer values at
-once.
+"""Rewrites a correlated subquery so that it is computed once, for all outer values, instead of for each outer row.
 
-The rewritten subquery has no outer columns, and has an output column for each outer value instead. The analyzer does
-this for LATERAL, and the engine for the subqueries of expressions. Source: Neumann and Kemper, "Unnesting Arbitrary
-Queries", BTW 2015, section 3.
+In this query, ``c.id`` is an *outer column* of the subquery, and its values are the *outer values*::
+
+    SELECT (SELECT max(total) FROM orders o WHERE o.customer < c.id) FROM customers c
+
+The relation of the distinct outer values is called the *domain*. A *dependent join* of the domain with the subquery
+would run the subquery once for each of its rows. That join is pushed down, one operator at a time, until nothing below
+it reads an outer column. There it becomes an ordinary join::
+
+    before                              after, where d is (SELECT DISTINCT id FROM customers)
+
+    Aggregation max(total)              Aggregation max(total) GROUP BY d.id
+      Filter o.customer < c.id            Filter o.customer < d.id
+        Scan orders                         Cross join
+                                              Scan orders
+                                              d
+
+The result reads no outer columns. It returns each outer value in a column instead, and the caller joins it back to the
+outer rows by those columns. The analyzer does this for LATERAL, and the engine for the subqueries of expressions.
+Source: Neumann and Kemper, "Unnesting Arbitrary Queries", BTW 2015, section 3.
 
 The rewrite keeps no order. Whatever depends on one must have sort keys by now (``sql.plan.order_readers``).
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Final, assert_never
 
-import msgspec
+from msgspec.structs import replace
 
 from cratepy.functions.scalar.comparison_keys import exact_text, has_visible_forms, reciprocal
 from cratepy.functions.table_functions import POSITION, ordinality_of
@@ -24,6 +39,7 @@ from cratepy.model.plan.expressions import (
     Expression,
     Literal,
     OuterColumn,
+    SortKey,
     Window,
     conjuncts,
 )
@@ -73,29 +89,30 @@ from cratepy.plan_analysis.subquery_effects import split_outer_equality
 from cratepy.records import dataclass
 from cratepy.types.data_types import BIGINT, BOOLEAN, FLOAT_KINDS, TEXT, DataType, Field, TypeKind
 
-_NONE: Final[frozenset[str]] = frozenset()
 #: The kinds of values that the engine cannot compare itself.
 _JOINED_BY_TEXT: Final = frozenset({TypeKind.ARRAY, TypeKind.OBJECT, TypeKind.JSON})
+
+#: For the id of each outer column, the column of a rewritten relation that holds its value.
+OuterValues = dict[int, Column]
 
 
 @dataclass(frozen=True, slots=True)
 class Decorrelated:
-    """A relation that no longer refers to the outer row.
-
-    ``outer_values`` maps each outer column id to the column that now carries its value.
-    """
+    """A relation that no longer refers to the outer row, and the columns in which it returns the outer values."""
 
     relation: Relation
-    outer_values: dict[int, Column]
+    outer_values: OuterValues
 
 
 class DependentJoinPushdown:
-    """Pushes the distinct values of the ``wanted`` columns down into a subquery.
+    """Pushes the distinct values of the ``wanted`` outer columns down into a subquery.
 
     ``read_values`` returns a relation with the values of these columns, in their order. It is called for each place in
     the subquery that needs them. With ``is_exact`` the subquery is computed for no other values. Otherwise it may be
     computed for all values that its own rows have, which saves reading them. ``has_positions`` is as in
     ``OrderColumns``.
+
+    In the examples of the methods, ``c.id`` is the outer column, and ``d.id`` is the column that holds it afterwards.
     """
 
     def __init__(
@@ -106,33 +123,30 @@ class DependentJoinPushdown:
         *,
         is_exact: bool,
         has_positions: bool = True,
-        recursions: frozenset[str] = _NONE,
+        recursions: frozenset[str] = frozenset(),
     ) -> None:
         self._is_exact = is_exact
         self._has_positions = has_positions
         self._read_values = read_values
         self._wanted = wanted
-        self._outer = frozenset(column.id for column in wanted)
+        self._outer_ids = frozenset(column.id for column in wanted)
         self._ids = ids
         #: The enclosing recursive queries whose iterations carry the outer values.
         self._recursions = recursions
 
     def push(self, relation: Relation) -> Decorrelated:
-        """Rewrite the relation to produce the rows it would produce for each outer value, with additional columns that
-        carry those values.
-        """
+        """Return the rows that the relation would produce for each outer value, with that value in further columns."""
         if not self._is_correlated(relation):
-            domain = self._domain()
+            # The rows are the same for every outer value, as those of "FROM orders" are. The pushdown ends here.
+            domain = self._build_domain()
             return Decorrelated(Join("cross", relation, domain.relation, None), domain.outer_values)
         match relation:
             case Filter():
                 return self._push_filter(relation)
             case Project():
+                # "SELECT total + c.id" becomes "SELECT total + d.id, d.id".
                 child = self.push(relation.child)
-                items = tuple(
-                    Item(i.id, i.name, bind_outer_columns(i.expression, child.outer_values)) for i in relation.items
-                )
-                return self._project_with_outer_values(child, items)
+                return self._project_with_outer_values(child, _bind_items(relation.items, child.outer_values))
             case ProjectSet() | WindowCalculation():
                 return self._push_set_or_window(relation)
             case Aggregation():
@@ -140,6 +154,7 @@ class DependentJoinPushdown:
             case Join():
                 return self._push_join(relation)
             case Sort():
+                # The sort is kept for a LIMIT above it, which takes its keys.
                 child = self.push(relation.child)
                 keys = map_keys(relation.keys, lambda key: bind_outer_columns(key, child.outer_values))
                 return Decorrelated(Sort(child.relation, keys), child.outer_values)
@@ -165,207 +180,246 @@ class DependentJoinPushdown:
                 assert_never(relation)
 
     def _is_correlated(self, relation: Relation) -> bool:
-        """Return True if the relation uses one of the outer columns or a correlated recursive query."""
-        return not self._outer.isdisjoint(outer_columns(relation)) or any(
-            isinstance(node, RecursiveReference) and node.name in self._recursions for node in operators(relation)
+        """Return True if the relation reads one of the outer columns, or a recursive query that carries them."""
+        if not self._outer_ids.isdisjoint(outer_columns(relation)):
+            return True
+        return any(
+            isinstance(operator, RecursiveReference) and operator.name in self._recursions
+            for operator in operators(relation)
         )
 
-    def _domain(self) -> Decorrelated:
-        """Return the relation of the distinct outer values, with fresh column ids."""
+    def _build_domain(self) -> Decorrelated:
+        """Return the relation of the distinct outer values. Each call gives its columns new ids."""
         values = self._read_values()
-        pairs = zip(self._wanted, output_columns(values), strict=True)
-        items = {outer.id: Item(next(self._ids), outer.name, reference(column)) for outer, column in pairs}
-        known = {outer: Column(item.id, item.name, item.expression.type) for outer, item in items.items()}
-        return Decorrelated(Aggregation(values, tuple(items.values()), ()), known)
+        keys = {
+            outer.id: Item(next(self._ids), outer.name, reference(column))
+            for outer, column in zip(self._wanted, output_columns(values), strict=True)
+        }
+        return Decorrelated(Aggregation(values, tuple(keys.values()), ()), _refer_to_items(keys))
+
+    # --- filters and projections --------------------------------------------------------------------------------------
 
     def _push_filter(self, relation: Filter) -> Decorrelated:
-        """Decorrelate a Filter, taking the outer values from its own equalities where possible."""
+        """Decorrelate a Filter. If it is the lowest operator that reads the outer row, a cross join is avoided."""
         if not self._is_correlated(relation.child):
             if self._is_exact:
                 return self._join_with_domain(relation)
-            known = self._equal_columns(relation)
-            if known is not None:
-                return Decorrelated(Filter(relation.child, bind_outer_columns(relation.predicate, known)), known)
+            equal_columns = self._find_equal_columns(relation)
+            if equal_columns is not None:
+                # With "WHERE o.customer = c.id", the column o.customer already holds the outer value of each row.
+                predicate = bind_outer_columns(relation.predicate, equal_columns)
+                return Decorrelated(Filter(relation.child, predicate), equal_columns)
+        # "WHERE o.customer < c.id" becomes "WHERE o.customer < d.id".
         child = self.push(relation.child)
-        return Decorrelated(
-            Filter(child.relation, bind_outer_columns(relation.predicate, child.outer_values)), child.outer_values
-        )
+        predicate = bind_outer_columns(relation.predicate, child.outer_values)
+        return Decorrelated(Filter(child.relation, predicate), child.outer_values)
 
     def _join_with_domain(self, relation: Filter) -> Decorrelated:
-        """Decorrelate a Filter over uncorrelated rows as a join, which tests what can raise only on matching rows."""
-        rows, conditions = relation.child, conjuncts(relation.predicate)
-        keys = [(conjunct, key[1]) for conjunct in conditions if (key := split_outer_equality(conjunct, self._outer))]
-        safe = [equality for equality, inside in keys if not may_fail(inside)]
-        if safe and len(safe) < len(keys):
-            # A join computes its keys for all rows, so the other keys have to select the rows first.
-            domain = self._domain()
-            rows = Join("semi", rows, domain.relation, bind_outer_columns(conjunction(safe), domain.outer_values))
-        domain = self._domain()
+        """Turn a Filter over uncorrelated rows into a join with the domain, on the filter's predicate."""
+        safe_keys: list[Expression] = []
+        has_failing_key = False
+        for conjunct in conjuncts(relation.predicate):
+            equality = split_outer_equality(conjunct, self._outer_ids)
+            if equality is None:
+                continue
+            if may_fail(equality.inner):
+                has_failing_key = True
+            else:
+                safe_keys.append(conjunct)
+        rows = relation.child
+        if safe_keys and has_failing_key:
+            # "o.customer = c.id AND 100 / o.count = c.share": a join computes its keys for all rows, so it would also
+            # divide in the orders of other customers. The keys that cannot fail therefore select the rows first.
+            domain = self._build_domain()
+            rows = Join("semi", rows, domain.relation, bind_outer_columns(conjunction(safe_keys), domain.outer_values))
+        domain = self._build_domain()
         condition = bind_outer_columns(relation.predicate, domain.outer_values)
         return Decorrelated(Join("inner", rows, domain.relation, condition), domain.outer_values)
 
-    def _equal_columns(self, relation: Filter) -> dict[int, Column] | None:
-        """Return the column that the filter equates with each outer column, or None if one has no such column.
-
-        If all have one, the relation of the outer values is not needed.
-        """
-        known: dict[int, Column] = {}
+    def _find_equal_columns(self, relation: Filter) -> OuterValues | None:
+        """Return the column that the filter equates with each outer column, or None if any lacks such a column."""
+        equal_columns: OuterValues = {}
         for conjunct in conjuncts(relation.predicate):
             if not isinstance(conjunct, Call) or conjunct.function != "op_=":
                 continue
-            left, right = conjunct.arguments
-            if isinstance(left, OuterColumn):
-                left, right = right, left
-            if isinstance(left, Column) and isinstance(right, OuterColumn) and left.type == right.type:
-                known.setdefault(right.id, left)
-        return {outer: known[outer] for outer in self._outer} if self._outer <= known.keys() else None
+            inner, outer = conjunct.arguments
+            if isinstance(inner, OuterColumn):
+                inner, outer = outer, inner
+            if isinstance(inner, Column) and isinstance(outer, OuterColumn) and inner.type == outer.type:
+                equal_columns.setdefault(outer.id, inner)
+        if not self._outer_ids <= equal_columns.keys():
+            return None
+        return {outer_id: equal_columns[outer_id] for outer_id in self._outer_ids}
 
     def _project_with_outer_values(self, child: Decorrelated, items: tuple[Item, ...]) -> Decorrelated:
-        """Project the items, followed by the columns that carry the outer values."""
-        given = {item.id for item in items}
-        passed: list[Item] = []
-        known: dict[int, Column] = {}
-        for outer, column in child.outer_values.items():
-            item = Item(next(self._ids) if column.id in given else column.id, column.name, column)
-            passed.append(item)
-            given.add(item.id)
-            known[outer] = Column(item.id, column.name, column.type)
-        return Decorrelated(Project(child.relation, items + tuple(passed)), known)
+        """Project the items, followed by the columns that hold the outer values."""
+        used_ids = {item.id for item in items}
+        passed: dict[int, Item] = {}
+        for outer_id, column in child.outer_values.items():
+            # "SELECT o.customer … WHERE o.customer = c.id" returns that column already, so its copy needs another id.
+            item_id = next(self._ids) if column.id in used_ids else column.id
+            used_ids.add(item_id)
+            passed[outer_id] = Item(item_id, column.name, column)
+        return Decorrelated(Project(child.relation, (*items, *passed.values())), _refer_to_items(passed))
 
     def _push_set_or_window(self, relation: ProjectSet | WindowCalculation) -> Decorrelated:
-        """Push the outer values through set-returning calls or windows. A window is also partitioned by them."""
+        """Push the outer values through set-returning calls or window functions."""
         child = self.push(relation.child)
         items = []
         for item in relation.items:
             expression = bind_outer_columns(item.expression, child.outer_values)
             if isinstance(expression, Window) and item.name != ARRIVAL:
-                partition = expression.partition_by + tuple(child.outer_values.values())
-                expression = msgspec.structs.replace(expression, partition_by=partition)
+                # "rank() OVER (ORDER BY total)" becomes "rank() OVER (PARTITION BY d.id ORDER BY total)".
+                expression = replace(expression, partition_by=(*expression.partition_by, *child.outer_values.values()))
             items.append(Item(item.id, item.name, expression))
-        return Decorrelated(
-            msgspec.structs.replace(relation, child=child.relation, items=tuple(items)), child.outer_values
-        )
+        return Decorrelated(replace(relation, child=child.relation, items=tuple(items)), child.outer_values)
+
+    # --- aggregations -------------------------------------------------------------------------------------------------
 
     def _push_aggregation(self, relation: Aggregation) -> Decorrelated:
         """Decorrelate an Aggregation by adding the outer values to its group keys."""
         child = self.push(relation.child)
-        bind = child.outer_values
-        keys = tuple(Item(i.id, i.name, bind_outer_columns(i.expression, bind)) for i in relation.keys)
-        aggregates = tuple(Item(i.id, i.name, bind_outer_columns(i.expression, bind)) for i in relation.aggregates)
-        outer_items = {outer: Item(next(self._ids), c.name, c) for outer, c in bind.items()}
-        known = {outer: Column(i.id, i.name, i.expression.type) for outer, i in outer_items.items()}
-        if keys or not aggregates:
-            return Decorrelated(Aggregation(child.relation, (*outer_items.values(), *keys), aggregates), known)
-        return self._push_global_aggregation(child.relation, outer_items, known, aggregates)
+        keys = _bind_items(relation.keys, child.outer_values)
+        aggregates = _bind_items(relation.aggregates, child.outer_values)
+        outer_keys = {
+            outer_id: Item(next(self._ids), column.name, column) for outer_id, column in child.outer_values.items()
+        }
+        if aggregates and not keys:
+            return self._push_global_aggregation(child.relation, outer_keys, aggregates)
+        # "GROUP BY city" becomes "GROUP BY d.id, city".
+        grouped = Aggregation(child.relation, (*outer_keys.values(), *keys), aggregates)
+        return Decorrelated(grouped, _refer_to_items(outer_keys))
 
     def _push_global_aggregation(
-        self, child: Relation, outer_items: dict[int, Item], known: dict[int, Column], aggregates: tuple[Item, ...]
+        self, child: Relation, outer_keys: dict[int, Item], aggregates: tuple[Item, ...]
     ) -> Decorrelated:
-        """Rewrite an aggregation without GROUP BY.
+        """Decorrelate an aggregation without GROUP BY, which returns a row even for an empty input.
 
-        An outer value that has no rows still gets one, with the aggregates of an empty input.
+        ``SELECT count(*) FROM orders o WHERE o.customer = c.id`` is 0 for a customer without orders, but grouping by
+        the customer gives no such row. The groups are therefore joined to the domain with a left join.
         """
-        inner = tuple(Item(next(self._ids), i.name, i.expression) for i in aggregates)
-        grouped = Aggregation(child, tuple(outer_items.values()), inner)
-        domain = self._domain()
-        condition = conjunction([not_distinct_from(domain.outer_values[outer], known[outer]) for outer in known])
+        # The ids of the aggregates go to the final values, because the operators above refer to them.
+        group_aggregates = tuple(Item(next(self._ids), item.name, item.expression) for item in aggregates)
+        grouped = Aggregation(child, tuple(outer_keys.values()), group_aggregates)
+        domain = self._build_domain()
+        condition = conjunction(
+            [
+                not_distinct_from(domain.outer_values[outer_id], key)
+                for outer_id, key in _refer_to_items(outer_keys).items()
+            ]
+        )
         joined = Join("left", domain.relation, grouped, condition)
         items = tuple(
-            Item(
-                old.id,
-                old.name,
-                default_for_empty_group(Column(new.id, new.name, old.expression.type), old.expression),
-            )
-            for old, new in zip(aggregates, inner, strict=True)
+            Item(item.id, item.name, default_for_empty_group(item_reference(of_group), item.expression))
+            for item, of_group in zip(aggregates, group_aggregates, strict=True)
         )
         return self._project_with_outer_values(Decorrelated(joined, domain.outer_values), items)
 
+    # --- joins --------------------------------------------------------------------------------------------------------
+
     def _push_join(self, relation: Join) -> Decorrelated:
-        """Decorrelate a Join. If both sides are correlated, they are also joined on the outer values."""
-        # Unmatched right rows are returned for each outer value.
+        """Decorrelate a Join, by pushing the outer values into one side if that is enough, and else into both."""
+        # A right or full join returns an unmatched right row once for each outer value.
         keeps_right = relation.kind in ("right", "full")
-        right_is_correlated = keeps_right or self._is_correlated(relation.right)
-        is_symmetric = relation.kind in ("inner", "cross")
-        if is_symmetric and not self._is_correlated(relation.left) and right_is_correlated:
+        right_needs_values = keeps_right or self._is_correlated(relation.right)
+        if right_needs_values and relation.kind in ("inner", "cross") and not self._is_correlated(relation.left):
+            # "items JOIN (SELECT … WHERE o.customer = c.id)": only the right side needs the outer values.
             right = self.push(relation.right)
-            condition = (
-                None if relation.condition is None else bind_outer_columns(relation.condition, right.outer_values)
-            )
-            return Decorrelated(
-                msgspec.structs.replace(relation, right=right.relation, condition=condition), right.outer_values
-            )
+            condition = _bind_condition(relation, right.outer_values)
+            return Decorrelated(replace(relation, right=right.relation, condition=condition), right.outer_values)
         left = self.push(relation.left)
-        condition = None if relation.condition is None else bind_outer_columns(relation.condition, left.outer_values)
-        if not right_is_correlated:
-            return Decorrelated(
-                msgspec.structs.replace(relation, left=left.relation, condition=condition), left.outer_values
-            )
+        condition = _bind_condition(relation, left.outer_values)
+        if not right_needs_values:
+            # "(SELECT … WHERE o.customer = c.id) LEFT JOIN items", or a join with c.id only in its condition.
+            return Decorrelated(replace(relation, left=left.relation, condition=condition), left.outer_values)
+        # Both sides have rows for all outer values now, and only rows of the same value may meet. That can be NULL.
         right = self.push(relation.right)
-        equal: list[Expression] = [
-            not_distinct_from(left.outer_values[outer], right.outer_values[outer]) for outer in left.outer_values
+        conditions: list[Expression] = [
+            not_distinct_from(column, right.outer_values[outer_id]) for outer_id, column in left.outer_values.items()
         ]
-        condition = conjunction([*equal, condition] if condition is not None else equal)
+        if condition is not None:
+            conditions.append(condition)
         kind = "inner" if relation.kind == "cross" else relation.kind
-        joined = Join(kind, left.relation, right.relation, condition)
+        joined = Join(kind, left.relation, right.relation, conjunction(conditions))
         if not keeps_right:
             return Decorrelated(joined, left.outer_values)
-        either = {
-            outer: Item(next(self._ids), value.name, Call("coalesce", (value, right.outer_values[outer]), value.type))
-            for outer, value in left.outer_values.items()
-        }
-        known = {outer: Column(item.id, item.name, item.expression.type) for outer, item in either.items()}
-        return Decorrelated(Project(joined, (*identity_items(output_columns(relation)), *either.values())), known)
+        # An unmatched right row has NULL in all columns of the left side, so its outer value comes from the right.
+        of_either_side: dict[int, Item] = {}
+        for outer_id, column in left.outer_values.items():
+            value = Call("coalesce", (column, right.outer_values[outer_id]), column.type)
+            of_either_side[outer_id] = Item(next(self._ids), column.name, value)
+        items = (*identity_items(output_columns(relation)), *of_either_side.values())
+        return Decorrelated(Project(joined, items), _refer_to_items(of_either_side))
 
-    def _push_limit(self, relation: Limit) -> Decorrelated:
-        """Rewrite a LIMIT to apply separately for each outer value, by numbering the rows and filtering
-        on that number.
+    def _push_apply(self, relation: Apply) -> Decorrelated:
+        """Push the outer values into the left side of a nested subquery.
+
+        The nested subquery stays correlated. Where it read ``c.id`` from two levels up, it now reads ``d.id`` from its
+        own left side, so it can be decorrelated like any other.
         """
-        child = self.push(relation.child)
-        keys = child.relation.keys if isinstance(child.relation, Sort) else ()
-        if isinstance(child.relation, Project) and isinstance(child.relation.child, Sort):
-            return self._limit_below_project(child.relation, child.outer_values, relation)
-        number = Item(
-            next(self._ids), "number", Window("row_number", (), BIGINT, tuple(child.outer_values.values()), keys)
-        )
-        numbered = WindowCalculation(child.relation, (number,))
-        column = Column(number.id, "number", BIGINT)
-        return Decorrelated(Filter(numbered, within_limit(column, relation)), child.outer_values)
+        left = self.push(relation.left)
+        right = _rename_outer_columns(relation.right, left.outer_values)
+        changed = replace(relation, left=left.relation, right=right)
+        bound = map_expressions(changed, lambda expression: bind_outer_columns(expression, left.outer_values))
+        return Decorrelated(bound, left.outer_values)
 
-    def _limit_below_project(self, project: Project, known: dict[int, Column], limit: Limit) -> Decorrelated:
-        """Decorrelate a Limit over a projected Sort by filtering on ``row_number`` per outer value."""
-        sort = project.child
-        assert isinstance(sort, Sort)
-        sources = {item.id: item.expression for item in project.items}
-        partition = tuple(sources[column.id] for column in known.values())
-        window = Window("row_number", (), BIGINT, partition, sort.keys)
-        number = Item(next(self._ids), "number", window)
-        numbered = WindowCalculation(sort.child, (number,))
-        column = Column(number.id, "number", BIGINT)
-        return Decorrelated(Project(Filter(numbered, within_limit(column, limit)), project.items), known)
+    # --- limits -------------------------------------------------------------------------------------------------------
+
+    def _push_limit(self, limit: Limit) -> Decorrelated:
+        """Apply a LIMIT separately for each outer value.
+
+        ``ORDER BY total LIMIT 3`` becomes ``row_number() OVER (PARTITION BY d.id ORDER BY total) <= 3``.
+        """
+        child = self.push(limit.child)
+        rows, outer_values = child.relation, child.outer_values
+        match rows:
+            case Project(child=Sort() as sort):
+                # "SELECT id … ORDER BY total": the projection drops the sort key, so the rows are numbered below it.
+                sources = {item.id: item.expression for item in rows.items}
+                partition = tuple(sources[column.id] for column in outer_values.values())
+                limited: Relation = Project(self._limit_partitions(sort.child, partition, sort.keys, limit), rows.items)
+            case Sort():
+                limited = self._limit_partitions(rows, tuple(outer_values.values()), rows.keys, limit)
+            case _:
+                # Without ORDER BY, any rows will do.
+                limited = self._limit_partitions(rows, tuple(outer_values.values()), (), limit)
+        return Decorrelated(limited, outer_values)
+
+    def _limit_partitions(
+        self, rows: Relation, partition: tuple[Expression, ...], order: tuple[SortKey, ...], limit: Limit
+    ) -> Filter:
+        """Number the rows of each partition in an order, and keep those within the limit's offset and count."""
+        number = Item(next(self._ids), "number", Window("row_number", (), BIGINT, partition, order))
+        return Filter(WindowCalculation(rows, (number,)), within_limit(item_reference(number), limit))
+
+    # --- set operations and recursion ---------------------------------------------------------------------------------
 
     def _push_set_operation(self, relation: SetOperation) -> Decorrelated:
-        """Decorrelate a set operation by appending the outer values to the columns of each child."""
-        outers = list(self._outer)
-        parts: list[Relation] = []
-        types: dict[int, Column] = {}
+        """Decorrelate UNION, INTERSECT or EXCEPT by appending the outer values to the columns of each branch.
+
+        These operations compare whole rows, so the rows of different outer values then stay apart.
+        """
+        branches: list[Relation] = []
+        of_branch: list[Column] = []
         for child in relation.children:
             pushed = self.push(child)
-            items = identity_items(output_columns(child))
-            extra = tuple(
-                Item(next(self._ids), pushed.outer_values[outer].name, pushed.outer_values[outer]) for outer in outers
-            )
-            parts.append(Project(pushed.relation, items + extra))
-            types = pushed.outer_values
-        known = {outer: Column(next(self._ids), types[outer].name, types[outer].type) for outer in outers}
-        columns = relation.columns + tuple(OutputColumn(c.id, c.name, c.type) for c in known.values())
-        return Decorrelated(SetOperation(kind=relation.kind, children=tuple(parts), columns=columns), known)
+            of_branch = [pushed.outer_values[outer_id] for outer_id in self._outer_ids]
+            appended = tuple(Item(next(self._ids), column.name, column) for column in of_branch)
+            branches.append(Project(pushed.relation, identity_items(output_columns(child)) + appended))
+        outer_values = {
+            outer_id: Column(next(self._ids), column.name, column.type)
+            for outer_id, column in zip(self._outer_ids, of_branch, strict=True)
+        }
+        columns = _append_columns(relation.columns, outer_values)
+        return Decorrelated(SetOperation(kind=relation.kind, children=tuple(branches), columns=columns), outer_values)
 
     def _push_recursive_query(self, relation: RecursiveQuery) -> Decorrelated:
-        """Rewrite a recursive query so that it runs for all values of the outer query's columns at once.
+        """Rewrite a recursive query so that it runs for all outer values at once.
 
-        Every row of an iteration carries the outer values it belongs to.
+        Each row carries the outer values that it belongs to from one iteration to the next. The step may therefore
+        read no outer column, and still count as correlated.
         """
-        inner = DependentJoinPushdown(
+        in_step = DependentJoinPushdown(
             self._read_values,
             self._wanted,
             self._ids,
@@ -374,88 +428,93 @@ class DependentJoinPushdown:
             recursions=self._recursions | {relation.name},
         )
         base = self._append_outer_values(self.push(relation.base), relation.base)
-        step = self._append_outer_values(inner.push(relation.step), relation.step)
-        known = self._new_outer_value_columns()
-        columns = relation.columns + tuple(OutputColumn(c.id, c.name, c.type) for c in known.values())
-        return Decorrelated(msgspec.structs.replace(relation, base=base, step=step, columns=columns), known)
+        step = self._append_outer_values(in_step.push(relation.step), relation.step)
+        outer_values = self._allocate_outer_values()
+        columns = _append_columns(relation.columns, outer_values)
+        return Decorrelated(replace(relation, base=base, step=step, columns=columns), outer_values)
 
     def _push_recursive_reference(self, relation: RecursiveReference) -> Decorrelated:
         """Add the columns for the outer values to a reference to the recursive query's previous iteration."""
-        known = self._new_outer_value_columns()
-        columns = relation.columns + tuple(OutputColumn(c.id, c.name, c.type) for c in known.values())
-        return Decorrelated(RecursiveReference(relation.name, columns), known)
+        outer_values = self._allocate_outer_values()
+        columns = _append_columns(relation.columns, outer_values)
+        return Decorrelated(RecursiveReference(relation.name, columns), outer_values)
 
-    def _new_outer_value_columns(self) -> dict[int, Column]:
-        """Allocate a new column for each outer column."""
-        return {c.id: Column(next(self._ids), c.name, c.type) for c in self._wanted}
+    def _allocate_outer_values(self) -> OuterValues:
+        """Return a new column for each outer column."""
+        return {outer.id: Column(next(self._ids), outer.name, outer.type) for outer in self._wanted}
 
     def _append_outer_values(self, pushed: Decorrelated, original: Relation) -> Relation:
         """Project the columns of ``original``, followed by the outer values in their declared order."""
-        values = [(c.name, pushed.outer_values[c.id]) for c in self._wanted]
-        items = tuple(Item(next(self._ids), name, value) for name, value in values)
+        items = tuple(Item(next(self._ids), outer.name, pushed.outer_values[outer.id]) for outer in self._wanted)
         return Project(pushed.relation, identity_items(output_columns(original)) + items)
 
-    def _push_apply(self, relation: Apply) -> Decorrelated:
-        """Push the outer values through a nested subquery, whose references to them become references to its own left
-        side.
-        """
-        left = self.push(relation.left)
-        right = _rename_outer_columns(relation.right, left.outer_values)
-        changed = msgspec.structs.replace(relation, left=left.relation, right=right)
-        bound = map_expressions(changed, lambda expression: bind_outer_columns(expression, left.outer_values))
-        return Decorrelated(bound, left.outer_values)
+    # --- leaves that compute their rows -------------------------------------------------------------------------------
 
     def _push_table_function(self, relation: TableFunction) -> Decorrelated:
-        """Decorrelate a table function by evaluating it for each combination of outer values."""
+        """Move a table function from FROM into a select list over the domain, which calls it for each outer value."""
         columns = relation.columns[:-1] if relation.with_ordinality else relation.columns
-        domain = self._domain()
+        domain = self._build_domain()
         arguments = tuple(bind_outer_columns(argument, domain.outer_values) for argument in relation.arguments)
+        calls: list[Item] = []
         fields: list[Item] = []
         if relation.function == "unnest":
-            pairs = zip(arguments, columns, strict=True)
-            items = [Item(c.id, c.name, Call("unnest", (argument,), c.type)) for argument, c in pairs]
+            # "FROM unnest(c.a, c.b)" becomes "SELECT unnest(d.a), unnest(d.b) FROM d".
+            for argument, column in zip(arguments, columns, strict=True):
+                calls.append(Item(column.id, column.name, Call("unnest", (argument,), column.type)))
         elif len(columns) == 1:
-            items = [Item(c.id, c.name, Call(relation.function, arguments, c.type)) for c in columns]
+            # "FROM generate_series(1, c.id)" becomes "SELECT generate_series(1, d.id) FROM d".
+            (column,) = columns
+            calls.append(Item(column.id, column.name, Call(relation.function, arguments, column.type)))
         else:
-            kind = DataType(TypeKind.RECORD, fields=tuple(Field(c.name, c.type) for c in columns))
-            items = [Item(next(self._ids), relation.function, Call(relation.function, arguments, kind))]
-            record = item_reference(items[0])
-            fields = [Item(c.id, c.name, Call("subscript", (record, Literal(c.name, TEXT)), c.type)) for c in columns]
+            # "FROM json_each(c.document)" has two columns. The call returns them as a record, which is taken apart.
+            record_type = DataType(TypeKind.RECORD, fields=tuple(Field(column.name, column.type) for column in columns))
+            calls.append(Item(next(self._ids), relation.function, Call(relation.function, arguments, record_type)))
+            record = item_reference(calls[0])
+            for column in columns:
+                field = Call("subscript", (record, Literal(column.name, TEXT)), column.type)
+                fields.append(Item(column.id, column.name, field))
         if relation.with_ordinality:
             number = POSITION if self._has_positions else ordinality_of(Call(relation.function, arguments, BIGINT))
-            items.append(Item(relation.columns[-1].id, relation.columns[-1].name, number))
-        return Decorrelated(with_items(ProjectSet(domain.relation, tuple(items)), fields), domain.outer_values)
+            calls.append(Item(relation.columns[-1].id, relation.columns[-1].name, number))
+        return Decorrelated(with_items(ProjectSet(domain.relation, tuple(calls)), fields), domain.outer_values)
 
     def _push_values(self, relation: Values) -> Decorrelated:
-        """Decorrelate VALUES as a UNION ALL that computes each row for each combination of outer values."""
-        parts: list[Relation] = []
-        outers = list(self._outer)
-        known: dict[int, Column] = {}
+        """Compute each row of VALUES for each outer value.
+
+        ``VALUES (c.id), (2)`` becomes ``SELECT d.id, d.id FROM d UNION ALL SELECT 2, d.id FROM d``.
+        """
+        branches: list[Relation] = []
+        outer_values: OuterValues = {}
         for row in relation.rows:
-            domain = self._domain()
-            items = tuple(
-                Item(next(self._ids), c.name, bind_outer_columns(e, domain.outer_values))
-                for c, e in zip(relation.columns, row, strict=True)
-            )
-            parts.append(
-                Project(
-                    domain.relation, items + tuple(Item(next(self._ids), "d", domain.outer_values[o]) for o in outers)
-                )
-            )
-            known = known or {o: Column(next(self._ids), "d", domain.outer_values[o].type) for o in outers}
-        columns = relation.columns + tuple(OutputColumn(c.id, c.name, c.type) for c in known.values())
-        return Decorrelated(SetOperation(kind="union_all", children=tuple(parts), columns=columns), known)
+            domain = self._build_domain()
+            items = [
+                Item(next(self._ids), column.name, bind_outer_columns(value, domain.outer_values))
+                for column, value in zip(relation.columns, row, strict=True)
+            ]
+            items += [Item(next(self._ids), "d", domain.outer_values[outer_id]) for outer_id in self._outer_ids]
+            branches.append(Project(domain.relation, tuple(items)))
+            if not outer_values:
+                for outer_id in self._outer_ids:
+                    outer_values[outer_id] = Column(next(self._ids), "d", domain.outer_values[outer_id].type)
+        columns = _append_columns(relation.columns, outer_values)
+        return Decorrelated(SetOperation(kind="union_all", children=tuple(branches), columns=columns), outer_values)
 
 
 def sign_items(columns: Sequence[OutputColumn], ids: Iterator[int]) -> tuple[Item, ...]:
     """Return additional outer values that tell the forms of equal values of the outer columns apart.
 
-    A subquery can distinguish -0.0 from 0.0, and ``24 hours`` from ``1 day``, although they are equal. The text of
-    an array or a document also lets the results be joined back by hashing, instead of comparing all pairs of rows.
+    A subquery can distinguish -0.0 from 0.0, and ``24 hours`` from ``1 day``, although they are equal. The domain must
+    therefore have a row for each form. The text of an array or a document also lets the results be joined back by
+    hashing, instead of comparing all pairs of rows.
     """
-    floats = (reference(column) for column in columns if column.type.kind in FLOAT_KINDS)
-    others = (reference(c) for c in columns if has_visible_forms(c.type) or c.type.kind in _JOINED_BY_TEXT)
-    return tuple(Item(next(ids), "sign", form) for form in (*map(reciprocal, floats), *map(exact_text, others)))
+    # 1 / x is minus infinity for -0.0, and infinity for 0.0.
+    forms = [reciprocal(reference(column)) for column in columns if column.type.kind in FLOAT_KINDS]
+    forms += [
+        exact_text(reference(column))
+        for column in columns
+        if has_visible_forms(column.type) or column.type.kind in _JOINED_BY_TEXT
+    ]
+    return tuple(Item(next(ids), "sign", form) for form in forms)
 
 
 def default_for_empty_group(value: Column, aggregate: Expression) -> Expression:
@@ -472,6 +531,7 @@ def within_limit(number: Column, limit: Limit) -> Expression:
     """Return the condition that a 1-based row number lies within the limit's offset and count."""
     if limit.offset is None and isinstance(limit.count, Literal) and limit.count.value is not None:
         return Call("op_<=", (number, limit.count), BOOLEAN)
+    # The offset and the count may be parameters. NULL means that no rows are skipped, or that all are returned.
     zero: Expression = Literal(0, BIGINT)
     offset = zero if limit.offset is None else Call("coalesce", (limit.offset, zero), BIGINT)
     conditions: list[Expression] = [Call("op_>", (number, offset), BOOLEAN)]
@@ -483,11 +543,27 @@ def within_limit(number: Column, limit: Limit) -> Expression:
     return conjunction(conditions)
 
 
-def _rename_outer_columns(relation: Relation, known: dict[int, Column]) -> Relation:
-    """Replace references to the given outer columns throughout a tree with references to their new ids."""
+def _bind_items(items: Iterable[Item], outer_values: OuterValues) -> tuple[Item, ...]:
+    """Return the items with each outer column replaced by the column that holds its value."""
+    return tuple(Item(item.id, item.name, bind_outer_columns(item.expression, outer_values)) for item in items)
 
-    def change(expression: Expression) -> Expression:
-        renamed = {outer: OuterColumn(c.id, c.name, c.type) for outer, c in known.items()}
-        return bind_outer_columns(expression, renamed)
 
-    return map_all_expressions(relation, change)
+def _bind_condition(join: Join, outer_values: OuterValues) -> Expression | None:
+    """Return the join's condition, if it has one, with each outer column replaced like those of :func:`_bind_items`."""
+    return None if join.condition is None else bind_outer_columns(join.condition, outer_values)
+
+
+def _refer_to_items(items: dict[int, Item]) -> OuterValues:
+    """Return the output columns of the items that compute the outer values."""
+    return {outer_id: item_reference(item) for outer_id, item in items.items()}
+
+
+def _append_columns(columns: tuple[OutputColumn, ...], outer_values: OuterValues) -> tuple[OutputColumn, ...]:
+    """Return the columns of a relation, followed by those of the outer values."""
+    return columns + tuple(OutputColumn(column.id, column.name, column.type) for column in outer_values.values())
+
+
+def _rename_outer_columns(relation: Relation, outer_values: OuterValues) -> Relation:
+    """Make each reference to an outer column in a tree refer to the column that holds its value, as an outer column."""
+    renamed = {outer_id: OuterColumn(column.id, column.name, column.type) for outer_id, column in outer_values.items()}
+    return map_all_expressions(relation, lambda expression: bind_outer_columns(expression, renamed))

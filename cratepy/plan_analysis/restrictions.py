@@ -1,9 +1,20 @@
-"""Takes a condition apart into what it demands of single columns. This is the one analysis of WHERE clauses.
+"""Takes a condition apart into comparisons of single columns with constants. This is the one analysis of WHERE clauses.
 
-The result is a tree of AND and OR whose leaves are terms of the form ``operand <operator> constants``. NOT is pushed
-into the leaves, the constant is on the right, and ``=``, IN and ``= ANY`` are one operator, so that a reader of the
-tree treats all spellings alike. A constant is anything that has one value in a statement, such as a parameter or
-``now() - interval '1 hour'``. Nothing is evaluated here, so one tree serves all executions of a plan;
+The result is a tree of AND and OR whose leaves are *terms* of the form ``operand <operator> constants``::
+
+    NOT (5 > a OR b <> 'x') AND (c IN (1, $1) OR c + d = 3)
+
+    AllOf
+      AllOf
+        Term  a >= 5
+        Term  b = 'x'
+      AnyOf
+        Term  c = 1, $1
+        Term  c + d = 3         this one has no ``column``, so only a filter can test it
+
+NOT is pushed into the leaves, the constant is on the right, and ``=``, IN and ``= ANY`` are one operator, so that a
+reader of the tree treats all spellings alike. A constant is anything that has one value in a statement, such as a
+parameter or ``now() - interval '1 hour'``. Nothing is evaluated here, so one tree serves all executions of a plan;
 :mod:`cratepy.plan_analysis.bounds` computes its values. PostgreSQL's restriction clauses are the model.
 """
 
@@ -95,6 +106,16 @@ class AnyOf(msgspec.Struct, frozen=True):
     parts: tuple[Restriction, ...]
 
 
+class _Comparison(msgspec.Struct, frozen=True):
+    """The fields of a :class:`Term` that follow from the form of its condition alone."""
+
+    operator: str
+    operand: Expression
+    values: tuple[Expression, ...]
+    is_negated: bool
+    is_array: bool = False
+
+
 Restriction = Term | AllOf | AnyOf
 #: Tells whether an expression counts as a constant.
 IsConstant = Callable[[Expression], bool]
@@ -102,11 +123,11 @@ IsConstant = Callable[[Expression], bool]
 
 def restrictions_of(scan: Scan | ExternalScan) -> AllOf:
     """Return the analysis of a scan's filter, with one part for each of its conjuncts. The scan keeps the result."""
-    kept = vars(scan)
-    if "restrictions" not in kept:
-        kept["restrictions"] = analyze_conjuncts(scan.filter)
-    found: AllOf = kept["restrictions"]
-    return found
+    attributes = vars(scan)
+    if "restrictions" not in attributes:
+        attributes["restrictions"] = analyze_conjuncts(scan.filter)
+    restrictions: AllOf = attributes["restrictions"]
+    return restrictions
 
 
 def analyze_conjuncts(predicate: Expression | None) -> AllOf:
@@ -115,6 +136,7 @@ def analyze_conjuncts(predicate: Expression | None) -> AllOf:
 
 
 def _is_repeatable_constant(expression: Expression) -> bool:
+    """Return True if the expression has one value in a statement, as ``now()`` has and ``random()`` has not."""
     return type(expression) in (Literal, Parameter) or not (has_columns(expression) or is_volatile(expression))
 
 
@@ -124,21 +146,28 @@ def analyze_condition(
     """Return the restriction that holds exactly where the condition is true or, with ``is_negated``, false."""
     match condition:
         case Call("op_and" | "op_or" as function):
-            parts = [analyze_condition(p, is_constant, is_negated=is_negated) for p in operands(condition, function)]
-            return (AllOf if (function == "op_and") is not is_negated else AnyOf)(tuple(parts))
+            parts = [
+                analyze_condition(part, is_constant, is_negated=is_negated) for part in operands(condition, function)
+            ]
+            # NOT (a AND b) is NOT a OR NOT b, and NOT (a OR b) is NOT a AND NOT b.
+            needs_all = function == ("op_or" if is_negated else "op_and")
+            return AllOf(tuple(parts)) if needs_all else AnyOf(tuple(parts))
         case Call("op_not", (argument,)):
             return analyze_condition(argument, is_constant, is_negated=not is_negated)
         case Call("op_is_true" | "op_is_false" | "ignore3vl" as function, (argument,)) if not is_negated:
+            # "(a > 5) IS FALSE" is a <= 5. Its negation is not a > 5, because it also holds where a is NULL.
             return analyze_condition(argument, is_constant, is_negated=function == "op_is_false")
         case Literal(value):
-            return AllOf(()) if value is (not is_negated) else AnyOf(())
+            # TRUE and NOT FALSE hold for all rows. NULL holds for none, and neither does NOT NULL.
+            holds = value is (not is_negated)
+            return AllOf(()) if holds else AnyOf(())
     return _build_term(condition, is_constant, is_negated=is_negated)
 
 
 def required_parts(restriction: Restriction) -> list[Term | AnyOf]:
     """Return the restrictions that all have to hold, by flattening AND."""
     if isinstance(restriction, AllOf):
-        return [found for part in restriction.parts for found in required_parts(part)]
+        return [required for part in restriction.parts for required in required_parts(part)]
     return [restriction]
 
 
@@ -152,45 +181,85 @@ def _build_term(written: Expression, is_constant: IsConstant, *, is_negated: boo
     """Bring a condition without AND, OR and NOT, or its negation, into the form of a term."""
     condition = Call("op_not", (written,), BOOLEAN) if is_negated else written
     if all(map(_is_known_in_advance, subexpressions(written))):
+        # "$1 IS NULL" holds for all rows or for none.
         return Term(condition, "", written, is_negated, is_constant=True)
-    operator, operand, is_reversed, is_array = "", written, is_negated, False
-    values: tuple[Expression, ...] = ()
-    match written:
-        case Call(function, (operand, value)) if function in MIRRORED_COMPARISONS or function == "op_<>":
-            operator, is_reversed = ("op_=", not is_negated) if function == "op_<>" else (function, is_negated)
-            if not is_constant(value):
-                operand, value, operator = value, operand, MIRRORED_COMPARISONS[operator]
-            if is_reversed and operator in INEQUALITIES:
-                operator, is_reversed = INEQUALITIES[operator], False
-            values = (value,)
-        case InList(operand, values):
-            operator = "op_="
-        case Call("op_any_=" | "op_all_<>" as function, (operand, array)):
-            operator, is_reversed = "op_=", is_negated is (function == "op_any_=")
-            elements = _list_elements(array, operand.type)
-            values, is_array = ((array,), True) if elements is None else (elements, False)
-        case Call("op_like" | "op_ilike" | "op_~" | "_postgres_match" | "op_isnull" as operator, arguments):
-            operand, values = arguments[0], arguments[1:]
-        case Column():
-            operator, values, is_reversed = "op_=", (FALSE if is_negated else TRUE,), False
-        case _:
-            operator = ""
-    if not operator or not all(map(is_constant, values)):
+    comparison = _as_comparison(written, is_constant, is_negated=is_negated)
+    if comparison is None or not all(map(is_constant, comparison.values)):
+        # "starts_with(a, 'x')" has no known operator, and "a < b" has no constant.
         return Term(condition, "", written, is_negated)
-    column, bucket = _find_column(operand), None
-    if column is None and operator in MIRRORED_COMPARISONS and (bucket := as_time_bucket(operand)) is not None:
-        # try_cast makes NULL of a time that its type cannot hold, which a range of the column would not leave out.
-        has_try_cast = any(isinstance(part, Cast) and part.is_try for part in subexpressions(operand))
-        column, bucket = (None, None) if has_try_cast else (bucket.column, bucket)
-    if not all(_are_alike(innermost(kind), operand.type) for kind in {value.type for value in values}):
+    operand = comparison.operand
+    column = _find_column(operand)
+    bucket = None
+    if column is None and comparison.operator in MIRRORED_COMPARISONS:
+        # "date_trunc('day', ts) >= $1" restricts ts.
+        bucket = _find_bucket(operand)
+        column = None if bucket is None else bucket.column
+    value_types = {value.type for value in comparison.values}
+    if not all(_are_alike(innermost(value_type), operand.type) for value_type in value_types):
+        # Milliseconds that are compared with microseconds, for example, cannot serve as bounds of the column.
         column = bucket = None
-    return Term(condition, operator, operand, is_reversed, values, is_array, column, bucket)
+    return Term(
+        condition=condition,
+        operator=comparison.operator,
+        operand=operand,
+        is_negated=comparison.is_negated,
+        values=comparison.values,
+        is_array=comparison.is_array,
+        column=column,
+        bucket=bucket,
+    )
+
+
+def _as_comparison(written: Expression, is_constant: IsConstant, *, is_negated: bool) -> _Comparison | None:
+    """Return the one spelling of a comparison or of its negation, or None for any other condition."""
+    match written:
+        case Call(operator, (operand, value)) if operator in MIRRORED_COMPARISONS or operator == "op_<>":
+            if operator == "op_<>":
+                # "a <> 5" is NOT a = 5.
+                operator = "op_="
+                is_negated = not is_negated
+            if not is_constant(value):
+                # "5 < a" is a > 5.
+                operand, value = value, operand
+                operator = MIRRORED_COMPARISONS[operator]
+            if is_negated and operator in INEQUALITIES:
+                # "NOT a < 5" is a >= 5.
+                return _Comparison(INEQUALITIES[operator], operand, (value,), is_negated=False)
+            return _Comparison(operator, operand, (value,), is_negated)
+        case InList(operand, values):
+            return _Comparison("op_=", operand, values, is_negated)
+        case Call("op_any_=" | "op_all_<>" as function, (operand, array)):
+            if function == "op_all_<>":
+                # "a <> ALL (list)" is NOT a = ANY (list).
+                is_negated = not is_negated
+            elements = _list_elements(array, operand.type)
+            if elements is None:
+                # "a = ANY ($1)": the elements are known only once the statement runs.
+                return _Comparison("op_=", operand, (array,), is_negated, is_array=True)
+            # "a = ANY ([1, 2])" is a IN (1, 2).
+            return _Comparison("op_=", operand, elements, is_negated)
+        case Call("op_like" | "op_ilike" | "op_~" | "_postgres_match" | "op_isnull" as operator, arguments):
+            return _Comparison(operator, arguments[0], arguments[1:], is_negated)
+        case Column():
+            # "WHERE is_active" is is_active = TRUE, and "WHERE NOT is_active" is is_active = FALSE.
+            return _Comparison("op_=", written, (FALSE if is_negated else TRUE,), is_negated=False)
+    return None
+
+
+def _find_bucket(operand: Expression) -> TimeBucket | None:
+    """Return the time bucket that the operand is, if a range of its column can stand for a range of buckets."""
+    bucket = as_time_bucket(operand)
+    # try_cast makes NULL of a time that its type cannot hold, which a range of the column would not leave out.
+    if bucket is not None and any(isinstance(part, Cast) and part.is_try for part in subexpressions(operand)):
+        return None
+    return bucket
 
 
 def _is_known_in_advance(node: Expression) -> bool:
-    return (
-        is_foldable_function(node.function) if type(node) is Call else type(node) in (Literal, Parameter, Cast, InList)
-    )
+    """Return True if the node's value needs no row, provided that the values of its children need none."""
+    if type(node) is Call:
+        return is_foldable_function(node.function)
+    return type(node) in (Literal, Parameter, Cast, InList)
 
 
 def _list_elements(array: Expression, compared: DataType) -> tuple[Expression, ...] | None:
@@ -200,10 +269,13 @@ def _list_elements(array: Expression, compared: DataType) -> tuple[Expression, .
         return None
     match array:
         case Literal(list(values)) if len(values) <= limits.PRIMARY_KEY_GETS_MAX:
+            # "[1, 2]", after constants were folded.
             return tuple([Literal(value, element) for value in values])
         case Call("_array", items) if len(items) <= limits.PRIMARY_KEY_GETS_MAX:
+            # "[1, $1]"
             return items
         case Cast(Call("_array", items), is_try=False) if len(items) <= limits.PRIMARY_KEY_GETS_MAX:
+            # "[1, $1]::bigint[]" is [1::bigint, $1::bigint].
             if all(_keeps_value(item.type, element) for item in items):
                 return tuple([Cast(item, element, is_implicit=array.is_implicit) for item in items])
     return None
@@ -212,7 +284,8 @@ def _list_elements(array: Expression, compared: DataType) -> tuple[Expression, .
 def _find_column(operand: Expression) -> Column | None:
     """Return the column inside casts that keep its order and cannot fail, or None if the operand is something else.
 
-    Only the outermost cast may make a float of an integer, which keeps the order of small integers alone.
+    Only the outermost cast may make a float of an integer, as in ``a::double > 1.5``. That cast rounds large integers,
+    so the bounds that follow from it hold only for small constants.
     """
     if isinstance(operand, Cast) and operand.type.kind in FLOAT_KINDS and operand.argument.type.is_integer:
         operand = operand.argument
@@ -222,7 +295,7 @@ def _find_column(operand: Expression) -> Column | None:
 
 
 def _keeps_value(source: DataType, target: DataType) -> bool:
-    """Return True if the cast gives each value an equal one."""
+    """Return True if the cast gives each value an equal one, as that from integer to bigint does."""
     if source.is_integer:
         is_wider = target.is_integer and INTEGER_DIGITS[source.kind] <= INTEGER_DIGITS[target.kind]
         return is_wider or msgspec.structs.replace(target, bounds=None) == NUMERIC

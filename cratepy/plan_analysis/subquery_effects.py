@@ -3,11 +3,16 @@
 Decorrelation computes a subquery for many outer values at once, and is fastest if it may include values that no outer
 row has. That cannot be noticed unless the subquery can raise an error or is volatile. The parts of a subquery below its
 references to the outer row are the same for all rows, so they do not count for a correlated subquery.
+
+For example, ``SELECT sum(100 / o.count) FROM orders o WHERE o.customer = c.id`` must not be computed for the customers
+that the outer query has filtered out, because one of their orders may have the count 0. With ``sum(o.count)`` in its
+place, it may be.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Set
+from typing import NamedTuple
 
 from cratepy.model.plan.expressions import Aggregate, Call, Expression, Literal, Window
 from cratepy.model.plan.relations import Aggregation, Apply, Filter, Limit, Project, Relation, Sort, Values
@@ -21,6 +26,13 @@ from cratepy.model.plan.walk import (
 )
 from cratepy.plan_analysis.can_raise import may_fail
 from cratepy.plan_analysis.volatility import is_volatile
+
+
+class OuterEquality(NamedTuple):
+    """The two sides of a condition such as ``c.id + 1 = o.customer``, where ``c`` is the outer row."""
+
+    outer: Expression
+    inner: Expression
 
 
 def subquery_may_fail(kind: str, subquery: Relation) -> bool:
@@ -43,12 +55,11 @@ def operator_may_fail(operator: Relation) -> bool:
     """Return True if the operator itself can raise an error. Of an aggregate, only the arguments are examined."""
     if isinstance(operator, Apply) and operator.kind == "scalar" and not has_one_row_at_most(operator.right):
         return True
-    return any(
-        any(map(may_fail, child_expressions(expression)))
-        if isinstance(expression, Aggregate | Window)
-        else may_fail(expression)
-        for expression in expressions_of(operator)
-    )
+    for expression in expressions_of(operator):
+        examined = child_expressions(expression) if isinstance(expression, Aggregate | Window) else (expression,)
+        if any(map(may_fail, examined)):
+            return True
+    return False
 
 
 def find_failing_operators(subquery: Relation) -> Iterator[Relation]:
@@ -76,11 +87,11 @@ def varies_by_outer_row(subquery: Relation) -> bool:
     )
 
 
-def split_outer_equality(condition: Expression, outer: Set[int]) -> tuple[Expression, Expression] | None:
+def split_outer_equality(condition: Expression, outer: Set[int]) -> OuterEquality | None:
     """Return the outer and the inner operand of an equality between the ``outer`` columns and the subquery's own."""
     if isinstance(condition, Call) and condition.function == "op_=":
         for outside, inside in (condition.arguments, condition.arguments[::-1]):
             is_outside = not column_ids(outside) and not outer_column_ids(outside).isdisjoint(outer)
             if is_outside and column_ids(inside) and outer_column_ids(inside).isdisjoint(outer):
-                return outside, inside
+                return OuterEquality(outside, inside)
     return None
