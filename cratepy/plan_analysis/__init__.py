@@ -7,6 +7,7 @@ current partitions. These two packages may not import each other, so what they s
 - Which values does a WHERE clause allow in a column? ``restrictions.py``, then ``bounds.py``
 - Which partitions and shards can hold such rows? ``partition_pruning.py``, ``generated_partitions.py``,
   ``shard_pruning.py``
+- Which partitions are old, and which sort first? ``partition_periods.py``, ``partition_order.py``
 - How does a time bucket relate to its column? ``time_buckets.py``, ``time_conversions.py``, ``bucket_boundaries.py``,
   ``time_bounds.py``, ``span_conditions.py``
 - Can a correlated subquery become a join? ``dependent_join.py``, ``subquery_effects.py``, ``row_order.py``

@@ -249,7 +249,7 @@ def _find_term_domain(term: Term, column: Column, values: list[Any]) -> _TermDom
         exact_ends = term.bucket.exact_bounds(term.operator, values[0]) if len(values) == 1 else None
         if exact_ends is not None:
             # "date_trunc('day', ts) = '2024-05-17'" holds from the first tick of that day to its last.
-            return _TermDomain(Domain(*exact_ends), is_exact=True)
+            return _TermDomain(Domain(exact_ends.low, exact_ends.high), is_exact=True)
         # Several days, or buckets whose ends are known only roughly.
         ranges = [Domain(*term.bucket.column_bounds(term.operator, value)) for value in values]
         return _TermDomain(_unite(ranges), is_exact=False)

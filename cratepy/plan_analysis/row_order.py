@@ -8,6 +8,9 @@ SQL promises no order without ORDER BY, but programs rely on the one that Postgr
 - UNION ALL returns one branch after the other, and a window function returns the rows as it has sorted them.
 
 Tables and groups have no order.
+
+For example, ``SELECT array_agg(x) FROM unnest(['b', 'a']) AS t (x)`` has to give ``['b', 'a']`` however it is executed.
+``unnest`` therefore gets a column with the position of each row, by which the aggregate can sort.
 """
 
 from __future__ import annotations
@@ -97,8 +100,11 @@ class OrderColumns:
 
     def _add_positions(self, sets: ProjectSet) -> OrderedRows:
         """Return the order among the rows that set-returning calls make of one row."""
-        if len(sets.items) == 1 and (key := find_series_key(sets.items[0].expression, item_reference(sets.items[0]))):
-            return OrderedRows(sets, (key,))
+        if len(sets.items) == 1:
+            # The values of "SELECT generate_series(1, n)" are their own order.
+            key = find_series_key(sets.items[0].expression, item_reference(sets.items[0]))
+            if key is not None:
+                return OrderedRows(sets, (key,))
         position = next((item for item in sets.items if item.expression == POSITION), None)
         if position is None and self.has_positions:
             position = self._new_item(POSITION)
@@ -119,15 +125,18 @@ class OrderColumns:
         return OrderedRows(Project(child.relation, (*project.items, *added)), tuple(keys), child.is_total)
 
     def _expose(self, relation: Relation, *, keeps_sort: bool) -> OrderedRows:
+        """Add the order of one operator as columns. ``keeps_sort`` is set below a limit."""
         if has_one_row_at_most(relation) and not isinstance(relation, Project | Filter | Apply):
             return OrderedRows(relation, is_total=True)
         match relation:
             case Sort(child=child, keys=keys) if keys:
+                # "ORDER BY a + b": the keys become columns, which the operators above pass on.
                 rows = self._as_columns(child, keys)
                 return OrderedRows(Sort(rows.relation, rows.keys), rows.keys) if keeps_sort else rows
             case Project():
                 return self._pass_keys(relation, self._expose(relation.child, keeps_sort=keeps_sort))
             case Filter() | Limit():
+                # A LIMIT chooses its rows by the order, so the sort below it has to stay.
                 rows = self._expose(relation.child, keeps_sort=keeps_sort or isinstance(relation, Limit))
                 return OrderedRows(replace(relation, child=rows.relation), rows.keys, rows.is_total)
             case Apply():
@@ -144,10 +153,12 @@ class OrderColumns:
             case TableFunction():
                 return self._expose_function(relation)
             case Values():
+                # "VALUES ('b'), ('a')" becomes "VALUES ('b', 0), ('a', 1)".
                 column = OutputColumn(next(self.ids), "position", BIGINT)
                 numbered = tuple((*row, Literal(number, BIGINT)) for number, row in enumerate(relation.rows))
                 return _by_column(Values(rows=numbered, columns=(*relation.columns, column)), reference(column))
             case RecursiveQuery():
+                # The rows are numbered as they arrive, so each iteration comes after the one before it.
                 number = Item(next(self.ids), ARRIVAL, Window("row_number", (), BIGINT))
                 return _by_column(WindowCalculation(relation, (number,)), item_reference(number))
             case _:
@@ -158,13 +169,15 @@ class OrderColumns:
 
     def _as_columns(self, relation: Relation, keys: tuple[SortKey, ...]) -> OrderedRows:
         """Return the relation with a column for each of these keys that is not one yet."""
-        items = {
-            at: self._new_item(key.expression) for at, key in enumerate(keys) if type(key.expression) is not Column
-        }
-        columns = (
-            replace(key, expression=item_reference(items[at])) if at in items else key for at, key in enumerate(keys)
-        )
-        return OrderedRows(with_items(relation, list(items.values())), tuple(columns))
+        items: list[Item] = []
+        column_keys: list[SortKey] = []
+        for key in keys:
+            if type(key.expression) is Column:
+                column_keys.append(key)
+            else:
+                items.append(self._new_item(key.expression))
+                column_keys.append(replace(key, expression=item_reference(items[-1])))
+        return OrderedRows(with_items(relation, items), tuple(column_keys))
 
     def _number(self, rows: OrderedRows) -> OrderedRows:
         """Return the rows with their number as the only key. Those that have no order are numbered as they come."""
@@ -176,12 +189,15 @@ class OrderColumns:
         return rows if rows.is_total or not self.numbers_rows else self._number(rows)
 
     def _expose_function(self, function: TableFunction) -> OrderedRows:
+        """Order the rows of a function in FROM, by adding WITH ORDINALITY if no column tells their order."""
         if function.with_ordinality:
+            # "unnest(a) WITH ORDINALITY" numbers its rows already.
             return _by_column(function, reference(function.columns[-1]))
         if not function.columns:
             return OrderedRows(function)
         first = reference(function.columns[0])
         if key := find_series_key(Call(function.function, function.arguments, first.type), first):
+            # The values of "generate_series(1, 9)" are their own order.
             return OrderedRows(function, (key,), is_total=True)
         if not self.has_positions:
             return OrderedRows(function)
@@ -191,6 +207,7 @@ class OrderColumns:
         )
 
     def _expose_sets(self, sets: ProjectSet) -> OrderedRows:
+        """Order the rows of ``SELECT unnest(a) FROM t`` by the row of ``t``, and then by their position in ``a``."""
         made = self._add_positions(sets)
         if not made.keys:
             return made
@@ -198,16 +215,19 @@ class OrderColumns:
         return OrderedRows(replace(made.relation, child=child.relation), (*child.keys, *made.keys), child.is_total)
 
     def _expose_join(self, join: Join) -> OrderedRows:
+        """Order the rows of a join by those of its left side, and then by those of its right side."""
         left = self.expose(join.left)
         # Beside a table, only a sorted or correlated right side is worth numbering the table's rows.
         is_wanted = left.keys or left.is_total or isinstance(join.right, Sort) or outer_references(join.right)
         right = self.expose(join.right) if is_wanted and join.kind not in ("semi", "anti") else OrderedRows(join.right)
         if right.keys:
+            # The rows of two left rows that tie must not be interleaved by the keys of the right side.
             left = self._break_ties(left)
         joined = replace(join, left=left.relation, right=right.relation)
         return OrderedRows(joined, (*left.keys, *right.keys), left.is_total and right.is_total)
 
     def _expose_windows(self, windows: WindowCalculation) -> OrderedRows:
+        """Order the rows like the last window that sorts them."""
         if windows.items[0].name == ARRIVAL:
             return _by_column(windows, item_reference(windows.items[0]))
         child = self.expose(windows.child)
@@ -215,10 +235,13 @@ class OrderColumns:
         last = next((call for call in reversed(calls) if call.partition_by or call.order_by), None)
         calculated = WindowCalculation(child.relation, windows.items)
         if last is None:
+            # "count(*) OVER ()" does not sort, so the rows keep the order of the input.
             return OrderedRows(calculated, child.keys, child.is_total)
         keys = (*map(SortKey, last.partition_by), *last.order_by)
         if any(key.expression.type.kind not in NATIVE_ORDER or is_volatile(key.expression) for key in keys):
+            # Sorting by these keys again might not give the order that the window had.
             return OrderedRows(windows)
+        # "rank() OVER (PARTITION BY a ORDER BY b)" returns the rows by a and b. Ties keep the order of the input.
         rows = self._as_columns(calculated, (*keys, *(key for key in child.keys if key not in keys)))
         return OrderedRows(rows.relation, rows.keys, child.is_total)
 

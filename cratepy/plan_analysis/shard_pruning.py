@@ -1,15 +1,23 @@
 """Removes from a physical plan the shards that its filters rule out, and the nodes that are then left without work.
 
 A filter rules out partitions (:mod:`cratepy.plan_analysis.partition_pruning`), and it rules out shards if it compares
-the routing column with constants. Pruning changes finished phases, so that it serves the planner for literals, and the
-handler node once the parameters are known.
+the routing column with constants. Take ``SELECT count(*) FROM t WHERE id = $1`` on the handler node n1, for a table
+that is routed by ``id``, and a parameter that belongs to shard 0. Pruning has three steps::
+
+    as planned                      phase 0 on n1, n2, n3 counts in shards 0, 1, 2    phase 1 on n1 adds the counts
+    without unneeded shards         phase 0 on n1, n2, n3 counts in shard 0           phase 1 on n1 adds the counts
+    without idle nodes              phase 0 on n1 counts in shard 0                   phase 1 on n1 adds the counts
+    with local phases merged        phase 0 on n1 does both, and no rows are exchanged
+
+Pruning changes finished phases, so that it serves the planner for literals, and the handler node once the parameters
+are known.
 """
 
 from __future__ import annotations
 
 import operator
 from collections.abc import Container, Iterable, Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 from msgspec.structs import replace
@@ -27,6 +35,19 @@ from cratepy.plan_analysis.partition_pruning import remaining_partitions
 from cratepy.plan_analysis.restrictions import restrictions_of
 from cratepy.plan_analysis.volatility import is_foldable
 
+#: What a phase reads in place of its exchange input: the relation of a merged phase, or the phase with this id.
+_Input = Relation | int
+#: For each table or partition that is still read, by uuid: the numbers of its needed shards, or None for all.
+_NeededShards = dict[str, set[int] | None]
+
+
+class _Variant(NamedTuple):
+    """A phase's relation with another input."""
+
+    relation: Relation
+    #: This keeps the object alive whose identity is the variant's key.
+    source: _Input
+
 
 class _Analysis(msgspec.Struct, frozen=True, kw_only=True):
     """The facts about a phase's operators that are the same in every execution."""
@@ -34,6 +55,7 @@ class _Analysis(msgspec.Struct, frozen=True, kw_only=True):
     #: This keeps the object alive whose identity is the key of the cache.
     relation: Relation
     scans: list[Scan]
+    #: True if a scan has a filter, and its table has a routing column or partitions.
     may_prune: bool
     #: True if the filters that may prune have been applied in full during planning.
     has_only_literals: bool
@@ -42,9 +64,9 @@ class _Analysis(msgspec.Struct, frozen=True, kw_only=True):
     reads_system_table: bool
     #: True if no operator has several inputs.
     is_chain: bool
-    #: The relation with another input, and that input, by the input's phase id or its identity. Executions that merge
-    #: phases in the same way get the same object, and so share its bound program.
-    with_inputs: dict[int, tuple[Relation, Relation | int]]
+    #: The variants so far, by their input's phase id or identity. Executions that merge phases in the same way get the
+    #: same object, and so share its bound program.
+    variants: dict[int, _Variant]
 
 
 _ANALYSES: Final = Cache[int, _Analysis](CacheName.PLAN_DETAILS, limits.PLAN_CACHE_ENTRIES_MAX)
@@ -63,12 +85,18 @@ def prune_phases(
     The outcome is noted in the context, or else in ``paths``.
     """
     # A plan that is being compiled is pruned once, and may not be kept.
-    analyses = [(_analyze if context is None else _find_analysis)(phase.relation) for phase in phases]
-    pairs = zip(phases, analyses, strict=True)
-    pruned = tuple([_prune_shards(phase, analysis, state, context, context or paths) for phase, analysis in pairs])
+    analyze = _analyze if context is None else _find_analysis
+    analyses = [analyze(phase.relation) for phase in phases]
+    pruned = tuple(
+        [
+            _prune_shards(phase, analysis, state, context, context or paths)
+            for phase, analysis in zip(phases, analyses, strict=True)
+        ]
+    )
     if all(map(operator.is_, pruned, phases)):
         return phases
     if len(pruned) == 1 and len(pruned[0].nodes) == 1:
+        # There is no node to drop and no phase to merge.
         return pruned
     return _merge_local_phases(_drop_idle_nodes(pruned, analyses), analyses)
 
@@ -99,11 +127,12 @@ def _analyze(relation: Relation) -> _Analysis:
         senders=[step.phase for step in steps if isinstance(step, ExchangeInput)],
         reads_system_table=any(isinstance(step, SystemScan) for step in steps),
         is_chain=not has_subquery_or_recursion(relation) and all(len(children(step)) <= 1 for step in steps),
-        with_inputs={},
+        variants={},
     )
 
 
 def _find_analysis(relation: Relation) -> _Analysis:
+    """Return the cached analysis of a relation that belongs to a finished plan."""
     return _ANALYSES.get(id(relation)) or _ANALYSES.put(id(relation), _analyze(relation))
 
 
@@ -111,43 +140,66 @@ def _prune_shards(
     phase: Phase, analysis: _Analysis, state: ClusterState, context: StatementContext | None, paths: PathScope | None
 ) -> Phase:
     """Return the phase with the shards that at least one of its scans needs, or the phase itself if that is all."""
-    scans = analysis.scans
-    if not (phase.shards and analysis.may_prune) or (context is not None and analysis.has_only_literals):
+    if not phase.shards or not analysis.may_prune:
         return phase
-    #: For each table or partition that is still read: its shard numbers, or None for all.
-    needed: dict[str, set[int] | None] = {}
-    for scan in scans:
-        if (table := state.tables.get(scan.table_uuid)) is None:
-            return phase  # The table has been dropped or resized, which the lookup of its shards reports.
-        values = _find_routing_values(scan, context)
-        is_partitioned = bool(scan.partition_columns)
-        for uuid in remaining_partitions(state, scan, context) if is_partitioned else (table.definition.uuid,):
-            known = needed.get(uuid, set())
-            if known is None or values is None:
-                needed[uuid] = None
-            else:
-                needed[uuid] = known | {shard_of(value, state.tables[uuid].definition) for value in values}
+    if context is not None and analysis.has_only_literals:
+        return phase  # The planner has pruned by "id = 7" already.
+    needed = _find_needed_shards(analysis.scans, state, context)
+    if needed is None:
+        return phase
     sources = tuple(_keep_needed_shards(phase.shards, needed, state))
-    if paths is not None and any(scan.routing_source for scan in scans):
-        if sources != phase.shards and any(numbers is not None for numbers in needed.values()):
+    is_pruned = sources != phase.shards
+    if paths is not None and any(scan.routing_source for scan in analysis.scans):
+        if is_pruned and any(numbers is not None for numbers in needed.values()):
             note_path(AccessPath.SHARD_PRUNING, paths)
         elif context is not None or analysis.has_only_literals:
+            # The outcome is final. While "id = $1" is planned, the parameter may still rule out shards later.
             note_path(AccessPath.SHARD_PRUNING, paths, "the condition on the routing column rules out no shard")
-    return phase if sources == phase.shards else replace(phase, shards=sources)
+    return replace(phase, shards=sources) if is_pruned else phase
+
+
+def _find_needed_shards(
+    scans: Sequence[Scan], state: ClusterState, context: StatementContext | None
+) -> _NeededShards | None:
+    """Return the shards that at least one scan needs.
+
+    Return None if a table has been dropped or resized since planning. The lookup of its shards will report that.
+    """
+    needed: _NeededShards = {}
+    for scan in scans:
+        table = state.tables.get(scan.table_uuid)
+        if table is None:
+            return None
+        routing_values = _find_routing_values(scan, context)
+        uuids = remaining_partitions(state, scan, context) if scan.partition_columns else [table.definition.uuid]
+        for uuid in uuids:
+            for_earlier_scans = needed.get(uuid, set())
+            if for_earlier_scans is None or routing_values is None:
+                needed[uuid] = None
+            else:
+                # Partitions can have different numbers of shards, so the values are routed for each of them.
+                definition = state.tables[uuid].definition
+                needed[uuid] = for_earlier_scans | {shard_of(value, definition) for value in routing_values}
+    return needed
 
 
 def _keep_needed_shards(
-    sources: Sequence[ShardSource], needed: dict[str, set[int] | None], state: ClusterState
+    sources: Sequence[ShardSource], needed: _NeededShards, state: ClusterState
 ) -> Iterable[ShardSource]:
     """Yield the sources that have needed shards, with only those shards."""
     for source in sources:
         if source.table_uuid not in needed:
-            # A partition that has been resized since planning stays, so that the statement is planned again.
+            # The partition is ruled out, or it has another uuid because it has been resized since planning. In the
+            # second case it stays, so that the statement is planned again.
             if source.table_uuid not in state.tables and state.current_uuid(source.table_uuid) in needed:
                 yield source
-        elif (numbers := needed[source.table_uuid]) is None:
+            continue
+        numbers = needed[source.table_uuid]
+        if numbers is None:
             yield source
-        elif kept := tuple([number for number in source.shards if number in numbers]):
+            continue
+        kept = tuple([number for number in source.shards if number in numbers])
+        if kept:
             yield replace(source, shards=kept)
 
 
@@ -157,33 +209,51 @@ def _find_routing_values(scan: Scan, context: StatementContext | None) -> set[st
     if column is None:
         return None
     bounds = compute_bounds(restrictions_of(scan), (column.id,), context)
+    if bounds.is_empty:
+        # id = 1 AND id = 2
+        return set()
     domain = bounds.domains.get(column.id)
-    if domain is None or domain.allows_null or domain.values is None or len(domain.values) > limits.ROUTING_VALUES_MAX:
-        return set() if bounds.is_empty else None
+    if domain is None or domain.values is None or domain.allows_null:
+        # The rows of "name = 'x'", "id > 5" and "id IS NULL" may be in any shard.
+        return None
+    if len(domain.values) > limits.ROUTING_VALUES_MAX:
+        return None
+    # id IN (1, 2)
     return {key_text(value, column.type) for value in domain.values}
 
 
 def _drop_idle_nodes(phases: Sequence[Phase], analyses: Sequence[_Analysis]) -> list[Phase]:
-    """Return the phases without the nodes that can add no rows to their output. Each phase keeps at least one node.
-
-    A phase that scans needs the nodes that have its shards. One that only merges hash-partitioned rows can run
-    anywhere, and follows its senders. One that does both keeps its nodes, as does one that reads a system table.
-    """
+    """Return the phases without the nodes that can add no rows to their output. Each phase keeps at least one node."""
     narrowed: list[Phase] = []
     for phase, analysis in zip(phases, analyses, strict=True):
         senders = [narrowed[sender] for sender in analysis.senders]
-        hashing = {node for sender in senders if isinstance(sender.output, HashPartition) for node in sender.nodes}
-        is_scanning = bool(analysis.scans)
-        if len(phase.nodes) <= 1 or is_scanning == bool(hashing) or analysis.reads_system_table:
+        hashing_nodes = {
+            node for sender in senders if isinstance(sender.output, HashPartition) for node in sender.nodes
+        }
+        if len(phase.nodes) <= 1 or analysis.reads_system_table:
+            # A system table such as sys.shards has rows on every node.
+            busy_nodes = None
+        elif analysis.scans and not hashing_nodes:
+            # A phase that scans needs the nodes that have its shards.
+            busy_nodes = {source.node_id for source in phase.shards}
+        elif hashing_nodes and not analysis.scans:
+            # A phase that only receives rows by their hash, as the last step of GROUP BY does, can run anywhere. It
+            # follows its senders.
+            busy_nodes = hashing_nodes
+        else:
+            # A phase that does both, as a join can, or neither, keeps its nodes.
+            busy_nodes = None
+        if busy_nodes is None:
             narrowed.append(phase)
         else:
-            busy = {source.node_id for source in phase.shards} if is_scanning else hashing
-            narrowed.append(replace(phase, nodes=tuple(n for n in phase.nodes if n in busy) or phases[-1].nodes))
+            # A phase without any shards still has to run, for count(*) to be 0. It does so where the last phase runs.
+            nodes = tuple(node for node in phase.nodes if node in busy_nodes)
+            narrowed.append(replace(phase, nodes=nodes or phases[-1].nodes))
     return narrowed
 
 
 def _merge_local_phases(phases: Sequence[Phase], analyses: Sequence[_Analysis]) -> tuple[Phase, ...]:
-    """Merge each phase into its receiver if both run on the same single node.
+    """Merge each phase into its receiver if both run on the same single node, and number the phases again.
 
     This is done only for a chain of phases, in which each has one input.
     """
@@ -193,28 +263,34 @@ def _merge_local_phases(phases: Sequence[Phase], analyses: Sequence[_Analysis]) 
     for phase, analysis in zip(phases[1:], analyses[1:], strict=True):
         sender = merged[-1]
         if len(phase.nodes) == 1 and phase.nodes == sender.nodes:
+            # The phase takes over the sender's operators and shards, and its place.
             merged.pop()
-            relation, shards = _find_with_input(analysis, sender.relation), sender.shards
+            relation = _find_variant(analysis, sender.relation)
+            shards = sender.shards
         else:
-            relation, shards = _find_with_input(analysis, sender.id), ()
-        output = phase.output and replace(phase.output, phase=len(merged) + 1)
-        merged.append(replace(phase, id=len(merged), relation=relation, output=output, shards=shards))
+            # The exchange stays, but the sender has a lower id if earlier phases were merged.
+            relation = _find_variant(analysis, sender.id)
+            shards = ()
+        phase_id = len(merged)
+        output = phase.output and replace(phase.output, phase=phase_id + 1)
+        merged.append(replace(phase, id=phase_id, relation=relation, output=output, shards=shards))
     return tuple(merged)
 
 
-def _find_with_input(analysis: _Analysis, source: Relation | int) -> Relation:
+def _find_variant(analysis: _Analysis, source: _Input) -> Relation:
     """Return what :func:`_replace_input` makes of a phase's relation. Equal cases give the same object."""
     if isinstance(source, int) and analysis.senders == [source]:
         return analysis.relation
     key = source if isinstance(source, int) else id(source)
-    if (found := analysis.with_inputs.get(key)) is None:
-        found = _replace_input(analysis.relation, source), source
-        if len(analysis.with_inputs) < limits.PROGRAM_VARIANTS_MAX:
-            analysis.with_inputs[key] = found
-    return found[0]
+    variant = analysis.variants.get(key)
+    if variant is None:
+        variant = _Variant(_replace_input(analysis.relation, source), source)
+        if len(analysis.variants) < limits.PROGRAM_VARIANTS_MAX:
+            analysis.variants[key] = variant
+    return variant.relation
 
 
-def _replace_input(relation: Relation, source: Relation | int) -> Relation:
+def _replace_input(relation: Relation, source: _Input) -> Relation:
     """Return a chain of operators with its exchange input replaced: by a relation, or by the rows of another phase."""
     if isinstance(relation, ExchangeInput):
         return ExchangeInput(source, relation.columns) if isinstance(source, int) else source

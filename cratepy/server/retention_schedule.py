@@ -60,7 +60,7 @@ from cratepy.model.cluster.state import ClusterState, TableState
 from cratepy.model.cluster.table_changes import TableFindings
 from cratepy.model.cluster.view_dependencies import find_awaited_rollups, find_locked_out_rollups, find_rollups_above
 from cratepy.model.plan.plans import DeletePlan
-from cratepy.plan_analysis.partition_pruning import group_by_period, partitions_before
+from cratepy.plan_analysis.partition_periods import group_by_period, partitions_before
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.records import dataclass
 from cratepy.server.partition_sizes import ShardSizes, TableSize, add_up_partitions, measure_shards

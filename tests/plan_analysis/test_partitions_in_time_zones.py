@@ -8,7 +8,8 @@ from cratepy.cluster.metadata.commands import apply
 from cratepy.functions.evaluate import evaluate_expression
 from cratepy.model.cluster.commands import CreatePartitions, NewPartition
 from cratepy.model.cluster.routing import key_text
-from cratepy.plan_analysis.partition_pruning import partitions_before, remaining_partitions
+from cratepy.plan_analysis.partition_periods import partitions_before
+from cratepy.plan_analysis.partition_pruning import remaining_partitions
 from tests.plan_analysis.partitions import CONTEXT, partitioned_scan
 from tests.sql.analyze.helpers import with_tables
 

@@ -6,7 +6,8 @@ from cratepy.cluster.metadata.commands import apply
 from cratepy.execution.scan.pruning import column_ranges
 from cratepy.functions.evaluate import evaluate_expression
 from cratepy.model.cluster.commands import CreatePartitions, NewPartition
-from cratepy.plan_analysis.partition_pruning import partitions_before, remaining_partitions
+from cratepy.plan_analysis.partition_periods import partitions_before
+from cratepy.plan_analysis.partition_pruning import remaining_partitions
 from tests.plan_analysis.partitions import CONTEXT, partitioned_scan
 from tests.sql.analyze.helpers import with_tables
 

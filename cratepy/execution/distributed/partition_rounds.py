@@ -19,13 +19,14 @@ import pyarrow as pa
 from cratepy import limits
 from cratepy.errors import CrateError
 from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression, limit_end
+from cratepy.model.cluster.partitions import is_cold
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.plans import Phase, QueryPlan, StatementContext
 from cratepy.model.plan.relations import Aggregation, ExchangeInput, Filter, Limit, Project, Relation, Scan, Sort
 from cratepy.model.plan.walk import expressions_of, operators
 from cratepy.model.settings.access_paths import AccessPath, may_try, note_path, pays
 from cratepy.plan_analysis.can_raise import may_fail
-from cratepy.plan_analysis.partition_pruning import find_partition_order, is_cold, order_partitions
+from cratepy.plan_analysis.partition_order import find_partition_order, order_partitions
 from cratepy.plan_analysis.shard_pruning import keep_partitions, prune_phases
 from cratepy.plan_analysis.volatility import is_volatile
 

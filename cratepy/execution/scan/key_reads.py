@@ -24,13 +24,12 @@ from cratepy.execution.scan.row_reader import Row, RowReader
 from cratepy.future import Future
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.subcolumns import get_key_column
-from cratepy.model.cluster.partitions import all_shard_keys, resolve_shard_key, shard_key_of_id
+from cratepy.model.cluster.partitions import all_shard_keys, has_cold_partitions, resolve_shard_key, shard_key_of_id
 from cratepy.model.cluster.routing import document_id, key_text, shard_router, shards_of
 from cratepy.model.plan.expressions import Expression, Parameter
 from cratepy.model.plan.parameter_columns import columns_of_rows, values_of_column
 from cratepy.model.plan.plans import QueryPlan, StatementContext, key_read
 from cratepy.model.plan.relations import KeyRead, Relation, output_columns
-from cratepy.plan_analysis.partition_pruning import has_cold_partitions
 from cratepy.records import dataclass
 from cratepy.shards.lifecycle.workers import Workers
 from cratepy.shards.primary.write_requests import ShardRows

@@ -41,6 +41,14 @@ PartitionValues = tuple[str | None, ...]
 
 
 @dataclass(frozen=True, slots=True)
+class PartitionEntry:
+    """A partition, with its SQL values in the order of the PARTITIONED BY columns."""
+
+    values: tuple[Any, ...]
+    uuid: str
+
+
+@dataclass(frozen=True, slots=True)
 class Partitions:
     """The uuids of one table's partitions, indexed by partition values and by oid, in order of creation.
 
@@ -50,7 +58,7 @@ class Partitions:
 
     by_values: Mapping[PartitionValues, str]
     by_oid: Mapping[int, str]
-    entries: list[tuple[Any, ...]] = field(default_factory=list, compare=False)
+    entries: list[PartitionEntry] = field(default_factory=list, compare=False)
 
 
 NO_PARTITIONS: Final = Partitions({}, {})
@@ -65,6 +73,20 @@ _RECENT_STATES_MAX: Final = 3
 def partitions_of(state: ClusterState, table_uuid: str) -> Partitions:
     """Return the index of a table's partitions, by values and by oid. It is empty if the table has none."""
     return state.look_up(_find_partitions, table_uuid)
+
+
+def is_cold(state: ClusterState, uuid: str) -> bool:
+    """Return True if the uuid is that of a partition whose rows are read from a repository."""
+    return (entry := state.tables.get(uuid)) is not None and entry.definition.is_remote
+
+
+def has_cold_partitions(state: ClusterState, table_uuid: str) -> bool:
+    """Return True if some partition of the table :func:`is_cold`."""
+    return state.look_up(_has_cold_partitions, table_uuid)
+
+
+def _has_cold_partitions(state: ClusterState, table_uuid: str) -> bool:
+    return any(is_cold(state, uuid) for uuid in partitions_of(state, table_uuid).by_oid.values())
 
 
 def _find_partitions(state: ClusterState, table_uuid: str) -> Partitions:

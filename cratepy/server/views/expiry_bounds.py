@@ -15,7 +15,7 @@ from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 from cratepy.model.cluster.rollup_sources import find_direct_rollups
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.cluster.view_dependencies import is_awaited
-from cratepy.plan_analysis.partition_pruning import partitions_before
+from cratepy.plan_analysis.partition_periods import partitions_before
 from cratepy.sql.analyze.query.rollups import describe_rollup
 from cratepy.sql.compiler import compile_partition_columns
 from cratepy.sql.plan.rollups.definition import Rollup

@@ -207,7 +207,7 @@ def _estimate_key_values(key: Expression, relation: Relation, estimates: Estimat
     # The groups of fewer rows are merged on one node anyway, so their buckets are not worth fetching statistics.
     if (estimates.rows(relation) or 0) <= limits.GATHERED_GROUPS_MAX or (found := find_time_bucket(key)) is None:
         return _estimate_distinct(key, relation, estimates)
-    bucketing, _ = found
+    bucketing = found.bucketing
     origin = _find_source_column(bucketing.column, relation)
     known = None if origin is None else _statistics(*origin, estimates)
     if known is None or known.bounds is None:

@@ -17,6 +17,7 @@ from msgspec.structs import replace
 
 from cratepy import limits
 from cratepy.model.catalog.names import RelationName
+from cratepy.model.cluster.partitions import has_cold_partitions
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.expressions import Aggregate, Column, Expression, Literal, SortKey
 from cratepy.model.plan.relations import (
@@ -42,7 +43,7 @@ from cratepy.model.plan.relations import (
 from cratepy.model.plan.walk import operators, pass_through, reference, transform, unused_ids
 from cratepy.model.settings.access_paths import AccessPath, PlanningScope, may_try
 from cratepy.plan_analysis.can_raise import may_fail
-from cratepy.plan_analysis.partition_pruning import find_partition_order, has_cold_partitions
+from cratepy.plan_analysis.partition_order import find_partition_order
 from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.sql.plan.subqueries import is_self_contained
 from cratepy.types.data_types import BIGINT

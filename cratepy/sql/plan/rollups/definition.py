@@ -8,7 +8,7 @@ from __future__ import annotations
 import hashlib
 import itertools
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 from msgspec.structs import replace
@@ -357,13 +357,26 @@ def _forget_keys(node: Expression) -> Expression:
     return replace(node, type=without_keys(node.type)) if is_passed_on else node
 
 
-def _choose_bucket(keys: Sequence[Item], lower: Rollup | None) -> tuple[Item, Expression, Bucketing, TimeScale]:
-    """Return the key with the shortest time buckets, the time that it rounds, its bucketing and its scale.
+class _BucketKey(NamedTuple):
+    """A group key that is a time bucket, with the time that it rounds."""
+
+    key: Item
+    time: Expression
+    bucketing: Bucketing
+    scale: TimeScale
+
+
+def _choose_bucket(keys: Sequence[Item], lower: Rollup | None) -> _BucketKey:
+    """Return the key with the shortest time buckets.
 
     Above a rollup, the key must round that rollup's bucket.
     """
-    found = [(key, *bucket) for key in keys if (bucket := find_time_bucket(key.expression)) is not None]
-    if not found:
+    candidates = []
+    for key in keys:
+        scaled = find_time_bucket(key.expression)
+        if scaled is not None:
+            candidates.append(_BucketKey(key, scaled.bucketing.column, scaled.bucketing, scaled.scale))
+    if not candidates:
         raise NotIncremental(
             "it does not group by date_trunc, date_bin or time_bucket of a timestamp, date or integer column"
         )
@@ -374,19 +387,19 @@ def _choose_bucket(keys: Sequence[Item], lower: Rollup | None) -> tuple[Item, Ex
         oids = [
             column.oid for column, output in zip(lower.table.columns, lower.outputs, strict=False) if output == below
         ]
-        if not (found := [candidate for candidate in found if candidate[1].column.id in oids]):
+        candidates = [candidate for candidate in candidates if candidate.bucketing.column.id in oids]
+        if not candidates:
             raise NotIncremental(f"it does not group by a time bucket of the bucket of '{lower.table.name}'")
-    key, bucketing, scale = min(found, key=lambda candidate: candidate[1].preference)
-    time = bucketing.column
+    chosen = min(candidates, key=lambda candidate: candidate.bucketing.preference)
     if lower is None or lower.written_bucket is lower.groups.keys[0]:
-        return key, time, bucketing, scale
+        return chosen
     # The view below shows its buckets in another scale than it stores them in, and all views have to use the same.
+    time = chosen.bucketing.column
     stored = replace(time, type=lower.groups.keys[0].expression.type)
-    if (
-        rescaled := find_time_bucket(substitute(key.expression, {time.id: lower.scale.from_column_ticks(stored)}))
-    ) is None:
+    rescaled = find_time_bucket(substitute(chosen.key.expression, {time.id: lower.scale.from_column_ticks(stored)}))
+    if rescaled is None:
         raise NotIncremental(f"its time bucket does not fit that of '{lower.table.name}'")
-    return key, lower.scale.to_column_ticks(time), *rescaled
+    return _BucketKey(chosen.key, lower.scale.to_column_ticks(time), rescaled.bucketing, rescaled.scale)
 
 
 def _list_stored_aggregates(aggregates: Iterable[Expression]) -> Iterator[Expression]:

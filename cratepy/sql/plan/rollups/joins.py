@@ -116,7 +116,7 @@ def split_join(aggregation: Aggregation, new_id: Callable[[], int]) -> tuple[Agg
         raise NotIncremental("it joins a table to itself or to anything but tables, or has a FULL or ASOF join")
     if not all(is_immutable(expression) for step in operators(aggregation) for expression in expressions_of(step)):
         raise NotIncremental("it has a function whose result can change, such as now()")
-    buckets = [found[0] for key in aggregation.keys if (found := find_time_bucket(key.expression))]
+    buckets = [scaled.bucketing for key in aggregation.keys if (scaled := find_time_bucket(key.expression))]
     candidates = (
         (scan, bucketing.column)
         for bucketing in sorted(buckets, key=lambda bucket: bucket.preference)

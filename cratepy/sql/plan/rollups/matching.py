@@ -186,7 +186,7 @@ def _derive(expression: Expression, found: Match) -> Expression | None:
         if is_exact and (part := _read_from_key(node, inputs)) is not None:
             return part
         coarse = find_time_bucket(node) if column_ids(node) == {bucketing.column.id} else None
-        start = None if coarse is None else bucketing.find_start_of_nesting(coarse[0])
+        start = None if coarse is None else bucketing.find_start_of_nesting(coarse.bucketing)
         if start is not None and (
             inputs.bucket.type == bucketing.column.type or bucketing.column.type.precision in (None, 3, 6)
         ):
