@@ -26,20 +26,20 @@ def end_verification(state: ClusterState, command: EndVerification) -> ClusterSt
     )
     if table is None:
         return state
-    rivals = [
+    concurrent = [
         verification
         for verification in table.unverified
         if verification.constraint == ended.constraint and verification != ended
     ]
     if ended not in table.unverified:
-        if command.is_verified and (rivals or not table.has_constraint(ended.constraint)):
+        if command.is_verified and (concurrent or not table.has_constraint(ended.constraint)):
             raise VersionConflict(f"The new constraint of '{table.name}' was removed while its rows were checked")
         return state
-    removed = [ended, *rivals] if command.is_verified else [ended]
+    removed = [ended, *concurrent] if command.is_verified else [ended]
     table = replace(
         table, unverified=tuple(verification for verification in table.unverified if verification not in removed)
     )
-    if not command.is_verified and not rivals:
+    if not command.is_verified and not concurrent:
         rewrite = table.rewrite
         if rewrite is not None:
             rewrite = replace(rewrite, target=rewrite.target.without_constraint(ended.constraint))

@@ -12,7 +12,7 @@ from cratepy.execution.batches import reserve_for_rows
 from cratepy.execution.distributed.spill import BatchBuffer
 from cratepy.execution.results import Result, RunQuery
 from cratepy.execution.scan.materialized_rows import MaterializedRows
-from cratepy.model.plan.plans import DEMAND, SHARED, UNSHARED, QueryPlan, StatementContext, SubPlan
+from cratepy.model.plan.plans import GUARD, SHARED, UNSHARED, QueryPlan, StatementContext, SubPlan
 from cratepy.model.plan.relations import MaterializedScan
 from cratepy.model.plan.walk import operators
 from cratepy.types.arrow import from_arrow
@@ -48,7 +48,7 @@ async def evaluate_subqueries(
     subplans = [subplan for subplan in plan.subplans if not subplan.is_materialized and subplan.kind != UNSHARED]
     slots = 1 + max((subplan.slot for subplan in subplans), default=-1)
     values: list[Any] = list(context.subquery_values) + [None] * (slots - len(context.subquery_values))
-    waiting = {subplan.slot: subplan for subplan in subplans if subplan.kind != DEMAND}
+    waiting = {subplan.slot: subplan for subplan in subplans if subplan.kind != GUARD}
     failures: dict[int, CrateError] = {}
 
     def prepare(reader: QueryPlan) -> StatementContext:
@@ -66,8 +66,8 @@ async def evaluate_subqueries(
             await result.aclose()
 
     async def is_needed(slot: int) -> bool:
-        for demand in reversed(subplans):  # The guard of an enclosing subquery comes first.
-            if demand.kind == DEMAND and demand.first_slot <= slot < demand.slot and not await evaluate(demand):
+        for guard in reversed(subplans):  # The guard of an enclosing subquery comes first.
+            if guard.kind == GUARD and guard.first_slot <= slot < guard.slot and not await evaluate(guard):
                 return False
         return True
 
@@ -109,14 +109,14 @@ async def _subquery_value(subplan: SubPlan, result: Result) -> Any:
     values: list[Any] = []
     size = 0
     while (batch := await result.receive()) is not None:
-        if subplan.kind in ("exists", DEMAND):
+        if subplan.kind in ("exists", GUARD):
             return True
         size += reserve_for_rows("the result of a subquery", batch, kept_bytes=size)
         values.extend(from_arrow(batch.column(0), result.columns[0].type))
         if subplan.kind == "scalar" and len(values) > 1:
             raise CardinalityViolation("Subquery returned more than 1 row when it shouldn't.")
     match subplan.kind:
-        case kind if kind in ("exists", DEMAND):
+        case kind if kind in ("exists", GUARD):
             return False
         case "scalar":
             return values[0] if values else None

@@ -141,7 +141,7 @@ MATERIALIZED_FOR_STEPS: Final = "materialized for all steps"
 SHARED: Final = "shared sums"
 #: The kind of a subplan that has a row if some row needs the subqueries in the slots from ``first_slot`` up to its own.
 #: It runs only after one of them has failed.
-DEMAND: Final = "only after an error"
+GUARD: Final = "only after an error"
 #: The kind of a subplan that is the whole query again, with each repeated sum computed where it is used. It runs in
 #: place of the query if another subplan fails, because shared sums may fail for a group that no reader needs.
 UNSHARED: Final = "without shared sums"

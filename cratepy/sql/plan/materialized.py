@@ -16,7 +16,7 @@ from dataclasses import replace
 import msgspec
 
 from cratepy.model.plan.expressions import Aggregate, Expression, OuterColumn, SubqueryValue, conjuncts
-from cratepy.model.plan.plans import DEMAND, MATERIALIZED, MATERIALIZED_FOR_STEPS, SHARED, QueryPlan, SubPlan
+from cratepy.model.plan.plans import GUARD, MATERIALIZED, MATERIALIZED_FOR_STEPS, SHARED, QueryPlan, SubPlan
 from cratepy.model.plan.relations import Aggregation, Filter, Item, MaterializedScan, Project, Relation, output_columns
 from cratepy.model.plan.walk import (
     child_expressions,
@@ -57,8 +57,8 @@ class _Read:
     scan: MaterializedScan
     #: False in another materialized relation, whose subqueries have slots of their own.
     is_in_query: bool
-    #: The slot of the DEMAND subplan that has the scan, if it is in one.
-    demand: int | None = None
+    #: The slot of the GUARD subplan that has the scan, if it is in one.
+    guard_slot: int | None = None
 
 
 def plan_materialized(
@@ -87,8 +87,10 @@ def plan_materialized(
         found = [_Read(scan, is_in_query) for scan in written if is_for_steps(scan.number)]
         found += [_Read(scan, is_in_query) for scan in _find_materialized_scans(p.relation for p in planned.phases)]
         for subplan in planned.subplans:
-            demand = subplan.slot if is_in_query and subplan.kind == DEMAND else None
-            found += [_Read(scan, is_in_query, demand) for scan in _find_materialized_scans(_list_roots(subplan.plan))]
+            guard_slot = subplan.slot if is_in_query and subplan.kind == GUARD else None
+            found += [
+                _Read(scan, is_in_query, guard_slot) for scan in _find_materialized_scans(_list_roots(subplan.plan))
+            ]
         for read in found:
             reads.setdefault(read.scan.number, []).append(read)
 
@@ -103,9 +105,11 @@ def plan_materialized(
         definition, readers = definitions[number], reads[number]
         early = _find_early_subqueries(subqueries, set(earlier)) if definition.key_ids else {}
         wanted = [(read, _find_key_condition(definition, read, early.keys())) for read in readers]
-        if definition.key_ids and all(condition is not None or read.demand is not None for read, condition in wanted):
-            # A DEMAND subplan is not worth all groups. Without it, the error leads to the UNSHARED subplan.
-            dropped |= {read.demand for read, condition in wanted if condition is None}
+        if definition.key_ids and all(
+            condition is not None or read.guard_slot is not None for read, condition in wanted
+        ):
+            # A GUARD subplan is not worth all groups. Without it, the error leads to the UNSHARED subplan.
+            dropped |= {read.guard_slot for read, condition in wanted if condition is None}
             wanted = [(read, condition) for read, condition in wanted if condition is not None]
         if not wanted:
             continue

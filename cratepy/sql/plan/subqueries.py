@@ -33,7 +33,7 @@ from cratepy.model.plan.expressions import (
     SubqueryValue,
     conjuncts,
 )
-from cratepy.model.plan.plans import DEMAND
+from cratepy.model.plan.plans import GUARD
 from cratepy.model.plan.relations import (
     NEAREST,
     Aggregation,
@@ -364,7 +364,7 @@ def _rewrite_value(apply: Apply, first_slot: int, subqueries: Subqueries) -> Rel
         return apply
     if asking is not None and is_self_contained(asking) and not is_volatile_relation(asking):
         row = Project(Limit(asking, Literal(1, BIGINT)), (Item(subqueries.new_id(), "exists", TRUE),))
-        subqueries.found.append(Subquery(subqueries.next_slot, DEMAND, row, first_slot))
+        subqueries.found.append(Subquery(subqueries.next_slot, GUARD, row, first_slot))
     return _with_value(apply, _substitute_below(apply.left, apply.id, value), value)
 
 

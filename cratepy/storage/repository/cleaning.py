@@ -92,7 +92,7 @@ def clean(library: SnapshotLibrary, claim: Claim) -> CleanupResult:
 
 
 class _Cleanup:
-    """One pass over a repository, under a claim that no snapshot contests."""
+    """One pass over a repository, under a claim that conflicts with no snapshot."""
 
     def __init__(self, library: SnapshotLibrary, claim: Claim) -> None:
         self._library = library
