@@ -17,10 +17,10 @@ def before_first_read(node: Process | LocalNode, *statements: str) -> Iterator[N
     """Run statements of another client just before a statement reads the rows that it changes."""
     waiting, read = [statements], RowReader.read
 
-    async def interrupted(*arguments: Any, for_change: bool = False) -> Any:
+    async def interrupted(*arguments: Any, for_change: bool = False, **options: Any) -> Any:
         for statement in waiting.pop() if for_change and waiting else ():
             await node.sql(statement)
-        return await read(*arguments, for_change=for_change)
+        return await read(*arguments, for_change=for_change, **options)
 
     with mock.patch.object(RowReader, "read", interrupted):
         yield

@@ -168,29 +168,36 @@ class KeyReads:
     async def read(self, plan: QueryPlan, context: StatementContext) -> list[Row]:
         """Return the plan's rows, in key order unless the plan sorts them. A key without a row is skipped."""
         prepared = self._prepare(plan)
-        return await self._read(prepared, self._evaluate_keys(prepared, context), context, for_change=False)
+        found = await self._fetch_rows(prepared, self._evaluate_keys(prepared, context), for_change=False)
+        return await self._run_operators(prepared, found, context)
 
     async def read_for_update(self, plan: QueryPlan, context: StatementContext) -> list[Row]:
         """Read rows by key for an UPDATE or DELETE.
 
-        The returned rows may not be durable yet; see :meth:`RowReader.read`.
+        The returned rows may not be durable yet; see :meth:`RowReader.read`. But only a durable row makes the statement
+        skip a key or fail. For example, ``WHERE id = 1 AND _version = 7`` must not report 0 rows because of a version 8
+        that is then lost with its primary.
         """
         prepared = self._prepare(plan)
         keys = self._evaluate_keys(prepared, context)
+        found = await self._fetch_rows(prepared, keys, for_change=True)
         try:
-            rows = await self._read(prepared, keys, context, for_change=True)
-        except Exception:
-            # The error message may reveal a value that is not durable yet.
-            await self._reader.wait_durable(prepared.definition, keys.ids, keys.shards)
-            raise
-        if len(rows) < len(keys.ids):
-            await self._reader.wait_durable(prepared.definition, keys.ids, keys.shards)
-        return rows
+            matching = await self._run_operators(prepared, found, context)
+        except CrateError:
+            durable = await self._fetch_rows(prepared, keys, for_change=False)
+            if durable == found:
+                raise
+        else:
+            if len(matching) == len(keys.ids):
+                return matching
+            durable = await self._fetch_rows(prepared, keys, for_change=False)
+            if durable == found:
+                return matching
+        # The rows have changed between the two reads, or the first read saw a write that was lost.
+        return await self._run_operators(prepared, durable, context)
 
-    async def _read(
-        self, prepared: _PreparedLookup, keys: _Keys, context: StatementContext, *, for_change: bool
-    ) -> list[Row]:
-        """Fetch the rows with these keys, once each, and apply the lookup's remaining operators."""
+    async def _fetch_rows(self, prepared: _PreparedLookup, keys: _Keys, *, for_change: bool) -> list[Row]:
+        """Fetch the rows with these keys, once each."""
         by_id: dict[str, Row] = {}
         for part in self._put_cold_last(prepared, keys):
             part = part.without(by_id)
@@ -199,7 +206,10 @@ class KeyReads:
             )
             # Deduplicate by id: after a resize, every former shard that was asked for a row returns it.
             by_id |= {key: row for key, row in zip(part.ids, found, strict=True) if row is not None}
-        rows = [by_id[key] for key in dict.fromkeys(keys.ids) if key in by_id]
+        return [by_id[key] for key in dict.fromkeys(keys.ids) if key in by_id]
+
+    async def _run_operators(self, prepared: _PreparedLookup, rows: list[Row], context: StatementContext) -> list[Row]:
+        """Apply the lookup's filter and remaining operators to the fetched rows."""
         relation = prepared.relation
         if relation is None:
             return rows

@@ -7,6 +7,7 @@ sees data that a power failure could undo. Updates and deletes read the rows the
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import replace
 from typing import Any
 
 import trio
@@ -17,6 +18,7 @@ from cratepy.errors import (
     NO_MASTER,
     ColdUnavailable,
     NoMaster,
+    OutcomeUnknown,
     PartitionUnknown,
     PeerUnavailable,
     RelationUnknown,
@@ -31,7 +33,7 @@ from cratepy.model.cluster.partitions import find_resize_successor, full_definit
 from cratepy.model.cluster.routing import possible_shards
 from cratepy.model.cluster.state import ClusterState, ShardCopy
 from cratepy.records import dataclass
-from cratepy.shards.primary.durability import Durability
+from cratepy.shards.primary.durability import Durability, is_demoted
 from cratepy.shards.primary.local_primary import primary_nowait, wait_for_primary
 from cratepy.shards.primary.primary_routing import any_opening, primary_of, wait_for_routing, wait_until_opened
 from cratepy.shards.primary.write_requests import GET, ShardGet, ShardRows
@@ -45,20 +47,26 @@ _RowsRead = tuple[list[Row | None], list[tuple[Shard, int]]]
 
 @dataclass(frozen=True, slots=True)
 class ShardRead:
-    """The ids and columns to read from one shard. For ``for_change``, see :meth:`RowReader.read`."""
+    """The ids and columns to read from one shard. For the two options, see :meth:`RowReader.read`."""
 
     definition: TableDefinition
     shard: int
     ids: list[str]
     sources: Sequence[str]
     for_change: bool
+    waits_for_definition: bool = False
 
     def read(self, copy: Shard) -> _RowsRead:
         """Read the rows from a local shard copy.
 
         Also return the translog positions that must be durable before a client may see them.
         """
-        return self._with_positions(copy, copy.get(self.ids, self.sources))
+        rows, unsynced = self._with_positions(copy, copy.get(self.ids, self.sources))
+        if not self.for_change and is_demoted(copy):
+            # The copy was demoted while this thread read it, and no longer knows which of its rows were replicated.
+            # Waiting for any position of it fails.
+            return rows, [(copy, copy.position)]
+        return rows, unsynced
 
     def read_nowait(self, copy: Shard) -> _RowsRead | None:
         """Return what :meth:`read` does, or None if that would hold the event loop for too long."""
@@ -158,13 +166,6 @@ class RowReader:
             return None  # A replica may have been promoted: ``_read_shard`` waits to find out.
         return copy
 
-    async def wait_durable(self, definition: TableDefinition, ids: Sequence[str], shard_keys: Sequence[int]) -> None:
-        """Wait until these rows, read earlier with ``for_change``, are durable.
-
-        Call this before reporting anything about rows that were read but not written.
-        """
-        await self.read(definition, ids, shard_keys, ())
-
     async def read(
         self,
         definition: TableDefinition,
@@ -173,6 +174,7 @@ class RowReader:
         sources: Sequence[str],
         *,
         for_change: bool = False,
+        waits_for_definition: bool = False,
     ) -> list[Row | None]:
         """Return the newest version of each row, in the order of ``ids``, once the rows are durable.
 
@@ -180,9 +182,11 @@ class RowReader:
         shard cannot be read.
 
         With ``for_change`` the rows may not be durable yet. A caller that writes them waits for durability afterwards,
-        so many changes to one row share an fsync. A caller that reports on rows it did not write must call
-        :meth:`wait_durable` first. On return, this node's cluster state has every column that the rows have, so the
-        caller can check whether ``sources`` was complete.
+        so many changes to one row share an fsync. Before it reports on a row that it did not write, the caller must
+        read that row again without ``for_change`` and compare the two: what it first read may have been lost since.
+
+        With ``waits_for_definition``, this node's cluster state has every column that the rows have when this returns,
+        so the caller can check whether ``sources`` was complete.
         """
         by_shard: dict[int, list[int]] = {}
         for position, shard_key in enumerate(shard_keys):
@@ -198,7 +202,7 @@ class RowReader:
                     entry, shard = resolve_shard_key(state, definition, shard_key)
                 except PartitionUnknown:
                     continue
-                wanted = ShardRead(entry, shard, [ids[i] for i in positions], sources, for_change)
+                wanted = ShardRead(entry, shard, [ids[i] for i in positions], sources, for_change, waits_for_definition)
                 copy = self._local_primary(entry, shard)
                 if copy is None or copy.is_idle or (result := read(wanted, copy)) is None:
                     remote.append((wanted, positions))
@@ -236,7 +240,7 @@ class RowReader:
         """
         try:
             rows = await self._read_shard(wanted)
-        except (ShardUnavailable, RelationUnknown, NoMaster, ColdUnavailable) as error:
+        except (ShardUnavailable, RelationUnknown, NoMaster, ColdUnavailable, OutcomeUnknown) as error:
             failures.append(error)
             siblings.cancel()
             return
@@ -297,7 +301,7 @@ class RowReader:
         found: list[Row | None] = [None] * len(wanted.ids)
         for shard, positions in by_shard.items():
             ids = [wanted.ids[position] for position in positions]
-            rows = await self._read_shard(ShardRead(resized, shard, ids, wanted.sources, wanted.for_change))
+            rows = await self._read_shard(replace(wanted, definition=resized, shard=shard, ids=ids))
             for position, row in zip(positions, rows, strict=True):
                 if row is not None:
                     found[position] = row
@@ -315,7 +319,7 @@ class RowReader:
         )
         if reply.status != "done":
             raise StaleRouting(f"[{definition.name}][{shard}] is not at {primary.node_id}")
-        if wanted.for_change and reply.definition_version > definition.version:
+        if wanted.waits_for_definition and reply.definition_version > definition.version:
             await self._wait_for_definition(definition, reply.definition_version)
         return [None if row is None else tuple(row) for row in reply.rows]
 

@@ -43,7 +43,7 @@ from cratepy.execution.writes.rows.program import update_changes
 from cratepy.execution.writes.rows.row_expressions import compute_inline_or_in_thread
 from cratepy.execution.writes.schema_evolution import definition_of
 from cratepy.execution.writes.single_changes import SingleRowChanges, is_by_one_key
-from cratepy.execution.writes.updater import Candidates, ReadRows, UpdateOutcome, Updater
+from cratepy.execution.writes.updater import Candidates, Decision, ReadRows, UpdateOutcome, Updater
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.subcolumns import Subcolumn
 from cratepy.model.catalog.table_blocks import check_blocks
@@ -207,47 +207,46 @@ class UpdateDeleteExecutor:
         newer: ReadRows | None = None
         if candidates.seen is not None and not is_by_key:
             expected = dict(enumerate(candidates.seen))
-        async with self._updater.ensure_reads_durable(candidates, outcome):
-            for _ in range(limits.WRITE_CONFLICT_ROUNDS_MAX):
-                report = await self._router.write(
-                    RowWrites(
-                        definition=candidates.definition,
-                        kind="delete",
-                        ids=[candidates.ids[i] for i in pending],
-                        shards=np.asarray([candidates.shards[i] for i in pending], dtype=np.int64),
-                        rows=None,
-                        expected=[expected.get(i) for i in pending] if expected else None,
-                    )
+
+        async def recheck(found: ReadRows) -> Decision:
+            keep_matching = self._updater.filter_still_matching
+            return Decision(rows=await compute_inline_or_in_thread(context, keep_matching, candidates, found, context))
+
+        for _ in range(limits.WRITE_CONFLICT_ROUNDS_MAX):
+            report = await self._router.write(
+                RowWrites(
+                    definition=candidates.definition,
+                    kind="delete",
+                    ids=[candidates.ids[i] for i in pending],
+                    shards=np.asarray([candidates.shards[i] for i in pending], dtype=np.int64),
+                    rows=None,
+                    expected=[expected.get(i) for i in pending] if expected else None,
                 )
-                for row, error in report.errors.items():
-                    outcome.errors[pending[row]] = error
-                conflicts = []
-                done = []
-                for row, position in enumerate(pending):
-                    match report.refused.get(row):
-                        case None:
-                            if row not in report.errors:
-                                outcome.written.add(position)
-                                done.append(row)
-                        case "missing":
-                            outcome.missing.add(position)
-                        case _:
-                            conflicts.append(position)
-                if newer is not None and done:
-                    outcome.pieces.append(returning_rows_from_reread(newer.take(done), candidates.ids))
-                if not conflicts or candidates.is_pinned:
-                    return outcome
-                newer = await self._updater.read_rows(candidates, conflicts, outcome)
-                newer = await compute_inline_or_in_thread(
-                    context, self._updater.filter_still_matching, candidates, newer, context
-                )
-                pending = newer.positions
-                if not pending:
-                    return outcome
-                expected.update(zip(pending, newer.versions, strict=True))
-            raise VersionConflict(
-                f"Rows changed by other writers in each of {limits.WRITE_CONFLICT_ROUNDS_MAX} attempts"
             )
+            for row, error in report.errors.items():
+                outcome.errors[pending[row]] = error
+            conflicts = []
+            done = []
+            for row, position in enumerate(pending):
+                match report.refused.get(row):
+                    case None:
+                        if row not in report.errors:
+                            outcome.written.add(position)
+                            done.append(row)
+                    case "missing":
+                        outcome.missing.add(position)
+                    case _:
+                        conflicts.append(position)
+            if newer is not None and done:
+                outcome.pieces.append(returning_rows_from_reread(newer.take(done), candidates.ids))
+            if not conflicts or candidates.is_pinned:
+                return outcome
+            newer = (await self._updater.read_and_decide(candidates, conflicts, outcome, recheck)).rows
+            pending = newer.positions
+            if not pending:
+                return outcome
+            expected.update(zip(pending, newer.versions, strict=True))
+        raise VersionConflict(f"Rows changed by other writers in each of {limits.WRITE_CONFLICT_ROUNDS_MAX} attempts")
 
     # --- finding -----------------------------------------------------------------------------------------------------
 

@@ -7,6 +7,10 @@ UPDATE and ON CONFLICT DO UPDATE share this loop, which never blindly overwrites
      ▲                                                       │ conflict
      └───────────────────────────────────────────────────────┘
 
+The read does not wait until the row is durable, so that many changes of one row share an fsync. That is safe for a row
+that is then written, because the write is conditional and is durable only after everything before it. A row that is
+left unchanged has no such write, so `Updater.read_and_decide` checks that the version that it read has become durable.
+
 A row is written back whole, so it must be read whole. Each read uses the latest table definition, and is repeated if
 the table has gained a column in the meantime.
 
@@ -17,8 +21,8 @@ version conflict), and PostgreSQL's EvalPlanQual for rechecking the predicate.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Mapping, Sequence
-from contextlib import asynccontextmanager
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import field
 from functools import partial
 
@@ -43,7 +47,7 @@ from cratepy.execution.writes.rows.assignments import apply_changes
 from cratepy.execution.writes.rows.column_changes import column_conflict
 from cratepy.execution.writes.rows.layout import LayoutCache, TableLayout
 from cratepy.execution.writes.rows.program import Changes
-from cratepy.execution.writes.rows.row_block import TargetValues
+from cratepy.execution.writes.rows.row_block import RowBlock, TargetValues
 from cratepy.execution.writes.rows.row_expressions import compute_inline_or_in_thread, evaluate
 from cratepy.execution.writes.schema_evolution import (
     SchemaEvolution,
@@ -58,6 +62,7 @@ from cratepy.model.plan.relations import Item
 from cratepy.model.plan.walk import referenced_columns
 from cratepy.records import dataclass
 from cratepy.storage.segment.shredding import shred
+from cratepy.types.data_types import DataType
 
 
 @dataclass(frozen=True, slots=True)
@@ -130,6 +135,23 @@ class ReadRows:
         )
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Decision:
+    """What one round of the loop will do with the rows that it has read. Rows that it does not name stay unchanged."""
+
+    #: The rows to write or delete, as they were read.
+    rows: ReadRows
+    #: The errors of rows that cannot be changed, by position.
+    errors: Mapping[int, CrateError] = field(default_factory=dict)
+    #: The new rows of an update, including invalid ones, and the indexes of those that replace ``rows``.
+    block: RowBlock | None = None
+    block_rows: Sequence[int] = ()
+    #: The columns that must be added or widened before ``block`` can be completed.
+    grown: dict[str, DataType] = field(default_factory=dict)
+    #: The error for all remaining rows, if a column that the statement uses has been dropped or renamed.
+    column_conflict: CrateError | None = None
+
+
 class Updater:
     """Updates rows safely under concurrent writes, retrying on version conflicts."""
 
@@ -175,127 +197,155 @@ class Updater:
         no row after the first failure is changed.
         """
         outcome = UpdateOutcome(errors=dict(refused or {}))
-        async with self.ensure_reads_durable(candidates, outcome):
-            pending = [position for position in range(len(candidates.ids)) if position not in outcome.errors]
-            others = {-oid: array for oid, array in (proposed or {}).items()} | dict(candidates.computed)
-            stuck_rounds = 0
-            while pending:
-                if stops_at_error and outcome.errors:
-                    first_error = min(outcome.errors)
-                    pending = [position for position in pending if position < first_error]
-                now, pending = _split_first_occurrences(pending, candidates.ids, keeps_order=stops_at_error)
-                found = await self.read_rows(candidates, now, outcome)
-                layout = found.layout
-                if (conflict := changes.find_conflict(layout)) is not None:
-                    outcome.errors.update(dict.fromkeys((*found.positions, *pending), conflict))
-                    break
-                found = await compute_inline_or_in_thread(
-                    context, self.filter_still_matching, candidates, found, context
-                )
-                if changes.condition is not None and found.positions:
-                    found = await compute_inline_or_in_thread(
-                        context, self._filter_by_condition, changes.condition, found, others, context, outcome
-                    )
-                given = _take_columns(others, found.positions)
-                if changes.query is not None and found.positions:
-                    found, given = await self._add_subquery_values(changes, found, given, context, outcome)
-                if not found.positions:
-                    continue
-                block, grown = await compute_inline_or_in_thread(
-                    context,
-                    partial(
-                        apply_changes,
-                        has_older_nodes=has_older_nodes(self._cluster),
-                        may_widen_numerics=may_widen_numerics(self._cluster),
-                    ),
-                    layout,
-                    found.columns,
-                    len(found.positions),
-                    changes,
-                    self._engine,
-                    context,
-                    given,
-                    None if assigned is None else [_take_rows(values, found.positions) for values in assigned],
-                )
-                if grown:
-                    shards = {position: candidates.shards[position] for position in found.positions}
-                    if blocked := find_refused_updates(self._cluster.state, layout.definition, shards):
-                        outcome.errors |= blocked
-                    else:
-                        await self._growth.evolve(layout.definition, grown, block.large_integers, author=context.author)
-                    pending = [position for position in now if position not in blocked] + pending
-                    stuck_rounds = _count_retry(stuck_rounds, limits.DYNAMIC_ROUNDS_MAX)
-                    continue
-                for row, error in block.errors.items():
-                    outcome.errors[found.positions[row]] = error
-                good = block.good_rows()
-                keep = list(range(block.count)) if good is None else good.tolist()
-                if stops_at_error and good is not None:
-                    keep = keep[: min(block.errors)]
-                    good = good[: len(keep)]
-                if not keep:
-                    continue
-                batch = block.batch()
-                if good is not None:
-                    batch, found = batch.take(pa.array(good)), found.take(keep)
-                conflicts = await self._write(candidates, found, batch, outcome, wants_rows=wants_rows)
-                if block.conflicts:
-                    written = {row for row, at in zip(keep, found.positions, strict=True) if at in outcome.written}
-                    self._conflict_counts.add(block, set(range(block.count)) - written)
-                stuck_rounds = (
-                    0 if len(conflicts) < len(keep) else _count_retry(stuck_rounds, limits.WRITE_CONFLICT_ROUNDS_MAX)
-                )
-                if not candidates.is_pinned:
-                    pending = sorted(conflicts + pending)
+        pending = [position for position in range(len(candidates.ids)) if position not in outcome.errors]
+        others = {-oid: array for oid, array in (proposed or {}).items()} | dict(candidates.computed)
+        decide = partial(self._compute_new_rows, candidates, changes, context, others, assigned, stops_at_error)
+        stuck_rounds = 0
+        while pending:
+            if stops_at_error and outcome.errors:
+                first_error = min(outcome.errors)
+                pending = [position for position in pending if position < first_error]
+            now, pending = _split_first_occurrences(pending, candidates.ids, keeps_order=stops_at_error)
+            decision = await self.read_and_decide(candidates, now, outcome, decide)
+            found, block = decision.rows, decision.block
+            if decision.column_conflict is not None:
+                outcome.errors.update(dict.fromkeys((*found.positions, *pending), decision.column_conflict))
+                break
+            if block is None or not found.positions:
+                continue
+            if decision.grown:
+                definition = found.layout.definition
+                shards = {position: candidates.shards[position] for position in found.positions}
+                if blocked := find_refused_updates(self._cluster.state, definition, shards):
+                    outcome.errors |= blocked
+                else:
+                    await self._growth.evolve(definition, decision.grown, block.large_integers, author=context.author)
+                pending = [position for position in now if position not in blocked] + pending
+                stuck_rounds = _count_retry(stuck_rounds, limits.DYNAMIC_ROUNDS_MAX)
+                continue
+            batch, keep = block.batch(), decision.block_rows
+            if len(keep) < block.count:
+                batch = batch.take(pa.array(keep))
+            conflicts = await self._write(candidates, found, batch, outcome, wants_rows=wants_rows)
+            if block.conflicts:
+                written = {row for row, at in zip(keep, found.positions, strict=True) if at in outcome.written}
+                self._conflict_counts.add(block, set(range(block.count)) - written)
+            stuck_rounds = (
+                0 if len(conflicts) < len(keep) else _count_retry(stuck_rounds, limits.WRITE_CONFLICT_ROUNDS_MAX)
+            )
+            if not candidates.is_pinned:
+                pending = sorted(conflicts + pending)
         return outcome
 
-    @asynccontextmanager
-    async def ensure_reads_durable(self, candidates: Candidates, outcome: UpdateOutcome) -> AsyncIterator[None]:
-        """On leaving the block, wait until the rows that were read but not written are durable in the state that was
-        read.
+    async def _compute_new_rows(
+        self,
+        candidates: Candidates,
+        changes: Changes,
+        context: StatementContext,
+        others: Mapping[int, pa.Array],
+        assigned: Sequence[TargetValues] | None,
+        stops_at_error: bool,
+        found: ReadRows,
+    ) -> Decision:
+        """Choose the rows that an update changes, and compute their new values. Nothing is written or recorded.
 
-        Such rows are reported as missing, unchanged or invalid, and that answer must survive a crash. A written row
-        needs no such wait, because its durability covers all earlier operations.
+        ``others`` has the ``excluded`` columns and the subquery results, with one entry per candidate.
         """
-        try:
-            yield
-        except Exception:
-            await self._wait_reads_durable(candidates, outcome)
-            raise
-        await self._wait_reads_durable(candidates, outcome)
-
-    async def _wait_reads_durable(self, candidates: Candidates, outcome: UpdateOutcome) -> None:
-        """Wait until the state of the rows that were read but not written is durable."""
-        unknown = {position for position, error in outcome.errors.items() if isinstance(error, OutcomeUnknown)}
-        rest = sorted(outcome.read - outcome.written - unknown)
-        if not rest:
-            return
-        ids, shards = candidates.ids, candidates.shards
-        try:
-            await self._reader.wait_durable(candidates.definition, [ids[i] for i in rest], [shards[i] for i in rest])
-        except CrateError as error:
-            if outcome.written or unknown:
-                # Any other error would imply that nothing was changed.
-                raise OutcomeUnknown(f"Some rows were or may have been changed: {error.message}") from error
-            raise
-
-    async def read_rows(self, candidates: Candidates, positions: list[int], outcome: UpdateOutcome) -> ReadRows:
-        """Read the latest versions of the candidates at ``positions``, recording those that no longer exist in the
-        outcome.
-
-        The reads may not be durable yet, so call this inside `ensure_reads_durable`.
-        """
-        ids, shards = candidates.ids, candidates.shards
-        outcome.read.update(positions)
-        layout, rows = await self._read_whole_rows(
-            candidates.definition, [ids[i] for i in positions], [shards[i] for i in positions]
+        if (conflict := changes.find_conflict(found.layout)) is not None:
+            return Decision(rows=found, column_conflict=conflict)
+        errors: dict[int, CrateError] = {}
+        found = await compute_inline_or_in_thread(context, self.filter_still_matching, candidates, found, context)
+        if changes.condition is not None and found.positions:
+            found = await compute_inline_or_in_thread(
+                context, self._filter_by_condition, changes.condition, found, others, context, errors
+            )
+        given = _take_columns(others, found.positions)
+        if changes.query is not None and found.positions:
+            found, given = await self._add_subquery_values(changes, found, given, context, errors)
+        if not found.positions:
+            return Decision(rows=found, errors=errors)
+        block, grown = await compute_inline_or_in_thread(
+            context,
+            partial(
+                apply_changes,
+                has_older_nodes=has_older_nodes(self._cluster),
+                may_widen_numerics=may_widen_numerics(self._cluster),
+            ),
+            found.layout,
+            found.columns,
+            len(found.positions),
+            changes,
+            self._engine,
+            context,
+            given,
+            None if assigned is None else [_take_rows(values, found.positions) for values in assigned],
         )
+        if grown:
+            return Decision(rows=found, errors=errors, block=block, grown=grown)
+        errors.update({found.positions[row]: error for row, error in block.errors.items()})
+        good = block.good_rows()
+        keep = list(range(block.count)) if good is None else good.tolist()
+        if stops_at_error and good is not None:
+            keep = keep[: min(block.errors)]
+        return Decision(rows=found.take(keep), errors=errors, block=block, block_rows=keep)
+
+    async def read_and_decide(
+        self,
+        candidates: Candidates,
+        positions: list[int],
+        outcome: UpdateOutcome,
+        decide: Callable[[ReadRows], Awaitable[Decision]],
+    ) -> Decision:
+        """Read the latest versions of the candidates at ``positions``, and return what ``decide`` makes of them.
+
+        The rows that are missing or have errors are recorded in the outcome. Such an answer, like that a row does not
+        match, must rest on a durable version. The version that was read may instead have been lost with its primary:
+        ``SET n = n - 1 WHERE n > 0`` may have seen a 0 that no surviving copy ever had. Unless those rows turn out to
+        be durable as they were read, ``decide`` is therefore called a second time, with durable rows.
+        """
+        found = await self._read_rows(candidates, positions, outcome, must_be_durable=False)
+        try:
+            decision = await decide(found)
+        except CrateError:
+            if await self._are_durable_as_read(candidates, positions, found, outcome):
+                raise
+            is_confirmed = False
+        else:
+            left_unchanged = sorted(set(positions).difference(decision.rows.positions))
+            is_confirmed = await self._are_durable_as_read(candidates, left_unchanged, found, outcome)
+        if not is_confirmed:
+            found = await self._read_rows(candidates, positions, outcome, must_be_durable=True)
+            decision = await decide(found)
+        outcome.read.update(positions)
+        outcome.missing.update(set(positions).difference(found.positions))
+        outcome.errors.update(decision.errors)
+        return decision
+
+    async def _are_durable_as_read(
+        self, candidates: Candidates, positions: list[int], found: ReadRows, outcome: UpdateOutcome
+    ) -> bool:
+        """Wait until the rows at ``positions`` are durable, and return True if each is still as in ``found``."""
+        if not positions:
+            return True
+        ids = [candidates.ids[position] for position in positions]
+        shards = [candidates.shards[position] for position in positions]
+        with _unknown_after_writes(outcome):
+            durable = await self._reader.read(candidates.definition, ids, shards, ("_seq_no", "_primary_term"))
+        versions_read = dict(zip(found.positions, found.versions, strict=True))
+        return durable == [versions_read.get(position) for position in positions]
+
+    async def _read_rows(
+        self, candidates: Candidates, positions: list[int], outcome: UpdateOutcome, *, must_be_durable: bool
+    ) -> ReadRows:
+        """Read the latest versions of the candidates at ``positions``, leaving out those that no longer exist."""
+        ids = [candidates.ids[position] for position in positions]
+        shards = [candidates.shards[position] for position in positions]
+        with _unknown_after_writes(outcome):
+            layout, rows = await self._read_whole_rows(candidates.definition, ids, shards, must_be_durable)
         present: list[int] = []
         values: list[Row] = []
         for position, row in zip(positions, rows, strict=True):
-            if row is None:
-                outcome.missing.add(position)
-            else:
+            if row is not None:
                 present.append(position)
                 values.append(row)
         if not present:
@@ -313,7 +363,7 @@ class Updater:
         )
 
     async def _read_whole_rows(
-        self, definition: TableDefinition, ids: list[str], shards: list[int]
+        self, definition: TableDefinition, ids: list[str], shards: list[int], must_be_durable: bool
     ) -> tuple[TableLayout, list[Row | None]]:
         """Read complete rows using the latest table definition, and return its layout with them.
 
@@ -324,7 +374,9 @@ class Updater:
         for _ in range(limits.WRITE_CONFLICT_ROUNDS_MAX):
             sources = ["_seq_no", "_primary_term", "_version", *layout.schema.names]
             try:
-                rows = await self._reader.read(layout.definition, ids, shards, sources, for_change=True)
+                rows = await self._reader.read(
+                    layout.definition, ids, shards, sources, for_change=not must_be_durable, waits_for_definition=True
+                )
             except (StaleRouting, ShardUnavailable):
                 # A shard refuses to read a column that has just been dropped.
                 newest = self._newest_layout(definition)
@@ -386,17 +438,17 @@ class Updater:
         found: ReadRows,
         given: dict[int, pa.Array],
         context: StatementContext,
-        outcome: UpdateOutcome,
+        errors: dict[int, CrateError],
     ) -> tuple[ReadRows, dict[int, pa.Array]]:
         """Return the rows that the query of ON CONFLICT selects, and their ``given`` columns plus those of the query.
 
-        If the query fails, its error is recorded for all rows.
+        If the query fails, its error is added to ``errors`` for all rows.
         """
         count = len(found.positions)
         try:
             rows, values = await run_conflict_query(self._run_query, changes, found.columns | given, count, context)
         except CrateError as error:
-            outcome.errors.update(dict.fromkeys(found.positions, error))
+            errors.update(dict.fromkeys(found.positions, error))
             return found.take([]), {}
         return found.take(rows), _take_columns(given, rows) | values
 
@@ -406,13 +458,13 @@ class Updater:
         found: ReadRows,
         others: Mapping[int, pa.Array],
         context: StatementContext,
-        outcome: UpdateOutcome,
+        errors: dict[int, CrateError],
     ) -> ReadRows:
-        """Return the rows for which the ON CONFLICT condition is true, recording evaluation errors in the outcome."""
-        errors: dict[int, CrateError] = {}
+        """Return the rows for which the ON CONFLICT condition is true, adding evaluation errors to ``errors``."""
+        errors_by_row: dict[int, CrateError] = {}
         columns = found.columns | _take_columns(others, found.positions)
-        (holds,) = evaluate(self._engine, (condition,), columns, len(found.positions), context, errors)
-        outcome.errors.update({found.positions[row]: error for row, error in errors.items()})
+        (holds,) = evaluate(self._engine, (condition,), columns, len(found.positions), context, errors_by_row)
+        errors.update({found.positions[row]: error for row, error in errors_by_row.items()})
         return found.take([row for row, is_true in enumerate(holds.to_pylist()) if is_true])
 
     async def _write(
@@ -450,6 +502,20 @@ class Updater:
                 )
             )
         return [positions[i] for i in sorted(report.refused)]
+
+
+@contextmanager
+def _unknown_after_writes(outcome: UpdateOutcome) -> Iterator[None]:
+    """Turn the error of a read into OutcomeUnknown if an earlier round has or may have changed rows.
+
+    Any other error would imply that nothing was changed.
+    """
+    try:
+        yield
+    except CrateError as error:
+        if outcome.written or any(isinstance(earlier, OutcomeUnknown) for earlier in outcome.errors.values()):
+            raise OutcomeUnknown(f"Some rows were or may have been changed: {error.message}") from error
+        raise
 
 
 def _recheck_columns(recheck: Recheck, found: ReadRows, indexes: pa.Array) -> dict[int, pa.Array]:
