@@ -1312,6 +1312,8 @@ COORDINATION_HELD_MAX: Final = 64
 #: How long a node may serve key lookups after its last contact with the master, and a master after its last contact
 #: with a majority. This is less than the three one-second checks after which an unresponsive node is removed.
 LEASE_S: Final = 2.0
+#: The unanswered checks and publications for each peer whose send times a lease keeps. Older replies do not renew it.
+LEASE_REQUESTS_MAX: Final = 64
 #: How long a key lookup waits for its node to renew an expired lease.
 LEASE_WAIT_S: Final = 5.0
 #: A command is refused when no master has been known for that long.

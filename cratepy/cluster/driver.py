@@ -11,6 +11,7 @@ States are published as diffs against the previous state. A node that has a diff
 from __future__ import annotations
 
 import heapq
+import itertools
 import logging
 import math
 from collections import deque
@@ -51,7 +52,7 @@ from cratepy.cluster.coordination.messages import (
     StartJoin,
     TimerFired,
 )
-from cratepy.cluster.lease import Lease
+from cratepy.cluster.lease import Lease, Request
 from cratepy.cluster.packets import (
     CompressedPublish,
     FullStateRequest,
@@ -135,6 +136,9 @@ class Driver:
         self._learn = learn
         self._monotonic = monotonic
         self.lease = Lease(core.me.id)
+        self._check_numbers = itertools.count(1)
+        #: The number of the check that was last passed to the coordinator, which answers it before the next event.
+        self._received_check = 0
         #: Set and replaced whenever the lease may have changed.
         self.lease_changed = trio.Event()
         #: True once a state from the current master is applied. Until then, other nodes may own this node's shards.
@@ -407,13 +411,8 @@ class Driver:
     # --- messages ----------------------------------------------------------------------------------------------------
 
     def _send(self, target: str, message: Message) -> None:
-        """Send a coordination message, recording or adding its lease timing. A failed send may post `Disconnected`."""
-        match message:
-            case LeaderCheck() | FollowerCheck() | StartJoin() | Publish() | Published():
-                self.lease.record_check(target, self._monotonic())
-            case LeaderCheckAnswer(is_ok=True) | Commit():
-                age_s = self._monotonic() - (self.lease.until - limits.LEASE_S)
-                message = msgspec.structs.replace(message, age_s=min(max(age_s, 0.0), limits.LEASE_S))
+        """Send a coordination message. A failed send may post `Disconnected`."""
+        message = self._prepare_for_lease(target, message)
         packet: Packet = message
         if isinstance(message, Publish) and target in self._saver.state.nodes:
             packet = self._pack(message)
@@ -422,6 +421,28 @@ class Driver:
         is_sent = self._transport.notify(target, ACTION, packet)
         if not is_sent and isinstance(message, Publish | Commit | FollowerCheck | LeaderCheck):
             self.post(Disconnected(target))
+
+    def _prepare_for_lease(self, target: str, message: Message) -> Message:
+        """Record the send time of a request, and return the message with the fields that leases need."""
+        now = self._monotonic()
+        match message:
+            case LeaderCheck() | FollowerCheck():
+                message = msgspec.structs.replace(message, number=next(self._check_numbers))
+                self.lease.record_request(target, Request("check", message.number), now)
+            case StartJoin(term):
+                self.lease.record_request(target, Request("vote", term=term), now)
+            case Publish(state):
+                self.lease.record_request(target, Request("publication", state.version, state.coordination.term), now)
+            case Published(term, version):
+                self.lease.record_request(target, Request("publication", version, term), now)
+            case LeaderCheckAnswer() | FollowerCheckAnswer():
+                message = msgspec.structs.replace(message, number=self._received_check)
+            case _:
+                pass
+        if isinstance(message, LeaderCheckAnswer | Commit):
+            age_s = now - (self.lease.until - limits.LEASE_S)
+            message = msgspec.structs.replace(message, age_s=min(max(age_s, 0.0), limits.LEASE_S))
+        return message
 
     def _pack(self, message: Publish) -> Packet:
         """Return the publication as a diff against the last saved state, or unchanged if that state is not its base.
@@ -472,6 +493,9 @@ class Driver:
                         arrived.source, ACTION, self._compress(Publish(accepted, (0, 0)), arrived.source)
                     )
                 return None
+            case LeaderCheck() | FollowerCheck() as check:
+                self._received_check = check.number
+                return Received(arrived.source, check)
             case message:
                 self._update_lease_from_reply(arrived.source, message)
                 return Received(arrived.source, message)
@@ -479,10 +503,16 @@ class Driver:
     def _update_lease_from_reply(self, source: str, message: Message) -> None:
         """Update the lease if the message confirms or denies that the sender still recognizes this node."""
         match message:
-            case LeaderCheckAnswer(is_ok=True) | Commit():
-                self.lease.record_reply(source, age_s=message.age_s)
-            case FollowerCheckAnswer(is_ok=True) | Join() | Published():
-                self.lease.record_reply(source)
+            case LeaderCheckAnswer(is_ok=True):
+                self.lease.record_reply(source, Request("check", message.number), age_s=message.age_s)
+            case FollowerCheckAnswer(is_ok=True):
+                self.lease.record_reply(source, Request("check", message.number))
+            case Join(vote):
+                self.lease.record_reply(source, Request("vote", term=vote.term))
+            case Published(term, version):
+                self.lease.record_reply(source, Request("publication", version, term))
+            case Commit(term, version, age_s):
+                self.lease.record_reply(source, Request("publication", version, term), age_s=age_s)
             case LeaderCheckAnswer() | FollowerCheckAnswer():
                 self.lease.forget_node(source)
             case _:

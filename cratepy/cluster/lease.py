@@ -6,6 +6,9 @@ follower after three unanswered checks, and followers do not look for a new mast
 reached its master, or a master that recently reached a majority, may serve reads by key without contacting another
 node.
 
+A reply counts from the send time of the very request that it answers. A frozen process may find a reply in its socket
+long after it was sent, and that reply says nothing about a request that the process has sent since it resumed.
+
 A refused or reset connection ends membership immediately on both sides. The lease gives no guarantee in that case, and
 needs none, because the process is gone.
 """
@@ -14,8 +17,19 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Mapping
+from typing import Literal, NamedTuple
 
 from cratepy import limits
+
+
+class Request(NamedTuple):
+    """Identifies a message whose reply renews the lease."""
+
+    kind: Literal["check", "vote", "publication"]
+    #: The number of a check, or the version of a published state.
+    number: int = 0
+    #: The term of a vote or of a published state.
+    term: int = 0
 
 
 class Lease:
@@ -26,29 +40,37 @@ class Lease:
 
     def __init__(self, node_id: str) -> None:
         self._node_id = node_id
-        #: The send time of the oldest unanswered check to each node. A reply may belong to any check since then.
-        self._check_sent_at: dict[str, float] = {}
+        #: The send times of the unanswered requests to each node, oldest first.
+        self._sent_at: dict[str, dict[Request, float]] = {}
         #: A lower bound on the time at which each node last recognized this one.
         self._confirmed_at: dict[str, float] = {}
         self.until = -math.inf
 
-    def record_check(self, node_id: str, now: float) -> None:
-        """Record when a check is sent to the node, unless an earlier check is still unanswered."""
-        self._check_sent_at.setdefault(node_id, now)
+    def record_request(self, node_id: str, request: Request, now: float) -> None:
+        """Record when a request is first sent to the node."""
+        unanswered = self._sent_at.setdefault(node_id, {})
+        unanswered.setdefault(request, now)
+        if len(unanswered) > limits.LEASE_REQUESTS_MAX:
+            del unanswered[next(iter(unanswered))]
 
-    def record_reply(self, node_id: str, *, age_s: float = 0.0) -> None:
-        """Record that the node recognized this one when the oldest unanswered check was sent, if there is one.
+    def record_reply(self, node_id: str, request: Request, *, age_s: float = 0.0) -> None:
+        """Record that the node recognized this one when the request was sent, unless that request is unknown.
 
         If the reply comes from the master, ``age_s`` is the time since a majority last confirmed it as master, and the
         recorded time is that much earlier.
         """
-        asked = self._check_sent_at.pop(node_id, None)
-        if asked is not None:
-            self._confirmed_at[node_id] = asked - age_s
+        unanswered = self._sent_at.get(node_id, {})
+        if request == Request("check"):
+            # A node of an earlier version does not say which check it answers, so assume the oldest one.
+            sent_at = min((unanswered.pop(sent) for sent in list(unanswered) if sent.kind == "check"), default=None)
+        else:
+            sent_at = unanswered.pop(request, None)
+        if sent_at is not None:
+            self._confirmed_at[node_id] = sent_at - age_s
 
     def forget_node(self, node_id: str) -> None:
-        """Forget the checks and replies of a node that has disconnected or no longer recognizes this one."""
-        self._check_sent_at.pop(node_id, None)
+        """Forget the requests and replies of a node that has disconnected or no longer recognizes this one."""
+        self._sent_at.pop(node_id, None)
         self._confirmed_at.pop(node_id, None)
 
     def renew(self, leader_id: str | None, configs: Iterable[tuple[str, ...]]) -> None:

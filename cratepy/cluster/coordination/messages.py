@@ -119,6 +119,8 @@ class LeaderCheck(msgspec.Struct, frozen=True, tag_field="$", tag="leader_check"
     """A follower's check that the receiver is still master and still counts the sender as a member."""
 
     term: int
+    #: Filled in on sending, and repeated in the reply. It is 0 in the messages of earlier versions.
+    number: int = 0
 
 
 class LeaderCheckAnswer(msgspec.Struct, frozen=True, tag_field="$", tag="leader_check_answer"):
@@ -129,12 +131,16 @@ class LeaderCheckAnswer(msgspec.Struct, frozen=True, tag_field="$", tag="leader_
 
     is_ok: bool
     age_s: float = 0.0
+    #: The number of the check, filled in on sending.
+    number: int = 0
 
 
 class FollowerCheck(msgspec.Struct, frozen=True, tag_field="$", tag="follower_check"):
     """The master's check that the receiver still follows it."""
 
     term: int
+    #: As in :class:`LeaderCheck`.
+    number: int = 0
 
 
 class FollowerCheckAnswer(msgspec.Struct, frozen=True, tag_field="$", tag="follower_check_answer"):
@@ -142,6 +148,8 @@ class FollowerCheckAnswer(msgspec.Struct, frozen=True, tag_field="$", tag="follo
 
     term: int
     is_ok: bool
+    #: The number of the check, filled in on sending.
+    number: int = 0
 
 
 class Leave(msgspec.Struct, frozen=True, tag_field="$", tag="leave"):
