@@ -40,7 +40,7 @@ from cratepy.cluster.transport.network import Network
 from cratepy.cluster.transport.transport import Transport
 from cratepy.errors import NO_MASTER, Condition, CrateError, NoMaster, RequestTimeout
 from cratepy.model.catalog.inferred_changes import InferredChange
-from cratepy.model.cluster.commands import Command
+from cratepy.model.cluster.commands import Command, ReportMirrors
 from cratepy.model.cluster.new_types import refuse_new_types
 from cratepy.model.cluster.state import ClusterState, Coordination, NodeInfo, TableState
 from cratepy.protocols.node.capabilities import PROTOCOL_LEVEL, Capability
@@ -466,6 +466,15 @@ class ClusterService:
             version = await self._requests.submit(command, scope)
             return await self.wait_for(lambda state: state.version >= version, timeout_s=float("inf"))
         raise outcome_unknown(command, f"it was not confirmed within {timeout_s:g} s")
+
+    async def catch_up(self) -> ClusterState:
+        """Wait until this node has every state that the master has committed, and return the local state.
+
+        Call this before refusing a statement because of something that another node may have reported as over. Raises
+        the errors of :meth:`submit`.
+        """
+        # Masters of every version answer this command, which changes nothing, with the version of their state.
+        return await self.submit(ReportMirrors(()))
 
     async def require_master(self) -> None:
         """Wait briefly for a master if there is none, and raise NoMaster if none appears."""

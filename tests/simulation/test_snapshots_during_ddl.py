@@ -5,7 +5,7 @@ of that moment.
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import ExitStack, asynccontextmanager
 from unittest import mock
 
 import pytest
@@ -177,3 +177,21 @@ def test_demoting_a_primary_during_its_upload_does_not_stop_its_node() -> None:
         assert not refusals
 
     run_script(script)
+
+
+@pytest.mark.parametrize(("statement", "remaining"), [("VERIFY SNAPSHOT r.s", [("s",)]), ("DROP SNAPSHOT r.s", [])])
+def test_a_node_that_has_not_heard_of_the_end_of_a_snapshot_treats_it_as_ended(statement, remaining):
+    async def script(*nodes: Process) -> None:
+        master = next(node for node in nodes if node.cluster.is_master)
+        late = next(node for node in nodes if node is not master)
+        await create_tables(master)
+        async with trio.open_nursery() as nursery:
+            with ExitStack() as lag:
+                async with during_snapshot(master, held={"slow"}):
+                    lag.enter_context(lagging(late))
+                assert (await wait_for_snapshot(master)).state == "SUCCESS"
+                nursery.start_soon(late.sql, statement)
+                await trio.sleep(1)
+        assert await fetch(master, "SELECT name FROM sys.snapshots") == remaining
+
+    run_script(script, nodes=3)

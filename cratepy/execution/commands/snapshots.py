@@ -145,8 +145,10 @@ class SnapshotStatements:
         running = running_snapshot(state, plan.repository, plan.name)
         if running is not None:
             await self._cluster.submit(AbortSnapshot(running.id))
-            await self._wait_ended(running.id)
-            return Result(rowcount=1)
+            state = await self._wait_ended(running.id)
+            if running.id not in state.snapshots:
+                return Result(rowcount=1)
+            # It had ended before the master got the command, so it has to be deleted like any other snapshot.
         for restore in state.restores.values():
             if restore.is_running and (restore.repository, restore.snapshot) == (plan.repository, plan.name):
                 raise RepositoryInUse(f"[{plan.repository}:{plan.name}] cannot delete snapshot during a restore")
@@ -172,7 +174,11 @@ class SnapshotStatements:
 
     async def _verify_snapshot(self, plan: VerifySnapshotPlan) -> Result:
         """Read every file of a snapshot. Raises SnapshotUnknown, RepositoryInUse or RepositoryFailed."""
-        if running_snapshot(self._cluster.state, plan.repository, plan.name) is not None:
+        state = self._cluster.state
+        if running_snapshot(state, plan.repository, plan.name) is not None:
+            # CREATE SNAPSHOT may have returned on another node, which has learned of the end before this one.
+            state = await self._cluster.catch_up()
+        if running_snapshot(state, plan.repository, plan.name) is not None:
             raise RepositoryInUse(f"[{plan.repository}:{plan.name}] cannot verify a snapshot that is in progress")
         await self._snapshots.integrity.verify(plan.repository, plan.name)
         return Result(rowcount=1)
