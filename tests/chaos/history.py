@@ -132,15 +132,20 @@ class History:
     # --- output ---
 
     def write(self, path: Path, findings: Iterable[Finding]) -> None:
-        """Write the histories of the rows with findings, one JSON object per line. Times are seconds on one clock."""
-        with path.open("w", encoding="utf-8") as file:
-            for finding in findings:
-                row = finding.row
-                file.write(json.dumps({"finding": asdict(finding), "member": self.members.get(row)}) + "\n")
-                answered = ((call, "known") for call in self.calls.get(row, ()))
-                refused = ((call, f"refused: {reason}") for call, reason in self.refused.get(row, ()))
-                for call, outcome in sorted([*answered, *refused], key=lambda item: item[0].begun):
-                    line = {
+        """Write the result of :meth:`describe` to a file."""
+        path.write_text(self.describe(findings), encoding="utf-8")
+
+    def describe(self, findings: Iterable[Finding]) -> str:
+        """Return the histories of the rows with findings, one JSON object per line. Times are seconds on one clock."""
+        lines: list[dict[str, object]] = []
+        for finding in findings:
+            row = finding.row
+            lines.append({"finding": asdict(finding), "member": self.members.get(row)})
+            answered = ((call, "known") for call in self.calls.get(row, ()))
+            refused = ((call, f"refused: {reason}") for call, reason in self.refused.get(row, ()))
+            for call, outcome in sorted([*answered, *refused], key=lambda item: item[0].begun):
+                lines.append(
+                    {
                         "row": row,
                         "begun": call.begun,
                         "ended": None if call.ended == NEVER else call.ended,
@@ -148,4 +153,5 @@ class History:
                         "outcome": "unknown" if call.ended == NEVER else outcome,
                         **asdict(call.operation),
                     }
-                    file.write(json.dumps(line) + "\n")
+                )
+        return "".join(json.dumps(line) + "\n" for line in lines)

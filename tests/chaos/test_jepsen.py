@@ -7,6 +7,7 @@ columns are added and tables are resized, snapshotted and restored. Each snapsho
 
 from __future__ import annotations
 
+import time
 from dataclasses import dataclass
 from typing import Final
 
@@ -41,9 +42,16 @@ class Outcome:
     differing_copies: list[str]
     failed_operations: list[str]
     wrong_views: list[str]
+    history: History
+    #: When each round of faults began and ended, on the clock of the history.
+    timeline: list[str]
 
     def of_kind(self, *kinds: str) -> list[Finding]:
         return [finding for finding in self.findings if finding.kind in kinds]
+
+    def describe(self, findings: list[Finding]) -> str:
+        """Return the times of the faults, and every call on the rows of the findings."""
+        return "\n".join([*self.timeline, self.history.describe(findings)])
 
 
 @pytest.fixture(scope="module")
@@ -59,17 +67,21 @@ def outcome(tmp_path_factory: pytest.TempPathFactory) -> Outcome:
         operations.create_tables()
         create_views(cluster.nodes[0], clients)
         wait_green(cluster)
+        timeline = []
         with clients, operations:
-            for one in PLAN:
+            for faults in PLAN:
                 clients.wait_for_calls(100)
-                run_round(cluster, one)
+                begun = time.monotonic()
+                run_round(cluster, faults)
+                timeline.append(f"from {begun:.3f} to {time.monotonic():.3f}: {faults}")
             operations.wait_for_all_checks()
         wait_green(cluster)
         drills.finish()
         assert clients.unexpected == []
         findings = history.check_final_state(cluster.nodes[0], TABLES)
         wrong_views = find_wrong_views(cluster.nodes[1], clients)
-        return Outcome(findings, differing_copies(cluster, ["one"]), operations.failures, wrong_views)
+        differing = differing_copies(cluster, ["one"])
+        return Outcome(findings, differing, operations.failures, wrong_views, history, timeline)
 
 
 def test_updates_by_version_are_not_lost(outcome: Outcome) -> None:
@@ -77,12 +89,14 @@ def test_updates_by_version_are_not_lost(outcome: Outcome) -> None:
 
     No other write is lost either.
     """
-    assert outcome.of_kind("lost", "doubled") == []
+    findings = outcome.of_kind("lost", "doubled")
+    assert findings == [], outcome.describe(findings)
 
 
 def test_there_are_no_dirty_reads(outcome: Outcome) -> None:
     """Every value that a read or scan returned was really written, and does not disappear."""
-    assert outcome.of_kind("dirty", "stale") == []
+    findings = outcome.of_kind("dirty", "stale")
+    assert findings == [], outcome.describe(findings)
 
 
 def test_copies_do_not_diverge(outcome: Outcome) -> None:
