@@ -7,7 +7,7 @@ import pytest
 from tests import effort
 from tests.simulation.nodes.ledger import Violation
 from tests.simulation.nodes.mutants import broken
-from tests.simulation.nodes.races import RACES, use_a_deposed_primary
+from tests.simulation.nodes.races import RACES, resume_a_replaced_primary, use_a_deposed_primary
 from tests.simulation.nodes.scenarios import run_scenario
 
 
@@ -15,6 +15,11 @@ from tests.simulation.nodes.scenarios import run_scenario
 @pytest.mark.parametrize("seed", effort.seeds(short=1, long=6))
 def test_a_deposed_primary_is_fenced(seed, is_moved):
     run_scenario(partial(use_a_deposed_primary, is_moved=is_moved), seed=seed)
+
+
+@pytest.mark.parametrize("seed", effort.seeds(short=2, long=60))
+def test_a_frozen_primary_that_was_replaced_resumes_without_a_lease(seed):
+    run_scenario(resume_a_replaced_primary, seed=seed)
 
 
 @pytest.mark.parametrize("name", [name for name, race in RACES.items() if race.func is use_a_deposed_primary])

@@ -15,6 +15,8 @@ from tests.simulation.nodes.world import World
 
 #: The number of rows that all clients write. Each other row is inserted by a single client.
 SHARED_ROWS: Final = 6
+#: The number of shared rows that get half of the reads and updates, and all upserts.
+_HOT_ROWS: Final = 2
 #: The possible statement rates per client, assuming immediate replies.
 _STATEMENTS_PER_S: Final = (5, 5, 30)
 #: The possible numbers of rows of an insert with several. The largest is written on a worker thread.
@@ -25,9 +27,18 @@ _CREATE: Final = (
 )
 _INSERT: Final = "INSERT INTO t (id, words) VALUES (?, ?)"
 _APPEND: Final = "UPDATE t SET words = words || ? WHERE id = ?"
+_UPSERT: Final = f"{_INSERT} ON CONFLICT (id) DO UPDATE SET words = t.words || excluded.words"
 _READ: Final = "SELECT words FROM t WHERE id = ?"
-_READ_VERSION: Final = "SELECT words, _seq_no, _primary_term FROM t WHERE id = ?"
-_COMPARE_AND_SET: Final = "UPDATE t SET words = ? WHERE id = ? AND _seq_no = ? AND _primary_term = ?"
+_READ_VERSIONS: Final = "SELECT words, _seq_no, _primary_term, _version FROM t WHERE id = ?"
+_SET: Final = "UPDATE t SET words = ? WHERE id = ?"
+_SET_IF_SEQ_NO: Final = f"{_SET} AND _seq_no = ? AND _primary_term = ?"
+_SET_IF_VERSION: Final = f"{_SET} AND _version = ?"
+_SET_IF_WORDS: Final = f"{_SET} AND words = ?"
+_UPSERT_IF_WORDS: Final = (
+    "INSERT INTO t (words, id) VALUES (?, ?) ON CONFLICT (id) DO UPDATE SET words = excluded.words WHERE t.words = ?"
+)
+#: The share of the statements for a frozen node that are sent all the same. Each blocks its client until it resumes.
+_SENT_TO_FROZEN: Final = 0.1
 
 
 class Client:
@@ -46,15 +57,23 @@ class Client:
         while self._world.now() < end:
             ready = [process for process in self._world.living if process.is_ready]
             if ready:
-                await self._act(self._chance.choice(ready))
+                node = self._chance.choice(ready)
+                if not self._world.freezer.is_frozen(node.name) or self._chance.random() < _SENT_TO_FROZEN:
+                    await self._act(node)
             await trio.sleep(self._chance.expovariate(rate))
 
     async def _act(self, node: Process) -> None:
         row = self._chance.choice([row for row in self._ledger.rows if row >= 0])
+        # Clients must often meet on one row, however many rows have been inserted.
+        shared_row = self._chance.randrange(_HOT_ROWS)
+        if self._chance.random() < 0.5:
+            row = shared_row
         kind = self._chance.random()
         try:
-            if kind < 0.35:
+            if kind < 0.22:
                 await self.append(node, row)
+            elif kind < 0.3:
+                await self._upsert(node, shared_row)
             elif kind < 0.5:
                 await self._compare_and_set(node, row)
             elif kind < 0.6:
@@ -104,15 +123,33 @@ class Client:
         count = await node.sql(_APPEND, (f"{word} ", row), (TEXT, INTEGER))
         self._check_row_count(node, row, word, count, must_be_there=must_be_there)
 
+    async def _upsert(self, node: Process, row: int) -> None:
+        word = self._ledger.begin_write(row)
+        count = await node.sql(_UPSERT, (row, f"{word} "), (INTEGER, TEXT))
+        self._check_row_count(node, row, word, count, must_be_there=True)
+
     async def _compare_and_set(self, node: Process, row: int) -> None:
+        """Read a row, and append a word on one of the conditions that say that it has not changed since."""
         reading = self._ledger.begin_read(row)
-        found = await node.sql(_READ_VERSION, (row,), (INTEGER,))
+        found = await node.sql(_READ_VERSIONS, (row,), (INTEGER,))
         self._check_read(node, reading, found)
-        if found:
-            ((words, seq_no, term),) = found
-            word = self._ledger.begin_write(row)
-            count = await node.sql(_COMPARE_AND_SET, (f"{words}{word} ", row, seq_no, term), (TEXT, INTEGER))
-            self._check_row_count(node, row, word, count, must_be_there=False)
+        if not found:
+            return
+        ((words, seq_no, term, version),) = found
+        conditions = {
+            _SET_IF_SEQ_NO: (seq_no, term),
+            _SET_IF_VERSION: (version,),
+            _SET_IF_WORDS: (words,),
+            _UPSERT_IF_WORDS: (words,),
+        }
+        statement = self._chance.choice([*conditions])
+        word = self._ledger.begin_write(row)
+        count = await node.sql(statement, (f"{words}{word} ", row, *conditions[statement]), (TEXT, INTEGER))
+        self._check_row_count(node, row, word, count, must_be_there=False)
+        # A resize gives a row another ``_seq_no`` without changing it.
+        if count == 0 and statement != _SET_IF_SEQ_NO:
+            self._ledger.record_mismatch(row, words)
+            await self.read(node, row)
 
     def _check_row_count(self, node: Process, row: int, word: str, count: int, *, must_be_there: bool) -> None:
         self._record_event(f"{node.name} changed {count} of {row} {word}")

@@ -15,16 +15,17 @@ from tests.simulation.nodes.world import World
 async def inject_until(world: World, end: float) -> None:
     """Inject faults, some overlapping, until ``end``.
 
-    Some histories have mostly relocations, and some mostly crashes.
+    Some histories have mostly relocations, some mostly crashes, and some mostly frozen nodes.
     """
     chance = world.chance.stream("faults")
-    faults = (_crash, _crash_all, _isolate, _cut_some, _delay, _move_a_copy, _reset, _heal, _interrupt)
+    faults = (_crash, _crash_all, _isolate, _cut_some, _delay, _move_a_copy, _reset, _heal, _interrupt, _freeze)
     weights = chance.choice(
         (
-            (3, 1, 2, 3, 1, 1, 1, 1, 1),
-            (3, 1, 2, 3, 1, 1, 1, 1, 1),
-            (1, 0, 0, 1, 1, 9, 1, 1, 9),
-            (8, 3, 1, 0, 1, 1, 0, 1, 1),
+            (3, 1, 2, 3, 1, 1, 1, 1, 1, 2),
+            (3, 1, 2, 3, 1, 1, 1, 1, 1, 2),
+            (1, 0, 0, 1, 1, 9, 1, 1, 9, 1),
+            (8, 3, 1, 0, 1, 1, 0, 1, 1, 1),
+            (3, 0, 0, 0, 1, 2, 0, 1, 2, 8),
         )
     )
     pause_s = chance.choice((2.5, 0.5))
@@ -71,6 +72,16 @@ async def _crash_all(world: World, chance: Random) -> None:
     await trio.sleep(0.1)
     for name in world.names:
         world.start(name)
+
+
+async def _freeze(world: World, chance: Random) -> None:
+    """Suspend a node: too briefly to be noticed, beyond its lease, or until its primaries have been replaced."""
+    victim = chance.choice(world.names)
+    world.record_event(victim, "is frozen")
+    world.freezer.freeze(victim)
+    await trio.sleep(chance.choice((0.5, 2.5, 4.5, 8)))
+    world.record_event(victim, "resumes")
+    world.freezer.resume(victim)
 
 
 async def _isolate(world: World, chance: Random) -> None:

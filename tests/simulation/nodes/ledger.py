@@ -3,6 +3,7 @@
 Every write appends a unique word to the row's text, so a read shows which writes it has seen and in which order. Of any
 two texts of a row, one must be a prefix of the other. A text must contain every write acknowledged before the read
 began, none twice and none that was refused. It must not be shorter than a text that was read before the read began.
+A compare-and-set that changes nothing is a read too: it has seen a longer text than the one that it expected.
 """
 
 from __future__ import annotations
@@ -23,6 +24,8 @@ class _Row:
     refused: set[str] = field(default_factory=set)
     #: The longest text that any client has read.
     longest: tuple[str, ...] = ()
+    #: The number of words that the row must have, because compare-and-sets that expected fewer have failed.
+    implied_words: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,6 +35,7 @@ class Reading:
     row: int
     acknowledged: frozenset[str]
     least: int
+    implied_words: int
 
 
 class Ledger:
@@ -68,10 +72,15 @@ class Ledger:
         if word in found.longest:
             raise Violation(f"row {row}: write {word} was refused, and was read before")
 
+    def record_mismatch(self, row: int, expected: str) -> None:
+        """Record that a compare-and-set has reported that the row no longer has the text ``expected``."""
+        found = self._rows[row]
+        found.implied_words = max(found.implied_words, len(expected.split()) + 1)
+
     def begin_read(self, row: int) -> Reading:
         """Return what is known about the row at the start of a read."""
         found = self._rows[row]
-        return Reading(row, frozenset(found.acknowledged), len(found.longest))
+        return Reading(row, frozenset(found.acknowledged), len(found.longest), found.implied_words)
 
     def check_read(self, reading: Reading, text: str | None) -> None:
         """Check the text that a read returned (None if the row was missing).
@@ -92,6 +101,8 @@ class Ledger:
             raise Violation(f"row {row}: refused writes {sorted(found.refused.intersection(words))} are in {text!r}")
         if len(words) < reading.least:
             raise Violation(f"row {row}: {text!r} is older than {' '.join(found.longest)!r}, which was read before")
+        if len(words) < reading.implied_words:
+            raise Violation(f"row {row}: a compare-and-set has failed, although the row is still {text!r}")
         shorter, longer = sorted((words, found.longest), key=len)
         if longer[: len(shorter)] != shorter:
             raise Violation(f"row {row}: {text!r} and {' '.join(found.longest)!r} are not of one history")

@@ -7,9 +7,12 @@ from collections.abc import Callable, Iterator
 from typing import Any, Final
 from unittest import mock
 
+from cratepy.cluster.lease import Lease, Request
 from cratepy.cluster.service import ClusterService
+from cratepy.execution.scan.key_reads import KeyReads
 from cratepy.execution.writes.routing import node_writes
 from cratepy.execution.writes.routing.attempts import FailedAttempt
+from cratepy.execution.writes.updater import Updater
 from cratepy.future import Future
 from cratepy.shards.primary.remote_writes import RemoteWrites
 from cratepy.shards.replication.replica_messages import ReplicaId
@@ -48,6 +51,34 @@ def _retries_under_a_new_id(**fields: Any) -> FailedAttempt:
     return FailedAttempt(**fields | {"op_id": f"{fields['op_id']} again"})
 
 
+async def _waits_without_comparing_keys(self: KeyReads, plan: Any, context: Any) -> Any:
+    prepared = self._prepare(plan)
+    keys = self._evaluate_keys(prepared, context)
+    matching = await self._run_operators(prepared, await self._fetch_rows(prepared, keys, for_change=True), context)
+    if len(matching) < len(keys.ids):
+        await self._fetch_rows(prepared, keys, for_change=False)
+    return matching
+
+
+_are_durable_as_read = Updater._are_durable_as_read
+
+
+async def _waits_without_comparing_rows(self: Updater, *arguments: Any) -> bool:
+    await _are_durable_as_read(self, *arguments)
+    return True
+
+
+_record_reply = Lease.record_reply
+
+
+def _records_as_a_check(self: Lease, node_id: str, _request: Request, now: float) -> None:
+    self._sent_at.setdefault(node_id, {}).setdefault(Request("check"), now)
+
+
+def _answers_the_oldest_request(self: Lease, node_id: str, _request: Request, *, age_s: float = 0.0) -> None:
+    _record_reply(self, node_id, Request("check"), age_s=age_s)
+
+
 #: An (object, attribute, replacement) patch. All patches of a mutant apply together.
 _Patch = tuple[Any, str, Any]
 CODE_MUTANTS: Final[dict[str, tuple[_Patch, ...]]] = {
@@ -66,8 +97,16 @@ CODE_MUTANTS: Final[dict[str, tuple[_Patch, ...]]] = {
         (node_writes, "FailedAttempt", _retries_under_a_new_id),
     ),
     "the lease never ends": ((ClusterService, "has_lease", True),),
+    "a late reply is taken for that of a newer request": (
+        (Lease, "record_request", _records_as_a_check),
+        (Lease, "record_reply", _answers_the_oldest_request),
+    ),
     "logs are not compared when a copy meets another primary": ((TermHistory, "has", lambda self, seq_no, term: True),),
     "rows are read before they are confirmed": ((Shard, "may_acknowledge", lambda self, position: True),),
+    "a row is left unchanged because of a write that was lost": (
+        (KeyReads, "read_for_update", _waits_without_comparing_keys),
+        (Updater, "_are_durable_as_read", _waits_without_comparing_rows),
+    ),
     **{name: (patch,) for name, patch in RULE_MUTANTS.items()},
 }
 

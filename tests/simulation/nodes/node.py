@@ -37,7 +37,7 @@ if TYPE_CHECKING:
 
 HOME: Final = Path("/d")
 PORT: Final = 4300
-#: The name of the node whose code is running, for log lines.
+#: The name of the node whose code is running, for log lines and for freezing the node.
 PROCESS: Final = contextvars.ContextVar("PROCESS", default="")
 #: Returns False if the running code belongs to a process that has died.
 IS_ALIVE: Final = contextvars.ContextVar("IS_ALIVE", default=lambda: True)
@@ -179,13 +179,18 @@ class Process:
             raise ConnectionLost
         with trio.CancelScope() as scope:
             self._clients[scope] = None
+            # The caller's task runs the node's code from here on, and so freezes with the node.
+            caller = PROCESS.set(self.name)
             try:
+                if self.world.freezer.is_frozen(self.name):
+                    await trio.lowlevel.checkpoint()
                 outcome.append(await self._run(text, parameters, tuple(types)))
             except CrateError as error:
                 if self.is_alive:
                     raise
                 raise ConnectionLost from error
             finally:
+                PROCESS.reset(caller)
                 del self._clients[scope]
         if not self.is_alive or not outcome:
             raise ConnectionLost

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import contextlib
+import itertools
 from functools import partial
-from typing import Final
+from typing import Any, Final
 from unittest import mock
 
 import trio
@@ -12,7 +13,7 @@ import trio
 from cratepy import limits
 from cratepy.errors import CrateError
 from tests.simulation.nodes.clients import Client
-from tests.simulation.nodes.ledger import Ledger
+from tests.simulation.nodes.ledger import Ledger, Violation
 from tests.simulation.nodes.scenarios import find_master, find_table, wait_all_started, wait_until
 from tests.simulation.nodes.world import World
 
@@ -78,9 +79,59 @@ async def use_a_deposed_primary(world: World, *, is_moved: bool) -> None:
         await client.read(node, 0)
 
 
+async def resume_a_replaced_primary(world: World) -> None:
+    """Freeze a primary's node amid publications until it has been replaced, and read a changed row as it resumes.
+
+    The seed chooses the node and the moment, and so the replies that are left unread in the node's sockets.
+    """
+    master, client = find_master(world), Client(world, Ledger(), 1)
+    chance = world.chance.stream("moment")
+    old = chance.choice(world.living)
+    other = next(node for node in world.living if node is not old)
+    await master.sql(
+        "CREATE TABLE t (id INTEGER PRIMARY KEY, words TEXT) CLUSTERED INTO 1 SHARDS "
+        f"""WITH (number_of_replicas = 1, "routing.allocation.include._name" = '{old.name}')"""
+    )
+    await client.insert(master, 0)
+    await master.sql('ALTER TABLE t RESET ("routing.allocation.include._name")')
+    await wait_all_started(world)
+
+    async def publish_states(name: str) -> None:
+        for number in itertools.count():
+            await master.sql(f"CREATE SCHEMA {name}{number}")
+
+    async def read_through_the_old_node() -> None:
+        with contextlib.suppress(CrateError):
+            await client.read(old, 0)
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(publish_states, "a")
+        nursery.start_soon(publish_states, "b")
+        await trio.sleep(chance.uniform(0.5, 1))
+        nursery.cancel_scope.cancel()
+    world.freezer.freeze(old.name)
+    await wait_until(lambda: old.cluster.node_id not in other.cluster.state.nodes)
+    await client.append(other, 0)
+    removed_at, lease = other.cluster.state.version, old.cluster._driver.lease
+    renew = lease.renew
+
+    def renew_and_check(*arguments: Any) -> None:
+        # The lease may end again within the same step, too soon for a read to show it.
+        renew(*arguments)
+        if old.cluster.has_lease and old.cluster.state.version < removed_at:
+            world.fail(Violation(f"{old.name} has a lease, although its primary has been replaced"))
+
+    with mock.patch.object(lease, "renew", renew_and_check):
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(read_through_the_old_node)
+            await trio.sleep(0.1)
+            world.freezer.resume(old.name)
+
+
 #: The race that shows each of these mutants.
 RACES: Final = {
     "a copy obeys a primary of an older term": partial(use_a_deposed_primary, is_moved=False),
     "a relocated primary leaves the in-sync set immediately": partial(use_a_deposed_primary, is_moved=True),
+    "a late reply is taken for that of a newer request": partial(resume_a_replaced_primary),
     "a batch that shared a message is retried under a new id": partial(lose_a_node_during_inserts, rows=12),
 }

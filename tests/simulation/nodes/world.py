@@ -28,6 +28,7 @@ from cratepy.storage.repository.directories import DirectoryStore
 from cratepy.storage.repository.object_store import StoredObject
 from tests.crash.disk import DIRECTORY, Faults, Image, SimulatedDisk
 from tests.simulation.loop import RandomStreams
+from tests.simulation.nodes.freezing import Freezer
 from tests.simulation.nodes.ledger import Violation
 from tests.simulation.nodes.node import PROCESS, Process
 from tests.simulation.nodes.sockets import Network
@@ -86,6 +87,7 @@ class World:
         #: The processes that were alive at the end.
         self.ended: list[Process] = []
         self.crashes = 0
+        self.freezer = Freezer()
         #: The newest state that any node has seen, and a callback for the names of the nodes whose primaries it
         #: demotes.
         self._newest = ClusterState()
@@ -154,6 +156,7 @@ class World:
             if is_power_cut:
                 self.network.powered_off[name] = None
             self.images[name] = process.die(is_power_cut=is_power_cut)
+            self.freezer.resume(name)  # The tasks of the dead process have to end.
             self.network.on_change()
 
     def on_state(self, _: ClusterState, state: ClusterState) -> None:
