@@ -46,22 +46,34 @@ def make_plan(candidates: Iterable[Candidate], durations: Durations, budget_s: f
 
     plan = Plan([], [])
     remaining_s = budget_s
+    file_seconds_max = budget_s * _FILE_FRACTION_MAX
     for candidate in sorted(candidates, key=order):
         forms = _list_forms(candidate, durations)
         if candidate.rank is not Rank.ALWAYS:
-            forms = [form for form in forms if form.seconds <= min(remaining_s, budget_s * _FILE_FRACTION_MAX)]
+            forms = [form for form in forms if form.seconds <= min(remaining_s, file_seconds_max)]
         if forms:
             plan.chosen.append(forms[0])
             remaining_s -= forms[0].seconds
         else:
             plan.left.append(candidate)
+    # The time that the quick tests leave goes to the slow tests of the closest files.
+    for index, choice in enumerate(plan.chosen):
+        whole = _choose_whole(choice.candidate, durations)
+        added_s = whole.seconds - choice.seconds
+        if choice.words is not None and added_s <= remaining_s and whole.seconds <= file_seconds_max:
+            plan.chosen[index] = whole
+            remaining_s -= added_s
     return plan
+
+
+def _choose_whole(candidate: Candidate, durations: Durations) -> Choice:
+    return Choice(candidate, durations[candidate.path].seconds + _IMPORT_S, None)
 
 
 def _list_forms(candidate: Candidate, durations: Durations) -> list[Choice]:
     """Return the ways to run a file, the most thorough first."""
     duration = durations[candidate.path]
-    whole = Choice(candidate, duration.seconds + _IMPORT_S, None)
+    whole = _choose_whole(candidate, durations)
     words = tuple(sorted(candidate.words))
     if candidate.path == CORPUS_TEST and candidate.rank is not Rank.ALWAYS:
         words = words[:_RECORDS_MAX]

@@ -21,6 +21,10 @@ CORPUS_RECORDS: Final = "tests/corpus/records"
 _FUNCTION_REGISTRY: Final = "cratepy/functions/registry.py"
 #: Beyond so many imports, nearly every test depends on nearly every module.
 _IMPORT_DISTANCE_MAX: Final = 3
+#: A name that occurs in more files of tests is an ordinary word, such as "times", and not a subject, such as "loki".
+_MENTIONS_MAX: Final = 25
+#: These tests drive other programs. Their recorded durations are those of a machine that lacks the programs.
+_CLIENT_TESTS: Final = "tests/clients/"
 
 
 class Rank(enum.IntEnum):
@@ -69,7 +73,7 @@ def find_candidates(changes: Changes, sources: Sources) -> list[Candidate]:
     links += _link_records(functions, changes)
     candidates: dict[str, Candidate] = {}
     for link in sorted(links, key=lambda link: link.rank):
-        if link.test in sources.texts:
+        if link.test in sources.texts and (link.rank is Rank.ALWAYS or not link.test.startswith(_CLIENT_TESTS)):
             candidate = candidates.setdefault(link.test, Candidate(link.test, link.rank, link.reason))
             candidate.links += 1
             candidate.words |= link.words
@@ -84,7 +88,7 @@ def _link_file(path: str, sources: Sources) -> Iterator[Link]:
         yield Link(path, Rank.ALWAYS, "has changed")
         return
     # tests/test_markdown.py reads "*.md", so it tests a page. A check of all "*.py" says less about one module.
-    rank = Rank.NEAR_USER if file.suffix == ".py" else Rank.SUBJECT
+    rank = Rank.FAR_USER if file.suffix == ".py" else Rank.SUBJECT
     for test in sources.tests if file.suffix else ():
         if f'*{file.suffix}"' in sources.texts[test]:
             yield Link(test, rank, f"reads files like {file.name}")
@@ -97,12 +101,25 @@ def _link_file(path: str, sources: Sources) -> Iterator[Link]:
     if file.name == "conftest.py":
         below = (test for test in sources.tests if PurePosixPath(test).is_relative_to(file.parent))
         yield from (Link(test, Rank.NEAR_USER, f"is below {path}") for test in below)
-    # tests/storage/text/test_search.py is the module's own test. A namesake elsewhere may be about something else, but
-    # the tests with real nodes import nothing of what they test, so their names are the only hint.
+    yield from _link_namesakes(file, folder, sources)
+
+
+def _link_namesakes(file: PurePosixPath, folder: PurePosixPath, sources: Sources) -> Iterator[Link]:
+    """Yield the tests that have the name of a file or of its folder in their names, or the file's name in their texts.
+
+    The tests with real nodes import nothing of what they test, so such words are the only hint.
+    """
     for test in sources.tests:
-        if f"_{file.stem}_" in test.rpartition("/")[2].replace(".py", "_"):
+        test_name = test.rpartition("/")[2].replace(".py", "_")
+        if f"_{file.stem}_" in test_name:
+            # For storage/text/search.py, test_search.py in another folder may be about another kind of search.
             rank = Rank.SUBJECT if PurePosixPath(test).parent == folder else Rank.SAME_FOLDER
             yield Link(test, rank, f"is named after {file.name}")
+        elif f"_{file.parent.name}" in test_name:  # test_large_scans.py for execution/scan/top_k.py
+            yield Link(test, Rank.NEAR_USER, f"is named after the folder {file.parent.name}")
+    mentioning = [test for test in sources.tests if file.stem in sources.texts[test]]
+    if len(mentioning) <= _MENTIONS_MAX:
+        yield from (Link(test, Rank.NEAR_USER, f"mentions {file.stem}") for test in mentioning)
 
 
 def _find_test_folder(file: PurePosixPath, sources: Sources) -> PurePosixPath:

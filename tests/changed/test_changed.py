@@ -38,6 +38,7 @@ FILES = {
     "tests/server/test_node.py": "",
     "tests/server/test_direct.py": "from cratepy.storage.log import Log",
     "tests/server/test_near.py": "from cratepy.storage.shard import Shard",
+    "tests/server/test_agents.py": 'post("/log")',
     "tests/server/test_sql.py": 'run("SELECT abs(x)")',
     "tests/server/test_python.py": "abs(1)",
 }
@@ -108,6 +109,7 @@ def test_tests_are_ranked_by_their_distance_from_a_module(root: Path) -> None:
         "direct": Rank.DIRECT_USER,
         "other": Rank.SAME_FOLDER,
         "near": Rank.NEAR_USER,
+        "agents": Rank.NEAR_USER,
         "node": Rank.FAR_USER,
     }
 
@@ -158,6 +160,13 @@ def test_the_closest_tests_fill_the_budget_and_the_rest_is_named() -> None:
     assert list_pytest_arguments(plan) == ["--quick-in=huge=", "changed", "huge", "near", "subject"]
     assert list(describe_plan(plan, files_max=None))[-1].split() == ["far:", "why"]
     assert list_pytest_arguments(make_plan(candidates, durations, budget_s=1)) == ["changed"]
+
+
+def test_time_that_is_left_goes_to_slow_tests() -> None:
+    candidates = [Candidate("near", Rank.NEAR_USER, "why", links=1)]
+    durations = Durations(near=FileDuration(10, {"test": 9}))
+    assert list_pytest_arguments(make_plan(candidates, durations, budget_s=100)) == ["near"]
+    assert list_pytest_arguments(make_plan(candidates, durations, budget_s=10)) == ["--quick-in=near=", "near"]
 
 
 def test_the_conventions_hold_in_this_checkout() -> None:
