@@ -7,7 +7,8 @@ objects are columns named ``o['a']``, and the ``data_type`` of an array is spell
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
-from typing import Any, Final
+from functools import cache
+from typing import Any, Final, NamedTuple
 
 from cratepy import limits
 from cratepy.execution.system.view import Provider, Row, SystemView
@@ -42,6 +43,13 @@ _NUMERIC_PRECISION: Final = {
     TypeKind.REAL: 24,
     TypeKind.DOUBLE: 53,
 }
+
+
+class _TypeNaming(NamedTuple):
+    """The settings of a session that decide how a column's type is named. :class:`SystemView` explains both."""
+
+    is_postgres: bool
+    has_postgres_types: bool
 
 
 def user_tables(state: ClusterState) -> list[TableDefinition]:
@@ -218,6 +226,7 @@ def visible_columns(definition: TableDefinition) -> tuple[tuple[str, DataType], 
 
 def _columns(view: SystemView) -> Iterator[Row]:
     """Yield the rows of ``information_schema.columns``, including sub-columns."""
+    naming = _TypeNaming(view.is_postgres, view.has_postgres_types)
     for definition in map(view.show_table, user_tables(view.state)):
         by_name = {column.name: column for column in definition.columns}
         flat = flatten_columns(visible_columns(definition), wraps=False)
@@ -225,19 +234,27 @@ def _columns(view: SystemView) -> Iterator[Row]:
         for natural, (printed, path, data_type) in enumerate(flat, start=1):
             column = by_name[path[0]] if len(path) == 1 else None
             ordinal = places.get(printed, natural)
-            yield _column_row(view, definition.name, printed, path, data_type, ordinal, column, definition)
+            yield _column_row(naming, definition.name, printed, path, data_type, ordinal, column, definition)
     foreign = {
         foreign_table.name: tuple((c.name, c.type) for c in foreign_table.columns)
         for foreign_table in view.state.objects_of_kind(ForeignTable)
     }
     for name, columns in sorted({**view.describe_views(view.state), **foreign}.items()):
         for ordinal, (printed, path, data_type) in enumerate(flatten_columns(columns), start=1):
-            yield _column_row(view, name, printed, path, data_type, ordinal, None, None)
+            yield _column_row(naming, name, printed, path, data_type, ordinal, None, None)
+    yield from _list_system_columns(naming)
+
+
+@cache
+def _list_system_columns(naming: _TypeNaming) -> tuple[Row, ...]:
+    """Return the rows for the columns of the system tables. They never change, and are usually most of the rows."""
+    rows: list[Row] = []
     required = required_system_columns()
     for name, system_columns in sorted(system_tables().items()):
         for ordinal, (printed, path, data_type) in enumerate(flatten_columns(system_columns), start=1):
-            row = _column_row(view, name, printed, path, data_type, ordinal, None, None)
-            yield {**row, "is_nullable": "NO"} if printed in required[name] else row
+            row = _column_row(naming, name, printed, path, data_type, ordinal, None, None)
+            rows.append({**row, "is_nullable": "NO"} if printed in required[name] else row)
+    return tuple(rows)
 
 
 def _sub_column_default(definition: TableDefinition | None, path: str) -> str | None:
@@ -247,23 +264,23 @@ def _sub_column_default(definition: TableDefinition | None, path: str) -> str | 
     return next((part.sql for part in definition.part_defaults if part.path == path), None)
 
 
-def _describe_type(view: SystemView, data_type: DataType, column: ColumnDefinition | None) -> Row:
+def _describe_type(naming: _TypeNaming, data_type: DataType, column: ColumnDefinition | None) -> Row:
     """Return the fields of ``information_schema.columns`` that name a type, in the way that the session asks for.
 
     A column that may be either ``text`` or ``varchar`` has no ``udt_schema``. That stops TypeORM, which would drop the
     column if it were given the wrong one.
     """
-    if column is not None and view.has_postgres_types:
+    if column is not None and naming.has_postgres_types:
         data_type = column.declared_type
     name, named = type_name(data_type), innermost(data_type).named
     general = name
     if data_type.kind in (TypeKind.ENUM, TypeKind.COMPOSITE):
         general = "USER-DEFINED"
-    elif data_type.element is not None and (view.is_postgres or view.has_postgres_types):
+    elif data_type.element is not None and (naming.is_postgres or naming.has_postgres_types):
         general = "ARRAY"
-    elif view.is_postgres or data_type == VARCHAR:
+    elif naming.is_postgres or data_type == VARCHAR:
         general = str(format_type(postgres_type_oid(data_type), None))
-    if not view.has_postgres_types:
+    if not naming.has_postgres_types:
         return {"data_type": general, "udt_schema": data_type.named and data_type.named.schema, "udt_name": name}
     schema = "pg_catalog" if named is None else named.schema
     is_unknown = column is not None and column.may_be_varchar
@@ -271,7 +288,7 @@ def _describe_type(view: SystemView, data_type: DataType, column: ColumnDefiniti
 
 
 def _column_row(
-    view: SystemView,
+    naming: _TypeNaming,
     table: RelationName,
     printed: str,
     path: tuple[str, ...],
@@ -297,7 +314,7 @@ def _column_row(
         "table_name": table.name,
         "column_name": printed,
         "ordinal_position": ordinal,
-        **_describe_type(view, data_type, column),
+        **_describe_type(naming, data_type, column),
         "is_nullable": "YES" if is_nullable else "NO",
         "is_generated": "ALWAYS" if is_generated else "NEVER",
         "generation_expression": column.generated_shown or column.generated_sql if column is not None else None,
