@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from tests.simulation.nodes.mutants import CODE_MUTANTS
+from tests.simulation.nodes.history import explore
+from tests.simulation.nodes.ledger import Violation
+from tests.simulation.nodes.mutants import CODE_MUTANTS, broken
+from tests.simulation.nodes.world import World
 from tests.simulation.runs import explore_nodes, find_nodes_mutants
 
 
@@ -12,6 +15,17 @@ def test_whole_nodes_neither_lose_nor_duplicate_writes_and_recover() -> None:
     tally = explore_nodes(4, seconds=15.0)
     assert tally.failures == []
     assert " 0 restores" not in tally.figures
+
+
+def test_a_short_history_detects_a_write_that_is_acknowledged_too_early() -> None:
+    """The histories run in this process, and only until one of them has detected the mutant."""
+
+    def explore_until_failure() -> None:
+        for seed in range(20):
+            explore(World(seed), seconds=8.0)
+
+    with broken("a write is acknowledged before the replicas have it"), pytest.raises(Violation):
+        explore_until_failure()
 
 
 @pytest.mark.long

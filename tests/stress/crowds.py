@@ -72,22 +72,30 @@ def load_data(client: Client) -> None:
 
 def list_crowds(*, is_mixed: bool) -> Iterator[Crowd]:
     """Yield crowds that would each take more than 512 MB. Unless they are mixed, each has one route."""
-    large = list(_large_requests(10 * MB))
-    chunked = [_to_chunked(one) for one in large if not one.is_postgres]
-    too_large = _http("line protocol", "POST /write?db=agents", b"#" * (95 * MB))
-    bomb = _http("SQL", "POST /_sql", gzip.compress(_statement("SELECT 1") + b" " * (90 * MB), 1), _encoded("gzip"))
-    for crowd in (
-        Crowd("idle", list(_large_requests(4 * MB)), 150, is_idle=True),
-        Crowd("half sent", [*large, *_unfinished_sequences(10 * MB), _grpc_calls(10 * MB)], 70, withheld_bytes=1000),
-        Crowd("half sent in chunks", chunked, 70, withheld_bytes=1000),
-        Crowd("too large", [too_large, _to_chunked(too_large)], 8, withheld_bytes=1000),
-        Crowd("compressed", [bomb], 8),
-        Crowd("unread", list(_large_reads()), 50, reply_bytes=10 * MB),
-    ):
+    for crowd in _build_mixed_crowds():
         if is_mixed:
             yield crowd
         else:
             yield from (replace(crowd, name=f"{crowd.name}, {one.name}", scripts=[one]) for one in crowd.scripts)
+
+
+def _build_mixed_crowds() -> Iterator[Crowd]:
+    """Build each crowd only when it is wanted, because its requests take up to several hundred megabytes."""
+    yield Crowd("idle", list(_large_requests(4 * MB)), 150, is_idle=True)
+
+    large = list(_large_requests(10 * MB))
+    yield Crowd("half sent", [*large, *_unfinished_sequences(10 * MB), _grpc_calls(10 * MB)], 70, withheld_bytes=1000)
+
+    chunked = [_to_chunked(script) for script in large if not script.is_postgres]
+    yield Crowd("half sent in chunks", chunked, 70, withheld_bytes=1000)
+
+    too_large = _http("line protocol", "POST /write?db=agents", b"#" * (95 * MB))
+    yield Crowd("too large", [too_large, _to_chunked(too_large)], 8, withheld_bytes=1000)
+
+    bomb = _http("SQL", "POST /_sql", gzip.compress(_statement("SELECT 1") + b" " * (90 * MB), 1), _encoded("gzip"))
+    yield Crowd("compressed", [bomb], 8)
+
+    yield Crowd("unread", list(_large_reads()), 50, reply_bytes=10 * MB)
 
 
 def _large_requests(size: int) -> Iterator[Script]:

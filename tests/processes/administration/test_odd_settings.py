@@ -166,8 +166,8 @@ def try_value(node: Node, target: Target, value: str) -> bool:
     return True
 
 
-@pytest.mark.long
 def test_odd_values_of_every_setting(own_cluster):
+    """Each setting gets one odd value in the short form, and all of them in the long form."""
     node, chance = own_cluster.nodes[0], random.Random(effort.seed(63))
     with S3Server() as store:
         targets = list(list_targets(store.endpoint, address(node), chance))
