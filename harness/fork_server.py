@@ -16,6 +16,7 @@ import gc
 import importlib
 import json
 import os
+import runpy
 import select
 import signal
 import socket
@@ -112,7 +113,7 @@ class ForkServers:
         return _get_surroundings() == self._surroundings and not any(one.startswith("memory.limit") for one in settings)
 
     def start(self, arguments: Sequence[str], log: IO[bytes]) -> ForkedProcess:
-        """Run the ``cratepy`` command with these arguments in a new process that writes its output to the log."""
+        """Run a module with its arguments, as ``python -m`` does, in a new process that writes to the log."""
         with self._lock:
             if len(self._servers) < SERVERS:
                 ours, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
@@ -182,10 +183,11 @@ if __name__ == "__main__":
     # Import what `cratepy start` imports, in the same way.
     os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
     gc.disable()
+    import cratepy.server.cli
     import cratepy.server.node  # noqa: F401
-    from cratepy.server.cli import main
 
     for module in sys.argv[1:]:
         importlib.import_module(module)
     gc.freeze()
-    sys.exit(main(_serve()))
+    sys.argv = _serve()
+    runpy.run_module(sys.argv[0], run_name="__main__")

@@ -55,17 +55,22 @@ class Node(launcher.Node):
 
     #: A command prefix that runs the node somewhere else, such as ``ip netns exec …``.
     prefix: tuple[str, ...] = ()
+    #: A module that patches the product and then runs its command line, followed by the module's own arguments. The
+    #: node is forked with the product already imported, so a patch of something that is read on import needs a prefix.
+    patcher: tuple[str, ...] = ()
 
     def spawn(self, arguments: Sequence[str], log: IO[bytes]) -> launcher.Process:
         # A supervisor forks, so it needs a fresh interpreter without threads.
         is_plain = not (self.prefix or self.processes > 1 or (self.data / "processes").exists())
         if self.fork_servers is not None and is_plain and self.fork_servers.can_start(self.settings):
-            return self.fork_servers.start(arguments, log)
+            return self.fork_servers.start([*self.patcher, "cratepy", *arguments], log)
         return super().spawn(arguments, log)
 
     def build_interpreter_command(self) -> list[str]:
         """Return a command that prefers the source in its working directory, which a prefix can choose."""
-        return [*self.prefix, sys.executable]
+        # A patcher ignores its arguments up to "cratepy".
+        patching = ["-m", *self.patcher] if self.patcher else []
+        return [*self.prefix, sys.executable, *patching]
 
     def sql(
         self,

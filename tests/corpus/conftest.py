@@ -5,7 +5,6 @@ The single node computes everything twice, in Python and in the engine: see :mod
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack
@@ -40,7 +39,7 @@ def corpus_clusters(tmp_path_factory: pytest.TempPathFactory, executors_report: 
     """Yield the running clusters, keyed by their number of nodes."""
     settings = (f"path.repo={tmp_path_factory.mktemp('repositories')}",)
     clusters = {nodes: Cluster(tmp_path_factory.mktemp("corpus"), size=nodes, settings=settings) for nodes in NODES}
-    clusters[1].nodes[0].prefix = (sys.executable, "-m", "tests.corpus.executors", str(executors_report))
+    clusters[1].nodes[0].patcher = ("tests.corpus.executors", str(executors_report))
     with ExitStack() as stack:
         for cluster in clusters.values():
             stack.enter_context(cluster)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -42,7 +41,7 @@ def test_a_deliberately_broken_path_is_detected(tmp_path: Path) -> None:
     records = {record.id: record for record in read_all()}
     cluster = Cluster(tmp_path, size=1)
     report = tmp_path / "differences.jsonl"
-    cluster.nodes[0].prefix = (sys.executable, "-m", "tests.corpus.broken", str(report))
+    cluster.nodes[0].patcher = ("tests.corpus.broken", str(report))
     with cluster:
         sessions = {1: Sessions(cluster.nodes)}
         for path, name in TAKEN_BY.items():

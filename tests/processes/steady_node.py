@@ -1,6 +1,6 @@
 """Starts a node whose access paths depend only on the statements that it has run, and never on their timing.
 
-Use it as the ``prefix`` of a node: ``python -m tests.processes.steady_node python -m cratepy start …``.
+Use it as the ``patcher`` of a node, or run ``python -m tests.processes.steady_node cratepy start …``.
 """
 
 from __future__ import annotations

@@ -6,8 +6,6 @@ import http.client
 import json
 import socket
 import struct
-import subprocess
-import sys
 from pathlib import Path
 from typing import Any
 
@@ -151,27 +149,29 @@ def test_a_malformed_frame_ends_its_connection_only(node: Node, message: bytes) 
         assert other.execute("SELECT 1").fetchone() == (1,)
 
 
-def start_node(*settings: str, data: Path) -> subprocess.CompletedProcess[str]:
-    command = [sys.executable, "-m", "cratepy", "start", "--data", str(data)]
-    for setting in settings:
-        command += ["-C", setting]
-    return subprocess.run(command, capture_output=True, text=True, timeout=30, check=False)
+def read_refusal(setting: str, *, data: Path, log_directory: Path) -> str:
+    """Start a node that has to exit with status 1, and return what it has printed."""
+    node = Node("refused", data, 0, 0, 0, (setting,), log_directory=log_directory)
+    node.start()
+    try:
+        assert node.process.wait(30) == 1
+    finally:
+        node.kill()
+    return node.log.read_text()
 
 
-def test_a_data_directory_in_use_is_refused(cluster: Cluster) -> None:
+def test_a_data_directory_in_use_is_refused(cluster: Cluster, tmp_path: Path) -> None:
     used = cluster.nodes[0].data
-    done = start_node("http.port=0-0", data=used)
-    assert done.returncode == 1
-    assert str(used) in done.stdout + done.stderr
-    assert "Traceback" not in done.stdout + done.stderr
+    printed = read_refusal("http.port=0-0", data=used, log_directory=tmp_path)
+    assert str(used) in printed
+    assert "Traceback" not in printed
 
 
 def test_a_port_in_use_is_refused(cluster: Cluster, tmp_path: Path) -> None:
     port = cluster.nodes[0].http_port
-    done = start_node(f"http.port={port}", data=tmp_path / "data")
-    assert done.returncode == 1
-    assert str(port) in done.stdout + done.stderr
-    assert "Traceback" not in done.stdout + done.stderr
+    printed = read_refusal(f"http.port={port}", data=tmp_path / "data", log_directory=tmp_path)
+    assert str(port) in printed
+    assert "Traceback" not in printed
 
 
 def test_a_peer_of_another_cluster_is_refused_and_harmless(cluster: Cluster, tmp_path: Path) -> None:

@@ -11,7 +11,6 @@ from __future__ import annotations
 import contextlib
 import random
 import re
-import sys
 import urllib.request
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -110,7 +109,7 @@ def _create_tables(client: Client, directory: Path) -> None:
 def _start_cluster(directory: Path, size: int) -> Iterator[Cluster]:
     cluster = Cluster(directory, size=size)
     for node in cluster.nodes:
-        node.prefix = (sys.executable, "-m", steady_node.__name__)
+        node.patcher = (steady_node.__name__,)
     with cluster:
         cluster.nodes[0].sql("SET GLOBAL cluster.routing.rebalance.enable = 'none'")
         yield cluster

@@ -24,18 +24,6 @@ from tests.processes.waiting import wait_for, wait_until_green
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
 
-#: Starts a node without a collector, whose small tables take the paths of large ones.
-_START: Final = """
-import gc, sys
-from cratepy import limits
-from cratepy.server.cli import main
-gc.disable()
-gc.enable = gc.collect = lambda: None
-limits.EAGER_SCAN_ROWS_MAX = limits.VECTOR_INDEX_ROWS_MIN = 500
-limits.FILE_RELEASE_INTERVAL_S = 0.05
-sys.argv = sys.argv[sys.argv.index("cratepy") :]
-sys.exit(main())
-"""
 _TABLE: Final = "prometheus.samples"
 _CREATE: Final = f"""CREATE TABLE {_TABLE} (
     time timestamptz, metric text, labels object AS (pod text), series_id bigint, value double, week int,
@@ -196,7 +184,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     path = tmp_path_factory.mktemp("deleted")
     made = Cluster(path, size=2, settings=(f"path.repo={path / 'repos'}",))
     for node in made.nodes:
-        node.prefix = (sys.executable, "-c", _START)
+        node.patcher = ("tests.processes.storage.uncollected_node",)
     with made:
         made.node(0).sql(f"CREATE REPOSITORY r TYPE fs WITH (location = 'r', {RATES})")
         made.node(0).sql("SET GLOBAL cluster.routing.rebalance.enable = 'none'")

@@ -17,7 +17,6 @@ from __future__ import annotations
 import contextlib
 import itertools
 import os
-import sys
 import time
 from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime, timedelta
@@ -101,15 +100,6 @@ ORACLE = f"""
     CREATE TRIGGER log AFTER INSERT OR DELETE OR UPDATE OF {COLUMNS} ON ever FOR EACH ROW EXECUTE FUNCTION log_change();
 """
 RANKED = "SELECT id, rank() OVER (PARTITION BY device ORDER BY id) AS place FROM readings"
-#: Starts a node whose rounds of retention wait for every table. Usually a slow table goes on beside the next round.
-_WITH_WHOLE_ROUNDS = """
-import runpy, sys
-from cratepy import limits
-assert limits.RETENTION_TABLE_WAIT_S < 600
-limits.RETENTION_TABLE_WAIT_S = 600
-sys.argv = sys.argv[sys.argv.index("cratepy") :]
-runpy.run_module("cratepy", run_name="__main__")
-"""
 
 
 def to_postgres(query: str) -> str:
@@ -514,7 +504,7 @@ def start_cluster(tmp_path_factory, size: int) -> Iterator[Cluster]:
     directory = tmp_path_factory.mktemp("model")
     cluster = Cluster(directory, size=size, settings=(f"path.repo={directory / 'repositories'}",))
     for node in cluster.nodes:
-        node.prefix = (sys.executable, "-c", _WITH_WHOLE_ROUNDS)
+        node.patcher = ("tests.processes.views.patient_node",)
     with cluster:
         cluster.nodes[0].sql("SET GLOBAL cluster.retention.interval = '200ms'")
         yield cluster
