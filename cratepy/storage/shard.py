@@ -420,11 +420,9 @@ class Shard:
         self._prepare_for_text_search()
         return self._search_with_retry(ShardText.matches, request)
 
-    def blocks_of(self, matches: Matches, ranges: Sequence[ColumnRange]) -> list[LiveBlock]:
-        """Return the live blocks of the segments that ``matches`` was computed on, skipping those that ``ranges`` rule
-        out.
-        """
-        return self._live_blocks(matches.segments, ranges)
+    def blocks_of(self, matches: Matches, choose: ChooseBlocks | None = None) -> list[LiveBlock]:
+        """Return the live blocks of the segments that ``matches`` was computed on: all, or those that are chosen."""
+        return self._live_blocks(matches.segments, (), choose)
 
     def _live_blocks(
         self, segments: Sequence[SearchableSegment], ranges: Sequence[ColumnRange], choose: ChooseBlocks | None = None

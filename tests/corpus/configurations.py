@@ -3,7 +3,7 @@
 ``make test-long`` creates each setup in two deployments and runs each query twice in each. ``make test`` runs each
 query three times on one node, and only a sample on three nodes. The choices rotate with the record's number, so that
 the records together cover every pair of choices (``test_configurations.py``). ``make corpus`` runs every record in all
-combinations of nodes, shards and closed paths.
+combinations of nodes, shards and closed paths, and ``--close NAME`` runs it with just one path closed.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from itertools import product
 from typing import Final
 
+from cratepy.execution.scan.indexes.order import INDEXES
 from cratepy.model.settings.access_paths import AccessPath
 
 NODES: Final = (1, 3)
@@ -45,6 +46,8 @@ READ_STEPS: Final[tuple[Closed, ...]] = (
     ),
     _ALL,
 )
+#: The access paths of the indexes that choose a scan's rows. A new index is closed alone as soon as it is listed.
+INDEX_PATHS: Final = tuple(dict.fromkeys(index.path for index in INDEXES))
 #: The closed paths for statements that change something.
 WRITE_STEPS: Final[tuple[Closed, ...]] = ((), (AccessPath.EVENT_LOOP,), _ALL)
 
@@ -147,15 +150,45 @@ class AllConfigurations:
         return _rotate_protocols(place, WRITE_STEPS)
 
 
+@dataclass(frozen=True)
+class AloneConfigurations:
+    """One node, on which each query runs with each of some paths closed on its own.
+
+    Most records have too few rows for an index to pay, so each query runs once more with the other paths forced.
+    """
+
+    paths: tuple[AccessPath, ...]
+
+    def places(self, number: int) -> Iterator[Deployment]:
+        yield Deployment(1, SHARDS[number % len(SHARDS)], WRITERS[0])
+
+    def reads(self, number: int, place: Deployment) -> Iterator[SessionOptions]:
+        for path in self.paths:
+            yield SessionOptions("http", (path,))
+            yield SessionOptions("http", (path, AccessPath.SHORT_FRAGMENTS))
+
+    def writes(self, number: int, place: Deployment) -> Iterator[SessionOptions]:
+        yield SessionOptions("http", (self.paths[number % len(self.paths)],))
+
+
+@dataclass(frozen=True)
 class ProvingConfigurations:
-    """Every step of closed paths on one node and on three, for the records that must be seen to take a path."""
+    """Every step of closed paths on one node and on three, for the records that must be seen to take a path.
+
+    On one node, the records that take an index also run with each index closed on its own.
+    """
+
+    #: The numbers of the records that take an index.
+    taking_indexes: frozenset[int]
 
     def places(self, number: int) -> Iterator[Deployment]:
         for nodes in NODES:
             yield Deployment(nodes, SHARDS[-1], WRITERS[0])
 
     def reads(self, number: int, place: Deployment) -> Iterator[SessionOptions]:
-        return _rotate_protocols(place, READ_STEPS)
+        yield from _rotate_protocols(place, READ_STEPS)
+        if place.nodes == 1 and number in self.taking_indexes:
+            yield from (SessionOptions("http", (path,)) for path in INDEX_PATHS)
 
     def writes(self, number: int, place: Deployment) -> Iterator[SessionOptions]:
         return _rotate_protocols(place, WRITE_STEPS)
@@ -170,4 +203,4 @@ def _rotate_protocols(place: Deployment, steps: tuple[Closed, ...]) -> Iterator[
         yield SessionOptions(PROTOCOLS[i % len(PROTOCOLS)], closed)
 
 
-Configurations = PairwiseConfigurations | AllConfigurations | ProvingConfigurations
+Configurations = PairwiseConfigurations | AllConfigurations | AloneConfigurations | ProvingConfigurations

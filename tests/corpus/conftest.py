@@ -13,9 +13,18 @@ from queue import SimpleQueue
 
 import pytest
 
+from cratepy.model.settings.access_paths import AccessPath
 from harness.processes import Cluster
 from tests import effort
-from tests.corpus.configurations import NODES, AllConfigurations, PairwiseConfigurations, ShortConfigurations
+from tests.corpus.configurations import (
+    INDEX_PATHS,
+    NODES,
+    AllConfigurations,
+    AloneConfigurations,
+    Configurations,
+    PairwiseConfigurations,
+    ShortConfigurations,
+)
 from tests.corpus.executors import differences
 from tests.corpus.records import Record
 from tests.corpus.running import Group, Problems, Sessions, groups, prove_paths, run_group, schema_of
@@ -26,6 +35,21 @@ THREADS = 4
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--every-way", action="store_true", help="run each record of the corpus in every combination")
+    parser.addoption(
+        "--close",
+        choices=("indexes", *map(str, AccessPath)),
+        metavar="PATH",
+        help="run the corpus on one node with this access path closed, or with each of the `indexes` in turn",
+    )
+
+
+def choose_configurations(config: pytest.Config) -> Configurations:
+    """Return the configurations that the command line asks for."""
+    if closed := config.getoption("--close", default=None):
+        return AloneConfigurations(INDEX_PATHS if closed == "indexes" else (AccessPath(closed),))
+    if config.getoption("--every-way", default=False):
+        return AllConfigurations()
+    return effort.choose(short=ShortConfigurations(), long=PairwiseConfigurations())
 
 
 @pytest.fixture(scope="module")
@@ -53,10 +77,9 @@ def outcomes(
     """Run the records selected in this session, and yield a future of each one's group results, by record id."""
     calls = [getattr(item, "callspec", None) for item in request.session.items]
     found = [call.params["record"] for call in calls if call is not None and "record" in call.params]
-    pairwise = effort.choose(short=ShortConfigurations(), long=PairwiseConfigurations())
-    ways = AllConfigurations() if request.config.getoption("--every-way", default=False) else pairwise
+    ways = choose_configurations(request.config)
     free: SimpleQueue[dict[int, Sessions]] = SimpleQueue()
-    cold = "" if isinstance(ways, ShortConfigurations) else "cold"
+    cold = "" if isinstance(ways, ShortConfigurations | AloneConfigurations) else "cold"
     for nodes, cluster in corpus_clusters.items() if cold else ():
         cluster.nodes[0].sql(f"CREATE REPOSITORY {cold} TYPE fs WITH (location = '{nodes}')")
         cluster.nodes[0].sql("SET GLOBAL cluster.cold.cache_size = '16kb'")
@@ -68,7 +91,7 @@ def outcomes(
         try:
             is_proof = any(one.record.takes for one in group.records)
             problems = prove_paths(group, sessions) if is_proof else run_group(group, ways, sessions)
-            if is_proof and isinstance(ways, AllConfigurations):
+            if is_proof and isinstance(ways, AllConfigurations | AloneConfigurations):
                 for name, found in run_group(group, ways, sessions).items():
                     problems[name] += found
         finally:

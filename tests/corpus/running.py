@@ -13,7 +13,7 @@ from cratepy.model.settings.access_paths import CLOSED_PATHS, AccessPath
 from harness.processes import Node
 from tests.corpus.answers import Answer, Rows, problem
 from tests.corpus.clients import Client, connect
-from tests.corpus.configurations import Configurations, Deployment, ProvingConfigurations, SessionOptions
+from tests.corpus.configurations import INDEX_PATHS, Configurations, Deployment, ProvingConfigurations, SessionOptions
 from tests.corpus.records import Record
 from tests.corpus.setups import in_one_partition, in_shards, rewrite_insert
 
@@ -176,7 +176,8 @@ def partition_setups(group: Group) -> list[Numbered]:
 def prove_paths(group: Group, sessions: Mapping[int, Sessions]) -> Problems:
     """Run a group in every step of closed paths, and also report the paths that its records claim but never took."""
     problems: Problems = {numbered.record.id: [] for numbered in group.records}
-    ways = ProvingConfigurations()
+    taking_indexes = [numbered.number for numbered in group.records if set(numbered.record.takes) & set(INDEX_PATHS)]
+    ways = ProvingConfigurations(frozenset(taking_indexes))
     texts = [*group.records[0].record.setup, *(one.record.sql for one in group.records)]
     notes: defaultdict[str, set[str]] = defaultdict(set)
     for place in ways.places(group.number):

@@ -17,7 +17,9 @@ from multiprocessing.connection import Connection
 from multiprocessing.sharedctypes import Synchronized
 from pathlib import Path
 
+from cratepy.model.settings.access_paths import AccessPath
 from cratepy.model.settings.session_settings import CRATEDB, POSTGRES
+from tests.fuzz import closed_indexes
 from tests.fuzz.comparing import Failure
 from tests.fuzz.fuzzer import DASHBOARDS, GRAMMARS, OPERANDS, Fuzzer, choose_grammar
 from tests.fuzz.operands.checking import SEEDS_PER_SHAPE
@@ -40,7 +42,14 @@ def main() -> int:
     parser.add_argument("--seconds", type=float, default=float("inf"), help="end after this time")
     parser.add_argument("--ours", metavar="DSN", help="a node on this machine that runs already; implies one worker")
     parser.add_argument("--report", metavar="FILE", type=Path, help="for python -m tests.fuzz.report to add up")
+    parser.add_argument(
+        "--close",
+        choices=("indexes", *map(str, AccessPath)),
+        metavar="PATH",
+        help="close only this access path, or any one of the `indexes`, where a grammar would draw some",
+    )
     options = parser.parse_args()
+    closed_indexes.requested = options.close
     if options.grammar == "differing" and options.compatibility != POSTGRES:
         parser.error("the grammar differing needs --compatibility postgres")
     options.workers = 1 if options.ours else max(1, min(options.workers, options.queries // SEEDS_PER_TABLES))
@@ -120,6 +129,8 @@ def _format_command(failure: Failure, options: argparse.Namespace) -> str:
     )
     earlier = failure.seed % period if period else 0
     arguments = f"--grammar {options.grammar} --nodes {options.nodes} --compatibility {options.compatibility}"
+    if options.close:
+        arguments += f" --close {options.close}"
     return f'make fuzz SEED={failure.seed - earlier} QUERIES={earlier + 1} ARGS="{arguments}"'
 
 

@@ -10,6 +10,7 @@ from cratepy.model.settings.access_paths import AccessPath
 from tests.corpus.configurations import READ_STEPS
 from tests.fuzz import times
 from tests.fuzz.analytical import AnalyticalQueries
+from tests.fuzz.closed_indexes import choose_closed
 from tests.fuzz.comparing import WRITE, Comparison, Failure
 from tests.fuzz.databases import TABLE_SETTINGS, Database, open_duckdb
 from tests.fuzz.marks import plain
@@ -115,8 +116,8 @@ class Checker:
             database.do(f"SET TIME ZONE '{times.setting(number)[0] if is_time else 'UTC'}'")
         fill(zoned if is_time else self.databases, self._rows, (times.TABLE,) if is_time else NAMES)
         chance = random.Random(number)
-        for database in self.ours[1:]:
-            closed = {AccessPath.FEW_ROWS, *chance.choice(READ_STEPS)}
+        for index, database in enumerate(self.ours[1:]):
+            closed = {AccessPath.FEW_ROWS, *choose_closed(chance.choice(READ_STEPS), seed=(number, index))}
             database.do(f"SET closed_access_paths = '{', '.join(sorted(closed))}'")
 
     @staticmethod

@@ -14,7 +14,7 @@ from cratepy import limits
 from cratepy.errors import StaleRouting
 from cratepy.execution.batches import batch_of
 from cratepy.model.catalog.inferred_types import find_widened
-from cratepy.model.plan.relations import MATCH_SOURCE_PREFIX, Scan, ScanColumn, output_columns
+from cratepy.model.plan.relations import MATCH_SOURCE_PREFIX, Scan, ScanColumn
 from cratepy.records import dataclass
 from cratepy.storage.chunks.column_cache import VIEW_BYTES
 from cratepy.storage.chunks.dictionary_codes import Codes
@@ -22,9 +22,8 @@ from cratepy.storage.chunks.encoding import ColumnChunk, Encoding
 from cratepy.storage.operations import ColumnRange
 from cratepy.storage.read.scanning import LiveBlock
 from cratepy.storage.segment.runs import find_run
-from cratepy.storage.shard import Shard
 from cratepy.storage.text.matches import Matches
-from cratepy.types.arrow import arrow_schema, arrow_type, from_arrow, to_arrow
+from cratepy.types.arrow import arrow_type, from_arrow, to_arrow
 from cratepy.types.fixed_width import from_numpy, is_fixed_width
 from cratepy.work_budget import spend_work
 
@@ -61,6 +60,8 @@ class BlockRows(msgspec.Struct, frozen=True):
     positions: np.ndarray | None = None
     #: The conditions that these rows were found to satisfy when they were listed, as a mask.
     decided: int = 0
+    #: The conditions that an index has yet to test while the shard is listed (``SegmentRows.pending``).
+    pending: int = 0
 
     @property
     def row_count(self) -> int:
@@ -145,7 +146,12 @@ class BlockRows(msgspec.Struct, frozen=True):
 
     def with_positions(self, positions: np.ndarray) -> BlockRows:
         """Return a selection of the block's rows at ``positions``, which replace the current positions."""
-        return BlockRows(self.block, self.columns, self.schema, self.number, positions, self.decided)
+        return BlockRows(self.block, self.columns, self.schema, self.number, positions, self.decided, self.pending)
+
+    def keep(self, mask: np.ndarray, *, decided: int = 0) -> BlockRows:
+        """Return the selected rows for which a mask is true. They are known to satisfy the conditions ``decided``."""
+        kept = self.take(mask.nonzero()[0])
+        return msgspec.structs.replace(kept, decided=self.decided | decided) if decided else kept
 
     def values(self, column: ScanColumn) -> list[Any]:
         """Return a column of the selected rows as Python values."""
@@ -184,7 +190,7 @@ class BlockRows(msgspec.Struct, frozen=True):
 class UnsearchedRows:
     """The rows of a block that match a full-text query, before the index has been asked which rows those are."""
 
-    #: All rows of the block.
+    #: The rows of the block among which the matches are wanted.
     all_rows: BlockRows
     matches: Matches
 
@@ -198,8 +204,13 @@ class UnsearchedRows:
 
     def search(self) -> BlockRows:
         """Ask the full-text index for the block's matching rows and return them as a selection."""
-        positions = self.matches.positions(self.all_rows.block)
-        return self.all_rows if positions is None else self.all_rows.take(positions)
+        rows = self.all_rows
+        positions = self.matches.positions(rows.block)
+        if positions is None:
+            return rows
+        if rows.positions is None:
+            return rows.take(positions)
+        return rows.with_positions(np.intersect1d(rows.positions, positions, assume_unique=True))
 
     def read(self) -> pa.RecordBatch:
         return self.search().read()
@@ -282,34 +293,6 @@ def _pick_strings(blocks: Sequence[BlockRows], source: str) -> pa.Array | None:
         words[:, 2] += np.array(firsts, np.int32).repeat([len(own) for own, _ in parts]) * (words[:, 0] > 12)
     validity = None if is_valid is None else pa.py_buffer(np.packbits(is_valid, bitorder="little"))
     return pa.Array.from_buffers(_STRINGS, len(views), [validity, pa.py_buffer(views), *buffers])
-
-
-def list_block_rows(
-    scan: Scan, shards: Sequence[Shard], ranges: Sequence[ColumnRange], schema: pa.Schema | None = None
-) -> list[BlockRows]:
-    """Return the blocks of a scan whose statistics do not rule out the ranges.
-
-    A caller that lists shard by shard passes the ``schema`` of the scan's columns. Raise StaleRouting if a shard and
-    the plan disagree about a column.
-    """
-    found: list[BlockRows] = []
-    schema = arrow_schema(output_columns(scan)) if schema is None else schema
-    for blocks in [shard.blocks(ranges) for shard in shards]:
-        check_columns(scan, blocks)
-        found += [BlockRows(block, scan.columns, schema, number) for number, block in enumerate(blocks, len(found))]
-    return found
-
-
-def select_unsearched_rows(
-    scan: Scan, shard: Shard, matches: Matches, ranges: Sequence[ColumnRange]
-) -> list[UnsearchedRows]:
-    """Return a shard's blocks that remain after pruning by statistics, with their full-text search deferred.
-
-    Raise StaleRouting as :func:`list_block_rows` does.
-    """
-    blocks, schema = shard.blocks_of(matches, ranges) if matches.count else [], arrow_schema(output_columns(scan))
-    check_columns(scan, blocks)
-    return [UnsearchedRows(BlockRows(block, scan.columns, schema, 0), matches) for block in blocks]
 
 
 def check_columns(scan: Scan, blocks: Sequence[LiveBlock]) -> None:

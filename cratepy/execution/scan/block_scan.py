@@ -1,8 +1,18 @@
-"""Holds the state of one table scan while the steps of :mod:`reduction` choose its blocks and rows."""
+"""Runs one table scan on this node's shards: it asks the indexes in their order, and holds the rows that they leave.
+
+::
+
+    for each shard:   its segments ── SegmentIndex … ──▶ open the blocks that are left ── ShardIndex … ──┐
+    once:             the blocks of all shards ◀─────────────────────────────────────────────────────────┘
+                        └── ScanIndex … ──▶ the rows to read, and the conditions that are decided
+
+A shard is listed when it is first needed, because a search for the first rows (:mod:`leading_rows`) never looks at most
+shards. An EngineIndex is asked later, by :func:`ask_engine_indexes`.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from functools import partial
 from typing import TYPE_CHECKING
@@ -11,154 +21,237 @@ import pyarrow as pa
 from msgspec.structs import replace
 
 from cratepy import limits
-from cratepy.execution.scan.block_rows import BlockRows, list_block_rows, row_count, select_unsearched_rows
+from cratepy.execution.engine.inputs import FragmentInput
+from cratepy.execution.scan.block_rows import BlockRows, check_columns, find_decided, row_count
+from cratepy.execution.scan.indexes.interface import Blocks, ScanRequest, SegmentRows, Segments, Selection
+from cratepy.execution.scan.indexes.notes import IndexNotes
+from cratepy.execution.scan.indexes.order import list_open_indexes
+from cratepy.execution.scan.pre_execution import PreExecution
 from cratepy.execution.scan.programs import ScanProgram
-from cratepy.execution.scan.pruning import FilterBounds
-from cratepy.execution.scan.series_filters import SeriesFilter
-from cratepy.model.plan.plans import StatementContext
-from cratepy.model.plan.relations import (
-    Limit,
-    Scan,
-)
-from cratepy.model.settings.access_paths import AccessPath, is_forced, may_try
+from cratepy.model.plan.relations import ExchangeInput, Filter, Limit, Relation, Scan
+from cratepy.model.settings.access_paths import AccessPath, close_paths
+from cratepy.storage.buffer.buffered_segment import SearchableSegment
 from cratepy.storage.operations import ColumnRange
-from cratepy.storage.read.scanning import expect_reads
-from cratepy.storage.read.time_slices import TimeSlicer
+from cratepy.storage.read.scanning import LiveBlock, expect_reads
+from cratepy.storage.segment.blocks import Layout
 
 if TYPE_CHECKING:
     from cratepy.storage.shard import Shard
-    from cratepy.storage.text.matches import Matches
 
 
 class BlockScan:
-    """A scan of this node's shards. A shard's blocks are listed when a step first asks for them, and only once."""
+    """One execution of a scan on some shards. Its methods raise StaleRouting if a column has been widened."""
 
-    def __init__(
-        self,
-        program: ScanProgram,
-        shards: Sequence[Shard],
-        context: StatementContext,
-        *,
-        has_peers: bool = False,
-        matches: Sequence[Matches] = (),
-    ) -> None:
-        self.program, self.plan, self.shards, self.context = program, program.plan, shards, context
-        #: What the filter demands of the columns, with the values of this execution.
-        self.bounds = FilterBounds(program, context)
-        self.ranges = self.bounds.ranges
+    def __init__(self, request: ScanRequest, shards: Sequence[Shard], *, has_peers: bool = False) -> None:
+        self.request = request
+        self.program = request.program
+        self.context = request.context
+        self.shards = shards
         #: True if this node and others will compare the sort keys of their first rows.
         self.has_peers = has_peers
-        #: For each shard, the rows that match the scan's full-text search. It is empty if there is no search.
-        self.matches = matches
-        #: The conditions that the kept rows are known to satisfy, as a mask.
-        self.applied = 0
-        #: The number of rows that is enough, if it is known. With a filter, it is not until that is applied.
-        self.limit = self.plan.limit if self.plan.filter is None else None
-        #: The rows that the latest step kept, or None while that is all of them.
-        self.kept: Sequence[BlockRows] | None = None
-        #: The blocks that the ranges do not rule out, by the index of their shard.
-        self.listed: dict[int, list[BlockRows]] = {}
-        #: The column whose first time buckets are searched for, if there is one.
-        self.searched_source: str | None = None
-        #: Lists the rows through directories of series. It is None if that access path is closed.
-        self.series: SeriesFilter | None = None
-        if may_try(AccessPath.ROW_SELECTION, context):
-            self.series = SeriesFilter(program, self.bounds, context)
-        self._schema = program.whole.schema
+        #: The conditions of the filter that all kept rows are known to satisfy, as a mask.
+        self.decided = 0
+        self.notes = IndexNotes(request)
+        self._indexes = list_open_indexes(request.context)
+        #: The rows that are kept so far, or None until they are listed.
+        self._kept: Sequence[BlockRows] | None = None
+        #: The rows that the indexes have left of each listed shard, by the shard's index.
+        self._listed: dict[int, Sequence[BlockRows]] = {}
         #: The shards whose files are in a repository.
         self._cold_shards = _list_cold_shards(shards)
 
     @property
     def is_filtered(self) -> bool:
         """Return True if the kept rows satisfy the whole filter."""
-        return self.applied == self.program.all_conditions
+        return self.decided == self.program.all_conditions
+
+    def keep(self, blocks: Sequence[BlockRows]) -> None:
+        """Replace the kept rows by those of them that the statement needs."""
+        self._kept = blocks
+
+    def ask_indexes(self) -> Sequence[BlockRows]:
+        """Ask the indexes that have not been asked yet, and return the rows that are left, in scan order."""
+        blocks = self.list_blocks()
+        if blocks and (not self.is_filtered or self.request.text_matches):
+            selection: Blocks = Selection(blocks, self.decided | find_decided(blocks) & self.program.all_conditions)
+            for index in self._indexes.of_scans:
+                selection = self.notes.ask(index, selection)
+                if self.request.is_filter_decided(selection.decided):
+                    break
+            blocks = self._kept = selection.parts
+            self.decided = selection.decided & self.program.all_conditions
+        self.notes.publish()
+        return blocks
 
     def list_blocks(self) -> Sequence[BlockRows]:
-        """Return the rows that the steps so far have kept, in scan order."""
-        if self.kept is None:
-            self.kept = [block for index in range(len(self.shards)) for block in self.list_shard(index)]
+        """Return the rows that are kept so far, in scan order. The first call lists all shards."""
+        if self._kept is None:
+            self._kept = [rows for number in range(len(self.shards)) for rows in self.list_shard(number)]
             if self._cold_shards:
-                expect_reads([one.block for one in self.kept], (), is_certain=not self._may_stop_early)
-        return self.kept
+                is_certain = not self._may_stop_early and not self.request.text_matches
+                expect_reads([rows.block for rows in self._kept], (), is_certain=is_certain)
+        return self._kept
+
+    def list_shard(self, number: int) -> Sequence[BlockRows]:
+        """Return the rows that the indexes of segments and shards leave of the shard with this index."""
+        if number not in self._listed:
+            selection = self._open_blocks(number)
+            if selection.parts:
+                listed = selection
+                for index in self._indexes.of_shards:
+                    selection = self.notes.ask(index, selection)
+                if selection is not listed or selection.decided:
+                    selection = _renumber(selection)
+            self._listed[number] = selection.parts
+        return self._listed[number]
+
+    def _open_blocks(self, number: int) -> Blocks:
+        """Ask the indexes of segments about one shard, and open the blocks that they leave."""
+        request = self.request
+        answers: dict[object, SegmentRows] = {}
+        decided = 0
+
+        # The shard calls this with the segments of one refresh, and fails its copy if an index finds one damaged.
+        def choose_blocks(segments: Sequence[SearchableSegment], layout: Layout) -> Mapping[object, Sequence[int]]:
+            nonlocal decided
+            ranges = request.bounds.ranges
+            whole = [SegmentRows(live, layout, range(len(live.segment.blocks)), ranges) for live in segments]
+            selection: Segments = Selection(whole)
+            for index in self._indexes.of_segments:
+                selection = self.notes.ask(index, selection)
+            decided = selection.decided
+            chosen = {}
+            for rows in selection.parts:
+                chosen[rows.live.segment.key] = rows.blocks
+                if rows.positions or rows.decided or rows.pending:
+                    answers[rows.live.segment.key] = rows
+            if len(chosen) < len(segments):
+                return {live.segment.key: () for live in segments} | chosen
+            return chosen
+
+        shard = self.shards[number]
+        needs_every_row = not (self.program.conditions or request.matchers or request.reducer)
+        choose = None if needs_every_row else choose_blocks
+        if request.text_matches:
+            matches = request.text_matches[number]
+            blocks = shard.blocks_of(matches, choose) if matches.count else []
+        else:
+            blocks = shard.blocks((), choose)
+        check_columns(self.program.plan, blocks)
+        return Selection(self._describe_rows(blocks, answers), decided)
+
+    def _describe_rows(self, blocks: Sequence[LiveBlock], answers: Mapping[object, SegmentRows]) -> list[BlockRows]:
+        """Return the chosen live rows of each block. ``answers`` has the segments with positions or conditions."""
+        columns, schema = self.program.plan.columns, self.program.whole.schema
+        if not answers:
+            return [BlockRows(block, columns, schema, number) for number, block in enumerate(blocks)]
+        described: list[BlockRows] = []
+        for block in blocks:
+            answer = answers.get(block.live.segment.key)
+            if answer is None:
+                described.append(BlockRows(block, columns, schema, len(described)))
+                continue
+            positions = answer.positions.get(block.index)
+            if positions is not None:
+                if block.selection is not None:
+                    positions = block.live_positions(positions)
+                if not len(positions):
+                    continue  # All chosen rows are deleted.
+                if len(positions) == block.row_count:
+                    positions = None
+            number = len(described)
+            described.append(BlockRows(block, columns, schema, number, positions, answer.decided, answer.pending))
+        return described
+
+    # --- cold shards -------------------------------------------------------------------------------------------------
+
+    def run_reading_ahead(self, choose_rows: Callable[[BlockScan], Sequence[BlockRows]]) -> Sequence[BlockRows]:
+        """Return the rows that a function chooses, making the requests for the cold shards concurrently."""
+        if not self._cold_shards:
+            return choose_rows(self)
+        with _reading_ahead(self._cold_shards, self._fetch_indexes):
+            blocks = choose_rows(self)
+        self._expect_reads(blocks)
+        return blocks
 
     @property
     def _may_stop_early(self) -> bool:
-        is_limited = self.plan.limit is not None or any(isinstance(one, Limit) for one in self.program.parents)
-        return is_limited and not self.program.is_aggregated
+        """Return True if a LIMIT may end the scan before it has read all its rows."""
+        program = self.program
+        is_limited = program.plan.limit is not None or any(isinstance(parent, Limit) for parent in program.parents)
+        return is_limited and not program.is_aggregated
 
-    def run_steps(self, run: Callable[[BlockScan], Sequence[BlockRows]]) -> Sequence[BlockRows]:
-        """Return the rows that ``run`` keeps. The requests that this takes for cold shards are made concurrently."""
-        if not self._cold_shards:
-            return run(self)
-        with _reading_ahead(self._cold_shards, self._list_for_nothing):
-            blocks = run(self)
-        self._expect_kept_rows()
-        return blocks
+    def _fetch_indexes(self, shard: Shard) -> None:
+        """List a cold shard on another thread and discard the rows, so that the pages of its indexes are cached."""
+        # Time slices would fetch whole columns, and the notes and the reducer belong to the real scan.
+        settings = close_paths(self.context.settings, AccessPath.TIME_SLICES)
+        context = replace(self.context, settings=settings, path_notes={}, is_profiled=False)
+        BlockScan(self.request.copy_conditions(context), [shard]).list_shard(0)
 
-    def _expect_kept_rows(self) -> None:
+    def _expect_reads(self, blocks: Sequence[BlockRows]) -> None:
         """Say which cold blocks and columns are left to read, so that they are fetched together."""
-        blocks = self.list_blocks()
         is_small = row_count(blocks) <= limits.EAGER_SCAN_ROWS_MAX
         is_certain = is_small or not self._may_stop_early
-        sources = [column.source for column in self.program.narrow(self.applied).plan.columns] if is_certain else []
-        expected = expect_reads([one.block for one in blocks], sources, is_certain=is_certain)
-        if expected is not None and sources and not is_small:
-            expected.begin()
+        sources = [column.source for column in self.program.narrow(self.decided).plan.columns] if is_certain else []
+        read_ahead = expect_reads([rows.block for rows in blocks], sources, is_certain=is_certain)
+        if read_ahead is not None and sources and not is_small:
+            read_ahead.begin()
 
-    def _list_for_nothing(self, shard: Shard) -> None:
-        if (series := self.series) is None or not series.has_work:
-            shard.blocks(self.ranges)
-            return
-        context = replace(self.context, path_notes={})
-        own = SeriesFilter(self.program, FilterBounds(self.program, context), context)
-        own.matchers, own.constant_sources = series.matchers, series.constant_sources
-        own.list_rows(shard, self._schema)
 
-    def list_shard(self, index: int) -> list[BlockRows]:
-        """Return the blocks of one shard that the ranges do not rule out. Raise StaleRouting after a widening."""
-        if index not in self.listed and self.matches:
-            unsearched = select_unsearched_rows(self.plan, self.shards[index], self.matches[index], self.ranges)
-            self.listed[index] = [replace(one.all_rows, number=number) for number, one in enumerate(unsearched)]
-        elif index not in self.listed:
-            if self.series is not None and self.series.has_work:
-                listed = self.series.list_rows(self.shards[index], self._schema)
-            else:
-                listed = list_block_rows(self.plan, [self.shards[index]], self.ranges, self._schema)
-            self.listed[index] = self._slice_by_time(listed) if len(listed) > 1 else listed
-        return self.listed[index]
+async def ask_engine_indexes(step: Filter, steps: PreExecution) -> Relation | None:
+    """Ask the indexes that use the engine about the unread scan directly below a filter.
 
-    def _slice_by_time(self, listed: list[BlockRows]) -> list[BlockRows]:
-        """Replace sorted runs by their time slices, if an aggregation needs only a part of their time.
-
-        Any other statement may need just a few rows, which the blocks of a run give more cheaply.
-        """
-        if not (self.ranges or self.searched_source) or not self.program.is_aggregated:
-            return listed
-        if any(wanted.values for wanted in self.ranges) or any(
-            one.decided or one.positions is not None for one in listed
-        ):
-            return listed  # The scan is likely to select a few series.
-        columns, context = self.plan.columns, self.context
-        if not may_try(AccessPath.BLOCK_STATISTICS, context):
-            return listed
-        slicer = TimeSlicer(
-            [column.source for column in columns], self.ranges, self.searched_source, at_once=is_forced(context)
-        )
-        whole = [one.block for one in listed]
-        expected = expect_reads(whole, [column.source for column in columns], is_certain=True)
-        if (blocks := slicer.replace_runs(whole)) is None:
-            return listed
-        for block in blocks if expected is not None else ():
-            block.read_ahead = expected
-        return [BlockRows(block, columns, self._schema, number) for number, block in enumerate(blocks)]
+    Return what is left of the filter above the narrowed scan, or None if no index has narrowed it.
+    """
+    leaf = step.child
+    if not isinstance(leaf, ExchangeInput) or leaf.phase in steps.limited:
+        return None
+    scan, blocks = steps.scans.get(leaf.phase), steps.blocks(leaf.phase)
+    if scan is None or scan.filter is not step.predicate or not blocks:
+        return None
+    indexes = list_open_indexes(steps.context).of_engine
+    if not indexes:
+        return None
+    # The earlier indexes have taken their conditions out of this scan, so the remaining ones have new bits.
+    request = ScanRequest(ScanProgram(scan, steps.fragment), steps.context)
+    given: Blocks = Selection([replace(rows, decided=0) if rows.decided else rows for rows in blocks])
+    notes = IndexNotes(request)
+    selection = given
+    for index in indexes:
+        selection = await notes.ask_with_engine(index, selection, steps)
+    notes.publish()
+    if selection is given:
+        return None
+    rest = request.program.narrow(selection.decided)
+    leaf = steps.add_input(FragmentInput(rest.columns, [], narrow_blocks(rest.plan, rest.schema, selection.parts)))
+    steps.filtered.add(leaf.phase)
+    return leaf if rest.plan.filter is None else Filter(leaf, rest.plan.filter)
 
 
 def choose_shards_to_search(shards: Sequence[Shard], ranges: Sequence[ColumnRange]) -> Sequence[Shard]:
     """Leave out the cold shards that statistics and filters rule out, because a text index is fetched whole."""
-    if not (cold := _list_cold_shards(shards)):
+    cold_shards = _list_cold_shards(shards)
+    if not cold_shards:
         return shards
-    with _reading_ahead(cold, lambda shard: shard.blocks(ranges)):
+    with _reading_ahead(cold_shards, lambda shard: shard.blocks(ranges)):
         return [shard for shard in shards if shard.cold is None or shard.blocks(ranges)]
+
+
+def narrow_blocks(rest: Scan, schema: pa.Schema, blocks: Sequence[BlockRows]) -> Sequence[BlockRows]:
+    """Return the blocks with only the columns of what is left of their scan."""
+    if not blocks or len(blocks[0].columns) == len(rest.columns):
+        return blocks
+    return [BlockRows(rows.block, rest.columns, schema, rows.number, rows.positions) for rows in blocks]
+
+
+def _renumber(selection: Blocks) -> Blocks:
+    """Number the blocks of a shard consecutively, and mark each with the conditions that are decided for all."""
+    return Selection(
+        [
+            BlockRows(rows.block, rows.columns, rows.schema, number, rows.positions, rows.decided | selection.decided)
+            for number, rows in enumerate(selection.parts)
+        ]
+    )
 
 
 def _list_cold_shards(shards: Sequence[Shard]) -> list[Shard]:
@@ -167,13 +260,7 @@ def _list_cold_shards(shards: Sequence[Shard]) -> list[Shard]:
 
 def _reading_ahead(shards: Sequence[Shard], read: Callable[[Shard], object]) -> AbstractContextManager[None]:
     """Call ``read`` for the later cold shards on other threads, as soon as the block has to wait for a repository."""
-    if (files := shards[0].cold) is None:
+    files = shards[0].cold
+    if files is None:
         return nullcontext()  # It has just been downloaded.
     return files.reader.reading_ahead(lambda: [partial(read, shard) for shard in shards[1:]])
-
-
-def narrow_blocks(rest: Scan, schema: pa.Schema, blocks: Sequence[BlockRows]) -> Sequence[BlockRows]:
-    """Return the blocks with only the columns of what is left of their scan."""
-    if not blocks or len(blocks[0].columns) == len(rest.columns):
-        return blocks
-    return [BlockRows(one.block, rest.columns, schema, one.number, one.positions) for one in blocks]

@@ -35,18 +35,20 @@ from cratepy.execution.scan.block_rows import BlockRows, UnsearchedRows, row_cou
 from cratepy.execution.scan.block_scan import BlockScan
 from cratepy.execution.scan.cutoffs import SAMPLE_BLOCKS_MAX, Cutoff, GroupCutoffs, can_rank_blocks, has_bounds
 from cratepy.execution.scan.group_keys import ColumnValue
+from cratepy.execution.scan.indexes.comparisons import Comparisons, plan_comparisons
+from cratepy.execution.scan.indexes.text_index import find_match_conditions
 from cratepy.execution.scan.programs import ScanProgram
-from cratepy.execution.scan.row_selection import NO_CONDITIONS, RowSelection, plan_row_selection
 from cratepy.execution.scan.series_groups import RowPerGroup, TimeOrder, keep_group_rows
 from cratepy.functions.evaluate import limit_end
 from cratepy.model.plan.expressions import Aggregate, Call, Column, Expression, Literal, SortKey, Window, conjuncts
 from cratepy.model.plan.relations import Aggregation, Filter, Item, Limit, Sort, WindowCalculation
 from cratepy.model.plan.walk import column_ids
-from cratepy.model.settings.access_paths import AccessPath, Declined, may_try, note_path, pays
+from cratepy.model.settings.access_paths import AccessPath, Declined, is_closed, note_path, pays
 from cratepy.plan_analysis.can_raise import may_fail
 from cratepy.plan_analysis.time_buckets import as_time_bucket
 from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.storage.chunks.dictionary_codes import Codes
+from cratepy.storage.read.series_selection import SegmentSeries
 from cratepy.types.arrow import arrow_type
 from cratepy.types.data_types import TypeKind
 from cratepy.types.fixed_width import from_numpy, view_numbers
@@ -77,14 +79,12 @@ class _Demand(msgspec.Struct, frozen=True):
 def select_leading_rows(scan: BlockScan) -> list[BlockRows] | Declined | None:
     """Return, in scan order, a subset of the scan's rows that has all those that the operators above it need."""
     demands = scan.program.analyze(_find_demands)
-    if scan.series is not None and not scan.matches and not scan.context.calls_user_functions:
-        if (of_groups := scan.program.analyze(_find_row_per_group)) is not None:
-            scan.series.reducer = partial(keep_group_rows, of_groups)
-            blocks = scan.list_blocks()
-            if not demands:
-                return _keep_distinct(scan, blocks, of_groups) if blocks and scan.series.has_reduced else None
-            if scan.series.has_reduced and row_count(blocks) <= limits.LEADING_ROWS_MAX:
-                return list(blocks)  # Ranking so few rows would cost more than it saves.
+    of_groups = scan.program.analyze(_find_row_per_group)
+    if of_groups is not None and (blocks := _list_rows_of_groups(scan, of_groups)) is not None:
+        if not demands:
+            return _keep_distinct(scan, blocks, of_groups) if blocks else None
+        if row_count(blocks) <= limits.LEADING_ROWS_MAX:
+            return list(blocks)  # Ranking so few rows would cost more than it saves.
     if not demands or scan.has_peers:
         return None
     if not (count := 1 if (limit := demands[0].limit) is None else limit_end(limit, scan.context)):
@@ -98,7 +98,7 @@ def select_leading_rows(scan: BlockScan) -> list[BlockRows] | Declined | None:
     if len(cutoffs) < len(demands):
         return Declined("blocks can be ranked only by a column of numbers or times")
     if demands[0].bucket is not None:
-        scan.searched_source = cutoffs[0].source
+        scan.request.searched_source = cutoffs[0].source
     search, kept = _Search(scan), _Found()
     for cutoff in cutoffs:
         found = search.run(cutoff, _SPARE_BLOCKS if demands[0].bucket is None else SAMPLE_BLOCKS_MAX)
@@ -106,19 +106,37 @@ def select_leading_rows(scan: BlockScan) -> list[BlockRows] | Declined | None:
             return found
         kept |= {place: _unite(block, kept.get(place)) for place, block in found.items()}
     if search.has_applied_filter and not scan.is_filtered:
-        scan.applied = scan.program.all_conditions
-        note_path(AccessPath.ROW_SELECTION, scan.context)
+        scan.decided = scan.program.all_conditions
+        for path in AccessPath.COMPARISONS.with_group if search.comparisons else ():
+            note_path(path, scan.context)
     return [kept[place] for place in sorted(kept) if kept[place].row_count]
+
+
+def _list_rows_of_groups(scan: BlockScan, wanted: RowPerGroup) -> Sequence[BlockRows] | None:
+    """List the scan's rows with only the wanted ones of each group. Return None if no directory could choose those."""
+    context = scan.context
+    if scan.request.text_matches or context.calls_user_functions or is_closed(AccessPath.SERIES_DIRECTORIES, context):
+        return None
+    has_reduced = False
+
+    def reduce(segments: Sequence[SegmentSeries]) -> None:
+        nonlocal has_reduced
+        keep_group_rows(wanted, segments)
+        has_reduced = has_reduced or any(segment.is_reduced for segment in segments)
+
+    scan.request.reducer = reduce
+    blocks = scan.list_blocks()
+    return blocks if has_reduced else None
 
 
 def _keep_distinct(scan: BlockScan, blocks: Sequence[BlockRows], wanted: RowPerGroup) -> list[BlockRows]:
     """Return the rows that directories have left, with one row for each value of a block that passes as a whole."""
-    selection = plan_row_selection(scan, blocks) or NO_CONDITIONS
+    comparisons = plan_comparisons(scan.request, blocks) or Comparisons(scan.context)
     groups = [part.source for part in wanted.key if isinstance(part, ColumnValue)]
 
     def reduce(block: BlockRows) -> BlockRows:
-        is_tested = (selection.conditions | block.decided) == scan.program.all_conditions
-        if block.positions is not None or len(groups) > 1 or not is_tested or selection.list_undecided(block):
+        is_tested = (comparisons.conditions | block.decided) == scan.program.all_conditions
+        if block.positions is not None or len(groups) > 1 or not is_tested or comparisons.list_undecided(block):
             return block
         if (codes := block.codes(groups[0])) is None:
             return block
@@ -252,7 +270,8 @@ class _Search:
 
     def __init__(self, scan: BlockScan) -> None:
         self._scan = scan
-        self._selection: RowSelection | None = None
+        #: Tests the filter in each visited block. It is None until the first is read, or if nothing has to be tested.
+        self.comparisons: Comparisons | None = None
         #: False once rows were kept that have not been tested against the scan's filter.
         self.has_applied_filter = True
 
@@ -263,11 +282,12 @@ class _Search:
         asked only about the blocks that are visited.
         """
         scan, rows_left = self._scan, spare_blocks * limits.SEGMENT_BLOCK_ROWS
+        matches = scan.request.text_matches
         found: dict[tuple[int, int], tuple[BlockRows, np.ndarray | None]] = {}
         # A heap of (best rank, shard index, block number, block). A shard whose blocks are not listed yet has no block.
         waiting: list[tuple[float, int, int, BlockRows | None]]
         # Matches are those of earlier segments, for which the bounds of a shard may no longer hold.
-        ranks = [-math.inf] * len(scan.shards) if scan.matches else map(cutoff.rank_shard, scan.shards)
+        ranks = [-math.inf] * len(scan.shards) if matches else map(cutoff.rank_shard, scan.shards)
         waiting = sorted((rank, index, -1, None) for index, rank in enumerate(ranks))
         while waiting and not cutoff.excludes_all(waiting[0][0]):
             bound, index, number, block = heapq.heappop(waiting)
@@ -280,14 +300,14 @@ class _Search:
             elif isinstance(cutoff, GroupCutoffs) and cutoff.excludes_groups(block.block, bound):
                 continue
             elif rows_left <= 0:
-                if scan.matches:
+                if matches:
                     return Declined("the first rows that match lie in too many blocks")
                 found[index, number], self.has_applied_filter = (block, None), False
             else:
-                if scan.matches:
+                if matches:
                     # Asking the index about a block costs as much as testing all its rows.
                     rows_left -= block.row_count
-                    block = UnsearchedRows(block, scan.matches[index]).search()
+                    block = UnsearchedRows(block, matches[index]).search()
                 block, cost = self._select(block, cutoff) if block.row_count else (block, 0)
                 rows_left -= cost
                 found[index, number] = cutoff.add(block) if block.row_count else (block, None)
@@ -298,11 +318,14 @@ class _Search:
 
         The blocks of a sorted run all have to be visited, so together they count as one.
         """
-        selection, overlapping = self._selection, cutoff.count_overlapping(block)
+        comparisons = self.comparisons
+        overlapping = cutoff.count_overlapping(block)
         if isinstance(cutoff, Cutoff) and overlapping > 1 and (bounds := cutoff.find_bounds(block)):
-            selection = (selection or NO_CONDITIONS).restrict(bounds)
-        cost = 0 if selection is None else selection.cost_rows(block) // overlapping
-        block = block if selection is None else selection.select(block)
+            comparisons = (comparisons or Comparisons(self._scan.context)).restrict(bounds)
+        cost = 0
+        if comparisons is not None:
+            cost = comparisons.cost_rows(block) // overlapping
+            block = comparisons.select(block)
         is_cached = isinstance(cutoff, GroupCutoffs) and block.positions is None
         spend_work(cutoff.estimate_work(block))
         return block, cost + block.row_count // (overlapping if is_cached else 1)
@@ -310,10 +333,10 @@ class _Search:
     def _prepare(self, cutoff: Cutoff | GroupCutoffs, blocks: Sequence[BlockRows]) -> Declined | None:
         """Plan the filter before the first of the blocks is read. Return a reason if the search should be given up."""
         scan = self._scan
-        if not scan.is_filtered and self._selection is None:
-            if may_try(AccessPath.ROW_SELECTION, scan.context):
-                self._selection = plan_row_selection(scan, blocks)
-            if self._selection is None or self._selection.conditions | scan.applied != scan.program.all_conditions:
+        matched = find_match_conditions(scan.request)
+        if self.comparisons is None and not scan.request.is_filter_decided(matched):
+            self.comparisons = plan_comparisons(scan.request, blocks)
+            if self.comparisons is None or not scan.request.is_filter_decided(matched | self.comparisons.conditions):
                 return Declined("a search by the bounds of blocks would need the engine for the filter")
         if isinstance(cutoff, GroupCutoffs) and not pays(scan.context, cutoff.is_promising(blocks)):
             return Declined("the blocks overlap in the sorted column, or have too many groups")

@@ -135,9 +135,9 @@ class PreExecution:
         """Replace the contents of input ``number`` with these blocks, dropping empty ones."""
         self.inputs[number] = FragmentInput(self.inputs[number].columns, [], [p for p in blocks if p.row_count])
 
-    def is_large(self, number: int) -> bool:
-        """Return True if the input is too large for the column cache, so that every statement decodes what it reads."""
-        return unread_bytes(self.inputs[number]) > self.held_bytes_max
+    def are_large(self, blocks: Sequence[BlockRows]) -> bool:
+        """Return True if the rows are too many for the column cache, so that every statement decodes what it reads."""
+        return unread_bytes(FragmentInput((), [], blocks)) > self.held_bytes_max
 
     def is_repeatable(self, expression: Expression) -> bool:
         """Return True if the expression is deterministic and has no side effects, so it may be evaluated any number of

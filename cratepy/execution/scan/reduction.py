@@ -1,16 +1,17 @@
 """Lists the steps that reduce what a fragment's scans read, in their order, and runs them as access paths.
 
 A step returns what it keeps, its reason for declining, or None if it has nothing to do with the statement. No step
-changes the result. The first steps need only the shards, so they run on the thread that lists a scan's blocks, and a
-small query needs no others. The later ones run if rows are still unread. They see the whole fragment, and may run
-small fragments of their own in the engine (:mod:`pre_execution`).
+changes the result. The search for the first rows and most indexes (:mod:`indexes.order`) need only the shards, so they
+run on the thread that lists a scan's blocks, and a small query needs nothing else. The later steps run if rows are
+still unread. They see the whole fragment, and may run small fragments of their own in the engine
+(:mod:`pre_execution`).
 """
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import xxhash
 
@@ -18,12 +19,10 @@ from cratepy.execution.engine.engine import Engine
 from cratepy.execution.engine.inputs import FragmentInput
 from cratepy.execution.scan.block_groups import group_by_blocks
 from cratepy.execution.scan.block_rows import BlockRows, row_count
-from cratepy.execution.scan.block_scan import BlockScan
-from cratepy.execution.scan.dictionary_filters import filter_by_codes
+from cratepy.execution.scan.block_scan import BlockScan, ask_engine_indexes
 from cratepy.execution.scan.late_materialization import reduce_to_top_k
 from cratepy.execution.scan.leading_rows import select_leading_rows
 from cratepy.execution.scan.pre_execution import PreExecution, TopKPeers, list_inputs
-from cratepy.execution.scan.row_selection import select_rows
 from cratepy.execution.scan.runtime_filters import filter_probe_side
 from cratepy.execution.scan.undeclared_keys import mark_key_joins
 from cratepy.model.plan.plans import StatementContext
@@ -49,20 +48,15 @@ _MANY_EXPRESSIONS: Final = 8
 #: The memory overhead of a cache entry, in addition to its rows.
 _CACHE_ENTRY_OVERHEAD_BYTES: Final = 1_024
 
-_ChooseRows = Callable[[BlockScan], Sequence[BlockRows] | Declined | None]
-_ScanStep = tuple[AccessPath, _ChooseRows]
-#: The second item is the class of the operators that the step replaces, or None if it replaces the whole fragment.
-_FragmentStep = tuple[AccessPath, type | None, Callable[[Any, PreExecution], Awaitable[Relation | Declined | None]]]
 
+class _Step(NamedTuple):
+    """A step that replaces operators of a fragment by ones that read less."""
 
-def _skip_blocks(scan: BlockScan) -> Sequence[BlockRows] | Declined | None:
-    """Return the scan's blocks if their statistics have ruled out others, which happens as they are listed."""
-    if not scan.ranges:
-        return None if scan.plan.filter is None else Declined("the filter sets no bounds for a column")
-    blocks = scan.list_blocks()
-    if any(row_count(listed) < scan.shards[index].row_count() for index, listed in scan.listed.items()):
-        return blocks
-    return Declined("every block may have a row that passes the filter")
+    #: Its access path, or None if the step asks indexes, which have their own.
+    path: AccessPath | None
+    #: The class of the operators that it replaces, or None if it replaces the whole fragment.
+    kind: type | None
+    attempt: Callable[[Any, PreExecution], Awaitable[Relation | Declined | None]]
 
 
 async def _reuse_groups(groups: Aggregation, steps: PreExecution) -> Relation | Declined | None:
@@ -104,46 +98,37 @@ async def _project_single_row(fragment: Relation, steps: PreExecution) -> Relati
     return None
 
 
-_SCAN_STEPS: Final[Sequence[_ScanStep]] = (
-    # This comes first because it does not even list the blocks of most shards.
-    (AccessPath.LEADING_ROWS, select_leading_rows),
-    (AccessPath.BLOCK_STATISTICS, _skip_blocks),
-    (AccessPath.ROW_SELECTION, select_rows),
-)
-_FRAGMENT_STEPS: Final[Sequence[_FragmentStep]] = (
-    (AccessPath.SHARED_GROUPS, Aggregation, _reuse_groups),
-    (AccessPath.TEXT_INDEX, ExchangeInput, _search_matches),
-    (AccessPath.ROW_SELECTION, Filter, filter_by_codes),
-    (AccessPath.UNDECLARED_KEYS, None, mark_key_joins),
-    (AccessPath.LEADING_ROWS, Limit, reduce_to_top_k),
-    (AccessPath.JOIN_FILTERS, Join, filter_probe_side),
-    (AccessPath.CODE_GROUPS, Aggregation, group_by_blocks),
-    (AccessPath.FEW_ROWS, None, _project_single_row),
+_FRAGMENT_STEPS: Final[Sequence[_Step]] = (
+    _Step(AccessPath.SHARED_GROUPS, Aggregation, _reuse_groups),
+    _Step(AccessPath.TEXT_INDEX, ExchangeInput, _search_matches),
+    _Step(None, Filter, ask_engine_indexes),
+    _Step(AccessPath.UNDECLARED_KEYS, None, mark_key_joins),
+    _Step(AccessPath.LEADING_ROWS, Limit, reduce_to_top_k),
+    _Step(AccessPath.JOIN_FILTERS, Join, filter_probe_side),
+    _Step(AccessPath.CODE_GROUPS, Aggregation, group_by_blocks),
+    _Step(AccessPath.FEW_ROWS, None, _project_single_row),
 )
 
 
 def choose_blocks(scan: BlockScan) -> Sequence[BlockRows]:
     """Run the steps that need only the shards, and return the rows that they keep. Call it on a worker thread."""
-    return scan.run_steps(_run_scan_steps)
+    return scan.run_reading_ahead(_choose_blocks)
 
 
-def _run_scan_steps(scan: BlockScan) -> Sequence[BlockRows]:
-    for path, step in _SCAN_STEPS:
-        _run_scan_step(path, step, scan)
-    return scan.list_blocks()
+def _choose_blocks(scan: BlockScan) -> Sequence[BlockRows]:
+    # This comes first because it does not even list the blocks of most shards.
+    keep_leading_rows(scan)
+    return scan.ask_indexes()
 
 
-def choose_leading_rows(scan: BlockScan) -> Sequence[BlockRows] | None:
-    """Run the only step that can ask a text index. Return the rows that it keeps, or None if it does not apply."""
-    _run_scan_step(AccessPath.LEADING_ROWS, select_leading_rows, scan)
-    return scan.kept
-
-
-def _run_scan_step(path: AccessPath, step: _ChooseRows, scan: BlockScan) -> None:
-    if (kept := run_path(path, scan.context, step, scan)) is not None:
-        scan.kept = kept
+def keep_leading_rows(scan: BlockScan) -> Sequence[BlockRows] | None:
+    """Narrow a scan to its first rows in the statement's order, and return them. Return None if it needs others too."""
+    kept = run_path(AccessPath.LEADING_ROWS, scan.context, select_leading_rows, scan)
+    if kept is not None:
+        scan.keep(kept)
         if scan.context.is_profiled:
-            note_path(path, scan.context, rows=row_count(kept), blocks=len(kept))
+            note_path(AccessPath.LEADING_ROWS, scan.context, rows=row_count(kept), blocks=len(kept))
+    return kept
 
 
 async def reduce_scans(
@@ -163,36 +148,49 @@ async def reduce_scans(
     return relation, await steps.prepare_inputs(relation)
 
 
-async def _run_steps(ordered: Sequence[_FragmentStep], steps: PreExecution, relation: Relation) -> Relation:
+async def _run_steps(ordered: Sequence[_Step], steps: PreExecution, relation: Relation) -> Relation:
     """Apply each step to the whole relation before the next one begins."""
-    outer, kinds = steps.run_later_steps, {None, *map(type, operators(relation))}
+    outer_steps = steps.run_later_steps
+    kinds = {None, *map(type, operators(relation))}
     for number, step in enumerate(ordered, 1):
-        if step[1] in kinds:
+        if step.kind in kinds:
             steps.run_later_steps = partial(_run_steps, ordered[number:], steps)
             relation = await _apply_step(step, relation, steps)
-    steps.run_later_steps = outer
+    steps.run_later_steps = outer_steps
     return relation
 
 
-async def _apply_step(step: _FragmentStep, operator: Relation, steps: PreExecution) -> Relation:
+async def _apply_step(step: _Step, operator: Relation, steps: PreExecution) -> Relation:
     """Apply a step to each operator of its class, after the operator's first input and before its others.
 
     The build side of a join counts as its first input, because its keys reduce the other side.
     """
-    path, kind, attempt = step
     first = int(isinstance(operator, Join) and operator.builds_right)
-    if below := [*children(operator)] if kind else []:
-        below[first] = await _apply_step(step, below[first], steps)
-        operator = with_children(operator, below)
-    if kind in (None, type(operator)) and (
-        reduced := await run_path_async(path, steps.context, attempt, operator, steps)
-    ):
-        operator = reduced
-        if steps.context.is_profiled:
-            kept = [steps.inputs[leaf.phase] for leaf in list_inputs(operator)]
-            rows, blocks = sum(one.row_count for one in kept), sum(len(one.unread) for one in kept)
-            note_path(path, steps.context, rows=rows, blocks=blocks)
-    if len(below) < 2:
+    inputs = [*children(operator)] if step.kind else []
+    if inputs:
+        inputs[first] = await _apply_step(step, inputs[first], steps)
+        operator = with_children(operator, inputs)
+    if step.kind in (None, type(operator)):
+        operator = await _attempt_step(step, operator, steps) or operator
+    if len(inputs) < 2:
         return operator
-    below = [one if at == first else await _apply_step(step, one, steps) for at, one in enumerate(children(operator))]
-    return with_children(operator, below)
+    inputs = [
+        child if index == first else await _apply_step(step, child, steps)
+        for index, child in enumerate(children(operator))
+    ]
+    return with_children(operator, inputs)
+
+
+async def _attempt_step(step: _Step, operator: Relation, steps: PreExecution) -> Relation | None:
+    """Return what a step makes of one operator, or None if it leaves it as it is."""
+    if step.path is None:
+        outcome = await step.attempt(operator, steps)
+        assert not isinstance(outcome, Declined), "only an access path can decline"
+        return outcome
+    reduced = await run_path_async(step.path, steps.context, step.attempt, operator, steps)
+    if reduced is not None and steps.context.is_profiled:
+        kept = [steps.inputs[leaf.phase] for leaf in list_inputs(reduced)]
+        rows = sum(given.row_count for given in kept)
+        blocks = sum(len(given.unread) for given in kept)
+        note_path(step.path, steps.context, rows=rows, blocks=blocks)
+    return reduced

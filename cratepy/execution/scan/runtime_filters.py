@@ -17,7 +17,7 @@ import pyarrow as pa
 from cratepy import limits
 from cratepy.execution.scan.block_rows import BlockRows
 from cratepy.execution.scan.dictionaries import build_scan_dictionary
-from cratepy.execution.scan.dictionary_filters import RowTest, apply_row_tests, mask_by_codes
+from cratepy.execution.scan.indexes.dictionary_filters import RowTest, apply_row_tests, mask_by_codes
 from cratepy.execution.scan.pre_execution import PreExecution, list_inputs
 from cratepy.model.plan.expressions import Call, Cast, Column, Expression, conjuncts
 from cratepy.model.plan.plans import StatementContext
@@ -62,8 +62,11 @@ async def filter_probe_side(join: Join, steps: PreExecution) -> Relation | Decli
             column = next(column for column in blocks[0].columns if column.id == column_id)
             keys = [batch[f"c{key}"] for batch in batches]
             test = await steps.workers.compute(_build_key_test, keys, blocks, column, steps.context)
-            if test is None or not await apply_row_tests(number, [test], steps):
+            passing = None if test is None else await apply_row_tests(blocks, [test], steps)
+            if passing is None:
                 note_path(AccessPath.JOIN_FILTERS, steps.context, "the keys do not rule out enough rows of a scan")
+            else:
+                steps.replace_blocks(number, passing)
     return with_children(join, sides)
 
 
@@ -82,7 +85,9 @@ def _find_objection(join: Join, side: Relation, targets: Sequence[int], steps: P
         return "the smaller side is not filtered"
     equalities = sum(isinstance(part, Call) and part.function == "op_=" for part in conjuncts(join.condition))
     grouped = {leaf.phase for node in operators(join) if isinstance(node, Aggregation) for leaf in list_inputs(node)}
-    if not join.follows_key or equalities > 1 or any(one in grouped or steps.is_large(one) for one in targets):
+    if not join.follows_key or equalities > 1:
+        return ""
+    if any(number in grouped or steps.are_large(steps.blocks(number)) for number in targets):
         return ""
     return "the join finds the partners as fast as a filter would"
 

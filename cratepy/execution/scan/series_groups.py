@@ -107,7 +107,7 @@ def choose_stretches(
         ranks = np.where(is_certain, stretches.first_rows, _WORST_RANK)
     else:
         # The time of a stretch's last row says nothing if that row is deleted, or lies after the period.
-        is_certain = segment.find_witnesses(stretches, is_last=order.is_last)
+        is_certain = segment.have_selected_end(stretches, is_last=order.is_last)
         ranks = _rank_by_time(stretches, order)
     kept_for: np.ndarray = np.full(len(stretches), NO_GROUP)
     represented = [NO_NUMBERS]
@@ -324,11 +324,11 @@ def _list_candidates(segment: SegmentSeries, wanted: RowPerGroup) -> tuple[_Cand
 
 def _cut_to_any_row(segment: SegmentSeries, stretches: Stretches) -> Stretches:
     """Cut each stretch down to its first row if that is selected, or else to its last. The others stay whole."""
-    has_first = segment.find_witnesses(stretches, is_last=False)
+    has_first = segment.have_selected_end(stretches, is_last=False)
     stretches = stretches.cut(has_first, is_last=False)
     if has_first.all():
         return stretches
-    return stretches.cut(segment.find_witnesses(stretches, is_last=True), is_last=True)
+    return stretches.cut(segment.have_selected_end(stretches, is_last=True), is_last=True)
 
 
 def _compare_segments(

@@ -22,22 +22,21 @@ from cratepy.execution.engine.wide_results import is_wide_result
 from cratepy.execution.local_view import LocalView
 from cratepy.execution.scan.block_rows import (
     BlockRows,
-    UnsearchedRows,
     column_widened_error,
     read_all,
     row_count,
-    select_unsearched_rows,
 )
 from cratepy.execution.scan.block_scan import BlockScan, choose_shards_to_search, narrow_blocks
 from cratepy.execution.scan.index_scans import ScanReader, build_scan_reader
+from cratepy.execution.scan.indexes.interface import ScanRequest
+from cratepy.execution.scan.indexes.text_index import defer_search
 from cratepy.execution.scan.materialized_rows import MaterializedRows
 from cratepy.execution.scan.nearest import build_knn_reader
 from cratepy.execution.scan.programs import ScanProgram, bind_fragment
 from cratepy.execution.scan.pruning import column_ranges
-from cratepy.execution.scan.reduction import choose_blocks, choose_leading_rows
+from cratepy.execution.scan.reduction import choose_blocks, keep_leading_rows
 from cratepy.functions.evaluate import limit_end
 from cratepy.model.catalog.rollups import shard_key
-from cratepy.model.plan.expressions import Column
 from cratepy.model.plan.plans import Phase, StatementContext
 from cratepy.model.plan.relations import (
     NEAREST,
@@ -52,18 +51,15 @@ from cratepy.model.plan.relations import (
     output_columns,
 )
 from cratepy.model.plan.walk import referenced_column_ids
-from cratepy.model.settings.access_paths import pays
+from cratepy.model.settings.access_paths import AccessPath, is_closed, pays
 from cratepy.records import dataclass
-from cratepy.storage.read.scanning import expect_reads
 from cratepy.types.arrow import arrow_type
 from cratepy.work_budget import leave_event_loop, spend_work
 
 if TYPE_CHECKING:
     from cratepy.execution.system.tables import SystemTables
     from cratepy.shards.lifecycle.searchable_copies import SearchableCopies
-    from cratepy.storage.operations import SearchRequest
     from cratepy.storage.shard import Shard
-    from cratepy.storage.text.matches import Matches
 
 #: The time in nanoseconds that a scan spends on a shard without any block to read.
 _SHARD_NS: Final = 15_000
@@ -140,11 +136,11 @@ def _read_scan(
     columns still needed.
     """
     spend_work(_SHARD_NS * len(shards))
-    state = BlockScan(program, shards, context, has_peers=has_peers)
-    blocks = choose_blocks(state)
-    if program.costly_conditions & ~state.applied:
+    scan = BlockScan(ScanRequest(program, context), shards, has_peers=has_peers)
+    blocks = choose_blocks(scan)
+    if program.costly_conditions & ~scan.decided:
         leave_event_loop()
-    return _read_kept(state, blocks)
+    return _read_kept(scan, blocks)
 
 
 def _has_peers(phase: Phase, context: StatementContext) -> bool:
@@ -154,10 +150,11 @@ def _has_peers(phase: Phase, context: StatementContext) -> bool:
 
 def _read_kept(scan: BlockScan, blocks: Sequence[BlockRows]) -> FragmentInput:
     """Return the input for the rows that a scan's steps have kept, with only the columns that are still needed."""
-    rest = scan.program.narrow(scan.applied)
+    rest = scan.program.narrow(scan.decided)
     blocks = narrow_blocks(rest.plan, rest.schema, blocks)
-    remaining, is_pipelined = rest.plan if scan.applied else None, scan.program.is_pipelined
-    return _as_input(rest.columns, blocks, scan.limit, scan.context, remaining, is_pipelined=is_pipelined)
+    remaining = rest.plan if scan.decided else None
+    limit = scan.request.find_limit(scan.decided)
+    return _as_input(rest.columns, blocks, limit, scan.context, remaining, is_pipelined=scan.program.is_pipelined)
 
 
 def _read_by_index(
@@ -175,12 +172,15 @@ def _read_by_index(
     if (request := reader.match_request) is not None:
         shards = choose_shards_to_search(shards, ranges)
         matches = [shard.matches(request) for shard in shards]
-        if request.sources and not has_peers:
-            state = BlockScan(program, shards, context, matches=matches)
-            state.applied = program.analyze(_find_required_matches)
-            if (leading := choose_leading_rows(state)) is not None:
-                return _read_kept(state, leading)
-        return _read_matches(scan, request, shards, matches, limit, context)
+        count = sum(found.count for found in matches)
+        if not request.sources:
+            # `SELECT count(*) … WHERE MATCH (…)` needs no column, and so no position of a row.
+            batches = _match_flag_batches(scan, count if limit is None else min(count, limit))
+            return FragmentInput(output_columns(scan), [batches])
+        if shards:
+            searched = BlockScan(ScanRequest(program, context, text_matches=matches), shards, has_peers=has_peers)
+            return _read_matches(searched, count)
+        return FragmentInput(output_columns(scan), [[]])
     if not all(map(reader.bypasses_index, shards)):
         return FragmentInput(output_columns(scan), [_read_shards(scan, reader, shards, limit)])
     return None
@@ -201,39 +201,20 @@ def count_late_values(phase: Phase, context: StatementContext) -> int | None:
     return None
 
 
-def _find_required_matches(program: ScanProgram) -> int:
-    """Return the conditions that are true in every row that the text index finds, as a mask."""
-    required = {match.source for match in program.plan.matches if match.is_required}
-    flags = {column.id for column in program.plan.columns if column.source in required}
-    return sum(1 << index for index, one in enumerate(program.conditions) if type(one) is Column and one.id in flags)
-
-
-def _read_matches(
-    scan: Scan,
-    request: SearchRequest,
-    shards: Sequence[Shard],
-    matches: Sequence[Matches],
-    limit: int | None,
-    context: StatementContext,
-) -> FragmentInput:
-    """Return the input for the rows that match a full-text request.
-
-    If many match, defer finding them within each block.
-    """
-    columns, count = output_columns(scan), sum(one.count for one in matches)
-    if not request.sources:
-        return FragmentInput(columns, [_match_flag_batches(scan, count if limit is None else min(count, limit))])
-    blocks = [
-        block
-        for pair in zip(shards, matches, strict=True)
-        for block in select_unsearched_rows(scan, *pair, request.ranges)
-    ]
-    expect_reads([one.all_rows.block for one in blocks], (), is_certain=False)
-    if limit is None and pays(context, count > limits.EAGER_SCAN_ROWS_MAX):
-        return FragmentInput(columns, [], blocks, is_streamed=True)
-    return _as_input(
-        columns, (block for block in map(UnsearchedRows.search, blocks) if block.row_count), limit, context
-    )
+def _read_matches(scan: BlockScan, count: int) -> FragmentInput:
+    """Return the input for a scan whose full-text search has found ``count`` rows."""
+    leading = None if scan.has_peers else keep_leading_rows(scan)
+    if leading is not None:
+        scan.notes.publish()
+        return _read_kept(scan, leading)
+    is_limited = scan.request.find_limit(0) is not None
+    are_many = not is_limited and pays(scan.context, count > limits.EAGER_SCAN_ROWS_MAX)
+    if are_many or is_closed(AccessPath.TEXT_INDEX, scan.context):
+        # The matches of a block are listed on the worker threads, and only if the statement gets to that block.
+        unsearched = defer_search(scan.request, scan.list_blocks())
+        scan.notes.publish()
+        return FragmentInput(scan.program.whole.columns, [], unsearched, is_streamed=True)
+    return _read_kept(scan, scan.ask_indexes())
 
 
 def _as_input(

@@ -48,6 +48,10 @@ class AccessPath(StrEnum):
     #: What it applies to, and what happens instead if it is closed. Both are Markdown.
     description: str
     when_closed: str
+    #: The path that stands for this one together with others, if there is one. See ``GROUPS``.
+    group: AccessPath | None
+    #: This path, followed by its group if it has one.
+    with_group: tuple[AccessPath, ...]
 
     def __new__(cls, name: str, serves: tuple[str, ...], modules: str, description: str, when_closed: str) -> Self:
         path = str.__new__(cls, name)
@@ -104,7 +108,7 @@ class AccessPath(StrEnum):
         "The engine streams its results, and rows travel between nodes in streams.",
     )
     TEXT_INDEX = (
-        "text_index", _READS, "sql.plan.optimizer, execution.scan.index_scans",
+        "text_index", _READS, "sql.plan.optimizer, execution.scan.indexes.text_index, execution.scan.index_scans",
         "MATCH, and selective `=`, IN and LIKE on columns with a text index",
         "Every row is tested.",
     )
@@ -119,17 +123,49 @@ class AccessPath(StrEnum):
         "They are extracted from the whole objects. A primary key inside an object is read as without `key_reads`.",
     )
     BLOCK_STATISTICS = (
-        "block_statistics", _READS, "execution.scan.pruning, storage.segment.block_filters",
-        "Skipping blocks that cannot pass the filter, by their bounds and by their filters of values",
-        "All blocks are read.",
+        "block_statistics", _READS, "execution.scan.pruning",
+        "The group of the next three paths, which skip blocks by the ranges of values that the filter allows",
+        "All blocks are read, and no other [index](indexes.md) is told those ranges.",
+    )
+    BLOCK_BOUNDS = (
+        "block_bounds", _READS, "execution.scan.indexes.block_bounds",
+        "Skipping blocks by their minimum, maximum and count of NULLs, and the row groups of Parquet files",
+        "Those blocks are read.",
+    )
+    BLOCK_FILTERS = (
+        "block_filters", _READS, "execution.scan.indexes.block_filters, storage.segment.block_filters",
+        "Skipping blocks whose stored filter has none of the values of `=` or IN",
+        "Those blocks are read.",
+    )
+    TIME_SLICES = (
+        "time_slices", _READS, "execution.scan.indexes.time_slices, storage.read.time_slices",
+        "Aggregations of all series over a part of the time of a sorted run",
+        "All blocks of the run are read.",
     )
     ROW_SELECTION = (
-        "row_selection", _READS,
-        "execution.scan.series_filters, execution.scan.row_selection, storage.read.column_index, "
-        "execution.scan.dictionary_filters",
-        "Conditions that a scan applies itself if few rows pass: by directories of series, by column indexes and "
-        "posting lists, by comparing numbers and dictionary codes, or once for each value of a dictionary",
+        "row_selection", _READS, "execution.scan.indexes.order",
+        "The group of the next four paths, by which a scan applies conditions itself if few rows pass",
         "The engine tests every row of the blocks.",
+    )
+    SERIES_DIRECTORIES = (
+        "series_directories", _READS, "execution.scan.indexes.series_directories, storage.read.series_selection",
+        "Conditions on columns that are constant in a series, and PromQL's matchers, in sorted segments",
+        "The later indexes or the engine test the rows of all series.",
+    )
+    ADAPTIVE_INDEXES = (
+        "adaptive_indexes", _READS, "execution.scan.indexes.adaptive_indexes, storage.read.column_index",
+        "Selective values, ranges and prefixes, by the column indexes and posting lists that a node builds in memory",
+        "All rows of the blocks are compared.",
+    )
+    COMPARISONS = (
+        "comparisons", _READS, "execution.scan.indexes.comparisons",
+        "`=`, IN and ranges with constants, tested with NumPy on numbers, dictionary codes and strings",
+        "They stay in the filter.",
+    )
+    DICTIONARY_FILTERS = (
+        "dictionary_filters", _READS, "execution.scan.indexes.dictionary_filters",
+        "Any condition on one column, evaluated once for each value of a dictionary",
+        "It is evaluated for each row.",
     )
     LEADING_ROWS = (
         "leading_rows", _READS,
@@ -247,6 +283,19 @@ class AccessPath(StrEnum):
 
 
 _BY_NAME: Final = {path.value: path for path in AccessPath}
+#: Closing a group closes its members. A statement that takes a member is also noted to have taken the group.
+GROUPS: Final[Mapping[AccessPath, tuple[AccessPath, ...]]] = {
+    AccessPath.BLOCK_STATISTICS: (AccessPath.BLOCK_BOUNDS, AccessPath.BLOCK_FILTERS, AccessPath.TIME_SLICES),
+    AccessPath.ROW_SELECTION: (
+        AccessPath.SERIES_DIRECTORIES,
+        AccessPath.ADAPTIVE_INDEXES,
+        AccessPath.COMPARISONS,
+        AccessPath.DICTIONARY_FILTERS,
+    ),
+}
+for _path in AccessPath:
+    _path.group = next((group for group, members in GROUPS.items() if _path in members), None)
+    _path.with_group = (_path,) if _path.group is None else (_path, _path.group)
 #: The names of earlier versions, which are still accepted: each with the path that now does its job, or None.
 FORMER_NAMES: Final[Mapping[str, AccessPath | None]] = {
     "key_texts": AccessPath.PLAN_TEMPLATES,
@@ -352,6 +401,14 @@ def is_forced(scope: PathScope) -> bool:
     return scope.settings.get(FORCE_OPTIMIZATIONS) == "on"
 
 
+def is_closed(path: AccessPath, scope: PathScope) -> bool:
+    """Return True if the session has closed the path or its group. Unlike :func:`may_try`, this leaves no note."""
+    closed = scope.settings.get(CLOSED_PATHS)
+    if not closed:
+        return False
+    return path in _parse_closed_paths(closed)
+
+
 def may_try(path: AccessPath, scope: PathScope) -> bool:
     """Return True if the path is open, and otherwise note that it is closed.
 
@@ -410,7 +467,13 @@ def _note_outcome(
 
 @functools.lru_cache(maxsize=limits.CLOSED_PATH_LISTS_MAX)
 def _parse_closed_paths(text: SettingValue) -> frozenset[AccessPath]:
-    """Return the paths that a canonical value closes. It may come from a node of another version."""
+    """Return the paths that a canonical value closes, including the members of its groups."""
+    named = _parse_named_paths(text)
+    return named.union(*(GROUPS.get(path, ()) for path in named))
+
+
+def _parse_named_paths(text: SettingValue) -> frozenset[AccessPath]:
+    """Return the paths that a canonical value names. It may come from a node of another version."""
     paths = (_BY_NAME.get(name) or FORMER_NAMES.get(name) for name in str(text).split(", "))
     return frozenset(path for path in paths if path is not None)
 
@@ -449,5 +512,5 @@ def normalize_closed_paths(text: str) -> str:
         return ", ".join(AccessPath)
     for name in sorted(names.difference(_BY_NAME, FORMER_NAMES)):
         raise SQLParseError(f'Unknown access path "{name}". Known are: all, {", ".join(AccessPath)}')
-    closed = _parse_closed_paths(", ".join(names))
-    return ", ".join(path for path in AccessPath if path in closed)
+    named = _parse_named_paths(", ".join(names))
+    return ", ".join(path for path in AccessPath if path in named)

@@ -13,7 +13,7 @@ of the other blocks that a probe fails to rule out. Deleted rows are included. S
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import msgspec
 import numpy as np
@@ -67,6 +67,13 @@ class FilterContents(msgspec.Struct, frozen=True):
     filters: dict[str, list[Filter]]
 
 
+class _UsableFilter(NamedTuple):
+    """A filter, and those of its blocks for which it knows all values of the wanted column or key."""
+
+    filter: Filter
+    blocks: set[int]
+
+
 #: Created at import, because msgspec crashes if two threads first inspect a type concurrently.
 _decode_contents: Final = make_msgpack_decoder(FilterContents).decode
 _decode_list: Final = make_msgpack_decoder(PagedList).decode
@@ -86,57 +93,64 @@ class BlockFilters:
 
     def narrow(self, among: Sequence[int], wanted: ColumnRange, layout: Layout) -> Sequence[int]:
         """Return the indexes in ``among`` without those of the blocks that have none of a range's listed values."""
+        values: Collection[Any]
+        if wanted.members:
+            values = {value for _, value in wanted.members}
+            usable = self._find_member_filters(wanted)
+        else:
+            values = wanted.values
+            usable = self._find_filters(wanted.source, layout)
         absent: set[int] = set()
-        values = {value for _, value in wanted.members} or wanted.values
-        found = self._find_member_filters(wanted) if wanted.members else self._find_filters(wanted.source, layout)
-        for block_filter, covered in found:
+        for value_filter, covered in usable:
             asked = covered.intersection(among)
             rows = sum([self._blocks[index].row_count for index in asked])
+            # For a very long IN list, comparing the rows is faster than probing for each value.
             probes_max = limits.FILTER_PROBES_MIN + rows // limits.FILTER_ROWS_PER_PROBE
-            if asked and len(values) <= probes_max and (hashes := _hash_values(values, block_filter.kind)):
-                absent |= self._find_absent(block_filter, asked, hashes)
+            if asked and len(values) <= probes_max and (hashes := _hash_values(values, value_filter.kind)):
+                absent |= self._find_absent(value_filter, asked, hashes)
         return [index for index in among if index not in absent] if absent else among
 
     def covers(self, index: int, source: str, layout: Layout) -> bool:
         """Return True if a filter can rule out values of a column in a block."""
-        return any(index in covered for _, covered in self._find_filters(source, layout))
+        return any(index in usable.blocks for usable in self._find_filters(source, layout))
 
-    def _find_filters(self, source: str, layout: Layout) -> Iterator[tuple[Filter, set[int]]]:
-        """Yield the filters that hold a column's values as a scan reads them now, each with its blocks."""
-        leaf = layout.subcolumns.get(source)
-        if (kind := layout.types.get(source) if leaf is None else leaf.type) is None:
+    def _find_filters(self, source: str, layout: Layout) -> Iterator[_UsableFilter]:
+        """Yield the filters that hold a column's values as a scan reads them now."""
+        subcolumn = layout.subcolumns.get(source)
+        kind = layout.types.get(source) if subcolumn is None else subcolumn.type
+        if kind is None:
             return
         # After a widening, the column has other values than those that were hashed.
-        stored_kind = INTEGERS if kind.is_integer else STRINGS if kind.kind in STRING_KINDS else None
-        for block_filter in self.by_source.get(source, ()):
-            if block_filter.kind == stored_kind:
-                yield block_filter, set(block_filter.blocks)
-        if leaf is not None and (kind == TEXT or kind.is_integer):
-            # The values of a key that has a chunk are missing from the texts.
-            chunk = subcolumn_path(leaf.base, *leaf.path)
-            for block_filter in self.by_source.get(leaf.base, ()):
-                if block_filter.kind == MEMBERS:
-                    yield block_filter, {index for index in block_filter.blocks if not self._blocks[index].has(chunk)}
+        filter_kind = INTEGERS if kind.is_integer else STRINGS if kind.kind in STRING_KINDS else None
+        for value_filter in self.by_source.get(source, ()):
+            if value_filter.kind == filter_kind:
+                yield _UsableFilter(value_filter, set(value_filter.blocks))
+        if subcolumn is not None and (kind == TEXT or kind.is_integer):
+            # The filter of the whole object has the key's values too, unless the key has a chunk of its own.
+            chunk = subcolumn_path(subcolumn.base, *subcolumn.path)
+            for value_filter in self.by_source.get(subcolumn.base, ()):
+                if value_filter.kind == MEMBERS:
+                    blocks = {index for index in value_filter.blocks if not self._blocks[index].has(chunk)}
+                    yield _UsableFilter(value_filter, blocks)
 
-    def _find_member_filters(self, wanted: ColumnRange) -> Iterator[tuple[Filter, set[int]]]:
-        """Yield the filters of an object column, each with its blocks in which none of the wanted keys has a chunk."""
+    def _find_member_filters(self, wanted: ColumnRange) -> Iterator[_UsableFilter]:
+        """Yield the filters of an object column, for the blocks in which none of the wanted keys has a chunk."""
         keys = {key for key, _ in wanted.members}
-        for block_filter in self.by_source.get(wanted.source, ()):
-            if block_filter.kind in OBJECT_FILTERS:
-                yield (
-                    block_filter,
-                    {index for index in block_filter.blocks if not any(map(self._blocks[index].has, keys))},
-                )
+        for value_filter in self.by_source.get(wanted.source, ()):
+            if value_filter.kind in OBJECT_FILTERS:
+                blocks = {index for index in value_filter.blocks if not any(map(self._blocks[index].has, keys))}
+                yield _UsableFilter(value_filter, blocks)
 
-    def _find_absent(self, block_filter: Filter, asked: set[int], hashes: Sequence[int]) -> set[int]:
+    def _find_absent(self, value_filter: Filter, asked: set[int], hashes: Sequence[int]) -> set[int]:
         """Remove from the ``asked`` blocks those that have the fingerprint of a hash, and return the rest."""
-        entries, count = self._file.read(block_filter.page, self._unpack_list), len(block_filter.blocks)
-        for value in hashes:
+        entries = self._file.read(value_filter.page, self._unpack_list)
+        block_count = len(value_filter.blocks)
+        for value_hash in hashes:
             spend_work(_PROBE_NS)
-            first = ((value >> HASH_BITS) * block_filter.fingerprints >> HASH_BITS) * count
-            asked.difference_update(
-                [block_filter.blocks[entry - first] for entry in entries.between(first, first + count)]
-            )
+            fingerprint = (value_hash >> HASH_BITS) * value_filter.fingerprints >> HASH_BITS
+            first = fingerprint * block_count
+            present = [value_filter.blocks[entry - first] for entry in entries.between(first, first + block_count)]
+            asked.difference_update(present)
             if not asked:
                 break
         return asked
@@ -158,6 +172,7 @@ def _hash_values(values: Collection[Any], kind: str) -> list[int] | None:
         hashes: list[int] = hash_integers(numbers).tolist()
         return hashes
     if types == {int} and kind == MEMBERS:
+        # The filter of an object has hashed numbers as they are written, and JSON has two spellings of the integer 0.
         values = [*map(str, values), *(["-0"] if 0 in values else [])]
     elif types != {str} or kind == INTEGERS:
         return None

@@ -309,15 +309,20 @@ class Segment:
         for wanted in ranges:
             if found and wanted.source in stored:
                 found = self._test_statistics(found, wanted, layout)
-        if self.filters is not None:
-            for wanted in ranges:
-                if found and (wanted.members or (wanted.values and not self._is_constant(found, wanted, layout))):
-                    found = self.filters.narrow(found, wanted, layout)
+        found = self.ask_filters(ranges, layout, found)
         # The statistics of a key without a chunk cost a read, so they come last.
         for wanted in ranges:
             if found and wanted.source not in stored and not wanted.members:
                 found = self._test_statistics(found, wanted, layout)
         return found
+
+    def ask_filters(self, ranges: Sequence[ColumnRange], layout: Layout, among: Sequence[int]) -> Sequence[int]:
+        """Return those of some blocks whose filters do not rule out the ranges. Raises SegmentDamaged."""
+        if self.filters is not None:
+            for wanted in ranges:
+                if among and (wanted.members or (wanted.values and not self._is_constant(among, wanted, layout))):
+                    among = self.filters.narrow(among, wanted, layout)
+        return among
 
     def _is_constant(self, among: Sequence[int], wanted: ColumnRange, layout: Layout) -> bool:
         """Return True if the blocks have one and the same value in a stored column, such as that of their partition.

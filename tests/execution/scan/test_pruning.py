@@ -19,11 +19,12 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from cratepy.execution.engine.engine import Engine
-from cratepy.execution.scan.block_rows import list_block_rows, read_all
+from cratepy.execution.scan.block_rows import read_all
 from cratepy.execution.scan.block_scan import BlockScan
+from cratepy.execution.scan.indexes.comparisons import plan_comparisons
+from cratepy.execution.scan.indexes.interface import ScanRequest
 from cratepy.execution.scan.programs import ScanProgram
 from cratepy.execution.scan.pruning import column_ranges
-from cratepy.execution.scan.row_selection import plan_row_selection
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.plan.expressions import Call, Cast, Column, Expression, InList, Literal, Parameter, conjuncts
 from cratepy.model.plan.plans import StatementContext
@@ -241,14 +242,15 @@ def test_row_selection_keeps_exactly_the_rows_that_pass_the_conditions_that_it_t
     predicates: list[Expression],
 ) -> None:
     scan = Scan(table_uuid="table-1", table=SCAN.table, columns=SCAN_COLUMNS, filter=conjunction(predicates))
-    blocks = list_block_rows(scan, shards, ())
-    selection = plan_row_selection(BlockScan(ScanProgram(scan, scan), shards, context()), blocks)
+    unfiltered = replace(scan, filter=None)
+    blocks = BlockScan(ScanRequest(ScanProgram(unfiltered, unfiltered), context()), shards).list_blocks()
+    selection = plan_comparisons(ScanRequest(ScanProgram(scan, scan), context()), blocks)
     if selection is None:
         return
     taken = [one for index, one in enumerate(conjuncts(scan.filter)) if selection.conditions >> index & 1]
     truths = engine.evaluate((Item(900, "p", conjunction(taken)),), whole[1], context()).column(0).to_pylist()
     wanted = [row for row, is_true in zip(whole[1].to_pylist(), truths, strict=True) if is_true]
-    found = [row for batch in read_all(selection.apply(blocks, None) or ()) for row in batch.to_pylist()]
+    found = [row for batch in read_all(selection.select_if_few_pass(blocks, None) or ()) for row in batch.to_pylist()]
     assert repr(found) == repr(wanted)
 
 

@@ -22,6 +22,7 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 
 from cratepy.model.settings.access_paths import AccessPath
+from tests.fuzz.closed_indexes import choose_closed
 from tests.fuzz.comparing import Comparison, Failure
 from tests.fuzz.dashboards.panels import SCORED, Panels
 from tests.fuzz.dashboards.tables import FLAT_COLUMNS, NAMES, Tables
@@ -97,7 +98,8 @@ class DashboardChecker:
         share = shape.choice((0, 0, 0, 0.1, 0.3))
         # Each path has its own chance, so that a new path does not change the queries of a seed.
         draw = shape.random()
-        closed = [path for path in AccessPath if random.Random(f"{draw} {path}").random() < share]
+        drawn = [path for path in AccessPath if random.Random(f"{draw} {path}").random() < share]
+        closed = [AccessPath(path) for path in choose_closed(drawn, seed=draw)]
         settings = [
             f"SET closed_access_paths = '{', '.join(closed)}';",
             f"SET force_optimizations = '{shape.choice(('on', 'off'))}';",

@@ -9,6 +9,7 @@ from typing import Final
 
 from cratepy.model.settings.access_paths import AccessPath
 from tests.corpus.configurations import READ_STEPS
+from tests.fuzz.closed_indexes import choose_closed
 from tests.fuzz.comparing import Comparison, Failure
 from tests.fuzz.databases import TABLE_SETTINGS
 from tests.fuzz.large import equal_keys, mixed_recursions, ordered_subqueries, repeated_sums
@@ -53,7 +54,7 @@ class LargeChecker:
         chance = random.Random(seed)
         text = GENERATORS[seed % len(GENERATORS)](chance)
         ours, other = chance.sample(self.ours, 2)
-        closed = chance.choice(((), (AccessPath.FEW_ROWS, *chance.choice(READ_STEPS))))
+        closed = choose_closed(chance.choice(((), (AccessPath.FEW_ROWS, *chance.choice(READ_STEPS)))), seed=seed)
         setting = f"SET closed_access_paths = '{', '.join(sorted(set(closed)))}'"
         ours.do(setting)
         comparison = Comparison(self.postgres or other, ours)

@@ -12,6 +12,7 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from typing import Final
 
+from tests.fuzz.closed_indexes import choose_closed
 from tests.fuzz.comparing import Failure, describe_error, describe_rows
 from tests.fuzz.databases import PROTOCOLS, TABLE_SETTINGS, Database, Refused, Rows
 from tests.fuzz.marks import value as bound_value
@@ -46,7 +47,8 @@ class TypedChecker:
             self._load(seed // SEEDS_PER_TABLES)
         self.counts[STATEMENTS] += 1
         chance, column = random.Random(f"typed {seed}"), COLUMNS[seed % len(COLUMNS)]
-        closed = chance.choice(("", "", "", "small_batches, few_rows", "row_selection", "all"))
+        drawn = chance.choice(((), (), (), ("small_batches", "few_rows"), ("row_selection",), ("all",)))
+        closed = ", ".join(choose_closed(drawn, seed=seed))
         settings = f"SET closed_access_paths = '{closed}'; SET force_optimizations = {chance.choice(('on', 'off'))};"
         self._ours.do(settings)
         text, wanted = self._choose_query(chance, column)

@@ -12,6 +12,7 @@ from cratepy.model.settings.access_paths import (
     CLOSED,
     CLOSED_PATHS,
     FORMER_NAMES,
+    GROUPS,
     TAKEN,
     AccessPath,
     Declined,
@@ -110,9 +111,16 @@ def test_a_released_name_closes_its_path_on_nodes_of_both_versions(name: str) ->
     path = FORMER_NAMES[name] if name in FORMER_NAMES else AccessPath(name)
     assert normalize_closed_paths(name) == (path or "")
     # An earlier version sends the name as it is, and looks for it in the text that it receives.
-    assert {one for one in AccessPath if not may_try(one, _scope(closed_access_paths=name))} == {path} - {None}
+    closed = {other for other in AccessPath if not may_try(other, _scope(closed_access_paths=name))}
+    assert closed == (set() if path is None else {path, *GROUPS.get(path, ())})
     sent = add_former_names({CLOSED_PATHS: normalize_closed_paths(name if path else "all")})
     assert name in str(sent[CLOSED_PATHS]).split(", ")
+
+
+@pytest.mark.parametrize("path", [path for members in GROUPS.values() for path in members])
+def test_a_member_of_a_group_is_closed_alone(path: AccessPath) -> None:
+    sent = add_former_names({CLOSED_PATHS: normalize_closed_paths(path)})
+    assert [other for other in AccessPath if not may_try(other, PlanningScope(sent))] == [path]
 
 
 def test_statements_are_counted_beyond_the_limit_of_combinations() -> None:

@@ -343,10 +343,50 @@ def _search_vectors(client: Client, _directory: Path) -> str:
     return sql
 
 
+def _create_sorted_readings(client: Client) -> None:
+    """Create a sorted segment with several blocks, in which 1,000 devices have a reading for each second."""
+    if client.run("SELECT 1 FROM information_schema.tables WHERE table_name = 'sorted_readings'"):
+        return
+    client.run(
+        """CREATE TABLE sorted_readings (device text, at timestamp, event_id bigint)
+        CLUSTERED INTO 1 SHARDS WITH (sort_key = 'device, at')"""
+    )
+    client.run(
+        f"""INSERT INTO sorted_readings
+        SELECT 'device ' || mod(g, 1000), g / 1000 * 1000, mod(g * 7919::bigint, 1000003)
+        FROM generate_series(0, {limits.SEGMENT_BLOCK_ROWS + 999}) AS t (g)"""
+    )
+    client.run("OPTIMIZE TABLE sorted_readings WITH (max_num_segments = 1)")
+
+
+def _select_a_series(client: Client, _directory: Path) -> str:
+    _create_sorted_readings(client)
+    sql = "SELECT event_id FROM sorted_readings WHERE device LIKE '_evice 3' AND at = 0"
+    assert client.run(sql) == [(3 * 7919,)]
+    return sql
+
+
+def _find_an_id(client: Client, _directory: Path) -> str:
+    _create_sorted_readings(client)
+    sql = f"SELECT device FROM sorted_readings WHERE event_id = {24 * 7919}"
+    assert client.run(sql) == [("device 24",)]
+    return sql
+
+
+def _aggregate_a_short_period(client: Client, _directory: Path) -> str:
+    _create_sorted_readings(client)
+    sql = "SELECT count(event_id) FROM sorted_readings WHERE at < 5000"
+    assert client.run(sql) == [(5_000,)]
+    return sql
+
+
 #: Each function runs a statement that should take the path, checks its effect, and returns its text.
 SCENARIOS: dict[AccessPath, Callable[[Client, Path], str]] = {
     AccessPath.VECTOR_INDEX: _search_vectors,
     AccessPath.FILES_IN_ENGINE: _read_a_file,
+    AccessPath.SERIES_DIRECTORIES: _select_a_series,
+    AccessPath.BLOCK_FILTERS: _find_an_id,
+    AccessPath.TIME_SLICES: _aggregate_a_short_period,
     AccessPath.COMBINED_INSERTS: _insert_together,
 }
 

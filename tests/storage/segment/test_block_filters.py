@@ -192,3 +192,14 @@ def test_a_flipped_bit_fails_the_copy_and_hides_no_row(tmp_path: Path) -> None:
         with pytest.raises(ShardFailed, match=f"{FILTERS} is damaged"):
             probe_all()
         shard.close()
+
+
+def test_zero_is_found_in_an_object_that_spells_it_with_a_minus_sign(tmp_path: Path) -> None:
+    """The key is declared only afterwards, so just the filter of the whole object knows its values."""
+    chance = random.Random(0)
+    counts = ["-0" if row == 300 else str(chance.choice((-1, 1)) * chance.randrange(1, 10**9)) for row in range(640)]
+    texts = [f'{{"user":"u{chance.getrandbits(60)}","count":{count}}}' for count in counts]
+    shard = write(tmp_path, _EVENTS, [(f"{chance.getrandbits(64):x}", 1, text) for text in texts])
+    shard.update_definition(table((*_EVENTS[:2], ("o", _LATER))))
+    assert find_blocks(shard, "c3['count']", 0) == [300 // 128]
+    assert find_blocks(shard, "c3['count']", 1) == []

@@ -162,7 +162,7 @@ def test_few_and_many_stretches_are_located_alike(tmp_path: Path, seed: int, mon
         one = SegmentSeries(block.live, directory, block.layout, ())
         one.reduce_to(stretches)
         found: list[int] = []
-        for index, positions in one.locate_rows()[0].items():
+        for index, positions in one.locate_rows().positions.items():
             first, end = segment.starts[index : index + 2]
             found += range(first, end) if positions is None else (positions.astype(int) + first).tolist()
         assert found == expected

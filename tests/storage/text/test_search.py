@@ -439,14 +439,14 @@ def test_matches_are_the_rows_of_a_search(tmp_path, monkeypatch, hits_min, are_d
         # Rows written after the search are not among its matches.
         shard.write(insert({f"later {word}": (0, "a b")}))
         shard.refresh()
-        blocks = shard.blocks_of(matches, ())
+        blocks = shard.blocks_of(matches)
         assert [one for block in blocks for one in block.column("_id", matches.positions(block)).to_pylist()] == wanted
         assert matches.count == len(wanted)
 
 
 def _matching_ids(shard: Shard, query: MatchQuery) -> list[str]:
     matches = shard.matches(SearchRequest(queries=(query,), required=1, sources=()))
-    blocks = shard.blocks_of(matches, ())
+    blocks = shard.blocks_of(matches)
     return [one for block in blocks for one in block.column("_id", matches.positions(block)).to_pylist()]
 
 

@@ -1,0 +1,6 @@
+"""The indexes that choose the rows of a table scan.
+
+`interface.py` says what an index is asked and what it answers, and `order.py` lists the indexes in the order in which a
+scan asks them. `series_conditions.py` and `range_tests.py` are shared by several indexes, and `notes.py` reports what
+each did. Every other module is one index. See docs/architecture/indexes.md.
+"""

@@ -1,0 +1,228 @@
+"""Defines what a scan asks an index, and what the index answers.
+
+An index is a function. It gets the :class:`ScanRequest` and the :class:`Selection` that the indexes before it have
+left, and it returns one of three things:
+
+- a narrower :class:`Selection`, with the conditions that it has decided;
+- ``Declined``, with the reason why it could not help;
+- None, if the scan has nothing to do with it.
+
+It may keep rows that fail the filter, but it must never drop one that passes. A condition is *decided* if it is true
+for every row that is kept. Nothing evaluates it again, and a column that only decided conditions use is not read.
+
+A set of conditions is a mask with one bit for each. In ``WHERE host = 'a' AND x > 5``, the mask 0b01 stands for
+``host = 'a'``, and 0b11 for the whole filter.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
+
+import msgspec
+import numpy as np
+
+from cratepy.execution.scan.block_rows import BlockRows
+from cratepy.execution.scan.pre_execution import PreExecution
+from cratepy.execution.scan.programs import ScanProgram
+from cratepy.execution.scan.pruning import FilterBounds
+from cratepy.functions.evaluate import limit_end
+from cratepy.model.catalog.full_text import subcolumn_path
+from cratepy.model.plan.plans import StatementContext
+from cratepy.model.plan.relations import Limit
+from cratepy.model.settings.access_paths import AccessPath, Declined
+from cratepy.storage.buffer.buffered_segment import SearchableSegment
+from cratepy.storage.operations import ColumnRange
+from cratepy.storage.read.series_selection import FindOptions, SegmentSeries, SeriesCondition, ValueTest
+from cratepy.storage.segment.blocks import Layout
+
+if TYPE_CHECKING:
+    from cratepy.storage.text.matches import Matches
+
+_T = TypeVar("_T")
+_Part = TypeVar("_Part")
+_NO_POSITIONS: Final[Mapping[int, np.ndarray | None]] = {}
+
+#: Drops rows that the statement does not need, such as all but one of each series for DISTINCT. It gets the segments
+#: of one shard in which the directory of series has decided every condition.
+Reducer = Callable[[Sequence[SegmentSeries]], None]
+#: A condition of a PromQL selector: the test of one label, or a function that finds the tests for each directory.
+Matcher = ValueTest | FindOptions
+
+
+class ScanRequest:
+    """What one execution of a scan asks of the indexes. An index reads it and does not change it."""
+
+    __slots__ = (
+        "_remembered",
+        "account_for_block",
+        "bounds",
+        "context",
+        "matcher_conditions",
+        "matchers",
+        "program",
+        "reducer",
+        "searched_source",
+        "series_sources",
+        "text_matches",
+    )
+
+    def __init__(
+        self,
+        program: ScanProgram,
+        context: StatementContext,
+        *,
+        matchers: Sequence[Matcher] = (),
+        series_sources: frozenset[str] = frozenset(),
+        reducer: Reducer | None = None,
+        text_matches: Sequence[Matches] = (),
+        account_for_block: Callable[[int], None] | None = None,
+    ) -> None:
+        #: The scan's plan. Bit ``1 << i`` of a mask stands for ``program.conditions[i]``.
+        self.program = program
+        self.context = context
+        #: The ranges of values that the filter allows, with the parameters of this execution.
+        self.bounds = FilterBounds(program, context)
+        #: Conditions beyond the filter, whose bits follow those of the filter. The caller tests those that stay
+        #: undecided, so an index may ignore them.
+        self.matchers = self._number_matchers(matchers) if matchers else ()
+        #: The mask of all matchers.
+        self.matcher_conditions = ((1 << len(self.matchers)) - 1) << len(program.conditions)
+        #: The columns that the caller knows to be constant in a series, such as a metric's name and its labels.
+        self.series_sources = series_sources
+        self.reducer = reducer
+        #: For each shard, the result of the scan's full-text search. It is empty if there is no search.
+        self.text_matches = text_matches
+        #: A caller that cannot leave conditions to the engine sets this. Comparisons are then applied however many
+        #: rows pass. It is called after each such block with the bytes of the kept positions, and may raise an error.
+        self.account_for_block = account_for_block
+        #: The column of which the statement needs only one end, as in ``GROUP BY minute ORDER BY minute LIMIT 5``.
+        self.searched_source: str | None = None
+        self._remembered: dict[Callable[..., Any], Any] = {}
+
+    def _number_matchers(self, matchers: Sequence[Matcher]) -> list[SeriesCondition]:
+        """Give each matcher the next free bit, and leave out those that the filter implies."""
+        conditions: list[SeriesCondition] = []
+        for matcher in matchers:
+            bit = 1 << (len(self.program.conditions) + len(conditions))
+            if not isinstance(matcher, ValueTest):
+                conditions.append(SeriesCondition(bit, options=(), find_options=matcher))
+            elif not self._is_implied(matcher):
+                conditions.append(SeriesCondition(bit, options=((matcher,),)))
+        return conditions
+
+    def _is_implied(self, test: ValueTest) -> bool:
+        """Return True if the filter lists values for the test's column, and all of them pass the test.
+
+        The planner turns ``{pod="a"}`` into ``labels['pod'] = 'a'``, so the matcher itself adds nothing.
+        """
+        source = test.source if test.label is None else subcolumn_path(test.source, test.label)
+        exact = self.bounds.exact.get(source)
+        if exact is None or not exact.range.values or test.values is None:
+            return False
+        return exact.range.values <= test.values
+
+    def copy_conditions(self, context: StatementContext) -> ScanRequest:
+        """Return a request with the same conditions and no reducer, which another thread may use."""
+        copy = ScanRequest(self.program, context, series_sources=self.series_sources)
+        copy.matchers = self.matchers
+        copy.matcher_conditions = self.matcher_conditions
+        return copy
+
+    def is_filter_decided(self, decided: int) -> bool:
+        """Return True if a mask has all conditions of the filter."""
+        return not self.program.all_conditions & ~decided
+
+    def find_limit(self, decided: int) -> int | None:
+        """Return how many rows are enough for the statement once these conditions are decided, or None for all."""
+        program = self.program
+        if program.plan.filter is None:
+            return program.plan.limit
+        if self.is_filter_decided(decided) and program.parents and isinstance(program.parents[0], Limit):
+            return limit_end(program.parents[0], self.context)
+        return None
+
+    def remember(self, compute: Callable[..., _T], *arguments: object) -> _T:
+        """Return ``compute(self, *arguments)``. Later calls with that function get the result of the first."""
+        if compute not in self._remembered:
+            self._remembered[compute] = compute(self, *arguments)
+        result: _T = self._remembered[compute]
+        return result
+
+
+class SegmentRows(msgspec.Struct, frozen=True):
+    """The rows that are left of one segment, or of the write buffer, before any of its blocks is opened."""
+
+    live: SearchableSegment
+    layout: Layout
+    #: The ascending indexes of the blocks that are left.
+    blocks: Sequence[int]
+    #: The ranges of the filter that are still worth testing against what the segment knows of its blocks.
+    ranges: Sequence[ColumnRange]
+    #: By the index of a block, the ascending positions of the rows that are left. They count deleted rows too, which
+    #: the scan drops later. A block that is missing here, or has None, keeps all its rows.
+    positions: Mapping[int, np.ndarray | None] = _NO_POSITIONS
+    #: The conditions that are decided for these rows.
+    decided: int = 0
+    #: The conditions that an index will test in these rows once the blocks are open.
+    pending: int = 0
+
+    def with_blocks(self, blocks: Sequence[int]) -> SegmentRows:
+        """Return the rows of only some of the blocks."""
+        return SegmentRows(self.live, self.layout, blocks, self.ranges, self.positions, self.decided, self.pending)
+
+
+class Selection(msgspec.Struct, Generic[_Part], frozen=True):
+    """The rows that may pass a scan's filter, as segments or as blocks, in scan order."""
+
+    parts: Sequence[_Part]
+    #: The conditions that are decided for all parts. One that is decided for only some is in their own ``decided``.
+    decided: int = 0
+
+
+Segments = Selection[SegmentRows]
+Blocks = Selection[BlockRows]
+
+
+class SegmentIndex(msgspec.Struct, frozen=True, eq=False):
+    """An index that is asked about the segments of one shard. A block that it rules out is never opened."""
+
+    path: AccessPath
+    choose: Callable[[ScanRequest, Segments], Segments | Declined | None]
+
+
+class ShardIndex(msgspec.Struct, frozen=True, eq=False):
+    """An index that is asked about the open blocks of one shard."""
+
+    path: AccessPath
+    choose: Callable[[ScanRequest, Blocks], Blocks | Declined | None]
+
+
+class ScanIndex(msgspec.Struct, frozen=True, eq=False):
+    """An index that is asked once, about the blocks of all shards, because its cost depends on their total."""
+
+    path: AccessPath
+    choose: Callable[[ScanRequest, Blocks], Blocks | Declined | None]
+
+
+class EngineIndex(msgspec.Struct, frozen=True, eq=False):
+    """An index that is asked only if many rows are still left. It may use the engine and the worker threads."""
+
+    path: AccessPath
+    choose: Callable[[ScanRequest, Blocks, PreExecution], Awaitable[Blocks | Declined | None]]
+
+
+Index = SegmentIndex | ShardIndex | ScanIndex | EngineIndex
+
+
+def narrow_segments(given: Segments, choose_blocks: Callable[[SegmentRows], Sequence[int]]) -> Segments | None:
+    """Keep in each segment the blocks that a function chooses among its own. Return None if it drops none."""
+    narrowed: list[SegmentRows] | None = None
+    for number, rows in enumerate(given.parts):
+        if not rows.blocks:
+            continue
+        chosen = choose_blocks(rows)
+        if len(chosen) < len(rows.blocks):
+            narrowed = narrowed or list(given.parts)
+            narrowed[number] = rows.with_blocks(chosen)
+    return None if narrowed is None else Selection(narrowed, given.decided)

@@ -1,0 +1,130 @@
+"""Asks indexes on behalf of a scan, and turns their answers into the notes of its access paths.
+
+An index is asked about each shard, and a path may have several entries in the list. A scan still leaves one note for
+each path: it is taken if any answer narrowed the rows. The path's group, such as ``row_selection``, gets a note too.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Sequence
+from typing import Any, TypeVar
+
+import msgspec
+import numpy as np
+from pyroaring import BitMap
+
+from cratepy.execution.scan.block_rows import BlockRows
+from cratepy.execution.scan.indexes.interface import Blocks, EngineIndex, Index, ScanRequest, SegmentRows, Selection
+from cratepy.execution.scan.indexes.order import INDEXES
+from cratepy.execution.scan.pre_execution import PreExecution
+from cratepy.model.settings.access_paths import TAKEN, AccessPath, Declined, PathWork, add_notes
+
+_Part = TypeVar("_Part")
+
+
+class _Measurement(msgspec.Struct):
+    """What one index has left and how long it took, summed over the shards. Only EXPLAIN ANALYZE collects it."""
+
+    rows: int = 0
+    blocks: int = 0
+    seconds: float = 0.0
+
+
+class IndexNotes:
+    """Collects the answers of the indexes to one execution of a scan."""
+
+    __slots__ = ("_measurements", "_reasons", "_request")
+
+    def __init__(self, request: ScanRequest) -> None:
+        self._request = request
+        #: For each index that has answered: TAKEN, or its reason for declining.
+        self._reasons: dict[Index, str] = {}
+        self._measurements: dict[Index, _Measurement] = {}
+
+    def ask(self, index: Index, given: Selection[_Part]) -> Selection[_Part]:
+        """Return the rows that an index leaves, which are the given ones unless it is taken."""
+        choose: Callable[..., Any] = index.choose
+        if not self._request.context.is_profiled:
+            answer = choose(self._request, given)
+            return given if answer is None else self._record(index, given, answer)
+        started = time.perf_counter()
+        left = self._record(index, given, choose(self._request, given))
+        self._measure(index, left, started)
+        return left
+
+    async def ask_with_engine(self, index: EngineIndex, given: Blocks, steps: PreExecution) -> Blocks:
+        """Do what :meth:`ask` does, for an index that waits for the engine."""
+        started = time.perf_counter()
+        left = self._record(index, given, await index.choose(self._request, given, steps))
+        if self._request.context.is_profiled:
+            self._measure(index, left, started)
+        return left
+
+    def _record(
+        self, index: Index, given: Selection[_Part], answer: Selection[_Part] | Declined | None
+    ) -> Selection[_Part]:
+        if answer is None:
+            return given
+        if isinstance(answer, Declined):
+            self._reasons.setdefault(index, answer.reason)
+            return given
+        self._reasons[index] = TAKEN
+        if given.decided & ~answer.decided:
+            # What holds for the given rows holds for any subset, so an index need not repeat it.
+            return Selection(answer.parts, answer.decided | given.decided)
+        return answer
+
+    def _measure(self, index: Index, left: Selection[Any], started: float) -> None:
+        measurement = self._measurements.setdefault(index, _Measurement())
+        measurement.seconds += time.perf_counter() - started
+        counts = [count for part in left.parts for count in _count_rows_by_block(part) if count]
+        measurement.rows += sum(counts)
+        measurement.blocks += len(counts)
+
+    def publish(self) -> None:
+        """Add the notes of the answers so far to those of the statement."""
+        if not self._reasons:
+            return
+        # The last index of a path or a group speaks for it, but one that declined never overrides one that was taken.
+        speakers: dict[AccessPath, Index] = {}
+        reasons = self._reasons
+        for index in INDEXES:
+            if index in reasons:
+                for path in index.path.with_group:
+                    if reasons[index] == TAKEN or path not in speakers or reasons[speakers[path]] != TAKEN:
+                        speakers[path] = index
+        context = self._request.context
+        if context.is_profiled:
+            notes = {(path.value, reasons[index]): self._describe_work(path, index) for path, index in speakers.items()}
+            add_notes(context.path_notes, dict(notes))
+        else:
+            for path, index in speakers.items():
+                context.path_notes[path, reasons[index]] = None
+        self._reasons = {}
+        self._measurements = {}
+
+    def _describe_work(self, path: AccessPath, speaker: Index) -> PathWork:
+        """Return the time of all indexes of a path or a group, and what was left after the one that speaks for it."""
+        measured = self._measurements
+        seconds = sum(measured[index].seconds for index in measured if path in index.path.with_group)
+        if self._reasons[speaker] != TAKEN:
+            return PathWork(seconds=seconds)
+        return PathWork(measured[speaker].rows, measured[speaker].blocks, seconds)
+
+
+def _count_rows_by_block(part: SegmentRows | BlockRows) -> Sequence[int]:
+    """Return the number of live rows that are left in each block of a part."""
+    if isinstance(part, BlockRows):
+        return [part.row_count]
+    starts = part.live.segment.starts
+    deletes = part.live.deletes or BitMap()
+    counts = []
+    for index in part.blocks:
+        start, end = starts[index], starts[index + 1]
+        positions = part.positions.get(index)
+        if positions is None:
+            counts.append(end - start - deletes.range_cardinality(start, end))
+        else:
+            counts.append(len(BitMap((positions.astype(np.int64) + start).tolist()) - deletes))
+    return counts
