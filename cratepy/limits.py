@@ -1070,6 +1070,23 @@ SHARD_BUFFER_BYTES_MIN: Final = 1 * MIB
 #: A refresh builds a segment if the buffer has more rows than this, or if it was first refreshed this long ago.
 REFRESHED_BUFFER_ROWS_MAX: Final = 262_144
 REFRESHED_BUFFER_AGE_S: Final = 300.0
+#: A head of series is full when it has ``RUN_ROWS_PER_SERIES`` rows for each series, within these bounds. The upper one
+#: determines how long a restart takes. It is also full this long after its first refresh.
+HEAD_ROWS_MIN: Final = 524_288
+HEAD_ROWS_MAX: Final = 6_291_456
+HEAD_AGE_S: Final = 7_200.0
+#: The quota of a write buffer with a head, however few there are. The head is full at this share of its quota, so that
+#: it is written in the background before a writer has to wait for that.
+HEAD_BYTES_MAX: Final = 256 * MIB
+HEAD_FULL_SHARE: Final = 0.8
+#: The series whose last times a shard remembers from its earlier heads, at 16 bytes each.
+HEAD_INHERITED_SERIES_MAX: Final = 1_048_576
+#: The rows of a head that scans read as one sorted segment. A refresh sorts at most so many again.
+HEAD_RANGE_ROWS_MAX: Final = 1_048_576
+#: How often a refresh that waits for other maintenance checks whether it may run beside the writing of a head.
+REFRESH_LOCK_POLL_S: Final = 0.02
+#: After this many bytes of series a translog file defines them anew, so that its reader can forget the earlier ones.
+TRANSLOG_SERIES_BYTES_MAX: Final = 256 * MIB
 #: Bytes of string views and filtered columns kept for scans, over all shards of a node. The cache of unpacked column
 #: chunks has the same size.
 COLUMN_CACHE_BYTES_MAX: Final = 512 * MIB

@@ -35,6 +35,8 @@ class SeriesRows:
     points: pa.RecordBatch
     #: Returns the series columns of the rows at some indexes (int64), including the column of the id.
     read_series: Callable[[np.ndarray], pa.RecordBatch]
+    #: The names and types of those columns, if they are known without reading any. No type is a dictionary.
+    series_schema: pa.Schema | None = None
 
     @property
     def num_rows(self) -> int:
@@ -47,6 +49,7 @@ class SeriesRows:
             fingerprints=self.fingerprints[indexes],
             points=self.points.take(indexes),
             read_series=lambda wanted: self.read_series(indexes[wanted]),
+            series_schema=self.series_schema,
         )
 
     def to_batch(self) -> pa.RecordBatch:

@@ -12,6 +12,7 @@ from typing import Literal
 import pyarrow as pa
 
 from cratepy.model.catalog.full_text import TextQuery
+from cratepy.model.series_rows import SeriesRows
 from cratepy.records import dataclass
 from cratepy.storage.rows.tuple_rows import TupleRow
 
@@ -29,8 +30,8 @@ class WriteBatch:
     kind: Literal["insert", "index", "delete"]
     ids: Sequence[str]
     #: One row per id, in storage representation (columns ``c<oid>``, text as utf8), or None for a delete. A column
-    #: that is left out has its missing value.
-    rows: pa.RecordBatch | TupleRow | None
+    #: that is left out has its missing value. ``SeriesRows`` can only be inserted, and their ids are ``SeriesIds``.
+    rows: pa.RecordBatch | TupleRow | SeriesRows | None
     primary_term: int
     #: The (seq_no, primary_term) that each row must currently have, or None for a row without a condition.
     expected: Sequence[tuple[int, int] | None] | None = None
@@ -51,6 +52,7 @@ class WriteBatch:
         assert len(self.ids) > 0, "an empty batch is the caller's to skip"
         assert (self.rows is None) == (self.kind == "delete")
         assert self.rows is None or self.rows.num_rows == len(self.ids)
+        assert type(self.rows) is not SeriesRows or (self.kind, self.expected, self.versions) == ("insert", None, None)
         assert self.expected is None or len(self.expected) == len(self.ids)
 
 

@@ -39,6 +39,7 @@ from cratepy.storage.core.change_tracking import Snapshot, cover_added_rows, cov
 from cratepy.storage.core.global_checkpoint import GlobalCheckpoint
 from cratepy.storage.core.health import DEFERRABLE_ERRORS
 from cratepy.storage.core.shard_core import ShardCore
+from cratepy.storage.head.head_segment import HeadSegment
 from cratepy.storage.io.filesystem import FileSystem
 from cratepy.storage.maintenance.downloading import ReadFile, download_segments
 from cratepy.storage.maintenance.maintainer import ShardMaintainer
@@ -53,7 +54,7 @@ from cratepy.storage.operations import (
     WriteBatch,
     WriteResult,
 )
-from cratepy.storage.read.lookup import are_all_new_ids, get_rows, last_buffered_seq_no
+from cratepy.storage.read.lookup import ShardState, are_all_new_ids, get_rows, last_buffered_seq_no
 from cratepy.storage.read.scanning import ChooseBlocks, LiveBlock, live_blocks, stores_large_integer
 from cratepy.storage.replica.change_feed import ChangeFeed
 from cratepy.storage.replica.follower import PrimaryHistory
@@ -511,7 +512,7 @@ class Shard:
         """Return the stored segments."""
         return [live.segment for live in self._core.state.segments]
 
-    def searchable_segments(self) -> list[Segment | BufferedSegment]:
+    def searchable_segments(self) -> list[Segment | BufferedSegment | HeadSegment]:
         """Return the stored segments, followed by the buffered rows as of the last refresh."""
         return [live.segment for live in self._core.state.searchable]
 
@@ -679,7 +680,7 @@ class Shard:
         is due.
         """
         core = self._core
-        return core.buffered_bytes > core.buffer_bytes_max or core.log.uncompressed_bytes > self._maintainer.flush_bytes
+        return core.growing_bytes > core.buffer_bytes_max or core.log.uncompressed_bytes > self._maintainer.flush_bytes
 
     @property
     def flush_bytes(self) -> int:
@@ -705,6 +706,22 @@ class Shard:
     def buffered_bytes(self) -> int:
         """Return the estimated memory of the rows that are not in a segment yet."""
         return self._core.buffered_bytes
+
+    @property
+    def growing_bytes(self) -> int:
+        """Return :attr:`buffered_bytes` without a head that is being written already."""
+        return self._core.growing_bytes
+
+    @property
+    def has_head(self) -> bool:
+        """Return True if the write buffer has rows of series."""
+        state = self._core.held
+        return isinstance(state, ShardState) and state.active.head is not None
+
+    @property
+    def has_had_head(self) -> bool:
+        """Return True if the copy has received rows of series since it was opened."""
+        return self._core.has_had_head
 
     @property
     def has_unrefreshed_changes(self) -> bool:
@@ -843,9 +860,11 @@ class Shard:
 
     @property
     def wants_segment(self) -> bool:
-        """Return True if the write buffer exceeds its quota, is stuck, or has rows of a table to be compacted."""
+        """Return True if the write buffer exceeds its quota, is stuck, has a full head, or is to be compacted."""
         core = self._core
-        size = core.buffered_bytes
+        size = core.growing_bytes
+        if core.is_head_full:
+            return True
         return size > core.buffer_bytes_max or self.is_buffer_stuck or (size > 0 and core.layout.is_compacted)
 
     @property

@@ -26,7 +26,8 @@ def shard_stats(core: ShardCore) -> ShardStats:
         )
         if state.ranges:
             segments = (*segments, _describe_buffer(core, state.ranges))
-        buffered_rows = state.active.row_count + (0 if state.frozen is None else state.frozen.row_count)
+        buffers = [buffer for buffer in (state.active, state.frozen) if buffer is not None]
+        buffered_rows = sum(buffer.row_count + buffer.head_row_count for buffer in buffers)
     return ShardStats(
         docs=sum(segment.rows - segment.deleted for segment in segments),
         deleted=sum(segment.deleted for segment in segments),

@@ -72,7 +72,9 @@ class ShardStore:
         self._closed, self._closed_earlier = weakref.WeakSet[Shard](), weakref.WeakSet[Shard]()
         #: The cached result of :meth:`shards`, reset when a copy is opened or closed.
         self._sorted: list[Shard] | None = None
-        self._buffer_quota = 0
+        #: The active copies that have had a head of series, and the quotas of the others and of these.
+        self._with_heads: set[tuple[str, int]] = set()
+        self._buffer_quotas = 0, 0
         #: The tables whose parent directories are known to be durable, except for directories created since.
         self._synced_tables: set[str] = set()
         #: True if the directory of all tables, and the entries it had at startup, are known to be durable.
@@ -181,6 +183,10 @@ class ShardStore:
                 self._active[key] = copy
             else:
                 self._active.pop(key, None)
+            if key in self._active and self._active[key].has_had_head:
+                self._with_heads.add(key)
+            else:
+                self._with_heads.discard(key)
             self._update_buffer_quotas(copy)
 
     def _sync_parent_directories(self, directory: Path, *, is_new: bool) -> None:
@@ -438,12 +444,16 @@ class ShardStore:
         # Distribute only half of the memory, to leave room for frozen buffers that are being written.
         share = self.buffered_bytes_max // 2 // max(1, len(self._active))
         share = max(limits.SHARD_BUFFER_BYTES_MIN, min(limits.SHARD_BUFFER_BYTES_MAX, share))
-        if share != self._buffer_quota:
-            self._buffer_quota = share
-            for shard in self._active.values():
-                shard.buffer_bytes_max = share
-        elif opened is not None:
-            opened.buffer_bytes_max = share
+        # A head needs many rows of each series, so the few copies that have one share that half only with each other.
+        # The largest buffers are written early if all of them together come near the limit.
+        head_share = self.buffered_bytes_max // 2 // max(1, len(self._with_heads))
+        head_share = max(share, min(limits.HEAD_BYTES_MAX, head_share))
+        changed = [] if opened is None else [opened]
+        if (share, head_share) != self._buffer_quotas:
+            self._buffer_quotas = share, head_share
+            changed += self._active.values()
+        for shard in changed:
+            shard.buffer_bytes_max = head_share if shard.has_had_head else share
 
     def close(self) -> None:
         """Close every shard durably, then notify the remaining durability waiters."""

@@ -80,6 +80,7 @@ class Capability(IntEnum):
     MEAN_REFINEMENTS = 16  # Computes and merges the partial aggregates ``_origin`` and ``_mean_offset``.
     REVISED_RULES = 16  # Obeys the comment ``revised rules`` in stored SQL, and has the functions of those rules.
     SET_POSITIONS = 16  # Numbers the rows of set-returning calls by the item ``_position``.
+    TRANSLOG_FORMAT_3 = 17  # Reads translog records of the kind ``series``.
 
 
 #: The protocol level of this node.

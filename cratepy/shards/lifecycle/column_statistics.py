@@ -18,6 +18,7 @@ from cratepy.model.plan.statistics import ColumnStatistics
 from cratepy.storage.buffer.buffered_segment import BufferedBlock, BufferedSegment
 from cratepy.storage.chunks.encoding import ColumnChunk, Encoding
 from cratepy.storage.chunks.sketches import distinct_count
+from cratepy.storage.head.head_segment import HeadBlock, HeadSegment
 from cratepy.storage.segment.blocks import Layout
 from cratepy.storage.segment.object_keys import key_metadata
 from cratepy.storage.segment.segment import Segment
@@ -84,7 +85,9 @@ def estimate_column_statistics(
     )
 
 
-def _read_metadata(block: StoredBlock | BufferedBlock, source: str, leaf: Subcolumn | None) -> ColumnChunk | None:
+def _read_metadata(
+    block: StoredBlock | BufferedBlock | HeadBlock, source: str, leaf: Subcolumn | None
+) -> ColumnChunk | None:
     if isinstance(block, StoredBlock) and block.file.mapped is None:
         return block.chunk_metadata(source)  # Planning never waits for a repository.
     try:
@@ -108,7 +111,7 @@ def _are_most_partitions_idle(shards: Sequence[Shard]) -> bool:
 
 
 def _estimate_distinct_from_sketches(
-    segments: Sequence[Segment | BufferedSegment], source: str, table_rows: int
+    segments: Sequence[Segment | BufferedSegment | HeadSegment], source: str, table_rows: int
 ) -> float | None:
     """Estimate the column's distinct count from the sketches. Return None unless most sampled rows are in blocks with a
     sketch.

@@ -11,6 +11,7 @@ general/refresh, sql/statements/create-table "WITH"):
 - A shard above its quota of the write buffer builds a segment in any case. The quotas shrink when further shards open,
   so this also happens to shards that are no longer written. With so many shards that their least quotas add up to too
   much, the largest buffers are built.
+- A shard whose head of series is full is flushed.
 - ``translog.flush_threshold_size`` (512 MB): flush above this size, even if refreshing is off. A shard without writes
   for ``limits.SHARD_INACTIVE_S`` is flushed so that a restart has little to replay. A shard whose write found the disk
   full is flushed to free its translog's space.
@@ -170,7 +171,7 @@ class Schedule:
         """Have the largest buffers built if the node's memory for them is nearly used up, before writers must wait."""
         chosen = set(map(id, due.build))
         sizes = [
-            (shard.buffered_bytes, shard) for shard in shards if id(shard) not in chosen and not shard.is_buffer_stuck
+            (shard.growing_bytes, shard) for shard in shards if id(shard) not in chosen and not shard.is_buffer_stuck
         ]
         total = sum(size for size, _ in sizes)
         if total <= _PRESSURE_SHARE * self._buffered_bytes_max:
@@ -325,7 +326,9 @@ class Refresher:
         await self._workers.run_file_io(shard.refresh)
 
     async def _build(self, shard: Shard) -> None:
-        await self._workers.run_file_io(shard.build_segment)
+        # The translog of a head is trimmed with it, because replaying more than one head would make a restart slow.
+        is_flushed = shard.has_head and not shard.is_buffer_stuck
+        await self._workers.run_file_io(shard.flush if is_flushed else shard.build_segment)
 
     async def _flush(self, shard: Shard) -> None:
         await self._workers.run_file_io(shard.flush)
@@ -369,8 +372,9 @@ class Refresher:
         def merge() -> bool:
             return shard.merge(bytes_min=limits.MERGE_SMALL_BYTES_MAX, pause=pause)
 
-        if is_merged := await run_in_thread(merge, limiter=self._big_merges):
-            # The replaced files stay on disk until a new manifest omits them.
+        is_merged = await run_in_thread(merge, limiter=self._big_merges)
+        # The replaced files stay on disk until a new manifest omits them. A head is not cut short for that.
+        if is_merged and not shard.has_head:
             await self._workers.run_file_io(shard.flush)
         return is_merged
 

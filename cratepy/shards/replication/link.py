@@ -153,7 +153,7 @@ class ReplicaLink:
         async with self._retain_history() as manifest:
             reached = await self._start_recovery(manifest)
             reader = self.group.shard.replication.log_reader(after=reached)
-            reader.needs_format_1 = self._transport.message_version(self.node_id) < Capability.TRANSLOG_FORMAT_2
+            reader.format = _find_translog_format(self._transport.message_version(self.node_id))
             complete_at: int | None = None
             pauses = 0
             while complete_at is None or self.group.get_local_checkpoint(self.allocation_id) < complete_at:
@@ -361,6 +361,13 @@ class ReplicaLink:
             sent += len(data)
             if not data:
                 break
+
+
+def _find_translog_format(protocol_level: int) -> int:
+    """Return the newest format of translog records that a node of this level reads."""
+    if protocol_level >= Capability.TRANSLOG_FORMAT_3:
+        return 3
+    return 2 if protocol_level >= Capability.TRANSLOG_FORMAT_2 else 1
 
 
 def _next_update_time() -> float:

@@ -25,6 +25,7 @@ from cratepy.storage.chunks.dictionary_codes import Codes
 from cratepy.storage.chunks.encoding import ColumnChunk
 from cratepy.storage.chunks.statistics import BlockStatistics, combine_bounds, may_match
 from cratepy.storage.chunks.string_ranges import ReadStrings
+from cratepy.storage.head.head_segment import HeadSegment
 from cratepy.storage.operations import Bounds, ColumnRange
 from cratepy.storage.rows.cells import CellReader, read_null
 from cratepy.storage.segment.blocks import Layout
@@ -59,7 +60,7 @@ class ColumnReads:
     now: int = 0
     #: The value of ``now`` when each column was last read, by source.
     read_at: dict[str, int] = field(default_factory=dict)
-    #: The memory of the encoded columns. Each refresh counts it again.
+    #: The memory of the encoded columns, and of what makes a head searchable. Each refresh counts it again.
     encoded_bytes: int = 0
 
 
@@ -91,7 +92,7 @@ class BufferedBlock:
     @property
     def raw_bytes(self) -> int:
         """Estimate the size of the rows."""
-        return self.buffer.buffered_bytes * self.row_count // self.buffer.row_count
+        return self.buffer.ordinary_bytes * self.row_count // self.buffer.row_count
 
     def has(self, source: str) -> bool:
         """Return True if the rows have the column or sub-column ``source``."""
@@ -286,8 +287,10 @@ class BufferedSegment:
 class LiveRange:
     """A range of buffered rows together with its deleted rows as of one refresh, like a ``LiveSegment``."""
 
-    segment: BufferedSegment
+    #: Ordinary rows in the order of writing, or rows of the buffer's head in the order of their series.
+    segment: BufferedSegment | HeadSegment
     deletes: BitMap | None
+    buffer: WriteBuffer
 
     @property
     def deleted(self) -> int:

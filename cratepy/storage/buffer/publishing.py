@@ -3,6 +3,8 @@
 Each range costs a query about as much as a segment does. The rows of a refresh therefore join the ranges before them
 until the next one is several times as long, which keeps the number of ranges and of rewrites of a row logarithmic. A
 refresh encodes the columns that recent scans have read, so that a dashboard does not wait for that.
+
+The rows of a head have ranges of their own, which are joined by the same rule and are sorted by series.
 """
 
 from __future__ import annotations
@@ -11,12 +13,15 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
 
+import numpy as np
 from pyroaring import BitMap
 
 from cratepy import limits
 from cratepy.storage.buffer.buffered_segment import BufferedBlock, BufferedSegment, ColumnReads, LiveRange
-from cratepy.storage.buffer.write_buffer import WriteBuffer
+from cratepy.storage.buffer.write_buffer import FIRST_HEAD_ROW, WriteBuffer
 from cratepy.storage.chunks.column_cache import ColumnCache
+from cratepy.storage.head.head_segment import HeadSegment
+from cratepy.storage.head.series_head import SeriesHead
 from cratepy.storage.segment.blocks import Layout
 
 #: A range stays as it is if it has more than this many times the rows that follow it.
@@ -32,26 +37,57 @@ _EVICTED_TOGETHER: Final = 16
 class BufferPublisher:
     """Creates the ranges of one shard copy. Use it under the maintenance lock."""
 
-    __slots__ = ("_cache", "_replaced_keys", "reads")
+    __slots__ = ("_cache", "_labeled_sources", "_replaced_keys", "reads")
 
     def __init__(self, cache: ColumnCache) -> None:
         self.reads = ColumnReads()
         self._cache = cache
         self._replaced_keys: set[object] = set()
+        #: The object columns whose labels a query has needed in any head of this copy.
+        self._labeled_sources: set[str] = set()
 
     def extend(
-        self, ranges: Sequence[LiveRange], buffer: WriteBuffer, *, end: int, dead: BitMap, layout: Layout
+        self, ranges: Sequence[LiveRange], buffer: WriteBuffer, *, end: int, head_end: int, dead: BitMap, layout: Layout
     ) -> tuple[LiveRange, ...]:
-        """Return the ranges that cover the buffer's rows up to ``end``, of which the rows ``dead`` are deleted.
+        """Return the ranges that cover the buffer's ordinary rows up to ``end``, and then its head up to ``head_end``.
 
-        ``ranges`` are those of the last refresh.
+        The rows ``dead`` are deleted. ``ranges`` are those of the last refresh.
         """
-        segments = [live.segment for live in ranges]
+        ordinary = self._extend_ordinary(ranges, buffer, end, layout)
+        extended = [LiveRange(segment, _find_deletes(segment.block, dead), buffer) for segment in ordinary]
+        if buffer.head is not None and head_end:
+            earlier = {live.segment.key: live.deletes for live in ranges}
+            for segment in self._extend_head(ranges, buffer.head, head_end, layout):
+                deletes = _find_head_deletes(segment, dead, earlier.get(segment.key))
+                extended.append(LiveRange(segment, deletes, buffer))
+        return tuple(extended)
+
+    def _extend_head(
+        self, ranges: Sequence[LiveRange], head: SeriesHead, end: int, layout: Layout
+    ) -> list[HeadSegment]:
+        segments = [live.segment for live in ranges if isinstance(live.segment, HeadSegment)]
+        first = segments[-1].rows_by_series.end if segments else 0
+        while first < end:
+            stop = min(end, first + limits.HEAD_RANGE_ROWS_MAX)
+            while segments and _should_join(segments[-1].rows, stop - first, limits.HEAD_RANGE_ROWS_MAX):
+                first = segments.pop().rows_by_series.first
+            segments.append(HeadSegment(head, first=first, end=stop, layout=layout, cache=self._cache))
+            first = stop
+        # Each head registers all series again. Their labels are split as they arrive, and not by the next query.
+        self._labeled_sources.update(head.labels.sources)
+        for source in self._labeled_sources:
+            head.labels.find_labels(source, head.series_count)
+        return segments
+
+    def _extend_ordinary(
+        self, ranges: Sequence[LiveRange], buffer: WriteBuffer, end: int, layout: Layout
+    ) -> list[BufferedSegment]:
+        segments = [live.segment for live in ranges if isinstance(live.segment, BufferedSegment)]
         first = segments[-1].block.end if segments else 0
         while first < end:
             stop = min(end, first + limits.SEGMENT_BLOCK_ROWS)
             replaced: list[BufferedBlock] = []
-            while segments and _should_join(segments[-1].rows, stop - first):
+            while segments and _should_join(segments[-1].rows, stop - first, limits.SEGMENT_BLOCK_ROWS):
                 replaced.insert(0, segments.pop().block)
                 first = replaced[0].first
             block = BufferedBlock(buffer, first=first, end=stop, layout=layout, cache=self._cache, reads=self.reads)
@@ -60,7 +96,7 @@ class BufferPublisher:
                 block.encode_columns(self._list_recent_reads(), replaced=replaced)
             segments.append(BufferedSegment(block))
             first = stop
-        return tuple(LiveRange(segment, _find_deletes(segment.block, dead)) for segment in segments)
+        return segments
 
     def _list_recent_reads(self) -> list[str]:
         """Return the columns that scans have read lately, and forget the others."""
@@ -71,9 +107,10 @@ class BufferPublisher:
 
     def replace(self, before: Sequence[LiveRange], after: Sequence[LiveRange]) -> set[object]:
         """Record that scans now read other ranges, and return the keys whose cache entries are to be evicted."""
-        self.reads.encoded_bytes = sum(live.segment.block.encoded_bytes for live in after)
+        heads = {live.segment.head for live in after if isinstance(live.segment, HeadSegment)}
+        self.reads.encoded_bytes = sum(map(_measure, after)) + sum(head.labels.held_bytes for head in heads)
         kept = {live.segment.key for live in after}
-        read = (live.segment.key for live in before if live.segment.block.encoded_bytes or live.deletes)
+        read = (live.segment.key for live in before if _measure(live) or live.deletes)
         self._replaced_keys.update(key for key in read if key not in kept)
         if after and len(self._replaced_keys) < _EVICTED_TOGETHER:
             return set()
@@ -81,9 +118,15 @@ class BufferPublisher:
         return evicted
 
 
-def _should_join(rows: int, later_rows: int) -> bool:
+def _measure(live: LiveRange) -> int:
+    """Return the memory that a range holds outside the node's caches."""
+    segment = live.segment
+    return segment.rows_by_series.held_bytes if isinstance(segment, HeadSegment) else segment.block.encoded_bytes
+
+
+def _should_join(rows: int, later_rows: int, rows_max: int) -> bool:
     """Return True if a range is to be joined with the rows that follow it."""
-    return rows <= max(_OUTWEIGHS * later_rows, _NEGLIGIBLE_ROWS) and rows + later_rows <= limits.SEGMENT_BLOCK_ROWS
+    return rows <= max(_OUTWEIGHS * later_rows, _NEGLIGIBLE_ROWS) and rows + later_rows <= rows_max
 
 
 def _find_deletes(block: BufferedBlock, dead: BitMap) -> BitMap | None:
@@ -91,3 +134,14 @@ def _find_deletes(block: BufferedBlock, dead: BitMap) -> BitMap | None:
     if not dead.range_cardinality(block.first, block.end):
         return None
     return (dead & BitMap(range(block.first, block.end))).shift(-block.first)
+
+
+def _find_head_deletes(segment: HeadSegment, dead: BitMap, earlier: BitMap | None) -> BitMap | None:
+    """Return the positions in the segment of the buffer's rows ``dead``, given those of the last refresh."""
+    rows = segment.rows_by_series
+    first, end = FIRST_HEAD_ROW + rows.first, FIRST_HEAD_ROW + rows.end
+    if dead.range_cardinality(first, end) == len(earlier or ()):
+        return earlier
+    is_dead: np.ndarray = np.zeros(rows.end, bool)
+    is_dead[np.array((dead & BitMap(range(first, end))).to_array(), np.int64) - FIRST_HEAD_ROW] = True
+    return BitMap(is_dead.take(rows.rows).nonzero()[0].tolist())

@@ -10,6 +10,10 @@ batches neither slow down a scan nor waste memory. Tuple rows stay tuples until 
 Deletes and the rows of small batches are indexed in a dict by id. The rows of large batches
 (:class:`~cratepy.storage.rows.ids.IdArray`) are in an ``IdIndex``, where a row is valid unless it is marked
 dead. If both have an id, the dict entry is newer.
+
+Samples that arrive as rows of series are kept in the buffer's *head* (:mod:`cratepy.storage.head`). They are rows of
+the buffer like the others, which are called *ordinary*, and their numbers begin at ``FIRST_HEAD_ROW``. A lookup asks
+the head first, and goes on unless it has a live row.
 """
 
 from __future__ import annotations
@@ -25,9 +29,13 @@ import numpy as np
 import pyarrow as pa
 from pyroaring import BitMap
 
+from cratepy import limits
 from cratepy.records import dataclass
 from cratepy.storage.buffer.id_index import ROW_BYTES as INDEXED_ROW_BYTES
 from cratepy.storage.buffer.id_index import IdIndex
+from cratepy.storage.head.head_rows import HeadRows
+from cratepy.storage.head.series_head import PreparedRows, SeriesHead
+from cratepy.storage.head.time_bounds import TimeBounds
 from cratepy.storage.io.hashing import hash_id, hash_ids
 from cratepy.storage.rows.cells import CellReader, cast_stored_column, cell_reader
 from cratepy.storage.rows.ids import IdArray
@@ -43,6 +51,7 @@ from cratepy.storage.segment.blocks import (
     Block,
     conform_to_schema,
 )
+from cratepy.storage.segment.wanted_keys import WantedIds, parse_key, shape_of
 from cratepy.types.data_types import TEXT
 from cratepy.types.fixed_width import from_numpy
 
@@ -50,6 +59,8 @@ from cratepy.types.fixed_width import from_numpy
 UNKNOWN: Final = -1
 #: A deleted id maps to this value minus the seq_no of the delete. It overrides any row in the segments.
 _TOMBSTONES: Final = -2
+#: The number that the first row of the head has in the buffer. The quotas keep both kinds of rows far below so many.
+FIRST_HEAD_ROW: Final = 2**30
 
 #: The number of chunks of one size class that are merged into one of the next. Takes 60 µs for one-row chunks.
 _JOINED_CHUNKS: Final = 32
@@ -79,6 +90,8 @@ class _Constant:
         return self.count
 
 
+#: What holds a row of the buffer.
+BufferBlock = Block | TupleBlock | HeadRows
 #: One integer per row. For a batch this is usually a range or a constant.
 Numbers = Union["array[int]", np.ndarray, range, _Constant]
 
@@ -220,12 +233,14 @@ class WriteBuffer:
         "buffered_bytes",
         "dead",
         "frozen_deletes",
+        "head",
         "last_seq_no",
         "refreshed_dead",
         "refreshed_since",
         "row_count",
         "rows_by_id",
         "segment_deletes",
+        "time_bounds",
     )
 
     def __init__(self) -> None:
@@ -233,8 +248,12 @@ class WriteBuffer:
         self._index = IdIndex()
         #: The first row number and the id hashes of each batch that is not indexed yet; see ``add``.
         self._unindexed: list[tuple[int, np.ndarray]] = []
-        #: The number of rows, including dead ones.
+        #: The number of ordinary rows, including dead ones.
         self.row_count = 0
+        #: None until the first rows of series are added.
+        self.head: SeriesHead | None = None
+        #: What the primary knows about the times of all rows that are not in that head.
+        self.time_bounds: TimeBounds | None = None
         #: Rows of this buffer that were replaced or deleted.
         self.dead = BitMap()
         #: The rows that were dead at the last refresh, and the time of the first refresh. If the buffer was frozen by
@@ -254,7 +273,33 @@ class WriteBuffer:
     @property
     def is_empty(self) -> bool:
         """Return True if the buffer has no rows and no deletes."""
-        return not self.row_count and not self.rows_by_id
+        return not self.row_count and not self.rows_by_id and self.head is None
+
+    @property
+    def head_row_count(self) -> int:
+        return 0 if self.head is None else self.head.row_count
+
+    @property
+    def ordinary_bytes(self) -> int:
+        """Return the part of ``buffered_bytes`` that is not the head's."""
+        return self.buffered_bytes - (0 if self.head is None else self.head.held_bytes)
+
+    def make_successor(self) -> WriteBuffer:
+        """Return the empty buffer that takes the writes once this one is frozen."""
+        successor = WriteBuffer()
+        bounds = self.time_bounds
+        # Bounds that lack some of the ordinary rows are dropped, and computed again from the segments.
+        if bounds is not None and self.head is not None and bounds.included_rows == self.row_count:
+            successor.time_bounds = bounds.with_head(self.head)
+        return successor
+
+    def add_to_head(self, head: SeriesHead, prepared: PreparedRows, *, first_seq_no: int, primary_term: int) -> None:
+        """Append rows of series whose keys have no live row. ``head`` is the buffer's, or becomes that."""
+        assert self.head is None or self.head is head
+        before = head.held_bytes
+        head.append(prepared, first_seq_no=first_seq_no, primary_term=primary_term)
+        self.head = head
+        self.buffered_bytes += head.held_bytes - before
 
     def add(
         self,
@@ -348,6 +393,8 @@ class WriteBuffer:
         """Return the live row number of an id, a negative number if the id was deleted, or None if the buffer does not
         know it.
         """
+        if self.head is not None and (in_head := self._find_in_head(self.head, id)) is not None:
+            return in_head
         row = self.rows_by_id.get(id)
         if row is not None or not self._index.row_count:
             return row
@@ -366,6 +413,31 @@ class WriteBuffer:
             # A writer adds the new row before marking the old one dead, so any newer row is visible by now.
             seen = newest
 
+    def _find_in_head(self, head: SeriesHead, id: str) -> int | None:
+        """Return the number of the head's live row with this id, or None."""
+        if (key := parse_key(id, shape_of(head.key.recipe))) is None:
+            return None
+        rows = head.find_keys(list(np.array(key, np.int64)[:, None]))[1]
+        if not len(rows) or (row := FIRST_HEAD_ROW + int(rows[0])) in self.dead:
+            return None
+        return row
+
+    def find_many_in_head(self, wanted: WantedIds) -> tuple[np.ndarray, np.ndarray]:
+        """Return the positions of the wanted ids that have a live row in the head, and the numbers of those rows."""
+        head = self.head
+        if head is None or not (keys := wanted.keys(shape_of(head.key.recipe))).count:
+            return np.empty(0, np.int64), np.empty(0, np.int64)
+        found, rows = head.find_keys(keys.columns)
+        rows = rows + FIRST_HEAD_ROW
+        if dead := self.dead:
+            is_live = np.fromiter((row not in dead for row in rows.tolist()), bool, len(rows))
+            found, rows = found[is_live], rows[is_live]
+        return keys.positions[found], rows
+
+    def _read_head(self, rows: np.ndarray | Sequence[int]) -> HeadRows:
+        assert self.head is not None
+        return HeadRows(self.head, np.asarray(rows) - FIRST_HEAD_ROW)
+
     @property
     def has_index(self) -> bool:
         """Return True if any rows are in the index of large batches."""
@@ -376,7 +448,10 @@ class WriteBuffer:
         return len(self._index.find_many(hashes)[0]) > 0
 
     def find_many(self, ids: IdArray) -> np.ndarray:
-        """Return, for each id, its live row number, UNKNOWN, or another negative number if it was deleted (int64)."""
+        """Return, for each id, its live row number, UNKNOWN, or another negative number if it was deleted (int64).
+
+        This ignores the head. Call :meth:`find_many_in_head` before it, and prefer the rows which that has found.
+        """
         found: np.ndarray = np.full(len(ids), UNKNOWN, dtype=np.int64)
         if self._index.row_count:
             positions, rows = self._index.find_many(ids.hashes)
@@ -404,25 +479,39 @@ class WriteBuffer:
 
     def id_of(self, row: int) -> str:
         """Return the id of the row at this position in the buffer."""
+        if row >= FIRST_HEAD_ROW:
+            return str(self._read_head([row]).reader(ID, TEXT)(0))
         chunks = self._chunks
         at = bisect.bisect_right(chunks.starts, row) - 1
         row_id: str = chunks.id_readers[at](row - chunks.starts[at])
         return row_id
 
     def read_system_column(self, source: str, rows: np.ndarray) -> list[Any]:
-        """Return the value of a system column for each of many rows."""
+        """Return the value of a system column for each of many rows, of which those of the head come last."""
+        if self.head is not None and len(rows) and rows[-1] >= FIRST_HEAD_ROW:
+            count = int(np.count_nonzero(rows < FIRST_HEAD_ROW))
+            of_head: list[Any] = self._read_head(rows[count:]).column_with_dictionary(source).to_pylist()
+            return self.read_system_column(source, rows[:count]) + of_head
         chunks = self._chunks
         if source == ID:
             return chunks.read_cells(rows, chunks.id_readers.__getitem__)
         return chunks.read_cells(rows, lambda index: _number_reader(chunks.row_versions[index].numbers_of(source)))
 
-    def read_column(self, make_reader: Callable[[Block | TupleBlock], CellReader], rows: np.ndarray) -> list[Any]:
-        """Return a value for each of many rows, from the reader that ``make_reader`` gives for the row's block."""
+    def read_column(self, make_reader: Callable[[BufferBlock], CellReader], rows: np.ndarray) -> list[Any]:
+        """Return a value for each of many ascending rows, from the reader that ``make_reader`` gives for its block."""
+        if self.head is not None and len(rows) and rows[-1] >= FIRST_HEAD_ROW:
+            count = int(rows.searchsorted(FIRST_HEAD_ROW))
+            read = make_reader(self._read_head(rows[count:]))
+            return self.read_column(make_reader, rows[:count]) + list(map(read, range(len(rows) - count)))
         chunks = self._chunks
         return chunks.read_cells(rows, lambda index: make_reader(chunks.blocks[index]))
 
     def version_info(self, row: int) -> tuple[int, int, int]:
         """Return the (seq_no, primary_term, version) of a row."""
+        if row >= FIRST_HEAD_ROW:
+            assert self.head is not None
+            rows = np.array([row - FIRST_HEAD_ROW])
+            return int(self.head.read_seq_nos(rows)[0]), int(self.head.read_primary_terms(rows)[0]), 1
         chunks = self._chunks
         at = bisect.bisect_right(chunks.starts, row) - 1
         heads, position = chunks.row_versions[at], row - chunks.starts[at]
@@ -470,14 +559,22 @@ class WriteBuffer:
                 [*chunks.row_versions[:-_JOINED_CHUNKS], RowVersions.concat(chunks.row_versions[-_JOINED_CHUNKS:])],
             )
 
-    def locate(self, row: int) -> tuple[Block | TupleBlock, int]:
+    def locate(self, row: int) -> tuple[BufferBlock, int]:
         """Return the block that holds a row, and the row's position in that block."""
+        if row >= FIRST_HEAD_ROW:
+            return self._read_head([row]), 0
         chunks = self._chunks
         index = bisect.bisect_right(chunks.starts, row) - 1
         return chunks.blocks[index], row - chunks.starts[index]
 
-    def group_by_block(self, rows: np.ndarray) -> Iterator[tuple[Block | TupleBlock, np.ndarray]]:
+    def group_by_block(self, rows: np.ndarray) -> Iterator[tuple[BufferBlock, np.ndarray]]:
         """Yield each block that holds some of the ascending ``rows``, and their positions in it."""
+        count = int(rows.searchsorted(FIRST_HEAD_ROW))
+        yield from self._group_ordinary_rows(rows[:count])
+        if count < len(rows):
+            yield self._read_head(rows[count:]), np.arange(len(rows) - count)
+
+    def _group_ordinary_rows(self, rows: np.ndarray) -> Iterator[tuple[Block | TupleBlock, np.ndarray]]:
         chunks = self._chunks
         return ((chunks.blocks[index], positions) for index, positions in chunks.group(rows))
 
@@ -493,23 +590,29 @@ class WriteBuffer:
         return self.version_info(row)[1]
 
     def live_rows(self) -> np.ndarray:
-        """Return the numbers of the live rows in ascending order (int64)."""
+        """Return the numbers of the live ordinary rows in ascending order (int64)."""
         if not (dead := self.dead | self.refreshed_dead):
             return np.arange(self.row_count, dtype=np.int64)
         alive: np.ndarray = np.ones(self.row_count, dtype=bool)
-        alive[np.asarray(dead.to_array())] = False
+        alive[np.asarray(dead.to_array())[: dead.rank(FIRST_HEAD_ROW - 1)]] = False
         return np.flatnonzero(alive)
 
+    def list_dead_head_rows(self) -> np.ndarray:
+        """Return the ascending dead rows of the head, counted from its first row (int64)."""
+        dead = self.dead | self.refreshed_dead
+        return np.array(dead.to_array(), np.int64)[dead.rank(FIRST_HEAD_ROW - 1) :] - FIRST_HEAD_ROW
+
     def table(self, live: np.ndarray, schema: pa.Schema) -> pa.Table:
-        """Return the rows ``live`` as a table with ``schema`` (table columns, then system columns).
+        """Return the ordinary rows ``live`` as a table with ``schema`` (table columns, then system columns).
 
         Rows that lack a column get its missing value. Dead rows are not converted, so they cannot cause an error.
         """
         is_all = len(live) == self.row_count
         columns = pa.schema([schema.field(i) for i in range(len(schema) - len(SYSTEM_FIELDS))])
-        batches = (
-            self.batches() if is_all else [block.take(positions) for block, positions in self.group_by_block(live)]
-        )
+        if is_all:
+            batches = [block.batch for block in self._chunks.blocks if block.row_count]
+        else:
+            batches = [block.take(positions) for block, positions in self._group_ordinary_rows(live)]
         rows = pa.Table.from_batches([conform_to_schema(batch, columns) for batch in batches], columns)
         heads = RowVersions.concat(self._chunks.row_versions)
         system = [
@@ -531,12 +634,19 @@ class WriteBuffer:
         parts = [ids.hashes if isinstance(ids, IdArray) else hash_ids(ids) for ids in self._chunks.ids]
         return np.concatenate(parts)
 
-    def batches(self) -> list[pa.RecordBatch]:
-        """Return all rows, dead ones included, with the types that they were written with."""
-        return [block.batch for block in self._chunks.blocks if block.row_count]
+    def batches(self) -> Iterator[pa.RecordBatch]:
+        """Yield all values, those of dead rows included, with the types that they were written with.
+
+        The head's series and its points are in separate batches.
+        """
+        yield from [block.batch for block in self._chunks.blocks if block.row_count]
+        for table in () if self.head is None else (self.head.series, self.head.points):
+            count = table.row_count
+            for first in range(0, count, limits.SEGMENT_BLOCK_ROWS):
+                yield table.take(np.arange(first, min(first + limits.SEGMENT_BLOCK_ROWS, count)))
 
     def schemas(self, first: int = 0, end: int | None = None) -> list[pa.Schema]:
-        """Return the schemas of all rows, or of the rows ``first`` to ``end``, without consecutive duplicates."""
+        """Return the schemas of all ordinary rows, or of those from ``first`` to ``end``, without repetitions."""
         chunks = self._chunks
         found: list[pa.Schema] = []
         for index, _, _ in chunks.split(first, self.row_count if end is None else end):

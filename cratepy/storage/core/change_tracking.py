@@ -27,7 +27,9 @@ from cratepy.clock import Clock
 from cratepy.model.catalog.rollups import ShardMark
 from cratepy.records import dataclass
 from cratepy.storage.buffer.buffered_segment import LiveRange, SearchableSegment
+from cratepy.storage.buffer.segment_order import SegmentOrder
 from cratepy.storage.buffer.write_buffer import WriteBuffer
+from cratepy.storage.head.head_segment import HeadSegment
 from cratepy.storage.operations import Bounds, ColumnRange
 from cratepy.storage.read.scanning import LiveBlock
 from cratepy.storage.segment.blocks import SEQ_NO
@@ -111,23 +113,25 @@ class ChangeTracker:
         with self.lock:
             self._pinned = tuple(snapshot for snapshot in self._pinned if snapshot.pinned_until > now)
 
-    def release_buffer(self, buffer: WriteBuffer, live_rows: np.ndarray, segment: Segment | None) -> None:
-        """Let the pinned snapshots read the segment that was built from a buffer's ``live_rows``, to free its memory.
+    def release_buffer(self, buffer: WriteBuffer, order: SegmentOrder, segment: Segment | None) -> None:
+        """Let the pinned snapshots read the segment that was built from a buffer's live rows, to free its memory.
 
         A snapshot with rows that the segment lacks keeps the buffer until the next segment is built, and then ends.
         """
         now, kept = self._clock.monotonic(), []
         with self.lock:
-            for snapshot in (one for one in self._pinned if one.pinned_until > now):
+            for snapshot in (pinned for pinned in self._pinned if pinned.pinned_until > now):
                 ranges = [live for live in snapshot.segments or () if isinstance(live, LiveRange)]
-                if ranges and ranges[0].segment.block.buffer is not buffer:
+                if ranges and ranges[0].buffer is not buffer:
                     continue
                 kept.append(snapshot)
-                if ranges and segment is not None and ranges[-1].segment.block.buffer is buffer:
-                    count = int(live_rows.searchsorted(ranges[-1].segment.block.end))
-                    if count == _count_rows(ranges):
+                if ranges and segment is not None and ranges[-1].buffer is buffer:
+                    head_end = sum(live.segment.rows for live in ranges if isinstance(live.segment, HeadSegment))
+                    end = sum(live.segment.rows for live in ranges) - head_end
+                    later = order.list_later(end=end, head_end=head_end)
+                    if (count := segment.rows - len(later)) == _count_rows(ranges):
                         # The shard's own deletes never have a negative generation.
-                        moved = LiveSegment(segment, BitMap(range(count, segment.rows)) or None, -1 - count)
+                        moved = LiveSegment(segment, later or None, -1 - count)
                         snapshot.segments = (*(snapshot.segments or ())[: -len(ranges)], moved)
             self._pinned = tuple(kept)
 

@@ -83,11 +83,13 @@ class ShardCore:
         "deduplicator",
         "directory",
         "files",
+        "has_had_head",
         "health",
         "held",
         "history",
         "is_other_copy_full",
         "is_wake_due",
+        "is_writing_head",
         "layout",
         "log",
         "maintenance_lock",
@@ -147,6 +149,10 @@ class ShardCore:
         self.merge_builds = BuildAttempts("merge", self.health)
         #: How many bytes the copy may buffer before a write builds a segment.
         self.buffer_bytes_max = limits.SHARD_BUFFER_BYTES_MAX
+        #: True once a buffer of this copy has had a head, for which the store grants a larger quota.
+        self.has_had_head = False
+        #: True while the segment of a frozen buffer with a head is being written, which takes seconds.
+        self.is_writing_head = False
         #: True while another copy of the shard reports that :attr:`is_buffer_full`.
         self.is_other_copy_full = False
         self.role = ReplicationRole()
@@ -269,6 +275,26 @@ class ShardCore:
             return 0
         size = state.active.buffered_bytes + (0 if state.frozen is None else state.frozen.buffered_bytes)
         return size + self.publisher.reads.encoded_bytes if state.ranges else size
+
+    @property
+    def growing_bytes(self) -> int:
+        """Return :attr:`buffered_bytes` without a head that is being written, for which the quotas leave room."""
+        return self.state.active.buffered_bytes if self.is_writing_head else self.buffered_bytes
+
+    @property
+    def is_head_full(self) -> bool:
+        """Return True if the active buffer has a head, and is large or old enough to be flushed."""
+        state = self.held
+        if isinstance(state, IdleState) or (head := state.active.head) is None:
+            return False
+        since = state.active.refreshed_since
+        wanted_rows = max(limits.RUN_ROWS_PER_SERIES * head.series_count, limits.HEAD_ROWS_MIN)
+        return (
+            head.row_count >= min(wanted_rows, limits.HEAD_ROWS_MAX)
+            or self.growing_bytes > limits.HEAD_FULL_SHARE * self.buffer_bytes_max
+            or state.active.row_count > limits.REFRESHED_BUFFER_ROWS_MAX
+            or (since is not None and self.clock.monotonic() - since > limits.HEAD_AGE_S)
+        )
 
     @property
     def is_buffer_full(self) -> bool:

@@ -13,16 +13,20 @@ waits ``limits.MAINTENANCE_RETRY_S`` between attempts.
 
 After any error that is not the disk's, the frozen buffer stays too, and builds back off
 (:mod:`cratepy.storage.core.build_attempts`). Refreshes then publish the rows of both buffers from memory.
+
+A buffer with a head has millions of rows, and its segment takes seconds to write. The builder keeps the maintenance
+lock, but lets refreshes run meanwhile if they only add rows. They must not delete any: the segment's rows are chosen
+already, and a flush must not commit a delete that its manifest's last operation does not cover.
 """
 
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, nullcontext, suppress
+from functools import partial
 from typing import Final
 
-import numpy as np
 from pyroaring import BitMap
 
 from cratepy import limits
@@ -30,6 +34,7 @@ from cratepy.errors import SegmentBuildFailed
 from cratepy.records import dataclass
 from cratepy.storage import recovery
 from cratepy.storage.buffer.buffered_segment import LiveRange
+from cratepy.storage.buffer.segment_order import SegmentOrder
 from cratepy.storage.buffer.write_buffer import WriteBuffer
 from cratepy.storage.core.change_tracking import join_removals
 from cratepy.storage.core.health import DEFERRABLE_ERRORS
@@ -37,6 +42,7 @@ from cratepy.storage.core.idle_state import IdleState
 from cratepy.storage.core.shard_core import ShardCore
 from cratepy.storage.io.filesystem import is_disk_full
 from cratepy.storage.maintenance import segment_files
+from cratepy.storage.maintenance.head_contents import HeadContents
 from cratepy.storage.manifest import Manifest
 from cratepy.storage.read.lookup import ShardState
 from cratepy.storage.segment.segment import LiveSegment, Segment
@@ -54,6 +60,7 @@ class _BufferChanges:
 
     buffer: WriteBuffer
     end: int
+    head_end: int
     dead: BitMap
     deletes: dict[int, list[int]]
 
@@ -62,7 +69,7 @@ class _BufferChanges:
         """Copy the changes under the write lock. The next buffer has replaced the rows ``replaced_later``."""
         deletes = {number: rows.copy() for number, rows in buffer.segment_deletes.items()}
         dead = buffer.dead | buffer.refreshed_dead | BitMap(replaced_later)
-        return _BufferChanges(buffer, buffer.row_count, dead, deletes)
+        return _BufferChanges(buffer, buffer.row_count, buffer.head_row_count, dead, deletes)
 
 
 class ShardMaintainer:
@@ -77,6 +84,8 @@ class ShardMaintainer:
         #: lock because such a reader must not wait for a refresh, which may itself be waiting for the reader.
         self._file_pins = 0
         self._pins_lock = threading.Lock()
+        #: Takes the place of the maintenance lock for refreshes while ``core.is_writing_head``, and guards its end.
+        self._beside_head_lock = threading.Lock()
 
     @property
     def flush_bytes(self) -> int:
@@ -96,7 +105,10 @@ class ShardMaintainer:
         is_long = core.log.uncompressed_bytes > self.flush_bytes * urgency
         if (is_big or is_long) and not core.is_build_deferred:
             with suppress(*DEFERRABLE_ERRORS):
-                if is_big:
+                if is_big and core.state.active.head is not None:
+                    # Another thread may flush the head while this one waits for its turn.
+                    self.flush(is_wanted=lambda: core.is_head_full)
+                elif is_big:
                     self.build_segment()
                 if is_long:
                     self.flush()
@@ -106,14 +118,43 @@ class ShardMaintainer:
 
         Raises DiskFull if a segment is due and cannot be written.
         """
-        return self._run_refresh(self._refresh_locked)
+        core = self._core
+        started = core.clock.monotonic()
+        while (is_changed := self._refresh_beside_head(started)) is None:
+            if core.maintenance_lock.acquire(timeout=limits.REFRESH_LOCK_POLL_S):
+                try:
+                    return bool(self._run_refresh(self._refresh_locked, started))
+                finally:
+                    core.maintenance_lock.release()
+        return is_changed
+
+    def _refresh_beside_head(self, started: float) -> bool | None:
+        """Refresh while a head is being written. Return None if none is, or if the refresh would delete rows."""
+        if not self._core.is_writing_head:
+            return None
+        with self._beside_head_lock:
+            if not self._core.is_writing_head:
+                return None
+            return self._run_refresh(partial(self._publish_buffers, may_delete=False), started)
+
+    @contextmanager
+    def _allow_refreshes(self) -> Iterator[None]:
+        """Let refreshes replace the state during the block, in which the caller only reads the frozen buffer's rows."""
+        self._core.is_writing_head = True
+        try:
+            yield
+        finally:
+            with self._beside_head_lock:
+                self._core.is_writing_head = False
 
     def build_segment(self, *, on_frozen: Callable[[], None] = lambda: None) -> bool:
         """Refresh, and write the buffer as a segment. Return False if it was empty.
 
         ``on_frozen`` is called once new writes go to a fresh buffer. Raises DiskFull and SegmentBuildFailed.
         """
-        return self._run_refresh(lambda: self._build_locked(on_frozen=on_frozen))
+        started = self._core.clock.monotonic()
+        with self._core.maintenance_lock:
+            return bool(self._run_refresh(lambda: self._build_locked(on_frozen=on_frozen), started))
 
     def refresh_if_possible(self) -> None:
         """Refresh unless maintenance is deferred, ignoring errors that only defer it.
@@ -135,20 +176,23 @@ class ShardMaintainer:
             except DEFERRABLE_ERRORS:
                 assert self._core.state.frozen is not None, "the rows wait for the next refresh"
 
-    def _run_refresh(self, work: Callable[[], bool]) -> bool:
-        """Call ``work`` under the maintenance lock unless the copy is idle, and return True if it changed anything."""
+    def _run_refresh(self, work: Callable[[], bool | None], started: float) -> bool | None:
+        """Call ``work`` unless the copy is idle, and return True if it changed anything. The caller holds the lock.
+
+        The work, and this method, return None if it has not refreshed.
+        """
         core = self._core
-        started = core.clock.monotonic()
-        with core.maintenance_lock:
-            core.raise_if_unusable()
-            with core.health.fail_on_error():
-                is_changed = not core.is_idle and work()
-            core.visibility.refreshed_at = started
+        core.raise_if_unusable()
+        with core.health.fail_on_error():
+            is_changed = not core.is_idle and work()
+        if is_changed is not None:
+            # A refresh beside this work may have started later.
+            core.visibility.refreshed_at = max(core.visibility.refreshed_at, started)
         if is_changed:
             core.counters.refresh_s += core.clock.monotonic() - started
         return is_changed
 
-    def _refresh_locked(self) -> bool:
+    def _refresh_locked(self) -> bool | None:
         """Publish the buffer as it is now, or build a segment if one is due. Return True if there was anything new."""
         core = self._core
         with core.write_lock:
@@ -161,14 +205,19 @@ class ShardMaintainer:
                 return self._build_locked()
         return self._publish_buffers()
 
-    def _publish_buffers(self) -> bool:
-        """Show the buffered rows to scans, also those of a frozen buffer. Return True if there was anything new."""
+    def _publish_buffers(self, *, may_delete: bool = True) -> bool | None:
+        """Show the buffered rows to scans, also those of a frozen buffer. Return True if there was anything new.
+
+        Without ``may_delete``, do nothing and return None if the active buffer has replaced or deleted an older row.
+        """
         core = self._core
         with core.write_lock:
             state, layout, seq_no = core.state, core.layout, core.history.max_seq_no
             if core.visibility.seq_no == seq_no:
                 return False
             active, replaced = state.active, len(state.active.frozen_deletes)
+            if not may_delete and (replaced or active.segment_deletes):
+                return None
             changes = [] if state.frozen is None else [_BufferChanges.copy_from(state.frozen, active.frozen_deletes)]
             changes.append(_BufferChanges.copy_from(active))
         # Nothing changes before the wait has succeeded, so a refresh that fails leaves nothing to finish.
@@ -182,7 +231,9 @@ class ShardMaintainer:
                     core.change_tracker.collect_removals(state.segments, change.deletes, change.buffer, died)
                 )
                 earlier = _ranges_of(change.buffer, state)
-                ranges += core.publisher.extend(earlier, change.buffer, end=change.end, dead=change.dead, layout=layout)
+                ranges += core.publisher.extend(
+                    earlier, change.buffer, end=change.end, head_end=change.head_end, dead=change.dead, layout=layout
+                )
                 segments = segment_files.with_deletes(segments, change.deletes)
         self._sync_up_to(seq_no)
         with core.write_lock:
@@ -196,6 +247,9 @@ class ShardMaintainer:
     def _is_segment_due(self, state: ShardState) -> bool:
         """Return True if the buffer is large or old, or if the table has a text index, which only a segment has."""
         core, buffer = self._core, state.active
+        if buffer.head is not None:
+            # A query may be waiting for this refresh, so a full head is left to the background.
+            return bool(text_fields(core.layout.definition))
         new_rows = buffer.row_count - sum(live.segment.rows for live in state.ranges)
         since = buffer.refreshed_since
         return (
@@ -225,7 +279,7 @@ class ShardMaintainer:
                 core.builds.record_success()
                 return is_changed
             state.active.last_seq_no = core.history.max_seq_no
-            core.state = ShardState(WriteBuffer(), state.active, state.segments, state.ranges)
+            core.state = ShardState(state.active.make_successor(), state.active, state.segments, state.ranges)
         on_frozen()
         self._write_frozen()
         core.builds.record_success()
@@ -241,23 +295,24 @@ class ShardMaintainer:
         assert frozen is not None
         self._wait_replicated(frozen.last_seq_no)
         with core.builds.record_errors():
-            live = frozen.live_rows()
             removals = core.change_tracker.collect_removals(
                 state.segments, frozen.segment_deletes, frozen, frozen.dead - frozen.refreshed_dead
             )
-            segment = self._write_segment(frozen, live) if len(live) else None
+            with nullcontext() if frozen.head is None else self._allow_refreshes():
+                segment, order = self._write_live_rows(frozen)
         self._sync_up_to(frozen.last_seq_no)
         with core.write_lock:
+            state = core.state
             active = state.active
             published = segment_files.with_deletes(state.segments, frozen.segment_deletes)
             if segment is not None:
                 published = (*published, LiveSegment(segment, None, 0))
-                segment_files.carry_deletes(active, segment.number, live)
+                segment_files.carry_deletes(active, segment.number, order)
             assert not active.frozen_deletes
-            # After a failed attempt, scans may already see rows of the active buffer.
+            # After a failed attempt or a refresh beside this one, scans may already see rows of the active buffer.
             ranges, seq_no = _ranges_of(active, state), max(frozen.last_seq_no, core.visibility.seq_no)
             self._publish(ShardState(active, None, published, ranges), seq_no, removals)
-        core.change_tracker.release_buffer(frozen, live, segment)
+        core.change_tracker.release_buffer(frozen, order, segment)
         self._after_publishing(state.ranges, ranges)
 
     def _wait_replicated(self, seq_no: int) -> None:
@@ -290,15 +345,27 @@ class ShardMaintainer:
         if keys := core.publisher.replace(before, after):
             core.evict_columns(keys)
 
-    def _write_segment(self, frozen: WriteBuffer, live: np.ndarray) -> Segment:
-        """Write and index the frozen buffer's ``live`` rows as the next segment. Remove its files on failure."""
+    def _write_live_rows(self, frozen: WriteBuffer) -> tuple[Segment | None, SegmentOrder]:
+        """Write the frozen buffer's live rows as the next segment if it has any, and return their order in it too."""
+        core = self._core
+        layout = core.layout
+        if frozen.head is None:
+            live = frozen.live_rows()
+            write = partial(segment_files.write_buffer, core.files, core.directory, frozen, live, layout=layout)
+            return self._write_segment(write, len(live)), SegmentOrder(live)
+        contents = HeadContents(frozen, frozen.head, layout)
+        write = partial(segment_files.write_head, core.files, core.directory, contents, layout=layout)
+        return self._write_segment(write, contents.row_count), contents.find_order()
+
+    def _write_segment(self, write: Callable[..., Segment], rows: int) -> Segment | None:
+        """Write and index the next segment unless it would have no rows. Remove its files on failure."""
+        if not rows:
+            return None
         core = self._core
         number = core.next_segment
         try:
-            with core.build_lock_for(len(live)):
-                segment = segment_files.write_buffer(
-                    core.files, core.directory, frozen, live, number=number, layout=core.layout, cache=core.cache
-                )
+            with core.build_lock_for(rows):
+                segment = write(number=number, cache=core.cache)
             core.text.add_index(segment, core.layout, core.state.segments, check=lambda: None)
         except BaseException:
             segment_files.remove_segment(core.files, core.directory, number)
@@ -327,8 +394,8 @@ class ShardMaintainer:
         core = self._core
         return max(core.role.replicated_up_to(flushed_seq_no), min(flushed_seq_no, core.manifest.local_checkpoint))
 
-    def flush(self) -> None:
-        """Build a segment, make the segments durable and trim the translog.
+    def flush(self, *, is_wanted: Callable[[], bool] = lambda: True) -> None:
+        """Build a segment, make the segments durable and trim the translog, if that is still wanted under the lock.
 
         Raises DiskFull and SegmentBuildFailed, in which case the translog is kept.
         """
@@ -338,7 +405,7 @@ class ShardMaintainer:
             core.raise_if_unusable()
             core.health.wants_space = False
             with core.health.fail_on_error():
-                if self.is_unflushed:
+                if self.is_unflushed and is_wanted():
                     self._flush()
                     core.counters.flushes += 1
                     core.counters.flush_s += core.clock.monotonic() - started
@@ -420,4 +487,4 @@ class ShardMaintainer:
 
 def _ranges_of(buffer: WriteBuffer, state: ShardState) -> tuple[LiveRange, ...]:
     """Return the ranges in which scans see the rows of one of the state's buffers."""
-    return tuple(live for live in state.ranges if live.segment.block.buffer is buffer)
+    return tuple(live for live in state.ranges if live.buffer is buffer)

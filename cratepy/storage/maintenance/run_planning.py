@@ -121,6 +121,11 @@ def fills_half_a_block(rows: int, size_bytes: int) -> bool:
     return rows >= limits.SEGMENT_BLOCK_ROWS // 2 or size_bytes >= limits.SEGMENT_BLOCK_BYTES // 2
 
 
+def is_full_run(rows: int, series: float) -> bool:
+    """Return True if a run with so many rows and series is not to be sorted again with more rows."""
+    return rows / (series * limits.RUN_ROWS_PER_SERIES) >= _FULL_SHARE and fills_half_a_block(rows, 0)
+
+
 class RunPlanner:
     """Divides the parts of one merge into runs. It reads only the columns that name a series.
 
@@ -228,7 +233,7 @@ class RunPlanner:
         enough = rows / (series * limits.RUN_ROWS_PER_SERIES)
         return RunChoice(
             parts=end - first,
-            is_full=is_cut or (enough >= _FULL_SHARE and fills_half_a_block(rows, 0)),
+            is_full=is_cut or is_full_run(rows, series),
             runs=max(min(int(enough), -(-rows // limits.SEGMENT_BLOCK_ROWS)), 1),
             has_series=bool(self._series_sources) and rows >= 2 * series,
         )

@@ -8,17 +8,18 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Any
 
 import msgspec
 import numpy as np
 import pyarrow as pa
 from pyroaring import BitMap
 
+from cratepy.storage.buffer.segment_order import SegmentOrder
 from cratepy.storage.buffer.write_buffer import WriteBuffer
 from cratepy.storage.chunks.column_cache import ColumnCache
 from cratepy.storage.io.filesystem import FileSystem
 from cratepy.storage.io.hashing import stored_hashes
+from cratepy.storage.maintenance.head_contents import HeadContents
 from cratepy.storage.maintenance.merged_rows import (
     MergePlan,
     map_rows_to_merged,
@@ -61,6 +62,24 @@ def write_buffer(
         return stored_hashes(buffer.hashes()[live])
 
     entry = write_segment(files, directory, number=number, schema=schema, batches=batches, hashes=hashes, layout=layout)
+    return open_segment(MappedSegments(files, directory), entry, cache)
+
+
+def write_head(
+    files: FileSystem, directory: Path, contents: HeadContents, *, number: int, layout: Layout, cache: ColumnCache
+) -> Segment:
+    """Write a frozen buffer with a head as a segment and open it. If its rows are sorted, they are also packed."""
+    schema = with_subcolumn_fields(contents.schema, layout.segment_subcolumns)
+    entry = write_segment(
+        files,
+        directory,
+        number=number,
+        schema=schema,
+        batches=shred_batches(contents.read_blocks(), schema, layout.segment_subcolumns),
+        layout=layout,
+        runs=contents.list_runs,
+        codec=layout.merge_codec if contents.is_sorted else None,
+    )
     return open_segment(MappedSegments(files, directory), entry, cache)
 
 
@@ -111,14 +130,10 @@ def with_deletes(segments: Sequence[LiveSegment], deletes: Mapping[int, Sequence
     return tuple(result)
 
 
-def carry_deletes(active: WriteBuffer, number: int, live: np.ndarray) -> None:
-    """Translate pending deletes of the frozen buffer's rows to rows of its new segment.
-
-    ``live`` are the buffer rows it was built from.
-    """
+def carry_deletes(active: WriteBuffer, number: int, order: SegmentOrder) -> None:
+    """Translate pending deletes of the frozen buffer's rows to rows of its new segment."""
     if active.frozen_deletes:
-        moved: Any = live.searchsorted(np.array(active.frozen_deletes, dtype=np.int64))
-        active.segment_deletes.setdefault(number, []).extend(moved.tolist())
+        active.segment_deletes.setdefault(number, []).extend(order.locate(active.frozen_deletes))
         active.frozen_deletes.clear()
 
 

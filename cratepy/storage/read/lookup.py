@@ -17,19 +17,17 @@ import pyarrow as pa
 
 from cratepy.records import dataclass
 from cratepy.storage.buffer.buffered_segment import LiveRange, SearchableSegment
-from cratepy.storage.buffer.write_buffer import UNKNOWN, WriteBuffer
+from cratepy.storage.buffer.write_buffer import UNKNOWN, BufferBlock, WriteBuffer
 from cratepy.storage.chunks.numeric_take import BlockPositions
 from cratepy.storage.io.hashing import DROPPED_BITS, hash_id, hash_ids
 from cratepy.storage.rows.cells import CellReader
 from cratepy.storage.rows.ids import IdArray
-from cratepy.storage.rows.tuple_rows import TupleBlock
 from cratepy.storage.segment.blocks import (
     ID,
     PRIMARY_TERM,
     SEQ_NO,
     SYSTEM_TYPES,
     VERSION,
-    Block,
     Layout,
     column_reader,
     read_document,
@@ -155,9 +153,14 @@ def find_rows(state: ShardState, wanted: WantedIds) -> RowLocations:
     #: The positions of the ids that no newer buffer knows.
     left: np.ndarray = np.arange(len(ids))
     for buffer in (state.active, state.frozen):
-        if buffer is None or (not buffer.row_count and not buffer.rows_by_id):
+        if buffer is None or buffer.is_empty:
             continue
-        found = buffer.find_many(ids)[left]
+        # The head is asked first, because a writer adds a replacement before it marks the head's row dead.
+        in_head = None if buffer.head is None else buffer.find_many_in_head(wanted)
+        found = buffer.find_many(ids)
+        if in_head is not None:
+            found[in_head[0]] = in_head[1]
+        found = found[left]
         alive = found >= 0
         if alive.any():
             holder_of[left[alive]] = len(holders)
@@ -314,7 +317,7 @@ def _row_values(location: RowLocation | None, sources: Sequence[str], layout: La
     if location is None:
         return None
     holder, row = location
-    block: Block | TupleBlock | StoredBlock
+    block: BufferBlock | StoredBlock
     block, at = holder.locate(row) if isinstance(holder, WriteBuffer) else holder.segment.locate(row)
     readers = block.readers
     values = []
@@ -329,7 +332,7 @@ def _row_values(location: RowLocation | None, sources: Sequence[str], layout: La
     return tuple(values)
 
 
-def _reader(block: Block | TupleBlock | StoredBlock, source: str, layout: Layout) -> CellReader:
+def _reader(block: BufferBlock | StoredBlock, source: str, layout: Layout) -> CellReader:
     """Return a cell reader for a column or sub-column.
 
     A sub-column is read from its object, unless that would have to be put together from all its sub-columns.
@@ -337,15 +340,15 @@ def _reader(block: Block | TupleBlock | StoredBlock, source: str, layout: Layout
     leaf = layout.subcolumns.get(source)
     if leaf is None:
         return column_reader(block, source, layout)
-    is_split = isinstance(block, StoredBlock) and block.has(source) and block.has(leaf.base + SHAPES_SUFFIX)
-    if is_split and block.schema.field(source).type == stored_type(leaf.type):
-        return block.reader(source, leaf.type)
+    if isinstance(block, StoredBlock) and block.has(source) and block.has(leaf.base + SHAPES_SUFFIX):
+        if block.schema.field(source).type == stored_type(leaf.type):
+            return block.reader(source, leaf.type)
     return subcolumn_reader(leaf, column_reader(block, leaf.base, layout))
 
 
 def _system_value(
     holder: WriteBuffer | LiveSegment,
-    block: Block | TupleBlock | StoredBlock,
+    block: BufferBlock | StoredBlock,
     row: int,
     at: int,
     source: str,
@@ -382,6 +385,8 @@ def are_all_new(
     buffers = [state.active] if state.frozen is None else [state.active, state.frozen]
     if len(set(ids)) < len(ids) or not all(buffer.rows_by_id.keys().isdisjoint(ids) for buffer in buffers):
         return False
+    if any(buffer.head is not None for buffer in buffers):
+        return find_rows(state, WantedIds(IdArray(pa.array(ids, pa.string()), hashes=hashes), rows, recipe)).is_empty
     indexed, segments = [buffer for buffer in buffers if buffer.has_index], [live.segment for live in state.segments]
     if not indexed and not segments:
         return True

@@ -28,6 +28,7 @@ from cratepy.storage.buffer.buffered_segment import BufferedBlock, SearchableSeg
 from cratepy.storage.chunks.column_cache import VIEW_BYTES, ColumnCache, live_rows, take_rows
 from cratepy.storage.chunks.dictionary_codes import Codes
 from cratepy.storage.chunks.encoding import ColumnChunk, Encoding
+from cratepy.storage.head.head_segment import HeadBlock
 from cratepy.storage.operations import ColumnRange
 from cratepy.storage.read.lookup import ShardState
 from cratepy.storage.rows.missing_values import repeat_value
@@ -117,7 +118,7 @@ class LiveBlock:
     read_ahead: ReadAhead | None = None
 
     @property
-    def stored(self) -> StoredBlock | BufferedBlock | TimeSlice:
+    def stored(self) -> StoredBlock | BufferedBlock | HeadBlock | TimeSlice:
         """Return the segment's underlying block, which includes deleted rows."""
         return self.time_slice or self.live.segment.blocks[self.index]
 

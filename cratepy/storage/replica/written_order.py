@@ -4,12 +4,16 @@ Runs follow each other in that order (:mod:`cratepy.storage.segment.runs`), so o
 be put back. Any range of its sequence numbers is spread over all its blocks, and decoding those for each page would be
 quadratic. A run of several blocks is therefore read in a few large *windows* of sequence numbers, which stay in the
 column cache. They include deleted rows, and so remain valid while rows are deleted.
+
+The rows of a buffer's head are read in the order of their arrival, and are interleaved with its ordinary rows.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from functools import cache as cache_result
 from functools import partial
+from itertools import chain, groupby
 from typing import Final
 
 import numpy as np
@@ -18,10 +22,12 @@ from pyroaring import BitMap
 
 from cratepy import limits
 from cratepy.records import dataclass
-from cratepy.storage.buffer.buffered_segment import BufferedBlock, SearchableSegment
+from cratepy.storage.buffer.buffered_segment import BufferedBlock, LiveRange, SearchableSegment
 from cratepy.storage.chunks.column_cache import ColumnCache, live_rows
 from cratepy.storage.chunks.dictionary_arrays import expand, expanded_bytes
 from cratepy.storage.chunks.statistics import may_match
+from cratepy.storage.head.head_rows import HeadRows
+from cratepy.storage.head.head_segment import HeadBlock, HeadSegment
 from cratepy.storage.operations import ColumnRange
 from cratepy.storage.segment.blocks import SEQ_NO
 from cratepy.storage.segment.derived_chunks import DERIVATIONS
@@ -65,6 +71,68 @@ def list_rows_after(
 
     A batch has those of the ``sources`` that its segment stores, in storage representation. Raises SegmentDamaged.
     """
+    for _, group in groupby(segments, lambda live: live.buffer if isinstance(live, LiveRange) else None):
+        ordinary, of_head = list[SearchableSegment](), list[Iterator[OrderedRows]]()
+        for live in group:
+            if isinstance(live.segment, HeadSegment):
+                of_head.append(_list_head_rows(live.segment, live.deletes, after, sources))
+            else:
+                ordinary.append(live)
+        yield from _interleave(_list_ordinary_rows(ordinary, after, sources, cache), chain.from_iterable(of_head))
+
+
+def _list_head_rows(
+    segment: HeadSegment, deletes: BitMap | None, after: int, sources: Sequence[str]
+) -> Iterator[OrderedRows]:
+    """Yield the live rows of a range of a head that follow a seq_no."""
+    head, sorted_rows = segment.head, segment.rows_by_series
+    schema = pa.schema([segment.schema.field(source) for source in sources if source in segment.schema.names])
+    dead = sorted_rows.rows[np.array(deletes or (), np.int64)]
+    step = min(head.count_block_rows(), limits.CHANGE_PAGE_ROWS)
+    for first in range(sorted_rows.first, sorted_rows.end, step):
+        end = min(first + step, sorted_rows.end)
+        if head.read_seq_nos(np.array([end - 1]))[0] <= after:
+            continue
+        rows = np.arange(first, end)
+        rows = rows[(head.read_seq_nos(rows) > after) & ~np.isin(rows, dead)]
+        if len(rows):
+            read = partial(HeadRows(head, rows).batch_of, schema)
+            yield OrderedRows(read=read, positions=np.arange(len(rows)), seq_nos=head.read_seq_nos(rows))
+
+
+def _interleave(first: Iterator[OrderedRows], second: Iterator[OrderedRows]) -> Iterator[OrderedRows]:
+    """Yield the rows of two sequences, in each of which the seq_nos ascend, so that they ascend over both."""
+    other = next(second, None)
+    if other is None:
+        yield from first
+        return
+    rows = next(first, None)
+    while rows is not None:
+        if other.seq_nos[0] < rows.seq_nos[0]:
+            rows, other = other, rows
+            first, second = second, first
+        count = int(rows.seq_nos.searchsorted(other.seq_nos[0]))
+        if count == len(rows.seq_nos):
+            yield rows
+            rows = next(first, None)
+            continue
+        # The batch is decoded once for all its parts, and each part has only its own rows.
+        read = rows.read if hasattr(rows.read, "cache_info") else cache_result(rows.read)
+        part = partial(_take_rows, read, rows.positions[:count])
+        yield OrderedRows(read=part, positions=np.arange(count), seq_nos=rows.seq_nos[:count])
+        rows = OrderedRows(read=read, positions=rows.positions[count:], seq_nos=rows.seq_nos[count:])
+    yield other
+    yield from second
+
+
+def _take_rows(read: Callable[[], pa.RecordBatch], positions: np.ndarray) -> pa.RecordBatch:
+    return read().take(pa.array(positions))
+
+
+def _list_ordinary_rows(
+    segments: Sequence[SearchableSegment], after: int, sources: Sequence[str], cache: ColumnCache
+) -> Iterator[OrderedRows]:
+    """Do what :func:`list_rows_after` does, for stored segments and for ranges of ordinary rows."""
     newer = ColumnRange(SEQ_NO, minimum=after + 1)
     for live in segments:
         segment = live.segment
@@ -91,7 +159,7 @@ def list_rows_after(
                     )
 
 
-def _read_seq_nos(block: StoredBlock | BufferedBlock) -> np.ndarray:
+def _read_seq_nos(block: StoredBlock | BufferedBlock | HeadBlock) -> np.ndarray:
     return view_numbers(block.column(SEQ_NO))
 
 

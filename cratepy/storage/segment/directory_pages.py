@@ -13,7 +13,7 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Hashable, Iterable, Sequence
 from functools import partial
 from itertools import pairwise
-from typing import Any, Final, TypeVar
+from typing import Any, Final, Protocol, TypeVar
 
 import msgspec
 import numpy as np
@@ -116,6 +116,14 @@ class PageWriter:
         return [_HEADER.pack(_MAGIC, _FORMAT, len(data), checksum_of(pa.py_buffer(data))), data, *self._pages]
 
 
+class Pages(Protocol):
+    """The pages of a file, or pages that are built in memory. :class:`PageFile` documents the methods."""
+
+    def read_contents(self) -> memoryview: ...
+    def read(self, page: Page, unpack: Callable[[memoryview], tuple[_T, int]]) -> _T: ...
+    def cached(self, name: Hashable, make: Callable[[], tuple[_T, int]]) -> _T: ...
+
+
 class PageFile:
     """A file of pages. Its methods raise the errors of the file. Thread-safe."""
 
@@ -175,7 +183,7 @@ class NumberList:
 
     __slots__ = ("_file", "_list", "count")
 
-    def __init__(self, file: PageFile, stored: PagedList) -> None:
+    def __init__(self, file: Pages, stored: PagedList) -> None:
         self._file, self._list, self.count = file, stored, stored.count
 
     def read(self, start: int, end: int) -> np.ndarray:
@@ -245,7 +253,7 @@ class StringList:
 
     __slots__ = ("_file", "_list", "count")
 
-    def __init__(self, file: PageFile, stored: PagedList) -> None:
+    def __init__(self, file: Pages, stored: PagedList) -> None:
         self._file, self._list, self.count = file, stored, stored.count
 
     def read(self, start: int, end: int) -> pa.Array:

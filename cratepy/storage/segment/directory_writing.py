@@ -63,7 +63,7 @@ def build_directory(blocks: Sequence[StoredBlock], runs: Sequence[Run], layout: 
     if not builder.labels and builder.stretch_count * limits.DIRECTORY_ROWS_MIN > builder.row_count:
         return None
     for source in others:
-        if source not in objects and _is_listed(kind := schema.field(source).type) and not pa.types.is_timestamp(kind):
+        if source not in objects and is_listed(kind := schema.field(source).type) and not pa.types.is_timestamp(kind):
             builder.add_column(source)
     return builder.write(key, time)
 
@@ -78,7 +78,7 @@ def _split_key(key: Sequence[str], schema: pa.Schema, layout: Layout) -> tuple[S
     return key, None
 
 
-def _is_listed(kind: pa.DataType) -> bool:
+def is_listed(kind: pa.DataType) -> bool:
     return bool(kind == pa.string() or pa.types.is_signed_integer(kind) or pa.types.is_timestamp(kind))
 
 
@@ -172,19 +172,19 @@ class _Builder:
         kind = self._blocks[0].schema.field(source).type
         values, changes, count = _Values(str(kind)), list[np.ndarray](), 0
         for positions, changed in self._read_changes(source):
-            if _is_listed(kind):
+            if is_listed(kind):
                 values.add(np.arange(count, count + len(changed)), changed)
             if values.distinct_bytes > limits.DIRECTORY_VALUE_BYTES_MAX:
                 return False
             changes.append(positions)
             count += len(changed)
-        if (rows := self._accept(changes)) is not None and _is_listed(kind):
+        if (rows := self._accept(changes)) is not None and is_listed(kind):
             self.columns[source] = values.finish(rows)
         return rows is not None
 
     def add_labels(self, source: str) -> None:
         """List the labels of an object column, and its sub-columns that are none, unless it changes too often."""
-        leaves = [leaf for leaf in self._layout.object_subcolumns.get(source, ()) if _needs_own_column(leaf)]
+        leaves = [leaf for leaf in self._layout.object_subcolumns.get(source, ()) if needs_own_column(leaf)]
         subcolumns = {leaf.source: _Values(str(stored_type(leaf.type))) for leaf in leaves}
         labels, changes, count = dict[str, _Values](), list[np.ndarray](), 0
         for positions, texts in self._read_changes(source):
@@ -276,9 +276,9 @@ class _Builder:
         return TimeEntry(source, kind, int(table[0].min()), int((table[0] + table[1]).max()), is_unique), table
 
 
-def _needs_own_column(leaf: Subcolumn) -> bool:
+def needs_own_column(leaf: Subcolumn) -> bool:
     """Return True for a sub-column that can be listed, and is not the text of a label."""
-    return _is_listed(stored_type(leaf.type)) and (leaf.type != TEXT or len(leaf.path) > 1)
+    return is_listed(stored_type(leaf.type)) and (leaf.type != TEXT or len(leaf.path) > 1)
 
 
 def _number_series(

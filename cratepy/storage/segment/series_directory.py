@@ -23,7 +23,7 @@ import pyarrow as pa
 from cratepy.decoders import make_msgpack_decoder
 from cratepy.storage.io.lazy import LazyAttribute
 from cratepy.storage.segment.blocks import Layout
-from cratepy.storage.segment.directory_pages import NumberList, Page, PagedList, PageFile, StringList
+from cratepy.storage.segment.directory_pages import NumberList, Page, PagedList, Pages, StringList
 from cratepy.types.arrow import stored_type
 from cratepy.types.data_types import TEXT, DataType
 from cratepy.types.fixed_width import from_numpy
@@ -139,7 +139,7 @@ class DirectoryColumn:
 
     __slots__ = ("_file", "_postings", "_series_count", "_starts", "_values", "count", "name")
 
-    def __init__(self, file: PageFile, entry: ColumnEntry | None, lists: list[PagedList], series_count: int) -> None:
+    def __init__(self, file: Pages, entry: ColumnEntry | None, lists: list[PagedList], series_count: int) -> None:
         is_text = entry is None or entry.type in (STRING, JSON_TEXT)
         self._values = StringList(file, lists[0]) if is_text else NumberList(file, lists[0])
         self._starts, self._postings = NumberList(file, lists[1]), NumberList(file, lists[2])
@@ -211,7 +211,7 @@ class DirectoryColumn:
 class SeriesDirectory:
     """The directory of one segment. Its methods and those of its columns raise SegmentDamaged. Thread-safe."""
 
-    def __init__(self, file: PageFile) -> None:
+    def __init__(self, file: Pages) -> None:
         self.file = file
         #: By source, the latest type of a layout that was found to be the stored one.
         self._checked_types: dict[str, DataType] = {}

@@ -1,7 +1,7 @@
 """Defines the self-contained batches of translog records that a primary sends to its replicas.
 
 A batch carries the schemas that its records refer to. The receiver parses the headers and does not decode the rows
-until it applies them.
+until it applies them. Each record of series defines all its series, although the sender's translog has them only once.
 
 :class:`LogFeed` keeps the tail of the translog in memory, so that replicas that are caught up can log an operation
 while the primary is still syncing it.
@@ -21,16 +21,21 @@ from cratepy.records import dataclass
 from cratepy.storage.io.schema_cache import SchemaCache
 from cratepy.storage.rows.tuple_rows import TupleRow, decode_tuple_row
 from cratepy.storage.translog.records import (
+    LoggedRows,
     RecordHeader,
+    batch_with_ids,
+    compress_body,
     decode_record,
     decode_rows,
     encode_record,
     encode_schema,
     expand_body,
     is_compressed,
+    schema_with_ids,
     split_ids,
     uncompressed_record_size,
 )
+from cratepy.storage.translog.series_records import SeriesDecoder
 
 
 class LogBatch(msgspec.Struct, frozen=True, array_like=True):
@@ -61,13 +66,16 @@ class LoggedOperation:
     schema: pa.Schema | None
     body: bytes | memoryview
 
-    def decode(self) -> tuple[Sequence[str], pa.RecordBatch | TupleRow | None]:
+    def decode(self) -> tuple[Sequence[str], LoggedRows]:
         """Decode the record into its ids and its rows. The rows are None for a delete."""
         ids: Sequence[str] = self.header.ids
         if self.schema is None:
             return ids, None
         if self.header.kind == "row":
             return ids, decode_tuple_row(self.body, self.schema)
+        if self.header.kind == "series":
+            series_ids = SeriesDecoder().decode(self.body, self.schema)
+            return series_ids, series_ids.rows
         rows = decode_rows(self.body, self.schema)
         return (ids, rows) if self.header.kind == "index" else split_ids(rows)[::-1]
 
@@ -88,6 +96,21 @@ class LogBatchDecoder:
             header, body = decode_record(record)
             found.append(LoggedOperation(header, last_seq_no, schemas.get(header.schema), body))
         return found
+
+
+def convert_to_format_2(batch: LogBatch) -> LogBatch:
+    """Return the same operations in the records that a node without ``Capability.TRANSLOG_FORMAT_3`` reads."""
+    records, schemas = list(batch.records), dict(batch.schemas)
+    for index, operation in enumerate(LogBatchDecoder().parse(batch)):
+        header = operation.header
+        if header.kind == "series":
+            ids, rows = SeriesDecoder().decode(operation.body, operation.schema).expand()
+            rows = batch_with_ids(rows, ids, schema_with_ids(rows.schema))
+            # No record of another kind has this schema, so its ordinal can stay.
+            schemas[header.schema] = encode_schema(header.schema, rows.schema)
+            body = compress_body(rows.serialize(), rows.num_rows)
+            records[index] = encode_record(msgspec.structs.replace(header, kind="rows"), body)
+    return msgspec.structs.replace(batch, records=records, schemas=schemas)
 
 
 def convert_to_format_1(batch: LogBatch) -> LogBatch:

@@ -7,17 +7,27 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pyarrow as pa
+
 from cratepy.storage.io.filesystem import FileSystem
-from cratepy.storage.translog.log_batches import HistoryTrimmed, LogBatch, LogFeed, convert_to_format_1
+from cratepy.storage.io.schema_cache import SchemaCache
+from cratepy.storage.translog.log_batches import (
+    HistoryTrimmed,
+    LogBatch,
+    LogFeed,
+    convert_to_format_1,
+    convert_to_format_2,
+)
 from cratepy.storage.translog.records import (
     RecordHeader,
     decode_record,
     decode_rows,
-    decode_schema,
+    encode_record,
     uncompressed_record_size,
 )
+from cratepy.storage.translog.series_records import SeriesDecoder, SeriesEncoder
 from cratepy.storage.translog.shard_log import ShardLog
-from cratepy.storage.translog.translog_file import HEADER_BYTES, PREFIX, TranslogReader, translog_name
+from cratepy.storage.translog.translog_file import FORMAT, HEADER_BYTES, PREFIX, TranslogReader, translog_name
 
 
 class LogCursor:
@@ -38,6 +48,9 @@ class LogCursor:
         self._generation = min(map(int, names))
         self._offset = HEADER_BYTES
         self._schemas: dict[int, bytes] = {}
+        self._decoded_schemas = SchemaCache()
+        #: Has the series of the current file. Its first record of series makes the decoder forget the last file's.
+        self._series = SeriesDecoder()
 
     def read(self, bytes_max: int) -> LogBatch | None:
         """Return the next locally durable operations, or None if there are none yet. Returns at least one record,
@@ -78,13 +91,18 @@ class LogCursor:
             if header.kind == "schema":
                 self._schemas[header.schema] = bytes(payload)
             elif header.kind not in ("mark", "birth"):
-                last = header.first_seq_no + self._count_operations(header, body) - 1
+                # The series of a record that the reader has are still needed for later ones.
+                series_ids = self._series.decode(body, self._find_schema(header)) if header.kind == "series" else None
+                count = self._count_operations(header, body) if series_ids is None else len(series_ids)
+                last = header.first_seq_no + count - 1
                 if last <= self._after:
                     continue
                 if header.first_seq_no != self._after + 1:
                     raise HistoryTrimmed(f"{path} begins with operation {header.first_seq_no}, not {self._after + 1}")
                 if header.schema >= 0:
                     used[header.schema] = self._schemas[header.schema]
+                if series_ids is not None:
+                    payload = encode_record(header, SeriesEncoder().encode(series_ids).body)
                 ends.append(last)
                 records.append(bytes(payload))
                 size += uncompressed_record_size(payload)
@@ -100,7 +118,10 @@ class LogCursor:
         """
         if header.kind != "rows":
             return len(header.ids)
-        return decode_rows(body, decode_schema(decode_record(self._schemas[header.schema])[1])).num_rows
+        return decode_rows(body, self._find_schema(header)).num_rows
+
+    def _find_schema(self, header: RecordHeader) -> pa.Schema:
+        return self._decoded_schemas.decode(bytes(decode_record(self._schemas[header.schema])[1]))
 
 
 class LogReader:
@@ -116,8 +137,8 @@ class LogReader:
         self._cursor: LogCursor | None = None
         #: The seq_no of the last operation that was read.
         self.after = after
-        #: Set if the replica runs a version that reads only format 1 of the translog.
-        self.needs_format_1 = False
+        #: The newest format of the translog that the replica's version reads.
+        self.format = FORMAT
 
     def read_nowait(self, bytes_max: int) -> LogBatch | None:
         """Return the next operations from memory, or None if there are none.
@@ -148,4 +169,6 @@ class LogReader:
         if frame is None:
             return None
         self.after = frame.last_seq_no
-        return convert_to_format_1(frame) if self.needs_format_1 else frame
+        if self.format < 3:
+            frame = convert_to_format_2(frame)
+        return convert_to_format_1(frame) if self.format < 2 else frame

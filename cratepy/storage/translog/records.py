@@ -10,21 +10,27 @@ A large batch stores its ids as the last column of the body instead of in the he
 single row may be a msgpack array of its SQL values (kind ``row``, see :mod:`cratepy.storage.rows.tuple_rows`).
 
 An IPC message of wide rows is compressed: ``LZ4B`` | uncompressed length (u32) | LZ4 block. No other body starts with
-these bytes. Compressed bodies, and objects in a ``row``, came with format 2 of the translog.
+these bytes. Compressed bodies, and objects in a ``row``, came with format 2 of the translog. Format 3 added the kind
+``series`` (:mod:`cratepy.storage.translog.series_records`).
 """
 
 from __future__ import annotations
 
 import struct
 from collections.abc import Sequence
-from typing import Final, Literal
+from typing import Final, Literal, TypeAlias
 
 import msgspec
 import pyarrow as pa
 
 from cratepy.decoders import make_msgpack_decoder
+from cratepy.model.series_rows import SeriesRows
 from cratepy.storage.operations import Refusal
 from cratepy.storage.rows.ids import IdArray
+from cratepy.storage.rows.tuple_rows import TupleRow
+
+#: The rows of a record, or None for deletes. The ids of ``SeriesRows`` are ``SeriesIds``.
+LoggedRows: TypeAlias = pa.RecordBatch | TupleRow | SeriesRows | None
 
 _ID: Final = "_id"
 _LENGTH: Final = struct.Struct("<I")
@@ -45,7 +51,7 @@ _COMPRESSED_WORTH: Final = 3 / 4
 class RecordHeader(msgspec.Struct, frozen=True, array_like=True):
     """The header of a translog record. ``schema`` is the schema ordinal that the record defines or refers to."""
 
-    kind: Literal["index", "rows", "row", "delete", "schema", "mark", "birth"]
+    kind: Literal["index", "rows", "row", "series", "delete", "schema", "mark", "birth"]
     schema: int = NO_SCHEMA
     first_seq_no: int = -1
     primary_term: int = 0
@@ -139,7 +145,7 @@ def decode_record(payload: bytes | memoryview) -> tuple[RecordHeader, bytes | me
     return _decode_header(payload[_LENGTH.size : end]), payload[end:]
 
 
-def compress_body(body: pa.Buffer, rows: int) -> pa.Buffer | bytes:
+def compress_body(body: pa.Buffer | bytes, rows: int) -> pa.Buffer | bytes:
     """Return the IPC message of ``rows`` rows as a record stores it, which is compressed if that pays."""
     if len(body) < max(_COMPRESSED_BYTES_MIN, rows * _COMPRESSED_ROW_BYTES_MIN):
         return body

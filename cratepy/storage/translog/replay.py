@@ -21,6 +21,7 @@ from cratepy.storage.manifest import Manifest
 from cratepy.storage.rows.tuple_rows import CONVERSION_ERRORS, TupleRow, decode_tuple_row, tuples_to_batch
 from cratepy.storage.translog import translog_file as translogs
 from cratepy.storage.translog.records import (
+    LoggedRows,
     RecordHeader,
     decode_record,
     decode_rows,
@@ -28,12 +29,13 @@ from cratepy.storage.translog.records import (
     split_ids,
     uncompressed_size,
 )
+from cratepy.storage.translog.series_records import SeriesDecoder
 from cratepy.types.utf8 import escape_invalid_utf8, find_invalid_utf8, is_utf8
 
 logger = logging.getLogger(__name__)
 
 #: A replayed record: its header, ids, rows (None for deletes) and size in bytes.
-Operation = tuple[RecordHeader, Sequence[str], pa.RecordBatch | TupleRow | None, int]
+Operation = tuple[RecordHeader, Sequence[str], LoggedRows, int]
 #: The maximum number of single rows that replay combines into one batch.
 _BATCHED_ROWS_MAX: Final = 4_096
 
@@ -97,12 +99,17 @@ class Replay:
     def _operations_of(self, reader: translogs.TranslogReader, path: str) -> Iterator[Operation]:
         """Yield the header, ids, rows and uncompressed size of each write in one translog file."""
         self.schemas = []
+        series = SeriesDecoder()
         for payload in reader:
             try:
                 header, body = decode_record(payload)
                 if header.kind == "row":
                     self.operation_count += 1
                     yield header, header.ids, decode_tuple_row(body, self.schemas[header.schema]), len(body)
+                elif header.kind == "series":
+                    series_ids = series.decode(body, self.schemas[header.schema])
+                    self.operation_count += len(series_ids)
+                    yield header, series_ids, series_ids.rows, uncompressed_size(body)
                 elif header.kind == "schema":
                     assert header.schema == len(self.schemas)
                     self.schemas.append(decode_schema(body))

@@ -21,6 +21,7 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.errors import BadRequest
+from cratepy.storage.head.series_keys import SeriesIds
 from cratepy.storage.io.filesystem import AppendFile, FileSystem, is_disk_full
 from cratepy.storage.operations import Refusal
 from cratepy.storage.rows.ids import IdArray
@@ -29,6 +30,7 @@ from cratepy.storage.translog.log_batches import LogFeed, LoggedOperation
 from cratepy.storage.translog.records import (
     MARK,
     NO_SCHEMA,
+    RecordHeader,
     batch_with_ids,
     compress_body,
     encode_operation,
@@ -39,6 +41,7 @@ from cratepy.storage.translog.records import (
     uncompressed_size,
 )
 from cratepy.storage.translog.replay import Replay
+from cratepy.storage.translog.series_records import SeriesDecoder, SeriesEncoder
 from cratepy.storage.translog.translog_file import create_translog, translog_name
 
 
@@ -58,6 +61,7 @@ class ShardLog:
         self._last_with_ids: pa.Schema | None = None
         #: The schema of the last tuple row in this generation, and its ordinal.
         self._row_schema: tuple[pa.Schema | None, int] = None, NO_SCHEMA
+        self._series = SeriesEncoder()
         self._older_bytes = replay.translog_bytes - self._writer.end
         #: The bytes that compression has saved in the older generations and in the current one.
         self._older_saved_bytes = self._saved_bytes = 0
@@ -153,9 +157,30 @@ class ShardLog:
         self._after_append(end, first_seq_no, count, schema, payload)
         return len(body)
 
+    def append_series(self, header: RecordHeader, ids: SeriesIds, *, is_awaited: bool) -> None:
+        """Append a record of rows of series, with the columns of only those series that this file does not have yet.
+
+        The header's schema ordinal is ignored. The caller has checked that the rows fit into a record.
+        """
+        encoded = self._series.encode(ids)
+        for_replicas = None
+        if self.feed is not None and not encoded.is_complete:
+            for_replicas = self._series.encode(ids, is_complete=True).body
+        header = msgspec.structs.replace(header, schema=self._schema_ordinal(encoded.layout.schema))
+        payload = encode_record(header, encoded.body)
+        end = self._writer.append(payload, is_awaited=is_awaited)
+        self._series.remember(encoded, ids.rows)
+        self._saved_bytes += encoded.uncompressed_bytes - len(encoded.body)
+        if for_replicas is not None:
+            payload = encode_record(header, for_replicas)
+        self._after_append(end, header.first_seq_no, len(ids), header.schema, payload)
+
     def append_replicated(self, operation: LoggedOperation, *, is_awaited: bool) -> None:
         """Append a record that came from another copy's translog."""
         header, schema = operation.header, operation.schema
+        if header.kind == "series":
+            self.append_series(header, SeriesDecoder().decode(operation.body, schema), is_awaited=is_awaited)
+            return
         ordinal = NO_SCHEMA if schema is None else self._schema_ordinal(schema)
         payload = encode_record(msgspec.structs.replace(header, schema=ordinal), operation.body)
         end = self._writer.append(payload, is_awaited=is_awaited)
@@ -212,7 +237,7 @@ class ShardLog:
         schemas = self._schemas
         # A table's rows alternate between the schemas with and without ids, so check the last two.
         for ordinal in range(len(schemas) - 1, max(len(schemas) - 3, -1), -1):
-            if schemas[ordinal] is schema or schemas[ordinal].equals(schema):
+            if schemas[ordinal] is schema or schemas[ordinal].equals(schema, check_metadata=True):
                 return ordinal
         self._writer.append(encode_schema(len(schemas), schema))
         schemas.append(schema)
@@ -270,6 +295,7 @@ class ShardLog:
             self._older_bytes += old.end
             self._older_saved_bytes, self._saved_bytes = self._older_saved_bytes + self._saved_bytes, 0
             self._schemas, self._row_schema = [], (None, NO_SCHEMA)
+            self._series = SeriesEncoder()
             self._mark_end = new.end
             self._is_dead = False
         old.close()

@@ -36,7 +36,7 @@ from cratepy import limits
 from cratepy.errors import ShardFailed
 from cratepy.storage.io.filesystem import AppendFile, FileSystem, SyncFailed, is_disk_full
 
-FORMAT: Final = 2
+FORMAT: Final = 3
 PREFIX: Final = "translog-"
 
 _FILE_MAGIC: Final = b"CRPYTLOG"

@@ -4,17 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-import pyarrow as pa
-
 from cratepy.errors import DependentObjects, StaleRouting
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
+from cratepy.model.series_rows import SeriesRows
 from cratepy.storage.core.shard_core import ShardCore
 from cratepy.storage.read.lookup import get_rows
 from cratepy.storage.rows.tuple_rows import TupleRow
+from cratepy.storage.translog.records import LoggedRows
 from cratepy.types.fixed_width import view_numbers
 
 
-def check_sealed_times(core: ShardCore, rows: pa.RecordBatch | TupleRow | None, replaced_ids: Sequence[str]) -> None:
+def check_sealed_times(core: ShardCore, rows: LoggedRows, replaced_ids: Sequence[str]) -> None:
     """Raise an error if a write would add, replace or delete a row before the seal's boundary. Call under the lock.
 
     ``rows`` is None for a delete, which is allowed once the rows are counted. The error is StaleRouting, so that the
@@ -45,8 +45,10 @@ def build_lasting_seal_error(table: TableDefinition, column: ColumnDefinition, b
     )
 
 
-def _find_earliest(rows: pa.RecordBatch | TupleRow | None, source: str) -> int | None:
+def _find_earliest(rows: LoggedRows, source: str) -> int | None:
     """Return the least timestamp in a column of the rows, or None if they have none."""
+    if isinstance(rows, SeriesRows):
+        return _find_earliest(rows.points if source in rows.points.schema.names else rows.to_batch(), source)
     if rows is None or (index := rows.schema.get_field_index(source)) < 0:
         return None
     if isinstance(rows, TupleRow):

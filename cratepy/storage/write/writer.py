@@ -26,10 +26,13 @@ from cratepy.errors import (
     StaleRouting,
 )
 from cratepy.model.catalog.table_blocks import check_not_cold
+from cratepy.model.series_rows import SeriesRows
 from cratepy.storage.buffer.write_buffer import WriteBuffer
 from cratepy.storage.core.shard_core import ShardCore
+from cratepy.storage.head.series_head import PreparedRows, SeriesHead
+from cratepy.storage.head.series_keys import SeriesIds
 from cratepy.storage.io.filesystem import is_disk_full
-from cratepy.storage.operations import WriteBatch, WriteResult
+from cratepy.storage.operations import Refusal, WriteBatch, WriteResult
 from cratepy.storage.read.lookup import RowHolder, are_all_new, find_row, find_rows, row_version_info
 from cratepy.storage.rows.ids import IdArray
 from cratepy.storage.rows.tuple_rows import TupleRow
@@ -37,13 +40,16 @@ from cratepy.storage.segment.segment import LiveSegment
 from cratepy.storage.segment.stored_blocks import SegmentDamaged
 from cratepy.storage.segment.wanted_keys import WantedIds
 from cratepy.storage.translog.log_batches import LoggedOperation
-from cratepy.storage.translog.records import RecordHeader
+from cratepy.storage.translog.records import NO_SCHEMA, LoggedRows, RecordHeader
 from cratepy.storage.write.decisions import Decision, decide, decide_all_new, decide_distinct
 from cratepy.storage.write.sealed_times import check_sealed_times
+from cratepy.storage.write.series_writes import find_head, find_uncertain_rows
 from cratepy.types.utf8 import find_invalid_utf8, is_utf8
 
 #: A larger batch is split in two, so that each translog record stays below its size limit.
 _SPLIT_BYTES: Final = limits.TRANSLOG_RECORD_BYTES_MAX // 2
+#: The most bytes that a row of series takes in any record beyond its columns, which is mostly its id.
+_SERIES_ROW_BYTES: Final = 256
 #: From this many rows on, the ids of updates and deletes are handled as one Arrow array.
 _ARRAY_IDS_MIN: Final = 128
 #: From this many ids on, they are checked for being new in bulk: 0.3 µs per id instead of 0.7 plus 0.5 per segment.
@@ -60,6 +66,12 @@ class ShardWriter:
 
     def write(self, batch: WriteBatch, *, is_awaited: bool = False) -> WriteResult:
         """Check, log and buffer a batch. Raises ShardFailed, StaleRouting, DiskFull, SegmentBuildFailed and NotUtf8."""
+        if isinstance(batch.rows, SeriesRows):
+            assert isinstance(batch.ids, SeriesIds)
+            if (result := self._write_series(batch, batch.ids, is_awaited=is_awaited)) is not None:
+                return result
+            ids, rows = batch.ids.expand()
+            batch = replace(batch, ids=ids, rows=rows)
         if isinstance(batch.rows, pa.RecordBatch):
             _check_utf8(batch.rows)
         try:
@@ -96,15 +108,8 @@ class ShardWriter:
             hashes = batch.ids.known_hashes
             batch = replace(batch, ids=batch.ids.texts)
         with core.write_lock:
-            self._check_may_write(batch.primary_term)
-            if batch.is_mirrored and core.layout.definition.mirror_of is None:
-                raise StaleRouting(f"{core} is no mirror any more")
-            if batch.operation:
-                done = core.deduplicator.find(batch.operation, position=core.log.position)
-                if done is not None:
-                    return done
-            if core.builds.problem is not None or core.is_other_copy_full:
-                self._check_buffer_space(is_delete=batch.kind == "delete")
+            if (done := self._admit(batch)) is not None:
+                return done
             first_seq_no = core.history.max_seq_no + 1
             try:
                 if core.layout.has_sealed_times:
@@ -117,6 +122,96 @@ class ShardWriter:
                 decision = replace(decision, versions=batch.versions, is_all_new=is_all_new)
             position = self._log_and_apply(batch, decision, first_seq_no, is_awaited=is_awaited)
         return WriteResult(position, decision.failures, first_seq_no, decision.versions, batch.primary_term)
+
+    def _admit(self, batch: WriteBatch) -> WriteResult | None:
+        """Raise an error unless the copy takes the batch now. Return its original result if it is a retry."""
+        core = self._core
+        self._check_may_write(batch.primary_term)
+        if batch.is_mirrored and core.layout.definition.mirror_of is None:
+            raise StaleRouting(f"{core} is no mirror any more")
+        if batch.operation and (done := core.deduplicator.find(batch.operation, position=core.log.position)):
+            return done
+        if core.builds.problem is not None or core.is_other_copy_full:
+            self._check_buffer_space(is_delete=batch.kind == "delete")
+        return None
+
+    def _write_series(self, batch: WriteBatch, ids: SeriesIds, *, is_awaited: bool) -> WriteResult | None:
+        """Insert rows of series into the head. Return None, having done nothing, if they need their ordinary form."""
+        core, count = self._core, len(ids)
+        _check_utf8(ids.rows.points)
+        point_bytes = ids.rows.points.get_total_buffer_size()
+        with core.write_lock:
+            if (done := self._admit(batch)) is not None:
+                return done
+            if ids.key.recipe != core.layout.key_recipe or (head := find_head(core.state.active, ids)) is None:
+                return None
+            prepared = head.prepare(ids.rows)
+            if point_bytes + count * (prepared.series_bytes_max + _SERIES_ROW_BYTES) > _SPLIT_BYTES:
+                return None  # The record that an older replica gets has to fit too.
+            if prepared.new_series is not None:
+                _check_utf8(prepared.new_series)
+            try:
+                if core.layout.has_sealed_times:
+                    check_sealed_times(core, prepared.rows, ())
+                failures = self._find_duplicates(batch, head, prepared)
+            except SegmentDamaged as error:
+                raise core.health.fail_with(error) from error
+            first_seq_no = core.history.max_seq_no + 1
+            versions = [1] * count
+            if failures:
+                for row, _ in failures:
+                    versions[row] = 0
+                if len(failures) == count:
+                    # A refusal may depend on a row that is not durable yet, so the reply waits for that too.
+                    return WriteResult(core.log.position, failures, first_seq_no, versions, batch.primary_term)
+                prepared = head.prepare(prepared.rows.take(np.flatnonzero(versions)))
+            header = RecordHeader(
+                "series", NO_SCHEMA, first_seq_no, batch.primary_term, operation=batch.operation, refused=failures
+            )
+            try:
+                core.log.append_series(header, SeriesIds(prepared.rows, head.key), is_awaited=is_awaited)
+            except OSError as error:
+                raise self._on_append_error(error) from error
+            self._record_request(header, prepared.rows.num_rows)
+            self._apply_series(header, head, prepared)
+            return WriteResult(core.log.position, failures, first_seq_no, versions, batch.primary_term)
+
+    def _find_duplicates(
+        self, batch: WriteBatch, head: SeriesHead, prepared: PreparedRows
+    ) -> list[tuple[int, Refusal]]:
+        """Return the rows of series whose keys exist, or belong to an earlier row of their batch."""
+        core = self._core
+        uncertain = find_uncertain_rows(core.state, core.layout, head, prepared)
+        if not len(uncertain):
+            return []
+        ids, rows = SeriesIds(prepared.rows.take(uncertain), head.key).expand()
+        looked_up = WriteBatch(kind="insert", ids=ids, rows=rows, primary_term=batch.primary_term)
+        decision = self._decide_many(looked_up, ids, core.history.max_seq_no + 1)
+        return [(uncertain.item(row), reason) for row, reason in decision.failures]
+
+    def _apply_series(self, header: RecordHeader, head: SeriesHead, prepared: PreparedRows) -> None:
+        """Add logged rows of series to the head."""
+        core = self._core
+        if core.tombstones.by_id:
+            core.tombstones.forget(SeriesIds(prepared.rows, head.key))
+        first_seq_no = header.first_seq_no
+        core.state.active.add_to_head(head, prepared, first_seq_no=first_seq_no, primary_term=header.primary_term)
+        core.history.max_seq_no = first_seq_no + prepared.rows.num_rows - 1
+        if not core.has_had_head:
+            core.has_had_head = True
+            core.health.on_change()
+
+    def _record_request(self, header: RecordHeader, count: int) -> None:
+        """Remember the outcome of a logged request that may be retried."""
+        if header.operation:
+            self._core.deduplicator.record(
+                header.operation,
+                count,
+                first_seq_no=header.first_seq_no,
+                primary_term=header.primary_term,
+                versions=header.versions,
+                refused=header.refused,
+            )
 
     def write_row(
         self, id: str, row: TupleRow, *, primary_term: int, is_awaited: bool, operation: str = ""
@@ -308,6 +403,7 @@ class ShardWriter:
         """
         core = self._core
         ids, rows = batch.ids, batch.rows
+        assert not isinstance(rows, SeriesRows)
         versions: Sequence[int] | int = 1 if decision.is_all_new else decision.versions
         if decision.accepted is not None:
             if not decision.accepted:
@@ -437,9 +533,7 @@ class ShardWriter:
         except OSError as error:
             raise self._on_append_error(error) from error
 
-    def apply_logged(
-        self, header: RecordHeader, ids: Sequence[str], rows: pa.RecordBatch | TupleRow | None, payload_bytes: int
-    ) -> None:
+    def apply_logged(self, header: RecordHeader, ids: Sequence[str], rows: LoggedRows, payload_bytes: int) -> None:
         """Apply an already logged operation to the write buffer, on replay or on a replica.
 
         Each row replaces any row with its id.
@@ -448,6 +542,16 @@ class ShardWriter:
         if header.first_seq_no <= core.history.max_seq_no:
             raise ShardFailed(f"{core.directory}: the translog repeats sequence number {header.first_seq_no}")
         core.history.record_logged(header.first_seq_no, header.primary_term)
+        if isinstance(rows, SeriesRows):
+            assert isinstance(ids, SeriesIds)
+            if (head := find_head(core.state.active, ids)) is not None:
+                self._apply_series(header, head, head.prepare(rows))
+                self._record_request(header, len(ids))
+                return
+            # This copy's head began at another time than the writer's, and before the table was altered.
+            ids, expanded = ids.expand()
+            self.apply_logged(header, ids, expanded, expanded.nbytes + ids.array.nbytes)
+            return
         if len(ids) >= _ARRAY_IDS_MIN:
             ids = IdArray.of(ids)
         if header.versions == 1 and rows is not None:
@@ -460,15 +564,7 @@ class ShardWriter:
             )
             decision = self._decide(again, header.first_seq_no)
             assert not decision.failures, "an operation of the translog is always possible"
-        if header.operation:
-            core.deduplicator.record(
-                header.operation,
-                len(ids),
-                first_seq_no=header.first_seq_no,
-                primary_term=header.primary_term,
-                versions=header.versions,
-                refused=header.refused,
-            )
+        self._record_request(header, len(ids))
         term, versions = header.primary_term, header.versions
         self._apply(decision, ids, rows, header.first_seq_no, term, versions, payload_bytes, is_looked_up=False)
 

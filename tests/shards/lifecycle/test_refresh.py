@@ -73,6 +73,10 @@ class Shard:
     def definition(self) -> TableDefinition:
         return msgspec.structs.replace(table_definition(), settings=self.settings)
 
+    @property
+    def growing_bytes(self) -> int:
+        return self.buffered_bytes
+
 
 @pytest.mark.parametrize(
     ("value", "milliseconds"),

@@ -67,7 +67,7 @@ def test_a_replica_of_format_1_gets_plain_records_in_batches_of_bounded_size(
     for first, count in ((0, 1000), (1000, 1), (1001, 50)):
         _write(shard, first, count)
     reader = shard.replication.log_reader(after=-1)
-    reader.needs_format_1 = True
+    reader.format = 1
     read = reader.read if is_from_disk else reader.read_nowait
     batches = [LogBatchDecoder().parse(batch) for batch in iter(lambda: read(100_000), None)]
     assert [[one.header.kind for one in batch] for batch in batches] == [["rows"], ["index", "index"]]
@@ -86,7 +86,7 @@ def test_a_translog_of_format_1_is_not_continued(tmp_path: Path, monkeypatch: py
     _write(shard, 0, 1000)
     _write(shard, 1000, 1)
     shard.sync()
-    assert {path.read_bytes()[8] for path in tmp_path.rglob("translog-*") if b"LZ4B" in path.read_bytes()} == {2}
+    assert {path.read_bytes()[8] for path in tmp_path.rglob("translog-*") if b"LZ4B" in path.read_bytes()} == {3}
     shard.close()
     shard = _open(tmp_path)
     assert shard.get(["7", "1000"], ["c1", "c2"]) == [(7, json.loads(TEXT)), (1000, json.loads(TEXT))]
