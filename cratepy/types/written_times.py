@@ -66,19 +66,35 @@ def split_written_time(text: str) -> WrittenTime | None:
     """
     if len(text) > limits.WRITTEN_TIME_CHARS_MAX:
         return None
-    text, clock, zones = " ".join(text.split()), "", []
+    text = " ".join(text.split())
     if text.lower() == "allballs":
+        # This is PostgreSQL's word for 00:00:00 in UTC.
         return WrittenTime("", "00:00:00", "UTC")
-    if found := _CLOCK.search(text) or _COMPACT_CLOCK.search(text):
-        if not (clock := _format_clock(found)):
+    # The time of day and the words are cut out of the text, until only the numbers of the date are left.
+    clock = ""
+    zones: list[str] = []
+    clock_match = _CLOCK.search(text) or _COMPACT_CLOCK.search(text)
+    if clock_match:
+        # "1:05 PM", "13:05:00+01" or "T130500"
+        clock = _format_clock(clock_match)
+        if not clock:
             return None
-        text, zones = f"{text[: found.start()]} {text[found.end() :]}", [found["offset"]] if found["offset"] else []
-        if last := _LAST_OFFSET.search(text):
-            text, zones = text[: last.start()], [*zones, last[1]]
-    if julian := _JULIAN_DAY.fullmatch(text.strip()):
+        if clock_match["offset"]:
+            zones.append(clock_match["offset"])
+        text = f"{text[: clock_match.start()]} {text[clock_match.end() :]}"
+        last_offset = _LAST_OFFSET.search(text)
+        if last_offset:
+            # "Thu Feb 3 13:05:00 2022 +0100"
+            zones.append(last_offset[1])
+            text = text[: last_offset.start()]
+    julian = _JULIAN_DAY.fullmatch(text.strip())
+    if julian:
+        # "J2459614" is 3 February 2022.
         year, month, day = civil_from_days(int(julian[1]) - JULIAN_EPOCH)
         return WrittenTime(f"{year:05d}-{month}-{day}", clock, "".join(zones)) if len(zones) < 2 else None
-    months, era = [], ""
+    months: list[int] = []
+    era = ""
+    # The "rd" of "3rd" is matched too, but gives no word.
     for word in filter(None, _WORD.findall(text)):
         if word.lower() in _MONTH_NUMBERS:
             months.append(_MONTH_NUMBERS[word.lower()])
@@ -87,11 +103,14 @@ def split_written_time(text: str) -> WrittenTime | None:
         elif word.lower() in ("z", "zulu"):
             zones.append("UTC")
         elif word.lower() not in _IGNORED_WORDS:
+            # Any other word must name a zone, as "CET" and "Europe/Berlin" do.
             if find_zone_or_abbreviation(word) is None:
                 return None
             zones.append(word)
     date = _format_date(_WORD.sub(" ", text).strip(" ,"), months)
-    return None if date is None or len(zones) > 1 else WrittenTime(date, clock, "".join(zones), era)
+    if date is None or len(zones) > 1:
+        return None
+    return WrittenTime(date, clock, "".join(zones), era)
 
 
 def to_iso_timestamp(text: str) -> str | None:
@@ -120,11 +139,20 @@ def _format_clock(found: re.Match[str]) -> str:
 def _format_date(numbers: str, months: list[int]) -> str | None:
     """Return the date that the numbers and the named months of a text stand for, "" if it has none, or else None."""
     if months:
-        found = _DAY_AND_YEAR.fullmatch(numbers.strip("-/. ")) if len(months) == 1 else None
-        return None if found is None else f"{found[2] or found[3]}-{months[0]}-{found[1] or found[4]}"
-    if found := _YEAR_FIRST.fullmatch(numbers):
+        # "3 Feb 2022", "Feb 3, 2022" or "2022-Feb-03"
+        found = _DAY_AND_YEAR.fullmatch(numbers.strip("-/. "))
+        if found is None or len(months) > 1:
+            return None
+        year, day_of_month = found[2] or found[3], found[1] or found[4]
+        return f"{year}-{months[0]}-{day_of_month}"
+    found = _YEAR_FIRST.fullmatch(numbers)
+    if found:
+        # "2022/2/3" is in the first four groups, and "20220203" in the others.
         return f"{found[1] or found[5]}-{found[3] or found[7]}-{found[4] or found[8]}"
-    if (found := _DAY_OF_YEAR.fullmatch(numbers)) and 1 <= int(found[2]) <= 365 + calendar.isleap(int(found[1])):
+    found = _DAY_OF_YEAR.fullmatch(numbers)
+    if found and 1 <= int(found[2]) <= 365 + calendar.isleap(int(found[1])):
+        # "2022.034" is the 34th day of that year.
         _, month, day = civil_from_days(days_from_civil(int(found[1]), 1, 1) + int(found[2]) - 1)
         return f"{found[1]}-{month}-{day}"
+    # Other numbers, such as "02/03/2022", are ambiguous. A time of day alone leaves none.
     return None if numbers else ""

@@ -12,7 +12,7 @@ and the newest time buckets of a GROUP BY are found in rounds too.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 import pyarrow as pa
 
@@ -32,6 +32,17 @@ from cratepy.plan_analysis.volatility import is_volatile
 
 #: Each round ends at this many times the partitions of the rounds before it. Up to this many are read at once.
 _GROWTH: Final = 4
+
+
+class _TopK(NamedTuple):
+    """A query with a LIMIT over one scan. The lists go from the scan upwards, through all phases."""
+
+    scan: Scan
+    steps: list[Relation]
+    #: Each phase sorts and limits the rows that it passes on, so one ORDER BY with LIMIT gives several of these.
+    sorts: list[Sort]
+    limits: list[Limit]
+    groupings: list[Aggregation]
 
 
 class PartitionRounds:
@@ -87,50 +98,84 @@ def plan_rounds(phases: tuple[Phase, ...], state: ClusterState, context: Stateme
     if len(shards) < 2:
         return None
     cold = {source.table_uuid for source in shards if is_cold(state, source.table_uuid)}
-    if not (cold or pays(context, len(shards) > _GROWTH)) or (chain := _list_chain(phases)) is None:
+    if not cold and not pays(context, len(shards) > _GROWTH):
         return None
-    scan, *steps = chain
-    sorts, caps = (
-        [step for step in steps if isinstance(step, Sort)],
-        [step for step in steps if isinstance(step, Limit)],
-    )
-    if not (isinstance(scan, Scan) and scan.partition_columns and caps and (sorts or cold)):
-        return None
-    # Groups that a statement shares are computed once, and not again for each round.
-    groupings = [step for step in steps if isinstance(step, Aggregation)]
-    if any(step.shared or (step.aggregates and not sorts) for step in groupings):
+    query = _as_top_k(phases)
+    if query is None or not (query.sorts or cold):
+        # "SELECT * FROM t LIMIT 10" stops early by itself. It needs rounds only to read the local partitions first.
         return None
     # Other rounds cost more than they save, and run only to keep a query away from the repository.
-    is_cheap = not groupings and not context.calls_user_functions
-    if not (cold or is_cheap) or not _is_one_top_k(steps, sorts, caps, context):
+    is_cheap = not query.groupings and not context.calls_user_functions
+    if not (cold or is_cheap) or not _is_one_top_k(query, context):
         return None
-    offset, end = _evaluate_offset(caps[-1], context), limit_end(caps[-1], context)
+    offset = _evaluate_offset(query.limits[-1], context)
+    end = limit_end(query.limits[-1], context)
     if end is None or not 0 <= offset < end <= limits.LOCAL_FIRST_ROWS_MAX:
+        # LIMIT NULL, LIMIT 0, or more rows than the rounds may collect.
         return None
     is_cheap = is_cheap and end <= limits.LEADING_ROWS_MAX
     if not (cold or is_cheap):
         return None
-    uuids = {source.table_uuid for source in shards}
-    if not sorts:
-        ordered: list[list[str]] | None = [list(group) for group in (uuids - cold, cold) if group]
-    elif (order := find_partition_order(scan, steps[: steps.index(sorts[0])], sorts[0].keys[0])) is not None:
-        ordered = order_partitions(state, scan, uuids, order)
-    else:
-        return None
+    ordered = _group_partitions(query, {source.table_uuid for source in shards}, cold, state)
     if ordered is None or len(ordered) < 2:
         return None
-    local = next((index for index, group in enumerate(ordered) if not cold.isdisjoint(group)), len(ordered))
-    if not (cold and local) and not (is_cheap and pays(context, len(ordered) > _GROWTH)):
+    local_count = next((index for index, group in enumerate(ordered) if not cold.isdisjoint(group)), len(ordered))
+    # "ORDER BY ts DESC" begins with local partitions. "ORDER BY ts" begins with a cold one, and cannot spare it.
+    may_spare_cold = bool(cold) and local_count > 0
+    if not may_spare_cold and not (is_cheap and pays(context, len(ordered) > _GROWTH)):
         return None
     if not may_try(AccessPath.LEADING_ROWS, context):
         return None
     note_path(AccessPath.LEADING_ROWS, context)
+    is_appended = not offset and _may_append_rounds(query)
+    return PartitionRounds(phases, ordered, local=local_count, count=end - offset, is_appended=is_appended)
+
+
+def _as_top_k(phases: Sequence[Phase]) -> _TopK | None:
+    """Take a query apart, or return None unless it is a LIMIT over one scan of a partitioned table."""
+    chain = _list_chain(phases)
+    if chain is None:
+        return None
+    scan, *steps = chain
+    if not isinstance(scan, Scan) or not scan.partition_columns:
+        return None
+    query = _TopK(
+        scan=scan,
+        steps=steps,
+        sorts=[step for step in steps if isinstance(step, Sort)],
+        limits=[step for step in steps if isinstance(step, Limit)],
+        groupings=[step for step in steps if isinstance(step, Aggregation)],
+    )
+    if not query.limits:
+        return None
+    for grouping in query.groupings:
+        if grouping.shared:
+            # Groups that a statement shares are computed once, and not again for each round.
+            return None
+        if grouping.aggregates and not query.sorts:
+            # In "SELECT host, count(*) … GROUP BY host LIMIT 10", every partition can add to a group.
+            return None
+    return query
+
+
+def _group_partitions(query: _TopK, uuids: set[str], cold: set[str], state: ClusterState) -> list[list[str]] | None:
+    """Return the partitions in groups, in the order to read them in, or None if they do not follow the query's."""
+    if not query.sorts:
+        # Any rows will do, so the local ones come first.
+        return [list(group) for group in (uuids - cold, cold) if group]
+    first_sort = query.sorts[0]
+    order = find_partition_order(query.scan, query.steps[: query.steps.index(first_sort)], first_sort.keys[0])
+    return None if order is None else order_partitions(state, query.scan, uuids, order)
+
+
+def _may_append_rounds(query: _TopK) -> bool:
+    """Return True if the rows of a round can follow those of the earlier rounds, in a query without OFFSET."""
+    if query.groupings and not query.sorts:
+        # In "SELECT DISTINCT host FROM t LIMIT 10", a later partition may repeat a row.
+        return False
     # A round may return more rows than are still needed, and an expression must not fail for those.
-    after = steps[steps.index(caps[0]) :]
-    is_appended = not offset and not any(may_fail(expression) for step in after for expression in expressions_of(step))
-    # Without an order, a later partition may repeat a row of DISTINCT.
-    is_appended = is_appended and (bool(sorts) or not groupings)
-    return PartitionRounds(phases, ordered, local=local, count=end - offset, is_appended=is_appended)
+    after_limit = query.steps[query.steps.index(query.limits[0]) :]
+    return not any(may_fail(expression) for step in after_limit for expression in expressions_of(step))
 
 
 def is_cut_worthwhile(parts: Sequence[QueryPlan], state: ClusterState, context: StatementContext) -> bool:
@@ -164,21 +209,22 @@ def _list_chain(phases: Sequence[Phase]) -> list[Relation] | None:
     return chain[::-1]
 
 
-def _is_one_top_k(
-    steps: Sequence[Relation], sorts: Sequence[Sort], caps: Sequence[Limit], context: StatementContext
-) -> bool:
+def _is_one_top_k(query: _TopK, context: StatementContext) -> bool:
     """Return True if the operators keep the first rows in one order or none, and can be run again."""
-    kinds = [type(step) for step in steps if not isinstance(step, Project)]
-    wanted = ([Sort, Limit] if sorts else [Limit]) * len(caps)
-    if kinds[kinds.index(Sort if sorts else Limit) :] != wanted:
+    kinds = [type(step) for step in query.steps if not isinstance(step, Project)]
+    of_each_phase = [Sort, Limit] if query.sorts else [Limit]
+    if kinds[kinds.index(of_each_phase[0]) :] != of_each_phase * len(query.limits):
+        # A filter or an aggregation follows the first limit, as in "SELECT * FROM (… LIMIT 10) WHERE a > 5".
         return False
-    if any(
-        is_volatile(expression, counts_user_functions=False) for step in steps for expression in expressions_of(step)
-    ):
+    expressions = (expression for step in query.steps for expression in expressions_of(step))
+    if any(is_volatile(expression, counts_user_functions=False) for expression in expressions):
         return False
-    if any(_evaluate_offset(cap, context) for cap in caps[:-1]):
+    # Only the last limit may skip rows, and all have to sort alike and end at the same row.
+    if any(_evaluate_offset(limit, context) for limit in query.limits[:-1]):
         return False
-    return all(sort.keys == sorts[0].keys for sort in sorts) and len({limit_end(cap, context) for cap in caps}) == 1
+    if any(sort.keys != query.sorts[0].keys for sort in query.sorts):
+        return False
+    return len({limit_end(limit, context) for limit in query.limits}) == 1
 
 
 def _evaluate_offset(limit: Limit, context: StatementContext) -> int:

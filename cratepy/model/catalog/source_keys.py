@@ -44,7 +44,10 @@ def propose_name(key: str) -> str:
 
 def choose_source_key(key: str, name: str) -> str | None:
     """Return ``ColumnDefinition.source_key`` for a new column. Only a name with an underscore needs protection."""
-    return key if key != name else "" if "_" in name else None
+    if key != name:
+        return key
+    # The column user_id for the key of that name records that it was not made for user.id.
+    return "" if "_" in name else None
 
 
 def match_keys(
@@ -64,12 +67,18 @@ def match_keys(
     owners = {column.source_key: column for column in columns.values() if column.source_key}
     is_dynamic = table is not None and table.column_policy == "dynamic" and has_source_keys
     borrowed = [key for key in proposed if key in columns and _borrows_name(columns[key].source_key)]
+    # Several such names, without any key that has a dot, are taken for an export of this table.
     is_export = len(borrowed) > 1 and not any(map(_borrows_name, proposed))
     separates = separates_names and is_dynamic and not is_export
-    found, taken = KeyMatch(), set[str]()
+    found = KeyMatch()
+    taken: set[str] = set()
+    # First, keys go back to the columns that were made for them, as user.id does to user_id.
     for key in proposed:
-        if (owner := owners.get(key)) is None or owner.name in taken:
+        owner = owners.get(key)
+        if owner is None or owner.name in taken:
             continue
+        # The key user_id has the column user_id_2 if user.id came first. In an export both names are keys, and each
+        # means its own column.
         if key not in columns or (key in borrowed and owner.name not in proposed):
             found.columns[key] = owner.name
             taken.add(owner.name)
@@ -79,8 +88,10 @@ def match_keys(
         column = columns.get(name)
         is_refused = name in taken or (column is not None and not _may_fill(column, key, separates=separates))
         if is_refused and key in owners and owners[key].name not in taken:
+            # The name belongs to another key, but an earlier import made a column for this one.
             name = owners[key].name
         elif is_refused:
+            # A file has both user.id and user_id, so user.id gets user_id_2.
             numbered = (f"{wanted}_{number}" for number in itertools.count(2))
             name = next(
                 candidate
@@ -89,6 +100,7 @@ def match_keys(
             )
             found.warnings[key] = f"the key {key} gets the column {name}, because {wanted} belongs to another key"
         elif column is not None and _borrows_name(key) != _borrows_name(column.source_key):
+            # The key user.id fills a declared column user_id, or the key user_id fills the one made for user.id.
             origin = f"was made for the key {column.source_key}" if column.source_key else "was not made for it"
             found.warnings[key] = f"the key {key} goes to the column {name}, which {origin}"
         found.columns[key] = name

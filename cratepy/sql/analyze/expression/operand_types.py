@@ -98,23 +98,29 @@ def _fit_numbers(
 ) -> DataType:
     """Apply :func:`fit_operands` to operands whose common type is a number."""
     numbers = [operand for operand in operands if innermost(operand.type).is_numeric]
-    if is_comparison and (narrow := _find_type_without_literals(numbers)) is not None:
+    narrow = _find_type_without_literals(numbers) if is_comparison else None
+    if narrow is not None:
+        # "small = 5" compares smallints, so that the column needs no cast.
         has_parameter = any(isinstance(operand, Parameter) and _is_untyped(operand) for operand in operands)
-        keeps_width = (has_parameter and common.is_integer) or (
-            context.is_postgres and not _reads_strings(narrow, operands)
-        )
-        common = common if keeps_width else narrow
+        # In "small IN (5, $1)" the parameter may need the wider type, and so may the string in "small IN (5, '70000')".
+        parameter_needs_width = has_parameter and common.is_integer
+        if not parameter_needs_width and (not context.is_postgres or _reads_strings(narrow, operands)):
+            common = narrow
     elif common == REAL and is_comparison and any(_may_round(number, REAL) for number in numbers):
+        # A real that is compared with the integer 16777217 would round it, and a double does not.
         common = DOUBLE
     if common == DOUBLE and _needs_exact_digits(operands, is_comparison=is_comparison):
         return NUMERIC
-    for operand in operands if len(numbers) < len(operands) else ():
-        if not _is_untyped(operand):
-            continue
+    if len(numbers) == len(operands):
+        return common
+    for operand in filter(_is_untyped, operands):
         is_key = innermost(operand.type).kind not in CHARACTER_KINDS and not isinstance(operand, Parameter)
-        if is_key and is_comparison and common.is_integer and not any(_may_round(n, DOUBLE) for n in numbers):
-            common = DOUBLE  # JSON's fractions are doubles, and an integer that is rounded stays beyond the others.
+        if is_key and is_comparison and common.is_integer and not any(_may_round(number, DOUBLE) for number in numbers):
+            # "o['undeclared'] > 1": JSON's fractions are doubles, and an integer that is rounded stays beyond the
+            # others.
+            common = DOUBLE
         elif is_comparison or isinstance(operand, Literal) or not context.is_earlier_rollup:
+            # "id = '1.5'" or "coalesce(id, $1)"
             common = _fit_untyped_number(context, common, operand, is_comparison=is_comparison)
     return common
 
@@ -132,11 +138,9 @@ def _find_type_without_literals(numbers: Sequence[Expression]) -> DataType | Non
 
 def _reads_strings(kind: DataType, operands: Sequence[Expression]) -> bool:
     """Return False if an integer type would refuse a string constant among the operands."""
-    strings = (
-        [operand for operand in operands if isinstance(operand, Literal) and _is_untyped(operand)]
-        if kind.is_integer
-        else []
-    )
+    if not kind.is_integer:
+        return True
+    strings = [operand for operand in operands if isinstance(operand, Literal) and _is_untyped(operand)]
     return all(try_convert(str(value), TEXT, kind) is not None for string in strings for value in _list_values(string))
 
 
@@ -163,18 +167,22 @@ def _needs_exact_digits(operands: Sequence[Expression], *, is_comparison: bool) 
     numbers = [operand for operand in operands if innermost(operand.type).is_numeric]
     floats = [number for number in numbers if innermost(number.type).kind in FLOAT_KINDS]
     if not is_comparison:
+        # The array "[9007199254740993, 0.5]" would lose the last digit of its first element.
         are_written = all(isinstance(number, Literal) for number in numbers)
         return are_written and any(_may_round(number, DOUBLE) for number in numbers) and all(map(_is_finite, floats))
     if len(floats) == len(numbers) or any(has_columns(operand) or not _is_finite(operand) for operand in floats):
+        # All numbers are floats anyway, or a column of floats is compared, or a constant is infinite.
         return False
     if any(operand.type.element is not None and _may_hold_infinity(operand) for operand in floats):
         return False  # An array of numerics cannot hold infinities or NaN.
     is_long = any(isinstance(operand, Literal) and operand.written is not None for operand in floats)
     if is_long or any(_may_round(number, DOUBLE) and not has_columns(number) for number in numbers):
+        # "id = 9007199254740993.0" has more digits than a double, and so has "id IN (9007199254740993, 0.5)".
         return True
     if any(isinstance(operand, Parameter) and operand.type == UNDEFINED for operand in operands):
         if any(_may_round(number, DOUBLE) for number in numbers):
             return True  # A client that is told of a double would round a long integer before sending it.
+    # id IN ('9007199254740993', 0.5)
     strings = [
         operand for operand in operands if innermost(operand.type).kind in CHARACTER_KINDS and not has_columns(operand)
     ]
@@ -189,13 +197,12 @@ def _may_round_strings(strings: Sequence[Expression], numbers: Sequence[Expressi
     exact = [Decimal(text) for text in texts if text is not None]
     if len(exact) < len(texts) or not all(number.is_finite() for number in exact):
         return False  # Only a double can read that string, or its cast reports it.
-    if any(
-        abs(number) >= EXACT_INTEGER_LIMITS[DOUBLE.kind] or number != Decimal(repr(float(number))) for number in exact
-    ):
-        return True
-    return not all(isinstance(string, Literal) for string in strings) and any(
-        _may_round(number, DOUBLE) for number in numbers
-    )
+    for number in exact:
+        if abs(number) >= EXACT_INTEGER_LIMITS[DOUBLE.kind] or number != Decimal(repr(float(number))):
+            return True
+    # The digits of "$1::text" are not known yet, so they matter if any of the numbers can be that long.
+    has_unknown_string = not all(isinstance(string, Literal) for string in strings)
+    return has_unknown_string and any(_may_round(number, DOUBLE) for number in numbers)
 
 
 def _spells_infinity(string: Expression) -> bool:
@@ -280,7 +287,10 @@ def _fit_keys(common: DataType, objects: Sequence[DataType]) -> DataType:
             element = _fit_keys(element, [innermost(object_type.field(field.name) or TEXT) for object_type in objects])
         elif any(object_type.field(field.name) is None for object_type in objects):
             is_limited_text = element.kind == TypeKind.TEXT and element.length is not None
-            element = NUMERIC if decimal_digits(element) else TEXT if is_limited_text else element
+            if decimal_digits(element):
+                element = NUMERIC
+            elif is_limited_text:
+                element = TEXT
         fields.append(Field(field.name, with_element(field.type, element)))
     return object_of(tuple(fields), common.policy)
 
@@ -438,12 +448,18 @@ def cast_shared_arguments(
     operands = [arguments[at] for at in chosen.shared]
     is_comparison = chosen.function.startswith(_COMPARING_FUNCTIONS)
     element = fit_operands(context, common, operands, is_comparison=is_comparison)
-    compared = chosen.shared if is_comparison else chosen.shared[1:] if chosen.function == "nullif" else ()
+    compared: Sequence[int] = ()
+    if is_comparison:
+        compared = chosen.shared
+    elif chosen.function == "nullif":
+        # nullif may return its first argument, but only compares the second.
+        compared = chosen.shared[1:]
     if element.kind == TypeKind.NUMERIC and any(_spells_infinity(arguments[at]) for at in compared):
         element = NUMERIC
     if element == common and not (element == NUMERIC and compared):
         return None
-    cast, replaces_floats = list(arguments), is_comparison and common.kind in FLOAT_KINDS
+    cast = list(arguments)
+    replaces_floats = is_comparison and common.kind in FLOAT_KINDS
     for at in chosen.shared:
         target = with_element(chosen.argument_types[at], element)
         if at in compared:

@@ -31,18 +31,25 @@ def analyze_overlaps(a: ExpressionAnalyzer, node: tree.Binary) -> Expression:
     if not (all(kind.is_timestamp or kind == DATE for kind in known) or set(known) == {TIME}):
         types = ", ".join(argument.type.name for argument in given)
         raise FunctionUnknown(f"Invalid arguments in: {a.format_node(node)} with ({types}). Valid are dates and times")
-    is_local = bool(known) and all(kind.kind in (DATE.kind, TIMESTAMP.kind) for kind in known)
-    moment = TIME if TIME in known else TIMESTAMP if is_local else TIMESTAMPTZ
-    given = [cast_to(a.context, argument, moment) if argument.type == DATE else argument for argument in given]
-    given = [
-        cast_to(a.context, argument, with_micros(moment)) if _is_untyped(argument) else argument for argument in given
-    ]
+    if TIME in known:
+        point_type = TIME
+    elif known and all(kind.kind in (DATE.kind, TIMESTAMP.kind) for kind in known):
+        # No operand has a time zone, so the strings among them get none either.
+        point_type = TIMESTAMP
+    else:
+        point_type = TIMESTAMPTZ
+    for index, argument in enumerate(given):
+        if argument.type == DATE:
+            given[index] = cast_to(a.context, argument, point_type)
+    for index, argument in enumerate(given):
+        if _is_untyped(argument):
+            given[index] = cast_to(a.context, argument, with_micros(point_type))
 
     def build(shared: Sequence[Expression]) -> Expression:
-        points = [
-            a.call("op_+", [shared[index - 1], argument], node) if index % 2 and argument.type == INTERVAL else argument
-            for index, argument in enumerate(shared)
-        ]
+        points = []
+        for start, end in (shared[:2], shared[2:]):
+            # "(ts, interval '1 day')" ends at ts + interval '1 day'.
+            points += [start, a.call("op_+", [start, end], node) if end.type == INTERVAL else end]
         return _build_overlap(cast_to_common_type(a.context, points, is_comparison=True))
 
     return share_operands(given, build, uses=_USES)

@@ -11,7 +11,7 @@ The plan keeps the whole query too, and each execution chooses, because a parame
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Final
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
@@ -53,19 +53,29 @@ _PLAIN: Final = (Project, ProjectSet, Filter, Sort, Limit, Aggregation, WindowCa
 _ONE: Final = Literal(1, BIGINT)
 
 
+class _DecidingRow(NamedTuple):
+    """The first row by a sort key among those that meet the condition of a FILTER, if there is one."""
+
+    key: SortKey
+    condition: Expression | None
+
+
 def split_first_rows(
     query: Relation, state: ClusterState, paths: PlanningScope, slots: Iterator[int]
 ) -> tuple[Relation, dict[int, Relation]]:
     """Return the query without the LIMITs that may spare it a cold partition, and each of those by its slot."""
     if not any(isinstance(step, Scan) and _has_cold_rows(step, state) for step in operators(query)):
         return query, {}
-    ids, parts = unused_ids(query), dict[int, Relation]()
+    ids = unused_ids(query)
+    parts: dict[int, Relation] = {}
 
     def may_cut(limit: Limit) -> bool:
         return _may_stop_early(limit, state) and may_try(AccessPath.LEADING_ROWS, paths)
 
     def cut(limit: Limit) -> Relation:
-        slot, columns = next(slots), output_columns(limit)
+        """Make the limit a part of its own, and return what reads that part's rows in their order."""
+        slot = next(slots)
+        columns = output_columns(limit)
         items = [Item(next(ids), str(index), reference(column)) for index, column in enumerate(columns)]
         # A batch without columns would lose its row count.
         parts[slot] = Project(limit, tuple(items) or (Item(next(ids), "0", Literal(0, BIGINT)),))
@@ -88,10 +98,14 @@ def split_first_rows(
         return cut(first) if may_cut(first) else visit(rows, is_top=False)
 
     def visit(step: Relation, *, is_top: bool) -> Relation:
+        """Cut the limits out of a tree. ``is_top`` says that only projections are above it."""
         if isinstance(step, Limit) and may_cut(step):
+            # A limit at the top is a plan of its own already. One below a join, for example, is cut out.
             return step if is_top else cut(step)
-        if isinstance(step, Aggregation) and (deciding := _find_deciding_row(step)) is not None:
-            return with_children(step, [cut_first_row(step.child, *deciding)])
+        deciding = _find_deciding_row(step) if isinstance(step, Aggregation) else None
+        if deciding is not None:
+            # "SELECT max(ts) FROM t" becomes "SELECT max(ts) FROM (SELECT ts FROM t ORDER BY ts DESC LIMIT 1)".
+            return with_children(step, [cut_first_row(children(step)[0], deciding.key, deciding.condition)])
         if not isinstance(step, _PLAIN):
             return step
         is_top = is_top and isinstance(step, Project)
@@ -111,16 +125,23 @@ def _as_in_branch(expression: Expression, union: SetOperation, branch: Relation)
     return transform(expression, lambda node: columns[node.id] if isinstance(node, Column) else node)
 
 
-def _find_deciding_row(total: Aggregation) -> tuple[SortKey, Expression | None] | None:
-    """Return the order and the FILTER whose first row decides all aggregates of an aggregation without groups."""
-    found: list[tuple[SortKey, Expression | None]] = []
-    for item in () if total.keys else total.aggregates:
+def _find_deciding_row(total: Aggregation) -> _DecidingRow | None:
+    """Return the one row that decides all aggregates of an aggregation without groups, or None if there is none.
+
+    The newest row decides both ``max(ts)`` and ``max_by(value, ts)``, but no row decides ``max(ts), min(ts)``.
+    """
+    if total.keys:
+        return None
+    found: list[_DecidingRow] = []
+    for item in total.aggregates:
         match item.expression:
             case Aggregate("min" | "max" | "min_by" | "max_by" as name, values, filter=condition, order_by=()):
                 others = values[:-1] if condition is None else (*values[:-1], condition)
+                # The other rows are not read, so an error that they would raise would go unnoticed.
                 if any(may_fail(value) or is_volatile(value) for value in others):
                     return None
-                found.append((SortKey(values[-1], is_descending=name.startswith("max"), nulls_first=False), condition))
+                key = SortKey(values[-1], is_descending=name.startswith("max"), nulls_first=False)
+                found.append(_DecidingRow(key, condition))
             case _:
                 return None
     return found[0] if found and all(other == found[0] for other in found) else None
