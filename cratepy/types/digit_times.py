@@ -68,15 +68,22 @@ def spell_digit_times(value: Any, target: DataType) -> Any:
 
 
 def _spell(found: re.Match[str], target: DataType) -> str:
-    digits, rest = found[1] or found[2], found[3] or ""
+    """Rewrite matched digits in ISO 8601, or mark them so that the cast refuses them."""
+    digits = found[1] or found[2]
+    rest = found[3] or ""
     if target.kind == TypeKind.TIMETZ:
+        # "1305" and "130500" are times of day.
         is_clock = digits.isdigit() and len(digits) in (4, 6)
         return found.string.strip() if is_clock else found.string + _NO_TIME
     if len(digits) == 6 and rest and rest[0] not in " T":
-        return found.string  # This is a year of six digits.
+        # "100000-01-07" begins with a year of six digits.
+        return found.string
     if len(digits) == 14 and digits.isdigit():
-        digits, rest = digits[:8], f" {digits[8:10]}:{digits[10:12]}:{digits[12:]}{rest}"
+        # "20240107130500" is "20240107 13:05:00".
+        rest = f" {digits[8:10]}:{digits[10:12]}:{digits[12:]}{rest}"
+        digits = digits[:8]
     if digits.isdigit() and 6 <= len(digits) <= 10:
+        # "20240107" and "240107" are both 2024-01-07.
         year, month, day = int(digits[:-4]), digits[-4:-2], digits[-2:]
         if len(digits) == 6:
             year += 2000 if year < 70 else 1900

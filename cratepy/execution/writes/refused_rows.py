@@ -48,7 +48,8 @@ def find_refused_inserts(
     Only the columns that decide the partition are computed, and the block is not changed. Nothing is known about rows
     whose partition depends on a value that is yet to be drawn, such as that of a sequence.
     """
-    layout, table_uuid = block.layout, block.layout.definition.uuid
+    layout = block.layout
+    # The deciding columns are the partition columns and those that they are generated from, such as day and ts.
     names = {layout.by_oid[part.oid].name for part in layout.partitioned_by}
     generated = [item for item in program.generated if item.name in names]
     names |= {layout.by_oid[oid].name for item in generated for oid in column_ids(item.expression)}
@@ -56,6 +57,7 @@ def find_refused_inserts(
     drawn = {name for name, _ in program.numbered}
     drawn.update(item.name for item in (*defaults, *generated) if is_volatile(item.expression))
     if (drawn & names).difference(program.targets):
+        # A deciding column is left to a default such as nextval(…) or random(), which can be computed only once.
         return {}
     trial = RowBlock(layout, block.count, {}, dict(block.errors), block.absent)
     grown: dict[str, DataType] = {}
@@ -64,13 +66,19 @@ def find_refused_inserts(
         if name in names:
             coerce_column(trial, name, values, planned_types.get(name), grown, is_raw=is_raw)
     if any(layout.column(name).oid not in trial.columns for name in grown):
+        # A deciding column has no values until its type has changed.
         return {}
     add_defaults(trial, defaults, engine, context)
     add_generated(trial, generated, {layout.by_oid[oid].name for oid in trial.columns}, engine, context)
-    partitioned, known = group_by_partition(trial, None), partitions_of(state, table_uuid).by_values
+    partitioned = group_by_partition(trial, None)
+    existing = partitions_of(state, layout.definition.uuid).by_values
     refused: dict[int, CrateError] = {}
-    for code, uuid in enumerate(map(known.get, partitioned.values)):
-        if uuid is not None and (error := _find_refusal(full_definition(state, state.tables[uuid]), "INSERT")):
+    for code, partition_values in enumerate(partitioned.values):
+        uuid = existing.get(partition_values)
+        if uuid is None:
+            continue  # The write will create this partition.
+        error = _find_refusal(full_definition(state, state.tables[uuid]), "INSERT")
+        if error:
             refused |= dict.fromkeys(np.flatnonzero(partitioned.codes == code).tolist(), error)
     return {row: error for row, error in refused.items() if row not in trial.errors}
 

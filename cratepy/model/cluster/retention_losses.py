@@ -77,17 +77,26 @@ def _find_expiring_sources(state: ClusterState, view: MaterializedView) -> Itera
 
     A rollup keeps what expires in the relation that it aggregates, but not what expires in the tables that it joins.
     """
-    pending, seen = [source.name for source in view.sources], set[RelationName]()
+    pending = [source.name for source in view.sources]
+    seen: set[RelationName] = set()
     while pending:
-        if (name := pending.pop()) in seen:
+        name = pending.pop()
+        if name in seen:
             continue
         seen.add(name)
-        if (plain := state.views.get(str(name))) is not None:
-            pending += (source.name for source in plain.sources)
-        elif (table := state.table(name)) is not None:
-            if period := table.definition.settings.get(PERIOD):
-                yield name, f"after {period}"
-            elif size := table.definition.settings.get(MAX_SIZE):
-                yield name, f"above {size}"
-            if (lower := table.definition.materialized) is not None:
-                pending += (source.name for source in lower.sources[lower.rollup is not None :])
+        plain_view = state.views.get(str(name))
+        if plain_view is not None:
+            pending += (source.name for source in plain_view.sources)
+            continue
+        table = state.table(name)
+        if table is None:
+            continue
+        if period := table.definition.settings.get(PERIOD):
+            yield name, f"after {period}"
+        elif size := table.definition.settings.get(MAX_SIZE):
+            yield name, f"above {size}"
+        lower = table.definition.materialized
+        if lower is not None:
+            # The first source of a rollup is the relation that it aggregates.
+            sources = lower.sources if lower.rollup is None else lower.sources[1:]
+            pending += (source.name for source in sources)

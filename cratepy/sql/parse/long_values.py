@@ -51,18 +51,28 @@ def _compile(pattern: str) -> re.Pattern[str]:
 def scan_long_insert(text: str) -> ParsedStatement | None:
     """Parse a text that is one INSERT … VALUES. Return None for any other, and if a row has a subquery or an error."""
     head = _compile(_HEAD).match(text, 0, limits.STATEMENT_CHARS_MAX)
-    if head is None or (first_row := _compile(rf"{_SPACE}(?=\()").match(text, head.end())) is None:
+    if head is None:
         return None
+    first_row = _compile(rf"{_SPACE}(?=\()").match(text, head.end())
+    if first_row is None:
+        return None
+    # The grammar reads "INSERT INTO t (a, b) VALUES", with a made-up row in place of the real ones.
     count_text(head.end())
     (cursor,) = tokenize_statements(f"{head[0]} (NULL)")
-    node, position = parse_insert(cursor), first_row.end()
-    if cursor.key or cursor.parameters or (width := _count_values(text, position)) is None:
+    node = parse_insert(cursor)
+    if cursor.key or cursor.parameters:
+        return None
+    position = first_row.end()
+    width = _count_values(text, position)
+    if width is None:
         return None
     chunks: list[tuple[int, int, bool]] = []
     with_parameters: dict[int, tree.Node] = {}
     chunk_rows = max(limits.INSERT_CHUNK_VALUES // width, 1)
-    count, more = 0, _compile(rf"{_SPACE},{_SPACE}(?=\()")
+    count = 0
+    more = _compile(rf"{_SPACE},{_SPACE}(?=\()")
     while True:
+        # A chunk is simple if it has only literals, as in "(1, 'a'), (2, 'b')". One "(3, now())" makes it another.
         literals = _compile_rows(LITERAL, r"\s*+", width, chunk_rows).match(text, position)
         is_simple = literals is not None and _ends_chunk(literals, more)
         found = literals if is_simple else _compile_rows(_VALUE, _SPACE, width, chunk_rows).match(text, position)
@@ -73,12 +83,14 @@ def scan_long_insert(text: str) -> ParsedStatement | None:
         if not is_simple and not _parse_with_parameters(cursor, text, chunks[-1], count, with_parameters):
             return None
         count += chunk_rows * width
-        if (separator := more.match(text, found.end())) is None:
+        separator = more.match(text, found.end())
+        if separator is None:
             break
         position = separator.end()
     values = LongValues(source=text, width=width, chunks=tuple(chunks), with_parameters=with_parameters)
     if len(text) - found.end() > limits.STATEMENT_CHARS_MAX:
         return None
+    # The grammar also reads what follows the rows, such as "ON CONFLICT DO NOTHING RETURNING a".
     tails = tokenize_statements(f"VALUES {text[found.end() :]}")
     tail = _continue_numbering(tails[0], cursor)
     tail.advance()

@@ -125,12 +125,16 @@ class _Parser:
         return operands[0] if len(operands) == 1 else AllOf(tuple(operands))
 
     def _parse_negation(self, field: str | None) -> Condition:
+        """Parse one operand of AND with its NOT or minus. ``field`` is set inside ``field:(…)``."""
         is_negated = False
         while self._accept("NOT"):
             is_negated = not is_negated
         if _MINUS.match(self._text, self._at) and not (field and NUMBER.match(self._text, self._at)):
-            self._at, is_negated = self._at + 1, not is_negated
-        if (found := self._peek()) in ("", ")", "AND", "OR", "NOT"):
+            # "-timeout" is NOT timeout, but the minus in "offset:(-5)" is a sign.
+            self._at += 1
+            is_negated = not is_negated
+        found = self._peek()
+        if found in ("", ")", "AND", "OR", "NOT"):
             raise self._error(f'a term is missing before "{found}"' if found else "a term is missing at the end")
         if foreign := _FOREIGN_KEYWORD.match(self._text, self._at):
             keyword = "AND" if found == "&" else "OR"
@@ -138,11 +142,14 @@ class _Parser:
         if found == "(":
             operand = self._parse_group(field)
         elif field is None:
+            # "status:500", or a word or a phrase.
             operand = self._parse_field_test() or self._parse_term(None, ":")
         elif ordering := _ORDERING.match(self._text, self._at):
+            # The ">=500" of "status:(>=500 <600)".
             self._at = ordering.end()
             operand = self._parse_operand(field, ordering[0])
         else:
+            # The "error" of "level:(error OR fatal)".
             operand = self._parse_term(field, ":")
         return Not(operand) if is_negated else operand
 
@@ -160,7 +167,8 @@ class _Parser:
     def _parse_field_test(self) -> Condition | None:
         """Parse ``field operator value``. Return None, and consume nothing, if the word does not look like that."""
         text, start = self._text, self._at
-        if (written := _QUOTED.match(text, start) or _NAME.match(text, start)) is None:
+        written = _QUOTED.match(text, start) or _NAME.match(text, start)
+        if written is None:
             return None
         is_quoted = text[start] == '"'
         name = _ESCAPE.sub(r"\1", written[1]) if is_quoted else written[0]
@@ -173,7 +181,9 @@ class _Parser:
             if self._is_stored:
                 raise self._error(f"there is no field {name}. In a view, text that looks like a field needs quotes")
             if found.re is not _OPERATOR or is_quoted:
+                # In "retries > 3", an unknown name is an ordinary word.
                 return None
+            # "peer:10.0.0.1" is searched for as it is, unless it looks like a mistaken test of a field.
             self._refuse_unknown_field(name, found)
             pasted = self._parse_term(None, ":")
             return replace(pasted, unknown_field=name) if found[0] == ":" and self._at > found.end() else pasted
@@ -181,11 +191,14 @@ class _Parser:
         if found[0] in ("=", "==") or (found[0] == ":" and is_quoted):
             # This is how logfmt and JSON write a key, so the piece may be in the line as well as in the field.
             pasted = self._parse_term(None, ":")
-            end, self._at = self._at, found.end()
+            end = self._at
+            self._at = found.end()
             if not self._is_at_value() or self._find_value_end() != end:
+                # What follows the operator is not one whole value, as in "status=", so the piece is only text.
                 self._at = end
                 return pasted
             return AnyOf((replace(self._parse_term(name, ":"), is_tentative=True), pasted))
+        # "status:500", "status>=500" or "status != 500"
         self._at = found.end()
         return self._parse_operand(name, operator)
 

@@ -157,19 +157,28 @@ def _has_one_form(key: Column) -> bool:
 
 def _find_repeated(uses: Sequence[_Use]) -> tuple[Relation, list[_Reader]] | None:
     """Return the largest rows that several uses share, and their readers. What is inside them is then read once."""
+    # Only trees with the same kinds of operators over the same tables can be shared, so only those are compared.
     by_shape: dict[tuple[object, ...], list[_Use]] = {}
     for use in uses:
         steps = (step.table_uuid if isinstance(step, Scan) else type(step) for step in operators(use.rows))
         by_shape.setdefault(tuple(steps), []).append(use)
-    for shape in sorted((shape for shape, alike in by_shape.items() if len(alike) > 1), key=len, reverse=True):
+    repeated_shapes = [shape for shape, alike in by_shape.items() if len(alike) > 1]
+    for shape in sorted(repeated_shapes, key=len, reverse=True):
         alike = [use for use in by_shape[shape] if is_self_contained(use.rows) and not is_volatile_relation(use.rows)]
         for index, first in enumerate(alike):
-            shared, inexact = first.rows, set(first.inexact_ids)
+            shared = first.rows
+            shared_inexact_ids = set(first.inexact_ids)
             readers = [_Reader(first, {column.id: column.id for column in output_columns(shared)}, ())]
             for use in alike[index + 1 :]:
-                if (both := unify(shared, use.rows)) and inexact & (ids := {both.ids[i] for i in use.inexact_ids}):
-                    shared, inexact = both.relation, inexact | ids
-                    readers.append(_Reader(use, both.ids, both.conditions))
+                unified = unify(shared, use.rows)
+                if not unified:
+                    continue
+                inexact_ids = {unified.ids[column_id] for column_id in use.inexact_ids}
+                # Two readers of sum(x) have to agree. A reader of sum(x) and one of sum(y) need not share their rows.
+                if shared_inexact_ids & inexact_ids:
+                    shared = unified.relation
+                    shared_inexact_ids |= inexact_ids
+                    readers.append(_Reader(use, unified.ids, unified.conditions))
             if len(readers) > 1:
                 return shared, readers
     return None
