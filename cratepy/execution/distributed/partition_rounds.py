@@ -213,7 +213,7 @@ def _is_one_top_k(query: _TopK, context: StatementContext) -> bool:
     """Return True if the operators keep the first rows in one order or none, and can be run again."""
     kinds = [type(step) for step in query.steps if not isinstance(step, Project)]
     of_each_phase = [Sort, Limit] if query.sorts else [Limit]
-    if kinds[kinds.index(of_each_phase[0]) :] != of_each_phase * len(query.limits):
+    if kinds[kinds.index(Sort if query.sorts else Limit) :] != of_each_phase * len(query.limits):
         # A filter or an aggregation follows the first limit, as in "SELECT * FROM (… LIMIT 10) WHERE a > 5".
         return False
     expressions = (expression for step in query.steps for expression in expressions_of(step))

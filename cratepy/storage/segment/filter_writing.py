@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 import numpy as np
@@ -58,13 +58,21 @@ _IS_ID_NAME: Final = re.compile(r"(?:^|[\W_])(?i:id)$|[a-z0-9]I[dD]$").search
 _QUOTE, _OPEN_ARRAY, _BACKSLASH = b'"[\\'
 
 
+class _BlockChunk(NamedTuple):
+    """The chunk that has a column's values in one block, and the name under which the block stores it."""
+
+    block: StoredBlock
+    name: str
+    chunk: ColumnChunk
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Candidate:
     """A column that may get filters, and the blocks in which it would, each with the name of the chunk to read."""
 
     source: str
     kind: str
-    chunks: list[tuple[StoredBlock, str, ColumnChunk]]
+    chunks: list[_BlockChunk]
     is_optional: bool
 
     @property
@@ -111,10 +119,16 @@ def _list_candidates(segment: Segment, layout: Layout, *, is_merged: bool) -> It
     for source in dict.fromkeys(name for block in segment.blocks for name in block.schema.names):
         if source not in layout.indexed or source in skipped or (directory and directory.is_constant(source, layout)):
             continue
-        if (kind := _choose_kind(source, layout)) is None:
+        kind = _choose_kind(source, layout)
+        if kind is None:
             continue
-        found = (_find_chunk(block, source, kind, is_merged=is_merged) for block in segment.blocks)
-        if chunks := [chunk for chunk in found if chunk and _estimate_distinct(chunk[0], chunk[2]) >= values_min]:
+        chunks = []
+        for block in segment.blocks:
+            found = _find_chunk(block, source, kind, is_merged=is_merged)
+            if found is not None and _estimate_distinct(block, found.chunk) >= values_min:
+                chunks.append(found)
+        if chunks:
+            # An integer such as user_id always gets a filter, and one such as bytes_sent only if there is room.
             base, path = split_path(source)
             is_optional = kind == INTEGERS and not _IS_ID_NAME(path[-1] if path else names[base])
             yield _Candidate(source=source, kind=kind, chunks=chunks, is_optional=is_optional)
@@ -127,9 +141,7 @@ def _choose_kind(source: str, layout: Layout) -> str | None:
     return INTEGERS if data_type.is_integer else STRINGS if data_type.kind in STRING_KINDS else None
 
 
-def _find_chunk(
-    block: StoredBlock, source: str, kind: str, *, is_merged: bool
-) -> tuple[StoredBlock, str, ColumnChunk] | None:
+def _find_chunk(block: StoredBlock, source: str, kind: str, *, is_merged: bool) -> _BlockChunk | None:
     """Return the chunk that has a column's values in a block, or None if its statistics are as good as a filter."""
     if kind in OBJECT_FILTERS and block.has(source + SHAPES_SUFFIX):
         source += SHAPES_SUFFIX
@@ -141,7 +153,7 @@ def _find_chunk(
     if not (pa.types.is_signed_integer(stored) if kind == INTEGERS else stored == pa.string()):
         return None
     is_decided = chunk.encoding is Encoding.SEQUENCE or (kind not in OBJECT_FILTERS and chunk.minimum == chunk.maximum)
-    return None if is_decided else (block, source, chunk)
+    return None if is_decided else _BlockChunk(block, source, chunk)
 
 
 def _estimate_distinct(block: StoredBlock, chunk: ColumnChunk) -> int:
@@ -152,9 +164,7 @@ def _estimate_distinct(block: StoredBlock, chunk: ColumnChunk) -> int:
     return count
 
 
-def _build_filter(
-    writer: PageWriter, kind: str, chunks: Sequence[tuple[StoredBlock, str, ColumnChunk]]
-) -> Filter | None:
+def _build_filter(writer: PageWriter, kind: str, chunks: Sequence[_BlockChunk]) -> Filter | None:
     """Write the filter of some blocks, leaving out those that it could not help with. Return None if that is all."""
     blocks, hashes, stored_bytes = list[int](), list[np.ndarray](), 0
     for block, name, chunk in chunks:
