@@ -1083,8 +1083,6 @@ HEAD_FULL_SHARE: Final = 0.8
 HEAD_INHERITED_SERIES_MAX: Final = 1_048_576
 #: The rows of a head that scans read as one sorted segment. A refresh sorts at most so many again.
 HEAD_RANGE_ROWS_MAX: Final = 1_048_576
-#: How often a refresh that waits for other maintenance checks whether it may run beside the writing of a head.
-REFRESH_LOCK_POLL_S: Final = 0.02
 #: After this many bytes of series a translog file defines them anew, so that its reader can forget the earlier ones.
 TRANSLOG_SERIES_BYTES_MAX: Final = 256 * MIB
 #: Bytes of string views and filtered columns kept for scans, over all shards of a node. The cache of unpacked column

@@ -84,8 +84,9 @@ class ShardMaintainer:
         #: lock because such a reader must not wait for a refresh, which may itself be waiting for the reader.
         self._file_pins = 0
         self._pins_lock = threading.Lock()
-        #: Takes the place of the maintenance lock for refreshes while ``core.is_writing_head``, and guards its end.
-        self._beside_head_lock = threading.Lock()
+        #: Each refresh, build and flush takes this before the maintenance lock. It guards ``core.is_writing_head``.
+        #: While that is True, the builder has only the maintenance lock, and nobody waits for that with this one.
+        self._turn_lock = threading.Lock()
 
     @property
     def flush_bytes(self) -> int:
@@ -120,32 +121,39 @@ class ShardMaintainer:
         """
         core = self._core
         started = core.clock.monotonic()
-        while (is_changed := self._refresh_beside_head(started)) is None:
-            if core.maintenance_lock.acquire(timeout=limits.REFRESH_LOCK_POLL_S):
-                try:
+        with self._turn_lock:
+            if not core.is_writing_head:
+                with core.maintenance_lock:
                     return bool(self._run_refresh(self._refresh_locked, started))
-                finally:
-                    core.maintenance_lock.release()
-        return is_changed
+            is_changed = self._run_refresh(partial(self._publish_buffers, may_delete=False), started)
+        if is_changed is not None:
+            return is_changed
+        with self._take_turn():
+            return bool(self._run_refresh(self._refresh_locked, started))
 
-    def _refresh_beside_head(self, started: float) -> bool | None:
-        """Refresh while a head is being written. Return None if none is, or if the refresh would delete rows."""
-        if not self._core.is_writing_head:
-            return None
-        with self._beside_head_lock:
-            if not self._core.is_writing_head:
-                return None
-            return self._run_refresh(partial(self._publish_buffers, may_delete=False), started)
+    @contextmanager
+    def _take_turn(self) -> Iterator[None]:
+        """Hold the turn and the maintenance lock. While a head is being written, wait without holding up refreshes."""
+        core = self._core
+        while True:
+            with self._turn_lock:
+                if not core.is_writing_head:
+                    with core.maintenance_lock:
+                        yield
+                    return
+            with core.maintenance_lock:
+                pass  # The builder has this lock until its head is written.
 
     @contextmanager
     def _allow_refreshes(self) -> Iterator[None]:
-        """Let refreshes replace the state during the block, in which the caller only reads the frozen buffer's rows."""
+        """Give up the turn during the block, in which the caller only reads the rows of the frozen buffer."""
         self._core.is_writing_head = True
+        self._turn_lock.release()
         try:
             yield
         finally:
-            with self._beside_head_lock:
-                self._core.is_writing_head = False
+            self._turn_lock.acquire()
+            self._core.is_writing_head = False
 
     def build_segment(self, *, on_frozen: Callable[[], None] = lambda: None) -> bool:
         """Refresh, and write the buffer as a segment. Return False if it was empty.
@@ -153,7 +161,7 @@ class ShardMaintainer:
         ``on_frozen`` is called once new writes go to a fresh buffer. Raises DiskFull and SegmentBuildFailed.
         """
         started = self._core.clock.monotonic()
-        with self._core.maintenance_lock:
+        with self._take_turn():
             return bool(self._run_refresh(lambda: self._build_locked(on_frozen=on_frozen), started))
 
     def refresh_if_possible(self) -> None:
@@ -401,7 +409,7 @@ class ShardMaintainer:
         """
         core = self._core
         started = core.clock.monotonic()
-        with core.maintenance_lock:
+        with self._take_turn():
             core.raise_if_unusable()
             core.health.wants_space = False
             with core.health.fail_on_error():

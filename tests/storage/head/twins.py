@@ -314,7 +314,11 @@ class Twins:
         return write
 
     def _refresh_beside(self) -> None:
-        if self.primary._maintainer._refresh_beside_head(0) is None:
+        try:
+            # This thread is the builder, so a refresh that has to wait for the build would wait for ever.
+            with mock.patch.object(self.primary._maintainer, "_take_turn", side_effect=BlockingIOError):
+                self.primary.refresh()
+        except BlockingIOError:
             self.seen["refreshes that wait"] += 1
         else:
             self.seen["refreshes beside a build"] += 1
