@@ -47,6 +47,8 @@ from cratepy.work_budget import spend_bytes, spend_work
 _NO_STRINGS: Final = pa.array([], pa.string())
 #: The JSON texts that are split at once, which bounds the intermediate arrays.
 _SLICE_TEXTS: Final = 8_192
+#: The members of several labels are handled together until they are this many, which bounds their memory.
+_BATCH_MEMBERS: Final = 65_536
 #: The memory of a cache entry or of a name, and that of a listed label while label sets are compared.
 _ENTRY_BYTES: Final = 512
 _LABEL_BYTES: Final = 100
@@ -293,18 +295,24 @@ class _NameGroups(msgspec.Struct, frozen=True):
 
     def list_members(self, stretches: Stretches) -> Iterator[Members]:
         series = stretches.series
+        members: dict[int, np.ndarray] = {}
+        member_count = 0
         for number in self.numbers.tolist():
             self.check()
             column = self.labels.open(self.names[number])
-            indexes = (column.read_codes()[series] >= _find_first_value(column)).nonzero()[0]
-            if len(indexes):
-                yield Members(indexes, np.full(len(indexes), number))
+            has_label = column.read_codes()[series] >= _find_first_value(column)
+            members[number] = has_label.nonzero()[0]
+            member_count += len(members[number])
+            if member_count >= _BATCH_MEMBERS or number == self.numbers[-1]:
+                groups = np.array(list(members)).repeat(list(map(len, members.values())))
+                yield Members(np.concatenate(list(members.values())), groups)
+                members = {}
+                member_count = 0
 
 
 def _find_first_value(column: DirectoryColumn) -> int:
     """Return the index of the first value that is not empty. A label with an empty value is a missing one."""
-    _, has_empty_value = column.bisect("")
-    return int(has_empty_value)
+    return int(column.has_empty_value)
 
 
 def _read_texts(block: LiveBlock, source: str, positions: np.ndarray | None) -> pa.Array:

@@ -12,7 +12,6 @@ For example, the metrics of a table ``net`` depend only on which fields are NULL
 
 from __future__ import annotations
 
-import json
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from typing import Final
@@ -30,7 +29,6 @@ from cratepy.model.plan.relations import SeriesEvaluation
 from cratepy.storage.read.series_selection import SegmentSeries
 from cratepy.storage.segment.series_directory import ColumnEntry, Stretches
 from cratepy.storage.segment.stored_blocks import StoredBlock
-from cratepy.types.fixed_width import from_numpy
 from cratepy.types.memory_checks import reserve
 from cratepy.work_budget import spend_bytes, spend_work
 
@@ -133,9 +131,7 @@ class _LabelValues(msgspec.Struct, frozen=True):
             return
         for key, entry in _list_keys(segment, self.source).items():
             if not self.labels.isdisjoint([key] if self.list_labels_of is None else self.list_labels_of(key)):
-                # Another segment may have other keys, so the values are preceded by the name of theirs.
-                yield _describe_codes(np.zeros(len(stretches), np.int64), [json.dumps([self.source, key])])
-                yield encode_column(segment.directory.open_column(entry), stretches)
+                yield encode_column(segment.directory.open_column(entry), stretches, f"{self.source}.{key}")
 
 
 class _PresentKeys(msgspec.Struct, frozen=True):
@@ -154,21 +150,21 @@ class _PresentKeys(msgspec.Struct, frozen=True):
         for row, entry in zip(states, entries.values(), strict=True):
             column = segment.directory.open_column(entry)
             codes = column.read_codes()[stretches.series]
-            _, has_empty_value = column.bisect("")
             row += codes >= 0
-            row += codes >= has_empty_value
+            row += codes >= column.has_empty_value
         patterns = combine_codes(list(states)) if entries else np.zeros(len(stretches), np.int64)
         stretch_of_pattern: np.ndarray = np.zeros(int(patterns.max()) + 1, np.int64)
         stretch_of_pattern[patterns] = np.arange(len(patterns))
 
         def decode(codes: np.ndarray) -> pa.Array:
-            used, places = np.unique(codes, return_inverse=True)
-            spend_bytes(_KEY_NS * len(used) * len(entries))
-            descriptions = [
-                msgspec.json.encode([pair for pair in zip(entries, pattern, strict=True) if pair[1]])
-                for pattern in states[:, stretch_of_pattern[used]].T.tolist()
-            ]
-            return _take_descriptions(descriptions, places)
+            codes_of_groups = codes.tolist()
+            used = list(set(codes_of_groups))
+            spend_bytes(_KEY_NS * (len(codes) + len(used) * len(entries)))
+            descriptions = {
+                code: msgspec.json.encode([pair for pair in zip(entries, pattern, strict=True) if pair[1]])
+                for code, pattern in zip(used, states[:, stretch_of_pattern[used]].T.tolist(), strict=True)
+            }
+            return pa.array(list(map(descriptions.__getitem__, codes_of_groups)), pa.string())
 
         yield KeyCodes(patterns, decode)
 
@@ -177,14 +173,6 @@ def _list_keys(segment: SegmentSeries, source: str) -> Mapping[str, ColumnEntry]
     entries = segment.directory.list_labels(source)
     assert entries is not None
     return entries
-
-
-def _describe_codes(codes: np.ndarray, descriptions: Sequence[str | bytes]) -> KeyCodes:
-    return KeyCodes(codes, partial(_take_descriptions, descriptions))
-
-
-def _take_descriptions(descriptions: Sequence[str | bytes], codes: np.ndarray) -> pa.Array:
-    return pa.array(descriptions, pa.string()).take(from_numpy(codes.astype(np.int64), pa.int64()))
 
 
 # --- what may differ between the rows of a series --------------------------------------------------------------------
@@ -229,7 +217,8 @@ class _NullStates(msgspec.Struct, frozen=True):
             # For example, a stretch spans two ranges if a field first appears in the middle of it.
             is_uniform = first_ranges == last_ranges
             codes[by_row[in_block]] = np.where(is_uniform, block_codes[block.codes[first_ranges]], NO_GROUP)
-        yield _describe_codes(codes, list(code_of_states))
+        meanings = list(code_of_states)
+        yield KeyCodes(codes, lambda used: pa.array(list(map(meanings.__getitem__, used.tolist())), pa.string()))
 
 
 def _divide_block(block: StoredBlock, sources: Sequence[str]) -> tuple[_BlockStates, int]:

@@ -30,9 +30,11 @@ from cratepy.work_budget import spend_bytes
 NO_GROUP: Final = -1
 #: UTF-8 has neither of these bytes, so two keys that are joined with them cannot be confused.
 _SEPARATOR: Final = pa.scalar(b"\xff", pa.binary())
-_NULL: Final = pa.scalar(b"\xfe", pa.binary())
+_NULL: Final = b"\xfe"
 #: Combined codes stay below this number, so that they cannot overflow.
 _COMBINATIONS_MAX: Final = 2**62
+#: An array with an item for each of so many groups costs less than sorting the codes to close the gaps between them.
+_SMALL_NUMBERS: Final = 4_096
 #: The rough time in nanoseconds for one code of a stretch.
 _CODE_NS: Final = 30
 
@@ -43,6 +45,8 @@ class KeyCodes(msgspec.Struct, frozen=True):
     codes: np.ndarray
     #: Returns the values that some codes stand for, as strings or integers that mean the same in every segment.
     decode: Callable[[np.ndarray], pa.Array]
+    #: Says what the values are of, if that can differ between segments, as the keys of an object do.
+    name: str | None = None
 
 
 class KeyPart(Hashable, Protocol):
@@ -73,9 +77,9 @@ class ColumnValue(msgspec.Struct, frozen=True):
         return column
 
 
-def encode_column(column: DirectoryColumn, stretches: Stretches) -> KeyCodes:
+def encode_column(column: DirectoryColumn, stretches: Stretches, name: str | None = None) -> KeyCodes:
     """Return the codes of a column's values. The directory's -1 for NULL becomes 0, since NULL forms a group."""
-    return KeyCodes(column.read_codes()[stretches.series] + 1, lambda codes: column.take_values(codes - 1))
+    return KeyCodes(column.read_codes()[stretches.series] + 1, lambda codes: column.take_values(codes - 1), name)
 
 
 class KeyGroups:
@@ -96,39 +100,45 @@ class KeyGroups:
         columns = [part.decode(part.codes[examples]) for part in self._parts]
         if self._is_one_column:
             return columns[0]
-        return pc.binary_join_element_wise(*map(_to_bytes, columns), _SEPARATOR)
+        pieces = list(map(_to_bytes, columns))
+        if names := [part.name for part in self._parts if part.name is not None]:
+            pieces.append(pa.scalar(msgspec.json.encode(names), pa.binary()))
+        if len(pieces) == 1 and not pieces[0].null_count:
+            return pieces[0]
+        return pc.binary_join_element_wise(*pieces, _SEPARATOR, null_handling="replace", null_replacement=_NULL)
 
 
 def combine_codes(columns: Sequence[np.ndarray]) -> np.ndarray:
     """Return a small number for each distinct combination of codes, or NO_GROUP where any code is that.
 
-    For example, the columns ``[0, 0, 7, 7]`` and ``[3, 3, 3, -1]`` give ``[0, 0, 2, -1]``.
+    For example, the columns ``[0, 0, 7, 7]`` and ``[3, 3, 3, -1]`` give ``[3, 3, 38, -1]``.
     """
     if len(columns) == 1:
         return columns[0]
+    spend_bytes(_CODE_NS * len(columns) * len(columns[0]))
     combined: np.ndarray = np.zeros(len(columns[0]), np.int64)
-    has_no_group: np.ndarray = np.zeros(len(combined), bool)
+    lowest: np.ndarray = np.zeros(len(combined), np.int64)
     combination_count = 1
     for codes in columns:
-        spend_bytes(_CODE_NS * len(codes))
         # The codes of each column are one digit of a number. NO_GROUP needs a digit too.
         base = int(codes.max()) + 2
         if combination_count * base >= _COMBINATIONS_MAX:
             # Few of the possible combinations occur, so numbering those makes room for further digits.
             combined = np.unique(combined, return_inverse=True)[1]
             combination_count = len(combined)
-        combined = combined * base + codes
+        combined *= base
+        combined += codes
         combination_count *= base
-        has_no_group |= codes == NO_GROUP
-    numbers: np.ndarray = np.unique(combined, return_inverse=True)[1]
-    numbers[has_no_group] = NO_GROUP
-    return numbers
+        np.minimum(lowest, codes, out=lowest)
+    if combination_count > _SMALL_NUMBERS:
+        combined = np.unique(combined, return_inverse=True)[1]
+    combined[lowest == NO_GROUP] = NO_GROUP
+    return combined
 
 
 def _to_bytes(values: pa.Array) -> pa.Array:
     strings = values if values.type == pa.string() else values.cast(pa.string())
-    as_bytes = strings.view(pa.binary())
-    return as_bytes.fill_null(_NULL) if as_bytes.null_count else as_bytes
+    return strings.view(pa.binary())
 
 
 # --- groups that the directory lists ---------------------------------------------------------------------------------

@@ -309,7 +309,8 @@ def _list_candidates(segment: SegmentSeries, wanted: RowPerGroup) -> tuple[_Cand
             members = Members(grouped, groups.numbers[grouped])
             choice = choose_stretches(segment, segment.stretches, [members], wanted.order)
             keys = groups.read_keys(choice.groups)
-            ungrouped = segment.stretches.take(groups.numbers == NO_GROUP)
+            if len(grouped) < len(groups.numbers):
+                ungrouped = segment.stretches.take(groups.numbers == NO_GROUP)
         case _:
             choice = _NO_CHOICE
             keys = pa.nulls(0)
@@ -325,7 +326,8 @@ def _list_candidates(segment: SegmentSeries, wanted: RowPerGroup) -> tuple[_Cand
 def _cut_to_any_row(segment: SegmentSeries, stretches: Stretches) -> Stretches:
     """Cut each stretch down to its first row if that is selected, or else to its last. The others stay whole."""
     has_first = segment.have_selected_end(stretches, is_last=False)
-    stretches = stretches.cut(has_first, is_last=False)
+    if has_first.any():
+        stretches = stretches.cut(has_first, is_last=False)
     if has_first.all():
         return stretches
     return stretches.cut(segment.have_selected_end(stretches, is_last=True), is_last=True)

@@ -137,17 +137,30 @@ NO_STRETCHES: Final = Stretches(np.empty((6, 0), np.int64))
 class DirectoryColumn:
     """The values of a column or label in ascending order, and the series that have each. NULL is not among them."""
 
-    __slots__ = ("_file", "_postings", "_series_count", "_starts", "_values", "count", "name")
+    __slots__ = (
+        "_file",
+        "_has_one_page",
+        "_postings",
+        "_series_count",
+        "_starts",
+        "_values",
+        "count",
+        "has_empty_value",
+        "name",
+    )
 
     def __init__(self, file: Pages, entry: ColumnEntry | None, lists: list[PagedList], series_count: int) -> None:
         is_text = entry is None or entry.type in (STRING, JSON_TEXT)
         self._values = StringList(file, lists[0]) if is_text else NumberList(file, lists[0])
         self._starts, self._postings = NumberList(file, lists[1]), NumberList(file, lists[2])
         self._file, self._series_count = file, series_count
+        self._has_one_page = len(lists[0].pages) == 1
         #: Tells the column from the others of its directory, in the names of cache entries.
         self.name = None if entry is None else entry.page.offset
         #: The number of values.
         self.count = lists[0].count
+        #: True if the first value is the empty string. The list has the first value of each page.
+        self.has_empty_value = lists[0].firsts[:1] == [""]
 
     @property
     def has_nulls(self) -> bool:
@@ -168,11 +181,18 @@ class DirectoryColumn:
 
     def take_values(self, codes: np.ndarray) -> pa.Array:
         """Return the values with these indexes, in any order. The index -1 stands for NULL."""
-        used = np.unique(codes[codes >= 0])
-        if not len(used):
+        is_valid = codes >= 0
+        valid_count = np.count_nonzero(is_valid)
+        if not valid_count:
             return pa.nulls(len(codes), pa.string() if isinstance(self._values, StringList) else pa.int64())
-        places = np.asarray(used.searchsorted(codes), np.int64)
-        return _to_array(self._values.take(used)).take(from_numpy(places, pa.int64(), codes >= 0))
+        if self._has_one_page:
+            values, places = self._values.read(0, self.count), codes
+        else:
+            # Only the pages with these values are read.
+            used = np.unique(codes[is_valid])
+            values, places = self._values.take(used), np.asarray(used.searchsorted(codes))
+        indexes = from_numpy(places.astype(np.int64), pa.int64(), None if valid_count == len(codes) else is_valid)
+        return _to_array(values).take(indexes)
 
     def locate_postings(self, indexes: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
         """Return where the posting lists of the values with these ascending indexes start and end."""
