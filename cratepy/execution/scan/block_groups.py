@@ -127,7 +127,10 @@ def _group_block(step: Aggregation, block: BlockRows) -> tuple[list[pa.Array], i
     """Return the keys and the partial results of the groups of one block, and the memory that they take."""
     groups, keys = _narrow_groups(step, block) or _find_groups(step, block)
     with np.errstate(all="ignore"):
-        columns = [*keys, *(part for one in _list_aggregates(step) for part in _aggregate(one, block, groups))]
+        columns = [
+            *keys,
+            *(part for aggregate in _list_aggregates(step) for part in _aggregate(aggregate, block, groups)),
+        ]
     return columns, sum(column.get_total_buffer_size() + _ARRAY_BYTES for column in columns)
 
 
@@ -181,7 +184,7 @@ def _is_plain_aggregate(aggregate: Aggregate) -> bool:
     """Return True for a count, or the min, max, sum or avg of a column of numbers, without modifiers."""
     match aggregate:
         case Aggregate("count", () | (Column(),) as arguments, is_distinct=False, filter=None, order_by=()):
-            return find_reduction("count", [one.type for one in arguments], BIGINT) is not None
+            return find_reduction("count", [argument.type for argument in arguments], BIGINT) is not None
         case Aggregate(function, (Column(type=kind),), is_distinct=False, filter=None, order_by=()):
             if function in ("min", "max"):
                 return kind.kind in NUMBER_KINDS and kind.kind == aggregate.type.kind
@@ -234,8 +237,10 @@ def _list_steps(aggregate: Aggregate) -> list[tuple[str, str, DataType]]:
 
 def _aggregate(aggregate: Aggregate, block: BlockRows, groups: Groups) -> list[pa.Array]:
     """Return the partial results of an aggregate for the groups of one block."""
-    columns = (block.column(block.source_of(one.id)) for one in aggregate.arguments if isinstance(one, Column))
-    arguments, types = [from_array(one) for one in columns], [one.type for one in aggregate.arguments]
+    columns = (
+        block.column(block.source_of(argument.id)) for argument in aggregate.arguments if isinstance(argument, Column)
+    )
+    arguments, types = [from_array(column) for column in columns], [argument.type for argument in aggregate.arguments]
     if aggregate.function == "avg" and types != [DOUBLE]:
         arguments, types = [Vector(arguments[0].values.astype(np.float64), arguments[0].is_valid)], [DOUBLE]
     steps = _list_steps(aggregate)

@@ -103,7 +103,7 @@ class BlockRows(msgspec.Struct, frozen=True):
         """Read up to ``rows_max`` rows at a time. Strings that are not cached are read only for the next batch."""
         readers = [self.block.open_strings(column.source) for column in self.columns]
         wholes: list[pa.Array] = [
-            None if read else self.column(one.source) for read, one in zip(readers, self.columns, strict=True)
+            None if read else self.column(column.source) for read, column in zip(readers, self.columns, strict=True)
         ]
         positions = np.arange(self.row_count) if self.positions is None else self.positions.astype(np.int64)
         # The strings between those of the selected rows are decompressed too, so their rows count.
@@ -272,7 +272,7 @@ def _concatenate(parts: Sequence[tuple[np.ndarray, np.ndarray | None]]) -> tuple
     values, masks = zip(*parts, strict=True)
     if not [mask for mask in masks if mask is not None]:
         return np.concatenate(values), None
-    return np.concatenate(values), np.concatenate([np.ones(len(own), bool) if m is None else m for own, m in parts])
+    return np.concatenate(values), np.concatenate([np.ones(len(rows), bool) if m is None else m for rows, m in parts])
 
 
 def _pick_strings(blocks: Sequence[BlockRows], source: str) -> pa.Array | None:
@@ -290,7 +290,7 @@ def _pick_strings(blocks: Sequence[BlockRows], source: str) -> pa.Array | None:
     views, is_valid = parts[0] if len(parts) == 1 else _concatenate(parts)
     if firsts[-1]:
         words: np.ndarray = views.view(np.int32).reshape(-1, 4)
-        words[:, 2] += np.array(firsts, np.int32).repeat([len(own) for own, _ in parts]) * (words[:, 0] > 12)
+        words[:, 2] += np.array(firsts, np.int32).repeat([len(rows) for rows, _ in parts]) * (words[:, 0] > 12)
     validity = None if is_valid is None else pa.py_buffer(np.packbits(is_valid, bitorder="little"))
     return pa.Array.from_buffers(_STRINGS, len(views), [validity, pa.py_buffer(views), *buffers])
 

@@ -166,7 +166,7 @@ class GroupCutoffs:
         reverse = SortKey(self._key.expression, not self._key.is_descending)
         worst = -_best_rank(blocks[0].statistics(self.source), reverse)
         largest = max(blocks, key=lambda block: block.row_count).block
-        is_selective = any(self.rank_block(one) > worst or one.has_series_of(self.source) for one in blocks)
+        is_selective = any(self.rank_block(block) > worst or block.has_series_of(self.source) for block in blocks)
         return is_selective and self._list_groups(largest) is not None
 
     def excludes_all(self, bound: float) -> bool:
@@ -242,15 +242,15 @@ def _group_rows(block: LiveBlock, sources: Sequence[str]) -> tuple[tuple[np.ndar
     for source in sources:
         codes = block.codes(source)
         if codes is not None and codes.dictionary is not None:
-            values, own = codes.dictionary, codes.numbers
+            values, key_codes = codes.dictionary, codes.numbers
         else:
-            values, own = distinct_values(block.column(source))
+            values, key_codes = distinct_values(block.column(source))
         if columns:
-            pairs, numbers = distinct_values(pa.array(numbers.astype(np.int64) * len(values) + own))
+            pairs, numbers = distinct_values(pa.array(numbers.astype(np.int64) * len(values) + key_codes))
             earlier, latest = np.divmod(pairs.to_numpy(), len(values))
             columns = [*(take_rows(column, earlier) for column in columns), take_rows(values, latest)]
         else:
-            numbers, columns = own, [values]
+            numbers, columns = key_codes, [values]
         if len(columns[0]) > limits.LEADING_GROUPS_MAX:
             return None, _GROUP_BYTES
     lists = [column.to_pylist() for column in columns]

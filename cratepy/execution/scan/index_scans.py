@@ -303,7 +303,7 @@ def _exact_index_queries(scan: Scan, context: StatementContext) -> list[TextQuer
     }
     found: list[TextQuery] = []
     bounds = [compute_bounds(part, indexes, context) for part in restrictions_of(scan).parts]
-    for key, domain in (item for one in bounds for item in one.domains.items()):
+    for key, domain in (item for bound in bounds for item in bound.domains.items()):
         values = () if domain.allows_null else domain.values or ()
         if 0 < len(values) <= limits.INDEXED_TERMS_MAX and all(map(_is_term, values)):
             found.append(TermsQuery(source=indexes[key], values=tuple(sorted(values))))

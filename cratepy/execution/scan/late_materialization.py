@@ -57,7 +57,7 @@ async def reduce_to_top_k(limit: Limit, steps: PreExecution) -> Relation | Decli
         return None
     if count > limits.TOP_ROWS_MAX:
         return Declined("the limit is too large to choose the rows before they are read")
-    if not all(steps.is_repeatable(one) for node in operators(limit) for one in expressions_of(node)):
+    if not all(steps.is_repeatable(expression) for node in operators(limit) for expression in expressions_of(node)):
         return Declined("the filter or the order calls a function that must not run twice")
     step, peers = Limit(limit.child, Literal(count, BIGINT)), steps.peers
     blocks = await _search_best_blocks(step, keys[0], count, candidates, steps)
@@ -94,7 +94,7 @@ async def _search_best_blocks(
         if (best := searched and await _select_output_rows(step, searched, steps)) is None:
             break
         await steps.workers.compute_each(cutoff.add, best)
-        rest = rest[size : bisect.bisect(rest, False, size, key=lambda one: cutoff.excludes_all(rank(one)))]
+        rest = rest[size : bisect.bisect(rest, False, size, key=lambda candidate: cutoff.excludes_all(rank(candidate)))]
         found, size = found + best, size * 4
     return found + await steps.search_blocks(rest)
 
@@ -112,10 +112,10 @@ async def _select_global_top_k(
     """
     first = peers.node_index << _BLOCK_BITS
     columns, narrow = _add_row_numbers(blocks, referenced_column_ids(Sort(ExchangeInput(0, ()), keys)), steps, first)
-    own = await steps.workers.compute(lambda: pa.concat_batches([block.read() for block in narrow]))
+    local_keys = await steps.workers.compute(lambda: pa.concat_batches([block.read() for block in narrow]))
     # The row number column may have another id on other nodes.
-    others = [batch.rename_columns(own.schema.names) for batch in await peers.exchange_keys(own)]
-    ordered = Sort(steps.add_batches(columns, [own, *others]), (*keys, SortKey(reference(columns[-1]))))
+    others = [batch.rename_columns(local_keys.schema.names) for batch in await peers.exchange_keys(local_keys)]
+    ordered = Sort(steps.add_batches(columns, [local_keys, *others]), (*keys, SortKey(reference(columns[-1]))))
     batches = await steps.execute(Project(Limit(ordered, Literal(count, BIGINT)), identity_items(columns[-1:])))
     return blocks if batches is None else await steps.workers.compute(_take_by_row_numbers, blocks, batches, first)
 

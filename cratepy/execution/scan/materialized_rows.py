@@ -28,8 +28,10 @@ class MaterializedRows:
         for batch in self.result.partitions[0]:
             end = start + batch.num_rows
             arrays = [
-                pa.array(np.arange(start, end)) if one.source == ROW_POSITION else batch.column(indexes[one.source])
-                for one in scan.columns
+                pa.array(np.arange(start, end))
+                if column.source == ROW_POSITION
+                else batch.column(indexes[column.source])
+                for column in scan.columns
             ]
             batches.append(batch_of(schema, arrays, batch.num_rows))
             start = end

@@ -50,8 +50,8 @@ class _KnnSearch:
     def __init__(self, scan: Scan, context: StatementContext, ranges: Sequence[ColumnRange], engine: Engine) -> None:
         self._scan, self._context, self._ranges, self._engine = scan, context, ranges, engine
         self._stored = {c.id: c.source for c in scan.columns if not c.source.startswith((MATCH_SOURCE_PREFIX, SCORE))}
-        own = [one for one in conjuncts(scan.filter) if column_ids(one) <= self._stored.keys()]
-        self._condition = conjunction(own) if own else None
+        conditions = [conjunct for conjunct in conjuncts(scan.filter) if column_ids(conjunct) <= self._stored.keys()]
+        self._condition = conjunction(conditions) if conditions else None
 
     def read_nearest(self, shard: Shard) -> list[pa.RecordBatch]:
         """Return only the shard's nearest rows, for a scan whose sole match predicate is a required
@@ -114,7 +114,9 @@ class _KnnSearch:
         uses_index = take_path(AccessPath.VECTOR_INDEX, self._context, unless=reason)
         near = find_nearest(blocks, list(map(self._prefilter, blocks)), source, target, count, uses_index=uses_index)
         batches = []
-        for number, group in itertools.groupby(sorted(near, key=lambda one: one.block), lambda one: one.block):
+        for number, group in itertools.groupby(
+            sorted(near, key=lambda neighbour: neighbour.block), lambda neighbour: neighbour.block
+        ):
             distances, _, places = map(np.array, zip(*group, strict=True))
             arrays = {name: blocks[number].column(name, places) for name in sources}
             arrays |= {SCORE: pa.array(1 / (1 + distances), pa.float32()), match.source: pa.repeat(True, len(places))}
@@ -128,7 +130,7 @@ class _KnnSearch:
         """
         if self._condition is None or not (ids := column_ids(self._condition)):
             return None
-        batch = pa.record_batch({f"c{one}": block.column(self._stored[one]) for one in ids})
+        batch = pa.record_batch({f"c{column_id}": block.column(self._stored[column_id]) for column_id in ids})
         passes = self._engine.evaluate((Item(0, "", self._condition),), batch, self._context).column(0)
         return np.asarray(passes.fill_null(False))
 

@@ -62,12 +62,14 @@ _PART_NS: Final = 4
 _COSTLY_NS: Final = 150
 _PLAIN_AGGREGATES: Final = frozenset({"count", "min", "max", "sum", "avg"})
 _NEVER_INLINE: Final = frozenset(
-    one.name for one in SCALARS if one.is_costly or one.has_side_effect or one.volatility is Volatility.VOLATILE
+    declaration.name
+    for declaration in SCALARS
+    if declaration.is_costly or declaration.has_side_effect or declaration.volatility is Volatility.VOLATILE
 )
 _ONLY_COSTLY: Final = frozenset(
-    one.name
-    for one in SCALARS
-    if one.is_costly and not one.has_side_effect and one.volatility is not Volatility.VOLATILE
+    declaration.name
+    for declaration in SCALARS
+    if declaration.is_costly and not declaration.has_side_effect and declaration.volatility is not Volatility.VOLATILE
 )
 
 Leaf = Scan | SystemScan | ExchangeInput
@@ -102,10 +104,12 @@ class ScanProgram:
         self.conditions = conjuncts(plan.filter)
         self.all_conditions = (1 << len(self.conditions)) - 1
         #: The conditions that are a costly function of a column. Row selection makes some cheap, as ``c ~ '^(a|b)$'``.
-        self.costly_conditions = sum(1 << index for index, one in enumerate(self.conditions) if _is_costly_test(one))
+        self.costly_conditions = sum(
+            1 << index for index, condition in enumerate(self.conditions) if _is_costly_test(condition)
+        )
         #: The operators above the scan, the nearest first.
         self.parents = _list_parents(plan, fragment)
-        self.is_aggregated = any(isinstance(one, Aggregation) for one in self.parents)
+        self.is_aggregated = any(isinstance(parent, Aggregation) for parent in self.parents)
         #: True if the scan's rows may leave the fragment as they are read.
         self.is_pipelined = all(map(is_pipelined, self.parents))
         #: True if the filter reads a column whose values a text index may find.
@@ -123,7 +127,7 @@ class ScanProgram:
     def narrow(self, applied: int) -> NarrowedScan:
         """Return what is left of the scan once these conditions are applied."""
         if (found := self._narrowed.get(applied)) is None:
-            rest = [one for index, one in enumerate(self.conditions) if not applied >> index & 1]
+            rest = [condition for index, condition in enumerate(self.conditions) if not applied >> index & 1]
             found = _describe_scan(narrow_scan(self.plan, conjunction(rest) if rest else None, self._fragment))
             if len(self._narrowed) < limits.PROGRAM_VARIANTS_MAX:
                 self._narrowed[applied] = found
@@ -152,7 +156,7 @@ class FragmentProgram:
     @cached_property
     def size(self) -> int:
         """Return the number of the fragment's operators, expressions and listed values."""
-        lists = (one.value for one in self._parts if type(one) is Literal and type(one.value) is list)
+        lists = (part.value for part in self._parts if type(part) is Literal and type(part.value) is list)
         return sum(1 for _ in operators(self.relation)) + len(self._parts) + sum(map(len, lists))
 
     @cached_property
@@ -168,9 +172,11 @@ class FragmentProgram:
         if not (self.leaves or self.has_series) or any(scan.may_use_text_index for scan in self.scans.values()):
             return False
         # A scan announces its costly conditions itself, unless it has applied them.
-        tests = [one for scan in self.scans.values() for one in scan.conditions if _is_costly_test(one)]
-        uses = Counter(one.function for one in self._parts if type(one) is Call)
-        calls = (uses - Counter(one.function for one in tests if type(one) is Call)).keys()
+        tests = [
+            condition for scan in self.scans.values() for condition in scan.conditions if _is_costly_test(condition)
+        ]
+        uses = Counter(part.function for part in self._parts if type(part) is Call)
+        calls = (uses - Counter(test.function for test in tests if type(test) is Call)).keys()
         is_repeatable = calls.isdisjoint(_NEVER_INLINE) and not any(name.startswith(USER_FUNCTION) for name in calls)
         return is_repeatable and all(type(leaf) in (Scan, ExchangeInput) for leaf in self.leaves)
 
@@ -240,7 +246,7 @@ def _is_costly_test(condition: Expression) -> bool:
 def _orders_rows(step: Relation) -> bool:
     """Return True if an operator sorts or hashes about as many rows as were read."""
     is_ordering = isinstance(step, Sort | Join | WindowCalculation)
-    return is_ordering and not any(isinstance(one, Aggregation) for one in operators(step))
+    return is_ordering and not any(isinstance(operator, Aggregation) for operator in operators(step))
 
 
 def _is_costly_by_row(part: Expression) -> bool:
@@ -250,7 +256,8 @@ def _is_costly_by_row(part: Expression) -> bool:
     if not isinstance(part, Call) or part.function == "op_=":
         return False
     return any(
-        not is_fixed_width(arrow_type(one.type)) and one.type != BOOLEAN and has_columns(one) for one in part.arguments
+        not is_fixed_width(arrow_type(argument.type)) and argument.type != BOOLEAN and has_columns(argument)
+        for argument in part.arguments
     )
 
 
@@ -286,5 +293,5 @@ def _used_column_ids(relation: Relation) -> frozenset[int]:
     by_position = (node for node in operators(relation) if isinstance(node, SetOperation | Apply | RecursiveQuery))
     branches = [child for node in by_position for child in children(node)]
     return referenced_column_ids(relation) | {
-        column.id for one in (relation, *branches) for column in output_columns(one)
+        column.id for step in (relation, *branches) for column in output_columns(step)
     }

@@ -47,7 +47,7 @@ from cratepy.types.data_types import TEXT
 async def filter_probe_side(join: Join, steps: PreExecution) -> Relation | Declined | None:
     """Run the join's build side first, and filter the scans of the other side by its keys."""
     sides, built = [join.left, join.right], int(join.builds_right)
-    targets = [one for one in runtime_filter_targets(join, by_right=join.builds_right) if steps.blocks(one[1])]
+    targets = [target for target in runtime_filter_targets(join, by_right=join.builds_right) if steps.blocks(target[1])]
     if not targets:
         return None
     reason = _find_objection(join, sides[built], [number for _, number, _ in targets], steps)
@@ -98,10 +98,10 @@ def runtime_filter_targets(join: Join, *, by_right: bool) -> Iterator[tuple[int,
     Each item is (id of the key column, number of an input below the other side, id of that input's column that must
     equal the key). ``by_right`` says that the right side supplies the keys.
     """
-    one, other = (join.right, join.left) if by_right else (join.left, join.right)
+    building, filtered = (join.right, join.left) if by_right else (join.left, join.right)
     if join.kind in (DROPS_LEFT if by_right else DROPS_RIGHT):
-        for key, partner in find_equal_columns(join, one, other):
-            yield from ((key, *found) for found in _trace_to_inputs(other, {partner}))
+        for key, partner in find_equal_columns(join, building, filtered):
+            yield from ((key, *found) for found in _trace_to_inputs(filtered, {partner}))
 
 
 def _trace_to_inputs(relation: Relation, ids: set[int]) -> Iterator[tuple[int, int]]:
@@ -113,12 +113,12 @@ def _trace_to_inputs(relation: Relation, ids: set[int]) -> Iterator[tuple[int, i
         case _ if not ids:
             return
         case ExchangeInput():
-            yield from ((relation.phase, one) for one in sorted(ids))
+            yield from ((relation.phase, column_id) for column_id in sorted(ids))
         case Filter() | Sort():
             yield from _trace_to_inputs(relation.child, ids)
         case Project(items=items) | Aggregation(keys=items):
             passed = [_key_column(item.expression) for item in items if item.id in ids]
-            yield from _trace_to_inputs(relation.child, {one for one in passed if one is not None})
+            yield from _trace_to_inputs(relation.child, {passed_id for passed_id in passed if passed_id is not None})
         case Join(kind=kind, left=left, right=right) if kind in DROPS_RIGHT:
             # In an outer join, a row whose partner was filtered out would remain, padded with NULLs.
             ids = ids if kind == "inner" else ids & _output_ids(left)
@@ -127,12 +127,12 @@ def _trace_to_inputs(relation: Relation, ids: set[int]) -> Iterator[tuple[int, i
             yield from _trace_to_inputs(right, ids)
 
 
-def find_equal_columns(join: Join, one: Relation, other: Relation) -> Iterator[tuple[int, int]]:
-    """Yield the pairs of column ids, from ``one`` and from ``other``, that the join condition requires to be equal."""
+def find_equal_columns(join: Join, side: Relation, other_side: Relation) -> Iterator[tuple[int, int]]:
+    """Yield the pairs of column ids, from ``side`` and from ``other_side``, that the join requires to be equal."""
     for part in conjuncts(join.condition):
         if isinstance(part, Call) and part.function == "op_=":
             for first, second in itertools.permutations(map(_key_column, part.arguments)):
-                if first in _output_ids(one) and second in _output_ids(other):
+                if first in _output_ids(side) and second in _output_ids(other_side):
                     yield first, second
 
 

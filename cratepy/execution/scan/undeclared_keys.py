@@ -87,12 +87,18 @@ def _is_unique_input(given: FragmentInput, blocks: Sequence[BlockRows], key: Seq
     live = [part.block for part in blocks]
     kinds = tuple(column.type.kind for column in given.columns if column.id in key)
     # A block only loses rows, so their number identifies them.
-    cache_key = (None, "unique", sources, kinds, *((one.live.segment.key, one.index, one.row_count) for one in live))
+    cache_key = (
+        None,
+        "unique",
+        sources,
+        kinds,
+        *((block.live.segment.key, block.index, block.row_count) for block in live),
+    )
     if (known := live[0].cache.find(cache_key)) is not None:
         return bool(known)
-    if sum(one.row_count for one in live) > rows_max:
+    if sum(block.row_count for block in live) > rows_max:
         return False
-    readers = [partial(map, one.column, sources) for one in live]
+    readers = [partial(map, block.column, sources) for block in live]
     return bool(live[0].cache.get(cache_key, lambda: (are_rows_distinct(readers), _CACHE_BYTES_PER_BLOCK * len(live))))
 
 

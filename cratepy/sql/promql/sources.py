@@ -164,9 +164,9 @@ def _mark_shared_series(
     sources: Sequence[tuple[SampleSource, Precedence | None]],
 ) -> list[tuple[SampleSource, Precedence | None]]:
     """Mark the sources whose series may also be in another source, and so on another node."""
-    written = Counter(one.is_histogram for one, _ in sources if not one.layout)
-    fields = Counter(metric for one, _ in sources if one.layout == METRIC_FIELDS for metric in one.fields)
-    samples = {one.table for one, _ in sources if not one.layout and not one.is_histogram}
+    written = Counter(source.is_histogram for source, _ in sources if not source.layout)
+    fields = Counter(metric for source, _ in sources if source.layout == METRIC_FIELDS for metric in source.fields)
+    samples = {source.table for source, _ in sources if not source.layout and not source.is_histogram}
 
     def may_repeat_samples(source: SampleSource, precedence: Precedence | None) -> bool:
         # Telegraf gives its metrics the same names and labels when it sends them by remote write.
@@ -182,7 +182,10 @@ def _mark_shared_series(
             return may_repeat_samples(source, precedence) or any(fields[metric] > 1 for metric in source.fields)
         return written[source.is_histogram] > 1 or (are_samples_repeated and not source.is_histogram)
 
-    return [(replace(one, has_unique_keys=False) if is_shared(one, own) else one, own) for one, own in sources]
+    return [
+        (replace(source, has_unique_keys=False) if is_shared(source, precedence) else source, precedence)
+        for source, precedence in sources
+    ]
 
 
 def check_may_read(catalog: CatalogView, schemas: Sequence[str]) -> None:

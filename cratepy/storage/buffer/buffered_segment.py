@@ -169,17 +169,19 @@ class BufferedBlock:
         ``replaced`` are adjacent blocks with the first of these rows. What they have encoded is not converted again.
         """
         fields = [found for source in sources if source not in self._encoded and (found := self._find_field(source))]
-        parts: dict[str, list[pa.Array]] = {one.name: [] for one in fields}
+        parts: dict[str, list[pa.Array]] = {column.name: [] for column in fields}
         for block in replaced:
-            converted = self._convert([one for one in fields if not block._has_encoded(one)], block.first, block.end)
+            converted = self._convert(
+                [column for column in fields if not block._has_encoded(column)], block.first, block.end
+            )
             for name, arrays in parts.items():
                 is_new = name in converted
                 arrays.append(converted[name] if is_new else block._encoded[name].batch_with_dictionaries([name])[0])
         for name, array in self._convert(fields, replaced[-1].end if replaced else self.first, self.end).items():
             parts[name].append(array)
-        for one in fields:
-            encoded = encode_in_memory(one, concatenate(parts.pop(one.name)), self._cache, self.key)
-            if self._encoded.setdefault(one.name, encoded) is encoded:
+        for column in fields:
+            encoded = encode_in_memory(column, concatenate(parts.pop(column.name)), self._cache, self.key)
+            if self._encoded.setdefault(column.name, encoded) is encoded:
                 self.encoded_bytes += encoded.raw_bytes + _COLUMN_BYTES
                 self._reads.encoded_bytes += encoded.raw_bytes + _COLUMN_BYTES
 
@@ -197,8 +199,8 @@ class BufferedBlock:
         subcolumns = self._layout.subcolumns
         if (leaf := subcolumns.get(source)) is None:
             return (source,)
-        siblings = [one.source for one in subcolumns.values() if one.base == leaf.base]
-        is_worth = len(siblings) <= _SIBLINGS_MAX and any(one in self._encoded for one in siblings)
+        siblings = [subcolumn.source for subcolumn in subcolumns.values() if subcolumn.base == leaf.base]
+        is_worth = len(siblings) <= _SIBLINGS_MAX and any(sibling in self._encoded for sibling in siblings)
         return dict.fromkeys((source, *siblings)) if is_worth else (source,)
 
     def _find_field(self, source: str) -> pa.Field | None:
@@ -218,9 +220,9 @@ class BufferedBlock:
         """Gather or extract columns for the buffer's rows ``first`` to ``end``, and return them by source."""
         arrays: dict[str, pa.Array] = {}
         by_object: dict[str, list[Subcolumn]] = {}
-        for one in fields:
-            if (leaf := self._layout.subcolumns.get(one.name)) is None:
-                arrays[one.name] = self.buffer.column(one, first, end)
+        for column in fields:
+            if (leaf := self._layout.subcolumns.get(column.name)) is None:
+                arrays[column.name] = self.buffer.column(column, first, end)
             else:
                 by_object.setdefault(leaf.base, []).append(leaf)
         for base, leaves in by_object.items():
@@ -278,7 +280,7 @@ class BufferedSegment:
     def may_match(self, index: int, ranges: Iterable[ColumnRange], layout: Layout) -> bool:
         """Return False if the statistics prove that no row is in all the ranges, otherwise True."""
         # The statistics of a sub-column cost most, so the other ranges are tested first.
-        ordered = sorted(ranges, key=lambda one: one.source in layout.subcolumns)
+        ordered = sorted(ranges, key=lambda wanted: wanted.source in layout.subcolumns)
         known = ((self.statistics(wanted.source, layout), wanted) for wanted in ordered)
         return all(blocks is None or may_match(blocks[index], wanted) for blocks, wanted in known)
 

@@ -102,7 +102,7 @@ def _concat(parts: Sequence[Numbers]) -> np.ndarray:
     if len(same) == len(parts) and len({part.value for part in same}) == 1:
         return np.full(sum(map(len, same)), same[0].value, dtype=np.int64)
     ranges = [part for part in parts if isinstance(part, range)]
-    if len(ranges) == len(parts) and all(one.stop == next_.start for one, next_ in itertools.pairwise(ranges)):
+    if len(ranges) == len(parts) and all(earlier.stop == next_.start for earlier, next_ in itertools.pairwise(ranges)):
         return np.arange(ranges[0].start, ranges[-1].stop, dtype=np.int64)
     return np.concatenate([array_of(part) for part in parts])
 

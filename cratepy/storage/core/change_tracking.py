@@ -101,7 +101,7 @@ class ChangeTracker:
     def find_snapshot(self, seq_no: int) -> Snapshot | None:
         """Return the current or a pinned snapshot by its sequence number, or None if it is not kept."""
         with self.lock:
-            return next((one for one in (self._current, *self._pinned) if one.seq_no == seq_no), None)
+            return next((log for log in (self._current, *self._pinned) if log.seq_no == seq_no), None)
 
     def release_snapshots(self) -> None:
         """Stop keeping the segments of earlier snapshots."""
@@ -158,7 +158,7 @@ class ChangeTracker:
         ended, self._current = self._current, Snapshot(seq_no, _count_rows(after))
         ended.segments = before
         now = self._clock.monotonic()
-        kept = (one for one in (*self._pinned, ended) if one.pinned_until > now)
+        kept = (earlier for earlier in (*self._pinned, ended) if earlier.pinned_until > now)
         self._pinned = tuple(deque(kept, limits.PINNED_SNAPSHOTS_MAX))
         for source, log in self._logs.items():
             if source not in removals:  # The log was started during this refresh.

@@ -88,11 +88,11 @@ class TimeSlicer:
         if (index := self._find_index(some, run, time, bounds)) is None:
             return None
         slices = (
-            _open_slice(some, run, time, number, one)
-            for number, one in enumerate(index, _SLICES_PER_BLOCK * run.blocks.start)
-            if all(may_match(one.bounds, wanted) for wanted in ranges)
+            _open_slice(some, run, time, number, slice_rows)
+            for number, slice_rows in enumerate(index, _SLICES_PER_BLOCK * run.blocks.start)
+            if all(may_match(slice_rows.bounds, wanted) for wanted in ranges)
         )
-        return [one for one in slices if one.row_count]
+        return [time_slice for time_slice in slices if time_slice.row_count]
 
     def _find_index(self, some: LiveBlock, run: Run, time: str, bounds: Bounds) -> Sequence[_SliceRows] | None:
         """Return the run's time index. If it is missing, schedule it unless this is the first scan to ask for it."""
@@ -126,8 +126,8 @@ def _estimate_share(ranges: Sequence[ColumnRange], bounds: Bounds) -> float:
     """Return the share of a run's time that is within the ranges."""
     first: Any = bounds.minimum
     last: Any = bounds.maximum
-    low = max([first, *(one.minimum for one in ranges if isinstance(one.minimum, int))])
-    high = min([last, *(one.maximum for one in ranges if isinstance(one.maximum, int))])
+    low = max([first, *(wanted.minimum for wanted in ranges if isinstance(wanted.minimum, int))])
+    high = min([last, *(wanted.maximum for wanted in ranges if isinstance(wanted.maximum, int))])
     return float((high - low) / (last - first))
 
 
@@ -158,7 +158,7 @@ def _build_index(some: LiveBlock, run: Run, time: str) -> tuple[list[_SliceRows]
     return index, 4 * len(times) + _ENTRY_BYTES * len(index)
 
 
-def _open_slice(some: LiveBlock, run: Run, time: str, number: int, one: _SliceRows) -> LiveBlock:
+def _open_slice(some: LiveBlock, run: Run, time: str, number: int, slice_rows: _SliceRows) -> LiveBlock:
     """Return the live rows of a slice, which has this number among those of its segment."""
     segment, cache = some.live.segment, some.cache
     index = len(segment.blocks) + number  # This keeps its cache entries apart from those of the blocks.
@@ -166,16 +166,16 @@ def _open_slice(some: LiveBlock, run: Run, time: str, number: int, one: _SliceRo
     def read(source: str) -> StoredBlock:
         kind = stored_type(some.layout.type_of(source))
         key = (segment.key, source, index, "slice", kind)
-        block: StoredBlock = cache.get(key, partial(_gather, some, run, pa.field(source, kind), one.rows))
+        block: StoredBlock = cache.get(key, partial(_gather, some, run, pa.field(source, kind), slice_rows.rows))
         return block
 
     selection = None
     if some.live.deletes is not None:
         key = (segment.key, "rows", index, some.live.generation)
-        selection = cache.get(key, partial(_find_live_rows, some, run, one.rows))
-    count = len(one.rows) if selection is None else len(selection)
+        selection = cache.get(key, partial(_find_live_rows, some, run, slice_rows.rows))
+    count = len(slice_rows.rows) if selection is None else len(selection)
     return replace(
-        some, index=index, selection=selection, row_count=count, time_slice=TimeSlice(time, one.bounds, read)
+        some, index=index, selection=selection, row_count=count, time_slice=TimeSlice(time, slice_rows.bounds, read)
     )
 
 

@@ -100,10 +100,18 @@ def find_nearest(
     """
     found: list[Neighbour] = []
     for segment, group in itertools.groupby(range(len(blocks)), lambda number: blocks[number].live.segment):
-        own = {number: (blocks[number], allowed[number]) for number in group}
-        near = _search_index(own, source, target, count) if uses_index and source in segment.vector_files else []
+        segment_blocks = {number: (blocks[number], allowed[number]) for number in group}
+        near = (
+            _search_index(segment_blocks, source, target, count)
+            if uses_index and source in segment.vector_files
+            else []
+        )
         if len(near) < count:
-            near = [one for number in own for one in _search_exact(number, *own[number], source, target, count)]
+            near = [
+                neighbour
+                for number in segment_blocks
+                for neighbour in _search_exact(number, *segment_blocks[number], source, target, count)
+            ]
         found += near
     return sorted(found)[:count]
 

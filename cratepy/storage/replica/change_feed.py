@@ -97,7 +97,7 @@ class ChangeFeed:
                 # The reader must not get a row before the delete that stands for its update.
                 last = seen.seq_no
                 tombstones = [entry for entry in self._tombstones_after(cursor) if entry[1] <= last]
-        own = HashRange.of_shard(core.shard, shards=definition.shards, routing_shards=definition.routing_shards)
+        shard_range = HashRange.of_shard(core.shard, shards=definition.shards, routing_shards=definition.routing_shards)
         after = -1 if cursor is None else cursor.rows
         try:
             if lists_updates and cursor is not None:
@@ -109,7 +109,7 @@ class ChangeFeed:
             rows, rows_end = (
                 (None, after)
                 if skips_rows or (lists_updates and deletes_end < last)
-                else _rows_after(segments, after, layout, core.cache, None if wanted.covers(own) else wanted)
+                else _rows_after(segments, after, layout, core.cache, None if wanted.covers(shard_range) else wanted)
             )
         except SegmentDamaged as error:
             raise core.health.fail_with(error) from error

@@ -11,7 +11,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from cratepy import limits
 from cratepy.errors import SQLParseError, StatementTooComplex, UnsupportedFeature
@@ -62,6 +62,7 @@ from cratepy.types.data_types import (
 if TYPE_CHECKING:
     from cratepy.sql.promql.precedence import MetricQuery
     from cratepy.sql.promql.sample_source import SampleSource
+    from cratepy.sql.promql.sources import Precedence
 
 #: The declared keys tell this type from that of other objects. A table that is made from it can take any label.
 _LABELS: Final = ("labels", object_of((Field("instance", TEXT), Field("job", TEXT))))
@@ -99,6 +100,17 @@ class _Arguments:
     lists_names: bool
 
 
+class _WantedScan(NamedTuple):
+    """A table that one selector has to read, between two times."""
+
+    source: SampleSource
+    precedence: Precedence | None
+    selector: promql.Selector
+    bounds: tuple[Expression, Expression]
+    is_exclusive: bool
+    is_yielding: bool
+
+
 def analyze_promql(context: Context, call: tree.Function) -> SeriesEvaluation:
     """Return the operator for a call of one of the PROMQL_FUNCTIONS."""
     from cratepy.sql.promql.parser import parse_query, parse_selector
@@ -122,7 +134,7 @@ def analyze_promql(context: Context, call: tree.Function) -> SeriesEvaluation:
     with _as_generated_sql(context):
         a = ExpressionAnalyzer(context, Scope(), clause="a function in FROM")
         lists = _MetricLists(a, call)
-        wanted = []
+        wanted: list[_WantedScan] = []
         for selector, around in promql.list_selectors(expression):
             _check_parameters(context, selector, arguments)
             bounds = _bound_times(a, call, arguments, selector, around, is_listing=is_listing)
@@ -136,11 +148,18 @@ def analyze_promql(context: Context, call: tree.Function) -> SeriesEvaluation:
                 is_exclusive=is_exclusive,
             )
             context.notices += map(WarningText, found.warnings)
-            wanted += [(one[0].table in found.yielding, *one, selector, bounds, is_exclusive) for one in found.sources]
-        if any(one[2] for one in wanted) and not context.all_nodes_have(Capability.SCHEMA_ISOLATION):
+            wanted += [
+                _WantedScan(source, precedence, selector, bounds, is_exclusive, source.table in found.yielding)
+                for source, precedence in found.sources
+            ]
+        if any(scan.precedence for scan in wanted) and not context.all_nodes_have(Capability.SCHEMA_ISOLATION):
             # Older nodes know no precedence, so the tables are merged and any series may be in several.
-            wanted = [(one[0], replace(one[1], has_unique_keys=False), None, *one[3:]) for one in wanted]
-        for is_yielding, source, precedence, selector, bounds, is_exclusive in sorted(wanted, key=lambda one: one[0]):
+            wanted = [
+                scan._replace(source=replace(scan.source, has_unique_keys=False), precedence=None) for scan in wanted
+            ]
+        # The tables that yield to others come last, so they are the ones to be left out if there are too many.
+        wanted.sort(key=lambda scan: scan.is_yielding)
+        for source, precedence, selector, bounds, is_exclusive, is_yielding in wanted:
             # A list has one selector, so the number of tables bounds its scans.
             if not is_listing and len(scans) >= limits.PROMQL_SCANS_MAX:
                 too_many = f"A PromQL query may scan {limits.PROMQL_SCANS_MAX} tables"
