@@ -105,7 +105,9 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
 @pytest.hookimpl(tryfirst=True)  # before the test's fixtures are set up
 def pytest_runtest_setup(item: pytest.Item) -> None:
-    if _DEADLINE in item.config.stash and time.monotonic() > item.config.stash[_DEADLINE]:
+    """Apply ``--seconds``. The first test always runs, because collecting may have used up a short time."""
+    is_late = _DEADLINE in item.config.stash and time.monotonic() > item.config.stash[_DEADLINE]
+    if is_late and item is not item.session.items[0]:
         pytest.skip(OUT_OF_TIME)
 
 

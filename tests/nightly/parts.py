@@ -265,9 +265,11 @@ def _fuzz(run: Run) -> Iterator[Part]:
     )
     queries_min = sum(run.count(queries) for _, _, queries in _FUZZ)
     taken_min = int(_PATH_TAKEN_MIN * run.scale)
-    if not run.is_deep:
+    if not run.is_deep and run.scale < 1:  # The parts of a trial may spend all their time starting their nodes.
+        queries_min = taken_min = 0
+    elif not run.is_deep:
         queries_min = int(queries_min * _QUERIES_FRACTION_MIN)
-        taken_min = min(1, int(run.scale))
+        taken_min = 1
     arguments = ("-m", "tests.fuzz.report", "--queries-min", str(queries_min), "--taken-min", str(taken_min), *reports)
     yield Part(name="fuzz-total", arguments=arguments, minutes=0, needs=needs, last_lines=40)
 
