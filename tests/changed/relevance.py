@@ -98,6 +98,9 @@ def _link_file(path: str, sources: Sources) -> Iterator[Link]:
     folder = _find_test_folder(file, sources)
     for test in sources.list_tests_in(folder):
         yield Link(test, Rank.SAME_FOLDER, f"is in the folder for {file.name}")
+    if folder.parent.name != "tests":  # The tests of execution/scan also reach execution/scan/indexes.
+        for test in sources.list_tests_in(folder.parent):
+            yield Link(test, Rank.FAR_USER, f"is in the folder above that for {file.name}")
     if file.name == "conftest.py":
         below = (test for test in sources.tests if PurePosixPath(test).is_relative_to(file.parent))
         yield from (Link(test, Rank.NEAR_USER, f"is below {path}") for test in below)
