@@ -309,7 +309,7 @@ class MachineMetrics:
     """The Prometheus collector for all ``count`` processes of a machine, in the process with the given number."""
 
     def __init__(self, local_metrics: Metrics, cluster: ClusterService, *, number: int, count: int) -> None:
-        self._own, self._cluster, self._number, self._count = local_metrics, cluster, number, count
+        self._local_metrics, self._cluster, self._number, self._count = local_metrics, cluster, number, count
         cluster.transport.register(_COLLECT_ACTION, _Collect, self._on_collect)
 
     def render(self, user: str) -> bytes:
@@ -343,6 +343,6 @@ class MachineMetrics:
                 family.type,
                 [(s.name, s.labels, float(s.value)) for s in family.samples],
             )
-            for family in self._own.collect(user)
+            for family in self._local_metrics.collect(user)
         ]
         return _Collected(self._number, families)

@@ -147,7 +147,7 @@ def _number_members(keys: pa.Array, rows: np.ndarray, depths: np.ndarray, wanted
     paths, parents = list(numbers), np.flatnonzero(depths == 1)
     for depth in range(1, max(map(len, paths), default=0) + 1):
         if depth == 1:
-            members, level_paths, own_codes = parents, [(name,) for name in names], codes[parents]
+            members, level_paths, level_codes = parents, [(name,) for name in names], codes[parents]
         else:
             level = np.flatnonzero(depths == depth)
             above = found[parents[parents.searchsorted(level) - 1]].astype(np.int64)
@@ -156,8 +156,8 @@ def _number_members(keys: pa.Array, rows: np.ndarray, depths: np.ndarray, wanted
             level_paths = [
                 (*paths[pair // len(names)], names[pair % len(names)]) for pair in pairs.dictionary.to_pylist()
             ]
-            own_codes = view_numbers(pairs.indices)
-        found[members] = np.array([numbers.get(path, -1) for path in level_paths], np.int32)[own_codes]
+            level_codes = view_numbers(pairs.indices)
+        found[members] = np.array([numbers.get(path, -1) for path in level_paths], np.int32)[level_codes]
         members = members[found[members] >= 0]
         found[members[_find_superseded(rows[members].astype(np.int64) * len(paths) + found[members])]] = -1
     return np.where(found < len(wanted), found, -1)

@@ -42,14 +42,14 @@ def find_order(columns: Sequence[pa.Array]) -> np.ndarray | None:
     room = 1 << (64 - row_bits)
     ranks, count = _rank(columns[0])
     for column in columns[1:]:
-        column_ranks, own_count = _rank(column)
-        if count * own_count > room:
+        column_ranks, rank_count = _rank(column)
+        if count * rank_count > room:
             ranks, count = _renumber(from_numpy(ranks, pa.uint64()))
-        if count * own_count >= 2**64:
-            column_ranks, own_count = _renumber(from_numpy(column_ranks, pa.uint64()))
-        ranks *= np.uint64(own_count)
+        if count * rank_count >= 2**64:
+            column_ranks, rank_count = _renumber(from_numpy(column_ranks, pa.uint64()))
+        ranks *= np.uint64(rank_count)
         ranks += column_ranks
-        count *= own_count
+        count *= rank_count
     if (ranks[1:] >= ranks[:-1]).all():
         return None
     if count > room:

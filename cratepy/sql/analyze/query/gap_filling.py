@@ -142,7 +142,7 @@ class GapFiller:
         self._windows: list[Item] = []
         #: The window columns are computed over these keys, and ``_own`` is the bucket of a row before filling.
         self._series: tuple[Expression, ...] = ()
-        self._own = self._next = self._filled = Column(0, "", bucket.type)
+        self._row_bucket = self._next = self._filled = Column(0, "", bucket.type)
 
     def replace_bucket(self, expression: Expression) -> Expression:
         """Replace the calls of ``time_bucket_gapfill`` in an expression by the ordinary bucket."""
@@ -167,7 +167,7 @@ class GapFiller:
             relation, renamed = self._add_row_without_bucket(relation)
         bucket = renamed.get(key.id, item_reference(key))
         assert isinstance(bucket, Column)
-        self._own, self._filled = bucket, Column(self._a.context.next_id(), key.name, bucket.type)
+        self._row_bucket, self._filled = bucket, Column(self._a.context.next_id(), key.name, bucket.type)
         self._next = self._add_window("lead", (bucket,), bucket.type)
         is_first = _call("op_=", self._add_window("row_number", (), INTEGER), Literal(1, INTEGER))
         after: dict[int, Expression] = {key.id: self._filled}
@@ -263,14 +263,14 @@ class GapFiller:
         self, function: str, arguments: tuple[Expression, ...], result: DataType, *, ignores_nulls: bool = False
     ) -> Column:
         """Compute a window function over each series in time order, and return its column."""
-        order = (SortKey(self._own, nulls_first=True),)
+        order = (SortKey(self._row_bucket, nulls_first=True),)
         window = Window(function, arguments, result, self._series, order, ignores_nulls=ignores_nulls)
         self._windows.append(Item(self._a.context.next_id(), function, window))
         return item_reference(self._windows[-1])
 
     def _compare(self, operator: str) -> Expression:
         """Compare the bucket of a filled row with the bucket of the group that it was made from."""
-        return _call(operator, self._filled, self._own)
+        return _call(operator, self._filled, self._row_bucket)
 
     def _carry_forward(self, value: Expression, previous: Expression, skips_nulls: Expression) -> Expression:
         """Build ``locf``: the value of the last group up to this bucket, or ``previous`` if there is none."""
@@ -282,7 +282,7 @@ class GapFiller:
 
     def _interpolate(self, height: Expression, rest: Sequence[Expression]) -> Expression:
         """Build ``interpolate``: a group's own value, or the point on the line between the groups around a gap."""
-        a, bucket = self._a, self._own
+        a, bucket = self._a, self._row_bucket
         first_time, first_height, last_time, last_height, exact = rest
         first_time, last_time = (cast_to(a.context, time, bucket.type) for time in (first_time, last_time))
         is_after, is_before = self._compare("op_>"), self._compare("op_<")
