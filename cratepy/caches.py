@@ -8,13 +8,10 @@ from __future__ import annotations
 
 import threading
 from collections import OrderedDict
-from collections.abc import Callable, Container, Iterable, Sequence
+from collections.abc import Callable, Container
 from enum import StrEnum, auto
-from itertools import compress, islice, repeat
-from operator import mod, not_
 from typing import Any, Final, Generic, TypeVar
 from weakref import WeakSet
-from zlib import crc32
 
 from cratepy import limits
 from cratepy.records import dataclass
@@ -22,10 +19,6 @@ from cratepy.records import dataclass
 _K = TypeVar("_K")
 _V = TypeVar("_V")
 _T = TypeVar("_T")
-#: The memory of an entry of a `BulkCache` apart from its bytes: two objects, and a slot of a dictionary with gaps.
-_BULK_ENTRY_BYTES: Final = 160
-#: The entries of one function in a `BulkCache`.
-_Parts = list[dict[bytes, bytes]]
 
 
 class CacheName(StrEnum):
@@ -228,82 +221,3 @@ def sweep_dropped_tables(uuids: Container[str]) -> None:
         for key in cache.list_keys():
             if (key if isinstance(key, str) else key[0]) not in uuids:
                 cache.remove(key)
-
-
-class BulkCache(CountedCache):
-    """Remembers the results of pure functions from bytes to bytes, for callers that look up thousands of keys at once.
-
-    A hit costs one dictionary lookup and marks nothing. Its callers go through their keys in cycles, and a cache that
-    admits every miss has no hit at all once a cycle is larger than it is. A full cache therefore admits only one in
-    ``BULK_CACHE_ADMISSION_STEP`` misses, and evicts its oldest entries for them. The share of hits then approaches the
-    share of the cycle that fits, and keys that are no longer used still leave.
-
-    A dictionary holds the interpreter while it rebuilds itself, so the entries are spread over many by their hashes.
-    Any thread may use the cache, and none waits for another: results that arrive during an admission are not kept.
-    """
-
-    __slots__ = ("_entries", "_has_filled", "_misses", "_turn")
-
-    def __init__(self, name: CacheName, size_limit: int) -> None:
-        super().__init__(name, size_limit)
-        self._entries: dict[Callable[[bytes], bytes | None], _Parts] = {}
-        self._has_filled, self._misses, self._turn = False, 0, 0
-
-    def map(self, function: Callable[[bytes], bytes | None], keys: Sequence[bytes]) -> list[bytes | None]:
-        """Return the function's result for each key. A result that is None or empty is not kept.
-
-        The function itself is part of the key, so it has to be the same object in every call.
-        """
-        values: list[bytes | None] = [None] * len(keys)
-        if parts := self._entries.get(function):
-            values = list(map(dict.get, map(parts.__getitem__, map(mod, map(hash, keys), repeat(len(parts)))), keys))
-        if all(values):
-            self._counters.hits += len(keys)
-            return values
-        built = {key: function(key) for key in dict.fromkeys(compress(keys, map(not_, values)))}
-        self._counters.hits += len(keys) - len(built)
-        self._counters.misses += len(built)
-        if self._lock.acquire(blocking=False):
-            try:
-                self._admit(parts or self._add_function(function), built)
-            finally:
-                self._lock.release()
-        return list(map(built.get, keys, values))
-
-    def _add_function(self, function: Callable[[bytes], bytes | None]) -> _Parts:
-        return self._entries.setdefault(function, [{} for _ in range(limits.BULK_CACHE_PARTS)])
-
-    def _admit(self, parts: _Parts, built: dict[bytes, bytes | None]) -> None:
-        """Store the new results, or a sample of them if the cache has been full."""
-        offered: Iterable[tuple[bytes, bytes | None]] = built.items()
-        if self._has_filled:
-            # The offset is irregular, so that a cycle of any length offers each of its keys sooner or later.
-            self._misses += 1
-            step = limits.BULK_CACHE_ADMISSION_STEP
-            offered = islice(offered, crc32(self._misses.to_bytes(8, "little")) % step, None, step)
-        for key, value in offered:
-            entries = parts[hash(key) % len(parts)]
-            if not value or key in entries:
-                continue
-            size = _BULK_ENTRY_BYTES + len(key) + len(value)
-            if size > self.size_limit // limits.BULK_CACHE_EVICTED_FRACTION:
-                continue
-            while self.size + size > self.size_limit:
-                self._evict()
-            entries[key] = value
-            self._grow(size)
-
-    def _evict(self) -> None:
-        """Remove the oldest entries of the next part. A dictionary is slow at giving up its first keys one by one."""
-        self._has_filled, fraction = True, limits.BULK_CACHE_EVICTED_FRACTION
-        self._turn += 1
-        for parts in self._entries.values():
-            entries = parts[self._turn % len(parts)]
-            # The rounding varies, so that a function with few entries loses the same share as the others.
-            oldest = list(islice(entries, (len(entries) + self._turn % fraction) // fraction))
-            self._grow(-sum(_BULK_ENTRY_BYTES + len(key) + len(entries.pop(key)) for key in oldest))
-            self._counters.evictions += len(oldest)
-
-    def _grow(self, size: int) -> None:
-        self.size += size
-        self._counters.size += size

@@ -77,11 +77,6 @@ PARAMETERS_MAX: Final = 65_535
 CACHE_SECOND_CHANCES_MAX: Final = 256
 #: The details of a plan are dropped when this many sweeps in a row find them unused, which takes ten minutes.
 CACHE_IDLE_SWEEPS_MAX: Final = 30
-#: A full BulkCache admits one in this many new entries, and makes room by evicting its entries divided by this.
-BULK_CACHE_ADMISSION_STEP: Final = 8
-BULK_CACHE_EVICTED_FRACTION: Final = 128
-#: The dictionaries for each function in a BulkCache. It has no factor in common with the fraction above.
-BULK_CACHE_PARTS: Final = 61
 #: The versions of the catalog whose lookup tables are cached. Nearly all statements use the newest.
 CATALOGS_CACHED_MAX: Final = 2
 #: Statements in a node's plan cache.
@@ -810,7 +805,7 @@ INGEST_DECODE_THREADS_MAX: Final = 2
 #: A request gets a trial if a table has room for fewer columns or partitions than this, and its needs are unknown.
 INGEST_TRIAL_MARGIN: Final = 32
 #: The pairs of a user and a table for which a node remembers whether their writes need a trial.
-INGEST_OUTLOOKS_MAX: Final = 4_096
+INGEST_FORECAST_TABLES_MAX: Final = 4_096
 #: The tables of one request, and those of them that are written at the same time.
 INGEST_TABLES_MAX: Final = 1_000
 INGEST_CONCURRENT_TABLES_MAX: Final = 8
@@ -843,8 +838,8 @@ INGEST_MERGE_RETRIES_MAX: Final = 64
 #: The node's memory is divided by this for the identities of agents' series, up to a number of bytes.
 INGEST_SERIES_MEMORY_FRACTION: Final = 12
 INGEST_SERIES_CACHE_BYTES_MAX: Final = 512 * MIB
-#: The full cache of the series of remote writes starts again after this many misses for each of its entries.
-SERIES_CACHE_MISSES_PER_ENTRY_MAX: Final = 16
+#: The full cache of series starts again after this many misses for each of its entries.
+SERIES_CACHE_MISSES_PER_ENTRY_MAX: Final = 4
 #: The encoded labels of a series whose identity is cached.
 INGEST_SERIES_KEY_BYTES_MAX: Final = 8 * KIB
 #: A body that is decoded on the event loop: its bytes, and its lines, tags and fields, tables and columns.
@@ -858,8 +853,8 @@ INGEST_TUPLES_BYTES_MAX: Final = 512 * KIB
 #: The smallest OTLP request whose log records are decoded as arrays.
 INGEST_COLUMNAR_LOGS_BYTES_MIN: Final = 64 * KIB
 #: The smallest remote write whose series are decoded as arrays, and the bytes of it that are decoded at once.
-INGEST_PLAIN_BODY_BYTES_MIN: Final = 8 * KIB
-INGEST_PLAIN_CHUNK_BYTES: Final = 2 * MIB
+INGEST_SERIES_ARRAYS_BYTES_MIN: Final = 8 * KIB
+INGEST_SERIES_CHUNK_BYTES: Final = 2 * MIB
 #: The rows and the messages of one Arrow stream.
 INGEST_STREAM_ROWS_MAX: Final = 10_000_000
 INGEST_STREAM_MESSAGES_MAX: Final = 10_000

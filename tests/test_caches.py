@@ -10,7 +10,7 @@ from random import Random
 import pytest
 
 from cratepy import caches, limits
-from cratepy.caches import BulkCache, Cache, CacheCounters, CacheName
+from cratepy.caches import Cache, CacheCounters, CacheName
 
 NAME = CacheName.PASSWORDS
 
@@ -142,60 +142,3 @@ def test_threads_share_a_cache(counters: CacheCounters) -> None:
 def test_the_manual_explains_every_cache() -> None:
     page = (Path(__file__).parents[1] / "docs/operations/monitoring.md").read_text()
     assert [name for name in CacheName if f"| `{name}` |" not in page] == []
-
-
-def count_misses(cache: BulkCache, first: int, count: int) -> int:
-    """Look up a range of keys in batches, check the results, and return how many were not cached."""
-    REVERSED.clear()
-    for start in range(first, first + count, 200):
-        keys = [b"%040d" % number for number in range(start, start + 200)]
-        assert cache.map(reverse, keys) == [key[::-1] for key in keys]
-        assert cache.size <= cache.size_limit
-    return len(REVERSED)
-
-
-REVERSED: list[bytes] = []
-
-
-def reverse(key: bytes) -> bytes | None:
-    REVERSED.append(key)
-    return key[::-1] or None
-
-
-def test_a_bulk_cache_keeps_its_share_of_a_larger_cycle_and_follows_new_keys() -> None:
-    cache = BulkCache(NAME, 2000 * 240)
-    misses = [count_misses(cache, 0, 4000) for _ in range(10)]
-    assert max(misses[1:]) < 2600
-    misses = [count_misses(cache, 10_000, 1000) for _ in range(30)]
-    assert misses[-1] < 50
-
-
-def test_a_bulk_cache_keeps_the_results_of_functions_apart_and_builds_a_repeated_key_once() -> None:
-    cache = BulkCache(NAME, 100_000)
-    REVERSED.clear()
-    for _ in range(2):
-        assert cache.map(reverse, [b"ab", b"", b"ab"]) == [b"ba", None, b"ba"]
-        assert cache.map(bytes.upper, [b"ab"]) == [b"AB"]
-    assert REVERSED == [b"ab", b"", b""]
-
-
-def test_a_bulk_cache_has_no_large_dictionary_to_rebuild() -> None:
-    cache = BulkCache(NAME, 2**30)
-    count_misses(cache, 0, 10_000)
-    assert count_misses(cache, 0, 10_000) == 0
-    assert max(map(len, cache._entries[reverse])) < 300
-
-
-def test_a_bulk_cache_answers_while_another_thread_admits_entries() -> None:
-    cache = BulkCache(NAME, 100_000)
-    with ThreadPoolExecutor(1) as pool, cache._lock:
-        assert pool.submit(cache.map, reverse, [b"ab"]).result(timeout=60) == [b"ba"]
-
-
-def test_a_full_bulk_cache_evicts_the_same_share_of_a_function_with_few_entries() -> None:
-    cache, few = BulkCache(NAME, 20_000 * 240), [b"%d" % number for number in range(200)]
-    cache.map(reverse, few)
-    cache.map(bytes.upper, [b"%040d" % number for number in range(21_000)])
-    REVERSED.clear()
-    cache.map(reverse, few)
-    assert len(REVERSED) < 50

@@ -94,6 +94,7 @@ from cratepy.tasks import run_in_thread
 if TYPE_CHECKING:
     from cratepy.execution.writes.batches.inserter import BatchInserter
     from cratepy.protocols.ingest.batches import FlatRows
+    from cratepy.protocols.ingest.decoded_rows import Rows
 
 _T = TypeVar("_T")
 log = logging.getLogger(__name__)
@@ -395,7 +396,7 @@ class ExecutionService:
         self,
         compiled: CompiledStatement,
         context: StatementContext,
-        batch: pa.RecordBatch,
+        batch: Rows,
         flat: FlatRows | None,
         *,
         timeout_s: float | None,

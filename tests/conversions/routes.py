@@ -28,6 +28,7 @@ from cratepy.errors import CrateError, InternalError
 from cratepy.execution.multi_step import collect_rows
 from cratepy.model.plan.parameter_columns import ParameterColumns
 from cratepy.protocols.http.arrow_results import convert_column
+from cratepy.protocols.ingest.decoded_rows import expand_rows
 from cratepy.protocols.ingest.line_protocol.batches import decode_lines
 from cratepy.protocols.postgres.binary import binary_encoder
 from cratepy.server.http.arguments import BulkArguments, argument_types, convert_arguments, get_target_types
@@ -229,7 +230,7 @@ async def by_line_protocol(to: Sending) -> None:
     body = "".join(f"m k={key}i,v={spell(value)}\n" for key, value in to.rows).encode()
     compiled = await to.session.compile(f"INSERT INTO {to.table} (k, v) VALUES (?, ?)", is_ingest=True)
     for batch in decode_lines(body, schema="doc", unit_ns=1, now_ns=0)[0]:
-        await to.session.insert_batch(compiled, batch.rows.select(["k", "v"]))
+        await to.session.insert_batch(compiled, expand_rows(batch.rows).select(["k", "v"]))
 
 
 async def by_object_key(to: Sending) -> None:

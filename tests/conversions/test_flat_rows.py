@@ -14,6 +14,7 @@ import trio
 
 from cratepy.errors import CrateError
 from cratepy.protocols.ingest.batches import FlatRows, TableBatch
+from cratepy.protocols.ingest.decoded_rows import expand_rows
 from cratepy.protocols.ingest.line_protocol.batches import decode_lines
 from cratepy.server.session.session import Session
 from tests import effort
@@ -54,7 +55,8 @@ def make_batch(chance: random.Random) -> TableBatch:
 async def write(session: Session, table: str, batch: TableBatch, flat: FlatRows | None) -> Any:
     names = batch.rows.schema.names
     text = f"INSERT INTO {table} ({', '.join(names)}) VALUES ({', '.join('?' * len(names))}) ON CONFLICT DO NOTHING"
-    result = await session.insert_batch(await session.compile(text, is_ingest=True), batch.rows, flat)
+    rows = expand_rows(batch.rows) if flat is None else batch.rows
+    result = await session.insert_batch(await session.compile(text, is_ingest=True), rows, flat)
     errors = {row: (type(error), error.message.replace(table, "")) for row, error in result.errors.items()}
     return result.written, result.skipped, errors, result.warnings
 

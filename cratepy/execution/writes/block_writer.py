@@ -9,9 +9,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import field
+from dataclasses import field, replace
 from functools import partial
-from typing import Any, TypeAlias
+from typing import TypeAlias
 
 import numpy as np
 import pyarrow as pa
@@ -37,7 +37,7 @@ from cratepy.execution.writes.planned_keys import rename_taken
 from cratepy.execution.writes.refused_rows import find_refused_inserts, has_refusing_partition, raise_passing_refusal
 from cratepy.execution.writes.returning import WrittenRows
 from cratepy.execution.writes.routing.router import StartedWrite, WriteReport, WriteRouter
-from cratepy.execution.writes.routing.shard_batches import RowWrites
+from cratepy.execution.writes.routing.shard_batches import RowWrites, take_rows
 from cratepy.execution.writes.rows.coercion import coerce_column
 from cratepy.execution.writes.rows.id_pools import IdPools, RoutedIds, RowTurns
 from cratepy.execution.writes.rows.identity import TakeIds, assign_partition_shards
@@ -62,6 +62,7 @@ from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.settings.access_paths import AccessPath, Declined, run_path, take_path
 from cratepy.records import dataclass
+from cratepy.storage.head.series_keys import SeriesIds
 from cratepy.storage.rows.ids import IdArray, ids_at
 from cratepy.types.arrow import stored_type
 from cratepy.types.data_types import DataType
@@ -69,7 +70,8 @@ from cratepy.types.data_types import DataType
 DUPLICATE_KEY_MESSAGE = "A document with the same primary key exists already"
 
 #: Produces the target columns of a block on the thread that completes its rows, adding unreadable rows to its errors.
-#: It is called again if the schema has to change first.
+#: It is called again if the schema has to change first. If it sets the block's ``series``, the values of the unread
+#: targets are ignored.
 ReadColumns: TypeAlias = Callable[[RowBlock], Sequence[TargetValues]]
 
 
@@ -198,6 +200,7 @@ class BlockWriter:
             block.has_older_nodes = has_older_nodes(self._cluster)
             block.may_widen_numerics = may_widen_numerics(self._cluster)
             block.paths = context
+            block.may_hold_series = True
             fill = partial(self._fill, block, program, read, numbers, context, is_raw=is_raw)
             block.warnings = context.warnings
             started: StartedWrite | None = None
@@ -311,6 +314,8 @@ class BlockWriter:
         grown: dict[str, DataType] = {}
         planned_types = {field.name: field.type for field in program.new_columns}
         for name, values in zip(program.targets, read(block), strict=True):
+            if block.series is not None and name in block.series.unread:
+                continue
             known = len(block.errors)
             coerce_column(block, name, values, planned_types.get(name), grown, is_raw=is_raw)
             if len(block.errors) > known:
@@ -353,7 +358,7 @@ class BlockWriter:
         grown = fill()
         if grown or block.errors or assign_partition_shards(block, self._cluster.state):
             return grown, None
-        writes = _make_row_writes(program, block, block.batch(), block.ids, block.shards)
+        writes = _make_row_writes(program, block)
         return grown, self._router.start_local_write(
             writes, only_if_new=only_if_new, has_new_ids=block.routing_hashes is not None
         )
@@ -383,13 +388,11 @@ class BlockWriter:
         if not block_rows:
             return outcome
         assert started is None or good is None
-        begun_rows = None if started is None else started.writes.rows
-        batch = begun_rows if isinstance(begun_rows, pa.RecordBatch) else block.batch()
-        ids, shards = block.ids, block.shards
+        valid = _make_row_writes(program, block) if started is None else started.writes
         if good is not None:
-            batch, ids, shards = batch.take(pa.array(good)), ids_at(ids, good), shards[good]
-        writes = _make_row_writes(program, block, batch, ids, shards) if started is None else started.writes
-        pending: Sequence[int] = range(len(ids))
+            valid = take_rows(valid, good)
+        writes = valid
+        pending: Sequence[int] = range(len(valid.ids))
         for _ in range(limits.WRITE_CONFLICT_ROUNDS_MAX):
             try:
                 report = await self._router.write(writes, wants_versions=wants_rows, started=started)
@@ -412,7 +415,7 @@ class BlockWriter:
             gone: list[int] = []
             if duplicates:
                 gone = await self._handle_duplicates(
-                    program, block, batch, ids, shards, block_rows, duplicates, context, outcome, wants_rows
+                    program, block, valid, block_rows, duplicates, context, outcome, wants_rows
                 )
             if not gone and not dropped:
                 if block.conflicts:
@@ -421,11 +424,10 @@ class BlockWriter:
             if dropped:
                 # Their partition was dropped before they were written, so create it again.
                 await self._assign_shards(block)
-                shards = block.shards if good is None else block.shards[good]
+                valid = replace(valid, shards=block.shards if good is None else block.shards[good])
             # The conflicting rows were deleted concurrently after the insert was rejected, so insert again.
             pending = sorted([*gone, *dropped])
-            rows = batch.take(pa.array(pending, type=pa.int64()))
-            writes = _make_row_writes(program, block, rows, ids_at(ids, pending), shards[np.asarray(pending)])
+            writes = take_rows(valid, np.array(pending, np.int64))
         raise VersionConflict(f"Rows of {program.table} were deleted by other writers again and again")
 
     def _is_dropped(self, error: CrateError, writes: RowWrites, row: int) -> bool:
@@ -442,9 +444,7 @@ class BlockWriter:
         self,
         program: WriteProgram,
         block: RowBlock,
-        batch: pa.RecordBatch,
-        ids: Sequence[str],
-        shards: np.ndarray[Any, np.dtype[np.int64]],
+        valid: RowWrites,
         block_rows: Sequence[int],
         duplicates: list[int],
         context: StatementContext,
@@ -462,12 +462,13 @@ class BlockWriter:
         if conflict is None or not conflict.assignments:
             outcome.skipped.update(block_rows[i] for i in duplicates)
             return []
-        rows = batch.take(pa.array(duplicates, type=pa.int64()))
+        assert isinstance(valid.rows, pa.RecordBatch), "rows of series are never updated on a conflict"
+        rows = valid.rows.take(pa.array(duplicates, type=pa.int64()))
         changed = await self._updater.update(
             Candidates(
                 definition=block.layout.definition,
-                ids=list(ids_at(ids, duplicates)),
-                shards=[int(shards[i]) for i in duplicates],
+                ids=list(ids_at(valid.ids, duplicates)),
+                shards=[int(valid.shards[i]) for i in duplicates],
             ),
             conflict,
             context,
@@ -503,20 +504,14 @@ def _is_routed_by_new_ids(layout: TableLayout) -> bool:
     return not layout.key and layout.routing is None
 
 
-def _make_row_writes(
-    program: WriteProgram,
-    block: RowBlock,
-    batch: pa.RecordBatch,
-    ids: Sequence[str],
-    shards: np.ndarray[Any, np.dtype[np.int64]],
-) -> RowWrites:
-    """Package completed rows, ids and shards as inserts, or as overwrites if the program overwrites."""
+def _make_row_writes(program: WriteProgram, block: RowBlock) -> RowWrites:
+    """Package the rows of a completed block as inserts, or as overwrites if the program overwrites."""
     return RowWrites(
         definition=block.layout.definition,
         kind="index" if program.overwrites else "insert",
-        ids=ids,
-        shards=shards,
-        rows=batch,
+        ids=block.ids,
+        shards=block.shards,
+        rows=block.ids.rows if isinstance(block.ids, SeriesIds) else block.batch(),
     )
 
 

@@ -263,6 +263,12 @@ class AccessPath(StrEnum):
         "Written objects that have no new key and whose values already have the right types",
         "Every key is cast and fitted.",
     )
+    SERIES_ROWS = (
+        "series_rows", _WRITES, "execution.writes.batches.series_columns",
+        "The samples and points of agents, in a table with the layout that their protocol creates. A series that the "
+        "shard knows needs no ids, and its labels are neither read nor logged.",
+        "Every row has its labels and an id. An agent has no SET, so close it for its user with ALTER USER.",
+    )
     ID_POOLS = (
         "id_pools", _WRITES, "execution.writes.rows.id_pools",
         "Small batches and consecutive single rows for a table without a primary key, whose generated ids all route "

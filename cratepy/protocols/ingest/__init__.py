@@ -3,6 +3,8 @@
 Each protocol has a folder: ``prometheus/``, ``otlp/``, ``line_protocol/``, ``arrow/``, and ``shippers/`` for Loki,
 Elasticsearch and JSON lines. ``protobuf/`` reads the encoding that several of them use.
 
-The modules at this level are shared. ``batches.py`` defines what a decoder returns, and ``compression.py`` decompresses
-a body. ``allowances.py`` bounds the memory of both. See decisions 0056 and 0064.
+The modules at this level are shared. A new decoder needs two of them: it takes its memory from an ``Allowance``
+(``allowances.py``), and gives each record to a ``RecordCollector`` (``fixed_tables.py``), which builds the batches of
+``batches.py``. ``series.py``, ``series_cache.py`` and ``decoded_rows.py`` spare a decoder of metrics the labels of the
+series that it has seen before. See decisions 0056 and 0064.
 """

@@ -23,10 +23,10 @@ class MemoryPool:
         self._is_node_full = is_node_full
         self._lock = threading.Lock()
 
-    def try_reserve(self, size_bytes: int, *, own_bytes: int) -> bool:
-        """Reserve more bytes for a request that holds ``own_bytes``, or return False if it cannot have them now."""
+    def try_reserve(self, size_bytes: int, *, held_bytes: int) -> bool:
+        """Reserve more bytes for a request that holds ``held_bytes``, or return False if it cannot have them now."""
         large_bytes = self.capacity_bytes // limits.INGEST_LARGE_REQUEST_FRACTION
-        if min(own_bytes + size_bytes, self.reserved_bytes - own_bytes) > large_bytes and self._is_node_full():
+        if min(held_bytes + size_bytes, self.reserved_bytes - held_bytes) > large_bytes and self._is_node_full():
             return False
         with self._lock:
             if self.reserved_bytes + size_bytes > self.capacity_bytes:
@@ -84,7 +84,7 @@ class Allowance:
     def try_reserve(self, total_bytes: int) -> bool:
         """Make the request hold this many bytes, or the whole pool if that is less. Return False if it cannot now."""
         missing = max(min(total_bytes, self.bytes_max) - self._reserved_bytes, 0)
-        is_reserved = self._pool.try_reserve(missing, own_bytes=self._reserved_bytes)
+        is_reserved = self._pool.try_reserve(missing, held_bytes=self._reserved_bytes)
         if is_reserved:
             self._reserved_bytes += missing
         return is_reserved

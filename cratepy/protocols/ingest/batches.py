@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import field, replace
 from enum import StrEnum
 from typing import Any, Final
@@ -16,6 +16,7 @@ from cratepy import limits
 from cratepy.errors import CrateError
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.schema import TableDefinition
+from cratepy.protocols.ingest.decoded_rows import Rows
 from cratepy.records import dataclass
 
 #: The generated column by which a table with a time column is partitioned.
@@ -29,7 +30,7 @@ AMBIGUOUS_PERCENT: Final = r"%(?=[0-9A-F]{2})"
 _NOT_IN_TABLE_NAMES: Final = re.compile(rf'[\\/*?"<>| ,#.\x00]|{AMBIGUOUS_PERCENT}')
 
 #: The indexes of some rows of a batch, and either those rows with the columns for their table or why they are refused.
-AdaptedRows = tuple[np.ndarray, pa.RecordBatch | CrateError]
+AdaptedRows = tuple[np.ndarray, Rows | CrateError]
 
 
 class OnDuplicate(StrEnum):
@@ -110,14 +111,14 @@ class TableBatch:
     table: RelationName
     #: Returns the layout of the table. It runs on a worker thread, and only if the table is missing.
     build_template: Callable[[], TableTemplate]
-    rows: pa.RecordBatch
+    rows: Rows
     on_duplicate: OnDuplicate
     #: The number by which an error names each row, such as its line. By default the rows count from 1.
     positions: np.ndarray | None = None
     #: The columns that the decoder has added. They are left out if the user's own table lacks them.
     derived: frozenset[str] = frozenset()
     #: Rearranges the columns for a table that may not follow the template. It may run on a worker thread.
-    adapt: Callable[[pa.RecordBatch, TableDefinition], list[AdaptedRows]] | None = None
+    adapt: Callable[[Rows, TableDefinition], list[AdaptedRows]] | None = None
     flat: FlatRows | None = None
     #: Whether senders repeat these rows, which have no NULLs, so that a merge usually finds them unchanged.
     is_repeated: bool = False
@@ -254,16 +255,6 @@ def count_nested_values(text: bytes) -> int:
 def digest_request(body: bytes, *context: str) -> bytes:
     """Return a hash of a decompressed body, and of each parameter or header that has an effect on its rows."""
     return xxhash.xxh3_128_digest(xxhash.xxh3_128_digest(body) + ascii(context).encode())
-
-
-def series_id(labels: bytes) -> int:
-    """Return the 64-bit id of a series from the canonical text of its labels. Ids are stored, so this never changes."""
-    return int.from_bytes(xxhash.xxh3_64_digest(labels), "big", signed=True)
-
-
-def hash_series(texts: Iterable[bytes]) -> np.ndarray:
-    """Return the :func:`series_id` of each text (int64)."""
-    return np.frombuffer(b"".join(map(xxhash.xxh3_64_digest, texts)), ">i8").astype(np.int64)
 
 
 def table_name(schema: str, name: str) -> RelationName:

@@ -32,6 +32,7 @@ from cratepy.protocols.ingest.batches import (
     json_column,
     table_name,
 )
+from cratepy.protocols.ingest.decoded_rows import DecodedSeries, Rows, divide_columns, expand_rows
 from cratepy.records import dataclass
 
 #: The values of one record by column name. A column that is missing is NULL.
@@ -84,6 +85,8 @@ class FixedTable:
     sort_key: tuple[str, ...] = ()
     #: The columns that repeat what other columns say, so that a user's own table may lack them.
     derived: frozenset[str] = frozenset()
+    #: In a table of time series, the columns that describe a series instead of one of its points.
+    series_columns: frozenset[str] = frozenset()
     on_duplicate: OnDuplicate = OnDuplicate.SKIP
     #: See `TableBatch`.
     is_repeated: bool = False
@@ -108,7 +111,7 @@ class FixedTable:
 class ColumnRows:
     """The valid records of one table as a batch, with the position of each."""
 
-    rows: pa.RecordBatch
+    rows: Rows
     positions: np.ndarray
     #: The indexes of the rows that the table would skip although they differ from the first with their key.
     conflicts: np.ndarray
@@ -160,12 +163,12 @@ class RecordCollector:
         """Whether no record has been added or refused."""
         return not self.count
 
-    def add(self, table: FixedTable, row: Row, own_bytes: int = 0, *, shared: Row = _NOTHING_SHARED) -> None:
-        """Add the next record as a row of the table. ``own_bytes`` is the memory of its unshared JSON and lists.
+    def add(self, table: FixedTable, row: Row, extra_bytes: int = 0, *, shared: Row = _NOTHING_SHARED) -> None:
+        """Add the next record as a row of the table. ``extra_bytes`` is the memory of its unshared JSON and lists.
 
         ``shared`` has further columns, which no row of the table has itself. Neighbours pass the same object.
         """
-        self.allowance.take(_CELL_BYTES * (len(row) + len(shared)) + own_bytes)
+        self.allowance.take(_CELL_BYTES * (len(row) + len(shared)) + extra_bytes)
         rows = self._tables.get(table.name) or self._tables.setdefault(table.name, _TableRows(table))
         rows.unshared.append(row)
         rows.shared.append(shared)
@@ -215,8 +218,10 @@ class RecordCollector:
             self.outcome.refuse(positions[columns.conflicts], BadRequest(reason), table=target)
             self.outcome.repeated += len(columns.conflicts)
             kept: np.ndarray = np.delete(np.arange(len(positions)), columns.conflicts)
-            batch, positions = batch.take(kept), positions[kept]
-            batch = batch.select([name for name in batch.schema.names if batch[name].null_count < len(kept)])
+            rest, positions = expand_rows(batch).take(kept), positions[kept]
+            batch = rest.select([name for name in rest.schema.names if rest[name].null_count < len(kept)])
+        if table.series_columns and not isinstance(batch, DecodedSeries):
+            batch = divide_columns(batch, table.series_columns)
         return TableBatch(
             table=target,
             build_template=table.build_template,

@@ -13,6 +13,7 @@ import pyarrow as pa
 from cratepy import limits
 from cratepy.errors import UnsupportedFeature
 from cratepy.protocols.ingest.batches import FlatRows
+from cratepy.protocols.ingest.decoded_rows import Rows
 from cratepy.records import dataclass
 
 
@@ -50,7 +51,7 @@ def measure_rows(batch: pa.RecordBatch, weights: Weights = STORED) -> np.ndarray
     return sizes
 
 
-def bound_bytes(batch: pa.RecordBatch, flat: FlatRows, weights: Weights = STORED) -> int:
+def bound_bytes(batch: Rows, flat: FlatRows, weights: Weights = STORED) -> int:
     """Return at least the bytes of all rows, without looking at them."""
     count = batch.num_rows
     keys = min(count * sum(map(len, flat.keys.values())), flat.text_bytes // KEY_BYTES_MIN) + count * len(flat.keys)

@@ -16,6 +16,7 @@ from cratepy.errors import BodyTooLarge
 from cratepy.model.catalog.names import RelationName
 from cratepy.protocols.ingest.allowances import too_large_for_memory
 from cratepy.protocols.ingest.batches import TableBatch
+from cratepy.protocols.ingest.decoded_rows import expand_rows, measure_held_bytes
 from cratepy.protocols.ingest.row_sizes import WRITING, bound_bytes, measure_rows, sum_stored_bytes
 from cratepy.records import dataclass
 
@@ -52,16 +53,18 @@ def plan_write(batches: Sequence[TableBatch], *, bytes_max: int) -> WritePlan:
         if len(pieces) <= 1 and not too_large:
             slices.append(batch)
             continue
-        _check_stored_bytes(batch.rows)
+        _check_stored_bytes(expand_rows(batch.rows))
         positions = np.arange(1, count + 1, dtype=np.int32) if batch.positions is None else batch.positions
-        slices += [dataclasses.replace(batch, rows=batch.rows[a:b], positions=positions[a:b]) for a, b in pieces]
+        for start, end in pieces:
+            rows = batch.rows.slice(start, end - start)
+            slices.append(dataclasses.replace(batch, rows=rows, positions=positions[start:end]))
         if too_large:
             refused.append((batch.table, positions[too_large], too_large_for_memory(bytes_max, "The row")))
     if refused and not slices:
         raise refused[0][2]
     return WritePlan(
         batches=slices,
-        held_bytes=sum(batch.rows.get_total_buffer_size() + 8 * batch.rows.num_rows for batch in batches),
+        held_bytes=sum(measure_held_bytes(batch.rows) + 8 * batch.rows.num_rows for batch in batches),
         work_bytes=min(int(sum(sorted(largest.values())[-tables:])), bytes_max),
         refused=refused,
     )
@@ -86,7 +89,7 @@ def _cut(batch: TableBatch, slice_bytes: int) -> Iterator[tuple[int, int, float]
             yield 0, rows.num_rows, size
             return
     for first in range(0, rows.num_rows, limits.INGEST_BLOCK_ROWS):
-        totals = np.cumsum(measure_rows(rows.slice(first, limits.INGEST_BLOCK_ROWS), WRITING))
+        totals = np.cumsum(measure_rows(expand_rows(rows.slice(first, limits.INGEST_BLOCK_ROWS)), WRITING))
         start, before = 0, 0.0
         while start < len(totals):
             end = max(int(np.searchsorted(totals, before + slice_bytes, side="right")), start + 1)

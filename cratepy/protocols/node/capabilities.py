@@ -81,6 +81,7 @@ class Capability(IntEnum):
     REVISED_RULES = 16  # Obeys the comment ``revised rules`` in stored SQL, and has the functions of those rules.
     SET_POSITIONS = 16  # Numbers the rows of set-returning calls by the item ``_position``.
     TRANSLOG_FORMAT_3 = 17  # Reads translog records of the kind ``series``.
+    SERIES_ROWS = 17  # Takes the rows of time series in a ``ShardWrite``, with the columns of each series once.
 
 
 #: The protocol level of this node.

@@ -78,7 +78,7 @@ async def _insert(call: Call) -> Reply:
     if (table := find_table(session, name)) is not None:
         known = {column.name for column in table.columns}
         warnings += [
-            f'Column "{one}" has no value, so it is not added' for one in rows.schema.names if one not in known
+            f'Column "{name}" has no value, so it is not added' for name in rows.schema.names if name not in known
         ]
     count, duration_ms = outcome.written - outcome.skipped, (clock.monotonic() - started) * 1000
     body = replies.count_body(count, duration_ms, with_types=False, warnings=(*warnings, *outcome.warnings))
@@ -112,8 +112,10 @@ def _decode(body: bytes, *, call: Call) -> tuple[pa.RecordBatch, list[str]]:
 
 def _list_partitioning_columns(table: TableDefinition) -> tuple[str, ...]:
     """Return the columns that decide a row's partition, directly or through a generated column."""
-    texts = [one.generated_sql for one in table.columns if one.name in table.partitioned_by and one.generated_sql]
-    sources = (one.name for one in table.columns if any(may_reference(text, one.name) for text in texts))
+    texts = [
+        column.generated_sql for column in table.columns if column.name in table.partitioned_by and column.generated_sql
+    ]
+    sources = (column.name for column in table.columns if any(may_reference(text, column.name) for text in texts))
     return (*table.partitioned_by, *sources)
 
 

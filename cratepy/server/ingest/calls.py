@@ -23,14 +23,13 @@ import numpy as np
 import trio
 
 from cratepy import limits
-from cratepy.caches import BulkCache, CacheName
 from cratepy.errors import CircuitBreaking, CrateError, TooManyRequests
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.protocols.http.requests import BodyRefused, Request
 from cratepy.protocols.ingest.allowances import Allowance
 from cratepy.protocols.ingest.batches import Batch, Outcome, TableBatch, TupleBatch, table_name
 from cratepy.protocols.ingest.compression import decompress
-from cratepy.protocols.ingest.prometheus.series_cache import SeriesCache
+from cratepy.protocols.ingest.series_cache import KnownSeries, SeriesCache
 from cratepy.protocols.ingest.slices import is_quick_to_plan, plan_write
 from cratepy.server.client_memory import ClientMemory
 from cratepy.server.ingest.forecast import Forecast
@@ -38,8 +37,9 @@ from cratepy.server.ingest.future_rows import refuse_future_rows
 from cratepy.server.ingest.inserts import InsertPlans
 from cratepy.server.ingest.retries import identify_records
 from cratepy.server.ingest.tables import check_may_write, session_catalog
+from cratepy.server.ingest.trials import try_batches
 from cratepy.server.ingest.tuples import TupleWriter
-from cratepy.server.ingest.writer import try_batches, write_batches
+from cratepy.server.ingest.writer import write_batches
 from cratepy.server.session.session import Session
 from cratepy.types.memory_checks import share_of_memory
 
@@ -66,8 +66,7 @@ class IngestLoad:
         )
         self.decoded, self.work = memory.decoded, memory.work
         cache_bytes = share_of_memory(limits.INGEST_SERIES_MEMORY_FRACTION, limits.INGEST_SERIES_CACHE_BYTES_MAX)
-        #: The identities of the series of line protocol and OTLP (``protocols.ingest.series``), and of remote write.
-        self.series, self.written_series = BulkCache(CacheName.SERIES, cache_bytes), SeriesCache(cache_bytes)
+        self.series = SeriesCache(cache_bytes)
         self.inserts = InsertPlans()
         self.tuples = TupleWriter(self.inserts)
         self.forecast = Forecast()
@@ -122,7 +121,7 @@ class IngestLoad:
 def predict_text_bytes(body: bytes) -> int:
     """Return the memory for decoding a text like line protocol, in which each separator becomes several numbers."""
     data = np.frombuffer(body, np.uint8)
-    present = ((ord(one), size) for one, size in _SEPARATOR_BYTES.items() if ord(one) in body)
+    present = ((ord(separator), size) for separator, size in _SEPARATOR_BYTES.items() if ord(separator) in body)
     separators = sum(size * int(np.count_nonzero(data == byte)) for byte, size in present)
     return _TEXT_FACTOR * len(body) + separators + _BLANK_BYTES * int(np.count_nonzero(data <= ord(" ")))
 
@@ -150,6 +149,11 @@ class Call:
         """The parameters in the URL of a write. Those of a GET can be too long to parse on the event loop."""
         return dict(parse_qsl(self.request.query, keep_blank_values=True))
 
+    @property
+    def known_series(self) -> KnownSeries:
+        """The series that the user has sent to this node before."""
+        return self.load.series.for_user(self.session.user)
+
     def read_header(self, name: str) -> str:
         """Return the text of a header, whose bytes are UTF-8, or an empty one."""
         return self.request.headers.get(name, "").encode("latin-1").decode(errors="replace")
@@ -164,7 +168,9 @@ class Call:
         """Return the primary key of each of the schema's tables that exists."""
         catalog, names = session_catalog(self.session), {table: table_name(schema, table) for table in tables}
         found = {table: catalog.find((name.schema, name.name)) for table, name in names.items()}
-        return {table: one.primary_key for table, one in found.items() if isinstance(one, TableDefinition)}
+        return {
+            table: relation.primary_key for table, relation in found.items() if isinstance(relation, TableDefinition)
+        }
 
     def decode_nowait(self, decoder: Callable[[bytes], _T | None]) -> _T | None:
         """Decompress and decode a small body on the event loop. Return None if :meth:`decode` has to be used.
@@ -267,7 +273,9 @@ class Call:
         outcome.total = outcome.refused + sum(len(batch.rows) for batch in given)
         given = await refuse_future_rows(self.session, await identify_records(self.session, given), outcome)
         if is_doubtful := bool(self.load.forecast.find_doubtful(self.session, given, outcome)):
-            given = [one.to_batch(range(len(one.rows))) if isinstance(one, TupleBatch) else one for one in given]
+            given = [
+                batch.to_batch(range(len(batch.rows))) if isinstance(batch, TupleBatch) else batch for batch in given
+            ]
         batches = [batch for batch in given if isinstance(batch, TableBatch)]
         if len(batches) < len(given):
             tuples = [batch for batch in given if isinstance(batch, TupleBatch)]

@@ -1,7 +1,7 @@
 """Finds the tables of a request that may defer it, before any of its rows is written.
 
 A sender repeats the whole request. A table without a key would store the written rows again, and a rollup would count
-again those that have expired in between. The doubtful tables therefore get a trial first (``writer``). The usual
+again those that have expired in between. The doubtful tables therefore get a trial first (``trials``). The usual
 request has none, and pays for one lookup per table.
 """
 
@@ -30,6 +30,7 @@ from cratepy.model.cluster.state import ClusterState, TableState
 from cratepy.model.cluster.table_health import wanted_replicas
 from cratepy.model.cluster.view_dependencies import list_materialized_views
 from cratepy.protocols.ingest.batches import Batch, Outcome, TupleBatch
+from cratepy.protocols.ingest.decoded_rows import get_point_columns
 from cratepy.records import dataclass
 from cratepy.server.ingest.statuses import is_fault_of_rows
 from cratepy.server.ingest.tables import find_table
@@ -44,7 +45,7 @@ _MICROS: Final = pa.timestamp("us", "UTC")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class _Outlook:
+class _TableRoom:
     """What one cluster state says about the writes to a table."""
 
     #: True if a retry can repeat rows, because the table has no key or has a rollup.
@@ -63,11 +64,11 @@ class _Outlook:
 
 
 class Forecast:
-    """Remembers the outlook of each table until the cluster state changes. Use it only on the event loop."""
+    """Remembers what each table has room for until the cluster state changes. Use it only on the event loop."""
 
     def __init__(self) -> None:
         self._state: ClusterState | None = None
-        self._outlooks: dict[tuple[str, RelationName], _Outlook] = {}
+        self._rooms: dict[tuple[str, RelationName], _TableRoom] = {}
         self._free_shards = 0
         self._schema_shards: Counter[str] | None = None
         self._deciders: Deciders | None = None
@@ -78,26 +79,26 @@ class Forecast:
 
         Raises the CrateError of a table that the user cannot write at all.
         """
-        outlooks = [self._find_outlook(session, batch.table, outcome) for batch in batches]
+        rooms = [self._find_room(session, batch.table, outcome) for batch in batches]
         rows = sum([len(batch.rows) for batch in batches])
         return [
             batch
-            for batch, outlook in zip(batches, outlooks, strict=True)
-            if outlook is None
-            or _may_lack_partition(outlook, batch, rows=rows, batches=len(batches))
-            or (_may_lack_column(outlook, batch) and self.repeats_rows(session, batches, outcome))
+            for batch, room in zip(batches, rooms, strict=True)
+            if room is None
+            or _may_lack_partition(room, batch, rows=rows, batches=len(batches))
+            or (_may_lack_column(room, batch) and self.repeats_rows(session, batches, outcome))
         ]
 
     def repeats_rows(self, session: Session, batches: Sequence[Batch], outcome: Outcome) -> bool:
         """Return True if a retry of the batches could repeat rows in one of their tables or its rollups."""
-        outlooks = (self._find_outlook(session, batch.table, outcome) for batch in batches)
-        return any(outlook is not None and outlook.repeats_rows for outlook in outlooks)
+        rooms = (self._find_room(session, batch.table, outcome) for batch in batches)
+        return any(room is not None and room.repeats_rows for room in rooms)
 
-    def _find_outlook(self, session: Session, name: RelationName, outcome: Outcome) -> _Outlook | None:
-        """Return the outlook of a table, or None if it is missing."""
+    def _find_room(self, session: Session, name: RelationName, outcome: Outcome) -> _TableRoom | None:
+        """Return what a table has room for, or None if it is missing."""
         if (state := session.services.cluster.state) is not self._state:
             self._read_state(state)
-        if (outlook := self._outlooks.get((session.user, name))) is None:
+        if (room := self._rooms.get((session.user, name))) is None:
             try:
                 check_relation_name(name)
                 table = find_table(session, name)
@@ -107,24 +108,24 @@ class Forecast:
                 outcome.failed_table = name
                 raise
             if table is not None:
-                if len(self._outlooks) >= limits.INGEST_OUTLOOKS_MAX:
-                    self._outlooks.clear()
-                outlook = self._outlooks[session.user, name] = self._build_outlook(state, table)
-        return outlook
+                if len(self._rooms) >= limits.INGEST_FORECAST_TABLES_MAX:
+                    self._rooms.clear()
+                room = self._rooms[session.user, name] = self._measure_room(state, table)
+        return room
 
     def _read_state(self, state: ClusterState) -> None:
-        self._state, self._outlooks, self._schema_shards, self._deciders = state, {}, None, None
+        self._state, self._rooms, self._schema_shards, self._deciders = state, {}, None, None
         allowed = int(state.setting("cluster.max_shards_per_node") or limits.SHARDS_PER_NODE_MAX)
         allowed *= sum(node.is_data for node in state.nodes.values())
-        self._free_shards = allowed - sum(len(one.routing) for one in state.tables.values())
+        self._free_shards = allowed - sum(len(entry.routing) for entry in state.tables.values())
         self._rollup_sources = {view.sources[0].name for _, view in list_materialized_views(state) if view.rollup}
 
-    def _build_outlook(self, state: ClusterState, table: TableDefinition) -> _Outlook:
+    def _measure_room(self, state: ClusterState, table: TableDefinition) -> _TableRoom:
         entries = [state.tables[uuid] for uuid in tables_with_shards(state, table.uuid)]
         is_sealed = table.seal is not None and table.seal.is_lasting
-        writable = [] if is_sealed else [one.definition for one in entries if _takes_writes(one)]
+        writable = [] if is_sealed else [entry.definition for entry in entries if _takes_writes(entry)]
         time_column, partition_us, times = _find_partition_times(table, writable)
-        return _Outlook(
+        return _TableRoom(
             repeats_rows=not table.primary_key or table.name in self._rollup_sources,
             has_obstacle=is_sealed or len(writable) < len(entries),
             free_partitions=self._count_free_partitions(state, table, len(entries)),
@@ -163,20 +164,26 @@ def _takes_writes(table: TableState) -> bool:
         check_insert_need_not_wait(table.definition)
     except CrateError:
         return False
-    is_started = all(one.primary is not None and has_enough_copies(one, table.definition) for one in table.routing)
+    is_started = all(
+        routing.primary is not None and has_enough_copies(routing, table.definition) for routing in table.routing
+    )
     return is_started and table.definition.restored_from is None
 
 
 def _find_partition_times(
     table: TableDefinition, partitions: Sequence[TableDefinition]
 ) -> tuple[str | None, int, Spans]:
-    """Return the last three fields of an outlook in which these partitions take writes."""
+    """Return the last three fields of a `_TableRoom`, given the partitions that take writes."""
     column = table.column(table.partitioned_by[0]) if len(table.partitioned_by) == 1 else None
     found = _TRUNCATION.fullmatch(column.generated_sql or "") if column and column.type.is_timestamp else None
     if column is None or found is None:
         return None, 1, ()
     unit, count = _LENGTHS[found[1]]
-    values = [int(value) for one in partitions if one.partition and (value := one.partition.values[0]) is not None]
+    values = [
+        int(value)
+        for definition in partitions
+        if definition.partition and (value := definition.partition.values[0]) is not None
+    ]
     # The first of February 1970 begins the shortest partition of each length.
     starts = np.array([31 * 86_400 * 10**6, *(value * column.type.unit.micros for value in values)], "M8[us]")
     ends = (starts.astype(f"M8[{unit}]") + np.array(count, f"m8[{unit}]")).astype("M8[us]")
@@ -184,18 +191,18 @@ def _find_partition_times(
     return found[2], end - first, unite(spans)
 
 
-def _may_lack_partition(outlook: _Outlook, batch: Batch, *, rows: int, batches: int) -> bool:
+def _may_lack_partition(room: _TableRoom, batch: Batch, *, rows: int, batches: int) -> bool:
     """Return True if a row may need a shard that takes no writes or cannot be created.
 
     All ``rows`` and ``batches`` of the request compete for the new shards.
     """
-    if not outlook.has_obstacle and outlook.free_partitions >= rows:
+    if not room.has_obstacle and room.free_partitions >= rows:
         return False
-    if outlook.time_column is None or (span := _find_times(batch, outlook.time_column)) is None:
-        return outlook.has_obstacle or outlook.free_partitions < limits.INGEST_TRIAL_MARGIN
-    uncovered = subtract((span,), outlook.writable_times)
-    needed = sum((end - start) // outlook.partition_us + 2 for start, end in uncovered)
-    return bool(uncovered) and (outlook.has_obstacle or outlook.free_partitions < needed * batches)
+    if room.time_column is None or (span := _find_times(batch, room.time_column)) is None:
+        return room.has_obstacle or room.free_partitions < limits.INGEST_TRIAL_MARGIN
+    uncovered = subtract((span,), room.writable_times)
+    needed = sum((end - start) // room.partition_us + 2 for start, end in uncovered)
+    return bool(uncovered) and (room.has_obstacle or room.free_partitions < needed * batches)
 
 
 def _find_times(batch: Batch, name: str) -> tuple[int, int] | None:
@@ -207,20 +214,21 @@ def _find_times(batch: Batch, name: str) -> tuple[int, int] | None:
         place = list(columns).index(name)
         times = [row[place] for row in batch.rows]
         return (min(times), max(times) + 1) if times and None not in times else None
-    if name not in batch.rows.schema.names:
+    points = get_point_columns(batch.rows)
+    if name not in points.schema.names:
         return None
-    array = batch.rows.column(name)
+    array = points.column(name)
     if not pa.types.is_timestamp(array.type) or array.null_count or not len(array):
         return None
     ticks_per_s, extent = {"s": 1, "ms": 10**3, "us": 10**6, "ns": 10**9}[array.type.unit], pc.min_max(array)
     return extent["min"].value * 10**6 // ticks_per_s, extent["max"].value * 10**6 // ticks_per_s + 1
 
 
-def _may_lack_column(outlook: _Outlook, batch: Batch) -> bool:
+def _may_lack_column(room: _TableRoom, batch: Batch) -> bool:
     """Return True if the table is near its limit on columns, counting those that the batch adds."""
-    room = outlook.free_columns - limits.INGEST_TRIAL_MARGIN  # The keys of objects are not known here.
+    free = room.free_columns - limits.INGEST_TRIAL_MARGIN  # The keys of objects are not known here.
     if isinstance(batch, TupleBatch):
-        if not batch.rows or len(batch.rows[0]) <= room:
+        if not batch.rows or len(batch.rows[0]) <= free:
             return False
-        return len(batch.list_columns().keys() - outlook.column_names) > room
-    return batch.rows.num_columns > room and len(set(batch.rows.schema.names) - outlook.column_names) > room
+        return len(batch.list_columns().keys() - room.column_names) > free
+    return batch.rows.num_columns > free and len(set(batch.rows.schema.names) - room.column_names) > free

@@ -13,10 +13,12 @@ import numpy as np
 import pyarrow as pa
 import trio
 
+from cratepy import limits
 from cratepy.errors import ColumnValidation, SQLParseError
 from cratepy.model.catalog.retention import parse_age_ms
 from cratepy.model.settings.cluster_settings import TIME_AHEAD
 from cratepy.protocols.ingest.batches import TIME_COLUMN, Batch, Outcome, TableBatch, TupleBatch
+from cratepy.protocols.ingest.decoded_rows import get_point_columns
 from cratepy.server.session.session import Session
 from cratepy.types import lazy_compute as pc
 
@@ -33,7 +35,11 @@ async def refuse_future_rows(session: Session, batches: Sequence[Batch], outcome
     if ahead_ms is None:
         return batches
     last_ms = session.services.clock.wall_ms() + ahead_ms
-    if all(isinstance(batch, TupleBatch) and not _has_future_tuple(batch, last_ms) for batch in batches):
+    is_small = (
+        len(batches) <= limits.INGEST_FEW_TABLES_MAX
+        and sum(len(batch.rows) for batch in batches) <= limits.INGEST_BLOCK_ROWS
+    )
+    if is_small and not any(_has_future_row(batch, last_ms) for batch in batches):
         return batches
     error = ColumnValidation(f"The time is more than {setting} ahead of the server's clock ({TIME_AHEAD})")
 
@@ -45,13 +51,21 @@ async def refuse_future_rows(session: Session, batches: Sequence[Batch], outcome
             if isinstance(batch, TableBatch) and (is_future := _find_future_rows(batch, last_ms)).any():
                 positions = np.arange(1, len(is_future) + 1) if batch.positions is None else batch.positions
                 outcome.refuse(positions[is_future], error, table=batch.table)
-                batch = replace(batch, rows=batch.rows.filter(~is_future), positions=positions[~is_future])
+                batch = replace(
+                    batch, rows=batch.rows.take(np.flatnonzero(~is_future)), positions=positions[~is_future]
+                )
                 if is_future.all():
                     continue
             kept.append(batch)
         return kept
 
     return await trio.to_thread.run_sync(sift)
+
+
+def _has_future_row(batch: Batch, last_ms: int) -> bool:
+    if isinstance(batch, TupleBatch):
+        return _has_future_tuple(batch, last_ms)
+    return bool(_find_future_rows(batch, last_ms).any())
 
 
 def _has_future_tuple(batch: TupleBatch, last_ms: int) -> bool:
@@ -65,8 +79,9 @@ def _has_future_tuple(batch: TupleBatch, last_ms: int) -> bool:
 def _find_future_rows(batch: TableBatch, last_ms: int) -> np.ndarray:
     """Return which rows have a timestamp or a date after ``last_ms`` in one of the batch's columns of times."""
     is_future: np.ndarray = np.zeros(batch.rows.num_rows, np.bool_)
-    for name in set(batch.time_columns).intersection(batch.rows.schema.names):
-        times = batch.rows.column(name)
+    points = get_point_columns(batch.rows)
+    for name in set(batch.time_columns).intersection(points.schema.names):
+        times = points.column(name)
         times = times.dictionary_decode() if pa.types.is_dictionary(times.type) else times
         times = times.cast(pa.timestamp("ms")) if pa.types.is_date(times.type) else times
         if pa.types.is_timestamp(times.type):

@@ -79,7 +79,7 @@ async def _write(call: Call) -> Reply:
         lines_max = limits.INGEST_LINES_MAX if "content-encoding" in call.request.headers else len(call.request.body)
         now_us = call.load.next_arrival_us(now_us // 1000, span_us=min(lines_max, limits.INGEST_LINES_MAX) // 1000 + 1)
 
-    unit_ns, now_ns, cache = _PRECISIONS[precision], now_us * 1000, call.load.series
+    unit_ns, now_ns, cache = _PRECISIONS[precision], now_us * 1000, call.known_series
 
     def decode_few(body: bytes) -> tuple[Sequence[Batch], Outcome] | None:
         from cratepy.protocols.ingest.line_protocol.few_lines import decode_few_lines
@@ -160,7 +160,7 @@ def _list_databases(state: ClusterState, user: str) -> list[str]:
     for role in filter(None, map(state.roles.get, access.roles())):
         schemas.update(privilege.on.schema for privilege in role.privileges)
     return sorted(
-        {unquote(one) for one in schemas - SYSTEM_SCHEMAS if one and not is_temporary(one) and access.sees(one)}
+        {unquote(name) for name in schemas - SYSTEM_SCHEMAS if name and not is_temporary(name) and access.sees(name)}
     )
 
 

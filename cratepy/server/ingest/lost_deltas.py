@@ -19,6 +19,7 @@ from cratepy.errors import BadRequest, CrateError
 from cratepy.execution.multi_step import collect_rows
 from cratepy.model.catalog.names import quoted_name
 from cratepy.protocols.ingest.batches import Outcome, TableBatch
+from cratepy.protocols.ingest.decoded_rows import expand_rows
 from cratepy.server.ingest.tables import find_table
 from cratepy.server.session.session import Session
 from cratepy.types.data_types import BIGINT, TIMESTAMPTZ_MICROS, array_of
@@ -52,10 +53,10 @@ async def report_lost_deltas(session: Session, batch: TableBatch, outcome: Outco
 
 def _list_deltas(batch: TableBatch) -> dict[int, tuple[Any, ...]]:
     """Return the key and the values of each delta point by its position. Times are in microseconds."""
-    rows = batch.rows
+    rows = expand_rows(batch.rows)
     if "temporality" not in rows.schema.names or batch.positions is None:
         return {}
-    indexes = np.flatnonzero([one == "delta" for one in rows["temporality"].to_pylist()])
+    indexes = np.flatnonzero([temporality == "delta" for temporality in rows["temporality"].to_pylist()])
     arrays = (rows[name].take(indexes) for name in (*_KEY, *_VALUES) if name in rows.schema.names)
     columns = [(array.view(pa.int64()) if pa.types.is_timestamp(array.type) else array).to_pylist() for array in arrays]
     return dict(zip(batch.positions[indexes].tolist(), zip(*columns, strict=True), strict=True))
@@ -73,14 +74,16 @@ async def _read_points(
     compiled = await session.compile(text, (array_of(BIGINT), array_of(TIMESTAMPTZ_MICROS)))
     if (table := find_table(session, batch.table)) is not None:
         await session.services.execution.refresh_best_effort([table.uuid])
-    keys = await trio.to_thread.run_sync(tuple, (sorted({one[index] for one in points.values()}) for index in (0, 1)))
+    keys = await trio.to_thread.run_sync(
+        tuple, (sorted({point[index] for point in points.values()}) for index in (0, 1))
+    )
     return await collect_rows(await session.execute(compiled, keys))
 
 
 def _find_lost(points: dict[int, tuple[Any, ...]], stored: Sequence[Sequence[Any]]) -> list[int]:
     """Return the positions of the points whose key is stored, but not with their values."""
     keys, rows = {tuple(row[:2]) for row in stored}, set(map(_make_comparable, stored))
-    return [position for position, one in points.items() if one[:2] in keys and _make_comparable(one) not in rows]
+    return [position for position, point in points.items() if point[:2] in keys and _make_comparable(point) not in rows]
 
 
 def _make_comparable(row: Sequence[Any]) -> tuple[Any, ...]:

@@ -25,8 +25,22 @@ from cratepy.model.catalog.schema import (
     total_columns,
 )
 from cratepy.protocols.ingest.batches import FlatRows
+from cratepy.protocols.ingest.decoded_rows import Rows
 from cratepy.protocols.ingest.row_sizes import KEY_BYTES_MIN
 from cratepy.types import lazy_compute as pc
+
+
+def takes_all_columns(rows: Rows, table: TableDefinition, flat: FlatRows | None) -> bool:
+    """Return True if :func:`select_columns` is certain to leave the rows as they are. This looks at no row."""
+    known = {column.name: column for column in table.columns if column.generated_sql is None}
+    names = rows.schema.names
+    if not known.keys() >= set(names):
+        return False
+    room = allowed_columns(table) - sum(not column.is_inferred for column in table.columns)
+    room -= sum(known[name].is_inferred for name in names)
+    if keeps_conflicts(table):
+        return room >= 0  # Such a table keeps the keys of objects that exceed its limit.
+    return flat is not None and sum(map(len, flat.keys.values())) <= room
 
 
 def select_columns(
@@ -95,15 +109,17 @@ def _find_too_wide(
     """
     declared = {column.name for column in table.columns if not column.is_inferred}
     room = allowed_columns(table) - len(declared)
-    own = [array for name, array in columns.items() if name not in declared]
-    dynamic = [] if keeps_conflicts(table) else [one.name for one in table.columns if one.type.policy == "dynamic"]
+    inferred = [array for name, array in columns.items() if name not in declared]
+    dynamic = (
+        [] if keeps_conflicts(table) else [column.name for column in table.columns if column.type.policy == "dynamic"]
+    )
     objects = [array for name in dynamic if (array := columns.get(name)) is not None and _is_shared_json(array)]
-    if flat is not None and len(own) + sum(map(len, flat.keys.values())) <= room:
+    if flat is not None and len(inferred) + sum(map(len, flat.keys.values())) <= room:
         return None
     longest = sum(pc.max(pc.binary_length(array.dictionary.storage)).as_py() or 0 for array in objects)
-    if len(own) + longest // KEY_BYTES_MIN <= room:
+    if len(inferred) + longest // KEY_BYTES_MIN <= room:
         return None
-    widths = _count_values(own, count)
+    widths = _count_values(inferred, count)
     for array in objects:
         counts = pa.array(map(_count_keys, array.dictionary.storage.to_pylist()), pa.int64())
         widths = widths + counts.take(array.indices).fill_null(0).to_numpy()

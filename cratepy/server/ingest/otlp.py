@@ -49,7 +49,7 @@ async def _export(call: Call, *, signal: str, table: str, noun: str, rejected_fi
             now_us=call.arrival_us,
             allowance=call.allowance,
             keys=keys,
-            cache=call.load.series,
+            cache=call.known_series,
             tuples_max=0 if may_lose_deltas else limits.FEW_ROWS_MAX,
         )
 

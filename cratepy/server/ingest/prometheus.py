@@ -48,7 +48,7 @@ async def _write(call: Call) -> Reply:
             version=version,
             allowance=call.allowance,
             keys=keys,
-            cache=call.load.written_series,
+            cache=call.known_series,
             tuples_max=limits.FEW_ROWS_MAX,
         )
 

@@ -105,10 +105,12 @@ class RemoteRead:
         )
 
     async def _select(self, outputs: str, where: Sequence[_Condition], rows_max: int) -> Result:
-        conditions = "".join(f" AND {one.before}${number}{one.after}" for number, one in enumerate(where, 1))
+        conditions = "".join(
+            f" AND {condition.before}${number}{condition.after}" for number, condition in enumerate(where, 1)
+        )
         text = f"SELECT {outputs} FROM {self._table} WHERE value IS NOT NULL{conditions} LIMIT {rows_max}"
-        compiled = await self._session.compile(text, tuple(one.type for one in where))
-        return await self._session.execute(compiled, tuple(one.value for one in where))
+        compiled = await self._session.compile(text, tuple(condition.type for condition in where))
+        return await self._session.execute(compiled, tuple(condition.value for condition in where))
 
 
 async def describe_relation(session: Session, name: RelationName) -> Columns:

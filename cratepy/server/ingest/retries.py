@@ -26,6 +26,7 @@ from cratepy.model.cluster.digest_ids import DIGEST_BYTES, hash_digest_ids, make
 from cratepy.model.cluster.routing import routing_shards_of
 from cratepy.model.settings.cluster_settings import RECOGNIZE_RETRIES
 from cratepy.protocols.ingest.batches import Batch, RecordIds, SentRecords, TableBatch
+from cratepy.protocols.ingest.decoded_rows import expand_rows
 from cratepy.records import dataclass
 from cratepy.server.ingest.tables import count_new_shards, session_catalog
 from cratepy.server.session.session import Session
@@ -96,22 +97,22 @@ def make_record_ids(batch: Batch, scope: IdScope) -> RecordIds | None:
     sent, count = batch.sent, len(batch.rows)
     assert sent is not None
     assert len(sent.times_ns) == count
-    times = np.stack([one.astype(np.uint64) for one in (sent.times_ns, sent.observed_ns) if one is not None])
-    own = np.flatnonzero(list(map(bool, sent.ids or ())))
-    is_unique = len(own) < count and cannot_recur(times) and not _is_flood(batch)
-    if not is_unique and not len(own):
+    times = np.stack([given.astype(np.uint64) for given in (sent.times_ns, sent.observed_ns) if given is not None])
+    with_ids = np.flatnonzero(list(map(bool, sent.ids or ())))
+    is_unique = len(with_ids) < count and cannot_recur(times) and not _is_flood(batch)
+    if not is_unique and not len(with_ids):
         return None
     positions = np.arange(1, count + 1) if batch.positions is None else np.array(batch.positions, np.int64)
     key = blake2b(ascii((scope.user, batch.table.schema, batch.table.name)).encode(), digest_size=32).digest()
     times_s = (times.max(axis=0) // np.uint64(_NS_PER_S)).astype(np.int64)
     source = key + (sent.digest if is_unique else scope.unique.encode())
-    ids = _number_rows(source, times_s.max(keepdims=True), positions, (1, 1) if len(own) else scope.layout)
-    if len(own):
+    ids = _number_rows(source, times_s.max(keepdims=True), positions, (1, 1) if len(with_ids) else scope.layout)
+    if len(with_ids):
         assert isinstance(batch, TableBatch)
         order = np.arange(count)
-        order[own] = count + np.arange(len(own))
-        digests = _digest_records(key, sent, batch.rows, own)
-        ids = pa.concat_arrays([ids, make_digest_ids(digests, times_s[own])]).take(order)
+        order[with_ids] = count + np.arange(len(with_ids))
+        digests = _digest_records(key, sent, expand_rows(batch.rows), with_ids)
+        ids = pa.concat_arrays([ids, make_digest_ids(digests, times_s[with_ids])]).take(order)
     return RecordIds(positions=positions, ids=ids)
 
 
@@ -137,7 +138,7 @@ def _is_flood(batch: Batch) -> bool:
     if not _may_be_flood(batch.sent):
         return False
     assert isinstance(batch, TableBatch), "tuples are fewer"
-    hashes = _hash_rows(batch.rows)
+    hashes = _hash_rows(expand_rows(batch.rows))
     # If a sequence repeats a group at least twice, its first half occurs next where the second group begins.
     whole, half = hashes.tobytes(), hashes[: len(hashes) // 2].tobytes()
     period = whole.find(half, hashes.itemsize)
@@ -161,19 +162,19 @@ def _number_rows(source: bytes, time_s: np.ndarray, positions: np.ndarray, layou
     return make_digest_ids(digest, time_s, numbers[positions])
 
 
-def _digest_records(key: bytes, sent: SentRecords, rows: pa.RecordBatch, own: np.ndarray) -> bytes:
+def _digest_records(key: bytes, sent: SentRecords, rows: pa.RecordBatch, with_ids: np.ndarray) -> bytes:
     """Return a digest for each of the rows that have an id of the sender, which does not depend on the other rows.
 
     It covers the values, so a record that reuses an id is stored too. Equal records of a request are numbered.
     """
     assert sent.ids is not None
-    contents: np.ndarray = np.zeros((len(own), 3), np.uint64)
-    contents[:, 0] = sent.times_ns[own]
-    contents[:, 1] = 0 if sent.observed_ns is None else sent.observed_ns[own]
-    contents[:, 2] = _hash_rows(rows)[own]
+    contents: np.ndarray = np.zeros((len(with_ids), 3), np.uint64)
+    contents[:, 0] = sent.times_ns[with_ids]
+    contents[:, 1] = 0 if sent.observed_ns is None else sent.observed_ns[with_ids]
+    contents[:, 2] = _hash_rows(rows)[with_ids]
     digests: list[bytes] = contents.view("V24").ravel().tolist()
     pairs = zip(digests, filter(None, sent.ids), strict=True)
-    records = [b"%b%b%a 1" % (key, content, own_id) for content, own_id in pairs]
+    records = [b"%b%b%a 1" % (key, content, given_id) for content, given_id in pairs]
     if len(set(records)) < len(records):
         seen = Counter[bytes]()
         for index, record in enumerate(records):

@@ -7,12 +7,17 @@ schema, and the master lets only one of several nodes that try at once create it
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from dataclasses import replace
 
+import trio
+
+from cratepy import limits
 from cratepy.errors import (
     BadRequest,
+    BodyTooLarge,
     ClusterBlock,
+    CrateError,
     MissingPrivilege,
     NotJoined,
     Obstacle,
@@ -28,7 +33,7 @@ from cratepy.model.catalog.table_blocks import check_blocks
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.plans import CompiledStatement
 from cratepy.model.settings.cluster_settings import CLUSTER_SETTINGS
-from cratepy.protocols.ingest.batches import PARTITION_COLUMN, TableTemplate
+from cratepy.protocols.ingest.batches import PARTITION_COLUMN, TableBatch, TableTemplate
 from cratepy.protocols.ingest.fixed_tables import LOG_WORDS
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.server.ingest.inserts import Insert, InsertPlans
@@ -101,6 +106,40 @@ async def create_table(session: Session, name: RelationName, template: TableTemp
     return table
 
 
+async def create_batch_table(session: Session, batch: TableBatch) -> TableDefinition:
+    """Create the table of a batch from its template."""
+    template = await trio.to_thread.run_sync(batch.build_template)
+    try:
+        return await create_table(session, batch.table, template)
+    except CrateError as error:
+        if type(error) is BadRequest:  # The master has no other reason to refuse a valid statement with this class.
+            error.obstacle = Obstacle.SHARD_LIMIT
+        elif error.obstacle is Obstacle.COLUMN_LIMIT:
+            error.obstacle = None  # No operator can raise the limit of a table that does not exist.
+        raise
+
+
+def group_by_table(session: Session, batches: Sequence[TableBatch]) -> dict[RelationName, list[TableBatch]]:
+    """Return the batches of each table. Raises NotJoined, or BodyTooLarge if there are too many tables."""
+    if not session.services.cluster.is_joined:
+        raise NotJoined("node has not joined the cluster yet")
+    by_table: dict[RelationName, list[TableBatch]] = {}
+    for batch in batches:
+        by_table.setdefault(batch.table, []).append(batch)
+    if len(by_table) > limits.INGEST_TABLES_MAX:
+        raise BodyTooLarge(f"A request may write to {limits.INGEST_TABLES_MAX} tables. Send smaller batches.")
+    return by_table
+
+
+def find_name_error(name: RelationName) -> CrateError | None:
+    """Return the error for a name that no table can have, or None."""
+    try:
+        check_relation_name(name)
+    except CrateError as error:
+        return error
+    return None
+
+
 def find_excess_tables(session: Session, names: Collection[RelationName]) -> dict[RelationName, BadRequest]:
     """Return an error for each missing table that would take its schema beyond ``ingest.max_tables_per_schema``.
 
@@ -111,7 +150,8 @@ def find_excess_tables(session: Session, names: Collection[RelationName]) -> dic
     if not missing:
         return {}
     allowed = int(str(_setting(catalog.state, "max_tables_per_schema")))
-    counts = Counter(one.definition.name.schema for one in catalog.state.tables.values() if one.definition.is_relation)
+    definitions = (entry.definition for entry in catalog.state.tables.values())
+    counts = Counter(table.name.schema for table in definitions if table.is_relation)
     excess = {}
     for name in missing:
         counts[name.schema] += 1

@@ -23,9 +23,9 @@ from cratepy.model.plan.plans import CompiledStatement
 from cratepy.protocols.ingest.batches import PARTITION_COLUMN, Outcome, TableBatch, TupleBatch
 from cratepy.records import dataclass
 from cratepy.server.ingest.inserts import Insert, InsertPlans
+from cratepy.server.ingest.merges import list_fixed_columns
 from cratepy.server.ingest.statuses import is_fault_of_rows
 from cratepy.server.ingest.tables import find_table
-from cratepy.server.ingest.writer import list_fixed_columns
 from cratepy.server.session.session import Session
 
 

@@ -113,6 +113,7 @@ from cratepy.model.settings.session_settings import (
 )
 from cratepy.model.token_secrets import TOKEN_PREFIX
 from cratepy.protocols.ingest.batches import FlatRows
+from cratepy.protocols.ingest.decoded_rows import Rows
 from cratepy.records import dataclass
 from cratepy.server.audit.entries import Actor
 from cratepy.server.audit.recorder import AuditRecorder
@@ -230,7 +231,7 @@ class Execution(Protocol):
         self,
         compiled: CompiledStatement,
         context: StatementContext,
-        batch: pa.RecordBatch,
+        batch: Rows,
         flat: FlatRows | None,
         *,
         timeout_s: float | None,
@@ -867,7 +868,7 @@ class Session:
     async def insert_batch(
         self,
         compiled: CompiledStatement,
-        batch: pa.RecordBatch,
+        batch: Rows,
         flat: FlatRows | None = None,
         *,
         is_trial: bool = False,

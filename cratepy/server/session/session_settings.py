@@ -16,6 +16,7 @@ from cratepy import limits
 from cratepy.errors import SettingUnknown, UnsupportedFeature, suggest_name
 from cratepy.model.catalog.names import DEFAULT_SEARCH_PATH
 from cratepy.model.catalog.schema import SettingValue
+from cratepy.model.settings.access_paths import CLOSED_PATHS, AccessPath
 from cratepy.model.settings.client_encodings import Encoding, find_client_encoding
 from cratepy.model.settings.session_settings import (
     CLIENT_ENCODING,
@@ -161,9 +162,15 @@ class SessionSettings:
                 self.set(name, value)
 
     def reset_user_sql_settings(self) -> None:
-        """Reset the settings that are meant for the SQL of a user, in a session whose statements the server writes."""
+        """Reset the settings that are meant for the SQL of a user, in a session whose statements the server writes.
+
+        The access path ``series_rows`` stays closed, because only such sessions take it.
+        """
+        closed_paths = self._values.get(CLOSED_PATHS, "").split(", ")
         for name in sorted(USER_SQL_SETTINGS.intersection(self._values)):
             self.reset(name)
+        if AccessPath.SERIES_ROWS in closed_paths:
+            self.set(CLOSED_PATHS, AccessPath.SERIES_ROWS.value)
 
     def set_local(self, name: str, value: Any) -> str | None:
         """Change a setting like :meth:`set`, but only until :meth:`end_local` is called."""

@@ -27,8 +27,10 @@ from cratepy.cluster.service import ClusterService
 from cratepy.errors import CrateError, OutcomeUnknown, StaleRouting, error_to_wire
 from cratepy.future import Future
 from cratepy.model.cluster.partitions import full_definition
+from cratepy.model.series_rows import SeriesRows
 from cratepy.records import dataclass
 from cratepy.shards.primary.local_primary import may_decide_writes, primary_nowait, wait_for_primary
+from cratepy.shards.primary.series_messages import EncodedSeries, decode_series_rows
 from cratepy.shards.primary.write_requests import (
     NodeWrite,
     NodeWritten,
@@ -39,6 +41,7 @@ from cratepy.shards.primary.write_requests import (
     make_done_reply,
 )
 from cratepy.shards.primary.writer import PrimaryWriter, as_outcome_unknown
+from cratepy.storage.head.series_keys import SeriesIds
 from cratepy.storage.io.schema_cache import SchemaCache
 from cratepy.storage.operations import WriteBatch, WriteResult
 from cratepy.storage.rows.tuple_rows import TupleRow, decode_tuple_row
@@ -79,13 +82,7 @@ class RemoteWrites:
         known = self._operations.get(request.op_id)
         if known is not None:
             return known
-        if request.rows is None:
-            rows = None
-        elif request.schema is None:
-            rows = decode_rows(request.rows)
-        else:
-            rows = decode_tuple_row(request.rows, self._schemas.decode(request.schema))
-        write = _Write(request, _make_batch(request, request.ids, rows), self._remember(request.op_id))
+        write = _Write(request, self._decode_alone(request), self._remember(request.op_id))
         if self._may_inline([write]) and self._write_nowait(write):
             return write.outcome
         return self._write_in_task([write], write.outcome)
@@ -95,11 +92,7 @@ class RemoteWrites:
         schema = None if request.schema is None else self._schemas.decode(request.schema)
         # Everything is decoded first, so that a malformed message leaves no request id without an outcome.
         batches = [
-            _make_batch(
-                write,
-                write.ids if id_array is None else decode_ids(id_array),
-                None if write.rows is None else pa.ipc.read_record_batch(pa.py_buffer(write.rows), schema),
-            )
+            _decode_shared(write, id_array, schema)
             for write, id_array in zip(request.writes, request.id_arrays, strict=True)
         ]
         outcomes, writes = [], []
@@ -115,12 +108,22 @@ class RemoteWrites:
         reply = _collect_replies(outcomes)
         return self._write_in_task(writes, reply) if writes else reply
 
+    def _decode_alone(self, request: ShardWrite) -> WriteBatch:
+        """Return the batch of a write that has a message of its own."""
+        if request.rows is None:
+            return _make_batch(request, request.ids, None)
+        if request.series is not None:
+            return _decode_series(request)
+        if request.schema is None:
+            return _make_batch(request, request.ids, decode_rows(request.rows))
+        return _make_batch(request, request.ids, decode_tuple_row(request.rows, self._schemas.decode(request.schema)))
+
     def _may_inline(self, writes: Sequence[_Write]) -> bool:
         """Return True if the writes together are so small that a worker thread would cost more than they do."""
         rows = size = 0
         for write in writes:
             rows += len(write.batch.ids)
-            size += len(write.request.rows or b"")
+            size += len(write.request.rows or b"") + len(write.request.series or b"")
         if rows > limits.WRITE_REMOTE_INLINE_ROWS or size > limits.WRITE_INLINE_BYTES:
             return False
         # `PrimaryWriter.write_nowait` checks the capacity only now and then, which is enough only for very few rows.
@@ -280,7 +283,26 @@ class RemoteWrites:
         return outcome
 
 
-def _make_batch(request: ShardWrite, ids: Sequence[str], rows: pa.RecordBatch | TupleRow | None) -> WriteBatch:
+def _decode_shared(request: ShardWrite, id_array: bytes | None, schema: pa.Schema | None) -> WriteBatch:
+    """Return the batch of one write in a `NodeWrite`, whose ordinary rows all have this schema."""
+    if request.series is not None:
+        return _decode_series(request)
+    ids = request.ids if id_array is None else decode_ids(id_array)
+    rows = None if request.rows is None else pa.ipc.read_record_batch(pa.py_buffer(request.rows), schema)
+    return _make_batch(request, ids, rows)
+
+
+def _decode_series(request: ShardWrite) -> WriteBatch:
+    assert request.series is not None
+    assert request.series_key is not None
+    assert request.rows is not None
+    rows = decode_series_rows(EncodedSeries(request.series, request.rows))
+    return _make_batch(request, SeriesIds(rows, request.series_key), rows)
+
+
+def _make_batch(
+    request: ShardWrite, ids: Sequence[str], rows: pa.RecordBatch | TupleRow | SeriesRows | None
+) -> WriteBatch:
     return WriteBatch(
         kind=cast(Literal["insert", "index", "delete"], request.kind),
         ids=ids,

@@ -19,6 +19,7 @@ from typing import Any, Final
 import msgspec
 import pyarrow as pa
 
+from cratepy.storage.head.series_keys import SeriesKey
 from cratepy.storage.operations import WriteResult
 from cratepy.storage.rows.ids import IdArray
 
@@ -37,7 +38,8 @@ class ShardWrite(msgspec.Struct, frozen=True, kw_only=True):
 
     ``op_id`` is the request id, which every retry reuses. ``sent_ms_ago`` is the age of the first attempt, or 0 if this
     is the first. ``definition_version`` is the version of the table that the rows were built for. If ``schema`` is set,
-    ``rows`` holds the values of one tuple row.
+    ``rows`` holds the values of one tuple row. If ``series`` is set, ``rows`` holds points, and the ids follow
+    from ``series_key`` (see :mod:`cratepy.shards.primary.series_messages`).
     """
 
     table_uuid: str
@@ -52,6 +54,8 @@ class ShardWrite(msgspec.Struct, frozen=True, kw_only=True):
     expected: list[tuple[int, int] | None] | None = None
     sent_ms_ago: int = 0
     schema: bytes | None = None
+    series: bytes | None = None
+    series_key: SeriesKey | None = None
 
 
 class ShardWritten(msgspec.Struct, frozen=True, kw_only=True):

@@ -28,6 +28,7 @@ from cratepy.errors import (
 from cratepy.future import OnDone
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.table_blocks import check_blocks
+from cratepy.model.series_rows import SeriesRows
 from cratepy.shards.primary.durability import Durability
 from cratepy.storage.operations import WriteBatch, WriteResult
 from cratepy.storage.rows.tuple_rows import TupleRow
@@ -335,6 +336,8 @@ def _build_or_flush(copy: Shard) -> None:
 
 def _fit_inline(batches: Sequence[tuple[Shard, WriteBatch]]) -> bool:
     """Return True if the batches are small enough in bytes to write on the event loop. Even a few rows can be huge."""
+    if any(isinstance(batch.rows, SeriesRows) for _, batch in batches):
+        return False  # The size of their labels is not known, and reading them may take long.
     rows = [batch.rows for _, batch in batches if isinstance(batch.rows, pa.RecordBatch)]
     return sum(batch.get_total_buffer_size() for batch in rows) <= limits.WRITE_INLINE_BYTES
 

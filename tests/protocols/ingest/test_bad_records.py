@@ -11,6 +11,7 @@ from cratepy import limits
 from cratepy.errors import BadRequest
 from cratepy.protocols.http.requests import BodyRefused
 from cratepy.protocols.ingest.allowances import Allowance
+from cratepy.protocols.ingest.decoded_rows import expand_rows
 from cratepy.protocols.ingest.invalid_text import REPAIR_WARNING, repair_json, repair_utf8
 from cratepy.protocols.ingest.otlp.decoder import decode_export_request
 from cratepy.protocols.ingest.prometheus.remote_read import decode_read_request
@@ -59,7 +60,7 @@ def point(value, nanos=0, more=b""):
 
 
 def column(decoded, name, index=0):
-    return decoded[0][index].rows[name].to_pylist()
+    return expand_rows(decoded[0][index].rows)[name].to_pylist()
 
 
 def test_invalid_text_is_repaired_in_any_string_of_otlp():

@@ -12,16 +12,17 @@ from opentelemetry.proto.collector.metrics.v1.metrics_service_pb2 import ExportM
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
 
 from cratepy import limits
-from cratepy.caches import BulkCache, CacheName
 from cratepy.errors import BadRequest, BodyTooLarge
 from cratepy.protocols.http.requests import BodyRefused
 from cratepy.protocols.ingest.allowances import Allowance
 from cratepy.protocols.ingest.compression import decompress
+from cratepy.protocols.ingest.decoded_rows import expand_rows
 from cratepy.protocols.ingest.otlp import attributes as otlp_attributes
 from cratepy.protocols.ingest.otlp.decoder import decode_export_request
 from cratepy.protocols.ingest.prometheus.messages import ReadRequest, ReadResponse, WriteRequest
 from cratepy.protocols.ingest.prometheus.remote_read import ResponseBuilder, decode_read_request
 from cratepy.protocols.ingest.prometheus.remote_write import decode_write_request
+from cratepy.protocols.ingest.series_cache import SeriesCache
 from harness.prometheus import STALE, encode_fields, encode_query, encode_series
 from tests import effort
 
@@ -74,7 +75,7 @@ def check(decode, body):
         str(error).encode(errors="replace")
         return
     for batch in decoded[0] if isinstance(decoded, tuple) else ():
-        batch.rows.validate(full=True)
+        expand_rows(batch.rows).validate(full=True)
         assert len(batch.positions) == batch.rows.num_rows
 
 
@@ -130,16 +131,16 @@ def test_json_with_a_value_of_the_wrong_type_is_decoded_or_refused(signal):
 def test_labels_that_many_samples_share_are_not_expanded():
     ((batch,), _) = decode_write(encode_series({"long": "x" * 100_000}, [(time, 0) for time in range(1000)]))
     assert batch.rows.num_rows == 1000
-    assert batch.rows.nbytes < 200_000
+    assert expand_rows(batch.rows).nbytes < 200_000
 
 
 def test_a_series_id_never_changes():
     ((batch,), _) = decode_write(encode_series({"job": "a", "__name__": "up"}, [(0, 0)]))
-    assert batch.rows["series_id"].to_pylist() == [1028227663209159562]
+    assert expand_rows(batch.rows)["series_id"].to_pylist() == [1028227663209159562]
     metric = {"name": "m", "gauge": {"dataPoints": [{"timeUnixNano": 1}]}}
     body = json.dumps({"resourceMetrics": [{"scopeMetrics": [{"metrics": [metric]}]}]}).encode()
     ((batch,), _) = decode_otlp(body, signal="metrics", is_json=True)
-    assert batch.rows["series_id"].to_pylist() == [1385018509840768828]
+    assert expand_rows(batch.rows)["series_id"].to_pylist() == [1385018509840768828]
 
 
 def test_a_metric_of_an_unknown_kind_gets_a_warning():
@@ -195,16 +196,16 @@ def test_cached_attributes_are_those_of_points_that_are_converted_one_by_one(mon
         rows = [
             repr((one.view(pa.int64()) if pa.types.is_timestamp(one.type) else one).to_pylist())
             for batch in batches
-            for one in batch.rows
+            for one in expand_rows(batch.rows)
         ]
         return rows, outcome.refused, allowance.used_bytes
 
-    chance, large = random.Random(effort.seed(7)), BulkCache(CacheName.SERIES, 10 * limits.MIB)
-    small = BulkCache(CacheName.SERIES, 50 * limits.KIB)
+    chance, large = random.Random(effort.seed(7)), SeriesCache(10 * limits.MIB)
+    small = SeriesCache(50 * limits.KIB)
     for _ in range(effort.choose(short=8, long=500)):
         body = fill(ExportMetricsServiceRequest(), chance).SerializeToString()
         monkeypatch.setattr(otlp_attributes, "_CACHED_POINTS_MIN", 10**9)
         expected = describe(body)
         monkeypatch.setattr(otlp_attributes, "_CACHED_POINTS_MIN", 1)
-        assert [describe(body, cache=cache) for cache in (large, large, small)] == [expected] * 3
+        assert [describe(body, cache=cache.for_user("u")) for cache in (large, large, small)] == [expected] * 3
     assert large.size

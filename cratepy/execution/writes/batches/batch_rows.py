@@ -12,6 +12,7 @@ from cratepy.model.catalog.schema import ColumnDefinition
 from cratepy.model.plan.expressions import Parameter
 from cratepy.model.plan.plans import InsertPlan, Plan
 from cratepy.protocols.ingest.batches import FlatRows
+from cratepy.protocols.ingest.decoded_rows import Rows, expand_rows
 from cratepy.types.data_types import (
     BIGINT,
     BOOLEAN,
@@ -59,7 +60,7 @@ def stores_unchanged(column: ColumnDefinition | None, arrow_type: pa.DataType | 
     return column.type == wanted
 
 
-def list_rows(plan: Plan, batch: pa.RecordBatch, flat: FlatRows) -> list[tuple[Any, ...]] | None:
+def list_rows(plan: Plan, batch: Rows, flat: FlatRows) -> list[tuple[Any, ...]] | None:
     """Return the rows of a batch as parameters of the plan, or None if they are many or need a conversion."""
     assert isinstance(plan, InsertPlan)
     if batch.num_rows > limits.FEW_ROWS_MAX or flat.text_bytes > limits.INGEST_INLINE_BODY_BYTES:
@@ -68,7 +69,7 @@ def list_rows(plan: Plan, batch: pa.RecordBatch, flat: FlatRows) -> list[tuple[A
         return None
     assert plan.rows is not None
     by_name, columns = {column.name: column for column in plan.table_columns}, []
-    for name, array, expression in zip(plan.targets, batch.columns, plan.rows[0], strict=True):
+    for name, array, expression in zip(plan.targets, expand_rows(batch).columns, plan.rows[0], strict=True):
         column, is_object = by_name.get(name), name in flat.keys
         if column is None or not stores_unchanged(column, None if is_object else array.type):
             return None

@@ -88,8 +88,23 @@ class ColumnReader:
             return _expand(array.dictionary, array.indices)
         return array.view(stored_type(column.type)) if column.type.is_timestamp else array
 
+    def takes_objects_unchanged(self, name: str, flat: FlatRows | None) -> bool:
+        """Return True if a column stores all of a decoder's objects as they are, with a sub-column for every key."""
+        return flat is not None and name in flat.keys and self._check_objects(name, flat) == frozenset()
+
     def _find_stored_objects(self, name: str, array: pa.DictionaryArray, flat: FlatRows) -> TargetValues | None:
         """Return a decoder's objects if their column is known to take them all unchanged, and otherwise None."""
+        undeclared = self._check_objects(name, flat)
+        if undeclared is None:
+            return None
+        if undeclared:
+            self.conflicts[name, (), "field limit"] = list_rows_of_labels(array, undeclared)
+        encoded = _StoredObjects()
+        encoded.column, encoded.texts = self.known[name].column, _expand(array.dictionary.storage, array.indices)
+        return encoded
+
+    def _check_objects(self, name: str, flat: FlatRows) -> frozenset[str] | None:
+        """Return the keys that a full table keeps without a sub-column, or None if an object may not fit as it is."""
         known = self.known.get(name)
         if known is None or known.column.type.kind != TypeKind.OBJECT:
             return None
@@ -103,11 +118,7 @@ class ColumnReader:
         kinds = (field.type for field in known.column.type.fields)
         if others or is_changed or any(kind.length is not None or kind.kind == TypeKind.DATE for kind in kinds):
             return None
-        if undeclared:
-            self.conflicts[name, (), "field limit"] = list_rows_of_labels(array, undeclared)
-        encoded = _StoredObjects()
-        encoded.column, encoded.texts = known.column, _expand(array.dictionary.storage, array.indices)
-        return encoded
+        return undeclared
 
     def _read_json(self, name: str, array: pa.Array, errors: dict[int, CrateError]) -> TargetValues:
         """Return the values of an object column that are given as JSON texts."""

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 import numpy as np
@@ -22,6 +23,7 @@ from cratepy.errors import CrateError, VersionConflict
 from cratepy.execution.column_values import column_of_values, evaluate_constants
 from cratepy.execution.results import BatchResult
 from cratepy.execution.writes.batches.columns import ColumnReader, Convert
+from cratepy.execution.writes.batches.series_columns import DividedRows, divide_rows
 from cratepy.execution.writes.block_writer import BlockWriter, ReadColumns, SchemaChangeNeeded
 from cratepy.execution.writes.planned_keys import is_taken, list_planned_keys
 from cratepy.execution.writes.refused_rows import raise_passing_refusal
@@ -33,7 +35,10 @@ from cratepy.execution.writes.schema_evolution import definition_of, submit_infe
 from cratepy.model.plan.expressions import Expression, Parameter
 from cratepy.model.plan.plans import InsertPlan, StatementContext
 from cratepy.model.plan.walk import subexpressions
+from cratepy.model.settings.access_paths import AccessPath, Declined, run_path
 from cratepy.protocols.ingest.batches import FlatRows
+from cratepy.protocols.ingest.decoded_rows import DecodedSeries, Rows, expand_rows
+from cratepy.protocols.node.capabilities import Capability
 from cratepy.records import dataclass
 from cratepy.types.data_types import DataType, is_undetermined
 
@@ -67,7 +72,7 @@ class BatchInserter:
         self,
         plan: InsertPlan,
         context: StatementContext,
-        batch: pa.RecordBatch,
+        batch: Rows,
         flat: FlatRows | None,
         ids: pa.StringArray | None = None,
     ) -> BatchResult:
@@ -77,27 +82,31 @@ class BatchInserter:
         generated ones, and a row whose id exists is skipped.
         """
         assert tuple(batch.schema.names) == plan.targets
+        if plan.new_columns:
+            batch = await _expand(batch)
         types = await trio.to_thread.run_sync(self._infer_types, plan, batch) if plan.new_columns else {}
         if not types:
             try:
                 return await self._write(plan, context, batch, flat, ids, may_change_schema=False)
             except SchemaChangeNeeded as needed:
                 types = needed.types
-        trial = await self._drop_invalid_rows(plan, context, batch, flat, types)
+        trial = await self._drop_invalid_rows(plan, context, await _expand(batch), flat, types)
         if self._checks_blocks_first(plan):
             raise_passing_refusal(trial.refusals)
         rows, types = trial.rows, trial.types
         new_types = {new.name: types[new.name] for new in plan.new_columns if new.name in types}
         await _add_columns(plan, context, new_types, self.cluster)
         ids = None if ids is None else ids.take(rows)
-        result = await self._write(plan, context, trial.batch, flat, ids, may_change_schema=True)
+        valid = batch.take(rows) if isinstance(batch, DecodedSeries) else trial.batch
+        result = await self._write(plan, context, valid, flat, ids, may_change_schema=True)
         errors = trial.errors | dict(zip(rows[list(result.errors)].tolist(), result.errors.values(), strict=True))
         return dataclasses.replace(result, errors=errors, skipped=set(rows[list(result.skipped)].tolist()))
 
     async def try_insert(
-        self, plan: InsertPlan, context: StatementContext, batch: pa.RecordBatch, flat: FlatRows | None
+        self, plan: InsertPlan, context: StatementContext, batch: Rows, flat: FlatRows | None
     ) -> BatchResult:
         """Return or raise the errors that :meth:`insert` is known to meet. This only creates missing partitions."""
+        batch = await _expand(batch)
         types = await trio.to_thread.run_sync(self._infer_types, plan, batch) if plan.new_columns else {}
         trial = await self._drop_invalid_rows(plan, context, batch, flat, types)
         if trial.block is not None:
@@ -135,7 +144,7 @@ class BatchInserter:
         self,
         plan: InsertPlan,
         context: StatementContext,
-        batch: pa.RecordBatch,
+        batch: Rows,
         flat: FlatRows | None,
         ids: pa.StringArray | None,
         *,
@@ -163,7 +172,7 @@ class BatchInserter:
         self,
         plan: InsertPlan,
         context: StatementContext,
-        batch: pa.RecordBatch,
+        batch: Rows,
         flat: FlatRows | None,
         cache: ObjectCache,
         warnings: dict[str, str],
@@ -180,17 +189,39 @@ class BatchInserter:
                     raise VersionConflict(f"Another writer has taken the column {name} of the key {keys[name]}")
             known = block.layout.find_known_objects(context)
             convert = self.make_converter(block.layout, context, warnings)
-            columns = ColumnReader(block.layout, convert, known, cache, block.conflicts).read(batch, flat, block.errors)
+            reader = ColumnReader(block.layout, convert, known, cache, block.conflicts)
+            divided = None
+            if isinstance(batch, DecodedSeries) and block.may_hold_series:
+                divided = run_path(AccessPath.SERIES_ROWS, context, self._divide, batch, plan, reader, flat)
+            block.series = None if divided is None else divided.series
+            converted = expand_rows(batch) if divided is None else divided.converted
+            columns = dict(zip(converted.schema.names, reader.read(converted, flat, block.errors), strict=True))
             assert plan.rows is not None
-            return [_fill_nulls(values, given, context) for values, given in zip(columns, plan.rows[0], strict=True)]
+            return [
+                _fill_nulls(columns[name], expression, context) if name in columns else []
+                for name, expression in zip(plan.targets, plan.rows[0], strict=True)
+            ]
 
         return read
+
+    def _divide(
+        self, rows: DecodedSeries, plan: InsertPlan, reader: ColumnReader, flat: FlatRows | None
+    ) -> DividedRows | Declined:
+        """Try the access path ``series_rows`` for the version of the table that the reader has."""
+        if not self.cluster.state.all_nodes_have(Capability.SERIES_ROWS):
+            return Declined("the cluster has a node of an earlier version")
+        return divide_rows(rows, plan, reader.layout, partial(reader.takes_objects_unchanged, flat=flat))
 
     def _infer_types(self, plan: InsertPlan, batch: pa.RecordBatch) -> dict[str, DataType]:
         """Return the types of the columns that the table still lacks, without those that can only be NULL."""
         known = {column.name for column in definition_of(self.cluster, plan.table_uuid, plan.table).columns}
         names = [new.name for new in plan.new_columns if new.name not in known]
         return {name: kind for name in names if not is_undetermined(kind := self.infer_type(batch.column(name)))}
+
+
+async def _expand(rows: Rows) -> pa.RecordBatch:
+    """Return rows as an Arrow batch, and read the labels of series on a worker thread."""
+    return await trio.to_thread.run_sync(rows.to_batch) if isinstance(rows, DecodedSeries) else rows
 
 
 def _build_program(plan: InsertPlan, **options: Any) -> WriteProgram:

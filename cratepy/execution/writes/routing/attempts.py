@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from typing import Final
 
+import msgspec
 import pyarrow as pa
 import trio
 
@@ -29,7 +30,7 @@ from cratepy.errors import (
     ShardUnavailable,
     StaleRouting,
 )
-from cratepy.execution.writes.routing.shard_batches import ShardBatch
+from cratepy.execution.writes.routing.shard_batches import ShardBatch, encode_series, expand_series, lacks_encoding
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.partitions import unknown_partition_error
 from cratepy.model.cluster.state import ClusterState, ShardRouting
@@ -41,6 +42,7 @@ from cratepy.shards.primary.local_primary import may_decide_writes
 from cratepy.shards.primary.primary_routing import newer_than
 from cratepy.shards.primary.write_requests import WRITE, ShardWrite, ShardWritten, encode_rows, make_done_reply
 from cratepy.shards.primary.writer import PrimaryWriter
+from cratepy.storage.head.series_keys import SeriesIds
 from cratepy.storage.io.schema_cache import SchemaCache
 from cratepy.storage.rows.tuple_rows import TupleRow
 
@@ -89,7 +91,10 @@ class WriteRequestBuilder:
 
         ``encoded`` reuses the serialized Arrow rows of an earlier attempt.
         """
-        writes, schema = shard_batch.writes, None
+        if shard_batch.encoded_series is not None and takes_series(self._cluster, target.node_id):
+            return make_series_write(shard_batch, target, op_id, sent_ms_ago=sent_ms_ago)
+        # Rows of series get here only if a node of an earlier version has joined since they were built.
+        writes, schema = expand_series(shard_batch.writes), None
         rows = writes.rows
         if isinstance(rows, TupleRow):
             needed = Capability.TRANSLOG_FORMAT_2 if rows.has_objects else Capability.TUPLE_ROWS
@@ -102,6 +107,22 @@ class WriteRequestBuilder:
         return make_shard_write(
             shard_batch, target, op_id, ids=list(writes.ids), rows=encoded, schema=schema, sent_ms_ago=sent_ms_ago
         )
+
+
+def takes_series(cluster: ClusterService, node_id: str) -> bool:
+    """Return True if a node can decode rows of series."""
+    return cluster.transport.message_version(node_id) >= Capability.SERIES_ROWS
+
+
+def make_series_write(
+    shard_batch: ShardBatch, target: PrimaryTarget, op_id: str, *, sent_ms_ago: int = 0
+) -> ShardWrite:
+    """Build the request for a shard batch whose rows of series have been encoded."""
+    encoded, ids = shard_batch.encoded_series, shard_batch.writes.ids
+    assert encoded is not None
+    assert isinstance(ids, SeriesIds)
+    request = make_shard_write(shard_batch, target, op_id, ids=[], rows=encoded.points, sent_ms_ago=sent_ms_ago)
+    return msgspec.structs.replace(request, series=encoded.series, series_key=ids.key)
 
 
 def make_shard_write(
@@ -230,6 +251,8 @@ class RetryingWrite:
         """Send the shard batch to the primary once, or write it directly if it is local and was never sent."""
         if target.node_id == self._cluster.node_id and self._first_sent is None:
             return await self._write_locally(target)
+        if lacks_encoding(self._shard_batch):
+            self._shard_batch = await trio.to_thread.run_sync(encode_series, self._shard_batch)
         age_s = 0.0 if self._first_sent is None else self._clock.monotonic() - self._first_sent
         request = self._requests.make(
             self._shard_batch,

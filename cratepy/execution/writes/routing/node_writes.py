@@ -19,11 +19,20 @@ from cratepy.execution.writes.routing.attempts import (
     FailedAttempt,
     check_write_reply,
     find_remote_primary,
+    make_series_write,
     make_shard_write,
+    takes_series,
 )
 from cratepy.execution.writes.routing.shard_batches import ShardBatch
 from cratepy.protocols.node.capabilities import Capability
-from cratepy.shards.primary.write_requests import WRITE_BATCHES, NodeWrite, NodeWritten, ShardWritten, encode_ids
+from cratepy.shards.primary.write_requests import (
+    WRITE_BATCHES,
+    NodeWrite,
+    NodeWritten,
+    ShardWrite,
+    ShardWritten,
+    encode_ids,
+)
 from cratepy.storage.rows.ids import IdArray
 
 
@@ -84,13 +93,27 @@ class NodeWriter:
     ) -> tuple[NodeWrite, list[ShardBatch], list[ShardBatch]]:
         """Return a message for the node, the batches that are in it, and those that are not."""
         sent: list[ShardBatch] = []
-        unsent, shard_writes, id_arrays = [], [], []
+        unsent: list[ShardBatch] = []
+        shard_writes: list[ShardWrite] = []
+        id_arrays: list[bytes | None] = []
         schema, size = None, 0
         for batch in batches:
             ids, rows = batch.writes.ids, batch.writes.rows
             target = find_remote_primary(self._cluster, batch.writes.definition, batch.shard)
             if target is None or target.node_id != node_id or size >= limits.WRITE_MESSAGE_BYTES:
                 unsent.append(batch)
+                continue
+            if batch.encoded_series is not None:
+                batch_bytes = sum(map(len, batch.encoded_series))
+                if not takes_series(self._cluster, node_id) or (
+                    sent and size + batch_bytes > limits.WRITE_MESSAGE_BYTES
+                ):
+                    unsent.append(batch)
+                    continue
+                size += batch_bytes
+                id_arrays.append(None)
+                shard_writes.append(make_series_write(batch, target, self._clock.new_id()))
+                sent.append(batch)
                 continue
             encoded = None
             if rows is not None:

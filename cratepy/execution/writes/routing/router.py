@@ -40,6 +40,8 @@ from cratepy.execution.writes.routing.shard_batches import (
     Kind,
     RowWrites,
     ShardBatch,
+    encode_series,
+    lacks_encoding,
     reroute_after_resize,
     resolve_partition,
     split_by_shard,
@@ -145,6 +147,7 @@ class WriteRouter:
                 local_batch.primary_term, local_batch.op_id, has_new_ids=has_new_ids, checked_at=checked_at
             )
             batches.append((local_batch.copy, batch))
+        remote = list(map(encode_series, remote))
         return StartedWrite(writes, local, self._primary.write_on_current_thread(batches), remote)
 
     async def write(
@@ -183,6 +186,8 @@ class WriteRouter:
         if not remote:
             await self._finish_local(logged, report)
             return report
+        if any(map(lacks_encoding, remote)):
+            remote = await trio.to_thread.run_sync(list, map(encode_series, remote))
         messages, alone = self._nodes.group(remote)
         in_flight = trio.Semaphore(limits.WRITE_BATCHES_IN_FLIGHT_MAX)
         if len(messages) == 1 and not alone and not logged:

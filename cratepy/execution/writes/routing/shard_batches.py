@@ -16,7 +16,10 @@ from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.partitions import resolve_shard_key
 from cratepy.model.cluster.routing import possible_shards, shards_of
 from cratepy.model.cluster.state import ClusterState
+from cratepy.model.series_rows import SeriesRows
 from cratepy.records import dataclass
+from cratepy.shards.primary.series_messages import EncodedSeries, encode_series_rows
+from cratepy.storage.head.series_keys import SeriesIds
 from cratepy.storage.operations import WriteBatch
 from cratepy.storage.row_routing import routing_texts
 from cratepy.storage.rows.ids import IdArray, ids_at
@@ -35,7 +38,8 @@ class RowWrites:
     kind: Kind
     ids: Sequence[str]
     shards: Sequence[int] | np.ndarray[Any, np.dtype[np.int64]]
-    rows: pa.RecordBatch | TupleRow | None
+    #: The ids of `SeriesRows` are `SeriesIds`, which are computed only if somebody reads them.
+    rows: pa.RecordBatch | TupleRow | SeriesRows | None
     expected: Sequence[tuple[int, int] | None] | None = None
 
 
@@ -51,6 +55,8 @@ class ShardBatch:
     shard: int
     positions: list[int] | None
     writes: RowWrites
+    #: Rows of series as they are sent to another node. See :func:`encode_series`.
+    encoded_series: EncodedSeries | None = None
 
     def batch(
         self, primary_term: int, operation: str, *, has_new_ids: bool = False, checked_at: int | None = None
@@ -69,6 +75,39 @@ class ShardBatch:
         )
 
 
+def take_rows(writes: RowWrites, positions: np.ndarray[Any, Any]) -> RowWrites:
+    """Return the rows of a write at some positions (int64)."""
+    assert not isinstance(writes.rows, TupleRow), "a single row is not split"
+    expected = None if writes.expected is None else [writes.expected[row] for row in positions.tolist()]
+    shards = np.asarray(writes.shards)[positions]
+    if isinstance(writes.ids, SeriesIds):
+        series = writes.ids.rows.take(positions)
+        return replace(writes, ids=SeriesIds(series, writes.ids.key), shards=shards, rows=series, expected=expected)
+    rows = None if writes.rows is None else writes.rows.take(pa.array(positions))
+    return replace(writes, ids=ids_at(writes.ids, positions), shards=shards, rows=rows, expected=expected)
+
+
+def expand_series(writes: RowWrites) -> RowWrites:
+    """Return a write with ordinary rows and ids in place of rows of series."""
+    if not isinstance(writes.ids, SeriesIds):
+        return writes
+    ids, rows = writes.ids.expand()
+    return replace(writes, ids=ids, rows=rows)
+
+
+def lacks_encoding(shard_batch: ShardBatch) -> bool:
+    """Return True if a batch needs :func:`encode_series` before it can be sent."""
+    return isinstance(shard_batch.writes.rows, SeriesRows) and shard_batch.encoded_series is None
+
+
+def encode_series(shard_batch: ShardBatch) -> ShardBatch:
+    """Return a batch that is ready to be sent. For rows of series this reads labels, and belongs on a worker thread."""
+    rows = shard_batch.writes.rows
+    if not isinstance(rows, SeriesRows) or shard_batch.encoded_series is not None:
+        return shard_batch
+    return replace(shard_batch, encoded_series=encode_series_rows(rows))
+
+
 def resolve_partition(shard_batch: ShardBatch, state: ClusterState) -> ShardBatch:
     """Return the batch addressed to the table or partition that owns its shard key. Raises PartitionUnknown."""
     definition, shard = resolve_shard_key(state, shard_batch.writes.definition, shard_batch.shard)
@@ -83,6 +122,7 @@ def reroute_after_resize(writes: RowWrites, resized: TableDefinition) -> tuple[l
     Return the index in ``writes`` of each new row, and the new rows. A delete may be sent to several shards.
     """
     if writes.rows is not None:
+        writes = expand_series(writes)
         batch = writes.rows.batch() if isinstance(writes.rows, TupleRow) else writes.rows
         texts = routing_texts(resized, IdArray.of(writes.ids).array, batch)
         return list(range(len(texts))), replace(writes, definition=resized, shards=shards_of(texts, resized))
@@ -97,6 +137,7 @@ def split_by_shard(writes: RowWrites) -> list[ShardBatch]:
     if count == 1:
         return [ShardBatch(int(writes.shards[0]), None, writes)]
     shards = np.asarray(writes.shards, dtype=np.int64)
+    writes = replace(writes, shards=shards)
     lowest = shards.min()
     spread = shards.max() - lowest
     if not spread:
@@ -133,11 +174,11 @@ def _reorder_for_slicing(
     """Reorder all ids and rows so that each shard's batch is a slice, which is a quarter of the work of copying each
     batch.
 
-    Return None for deletes, or if a batch is so small that its slice would pin the other rows in memory until the next
-    refresh.
+    Return None for deletes and rows of series, or if a batch is so small that its slice would pin the other rows in
+    memory until the next refresh.
     """
     assert not isinstance(writes.rows, TupleRow), "a single row is not split"
-    if writes.rows is None or smallest * _SLICE_RATIO_MAX < len(order):
+    if not isinstance(writes.rows, pa.RecordBatch) or smallest * _SLICE_RATIO_MAX < len(order):
         return None
     ids = writes.ids
     if isinstance(ids, IdArray) and smallest >= limits.WRITE_ARRAY_INSERTS_ROWS:
@@ -148,9 +189,7 @@ def _reorder_for_slicing(
 
 def _take_shard_batch(writes: RowWrites, shard: int, positions: np.ndarray[Any, Any]) -> ShardBatch:
     """Build a shard's batch by copying the rows at ``positions``."""
-    assert not isinstance(writes.rows, TupleRow), "a single row is not split"
-    rows = None if writes.rows is None else writes.rows.take(pa.array(positions))
-    return _make_shard_batch(writes, shard, positions, ids_at(writes.ids, positions), rows)
+    return ShardBatch(shard, positions.tolist(), replace(take_rows(writes, positions), shards=(shard,)))
 
 
 def _make_shard_batch(

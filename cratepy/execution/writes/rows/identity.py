@@ -32,6 +32,7 @@ from cratepy.model.cluster.routing import (
     shards_of_hashes,
 )
 from cratepy.model.cluster.state import ClusterState
+from cratepy.storage.head.series_keys import SeriesIds
 from cratepy.storage.rows.ids import IdArray
 from cratepy.storage.rows.tuple_rows import TupleRow
 from cratepy.storage.segment.shredding import shred
@@ -111,8 +112,11 @@ def set_ids(block: RowBlock, take_ids: TakeIds) -> None:
     has some.
     """
     layout, errors = block.layout, block.errors
-    is_big = block.count >= limits.WRITE_ARRAY_IDS_ROWS
-    if not layout.key:
+    is_big = block.series is None and block.count >= limits.WRITE_ARRAY_IDS_ROWS
+    if block.series is not None:
+        assert layout.series_key is not None
+        block.ids = SeriesIds(block.series_rows(), layout.series_key)
+    elif not layout.key:
         block.ids = block.ids or take_ids(block.count)
     elif is_big:
         arrays = [
@@ -155,7 +159,7 @@ def _routing_values(block: RowBlock) -> Sequence[str] | pa.StringArray:
     if oid is None or array is None:
         return block.ids.array if isinstance(block.ids, IdArray) else block.ids
     data_type = block.layout.by_oid[oid].type if leaf is None else leaf.type
-    if not array.null_count and isinstance(block.ids, IdArray):
+    if not array.null_count and isinstance(block.ids, IdArray | SeriesIds):
         return key_array(array, data_type)
     texts = _key_strings(array, data_type, block.count)
     if not array.null_count:

@@ -15,6 +15,7 @@ from cratepy.model.cluster.partitions import partition_columns
 from cratepy.model.cluster.routing import clustered_position, routing_column, shard_router
 from cratepy.model.settings.access_paths import AccessPath, PathScope, may_try
 from cratepy.records import dataclass
+from cratepy.storage.head.series_keys import SeriesKey, find_series_key
 from cratepy.storage.rows.missing_values import stored_field
 from cratepy.storage.segment.key_recipes import KeyRecipe, find_key_recipe
 from cratepy.storage.text.fields import costly_fields
@@ -42,6 +43,8 @@ class TableLayout:
     clustered_position: int | None
     #: The recipe of storage that is certain to give the same ids as the key columns do here, or None.
     key_recipe: KeyRecipe | None
+    #: The key as storage needs it for rows of time series, or None if the table cannot take them in that form.
+    series_key: SeriesKey | None
     #: Oid of the CLUSTERED BY column if rows are not routed by ``_id``.
     routing: int | None
     #: The sub-column that routes rows, if that column is an object.
@@ -105,6 +108,7 @@ def make_layout(definition: TableDefinition) -> TableLayout:
         key_leaves=tuple(column.subcolumn for column in key),
         clustered_position=clustered_position(definition),
         key_recipe=find_key_recipe(definition) if has_plain_key else None,
+        series_key=find_series_key(definition),
         routing=None if clustered is None else clustered.oid,
         routing_leaf=None if clustered is None else clustered.subcolumn,
         partitioned_by=partition_columns(definition),

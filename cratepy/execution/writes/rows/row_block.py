@@ -5,7 +5,7 @@ A failed row keeps its position, filled with NULLs, until the valid rows are ext
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import field
 from itertools import accumulate
 from typing import Any, Final, TypeAlias
@@ -19,6 +19,7 @@ from cratepy.execution.writes.rows.known_objects import distinct_objects
 from cratepy.execution.writes.rows.layout import TableLayout
 from cratepy.model.catalog.schema import Keys, allowed_columns, total_columns
 from cratepy.model.cluster.partitions import PartitionValues
+from cratepy.model.series_rows import SeriesRows
 from cratepy.model.settings.access_paths import PathScope, PlanningScope
 from cratepy.records import dataclass
 
@@ -39,6 +40,20 @@ class PartitionedRows:
     codes: np.ndarray[Any, np.dtype[np.int64]]
     #: None if the table's new partitions have one shard, so that the hashes are usually not needed.
     hashes: np.ndarray[Any, np.dtype[np.int64]] | None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BlockSeries:
+    """What a block of time series has in place of the series columns that the write program does not need."""
+
+    series_ids: np.ndarray
+    #: All series columns of the table, in an order that is the same for every write. The block may have some of them.
+    oids: tuple[int, ...]
+    #: The names of the targets that the block lacks, and the function that returns them by oid for some rows (int64).
+    unread: frozenset[str]
+    read: Callable[[np.ndarray], dict[int, pa.Array]]
+    #: Returns the fingerprint of each row, given the block's completed columns.
+    finish_fingerprints: Callable[[dict[int, pa.Array]], np.ndarray]
 
 
 @dataclass(slots=True)
@@ -78,6 +93,9 @@ class RowBlock:
     key_values: dict[tuple[int, Keys], tuple[pa.Array, pa.Array]] = field(default_factory=dict)
     #: Those of the errors that come from a partition which takes no rows. They do not make the other rows fail.
     refused: dict[int, CrateError] = field(default_factory=dict)
+    #: False for a trial, which needs every column. Otherwise the reader of the columns may set ``series``.
+    may_hold_series: bool = False
+    series: BlockSeries | None = None
     #: How many more columns and keys the table may get; None until a row brings a new one.
     _free_columns: int | None = None
 
@@ -118,6 +136,35 @@ class RowBlock:
             for i, column in enumerate(self.layout.columns)
         ]
         return pa.RecordBatch.from_arrays(arrays, schema=self.layout.schema)
+
+    def series_rows(self) -> SeriesRows:
+        """Return the rows of a block that has ``series``, in the storage representation."""
+        series, columns = self.series, self.columns
+        assert series is not None
+        fields = dict(zip(self.layout.by_oid, self.layout.schema, strict=True))
+        series_schema = pa.schema([fields[oid] for oid in series.oids])
+        # Storage gives a column that is left out its missing value, so only one whose missing value is NULL may be.
+        point_oids = [
+            oid
+            for oid, column in self.layout.by_oid.items()
+            if oid not in series.oids and (oid in columns or column.missing_value)
+        ]
+
+        def collect(oids: Sequence[int], schema: pa.Schema, given: dict[int, pa.Array], count: int) -> pa.RecordBatch:
+            arrays = [given[oid] if oid in given else pa.nulls(count, fields[oid].type) for oid in oids]
+            return pa.RecordBatch.from_arrays(arrays, schema=schema)
+
+        def read_series(indexes: np.ndarray) -> pa.RecordBatch:
+            given = series.read(indexes) | {oid: columns[oid].take(indexes) for oid in series.oids if oid in columns}
+            return collect(series.oids, series_schema, given, len(indexes))
+
+        return SeriesRows(
+            series_ids=series.series_ids,
+            fingerprints=series.finish_fingerprints(columns),
+            points=collect(point_oids, pa.schema([fields[oid] for oid in point_oids]), columns, self.count),
+            read_series=read_series,
+            series_schema=series_schema,
+        )
 
 
 def encode_json_column(values: Sequence[Any]) -> pa.Array:

@@ -16,7 +16,6 @@ import orjson
 import pyarrow as pa
 
 from cratepy import limits
-from cratepy.caches import BulkCache
 from cratepy.errors import BadRequest, BodyTooLarge
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.schema import SYSTEM_COLUMNS, TableDefinition
@@ -34,14 +33,17 @@ from cratepy.protocols.ingest.batches import (
     percent_encode,
     table_name,
 )
+from cratepy.protocols.ingest.decoded_rows import DecodedSeries, Rows, expand_rows
 from cratepy.protocols.ingest.line_protocol.parser import FieldKind, Points, parse_points
 from cratepy.protocols.ingest.line_protocol.series_keys import (
     ESCAPE_IN_NAME,
     ESCAPE_IN_QUESTDB,
+    choose_key_reader,
     find_fault,
-    identify_keys,
 )
-from cratepy.protocols.ingest.series import NO_CACHE, pack_series, unpack_series
+from cratepy.protocols.ingest.series import SeriesBatch
+from cratepy.protocols.ingest.series_cache import NO_CACHE, KnownSeries
+from cratepy.types.fixed_width import from_numpy
 from cratepy.types.memory_checks import share_of_memory
 
 _TIME, _TAGS, _SERIES, _NANOS = OWN_COLUMNS = ("time", "tags", "series_id", "time_nanos")
@@ -56,15 +58,14 @@ _RESERVED: Final = frozenset((*OWN_COLUMNS, PARTITION_COLUMN, *SYSTEM_COLUMNS))
 _ANY_RESERVED: Final = "|".join(sorted(_RESERVED))
 #: What a column's name cannot hold, and the first character of a name that is taken.
 _NOT_IN_COLUMN_NAMES: Final = re.compile(rf"[.\x00]|\[(?=['\d])|{AMBIGUOUS_PERCENT}|\A(?=(?:{_ANY_RESERVED})\Z).")
+SERIES_COLUMNS: Final = frozenset((_TAGS, _SERIES))
+_TAGS_TYPE: Final = pa.dictionary(pa.int32(), pa.json_())
 _DERIVED: Final = frozenset((_TAGS, _SERIES, _NANOS))
 TIME_TYPE: Final = pa.timestamp("us", "UTC")
 #: The memory for one field of one line, whether the line has it or not.
 _CELL_BYTES: Final = 13
 #: Unsigned integers need all 20 digits.
 UNSIGNED: Final = pa.decimal128(20, 0)
-
-#: Stands in for the series of a malformed line.
-_NO_SERIES: Final = pack_series(0, "", {}, b"{}")
 
 
 def decode_lines(
@@ -75,7 +76,7 @@ def decode_lines(
     now_ns: int,
     is_questdb: bool = False,
     allowance: Allowance | None = None,
-    cache: BulkCache = NO_CACHE,
+    cache: KnownSeries = NO_CACHE,
 ) -> tuple[list[TableBatch], Outcome]:
     """Return the batches for a body, and an outcome with its malformed lines. Raises BodyTooLarge.
 
@@ -93,42 +94,64 @@ def decode_lines(
 
     for fault in points.faults:
         refuse(*fault)
-    keys, line_series = points.series.dictionary.to_pylist(), points.series.indices.to_numpy()
+    keys, line_keys = points.series.dictionary.to_pylist(), points.series.indices.to_numpy()
     is_escaped = is_questdb and b"\\" in body
-    found = identify_keys(keys, cache, is_questdb=is_escaped)
-    if not all(found):
-        faults = np.array(
-            ["" if one else find_fault(key, is_questdb=is_escaped) for key, one in zip(keys, found, strict=True)]
-        )
+    is_identified, series = cache.identify(keys, choose_key_reader(is_questdb=is_escaped))
+    if len(series) < len(keys):
+        faults: np.ndarray = np.full(len(keys), "", object)
+        for index in np.flatnonzero(~is_identified).tolist():
+            faults[index] = find_fault(keys[index], is_questdb=is_escaped)
         for reason in sorted(set(faults.tolist()) - {""}):
-            refuse(np.flatnonzero((faults == reason)[line_series]), reason)
+            refuse(np.flatnonzero((faults == reason)[line_keys]), reason)
     if not is_good.any():
         return [], outcome
-    series = unpack_series([one or _NO_SERIES for one in found])
-    measurements, line_ids = series.metrics.dictionary_encode(), series.ids[line_series]
+    # A line with a malformed key gets some other series here, which does no harm because it is refused.
+    line_series = (is_identified.cumsum() - 1)[line_keys]
+    measurements = pa.array(series.metrics, pa.string()).dictionary_encode()
     groups = measurements.indices.to_numpy()[line_series].astype(np.int64) * limits.INGEST_TYPE_VARIANTS_MAX
-    refuse(_separate_types(points, groups, line_ids, is_good), "field type conflict with other fields of the request")
+    conflicting = _separate_types(points, groups, series.ids[line_series], is_good)
+    refuse(conflicting, "field type conflict with other fields of the request")
     batches, escape = [], ESCAPE_IN_QUESTDB if is_questdb else ESCAPE_IN_NAME
     for lines, fields in _gather_columns(points, groups, is_good, escape, allowance or Allowance()):
-        used, indices = np.unique(line_series[lines], return_inverse=True)
-        micros, nanos = np.divmod(points.times[lines], 1000)
-        columns = {
-            _TIME: pa.array(micros).view(TIME_TYPE),
-            _TAGS: json_column(series.labels.take(used), indices.astype(np.int32)),
-            _SERIES: pa.array(line_ids[lines]),
-            _NANOS: pa.array(nanos.astype(np.int16)),
-        }
+        row_series = line_series[lines]
         # The tags of a row are within its series' texts, and its strings within its line.
-        text_bytes = int(series.text_bytes[line_series[lines]].sum())
+        tag_bytes = int(series.text_bytes[row_series].sum())
+        text_bytes = tag_bytes
         if FieldKind.STRING in points.values:
             text_bytes += int((points.ends[lines] - points.starts[lines]).sum())
-        flat = FlatRows(text_bytes=text_bytes, keys={_TAGS: series.collect_names(used)})
-        table = table_name(schema, series.metrics[int(used[0])].as_py())
-        batches.append(make_batch(table, pa.record_batch(columns | fields), points.numbers[lines], flat))
+        tag_names = frozenset[str]().union(*set(series.label_names[row_series].tolist()))
+        flat = FlatRows(text_bytes=text_bytes, keys={_TAGS: tag_names})
+        rows = _build_rows(series, row_series, points.times[lines], fields, tag_bytes=tag_bytes)
+        batches.append(make_batch(table_name(schema, series.metrics[row_series[0]]), rows, points.numbers[lines], flat))
     return batches, outcome
 
 
-def make_batch(table: RelationName, rows: pa.RecordBatch, numbers: np.ndarray, flat: FlatRows) -> TableBatch:
+def _build_rows(
+    series: SeriesBatch, row_series: np.ndarray, times_ns: np.ndarray, fields: dict[str, pa.Array], *, tag_bytes: int
+) -> DecodedSeries:
+    """Return the rows of one measurement. ``row_series`` has the index of each row's series."""
+    series_ids = series.ids[row_series]
+
+    def read_series(rows: np.ndarray) -> pa.RecordBatch:
+        distinct, codes = np.unique(row_series[rows], return_inverse=True)
+        tags = json_column(series.read_labels(distinct), codes.astype(np.int32))
+        return pa.record_batch({_TAGS: tags, _SERIES: from_numpy(series_ids[rows], pa.int64())})
+
+    micros, nanos = np.divmod(times_ns, 1000)
+    times = {_TIME: from_numpy(micros, TIME_TYPE), _NANOS: from_numpy(nanos.astype(np.int16), pa.int16())}
+    types = dict(zip(OWN_COLUMNS, (TIME_TYPE, _TAGS_TYPE, pa.int64(), pa.int16()), strict=True))
+    return DecodedSeries(
+        series_ids=series_ids,
+        fingerprints=series.fingerprints[row_series],
+        points=pa.record_batch(times | fields),
+        read_series=read_series,
+        schema=pa.schema(types | {name: values.type for name, values in fields.items()}),
+        series_columns=SERIES_COLUMNS,
+        series_bytes=2 * tag_bytes,  # The tags exist as a key and as JSON.
+    )
+
+
+def make_batch(table: RelationName, rows: DecodedSeries, numbers: np.ndarray, flat: FlatRows) -> TableBatch:
     """Return the batch for the lines with these numbers."""
     return TableBatch(
         table=table,
@@ -181,15 +204,16 @@ def _separate_types(points: Points, groups: np.ndarray, series_ids: np.ndarray, 
     latest: dict[tuple[int, int, int], int] = {}
     refused = []
     for line in np.flatnonzero(is_good & np.isin(groups, groups[lines[is_mixed]])).tolist():
-        first, own = int(groups[line]), wanted.get(line, set())
+        first, line_types = int(groups[line]), wanted.get(line, set())
         point = first, int(series_ids[line]), int(points.times[line])
         candidates = range(latest.get(point, first), first + limits.INGEST_TYPE_VARIANTS_MAX)
-        group = next((one for one in candidates if all(types.get((one, key), kind) == kind for key, kind in own)), None)
-        if group is None or len(dict(own)) < len(own):
+        fitting = (at for at in candidates if all(types.get((at, key), kind) == kind for key, kind in line_types))
+        group = next(fitting, None)
+        if group is None or len(dict(line_types)) < len(line_types):
             refused.append(line)
         else:
             groups[line] = latest[point] = group
-            types.update(((group, key), kind) for key, kind in own)
+            types.update(((group, key), kind) for key, kind in line_types)
     return np.array(refused, np.int64)
 
 
@@ -245,17 +269,20 @@ def column_name(key: str) -> str:
 # --- tables that a user has declared ---------------------------------------------------------------------------------
 
 
-def _adapt_to_table(rows: pa.RecordBatch, table: TableDefinition) -> list[AdaptedRows]:
+def _adapt_to_table(given: Rows, table: TableDefinition) -> list[AdaptedRows]:
     """Fit the lines to the table, each as if it had been sent alone. Raises BodyTooLarge.
 
     A field takes its column away from the time or from a tag. That must not affect the lines without this field, so
     lines that differ in such names are fitted separately.
     """
-    fields, tags = _find_contested_names(rows, table)
+    if _follows_template(table):
+        return [(np.arange(len(given)), given)]
+    rows = expand_rows(given)
+    fields, tags = _find_shared_names(rows, table)
     if not fields and not tags:
         return [(np.arange(rows.num_rows), _place_time_and_tags(rows, table))]
     column = rows.column(_TAGS)
-    of_series = [frozenset(tags.intersection(one)) for one in _decode_tags(column)]
+    of_series = [frozenset(tags.intersection(keys)) for keys in _decode_tags(column)]
     has_fields = np.zeros((rows.num_rows, len(fields)), bool)
     for index, name in enumerate(fields):
         has_fields[:, index] = rows.column(name).is_valid().to_numpy(zero_copy_only=False)
@@ -264,19 +291,29 @@ def _adapt_to_table(rows: pa.RecordBatch, table: TableDefinition) -> list[Adapte
     for indexes in _separate_usages(rows, usages):
         part = rows.drop_columns([name for name, has in zip(fields, has_fields[indexes[0]], strict=True) if not has])
         used, codes = np.unique(column.indices.to_numpy()[indexes], return_inverse=True)
-        own_tags = json_column(column.dictionary.storage.take(used), codes.astype(np.int32))
-        part = part.take(indexes).set_column(part.schema.get_field_index(_TAGS), _TAGS, own_tags)
+        part_tags = json_column(column.dictionary.storage.take(used), codes.astype(np.int32))
+        part = part.take(indexes).set_column(part.schema.get_field_index(_TAGS), _TAGS, part_tags)
         parts.append((indexes, _place_time_and_tags(part, table)))
     return parts
 
 
-def _find_contested_names(rows: pa.RecordBatch, table: TableDefinition) -> tuple[list[str], set[str]]:
+def _follows_template(table: TableDefinition) -> bool:
+    """Return True if the table has columns for the time and the tags, and declares none that a tag could fill."""
+    declared = {column.name for column in table.columns if not (column.is_inferred or column.generated_sql)}
+    return declared.issubset(OWN_COLUMNS) and table.column(_TIME) is not None and table.column(_TAGS) is not None
+
+
+def _find_shared_names(rows: pa.RecordBatch, table: TableDefinition) -> tuple[list[str], set[str]]:
     """Return the fields whose column the time or a tag could want, and the tags that could be left without a column."""
-    declared = {one.name for one in table.columns if not (one.is_inferred or one.generated_sql)}
+    declared = {column.name for column in table.columns if not (column.is_inferred or column.generated_sql)}
     fields, has_tags = set(rows.schema.names).difference(OWN_COLUMNS), table.column(_TAGS) is not None
     if has_tags and declared.isdisjoint(fields):
         return [], set()
-    times = set() if table.column(_TIME) else {one.name for one in table.columns if one.type.is_timestamp} & declared
+    times = (
+        set()
+        if table.column(_TIME)
+        else {column.name for column in table.columns if column.type.is_timestamp} & declared
+    )
     names = {key: column_name(key) for key in set[str]().union(*_decode_tags(rows.column(_TAGS)))}
     if has_tags:
         return sorted(fields & declared & (times | set(names.values()))), set()
@@ -313,21 +350,23 @@ def _place_time_and_tags(rows: pa.RecordBatch, table: TableDefinition) -> pa.Rec
     A table without the column ``tags`` needs a column for every tag. Return an error if a field has its name too.
     """
     given, has_tags = set(rows.schema.names), table.column(_TAGS) is not None
-    unfilled = [one for one in table.columns if not (one.is_inferred or one.generated_sql or one.name in given)]
-    if table.column(_TIME) is None and (others := [one.name for one in unfilled if one.type.is_timestamp]):
+    unfilled = [
+        column for column in table.columns if not (column.is_inferred or column.generated_sql or column.name in given)
+    ]
+    if table.column(_TIME) is None and (others := [column.name for column in unfilled if column.type.is_timestamp]):
         rows = rows.rename_columns({_TIME: others[0]})
-    declared = {one.name for one in unfilled}.difference(rows.schema.names)
+    declared = {column.name for column in unfilled}.difference(rows.schema.names)
     if has_tags and not declared:
         return rows
     tags = rows.column(_TAGS)
     series = _decode_tags(tags)
-    names = {key: column_name(key) for key in dict.fromkeys(key for one in series for key in one)}
+    names = {key: column_name(key) for key in dict.fromkeys(key for tag_set in series for key in tag_set)}
     wanted = {key: name for key, name in names.items() if name in declared or not has_tags}
     cells_max = share_of_memory(limits.INGEST_TAG_CELLS_MEMORY_FRACTION, limits.INGEST_CELLS_MAX)
     if len(wanted) > limits.INGEST_COLUMNS_MAX or len(wanted) * rows.num_rows > cells_max:
         raise BodyTooLarge("The lines have too many different tags. Send smaller batches.")
     if taken := set(wanted.values()).intersection(rows.schema.names):
         return BadRequest(f'Table {table.name} has no column {_TAGS}, and "{min(taken)}" is not only a tag')
-    encoded = [pa.array([one.get(key) for one in series], pa.string()).dictionary_encode() for key in wanted]
+    encoded = [pa.array([tag_set.get(key) for tag_set in series], pa.string()).dictionary_encode() for key in wanted]
     columns = [values.take(tags.indices) for values in encoded]
     return pa.record_batch([*rows.columns, *columns], names=[*rows.schema.names, *wanted.values()])

@@ -18,11 +18,12 @@ import orjson
 import pyarrow as pa
 
 from cratepy import limits
-from cratepy.caches import BulkCache
 from cratepy.model.catalog.names import RelationName
 from cratepy.protocols.ingest.batches import FlatRows, Outcome, TableBatch, TupleBatch, json_column, table_name
+from cratepy.protocols.ingest.decoded_rows import divide_columns
 from cratepy.protocols.ingest.line_protocol.batches import (
     OWN_COLUMNS,
+    SERIES_COLUMNS,
     TIME_TYPE,
     UNSIGNED,
     column_name,
@@ -30,8 +31,8 @@ from cratepy.protocols.ingest.line_protocol.batches import (
     quote_line,
 )
 from cratepy.protocols.ingest.line_protocol.parser import GUESS_BOUNDS, GUESSED_UNITS_NS, is_utf8
-from cratepy.protocols.ingest.line_protocol.series_keys import identify_keys
-from cratepy.protocols.ingest.series import unpack_one_series
+from cratepy.protocols.ingest.line_protocol.series_keys import choose_key_reader
+from cratepy.protocols.ingest.series_cache import KnownSeries
 
 #: The Arrow type of the values of a field, by their Python type.
 _ARROW_TYPES: Final[dict[type, pa.DataType]] = {
@@ -97,11 +98,12 @@ class _Measurement(NamedTuple):
                 text_bytes += arrays[name].nbytes if kind is _ARROW_TYPES[str] else 0
         keys = {OWN_COLUMNS[1]: frozenset[str]().union(*map(orjson.loads, set(tags)))}
         numbers = np.array([self.numbers[index] for index in indexes])
-        return make_batch(self.table, pa.record_batch(arrays), numbers, FlatRows(text_bytes=text_bytes, keys=keys))
+        rows = divide_columns(pa.record_batch(arrays), SERIES_COLUMNS)
+        return make_batch(self.table, rows, numbers, FlatRows(text_bytes=text_bytes, keys=keys))
 
 
 def decode_few_lines(
-    body: bytes, *, schema: str, unit_ns: int | None, now_ns: int, is_questdb: bool, cache: BulkCache
+    body: bytes, *, schema: str, unit_ns: int | None, now_ns: int, is_questdb: bool, cache: KnownSeries
 ) -> tuple[list[TupleBatch], Outcome] | None:
     """Return a batch for each measurement and an empty outcome, or None if the body is not small and ordinary."""
     texts = body.split(b"\n")
@@ -116,17 +118,17 @@ def decode_few_lines(
                 return None
             keys.append(key[1])
             lines.append(line)
-    by_name: dict[bytes, list[tuple[_Line, int, bytes]]] = {}
-    for line, identity in zip(lines, identify_keys(keys, cache, is_questdb=is_questdb and b"\\" in body), strict=True):
-        if identity is None:
+    by_name: dict[str, list[tuple[_Line, int, bytes]]] = {}
+    identities = cache.identify_each(keys, choose_key_reader(is_questdb=is_questdb and b"\\" in body))
+    for line, identity in zip(lines, identities, strict=True):
+        if identity is None or identity.metric is None:
             return None
-        series_id, name, _, tags = unpack_one_series(identity)
-        by_name.setdefault(name, []).append((line, series_id, tags))
+        by_name.setdefault(identity.metric, []).append((line, identity.id, identity.labels))
     if len(by_name) > limits.INGEST_FEW_TABLES_MAX:
         return None
     batches, columns_left = [], limits.INGEST_FEW_COLUMNS_MAX
-    for name, own in by_name.items():
-        if (batch := _arrange_lines(table_name(schema, name.decode()), own, columns_left)) is None:
+    for name, measurement_lines in by_name.items():
+        if (batch := _arrange_lines(table_name(schema, name), measurement_lines, columns_left)) is None:
             return None
         batches.append(batch)
         columns_left -= len(batch.rows[0])
@@ -138,7 +140,7 @@ def _parse_line(text: bytes, start: int, number: int, unit_ns: int | None, defau
     if (numbers := _NUMBERS.fullmatch(text, start)) is not None:
         parts, count = numbers[1].replace(b"=", b",").split(b","), numbers[2]
         keys = parts[::2]
-        values = [int(one[:-1]) if one[-1] == _INTEGER_MARK else float(one) for one in parts[1::2]]
+        values = [int(part[:-1]) if part[-1] == _INTEGER_MARK else float(part) for part in parts[1::2]]
     else:
         keys, values = [], []
         while (found := _FIELD.match(text, start)) is not None:
@@ -177,13 +179,13 @@ def _arrange_lines(
         return None
     for row, ((_, _, keys, values), _, _) in () if is_uniform else zip(rows, lines, strict=True):
         row[len(OWN_COLUMNS) :] = map(dict(zip(keys, values, strict=True)).get, fields)
-    own = _Measurement(table, fields, kinds, rows, numbers)
+    measurement = _Measurement(table, fields, kinds, rows, numbers)
     return TupleBatch(
         table=table,
         shape=(fields, kinds),
-        list_columns=own.list_columns,
+        list_columns=measurement.list_columns,
         rows=rows,
-        to_batch=own.to_batch,
+        to_batch=measurement.to_batch,
         point_columns=OWN_COLUMNS,
         has_gaps=not is_uniform,
     )

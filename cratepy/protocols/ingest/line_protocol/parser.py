@@ -295,11 +295,11 @@ def _parse_values(
     is_valid: np.ndarray = np.empty(len(starts), bool)
     values = {}
     for kind in FieldKind:
-        is_own = kinds == kind.value
-        if not (count := np.count_nonzero(is_own)):
+        is_chosen = kinds == kind.value
+        if not (count := np.count_nonzero(is_chosen)):
             continue
-        own = slice(None) if count == len(kinds) else np.flatnonzero(is_own)
-        start, end = starts[own], ends[own]
+        chosen = slice(None) if count == len(kinds) else np.flatnonzero(is_chosen)
+        start, end = starts[chosen], ends[chosen]
         if kind == FieldKind.FLOAT:
             array = _parse_floats(text.slices(start, end))
         elif kind == FieldKind.BOOLEAN:
@@ -308,14 +308,14 @@ def _parse_values(
             array = _parse_strings(text, start, end, strings)
         elif kind == FieldKind.TIME:
             counts = _parse_integers(text, start, end - 1, pa.int64())
-            micros = counts.fill_null(0).to_numpy() // np.where(last[own] == ord("n"), 1000, 1)
+            micros = counts.fill_null(0).to_numpy() // np.where(last[chosen] == ord("n"), 1000, 1)
             array = pa.array(micros, mask=counts.is_null().to_numpy(zero_copy_only=False)).view(
                 pa.timestamp("us", "UTC")
             )
         else:
             array = _parse_integers(text, start, end - 1, pa.int64() if kind == FieldKind.INTEGER else pa.uint64())
-        values[kind], indexes[own] = array, np.arange(count, dtype=np.int32)
-        is_valid[own] = array.is_valid().to_numpy(zero_copy_only=False) if array.null_count else True
+        values[kind], indexes[chosen] = array, np.arange(count, dtype=np.int32)
+        is_valid[chosen] = array.is_valid().to_numpy(zero_copy_only=False) if array.null_count else True
     return kinds, indexes, values, is_valid
 
 

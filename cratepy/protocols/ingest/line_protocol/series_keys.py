@@ -3,14 +3,11 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
 from typing import Final
 
 import orjson
 
-from cratepy.caches import BulkCache
-from cratepy.protocols.ingest.batches import series_id
-from cratepy.protocols.ingest.series import pack_series
+from cratepy.protocols.ingest.series import KeyByKey, SeriesIdentity, fingerprint_text, series_id
 
 ESCAPE_IN_NAME: Final = re.compile(r"\\([, =])")
 ESCAPE_IN_QUESTDB: Final = re.compile(r"\\(.)", re.DOTALL)
@@ -21,9 +18,9 @@ _ESCAPE_IN_MEASUREMENT: Final = re.compile(r"\\(?=[, ])")
 _QUESTDB_PART: Final = re.compile(r"((?:\\.?|[^,=\\]+)*)([,=]|\Z)", re.DOTALL)
 
 
-def identify_keys(keys: Sequence[bytes], cache: BulkCache, *, is_questdb: bool) -> list[bytes | None]:
-    """Return the identity for each key, or None if the key is malformed."""
-    return cache.map(_identify_questdb_key if is_questdb else _identify_key, keys)
+def choose_key_reader(*, is_questdb: bool) -> KeyByKey:
+    """Return what identifies the keys of a dialect."""
+    return _QUESTDB_READER if is_questdb else _INFLUXDB_READER
 
 
 def find_fault(key: bytes, *, is_questdb: bool) -> str:
@@ -33,12 +30,18 @@ def find_fault(key: bytes, *, is_questdb: bool) -> str:
     return fault
 
 
-def _identify_key(key: bytes) -> bytes | None:
-    return found if isinstance(found := _identify(*_split_key(key)), bytes) else None
+def _identify_key(key: bytes) -> SeriesIdentity | None:
+    found = _identify(*_split_key(key))
+    return None if isinstance(found, str) else found
 
 
-def _identify_questdb_key(key: bytes) -> bytes | None:
-    return found if isinstance(found := _identify(*_split_questdb_key(key)), bytes) else None
+def _identify_questdb_key(key: bytes) -> SeriesIdentity | None:
+    found = _identify(*_split_questdb_key(key))
+    return None if isinstance(found, str) else found
+
+
+_INFLUXDB_READER: Final = KeyByKey(_identify_key)
+_QUESTDB_READER: Final = KeyByKey(_identify_questdb_key)
 
 
 def _split_key(key: bytes) -> tuple[str, list[list[str]]]:
@@ -67,7 +70,7 @@ def _split_questdb_key(key: bytes) -> tuple[str, list[list[str]]]:
     return "=".join(groups[0]), groups[1:]
 
 
-def _identify(measurement: str, pairs: list[list[str]]) -> bytes | str:
+def _identify(measurement: str, pairs: list[list[str]]) -> SeriesIdentity | str:
     """Return the identity of the series with these tags, or the reason why they are malformed."""
     if not measurement:
         return "missing measurement"
@@ -77,4 +80,4 @@ def _identify(measurement: str, pairs: list[list[str]]) -> bytes | str:
     if len(tags) < len(pairs):
         return "duplicate tags"
     text = orjson.dumps(tags, option=orjson.OPT_SORT_KEYS)
-    return pack_series(series_id(text), measurement, tags, text)
+    return SeriesIdentity(series_id(text), fingerprint_text("tags", text), measurement, frozenset(tags), text)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from base64 import b64encode
-from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
@@ -11,12 +10,14 @@ from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 from opentelemetry.proto.metrics.v1 import metrics_pb2
 from opentelemetry.proto.resource.v1.resource_pb2 import Resource
 
-from cratepy.caches import BulkCache
 from cratepy.protocols.ingest.fixed_tables import encode_json
+from cratepy.protocols.ingest.series import KeyByKey, SeriesIdentity
+from cratepy.protocols.ingest.series_cache import KnownSeries
 from cratepy.types.canonical_strings import spell_non_finite
 
 #: With fewer data points, finding the bytes of their attributes costs more than converting them.
 _CACHED_POINTS_MIN: Final = 3
+_NO_NAMES: Final = frozenset[str]()
 
 
 def convert_attributes(pairs: Any) -> dict[str, Any]:
@@ -42,33 +43,40 @@ def convert_value(value: Any) -> Any:
             return None
 
 
-def describe_resource(resource: Any, cache: BulkCache) -> tuple[str | None, bytes]:
+def describe_resource(resource: Any, cache: KnownSeries) -> tuple[str | None, bytes]:
     """Return the name of a resource's service, and the JSON text of its attributes."""
-    (found,) = cache.map(_convert_resource, [resource.SerializeToString()])
+    (found,) = cache.identify_each([resource.SerializeToString()], _RESOURCE_READER)
     assert found is not None
-    text, has_service, service = found.partition(b"\n")
-    return service.decode() if has_service else None, text
+    return found.metric, found.labels
 
 
-def list_point_attributes(data: Any, cache: BulkCache) -> list[bytes | None] | None:
+def list_point_attributes(data: Any, cache: KnownSeries) -> list[bytes | None] | None:
     """Return the JSON text of the attributes of each point of a gauge, a sum and so on, or None if it has few."""
     if len(data.data_points) < _CACHED_POINTS_MIN:
         return None
     attributes_only, convert = _POINT_READERS[data.DESCRIPTOR.name]
     points = attributes_only.FromString(data.SerializeToString())
     points.DiscardUnknownFields()
-    return cache.map(convert, _ENCODED_POINTS.FromString(points.SerializeToString()).points[:])
+    keys = _ENCODED_POINTS.FromString(points.SerializeToString()).points[:]
+    return [None if found is None else found.labels for found in cache.identify_each(keys, convert)]
 
 
-def _convert_resource(encoded: bytes) -> bytes:
-    """Return the attributes of a resource, and the name of its service after a newline, which JSON texts lack."""
+def _convert_resource(encoded: bytes) -> SeriesIdentity:
     attributes = convert_attributes(Resource.FromString(encoded).attributes)
-    service, text = attributes.get("service.name"), encode_json(attributes)
-    return b"%b\n%b" % (text, service.encode()) if isinstance(service, str) else text
+    service = attributes.get("service.name")
+    return _make_cache_entry(attributes, service if isinstance(service, str) else None)
 
 
-def _convert_point(point_class: Any, encoded: bytes) -> bytes:
-    return encode_json(convert_attributes(point_class.FromString(encoded).attributes))
+def _convert_point(point_class: Any, encoded: bytes) -> SeriesIdentity:
+    return _make_cache_entry(convert_attributes(point_class.FromString(encoded).attributes), None)
+
+
+def _make_cache_entry(attributes: dict[str, Any], service: str | None) -> SeriesIdentity:
+    """Return attributes as the cache keeps them, with a service in place of the metric.
+
+    A resource or a point is only a part of what identifies a series of OTLP, so the entry has no id.
+    """
+    return SeriesIdentity(0, 0, service, _NO_NAMES, encode_json(attributes))
 
 
 def _declare_points(attributes_number: int | None) -> Any:
@@ -88,11 +96,12 @@ def _declare_points(attributes_number: int | None) -> Any:
     return message_factory.GetMessageClass(pool.FindMessageTypeByName("Points"))
 
 
-def _make_point_reader(point_class: Any) -> tuple[Any, Callable[[bytes], bytes]]:
+def _make_point_reader(point_class: Any) -> tuple[Any, KeyByKey]:
     number = point_class.DESCRIPTOR.fields_by_name["attributes"].number
-    return _declare_points(number), partial(_convert_point, point_class)
+    return _declare_points(number), KeyByKey(partial(_convert_point, point_class))
 
 
+_RESOURCE_READER: Final = KeyByKey(_convert_resource)
 _ENCODED_POINTS: Final = _declare_points(None)
 #: For each kind of metric, the class that keeps only the attributes of its points, and the function that converts them.
 _POINT_READERS: Final = {

@@ -19,10 +19,9 @@ from opentelemetry.proto.collector.logs.v1.logs_service_pb2 import ExportLogsSer
 from opentelemetry.proto.collector.metrics.v1.metrics_service_pb2 import ExportMetricsServiceRequest
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
 
-from cratepy.caches import BulkCache
 from cratepy.errors import BadRequest
 from cratepy.protocols.ingest.allowances import Allowance
-from cratepy.protocols.ingest.batches import Batch, Outcome, SentRecords, digest_request, series_id, shorten
+from cratepy.protocols.ingest.batches import Batch, Outcome, SentRecords, digest_request, shorten
 from cratepy.protocols.ingest.fixed_tables import (
     ELEMENT_BYTES,
     JSON_FACTOR,
@@ -45,7 +44,8 @@ from cratepy.protocols.ingest.otlp.attributes import (
 from cratepy.protocols.ingest.otlp.log_columns import decode_log_columns
 from cratepy.protocols.ingest.otlp.tables import LOGS, METRICS, SPANS
 from cratepy.protocols.ingest.protobuf.message_reader import MessageReader, check_kind, descriptor_of
-from cratepy.protocols.ingest.series import NO_CACHE
+from cratepy.protocols.ingest.series import series_id
+from cratepy.protocols.ingest.series_cache import NO_CACHE, KnownSeries
 from cratepy.types.canonical_strings import spell_non_finite
 
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
@@ -85,7 +85,7 @@ def decode_export_request(
     now_us: int,
     allowance: Allowance | None = None,
     keys: TableKeys | None = None,
-    cache: BulkCache = NO_CACHE,
+    cache: KnownSeries = NO_CACHE,
     tuples_max: int = 0,
 ) -> tuple[list[Batch], Outcome]:
     """Return the batch for the signal's table in the schema, and an outcome that counts the invalid records.
@@ -133,7 +133,7 @@ def _check_signal(body: bytes, signal: str, *, is_json: bool) -> None:
 # --- what all signals share ------------------------------------------------------------------------------------------
 
 
-def _walk_scopes(reader: MessageReader, signal: str, records: RecordCollector, cache: BulkCache) -> Iterator[_Scope]:
+def _walk_scopes(reader: MessageReader, signal: str, records: RecordCollector, cache: KnownSeries) -> Iterator[_Scope]:
     _, resources_field, scopes_field, records_field = _SIGNALS[signal]
     for resource_part in reader.open(reader.root, resources_field)[1]:
         group, scope_parts = reader.open(resource_part, scopes_field)
@@ -199,7 +199,7 @@ def _convert_nested_time(time_ns: int) -> datetime | None:
 # --- logs ------------------------------------------------------------------------------------------------------------
 
 
-def _add_log_columns(body: bytes, records: RecordCollector, cache: BulkCache, now_us: int) -> SentRecords | None:
+def _add_log_columns(body: bytes, records: RecordCollector, cache: KnownSeries, now_us: int) -> SentRecords | None:
     """Add all records of a binary request at once, or return None if they have to be read one by one."""
 
     def list_origins(request: bytes) -> list[Row] | None:
@@ -331,7 +331,7 @@ def _convert_link(link: Any) -> Row:
 # --- metrics ---------------------------------------------------------------------------------------------------------
 
 
-def _add_metrics(reader: MessageReader, scopes: Iterable[_Scope], records: RecordCollector, cache: BulkCache) -> None:
+def _add_metrics(reader: MessageReader, scopes: Iterable[_Scope], records: RecordCollector, cache: KnownSeries) -> None:
     for parts, origin, origin_id in scopes:
         for part in parts:
             metric, data_parts = reader.open(part, "data")
@@ -354,7 +354,7 @@ def _add_points(
     data_part: Any,
     origin: tuple[Row, bytes],
     records: RecordCollector,
-    cache: BulkCache,
+    cache: KnownSeries,
 ) -> None:
     """Add the data points of one metric. ``origin`` has the columns for their origin, and its id."""
     kind = _METRIC_KINDS[descriptor_of(data_part).name]
@@ -399,10 +399,10 @@ def _add_points(
             "flags": point.flags or None,
             **values,
         }
-        own_bytes = JSON_FACTOR * (len(attributes) + len(exemplars or b""))
+        extra_bytes = JSON_FACTOR * (len(attributes) + len(exemplars or b""))
         if has_lists:
-            own_bytes += ELEMENT_BYTES * sum(len(value) for value in values.values() if isinstance(value, list))
-        records.add(METRICS, row, own_bytes, shared=shared)
+            extra_bytes += ELEMENT_BYTES * sum(len(value) for value in values.values() if isinstance(value, list))
+        records.add(METRICS, row, extra_bytes, shared=shared)
 
 
 def _convert_number(point: Any) -> Row:

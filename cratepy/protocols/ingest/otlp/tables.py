@@ -132,4 +132,7 @@ METRICS: Final = FixedTable(
     key=("series_id", "time", "point_id"),
     sort_key=("metric", "series_id", "time"),
     derived=frozenset({"service", "series_id", "point_id"}),
+    series_columns=frozenset(
+        {"series_id", "metric", "kind", "unit", "description", "metadata", "temporality", "is_monotonic", "attributes"}
+    ).union(_ORIGIN),
 )

@@ -9,10 +9,10 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from cratepy import limits
-from cratepy.protocols.ingest.batches import series_id, shorten
+from cratepy.protocols.ingest.batches import shorten
 from cratepy.protocols.ingest.fixed_tables import InvalidRecord, encode_json
 from cratepy.protocols.ingest.prometheus.messages import NAME_LABEL
-from cratepy.protocols.ingest.series import pack_series
+from cratepy.protocols.ingest.series import SeriesIdentity, fingerprint_text, series_id
 
 
 def read_labels(message: Any) -> dict[str, str]:
@@ -29,13 +29,16 @@ def pair_labels(texts: Sequence[str]) -> dict[str, str]:
     return _check_labels(dict(zip(names, texts[1::2], strict=True)), len(names), lambda: names)
 
 
-def identify_series(labels: dict[str, str]) -> bytes:
+def identify_series(labels: dict[str, str]) -> SeriesIdentity:
     """Return the identity of a series, and remove its metric from the labels. Raises InvalidRecord."""
     if not labels:
         raise InvalidRecord("The series has no labels")
     metric = labels.pop(NAME_LABEL, None)
     text = encode_json(labels)
-    return pack_series(series_id(encode_json(metric) + text), metric, labels, text)
+    fingerprint = fingerprint_text("labels", text)
+    if metric is not None:
+        fingerprint ^= fingerprint_text("metric", metric.encode())
+    return SeriesIdentity(series_id(encode_json(metric) + text), fingerprint, metric, frozenset(labels), text)
 
 
 def _check_labels(labels: dict[str, str], count: int, list_names: Callable[[], Sequence[str]]) -> dict[str, str]:

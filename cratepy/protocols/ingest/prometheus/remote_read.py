@@ -138,8 +138,8 @@ class ResponseBuilder:
             del parts
             encode_label = functools.lru_cache(_SLICE_SAMPLES)(_encode_label)  # Series share most of their labels.
             for labels, number in sorted(self._numbers.items()):
-                own = samples[bounds[number] : bounds[number + 1]]
-                series.append(encode_bytes_field(1, b"".join([*starmap(encode_label, labels), own])))
+                series_samples = samples[bounds[number] : bounds[number + 1]]
+                series.append(encode_bytes_field(1, b"".join([*starmap(encode_label, labels), series_samples])))
         self._results.append(encode_bytes_field(1, b"".join(series)))
         self._numbers, self._numbers_by_columns, self._parts = {}, {}, []
 

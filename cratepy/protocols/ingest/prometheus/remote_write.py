@@ -1,36 +1,25 @@
 """Decodes a request of Prometheus' remote write into rows for samples, native histograms, exemplars and metadata.
 
 The sources are the "Prometheus Remote-Write" specifications 1.0 and 2.0. Both versions give the same rows and series
-ids. ``plain_series`` decodes the usual series as arrays, and the protobuf library parses all other parts.
+ids. ``series_arrays`` decodes the usual series as arrays, and the protobuf library parses all other parts.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from itertools import accumulate
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import numpy as np
-import pyarrow as pa
 
 from cratepy import limits
 from cratepy.errors import BodyTooLarge
 from cratepy.protocols.http.requests import BodyRefused, Refusal
 from cratepy.protocols.ingest.allowances import Allowance
-from cratepy.protocols.ingest.batches import Batch, OnDuplicate, Outcome, series_id
+from cratepy.protocols.ingest.batches import Batch, Outcome
 from cratepy.protocols.ingest.fixed_tables import (
-    BIGINT,
-    BOOLEAN,
-    DOUBLE,
-    DOUBLES,
     ELEMENT_BYTES,
-    INTEGER,
     JSON_FACTOR,
-    OBJECT,
-    TEXT,
-    TIME,
-    ColumnType,
-    FixedTable,
     InvalidRecord,
     RecordCollector,
     Row,
@@ -47,58 +36,12 @@ from cratepy.protocols.ingest.prometheus.messages import (
     WriteRequestV2,
     is_stale,
 )
-from cratepy.protocols.ingest.prometheus.plain_series import PlainReader, open_plain
 from cratepy.protocols.ingest.prometheus.samples import SampleCollector
-from cratepy.protocols.ingest.prometheus.series_cache import NO_SERIES_CACHE, SeriesCache
-from cratepy.protocols.ingest.protobuf.message_reader import MessageReader, Unparsed, check_kind
-from cratepy.protocols.ingest.series import unpack_one_series
-
-_SERIES: Final = {"time": TIME, "metric": TEXT, "labels": OBJECT, "series_id": BIGINT}
-_INDEXES: Final = ColumnType("BIGINT[]", pa.list_(pa.int64()))
-
-SAMPLES: Final = FixedTable(
-    name="samples",
-    columns={**_SERIES, "value": DOUBLE, "is_stale": BOOLEAN, "start_time": TIME},
-    key=("series_id", "time"),
-    sort_key=("metric", "series_id", "time"),
-    derived=frozenset({"series_id", "is_stale", "start_time"}),
-)
-HISTOGRAMS: Final = FixedTable(
-    name="histograms",
-    columns={
-        **_SERIES,
-        "count": DOUBLE,
-        "sum": DOUBLE,
-        "scale": INTEGER,
-        "zero_threshold": DOUBLE,
-        "zero_count": DOUBLE,
-        "positive_indexes": _INDEXES,
-        "positive_counts": DOUBLES,
-        "negative_indexes": _INDEXES,
-        "negative_counts": DOUBLES,
-        "custom_bounds": DOUBLES,
-        "reset_hint": TEXT,
-        "is_stale": BOOLEAN,
-        "start_time": TIME,
-    },
-    key=SAMPLES.key,
-    sort_key=SAMPLES.sort_key,
-    derived=SAMPLES.derived,
-)
-EXEMPLARS: Final = FixedTable(
-    name="exemplars",
-    columns={**_SERIES, "value": DOUBLE, "exemplar_labels": OBJECT, "exemplar_id": BIGINT},
-    key=("series_id", "time", "exemplar_id"),  # One series can have several exemplars in one millisecond.
-    sort_key=SAMPLES.sort_key,
-    derived=frozenset({"series_id", "exemplar_id"}),
-)
-METADATA: Final = FixedTable(
-    name="metadata",
-    columns={"metric": TEXT, "type": TEXT, "help": TEXT, "unit": TEXT},
-    key=("metric",),
-    on_duplicate=OnDuplicate.MERGE,
-    is_repeated=True,
-)
+from cratepy.protocols.ingest.prometheus.series_arrays import SeriesGroup, SeriesReader, open_series_reader
+from cratepy.protocols.ingest.prometheus.tables import EXEMPLARS, HISTOGRAMS, METADATA, SAMPLES
+from cratepy.protocols.ingest.protobuf.message_reader import MessageReader, check_kind
+from cratepy.protocols.ingest.series import series_id
+from cratepy.protocols.ingest.series_cache import NO_CACHE, KnownSeries
 
 _METADATA_DESCRIPTOR: Final = WriteRequest.DESCRIPTOR.fields_by_name["metadata"].message_type
 _METRIC_TYPES: Final = ("unknown", "counter", "gauge", "histogram", "gaugehistogram", "summary", "info", "stateset")
@@ -124,7 +67,7 @@ def decode_write_request(
     version: int = 1,
     allowance: Allowance | None = None,
     keys: TableKeys | None = None,
-    cache: SeriesCache = NO_SERIES_CACHE,
+    cache: KnownSeries = NO_CACHE,
     tuples_max: int = 0,
 ) -> tuple[list[Batch], Outcome]:
     """Return the batches for the tables of the schema, and an outcome that counts the invalid records.
@@ -136,8 +79,12 @@ def decode_write_request(
     """
     records = RecordCollector(schema, SAMPLES, allowance or Allowance())
     reader = MessageReader(WriteRequest if version == 1 else WriteRequestV2, body, allowance=records.allowance)
-    decoder, plain = _Decoder(reader, records, cache), open_plain(body, version=version, allowance=records.allowance)
-    (decoder.add_version_1 if version == 1 else decoder.add_version_2)(plain)
+    arrays = open_series_reader(body, version=version, allowance=records.allowance, cache=cache)
+    decoder = _Decoder(reader, arrays, records)
+    if version == 1:
+        decoder.add_version_1()
+    else:
+        decoder.add_version_2()
     if records.count <= tuples_max and (few := decoder.samples.list_rows()) is not None:
         records.add_rows(SAMPLES, *few)
     elif (samples := decoder.samples.build(SAMPLES.find_key(keys or {}))) is not None:
@@ -147,23 +94,29 @@ def decode_write_request(
     return records.build_batches(keys or {}, tuples_max=tuples_max), records.outcome
 
 
+class _Metadata(NamedTuple):
+    """The metadata of a metric in version 2.0. That of the last series which has any counts."""
+
+    #: The position of the last record of that series. A series without records comes after the one before it.
+    order: tuple[int, bool]
+    row: Row
+
+
 class _Decoder:
-    """Adds the parts of one request to its records: the plain series in arrays, and the others one by one."""
+    """Adds the parts of one request to its records: the usual series in arrays, and the others one by one."""
 
-    def __init__(self, reader: MessageReader, records: RecordCollector, cache: SeriesCache) -> None:
+    def __init__(self, reader: MessageReader, arrays: SeriesReader | None, records: RecordCollector) -> None:
         self.samples = SampleCollector(records.allowance)
-        self._reader, self._records, self._cache = reader, records, cache
+        self._reader = reader
+        self._arrays = arrays
+        self._records = records
         self._symbols = _Symbols(records.allowance)
-        #: The last metadata of each metric in version 2.0, with numbers that order the series that have given it.
-        self._metadata: dict[str, tuple[tuple[int, int], Row]] = {}
-        #: The metadata of plain series, with two further rows: the index of each series, and its last position.
-        self._plain_metadata: list[np.ndarray] = []
+        self._metadata: dict[str, _Metadata] = {}
 
-    def add_version_1(self, plain: PlainReader | None) -> None:
+    def add_version_1(self) -> None:
         """Add all records of a request of version 1.0."""
         reader, records = self._reader, self._records
-        names = "timeseries", "metadata", "series_of_version_2"
-        for part in reader.open(reader.root, *names)[1] if plain is None else self._add_plain(plain):
+        for part in self._list_parts("timeseries", "metadata", "series_of_version_2"):
             if isinstance(part, bytes):
                 raise BodyRefused(Refusal(415, "The body is of remote write 2.0, but its Content-Type does not say so"))
             try:
@@ -177,76 +130,87 @@ class _Decoder:
             except InvalidRecord as error:
                 records.refuse(error)
 
-    def add_version_2(self, plain: PlainReader | None) -> None:
+    def add_version_2(self) -> None:
         """Add all records of a request of version 2.0."""
         reader, records, symbols = self._reader, self._records, self._symbols
         # The symbols may follow the series that refer to them.
-        for symbol in reader.list_values(reader.root, "symbols") if plain is None else plain.list_symbols():
+        encoded = reader.list_values(reader.root, "symbols") if self._arrays is None else self._arrays.list_symbols()
+        for symbol in encoded:
             symbols.add(reader.decode_text(symbol))
-        names = "timeseries", "symbols", *_OF_VERSION_1
-        for part in reader.open(reader.root, *names)[1] if plain is None else self._add_plain(plain):
+        for part in self._list_parts("timeseries", "symbols", *_OF_VERSION_1):
             if isinstance(part, bytes):
                 continue
             try:
                 series = reader.parse(part)
                 if metric := self._add_series(series, symbols.read_labels, start_ms=series.created_timestamp):
                     given = series.metadata.type, series.metadata.help_ref, series.metadata.unit_ref
-                    self._add_metadata(metric, given, (records.count, 1), is_native=bool(series.histograms))
+                    self._add_metadata(metric, given, (records.count, True), is_native=bool(series.histograms))
             except InvalidRecord as error:
                 records.refuse(error)
         if records.is_empty and any(value for name in _OF_VERSION_1 for value in reader.list_values(reader.root, name)):
             raise BodyRefused(Refusal(415, "The body is of remote write 1.0, but its Content-Type says 2.0"))
-        if self._plain_metadata:
-            self._add_plain_metadata()
         for metric in sorted(self._metadata):
-            records.add(METADATA, self._metadata[metric][1])
+            records.add(METADATA, self._metadata[metric].row)
 
-    def _add_plain(self, plain: PlainReader) -> Iterator[Unparsed]:
-        """Add the plain series, and yield each other part when it is its turn to get positions for its records."""
+    def _list_parts(self, *names: str) -> Iterator[Any]:
+        """Yield the parts in the named fields that the library has to parse, and add the other series meanwhile.
+
+        Records are numbered in the order of the request. If the library's part between two usual series has three
+        records, those series get the positions 1 and 5.
+        """
+        if self._arrays is None:
+            yield from self._reader.open(self._reader.root, *names)[1]
+            return
         records = self._records
-        for chunk in plain.read(self._cache, self._symbols.count_expanded):
-            first, totals, counted = records.count + 1, np.cumsum(chunk.counts), 0
-            other_counts = np.zeros_like(totals)
+        for chunk in self._arrays.read(self._symbols.count_expanded):
+            records_before = records.count
+            samples_so_far = chunk.counts.cumsum()
+            counts, numbered_samples = chunk.counts.copy(), 0
             for index, part in chunk.others:
-                before = records.advance(int(totals[index]) - counted)
+                before_part = records.advance(int(samples_so_far[index]) - numbered_samples)
+                numbered_samples = int(samples_so_far[index])
                 yield part
-                other_counts[index], counted = records.count - before, int(totals[index])
-            records.advance(int(totals[-1]) - counted)
-            if chunk.series is not None:
-                counts = chunk.counts[chunk.counts > 0]
-                series: np.ndarray = np.arange(len(counts)) + self.samples.add_batch(chunk.series)
-                positions = np.arange(first, first + totals[-1]) + np.repeat(np.cumsum(other_counts), chunk.counts)
-                self.samples.extend(chunk.samples, series=np.repeat(series, counts), positions=positions)
-                if chunk.metadata.any():
-                    self._plain_metadata.append(np.vstack((chunk.metadata, series, positions[np.cumsum(counts) - 1])))
+                counts[index] = records.count - before_part
+            records.advance(int(samples_so_far[-1]) - numbered_samples)
+            last_positions = records_before + counts.cumsum()
+            for group in chunk.groups:
+                self._add_group(group, last_positions[group.parts])
 
-    def _add_plain_metadata(self) -> None:
-        """Add the metadata of the last plain series of each metric that has any."""
-        series, given = self.samples.series, np.hstack(self._plain_metadata)
-        given = given[:, given[:3].any(axis=0) & series.has_metric[given[3]]][:, ::-1]
-        # The type decides which metric the metadata is for.
-        pairs = given[0] * len(series.ids) + series.metrics.dictionary_encode().indices.to_numpy()[given[3]]
-        last = given[:, np.unique(pairs, return_index=True)[1]]
-        for metric, (*metadata, _, position) in zip(
-            series.metrics.take(last[3]).to_pylist(), last.T.tolist(), strict=True
-        ):
-            self._add_metadata(metric, metadata, (position, 0), is_native=False)
+    def _add_group(self, group: SeriesGroup, last_positions: np.ndarray) -> None:
+        """Add series that were decoded as arrays. The last sample of each gets one of ``last_positions``."""
+        positions = last_positions
+        sample_count = len(group.samples.bits)
+        if sample_count > len(last_positions):
+            positions = np.arange(1, sample_count + 1) + (last_positions - group.counts.cumsum()).repeat(group.counts)
+        self.samples.add_arrays(
+            group.series, group.samples, counts=group.counts, positions=positions, key_bytes=group.key_bytes
+        )
+        if group.metadata is None:
+            return
+        # Only the last series of a metric counts. The type is in the key because it decides which metric is meant.
+        described = np.flatnonzero(group.metadata.any(axis=0))
+        keys = zip(group.series.metrics[described].tolist(), group.metadata[0, described].tolist(), strict=True)
+        for (metric, _), index in dict(zip(keys, described.tolist(), strict=True)).items():
+            if metric is not None:
+                order = int(last_positions[index]), False
+                self._add_metadata(metric, group.metadata[:, index].tolist(), order, is_native=False)
 
-    def _add_metadata(self, metric: str, given: Sequence[int], order: tuple[int, int], *, is_native: bool) -> None:
+    def _add_metadata(self, metric: str, given: Sequence[int], order: tuple[int, bool], *, is_native: bool) -> None:
         """Keep the type, help and unit that a series of version 2.0 gives for its metric. Raises InvalidRecord."""
         if not any(given):
             return
-        kind, (text, unit) = name_enum(given[0], _METRIC_TYPES), self._symbols.look_up(given[1:])
+        kind = name_enum(given[0], _METRIC_TYPES)
+        text, unit = self._symbols.look_up(given[1:])
         if kind in _SUFFIXES and not is_native and metric.endswith(_SUFFIXES[kind]):
             metric = metric.rpartition("_")[0]
-        if metric not in self._metadata or self._metadata[metric][0] <= order:
-            self._metadata[metric] = order, {"metric": metric, "type": kind, "help": text, "unit": unit}
+        if metric not in self._metadata or self._metadata[metric].order <= order:
+            self._metadata[metric] = _Metadata(order, {"metric": metric, "type": kind, "help": text, "unit": unit})
 
     def _add_series(self, series: Any, read_labels: _ReadLabels, *, start_ms: int) -> str | None:
         """Add the records of a series, and return its metric if it has one. Raises MalformedRecord if it is none."""
+        records = self._records
         # A slice of a repeated field is a list, which is faster to iterate over.
-        records, samples, histograms = self._records, series.samples[:], series.histograms[:]
-        exemplars = series.exemplars[:]
+        samples, histograms, exemplars = series.samples[:], series.histograms[:], series.exemplars[:]
         try:
             identity = identify_series(read_labels(series))
         except InvalidRecord as error:
@@ -254,25 +218,26 @@ class _Decoder:
             records.allowance.take(_SYMBOL_BYTES)  # This bounds the series that have no records.
             records.refuse(error, len(samples) + len(histograms) + len(exemplars))
             return None
-        own_id, name, _, text = unpack_one_series(identity)
-        shared, index = {"metric": name.decode() or None, "labels": text, "series_id": own_id}, None
+        shared = {"metric": identity.metric, "labels": identity.labels, "series_id": identity.id}
         if histograms or exemplars or not samples:
-            records.allowance.take(JSON_FACTOR * len(identity) + _SYMBOL_BYTES)
+            records.allowance.take(JSON_FACTOR * (len(identity.labels) + len(identity.metric or "")) + _SYMBOL_BYTES)
+        index = None
         for sample in samples:
             try:
-                time_ms, own_start_ms = _read_times(sample, start_ms)
+                time_ms, created_ms = _read_times(sample, start_ms)
             except InvalidRecord as error:
                 records.refuse(error)
                 continue
-            index = self.samples.add_series(identity) if index is None else index
+            if index is None:
+                index = self.samples.add_series(identity)
             position = records.advance(1)
-            self.samples.add(sample.value, time_ms=time_ms, start_ms=own_start_ms, series=index, position=position)
+            self.samples.add_sample(sample.value, time_ms=time_ms, start_ms=created_ms, series=index, position=position)
         for histogram in histograms:
             try:
-                time_ms, own_start_ms = _read_times(histogram, start_ms)
-                times = {"time": time_ms * 1000, "start_time": own_start_ms * 1000 or None}
+                time_ms, created_ms = _read_times(histogram, start_ms)
+                times = {"time": time_ms * 1000, "start_time": created_ms * 1000 or None}
                 row = {**shared, **times, **_convert_histogram(histogram)}
-                elements = sum(len(one) + 2 for one in row.values() if isinstance(one, list))
+                elements = sum(len(value) + 2 for value in row.values() if isinstance(value, list))
                 records.add(HISTOGRAMS, row, ELEMENT_BYTES * elements)
             except InvalidRecord as error:
                 records.refuse(error, table=HISTOGRAMS)
@@ -283,7 +248,7 @@ class _Decoder:
                 records.add(EXEMPLARS, row, JSON_FACTOR * len(row["exemplar_labels"]))
             except InvalidRecord as error:
                 records.refuse(error, table=EXEMPLARS)
-        return name.decode() or None
+        return identity.metric
 
 
 class _Symbols:

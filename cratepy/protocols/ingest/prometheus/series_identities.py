@@ -13,17 +13,25 @@ the values, and what stands before each of them.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 from typing import Final
 
 import numpy as np
 import pyarrow as pa
 
-from cratepy.protocols.ingest.batches import hash_series
 from cratepy.protocols.ingest.fixed_tables import encode_json
 from cratepy.protocols.ingest.prometheus.messages import NAME_LABEL
-from cratepy.protocols.ingest.prometheus.series_batches import SeriesBatch, view_offsets
-from cratepy.protocols.ingest.protobuf.arrays import Fields, WireBytes, cut_ranges, take_items
-from cratepy.types import lazy_compute as pc
+from cratepy.protocols.ingest.protobuf.arrays import Fields, WireBytes, cut_ranges
+from cratepy.protocols.ingest.series import (
+    IdentifiedKeys,
+    SeriesBatch,
+    collect_series,
+    fingerprint_texts,
+    hash_series,
+    take_items,
+    to_object_array,
+    view_offsets,
+)
 from cratepy.types.fixed_width import view_numbers
 from cratepy.types.utf8 import is_utf8
 
@@ -35,33 +43,33 @@ _OPENINGS: Final = (b'",', b'"{', b"null{")
 _CLOSINGS: Final = (b'"}', b'"{}')
 
 
-def identify_labels(keys: pa.BinaryArray) -> tuple[SeriesBatch | None, np.ndarray]:
-    """Return the series for the encoded labels of version 1.0 that are usual and valid, and a mask of those."""
+def identify_labels(keys: Sequence[bytes]) -> IdentifiedKeys:
+    """Return the series for the encoded labels of version 1.0 that are usual and valid."""
     wire, fields, is_valid = _split_keys(keys)
     names, values, is_regular = wire.read_pairs(fields.starts, fields.ends)
     is_valid[fields.owners[~is_regular | (fields.tags != LABELS_TAG)]] = False
-    return _build_series(names, values, owners=fields.owners, is_valid=is_valid), is_valid
+    return _build_series(names, values, owners=fields.owners, is_valid=is_valid)
 
 
-def identify_symbols(keys: pa.BinaryArray) -> tuple[SeriesBatch | None, np.ndarray]:
+def identify_symbols(keys: Sequence[bytes]) -> IdentifiedKeys:
     """Do the same for version 2.0, where a key is an even number of well-formed fields of symbols."""
     wire, fields, is_valid = _split_keys(keys)
     starts = wire.find_contents(fields.starts)
     names, values = (wire.slice(starts[first::2], fields.ends[first::2]) for first in (0, 1))
-    return _build_series(names, values, owners=fields.owners[::2], is_valid=is_valid), is_valid
+    return _build_series(names, values, owners=fields.owners[::2], is_valid=is_valid)
 
 
-def _split_keys(keys: pa.BinaryArray) -> tuple[WireBytes, Fields, np.ndarray]:
+def _split_keys(keys: Sequence[bytes]) -> tuple[WireBytes, Fields, np.ndarray]:
     """Return the bytes of at least one key, their fields, and a mask of the keys that consist of regular fields."""
-    wire = WireBytes(bytes(keys.buffers()[2]))
-    offsets: np.ndarray = view_offsets(keys).astype(np.int64)
+    wire = WireBytes(b"".join(keys))
+    offsets = np.cumsum([0, *map(len, keys)])
     return wire, *wire.split_messages(offsets[:-1], offsets[1:])
 
 
 def _build_series(
     names: pa.BinaryArray, values: pa.BinaryArray, *, owners: np.ndarray, is_valid: np.ndarray
-) -> SeriesBatch | None:
-    """Return the valid series, or None if there are none. ``owners`` ascends, and gives the series of each label.
+) -> IdentifiedKeys:
+    """Return the valid series. ``owners`` ascends, and gives the series of each label.
 
     ``is_valid`` has an item for each series. This clears it for those that have no label with a value, an empty or
     repeated name, or invalid UTF-8.
@@ -82,34 +90,40 @@ def _build_series(
     counts = np.bincount(owners, minlength=len(is_valid))
     is_valid &= counts > 0
     if not len(owners):
-        return None
+        return IdentifiedKeys(is_valid, collect_series([]))
     counts = counts[is_valid]
     firsts = counts.cumsum() - counts
     has_metric, metric_at = ranks[firsts] == 0, order[firsts]
     texts = _join_pieces(spellings, spelled_at, distinct, ranks, counts)
     bounds = view_offsets(texts)
     starts = bounds[:-1] + np.where(has_metric, sizes[metric_at] + len('""'), len("null"))
+    labels = cut_ranges(texts.buffers()[2], starts, bounds[1:])
     metrics = take_items(values, metric_at)
-    if not has_metric.all():
-        metrics = pc.if_else(pa.array(has_metric), metrics, pa.scalar(b"", pa.binary()))
-    name_sets, name_codes = _group_names(distinct, ranks, counts)
-    return SeriesBatch(
+    encoded = metrics.dictionary_encode()
+    metric_texts, metric_codes = encoded.dictionary.to_pylist(), view_numbers(encoded.indices)
+    # For a series without a metric, these arrays have its first label, which the mask takes out.
+    metric_fingerprints = fingerprint_texts("metric", metric_texts)[metric_codes] * has_metric
+    metric_names = to_object_array(list(map(bytes.decode, metric_texts)))[metric_codes]
+    metric_names[~has_metric] = None
+    series = SeriesBatch(
         ids=hash_series(texts.to_pylist()),
-        metrics=metrics.view(pa.string()),
-        labels=cut_ranges(texts.buffers()[2], starts, bounds[1:]).view(pa.string()),
-        name_sets=name_sets,
-        name_codes=name_codes,
+        fingerprints=fingerprint_texts("labels", labels.to_pylist()) ^ metric_fingerprints,
+        metrics=metric_names,
+        label_names=_collect_names(distinct, ranks, counts),
+        text_bytes=bounds[1:] - starts + np.diff(view_offsets(metrics)) * has_metric,
+        read_labels=partial(take_items, labels.view(pa.string())),
     )
+    return IdentifiedKeys(is_valid, series)
 
 
-def _group_names(
-    names: Sequence[str], ranks: np.ndarray, counts: np.ndarray
-) -> tuple[list[frozenset[str]], np.ndarray]:
-    """Return the distinct sets of the names of labels, and the index of each series' set."""
+def _collect_names(names: Sequence[str], ranks: np.ndarray, counts: np.ndarray) -> np.ndarray:
+    """Return the set of each series' label names. Python makes only each distinct set."""
     buffers = [None, pa.py_buffer(np.append(0, 4 * counts.cumsum())), pa.py_buffer(ranks.astype(np.int32))]
-    lists = pa.Array.from_buffers(pa.large_binary(), len(counts), buffers).dictionary_encode()
-    listed = (memoryview(one).cast("i") for one in lists.dictionary.to_pylist())
-    return [frozenset(names[rank] for rank in one if rank) for one in listed], view_numbers(lists.indices)
+    encoded = pa.Array.from_buffers(pa.large_binary(), len(counts), buffers).dictionary_encode()
+    distinct = (memoryview(packed).cast("i") for packed in encoded.dictionary.to_pylist())
+    # The rank 0 is that of the metric.
+    sets = [frozenset(names[rank] for rank in series_ranks if rank) for series_ranks in distinct]
+    return to_object_array(sets)[view_numbers(encoded.indices)]
 
 
 def _rank_names(names: pa.BinaryArray) -> tuple[list[str], np.ndarray]:
@@ -145,7 +159,7 @@ def _spell_values(values: pa.BinaryArray) -> tuple[list[pa.BinaryArray], np.ndar
     filled = np.flatnonzero(sizes)
     special = filled[np.logical_or.reduceat(is_special, offsets[filled])]
     distinct = take_items(values, special).dictionary_encode()
-    escaped = pa.array([encode_json(_decode(one))[1:-1] for one in distinct.dictionary.to_pylist()], pa.binary())
+    escaped = pa.array([encode_json(_decode(text))[1:-1] for text in distinct.dictionary.to_pylist()], pa.binary())
     codes, escaped_sizes = view_numbers(distinct.indices), np.diff(view_offsets(escaped))
     spelled_at[special], sizes[special] = codes + len(values), np.where(escaped_sizes, escaped_sizes, -1)[codes]
     return [values, escaped], spelled_at, sizes
@@ -160,7 +174,7 @@ def _join_pieces(
 ) -> pa.BinaryArray:
     """Return the text of each series. The series have ``counts`` labels, whose names are ``names[ranks]``."""
     keys = [encode_json(name) + b':"' for name in names[1:]]
-    separators = [one for opening in _OPENINGS for one in (b'"', *(opening + key for key in keys))]
+    separators = [piece for opening in _OPENINGS for piece in (b'"', *(opening + key for key in keys))]
     first_separator, ends = sum(map(len, spellings)), counts.cumsum()
     firsts = ends - counts
     has_metric = ranks[firsts] == 0

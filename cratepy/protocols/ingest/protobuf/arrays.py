@@ -15,9 +15,8 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.protocols.ingest.allowances import Allowance
+from cratepy.protocols.ingest.series import take_items
 from cratepy.records import dataclass
-from cratepy.types import lazy_compute as pc
-from cratepy.types.fixed_width import from_numpy
 
 _VARINT, _FIXED64, _LENGTH_DELIMITED, _FIXED32 = 0, 1, 2, 5
 _FIXED_SIZES: Final = {_FIXED64: 9, _FIXED32: 5}
@@ -49,9 +48,12 @@ class Fields:
         return Fields(tags=tags, starts=starts, ends=ends, owners=owners)
 
 
-def take_items(items: pa.Array, indexes: np.ndarray) -> pa.Array:
-    """Return the items at the indexes (int64), which must exist."""
-    return pc.take(items, from_numpy(indexes, pa.int64()), boundscheck=False)
+def decode_varint_words(words: np.ndarray) -> np.ndarray:
+    """Return the varint in each word (uint64) as int64. The bytes of a word after its varint must be zero."""
+    values = (words & ~_HIGH_BITS).view(np.int64)
+    values = values & 0x007F007F007F007F | (values & 0x7F007F007F007F00) >> 1
+    values = values & 0x00003FFF00003FFF | (values & 0x3FFF00003FFF0000) >> 2
+    return values & 0x000000000FFFFFFF | (values & 0x0FFFFFFF00000000) >> 4
 
 
 def cut_ranges(data: pa.Buffer, starts: np.ndarray, ends: np.ndarray) -> pa.BinaryArray:
@@ -186,11 +188,8 @@ class WireBytes:
         words = self._words[starts]
         stops = ~words & _HIGH_BITS
         mask = stops ^ (stops - np.uint64(1))
-        values = (words & mask & ~_HIGH_BITS).view(np.int64)
-        values = values & 0x007F007F007F007F | (values & 0x7F007F007F007F00) >> 1
-        values = values & 0x00003FFF00003FFF | (values & 0x3FFF00003FFF0000) >> 2
-        values = values & 0x000000000FFFFFFF | (values & 0x0FFFFFFF00000000) >> 4
-        return values, np.where(stops, np.bitwise_count(mask).astype(np.int64) >> 3, _BEYOND)
+        sizes = np.where(stops, np.bitwise_count(mask).astype(np.int64) >> 3, _BEYOND)
+        return decode_varint_words(words & mask), sizes
 
     def read_packed(self, starts: np.ndarray, ends: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
         """Read packed varints. Return all of them, with -1 for one of more than three bytes, and each range's count.
@@ -236,6 +235,11 @@ class WireBytes:
     def slice(self, starts: np.ndarray, ends: np.ndarray) -> pa.BinaryArray:
         """Return the bytes of the ranges."""
         return cut_ranges(pa.py_buffer(self.body), starts, ends)
+
+    def list_bytes(self, starts: np.ndarray, ends: np.ndarray) -> list[bytes]:
+        """Return the bytes of the ranges as Python objects."""
+        body = self.body
+        return [body[start:end] for start, end in zip(starts.tolist(), ends.tolist(), strict=True)]
 
     def _read_lengths(self, starts: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
         """Return the range of the contents of length-delimited fields. It ends beyond the body from 16 KiB on."""

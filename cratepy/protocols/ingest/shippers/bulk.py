@@ -134,14 +134,14 @@ def _read_action(line: bytes, index: str | None) -> _Action | None:
         return None
     if name not in _ACTIONS:
         return None
-    own_index, own_id = (None if value in (None, "") else str(value) for value in (metadata.index, metadata.id))
-    index = own_index or index
-    return _Action(name, index, own_id, _encode_item(name, index, own_id, {"status": 201, "result": "created"}))
+    given_index, given_id = (None if value in (None, "") else str(value) for value in (metadata.index, metadata.id))
+    index = given_index or index
+    return _Action(name, index, given_id, _encode_item(name, index, given_id, {"status": 201, "result": "created"}))
 
 
-def _encode_item(name: str, index: str | None, own_id: str | None, result: Mapping[str, object]) -> bytes:
+def _encode_item(name: str, index: str | None, given_id: str | None, result: Mapping[str, object]) -> bytes:
     item = {"_index": index or "", **result}
-    return _encode({name: item if own_id is None else {"_id": own_id, **item}})
+    return _encode({name: item if given_id is None else {"_id": given_id, **item}})
 
 
 def _explain_refusal(name: str) -> CrateError:

@@ -86,9 +86,9 @@ class DocumentReader:
                 self._records.warn(_TEXT_WARNING)
         shared = {name for name in present if name in names.resource or usual.is_resource_field(name)}
         origins = self._take_resources(documents, sorted(shared), indexes)
-        for document, own_id in zip(documents, ids or (), strict=False):
-            if own_id is not None:
-                put_field(document, ID_ATTRIBUTE, own_id)
+        for document, given_id in zip(documents, ids or (), strict=False):
+            if given_id is not None:
+                put_field(document, ID_ATTRIBUTE, given_id)
         self._records.add(
             documents, times_ns=times_ns, bodies=bodies, origins=origins, is_body_json=is_body_json, ids=ids
         )

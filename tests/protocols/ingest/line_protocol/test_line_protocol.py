@@ -13,10 +13,11 @@ import pyarrow as pa
 import pytest
 
 from cratepy import limits
-from cratepy.caches import BulkCache, CacheName
 from cratepy.errors import BodyTooLarge
+from cratepy.protocols.ingest.decoded_rows import expand_rows
 from cratepy.protocols.ingest.line_protocol.batches import decode_lines
 from cratepy.protocols.ingest.line_protocol.few_lines import decode_few_lines
+from cratepy.protocols.ingest.series_cache import SeriesCache
 from tests import effort
 
 NOW_NS = 42
@@ -30,9 +31,10 @@ def decode(body: bytes, unit_ns: int | None = 1) -> tuple[dict[int, Any], dict[i
     batches, outcome = decode_lines(body, schema="s", unit_ns=unit_ns, now_ns=NOW_NS)
     points = {}
     for batch in batches:
-        batch.rows.validate(full=True)
-        micros = batch.rows.column("time").cast(pa.int64()).to_pylist()
-        rows = batch.rows.drop_columns("time").to_pylist()
+        expanded = expand_rows(batch.rows)
+        expanded.validate(full=True)
+        micros = expanded.column("time").cast(pa.int64()).to_pylist()
+        rows = expanded.drop_columns("time").to_pylist()
         for number, row, time in zip(batch.positions.tolist(), rows, micros, strict=True):
             tags, time_ns, _ = json.loads(row.pop("tags")), time * 1000 + row.pop("time_nanos"), row.pop("series_id")
             fields = {unquote(name): show(value) for name, value in row.items() if value is not None}
@@ -210,12 +212,17 @@ def usual_body(chance: random.Random) -> bytes:
 def test_a_few_lines_give_the_batches_of_many_with_any_cache() -> None:
     def describe(batches: Any, outcome: Any) -> Any:
         for one in batches:
-            assert one.flat.keys["tags"] == {name for text in one.rows["tags"].to_pylist() for name in json.loads(text)}
+            assert one.flat.keys["tags"] == {
+                name for text in expand_rows(one.rows)["tags"].to_pylist() for name in json.loads(text)
+            }
         lines = [outcome.quote_row(number) for one in batches for number in one.positions.tolist()]
-        rows = [[repr(column.to_pylist()) for column in one.rows] for one in batches]
+        rows = [
+            [repr(column.to_pylist()) for column in (*expand_rows(one.rows), pa.array(one.rows.fingerprints))]
+            for one in batches
+        ]
         return [(one.table, one.rows.schema, one.positions.tolist()) for one in batches], rows, lines, outcome.refused
 
-    cache, taken = BulkCache(CacheName.SERIES, 30 * limits.KIB), 0
+    cache, taken = SeriesCache(30 * limits.KIB).for_user("u"), 0
     for seed in map(effort.seed, range(BODIES)):
         chance = random.Random(seed)
         body, unit_ns = chance.choice([usual_body, usual_body, random_body])(chance), chance.choice([1, 1, 1000, None])
@@ -266,7 +273,7 @@ def test_a_timestamp_is_scaled_by_its_precision_or_by_its_size() -> None:
 
 def test_the_id_of_a_series_never_changes_and_ignores_the_order_of_tags() -> None:
     (batch,), _ = decode_lines(b"m,a=1,b=2 f=1\nm,b=2,a=1 f=1", schema="s", unit_ns=1, now_ns=0)
-    assert batch.rows.column("series_id").to_pylist() == [4339432259708715816] * 2
+    assert expand_rows(batch.rows).column("series_id").to_pylist() == [4339432259708715816] * 2
 
 
 def test_lines_of_one_point_stay_in_order_when_types_split_them() -> None:

@@ -1,4 +1,4 @@
-"""Tests the decoding of remote writes in arrays, and the cache of series.
+"""Tests the decoding of remote writes in arrays.
 
 Seeded requests, some of them damaged, must give the same result as when the protobuf library parses every series,
 whether the cache is empty, warm or too small. Valid ones are also compared with the samples that they were made from.
@@ -18,26 +18,37 @@ import pytest
 import xxhash
 
 from cratepy import limits
-from cratepy.caches import COUNTERS, CacheName
 from cratepy.errors import BodyTooLarge, CrateError
 from cratepy.protocols.http.requests import BodyRefused
 from cratepy.protocols.ingest.allowances import Allowance, MemoryPool
-from cratepy.protocols.ingest.prometheus import remote_write, series_cache
+from cratepy.protocols.ingest.decoded_rows import DecodedSeries, divide_columns, expand_rows
+from cratepy.protocols.ingest.prometheus import remote_write, series_arrays
 from cratepy.protocols.ingest.prometheus.remote_write import decode_write_request
-from cratepy.protocols.ingest.prometheus.series_cache import SeriesCache
+from cratepy.protocols.ingest.series_cache import SeriesCache
 from harness.prometheus import STALE, encode_fields, encode_references, encode_series, encode_varint, encode_version_2
 from tests import effort
 
 REQUESTS = effort.choose(short=12, long=2_000)
 VALUES = [0.0, -0.0, 1.5, 1e300, STALE, float("nan"), float("inf")]
 TIMES = [0, 1, 127, 128, 1_772_323_200_000, 1_772_323_215_000, 253_402_300_799_999]
-TEXTS = ["a", "b", 'é"\\\n\0', "\x7f\u2028€", "x" * 130, "y" * 300, *(f"host-{number}" for number in range(150))]
+#: Labels that end like a sample without a value, and like the beginning of one with a value.
+LIKE_TAILS = ["\x12\x07\x10é€a", "\x12\x10\x09abcdef"]
+TEXTS = [
+    *LIKE_TAILS,
+    "a",
+    "b",
+    'é"\\\n\0',
+    "\x7f\u2028€",
+    "x" * 130,
+    "y" * 300,
+    *(f"host-{number}" for number in range(150)),
+]
 KEYS = [None, {"samples": ("metric", "time")}, {"samples": ()}, {"samples": ("labels", "value", "start_time")}]
 
 
 @pytest.fixture(autouse=True)
 def _decode_small_bodies_in_arrays(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(limits, "INGEST_PLAIN_BODY_BYTES_MIN", 0)
+    monkeypatch.setattr(limits, "INGEST_SERIES_ARRAYS_BYTES_MIN", 0)
 
 
 class Sender:
@@ -130,8 +141,14 @@ def decode(body: bytes, **options: Any) -> tuple[Any, int]:
         batches, outcome = decode_write_request(body, schema="s", allowance=allowance, **options)
     except (CrateError, BodyRefused) as error:
         return repr(error), allowance.used_bytes
-    tables = {one.table.name: (one.positions.tolist(), list_rows(one.rows)) for one in batches}
+    tables = {one.table.name: (one.positions.tolist(), list_rows(expand_rows(one.rows))) for one in batches}
     for one in batches:
+        if isinstance(one.rows, DecodedSeries):
+            # The fingerprints have to be those of the labels, however the series were found.
+            divided = divide_columns(one.rows.to_batch(), one.rows.series_columns)
+            assert one.rows.fingerprints.tolist() == divided.fingerprints.tolist()
+            assert one.rows.series_ids.tolist() == divided.series_ids.tolist()
+            assert one.rows.schema == divided.schema
         if one.flat is not None:
             rows = tables[one.table.name][1]
             names = {name for row in rows for name in json.loads(row["labels"])}
@@ -148,11 +165,13 @@ def test_arrays_and_the_cache_change_no_result(version: int, monkeypatch: pytest
     for _ in range(REQUESTS):
         body = Sender(chance, version=version, faults=chance.choice([0, 0.005, 0.05])).build()
         options = {"version": version, "keys": chance.choice(KEYS)}
-        monkeypatch.setattr(limits, "INGEST_PLAIN_CHUNK_BYTES", chance.choice([2000, limits.MIB, limits.MIB]))
+        monkeypatch.setattr(limits, "INGEST_SERIES_CHUNK_BYTES", chance.choice([2000, limits.MIB, limits.MIB]))
         cold = decode(body, **options)
-        assert [decode(body, cache=cache, **options) for cache in (large, large, small)] == [cold] * 3
+        assert [decode(body, cache=cache.for_user("u"), **options) for cache in (large, large, small, small)] == [
+            cold
+        ] * 4
         with monkeypatch.context() as patch:
-            patch.setattr(limits, "INGEST_PLAIN_BODY_BYTES_MIN", len(body) + 1)
+            patch.setattr(limits, "INGEST_SERIES_ARRAYS_BYTES_MIN", len(body) + 1)
             assert decode(body, **options)[0] == cold[0]
     assert 0 < small.size <= small.size_limit
 
@@ -175,30 +194,52 @@ def test_valid_samples_are_kept_exactly_without_the_library(version: int, monkey
         assert [tuple(map(row.get, names)) for row in rows] == expected
 
 
-def _write_series(numbers: range) -> bytes:
-    return b"".join(encode_series({"__name__": "m", f"k{n % 3}": f"{n:0100}"}, [(1, 1.0)]) for n in numbers)
+def _write_scrape(chance: random.Random, count: int) -> list[bytes]:
+    """Return series as Prometheus sends them: each has one sample of the present time, and a 0 is left out."""
+    series = []
+    for number in range(count):
+        value, time_ms = chance.choice(VALUES), chance.randrange(2**35, 2**42)
+        sample = encode_fields((2, time_ms)) if repr(value) == "0.0" else encode_fields((1, value), (2, time_ms))
+        series.append(encode_series({"__name__": "m", "n": f"{number}"}, more=encode_fields((2, sample))))
+    return series
 
 
-def test_keys_with_equal_hashes_keep_their_own_series(monkeypatch: pytest.MonkeyPatch) -> None:
-    body, cache = _write_series(range(100)), SeriesCache(limits.MIB)
-    expected = decode(body)
-    monkeypatch.setattr(series_cache, "hash_series", lambda keys: np.arange(len(keys)) % 3)
-    assert [decode(body, cache=cache) for _ in range(3)] == [expected] * 3
+def test_known_series_are_read_from_their_ends_and_an_unusual_one_does_not_change_that(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    chance, cache = random.Random(effort.seed(4)), SeriesCache(limits.MIB).for_user("u")
+    decode(b"".join(_write_scrape(chance, 200)), cache=cache)
+    series = _write_scrape(chance, 200)
+    series.insert(50, encode_series({"__name__": "m", "n": "1"}, [(1, 1.0), (2, 2.0)]))
+    series.insert(99, encode_series({"__name__": "m", "n": "2"}, more=encode_fields((3, encode_fields((3, 1))))))
+    expected, parsed = decode(b"".join(series)), []
+    parse = series_arrays.SeriesReader._parse_series
+
+    def record(reader: Any, parts: np.ndarray, *arguments: Any) -> Any:
+        parsed.extend(parts.tolist())
+        return parse(reader, parts, *arguments)
+
+    monkeypatch.setattr(series_arrays.SeriesReader, "_parse_series", record)
+    assert decode(b"".join(series), cache=cache) == expected
+    assert parsed == [50, 99]
 
 
-def test_a_small_cache_hits_the_share_that_fits_and_makes_room_for_new_series(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(limits, "SERIES_CACHE_MISSES_PER_ENTRY_MAX", 4)
-    cache, counters = SeriesCache(100 * limits.KIB), COUNTERS[CacheName.SERIES]
-
-    def count_hits(firsts: range) -> int:
-        before = counters.hits
-        for first in firsts:
-            decode_write_request(_write_series(range(first, first + 100)), schema="s", cache=cache)
-        assert cache.size <= cache.size_limit
-        return counters.hits - before
-
-    assert [count_hits(range(0, 600, 100)) for _ in range(3)] == [0, 300, 300]
-    assert [count_hits(range(1000, 1200, 100)) for _ in range(5)][-1] == 200
+def test_damage_to_known_series_is_judged_as_by_the_library(monkeypatch: pytest.MonkeyPatch) -> None:
+    chance, cache = random.Random(effort.seed(5)), SeriesCache(limits.MIB).for_user("u")
+    decode(b"".join(_write_scrape(chance, 8)), cache=cache)
+    for _ in range(20 * REQUESTS):
+        parts = []
+        for series in _write_scrape(chance, 8):
+            # The length of the series stays right, so that the damage does not end the request.
+            content = bytearray(series[2:])
+            at = len(content) - 1 - chance.randrange(21)
+            byte = chance.choice([0, 7, 9, 0x0A, 0x10, 0x12, 0x18, 0x80, content[at] ^ 1 << chance.randrange(8)])
+            content[at : at + chance.choice([0, 1, 1, 1, 2])] = [byte] * chance.choice([0, 1, 1, 1])
+            parts.append(encode_fields((1, bytes(content))))
+        with monkeypatch.context() as patch:
+            patch.setattr(limits, "INGEST_SERIES_ARRAYS_BYTES_MIN", limits.MIB)
+            expected = decode(b"".join(parts))[0]
+        assert decode(b"".join(parts), cache=cache)[0] == expected
 
 
 def test_only_a_repeated_sample_with_another_value_is_refused() -> None:
@@ -212,7 +253,7 @@ def test_series_that_share_a_long_label_take_little_more_memory_than_their_label
     series = (encode_references(1, 2, 3, 4 + number) + encode_fields((2, b"\x10\1")) for number in range(500))
     body = encode_version_2(["", "query", "x" * 4000, "number", *map(str, range(500))], *series)
     (batch,), _ = decode_write_request(body, schema="s", version=2, allowance=Allowance(MemoryPool(12 * limits.MIB)))
-    labels = batch.rows["labels"]
+    labels = expand_rows(batch.rows)["labels"]
     found = map(json.loads, labels.dictionary.storage.take(labels.indices).to_pylist())
     assert list(found) == [{"number": str(number), "query": "x" * 4000} for number in range(500)]
 
