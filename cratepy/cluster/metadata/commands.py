@@ -247,7 +247,7 @@ def _dispatch(state: ClusterState, command: Command, avoided: Collection[str]) -
         case SetClusterSettings():
             return _set_cluster_settings(state, command)
         case ShardsStarted(copies):
-            return allocation.start_shards(state, copies)
+            return resizes.finish_due_resizes(allocation.start_shards(state, copies), copies)
         case RetireNodes(node_ids):
             return _retire_nodes(state, node_ids)
         case RetryFailedShards():

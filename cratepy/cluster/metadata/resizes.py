@@ -30,7 +30,7 @@ from cratepy.model.catalog.retention import retention_policy
 from cratepy.model.catalog.rewrites import apply_rewrite, find_disturbed_column
 from cratepy.model.catalog.schema import Partition, TableDefinition
 from cratepy.model.catalog.table_blocks import check_not_cold, is_write_protected
-from cratepy.model.cluster.commands import AdvanceResize, BeginResize, BeginRewrite, MirrorReport
+from cratepy.model.cluster.commands import AdvanceResize, BeginResize, BeginRewrite, MirrorReport, StartedCopy
 from cratepy.model.cluster.partitions import partitions_of
 from cratepy.model.cluster.routing import routing_shards_of
 from cratepy.model.cluster.state import ClusterState, ShardRouting, TableState
@@ -248,6 +248,16 @@ def record_mirror_checkpoints(state: ClusterState, reports: Iterable[MirrorRepor
             # After a change of a column that the conversion uses, the error is not the row's fault.
             cause = _find_rewrite_failure(state, leader)
             state = _abandon(state, leader, cause or "a row does not fit the new definition", None if cause else error)
+    return state
+
+
+def finish_due_resizes(state: ClusterState, copies: Iterable[StartedCopy]) -> ClusterState:
+    """Finish each sealed resize that was only waiting for one of these shard copies to start.
+
+    The mirror has already reported that it has caught up, and will not report that again.
+    """
+    for table_uuid in dict.fromkeys(copy.table_uuid for copy in copies):
+        state = _finish_if_due(state, table_uuid)
     return state
 
 
