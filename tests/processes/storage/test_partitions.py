@@ -142,6 +142,8 @@ def test_each_partition_has_settings_replicas_and_shards_of_its_own(cluster: Clu
 def test_reroute_moves_a_shard_copy_of_a_partition(cluster: Cluster) -> None:
     node = cluster.nodes[0]
     node.sql("CREATE TABLE on_move (n INT) CLUSTERED INTO 1 SHARDS PARTITIONED BY (n) WITH (number_of_replicas = 0)")
+    # Depending on the other tables of the shared cluster, the balancer would move the copy back after 50 ms.
+    node.sql("SET GLOBAL TRANSIENT cluster.routing.rebalance.enable = 'none'")
     try:
         node.sql("INSERT INTO on_move VALUES (1), (2)")
         where = "SELECT node['name'] FROM sys.shards WHERE table_name = 'on_move' ORDER BY partition_ident"
@@ -155,4 +157,5 @@ def test_reroute_moves_a_shard_copy_of_a_partition(cluster: Cluster) -> None:
             raise AssertionError(node.sql("SELECT * FROM sys.allocations WHERE table_name = 'on_move'")["rows"])
         assert node.sql("SELECT n FROM on_move WHERE n = 2")["rows"] == [[2]]
     finally:
+        node.sql("RESET GLOBAL cluster.routing.rebalance.enable")
         node.sql("DROP TABLE on_move")
