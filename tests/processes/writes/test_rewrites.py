@@ -11,6 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 import psycopg
 import pytest
 
+from cratepy import limits
 from harness.processes import Cluster, SqlError, polls
 from tests import effort
 from tests.processes.waiting import wait_for, wait_until_green
@@ -18,6 +19,9 @@ from tests.processes.waiting import wait_for, wait_until_green
 LOADED = 3_000
 #: The loaded rows up to this key are counters. The others are deleted or get their key negated, in turn.
 COUNTERS = 20
+#: On a busy machine, a rewrite may need all its attempts to switch, each with a wait for writes, a seal and a pause.
+#: The client has to wait as long, because a rewrite is abandoned when its client disconnects.
+REWRITE_TIMEOUT_S = 3 * limits.RESIZE_SEALS_MAX * limits.RESIZE_SEAL_S
 TYPE_OF_N = "SELECT data_type FROM information_schema.columns WHERE table_name = 'rewritten' AND column_name = 'n'"
 KEY = "SELECT column_name FROM information_schema.key_column_usage WHERE table_name = 'rewritten'"
 
@@ -93,6 +97,15 @@ class Writers:
         assert node.sql("SELECT count(*) FROM rewritten WHERE k = ANY(?)", [list(values)])["rows"] == [[len(rows)]]
 
 
+def wait_for_rewrite(node) -> None:
+    """Wait until no rewrite is running. If it has failed or does not end, report the reason that the master gives."""
+    for _ in polls(REWRITE_TIMEOUT_S, interval_s=0.1):
+        resizes = node.sql("SELECT state, * FROM sys.resizes WHERE table_name = 'rewritten'")["rows"]
+        if all(state == "FAILED" for state, *_ in resizes):
+            break
+    assert resizes == []
+
+
 @pytest.fixture
 def nodes(cluster):
     yield cluster.nodes
@@ -160,7 +173,7 @@ def test_killing_a_node_during_a_rewrite_loses_and_doubles_nothing(tmp_path, vic
                 other = second if killed is third else third
                 # The rewrite cannot end as long as its new shards get no replicas.
                 other.sql("ALTER TABLE rewritten SET (\"routing.allocation.enable\" = 'primaries')")
-                statement = threads.submit(handler.sql, f"ALTER TABLE rewritten {change}")
+                statement = threads.submit(handler.sql, f"ALTER TABLE rewritten {change}", timeout_s=REWRITE_TIMEOUT_S)
                 wait_for(other, "SELECT percent > 0 FROM sys.resizes WHERE table_name = 'rewritten'", [[True]])
                 writers.wait_for_writes()
                 killed.kill()
@@ -170,6 +183,7 @@ def test_killing_a_node_during_a_rewrite_loses_and_doubles_nothing(tmp_path, vic
                 other.sql('ALTER TABLE rewritten RESET ("routing.allocation.enable")')
                 with contextlib.suppress(OSError) if killed is handler else contextlib.nullcontext():
                     statement.result()
+                wait_for_rewrite(other)
                 wait_for(other, query, expected)
                 wait_until_green(other)
                 writers.wait_for_writes()
