@@ -172,7 +172,7 @@ def _find_ranked_sources(program: ScanProgram) -> dict[int, str]:
 def _find_demands(program: ScanProgram) -> list[_Demand]:
     """Return which leading rows the operators above a scan need, or nothing if they may need any row."""
     match program.parents:
-        case [Sort(_, (key, *others)), Limit() as limit, *_] if all(_can_skip(one.expression) for one in others):
+        case [Sort(_, (key, *others)), Limit() as limit, *_] if all(_can_skip(other.expression) for other in others):
             return [_Demand(key, limit)]
         case [Aggregation() as step, *_] if demands := _find_demands_of_extremes(step):
             return demands
@@ -190,7 +190,7 @@ def _find_row_per_group(program: ScanProgram) -> RowPerGroup | None:
     """Return the rows that are enough of each group, if the operators above a scan need only any one or the first."""
     sources = {column.id: column.source for column in program.plan.columns if not column.source.startswith("_")}
     match program.parents, program.analyze(_find_demands):
-        case [Aggregation(keys=keys, aggregates=()), *_], _ if not any(is_volatile(one.expression) for one in keys):
+        case [Aggregation(keys=keys, aggregates=()), *_], _ if not any(is_volatile(group.expression) for group in keys):
             ids, key = sorted(column_ids(*(item.expression for item in keys))), None
         case _, [_Demand(SortKey(Column(id=first)) as order, groups=groups)] if first in sources:
             ids, key = sorted(column_ids(*groups)), TimeOrder(sources[first], is_last=order.is_descending)
@@ -226,7 +226,7 @@ def _find_demands_of_window(item: Item, predicate: Expression) -> list[_Demand]:
         case (
             Window("row_number" | "rank" | "dense_rank", partition_by=groups, order_by=(key, *others), filter=None),
             Call("op_=" | "op_<=", (Column(id=item.id), Literal(value=1))),
-        ) if all(_can_skip(one.expression) for one in others) and all(map(_can_group_by, groups)):
+        ) if all(_can_skip(other.expression) for other in others) and all(map(_can_group_by, groups)):
             return [_Demand(key, groups=groups)]
     return []
 
@@ -243,7 +243,9 @@ def _can_group_by(key: Expression) -> bool:
 
 def _create_cutoff(demand: _Demand, count: int, sources: dict[int, str]) -> Cutoff | GroupCutoffs | None:
     """Return the cutoff for a demand, or None unless its columns are among ``sources`` and its key has bounds."""
-    columns = [one for one in (demand.key.expression, *demand.groups) if isinstance(one, Column) and one.id in sources]
+    columns = [
+        value for value in (demand.key.expression, *demand.groups) if isinstance(value, Column) and value.id in sources
+    ]
     if len(columns) <= len(demand.groups) or not can_rank_blocks(demand.key):
         return None
     source, *groups = (sources[column.id] for column in columns)
@@ -293,9 +295,9 @@ class _Search:
             bound, index, number, block = heapq.heappop(waiting)
             if block is None:
                 rows_left += limits.SEGMENT_BLOCK_ROWS
-                for one in scan.list_shard(index):
-                    heapq.heappush(waiting, (cutoff.rank_block(one), index, one.number, one))
-            elif not found and (declined := self._prepare(cutoff, [block, *(one for *_, one in waiting if one)])):
+                for listed in scan.list_shard(index):
+                    heapq.heappush(waiting, (cutoff.rank_block(listed), index, listed.number, listed))
+            elif not found and (declined := self._prepare(cutoff, [block, *(later for *_, later in waiting if later)])):
                 return declined
             elif isinstance(cutoff, GroupCutoffs) and cutoff.excludes_groups(block.block, bound):
                 continue

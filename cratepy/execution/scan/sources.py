@@ -279,8 +279,8 @@ def _read_shards(scan: Scan, reader: ScanReader, shards: Sequence[Shard], limit:
 def local_shards(scan: Scan, phase: Phase, sources: LocalSources) -> list[Shard]:
     """Return the shards of the scanned table that the phase reads on this node."""
     opened, node_id = sources.shards, sources.node_id
-    own = (one for one in phase.shards if one.node_id == node_id and one.scanned_uuid == scan.table_uuid)
-    return [opened[source.table_uuid, number] for source in own for number in source.shards]
+    local = (source for source in phase.shards if source.node_id == node_id and source.scanned_uuid == scan.table_uuid)
+    return [opened[source.table_uuid, number] for source in local for number in source.shards]
 
 
 def to_scan_schema(
