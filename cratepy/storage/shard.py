@@ -402,7 +402,8 @@ class Shard:
         self._core.raise_if_unusable()
         self.prepare_for_search()
         blocks = self._live_blocks(self._scanned_segments(), ranges, choose)
-        self._core.check_sizes_of({block.live.segment for block in blocks if isinstance(block.live, LiveSegment)})
+        if blocks:
+            self._core.check_sizes_of({block.live.segment for block in blocks if isinstance(block.live, LiveSegment)})
         return blocks
 
     def search(self, request: SearchRequest) -> list[pa.RecordBatch]:

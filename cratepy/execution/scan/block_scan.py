@@ -15,7 +15,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import pyarrow as pa
 from msgspec.structs import replace
@@ -39,6 +39,9 @@ if TYPE_CHECKING:
     from cratepy.storage.shard import Shard
 
 
+_NOTHING_KNOWN: Final[Segments] = Selection(())
+
+
 class BlockScan:
     """One execution of a scan on some shards. Its methods raise StaleRouting if a column has been widened."""
 
@@ -59,6 +62,7 @@ class BlockScan:
         self._listed: dict[int, Sequence[BlockRows]] = {}
         #: The shards whose files are in a repository.
         self._cold_shards = _list_cold_shards(shards)
+        self._has_conditions = bool(request.program.conditions or request.matchers)
 
     @property
     def is_filtered(self) -> bool:
@@ -74,10 +78,7 @@ class BlockScan:
         blocks = self.list_blocks()
         if blocks and (not self.is_filtered or self.request.text_matches):
             selection: Blocks = Selection(blocks, self.decided | find_decided(blocks) & self.program.all_conditions)
-            for index in self._indexes.of_scans:
-                selection = self.notes.ask(index, selection)
-                if self.request.is_filter_decided(selection.decided):
-                    break
+            selection = self.notes.ask(self._indexes.of_scans, selection, enough=self.program.all_conditions)
             blocks = self._kept = selection.parts
             self.decided = selection.decided & self.program.all_conditions
         self.notes.publish()
@@ -86,7 +87,12 @@ class BlockScan:
     def list_blocks(self) -> Sequence[BlockRows]:
         """Return the rows that are kept so far, in scan order. The first call lists all shards."""
         if self._kept is None:
-            self._kept = [rows for number in range(len(self.shards)) for rows in self.list_shard(number)]
+            kept: list[BlockRows] = []
+            for number in range(len(self.shards)):
+                if number not in self._listed:
+                    self._listed[number] = self._list_shard(number)
+                kept += self._listed[number]
+            self._kept = kept
             if self._cold_shards:
                 is_certain = not self._may_stop_early and not self.request.text_matches
                 expect_reads([rows.block for rows in self._kept], (), is_certain=is_certain)
@@ -94,54 +100,51 @@ class BlockScan:
 
     def list_shard(self, number: int) -> Sequence[BlockRows]:
         """Return the rows that the indexes of segments and shards leave of the shard with this index."""
-        if number not in self._listed:
-            selection = self._open_blocks(number)
-            if selection.parts:
-                listed = selection
-                for index in self._indexes.of_shards:
-                    selection = self.notes.ask(index, selection)
-                if selection is not listed or selection.decided:
-                    selection = _renumber(selection)
-            self._listed[number] = selection.parts
-        return self._listed[number]
+        listed = self._listed.get(number)
+        if listed is None:
+            listed = self._listed[number] = self._list_shard(number)
+        return listed
 
-    def _open_blocks(self, number: int) -> Blocks:
-        """Ask the indexes of segments about one shard, and open the blocks that they leave."""
+    def _list_shard(self, number: int) -> Sequence[BlockRows]:
         request = self.request
-        answers: dict[object, SegmentRows] = {}
-        decided = 0
+        left: Segments = _NOTHING_KNOWN
 
         # The shard calls this with the segments of one refresh, and fails its copy if an index finds one damaged.
         def choose_blocks(segments: Sequence[SearchableSegment], layout: Layout) -> Mapping[object, Sequence[int]]:
-            nonlocal decided
+            nonlocal left
             ranges = request.bounds.ranges
-            whole = [SegmentRows(live, layout, range(len(live.segment.blocks)), ranges) for live in segments]
-            selection: Segments = Selection(whole)
-            for index in self._indexes.of_segments:
-                selection = self.notes.ask(index, selection)
-            decided = selection.decided
-            chosen = {}
-            for rows in selection.parts:
-                chosen[rows.live.segment.key] = rows.blocks
-                if rows.positions or rows.decided or rows.pending:
-                    answers[rows.live.segment.key] = rows
-            if len(chosen) < len(segments):
-                return {live.segment.key: () for live in segments} | chosen
+            chosen: dict[object, Sequence[int]] = {}
+            whole = []
+            for live in segments:
+                chosen[live.segment.key] = ()
+                whole.append(SegmentRows(live, layout, range(len(live.segment.blocks)), ranges))
+            if whole:
+                left = self.notes.ask(self._indexes.of_segments, Selection(whole))
+                for rows in left.parts:
+                    chosen[rows.live.segment.key] = rows.blocks
             return chosen
 
-        shard = self.shards[number]
-        needs_every_row = not (self.program.conditions or request.matchers or request.reducer)
-        choose = None if needs_every_row else choose_blocks
+        choose = choose_blocks if self._has_conditions or request.reducer else None
         if request.text_matches:
             matches = request.text_matches[number]
-            blocks = shard.blocks_of(matches, choose) if matches.count else []
+            blocks = self.shards[number].blocks_of(matches, choose) if matches.count else []
         else:
-            blocks = shard.blocks((), choose)
+            blocks = self.shards[number].blocks((), choose)
+        if not blocks:
+            return ()
         check_columns(self.program.plan, blocks)
-        return Selection(self._describe_rows(blocks, answers), decided)
+        opened: Blocks = Selection(self._describe_rows(blocks, left), left.decided)
+        if not opened.parts or not (self._has_conditions or request.searched_source):
+            return opened.parts
+        narrowed = self.notes.ask(self._indexes.of_shards, opened)
+        return opened.parts if narrowed is opened and not opened.decided else _renumber(narrowed)
 
-    def _describe_rows(self, blocks: Sequence[LiveBlock], answers: Mapping[object, SegmentRows]) -> list[BlockRows]:
-        """Return the chosen live rows of each block. ``answers`` has the segments with positions or conditions."""
+    def _describe_rows(self, blocks: Sequence[LiveBlock], left: Segments) -> list[BlockRows]:
+        """Return the live rows of each opened block that the indexes of segments have left."""
+        answers = {}
+        for rows in left.parts:
+            if rows.positions or rows.decided or rows.pending:
+                answers[rows.live.segment.key] = rows
         columns, schema = self.program.plan.columns, self.program.whole.schema
         if not answers:
             return [BlockRows(block, columns, schema, number) for number, block in enumerate(blocks)]
@@ -216,9 +219,7 @@ async def ask_engine_indexes(step: Filter, steps: PreExecution) -> Relation | No
     request = ScanRequest(ScanProgram(scan, steps.fragment), steps.context)
     given: Blocks = Selection([replace(rows, decided=0) if rows.decided else rows for rows in blocks])
     notes = IndexNotes(request)
-    selection = given
-    for index in indexes:
-        selection = await notes.ask_with_engine(index, selection, steps)
+    selection = await notes.ask_with_engine(indexes, given, steps)
     notes.publish()
     if selection is given:
         return None
@@ -244,14 +245,12 @@ def narrow_blocks(rest: Scan, schema: pa.Schema, blocks: Sequence[BlockRows]) ->
     return [BlockRows(rows.block, rest.columns, schema, rows.number, rows.positions) for rows in blocks]
 
 
-def _renumber(selection: Blocks) -> Blocks:
+def _renumber(selection: Blocks) -> list[BlockRows]:
     """Number the blocks of a shard consecutively, and mark each with the conditions that are decided for all."""
-    return Selection(
-        [
-            BlockRows(rows.block, rows.columns, rows.schema, number, rows.positions, rows.decided | selection.decided)
-            for number, rows in enumerate(selection.parts)
-        ]
-    )
+    return [
+        BlockRows(rows.block, rows.columns, rows.schema, number, rows.positions, rows.decided | selection.decided)
+        for number, rows in enumerate(selection.parts)
+    ]
 
 
 def _list_cold_shards(shards: Sequence[Shard]) -> list[Shard]:

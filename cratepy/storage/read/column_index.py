@@ -406,6 +406,11 @@ def _binary_search(index: memoryview, read: CellReader, span: _Span) -> memoryvi
 
 def _seems_unselective(spans: Sequence[_Span], read: CellReader, rows: int) -> bool:
     """Return True if a sample of the block suggests that too many rows match for an index to help."""
-    sample = [read(row) for row in range(0, rows, max(1, rows // (2 * _SELECTIVE)))]
-    matching = sum(value is not None and low <= value <= high for value in sample for low, high in spans)
+    sample = list(map(read, range(0, rows, max(1, rows // (2 * _SELECTIVE)))))
+    matching = 0
+    for low, high in spans:
+        if low == high:
+            matching += sample.count(low)
+        else:
+            matching += len([value for value in sample if value is not None and low <= value <= high])
     return matching * _SELECTIVE > max(len(sample), 2 * _SELECTIVE)

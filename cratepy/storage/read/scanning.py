@@ -63,6 +63,8 @@ _SEGMENT_NS: Final = 8_000
 _BOUNDS_NS: Final = 1_000
 _DECODE_NS: Final = 10
 _CELL_NS: Final = 1_000
+#: The time of a segment covers the bounds of this many blocks.
+_FEW_BLOCKS: Final = 8
 #: Extracting a key from any objects of a block takes at least this long.
 _EXTRACTION_NS: Final = 500_000
 T = TypeVar("T")
@@ -442,21 +444,30 @@ def live_blocks(
         chosen = {} if choose is None else choose(segments, layout)
     except SegmentDamaged as error:
         raise on_corrupt(error) from error
+    spend_work(_SEGMENT_NS * len(segments))
     blocks = []
     first = 0
     for live in segments:
         starts, deletes = live.segment.starts, live.deletes
         indexes = chosen.get(live.segment.key)
-        spend_work(_SEGMENT_NS + _BOUNDS_NS * len(starts if indexes is None else indexes))
-        try:
-            indexes = live.segment.matching_blocks(ranges, layout) if indexes is None else indexes
-        except SegmentDamaged as error:
-            raise on_corrupt(error) from error
+        tested_blocks = len(starts if indexes is None else indexes)
+        if tested_blocks > _FEW_BLOCKS:
+            spend_work(_BOUNDS_NS * tested_blocks)
+        if indexes is None:
+            try:
+                indexes = live.segment.matching_blocks(ranges, layout) if ranges else range(len(starts) - 1)
+            except SegmentDamaged as error:
+                raise on_corrupt(error) from error
         for index in indexes:
-            selection, start = _selection(live, index, cache), starts[index]
+            start = starts[index]
+            if deletes is None:
+                selection = None
+                preceding = first + start
+            else:
+                selection = _selection(live, index, cache)
+                preceding = first + start - deletes.range_cardinality(0, start)
             count = starts[index + 1] - start if selection is None else len(selection)
             if count:
-                preceding = first + start - (0 if deletes is None else deletes.range_cardinality(0, start))
                 blocks.append(LiveBlock(live, index, selection, count, preceding, layout, cache, on_corrupt))
         first += starts[-1] - (0 if deletes is None else len(deletes))
     return blocks

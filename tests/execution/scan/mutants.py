@@ -97,7 +97,7 @@ MUTANTS: Final = (
     Mutant("a binary search leaves out the rows at the upper bound", _RANGE_TESTS,
            "bisect_right(numbers, high, first)", "bisect_left(numbers, high, first)", _INDEX_TESTS),
     Mutant("a LIMIT stops a scan whose filter is undecided", "execution/scan/indexes/interface.py",
-           "if self.is_filter_decided(decided) and program.parents", "if program.parents", _INDEX_TESTS),
+           " and self.is_filter_decided(decided):", ":", _INDEX_TESTS),
     Mutant("a condition that one block has decided leaves the filter", "execution/scan/block_scan.py",
            "| find_decided(blocks) &", "| blocks[0].decided &", _INDEX_TESTS),
     Mutant("the rows of a directory are not shifted for deleted ones", "execution/scan/block_scan.py",

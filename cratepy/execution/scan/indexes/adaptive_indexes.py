@@ -10,10 +10,10 @@ from __future__ import annotations
 
 from typing import Final
 
-from cratepy.execution.scan.block_rows import BlockRows, row_count
+from cratepy.execution.scan.block_rows import BlockRows
 from cratepy.execution.scan.indexes.comparisons import plan_comparisons
 from cratepy.execution.scan.indexes.interface import Blocks, ScanRequest, Selection
-from cratepy.model.settings.access_paths import Declined, is_forced, pays
+from cratepy.model.settings.access_paths import Declined, is_forced
 from cratepy.storage.read.column_index import IndexSearch
 
 _NO_INDEX: Final = Declined("no index is built for the columns, or too many rows match")
@@ -24,16 +24,18 @@ def look_up_ranges(request: ScanRequest, given: Blocks) -> Blocks | Declined | N
     if given.decided or not request.bounds.ranges:
         return None  # Where a condition is decided, another index has chosen the rows already.
     comparisons = request.remember(plan_comparisons, given.parts)
-    if not pays(request.context, comparisons is None or not comparisons.uses_codes):
+    at_once = is_forced(request.context)
+    if comparisons is not None and comparisons.uses_codes and not at_once:
         return None  # Comparing dictionary codes is as fast as a lookup.
-    search = IndexSearch(request.bounds.ranges, at_once=is_forced(request.context))
+    search = IndexSearch(request.bounds.ranges, at_once=at_once)
     kept: list[BlockRows] = []
+    is_narrowed = False
     for rows in given.parts:
         candidates = search.candidate_rows(rows.block) if rows.positions is None else None
         if candidates is None:
             kept.append(rows)
-        elif len(candidates):
+            continue
+        is_narrowed = is_narrowed or len(candidates) < rows.row_count
+        if len(candidates):
             kept.append(rows.with_positions(candidates))
-    if row_count(kept) == row_count(given.parts):
-        return _NO_INDEX
-    return Selection(kept)
+    return Selection(kept) if is_narrowed else _NO_INDEX

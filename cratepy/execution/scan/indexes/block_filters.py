@@ -14,8 +14,8 @@ from cratepy.storage.segment.segment import Segment
 
 def skip_by_values(request: ScanRequest, given: Segments) -> Segments | None:
     """Skip the blocks whose filter rules out all values that a condition lists."""
-    for wanted in request.bounds.ranges:
-        if wanted.values or wanted.members:
+    for rows in given.parts:
+        if rows.blocks and rows.ranges and rows.live.segment.filters is not None:
             return narrow_segments(given, _ask_filters)
     return None
 

@@ -156,7 +156,7 @@ def compare_values(request: ScanRequest, given: Blocks) -> Blocks | Declined | N
     """Return the rows that pass the scan's plain comparisons, and decide those."""
     comparisons = request.remember(plan_comparisons, given.parts)
     if comparisons is None:
-        return _NO_COMPARISON
+        return _NO_COMPARISON if request.program.conditions else None
     if not comparisons.conditions & ~given.decided:
         return None  # A directory of series has decided them all.
     decided = comparisons.conditions | given.decided

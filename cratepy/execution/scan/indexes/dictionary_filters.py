@@ -64,6 +64,17 @@ _ENTRY_BYTES: Final = 512
 RowTest = Callable[[int], np.ndarray | None]
 
 
+class _OrderedConditions(msgspec.Struct, frozen=True):
+    """The conditions that can be tested in the dictionaries of a block."""
+
+    #: Those on keys of objects come last, so that a key is extracted only from the rows that the columns leave.
+    ordered: Sequence[SeriesCondition]
+    #: The mask of those on keys.
+    on_keys: int
+    #: The mask of those that read only what the caller knows to be constant in a series.
+    on_series: int
+
+
 class _ColumnConditions(msgspec.Struct):
     """The conditions of a filter that read only one column, and their mask."""
 
@@ -82,23 +93,21 @@ def choose_conditions(request: ScanRequest, given: Segments) -> Segments | None:
         decided_elsewhere |= rows.decided
     if not decided_elsewhere and not request.series_sources:
         return None
-    if all(rows.live.segment.has_directory for rows in given.parts):
+    if all([rows.live.segment.has_directory for rows in given.parts]):  # noqa: C419 - it is faster
         return None
-    layout = given.parts[0].layout
-    conditions = [
-        condition
-        for condition in list_series_conditions(request)
-        if condition.options and (condition.bits & decided_elsewhere or _names_series(request, condition, layout))
-    ]
-    if not conditions:
+    conditions = request.remember(_order_conditions, given.parts[0].layout)
+    pending = 0
+    key_sources = set()
+    for condition in conditions.ordered:
+        if condition.bits & (decided_elsewhere | conditions.on_series):
+            pending |= condition.bits
+            if condition.bits & conditions.on_keys:
+                key_sources.update([test.source for test in condition.tests])
+    if not pending:
         return None
-    on_keys = [condition for condition in conditions if _reads_key(condition, layout)]
-    untested_keys = set()
-    if len(on_keys) < len(conditions):
-        # In `metric = 'up' AND labels['pod'] = 'a'`, the pod is extracted only from the rows of that metric. Asking
-        # for its bounds would extract it from all rows.
-        untested_keys = {test.source for condition in on_keys for test in condition.tests}
-    pending = sum([condition.bits for condition in conditions])
+    # In `metric = 'up' AND labels['pod'] = 'a'`, the pod is extracted only from the rows of that metric. Asking for its
+    # bounds would extract it from all rows.
+    untested_keys = key_sources if pending & ~conditions.on_keys else ()
     parts = []
     for rows in given.parts:
         if rows.live.segment.has_directory:
@@ -111,13 +120,29 @@ def choose_conditions(request: ScanRequest, given: Segments) -> Segments | None:
 
 def decide_pending_conditions(request: ScanRequest, given: Blocks) -> Blocks | None:
     """Test in each block the conditions that :func:`choose_conditions` has marked."""
-    first_pending = next((rows for rows in given.parts if rows.pending), None)
-    if first_pending is None:
-        return None
-    # Keys come last, so that they are extracted only from the rows that the columns leave.
-    conditions = sorted(list_series_conditions(request), key=partial(_reads_key, layout=first_pending.block.layout))
-    tested = [_test_block(request, rows, conditions) if rows.pending else rows for rows in given.parts]
-    return Selection([rows for rows in tested if rows.row_count])
+    for rows in given.parts:
+        if rows.pending:
+            conditions = request.remember(_order_conditions, rows.block.layout).ordered
+            tested = [_test_block(request, part, conditions) if part.pending else part for part in given.parts]
+            return Selection([part for part in tested if part.positions is None or len(part.positions)])
+    return None
+
+
+def _order_conditions(request: ScanRequest, layout: Layout) -> _OrderedConditions:
+    """Sort the scan's conditions for the blocks without a directory. All shards of a table have the same keys."""
+    on_columns, on_keys = list[SeriesCondition](), list[SeriesCondition]()
+    key_conditions = series_conditions = 0
+    for condition in list_series_conditions(request):
+        if not condition.options:
+            continue  # It has tests only for a directory.
+        if _reads_key(condition, layout):
+            on_keys.append(condition)
+            key_conditions |= condition.bits
+        else:
+            on_columns.append(condition)
+        if request.series_sources and _names_series(request, condition, layout):
+            series_conditions |= condition.bits
+    return _OrderedConditions([*on_columns, *on_keys], key_conditions, series_conditions)
 
 
 def _names_series(request: ScanRequest, condition: SeriesCondition, layout: Layout) -> bool:

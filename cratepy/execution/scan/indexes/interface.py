@@ -58,7 +58,6 @@ class ScanRequest:
         "account_for_block",
         "bounds",
         "context",
-        "matcher_conditions",
         "matchers",
         "program",
         "reducer",
@@ -86,8 +85,6 @@ class ScanRequest:
         #: Conditions beyond the filter, whose bits follow those of the filter. The caller tests those that stay
         #: undecided, so an index may ignore them.
         self.matchers = self._number_matchers(matchers) if matchers else ()
-        #: The mask of all matchers.
-        self.matcher_conditions = ((1 << len(self.matchers)) - 1) << len(program.conditions)
         #: The columns that the caller knows to be constant in a series, such as a metric's name and its labels.
         self.series_sources = series_sources
         self.reducer = reducer
@@ -122,11 +119,15 @@ class ScanRequest:
             return False
         return exact.range.values <= test.values
 
+    @property
+    def matcher_conditions(self) -> int:
+        """The mask of all matchers."""
+        return ((1 << len(self.matchers)) - 1) << len(self.program.conditions)
+
     def copy_conditions(self, context: StatementContext) -> ScanRequest:
         """Return a request with the same conditions and no reducer, which another thread may use."""
         copy = ScanRequest(self.program, context, series_sources=self.series_sources)
         copy.matchers = self.matchers
-        copy.matcher_conditions = self.matcher_conditions
         return copy
 
     def is_filter_decided(self, decided: int) -> bool:
@@ -138,7 +139,7 @@ class ScanRequest:
         program = self.program
         if program.plan.filter is None:
             return program.plan.limit
-        if self.is_filter_decided(decided) and program.parents and isinstance(program.parents[0], Limit):
+        if program.parents and isinstance(program.parents[0], Limit) and self.is_filter_decided(decided):
             return limit_end(program.parents[0], self.context)
         return None
 
@@ -217,12 +218,15 @@ Index = SegmentIndex | ShardIndex | ScanIndex | EngineIndex
 
 def narrow_segments(given: Segments, choose_blocks: Callable[[SegmentRows], Sequence[int]]) -> Segments | None:
     """Keep in each segment the blocks that a function chooses among its own. Return None if it drops none."""
-    narrowed: list[SegmentRows] | None = None
-    for number, rows in enumerate(given.parts):
-        if not rows.blocks:
-            continue
-        chosen = choose_blocks(rows)
-        if len(chosen) < len(rows.blocks):
-            narrowed = narrowed or list(given.parts)
-            narrowed[number] = rows.with_blocks(chosen)
-    return None if narrowed is None else Selection(narrowed, given.decided)
+    kept = []
+    is_narrowed = False
+    for rows in given.parts:
+        blocks = rows.blocks
+        chosen = choose_blocks(rows) if blocks else blocks
+        if len(chosen) == len(blocks):
+            kept.append(rows)
+        else:
+            is_narrowed = True
+            if chosen:
+                kept.append(rows.with_blocks(chosen))
+    return Selection(kept, given.decided) if is_narrowed else None

@@ -6,19 +6,21 @@ each path: it is taken if any answer narrowed the rows. The path's group, such a
 
 from __future__ import annotations
 
+import functools
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, TypeVar
 
 import msgspec
 import numpy as np
 from pyroaring import BitMap
 
+from cratepy import limits
 from cratepy.execution.scan.block_rows import BlockRows
 from cratepy.execution.scan.indexes.interface import Blocks, EngineIndex, Index, ScanRequest, SegmentRows, Selection
 from cratepy.execution.scan.indexes.order import INDEXES
 from cratepy.execution.scan.pre_execution import PreExecution
-from cratepy.model.settings.access_paths import TAKEN, AccessPath, Declined, PathWork, add_notes
+from cratepy.model.settings.access_paths import TAKEN, AccessPath, Declined, PathNotes, PathWork, add_notes
 
 _Part = TypeVar("_Part")
 
@@ -42,30 +44,41 @@ class IndexNotes:
         self._reasons: dict[Index, str] = {}
         self._measurements: dict[Index, _Measurement] = {}
 
-    def ask(self, index: Index, given: Selection[_Part]) -> Selection[_Part]:
-        """Return the rows that an index leaves, which are the given ones unless it is taken."""
-        choose: Callable[..., Any] = index.choose
-        if not self._request.context.is_profiled:
-            answer = choose(self._request, given)
-            return given if answer is None else self._record(index, given, answer)
-        started = time.perf_counter()
-        left = self._record(index, given, choose(self._request, given))
-        self._measure(index, left, started)
-        return left
+    def ask(self, indexes: Sequence[Index], selection: Selection[_Part], *, enough: int = 0) -> Selection[_Part]:
+        """Ask indexes of one kind in turn, and return the rows that they leave.
 
-    async def ask_with_engine(self, index: EngineIndex, given: Blocks, steps: PreExecution) -> Blocks:
-        """Do what :meth:`ask` does, for an index that waits for the engine."""
-        started = time.perf_counter()
-        left = self._record(index, given, await index.choose(self._request, given, steps))
-        if self._request.context.is_profiled:
-            self._measure(index, left, started)
-        return left
+        The remaining ones are not asked once no part is left, or once the conditions ``enough`` are decided. This runs
+        for every shard of every scan, so an index that does not apply costs only its own call.
+        """
+        request = self._request
+        is_profiled = request.context.is_profiled
+        for index in indexes:
+            choose: Callable[..., Any] = index.choose
+            started = time.perf_counter() if is_profiled else 0.0
+            answer = choose(request, selection)
+            if answer is not None:
+                selection = self._record(index, selection, answer)
+            if is_profiled:
+                self._measure(index, selection, started)
+            if not selection.parts or (enough and selection.decided & enough == enough):
+                break
+        return selection
 
-    def _record(
-        self, index: Index, given: Selection[_Part], answer: Selection[_Part] | Declined | None
-    ) -> Selection[_Part]:
-        if answer is None:
-            return given
+    async def ask_with_engine(self, indexes: Sequence[EngineIndex], selection: Blocks, steps: PreExecution) -> Blocks:
+        """Do what :meth:`ask` does, for indexes that wait for the engine."""
+        for index in indexes:
+            started = time.perf_counter()
+            answer = await index.choose(self._request, selection, steps)
+            if answer is not None:
+                selection = self._record(index, selection, answer)
+            if self._request.context.is_profiled:
+                self._measure(index, selection, started)
+            if not selection.parts:
+                break
+        return selection
+
+    def _record(self, index: Index, given: Selection[_Part], answer: Selection[_Part] | Declined) -> Selection[_Part]:
+        """Note an answer, and return the rows that it leaves."""
         if isinstance(answer, Declined):
             self._reasons.setdefault(index, answer.reason)
             return given
@@ -86,23 +99,15 @@ class IndexNotes:
         """Add the notes of the answers so far to those of the statement."""
         if not self._reasons:
             return
-        # The last index of a path or a group speaks for it, but one that declined never overrides one that was taken.
-        speakers: dict[AccessPath, Index] = {}
-        reasons = self._reasons
-        for index in INDEXES:
-            if index in reasons:
-                for path in index.path.with_group:
-                    if reasons[index] == TAKEN or path not in speakers or reasons[speakers[path]] != TAKEN:
-                        speakers[path] = index
         context = self._request.context
         if context.is_profiled:
-            notes = {(path.value, reasons[index]): self._describe_work(path, index) for path, index in speakers.items()}
-            add_notes(context.path_notes, dict(notes))
+            speakers = _choose_speakers(self._reasons)
+            work = {(path, self._reasons[index]): self._describe_work(path, index) for path, index in speakers.items()}
+            add_notes(context.path_notes, PathNotes(work.items()))
+            self._measurements = {}
         else:
-            for path, index in speakers.items():
-                context.path_notes[path, reasons[index]] = None
+            context.path_notes.update(_list_notes(tuple(self._reasons.items())))
         self._reasons = {}
-        self._measurements = {}
 
     def _describe_work(self, path: AccessPath, speaker: Index) -> PathWork:
         """Return the time of all indexes of a path or a group, and what was left after the one that speaks for it."""
@@ -111,6 +116,27 @@ class IndexNotes:
         if self._reasons[speaker] != TAKEN:
             return PathWork(seconds=seconds)
         return PathWork(measured[speaker].rows, measured[speaker].blocks, seconds)
+
+
+def _choose_speakers(reasons: Mapping[Index, str]) -> dict[AccessPath, Index]:
+    """Return for each path and group the index whose answer becomes its note.
+
+    That is the last one in the list that was taken or, if none was, the last one that declined.
+    """
+    speakers: dict[AccessPath, Index] = {}
+    for index in INDEXES:
+        if index in reasons:
+            for path in index.path.with_group:
+                if reasons[index] == TAKEN or path not in speakers or reasons[speakers[path]] != TAKEN:
+                    speakers[path] = index
+    return speakers
+
+
+@functools.lru_cache(maxsize=limits.PATH_COMBINATIONS_MAX)
+def _list_notes(answers: tuple[tuple[Index, str], ...]) -> PathNotes:
+    """Return the notes for a combination of answers. Scans have few combinations, and a small one would notice this."""
+    reasons = dict(answers)
+    return {(path, reasons[index]): None for path, index in _choose_speakers(reasons).items()}
 
 
 def _count_rows_by_block(part: SegmentRows | BlockRows) -> Sequence[int]:

@@ -43,10 +43,12 @@ def narrow_positions(
         kept: np.ndarray = positions[compare(block, positions, wanted)]
         return kept
 
-    may_use_postings = bool(values) and not is_closed(AccessPath.ADAPTIVE_INDEXES, context)
+    at_once = bool(values) and is_forced(context)
+    is_listable = at_once or (bool(values) and block.row_count >= POSTINGS_ROWS_MIN)
+    may_use_postings = is_listable and not is_closed(AccessPath.ADAPTIVE_INDEXES, context)
     if may_use_postings:
         # `host IN ('a', 'b')` joins the posting lists of the two hosts, if the column has any.
-        found = find_in_postings(block, source, values, at_once=is_forced(context))
+        found = find_in_postings(block, source, values, at_once=at_once)
         if found is not None:
             take_path(AccessPath.ADAPTIVE_INDEXES, context)
             return found

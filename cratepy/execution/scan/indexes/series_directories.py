@@ -20,14 +20,24 @@ from cratepy.model.plan.walk import column_ids
 from cratepy.model.settings.access_paths import Declined, pays
 from cratepy.storage.operations import ColumnRange
 from cratepy.storage.read.series_selection import SegmentSeries
+from cratepy.storage.segment.blocks import Layout
+from cratepy.storage.segment.series_directory import SeriesDirectory
 
 _TOO_MANY_SERIES: Final = Declined("too many series pass the conditions")
 
 
 def choose_series(request: ScanRequest, given: Segments) -> Segments | Declined | None:
     """Keep the rows of the series that pass, in each segment in which those are few."""
-    if not _has_useful_directory(request, given.parts):
-        return None
+    if request.text_matches:
+        return None  # The text index usually leaves fewer rows than a directory would.
+    for rows in given.parts:
+        directory = rows.live.segment.directory
+        if directory is not None and _may_help(request, directory, rows.layout):
+            return _choose_in_directories(request, given)
+    return None
+
+
+def _choose_in_directories(request: ScanRequest, given: Segments) -> Segments | Declined | None:
     selected = _select_series(request, given.parts)
     if request.reducer is not None:
         # A reducer may drop a row in favour of another only if it knows that the other one passes.
@@ -54,19 +64,13 @@ def choose_series(request: ScanRequest, given: Segments) -> Segments | Declined 
     return _TOO_MANY_SERIES if any(series.decided for series in selected.values()) else None
 
 
-def _has_useful_directory(request: ScanRequest, segments: Sequence[SegmentRows]) -> bool:
-    """Return True if some segment has a directory that may know a column of the conditions."""
-    if request.text_matches:
-        return False  # The text index usually leaves fewer rows than a directory would.
-    for rows in segments:
-        directory = rows.live.segment.directory
-        if directory is None:
-            continue
-        if request.matchers or request.reducer or request.series_sources:
+def _may_help(request: ScanRequest, directory: SeriesDirectory, layout: Layout) -> bool:
+    """Return True if a directory may know a column of the conditions."""
+    if request.matchers or request.reducer or request.series_sources:
+        return True
+    for source in request.program.analyze(_list_filtered_sources):  # noqa: SIM110 - it is faster
+        if directory.is_constant(source, layout):
             return True
-        for source in request.program.analyze(_list_filtered_sources):
-            if directory.is_constant(source, rows.layout):
-                return True
     return False
 
 
@@ -130,5 +134,7 @@ def _list_untested_ranges(
     tested = {series.time_source}
     for condition in list_series_conditions(request):
         if condition.bits & series.decided:
-            tested.update([test.source for test in condition.tests])
+            for tests in condition.options:
+                for test in tests:
+                    tested.add(test.source)
     return [wanted for wanted in ranges if wanted.source not in tested]

@@ -16,7 +16,7 @@ from cratepy.storage.read.time_slices import TimeSlicer
 
 def replace_sorted_runs(request: ScanRequest, given: Blocks) -> Blocks | None:
     """Replace the blocks of sorted runs by those of their slices that overlap the scan's time."""
-    if not _may_gain(request, given):
+    if len(given.parts) < 2 or not _may_gain(request, given):
         return None
     columns, schema = given.parts[0].columns, given.parts[0].schema
     sources = [column.source for column in columns]
@@ -37,7 +37,7 @@ def _may_gain(request: ScanRequest, given: Blocks) -> bool:
     ranges = request.bounds.ranges
     if not request.program.is_aggregated:
         return False  # It may need just a few rows, which the blocks of a run give more cheaply.
-    if len(given.parts) < 2 or not (ranges or request.searched_source):
+    if not (ranges or request.searched_source):
         return False
     if request.text_matches:
         return False  # The text index knows the rows by their positions in the blocks.
