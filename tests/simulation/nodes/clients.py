@@ -16,7 +16,7 @@ from tests.simulation.nodes.world import World
 #: The number of rows that all clients write. Each other row is inserted by a single client.
 SHARED_ROWS: Final = 6
 #: The number of shared rows that get half of the reads and updates, and all upserts.
-_HOT_ROWS: Final = 2
+HOT_ROWS: Final = 2
 #: The possible statement rates per client, assuming immediate replies.
 _STATEMENTS_PER_S: Final = (5, 5, 30)
 #: The possible numbers of rows of an insert with several. The largest is written on a worker thread.
@@ -65,7 +65,7 @@ class Client:
     async def _act(self, node: Process) -> None:
         row = self._chance.choice([row for row in self._ledger.rows if row >= 0])
         # Clients must often meet on one row, however many rows have been inserted.
-        shared_row = self._chance.randrange(_HOT_ROWS)
+        shared_row = self._chance.randrange(HOT_ROWS)
         if self._chance.random() < 0.5:
             row = shared_row
         kind = self._chance.random()
@@ -74,12 +74,12 @@ class Client:
                 await self.append(node, row)
             elif kind < 0.3:
                 await self._upsert(node, shared_row)
-            elif kind < 0.5:
+            elif kind < 0.55:
                 await self._compare_and_set(node, row)
-            elif kind < 0.6:
+            elif kind < 0.63:
                 self._inserted += 1
                 await self.insert(node, 1000 * (self._number + 1) + self._inserted)
-            elif kind < 0.66:
+            elif kind < 0.69:
                 await self._insert_batch(node, self._chance.choice(_BATCH_ROWS))
             else:
                 await self.read(node, row)
@@ -143,6 +143,8 @@ class Client:
             _UPSERT_IF_WORDS: (words,),
         }
         statement = self._chance.choice([*conditions])
+        # A client that pauses lets the write of another come in between.
+        await trio.sleep(self._chance.choice((0, 0.1, 0.3)))
         word = self._ledger.begin_write(row)
         count = await node.sql(statement, (f"{words}{word} ", row, *conditions[statement]), (TEXT, INTEGER))
         self._check_row_count(node, row, word, count, must_be_there=False)

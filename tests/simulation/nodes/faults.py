@@ -8,6 +8,8 @@ import trio
 
 from cratepy.errors import CrateError
 from cratepy.model.catalog.names import RelationName
+from cratepy.model.cluster.routing import shard_router
+from tests.simulation.nodes.clients import HOT_ROWS
 from tests.simulation.nodes.node import ConnectionLost
 from tests.simulation.nodes.world import World
 
@@ -15,17 +17,30 @@ from tests.simulation.nodes.world import World
 async def inject_until(world: World, end: float) -> None:
     """Inject faults, some overlapping, until ``end``.
 
-    Some histories have mostly relocations, some mostly crashes, and some mostly frozen nodes.
+    Some histories have mostly relocations, crashes, frozen nodes, or writes that are lost with their primary.
     """
     chance = world.chance.stream("faults")
-    faults = (_crash, _crash_all, _isolate, _cut_some, _delay, _move_a_copy, _reset, _heal, _interrupt, _freeze)
+    faults = (
+        _crash,
+        _crash_all,
+        _isolate,
+        _cut_some,
+        _delay,
+        _move_a_copy,
+        _reset,
+        _heal,
+        _interrupt,
+        _freeze,
+        _lose_unreplicated_writes,
+    )
     weights = chance.choice(
         (
-            (3, 1, 2, 3, 1, 1, 1, 1, 1, 2),
-            (3, 1, 2, 3, 1, 1, 1, 1, 1, 2),
-            (1, 0, 0, 1, 1, 9, 1, 1, 9, 1),
-            (8, 3, 1, 0, 1, 1, 0, 1, 1, 1),
-            (3, 0, 0, 0, 1, 2, 0, 1, 2, 8),
+            (3, 1, 2, 3, 1, 1, 1, 1, 1, 2, 1),
+            (3, 1, 2, 3, 1, 1, 1, 1, 1, 2, 1),
+            (1, 0, 0, 1, 1, 9, 1, 1, 9, 1, 0),
+            (8, 3, 1, 0, 1, 1, 0, 1, 1, 1, 1),
+            (3, 0, 0, 0, 1, 2, 0, 1, 2, 8, 1),
+            (0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 9),
         )
     )
     pause_s = chance.choice((2.5, 0.5))
@@ -63,6 +78,27 @@ async def _crash(world: World, chance: Random) -> None:
     world.crash(victim, is_power_cut=chance.random() < 0.5)
     await trio.sleep(chance.choice((0.05, 1, 5)))
     world.start(victim)
+
+
+async def _lose_unreplicated_writes(world: World, chance: Random) -> None:
+    """Cut a primary off from a replica, and kill its node while others may have read the writes that only it has."""
+    newest = max((process.cluster.state for process in world.living), key=lambda state: state.version)
+    if (table := newest.table(RelationName("doc", "t"))) is None:
+        return
+    row = str(chance.randrange(HOT_ROWS))
+    copies = table.routing[shard_router(table.definition)(row)].copies
+    homes = [newest.nodes[copy.node_id].name for copy in copies if copy.node_id and copy.state == "started"]
+    if len(homes) < 2:
+        return
+    link = homes[0], homes[1]
+    world.cut({**world.network.cuts, link: None})
+    await trio.sleep(chance.uniform(0.1, 0.8))
+    world.crash(homes[0], is_power_cut=False)
+    # The reset keeps the bytes that the cut has held back from reaching the replica.
+    world.network.reset(*link)
+    await trio.sleep(0.5)
+    world.cut({way: None for way in world.network.cuts if way != link})
+    world.start(homes[0])
 
 
 async def _crash_all(world: World, chance: Random) -> None:
