@@ -207,5 +207,6 @@ def test_cached_attributes_are_those_of_points_that_are_converted_one_by_one(mon
         monkeypatch.setattr(otlp_attributes, "_CACHED_POINTS_MIN", 10**9)
         expected = describe(body)
         monkeypatch.setattr(otlp_attributes, "_CACHED_POINTS_MIN", 1)
+        monkeypatch.setattr(limits, "FEW_ROWS_MAX", chance.choice([0, 64]))
         assert [describe(body, cache=cache.for_user("u")) for cache in (large, large, small)] == [expected] * 3
     assert large.size

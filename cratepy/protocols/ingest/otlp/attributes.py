@@ -4,12 +4,15 @@ from __future__ import annotations
 
 from base64 import b64encode
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
+import numpy as np
+import pyarrow as pa
 from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 from opentelemetry.proto.metrics.v1 import metrics_pb2
 from opentelemetry.proto.resource.v1.resource_pb2 import Resource
 
+from cratepy import limits
 from cratepy.protocols.ingest.fixed_tables import encode_json
 from cratepy.protocols.ingest.series import KeyByKey, SeriesIdentity
 from cratepy.protocols.ingest.series_cache import KnownSeries
@@ -50,15 +53,31 @@ def describe_resource(resource: Any, cache: KnownSeries) -> tuple[str | None, by
     return found.metric, found.labels
 
 
-def list_point_attributes(data: Any, cache: KnownSeries) -> list[bytes | None] | None:
-    """Return the JSON text of the attributes of each point of a gauge, a sum and so on, or None if it has few."""
+class EncodedAttributes(NamedTuple):
+    """The attributes of each point of a metric as they were sent, and what converts one of them."""
+
+    keys: list[bytes]
+    reader: KeyByKey
+
+
+def list_point_attributes(data: Any) -> EncodedAttributes | None:
+    """Return the encoded attributes of the points of a gauge, a sum and so on, or None if it has few points."""
     if len(data.data_points) < _CACHED_POINTS_MIN:
         return None
-    attributes_only, convert = _POINT_READERS[data.DESCRIPTOR.name]
+    attributes_only, reader = _POINT_READERS[data.DESCRIPTOR.name]
     points = attributes_only.FromString(data.SerializeToString())
     points.DiscardUnknownFields()
-    keys = _ENCODED_POINTS.FromString(points.SerializeToString()).points[:]
-    return [None if found is None else found.labels for found in cache.identify_each(keys, convert)]
+    return EncodedAttributes(_ENCODED_POINTS.FromString(points.SerializeToString()).points[:], reader)
+
+
+def convert_point_attributes(encoded: EncodedAttributes, cache: KnownSeries) -> list[bytes]:
+    """Return the JSON text of each point's attributes."""
+    keys, reader = encoded
+    if len(keys) <= limits.FEW_ROWS_MAX:
+        return [found.labels for found in cache.identify_each(keys, reader) if found is not None]
+    series = cache.identify(keys, reader).series
+    texts: list[bytes] = series.read_labels(np.arange(len(keys))).view(pa.binary()).to_pylist()
+    return texts
 
 
 def _convert_resource(encoded: bytes) -> SeriesIdentity:

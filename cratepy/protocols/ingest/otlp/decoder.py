@@ -10,7 +10,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
-from itertools import repeat
 from typing import Any, Final
 
 import msgspec
@@ -42,6 +41,7 @@ from cratepy.protocols.ingest.otlp.attributes import (
     list_point_attributes,
 )
 from cratepy.protocols.ingest.otlp.log_columns import decode_log_columns
+from cratepy.protocols.ingest.otlp.point_series import PointSeries
 from cratepy.protocols.ingest.otlp.tables import LOGS, METRICS, SPANS
 from cratepy.protocols.ingest.protobuf.message_reader import MessageReader, check_kind, descriptor_of
 from cratepy.protocols.ingest.series import series_id
@@ -332,6 +332,7 @@ def _convert_link(link: Any) -> Row:
 
 
 def _add_metrics(reader: MessageReader, scopes: Iterable[_Scope], records: RecordCollector, cache: KnownSeries) -> None:
+    series = PointSeries(cache, records.allowance)
     for parts, origin, origin_id in scopes:
         for part in parts:
             metric, data_parts = reader.open(part, "data")
@@ -342,10 +343,11 @@ def _add_metrics(reader: MessageReader, scopes: Iterable[_Scope], records: Recor
                 continue
             has_data = False
             for data_part in data_parts:
-                _add_points(reader, metric, data_part, (origin, origin_id), records, cache)
+                _add_points(reader, metric, data_part, (origin, origin_id), records, series)
                 has_data = True
             if not has_data and not records.outcome.warnings:
                 records.outcome.warnings.append(f"Metric {shorten(metric.name)!r} has no data of a known kind")
+    series.finish()
 
 
 def _add_points(
@@ -354,7 +356,7 @@ def _add_points(
     data_part: Any,
     origin: tuple[Row, bytes],
     records: RecordCollector,
-    cache: KnownSeries,
+    series: PointSeries,
 ) -> None:
     """Add the data points of one metric. ``origin`` has the columns for their origin, and its id."""
     kind = _METRIC_KINDS[descriptor_of(data_part).name]
@@ -374,8 +376,9 @@ def _add_points(
     metric_id = series_id(origin[1] + encode_json([shared[name] for name in _METRIC_IDENTITY]))
     is_delta, has_lists = shared["temporality"] == "delta", convert is not _convert_number
     # A message that had to be split comes without its points.
-    texts = list_point_attributes(data, cache) or repeat(None)
-    for part, text in zip(parts, texts, strict=False):
+    encoded = list_point_attributes(data)
+    rows, attributes = [], []
+    for index, part in enumerate(parts):
         try:
             point = reader.parse(part)
             if not (time_ns := point.time_unix_nano) or not shared["metric"]:
@@ -383,26 +386,30 @@ def _add_points(
         except InvalidRecord as error:
             records.refuse(error)
             continue
-        attributes, values = text or encode_json(convert_attributes(point.attributes)), convert(point)
-        start_ns, exemplars = (
-            point.start_time_unix_nano,
-            _encode_objects(getattr(point, "exemplars", ()), _convert_exemplar),
-        )
+        values, start_ns = convert(point), point.start_time_unix_nano
+        exemplars = _encode_objects(getattr(point, "exemplars", ()), _convert_exemplar)
         row = {
             "time": time_ns // 1000,
             "start_time": _convert_time(start_ns),
-            "attributes": attributes,
-            "series_id": series_id(b"%d %b" % (metric_id, attributes)),
+            "attributes": None,  # `PointSeries` sets these two.
+            "series_id": None,
             # Deltas add up, so each one counts that differs in any way. This id is stored, so it never changes.
             "point_id": series_id(_encode_exactly((time_ns, start_ns, values))) if is_delta else time_ns % 1000,
             "exemplars": exemplars,
             "flags": point.flags or None,
             **values,
         }
-        extra_bytes = JSON_FACTOR * (len(attributes) + len(exemplars or b""))
+        rows.append(row)
+        extra_bytes = JSON_FACTOR * len(exemplars or b"")
+        if encoded is None:
+            attributes.append(encode_json(convert_attributes(point.attributes)))
+            extra_bytes += JSON_FACTOR * len(attributes[-1])
+        else:
+            attributes.append(encoded.keys[index])
         if has_lists:
             extra_bytes += ELEMENT_BYTES * sum(len(value) for value in values.values() if isinstance(value, list))
         records.add(METRICS, row, extra_bytes, shared=shared)
+    series.add(rows, metric_id, attributes, None if encoded is None else encoded.reader)
 
 
 def _convert_number(point: Any) -> Row:
