@@ -174,6 +174,15 @@ class RecordCollector:
         rows.shared.append(shared)
         rows.positions.append(self.advance(1))
 
+    def add_all(self, table: FixedTable, rows: Sequence[Row], *, shared: Row) -> None:
+        """Do what :meth:`add` does for each of some rows. The caller counts the memory of their JSON and lists."""
+        # Four more cells allow for values that the caller sets later.
+        self.allowance.take(_CELL_BYTES * (sum(map(len, rows)) + len(rows) * (len(shared) + 4)))
+        table_rows = self._tables.get(table.name) or self._tables.setdefault(table.name, _TableRows(table))
+        table_rows.unshared.extend(rows)
+        table_rows.shared.extend([shared] * len(rows))
+        table_rows.positions.extend(range(self.count + 1, self.advance(len(rows)) + 1))
+
     def add_rows(self, table: FixedTable, rows: list[Row], positions: list[int]) -> None:
         """Add all records of a table at once as rows. They have got their positions from :meth:`advance`."""
         self._tables[table.name] = _TableRows(table, rows, [_NOTHING_SHARED] * len(rows), positions)

@@ -69,6 +69,8 @@ _METRIC_KINDS: Final = {
     "ExponentialHistogram": "exponential_histogram",
     "Summary": "summary",
 }
+#: The rows of a metric's points that are built before their memory is counted.
+_UNCOUNTED_POINTS_MAX: Final = 64
 #: Unlike JSON, MessagePack tells NaN from the infinities.
 _encode_exactly: Final = msgspec.msgpack.Encoder(order="sorted").encode
 
@@ -377,39 +379,50 @@ def _add_points(
     is_delta, has_lists = shared["temporality"] == "delta", convert is not _convert_number
     # A message that had to be split comes without its points.
     encoded = list_point_attributes(data)
-    rows, attributes = [], []
+    rows: list[Row] = []
+    attributes: list[bytes] = []
+
+    def add_rows() -> None:
+        if not rows:
+            return
+        records.add_all(METRICS, rows, shared=shared)
+        series.add(rows, metric_id, attributes, None if encoded is None else encoded.reader)
+        rows.clear()
+        attributes.clear()
+
     for index, part in enumerate(parts):
         try:
             point = reader.parse(part)
             if not (time_ns := point.time_unix_nano) or not shared["metric"]:
                 raise InvalidRecord("A data point needs a time, and its metric needs a name")
         except InvalidRecord as error:
+            add_rows()  # The points before this one get their positions first.
             records.refuse(error)
             continue
-        values, start_ns = convert(point), point.start_time_unix_nano
-        exemplars = _encode_objects(getattr(point, "exemplars", ()), _convert_exemplar)
-        row = {
-            "time": time_ns // 1000,
-            "start_time": _convert_time(start_ns),
-            "attributes": None,  # `PointSeries` sets these two.
-            "series_id": None,
-            # Deltas add up, so each one counts that differs in any way. This id is stored, so it never changes.
-            "point_id": series_id(_encode_exactly((time_ns, start_ns, values))) if is_delta else time_ns % 1000,
-            "exemplars": exemplars,
-            "flags": point.flags or None,
-            **values,
-        }
-        rows.append(row)
-        extra_bytes = JSON_FACTOR * len(exemplars or b"")
+        row = convert(point)
+        if has_lists:
+            elements = sum(len(value) for value in row.values() if isinstance(value, list))
+            records.allowance.take(ELEMENT_BYTES * elements)
+        start_ns = point.start_time_unix_nano
+        # Deltas add up, so each one counts that differs in any way. This id is stored, so it never changes.
+        row["point_id"] = series_id(_encode_exactly((time_ns, start_ns, row))) if is_delta else time_ns % 1000
+        row["time"] = time_ns // 1000
+        if start_ns:
+            row["start_time"] = start_ns // 1000
+        if point.flags:
+            row["flags"] = point.flags
+        if kind != "summary" and point.exemplars:
+            row["exemplars"] = _encode_objects(point.exemplars, _convert_exemplar)
+            records.allowance.take(JSON_FACTOR * len(row["exemplars"]))
         if encoded is None:
             attributes.append(encode_json(convert_attributes(point.attributes)))
-            extra_bytes += JSON_FACTOR * len(attributes[-1])
+            records.allowance.take(JSON_FACTOR * len(attributes[-1]))
         else:
             attributes.append(encoded.keys[index])
-        if has_lists:
-            extra_bytes += ELEMENT_BYTES * sum(len(value) for value in values.values() if isinstance(value, list))
-        records.add(METRICS, row, extra_bytes, shared=shared)
-    series.add(rows, metric_id, attributes, None if encoded is None else encoded.reader)
+        rows.append(row)
+        if len(rows) == _UNCOUNTED_POINTS_MAX:
+            add_rows()
+    add_rows()
 
 
 def _convert_number(point: Any) -> Row:
