@@ -35,12 +35,13 @@ from cratepy.records import dataclass
 from cratepy.server.ingest.statuses import is_fault_of_rows
 from cratepy.server.ingest.tables import find_table
 from cratepy.server.session.session import Session
-from cratepy.types import lazy_compute as pc
+from cratepy.types.fixed_width import view_numbers
 from cratepy.types.time_spans import Spans, subtract, unite
 
 _TRUNCATION: Final = re.compile(r"date_trunc\('(hour|day|week|month|year)', \"?(\w+)\"?\)")
 #: The NumPy unit and the number of such units for each length of a partition.
 _LENGTHS: Final = {"hour": ("h", 1), "day": ("D", 1), "week": ("D", 7), "month": ("M", 1), "year": ("Y", 1)}
+_TICKS_PER_S: Final = {"s": 1, "ms": 10**3, "us": 10**6, "ns": 10**9}
 _MICROS: Final = pa.timestamp("us", "UTC")
 
 
@@ -220,8 +221,8 @@ def _find_times(batch: Batch, name: str) -> tuple[int, int] | None:
     array = points.column(name)
     if not pa.types.is_timestamp(array.type) or array.null_count or not len(array):
         return None
-    ticks_per_s, extent = {"s": 1, "ms": 10**3, "us": 10**6, "ns": 10**9}[array.type.unit], pc.min_max(array)
-    return extent["min"].value * 10**6 // ticks_per_s, extent["max"].value * 10**6 // ticks_per_s + 1
+    ticks, ticks_per_s = view_numbers(array), _TICKS_PER_S[array.type.unit]
+    return int(ticks.min()) * 10**6 // ticks_per_s, int(ticks.max()) * 10**6 // ticks_per_s + 1
 
 
 def _may_lack_column(room: _TableRoom, batch: Batch) -> bool:

@@ -1,0 +1,105 @@
+"""Tests how rows of time series travel to a primary on another node: compactly, again after a fault, or expanded."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+
+import msgspec
+import numpy as np
+import pyarrow as pa
+import pytest
+import trio
+import trio.testing
+
+from cratepy import limits
+from cratepy.execution.writes.routing.router import WriteReport
+from cratepy.execution.writes.routing.shard_batches import RowWrites
+from cratepy.execution.writes.rows.layout import make_layout
+from cratepy.model.catalog.schema import OLDEST_SEGMENT_FORMAT
+from cratepy.model.cluster.routing import document_id, shards_of
+from cratepy.model.series_rows import SeriesRows
+from cratepy.protocols.node.capabilities import Capability
+from cratepy.shards.primary.write_requests import WRITE, WRITE_BATCHES
+from cratepy.storage.head.series_keys import SeriesIds
+from cratepy.types.data_types import BIGINT, TEXT, TIMESTAMPTZ_MICROS
+from tests.execution.writes.fakes import Cluster, column, open_cluster, table
+
+COLUMNS = column(1, "series_id", BIGINT), column(2, "metric", TEXT), column(3, "time", TIMESTAMPTZ_MICROS)
+DEFINITION = msgspec.structs.replace(
+    table(COLUMNS, key=("series_id", "time"), shards=4, clustered_by="series_id"),
+    segment_format=OLDEST_SEGMENT_FORMAT + 2,
+)
+
+
+def _list_rows(times: range) -> list[tuple[int, str, int]]:
+    """Return the id, the metric and the time of 20 series at each time. The metric of one series changes at time 2."""
+    return [(series, f"metric <{series} {series == 7 and time >= 2}>", time) for time in times for series in range(20)]
+
+
+async def _write(cluster: Cluster, rows: list[tuple[int, str, int]]) -> WriteReport:
+    layout = make_layout(cluster.definition)
+    batch = pa.record_batch(list(map(list, zip(*rows, strict=True))), schema=layout.schema)
+    series = batch.select(["c1", "c2"])
+    given = SeriesRows(
+        series_ids=batch["c1"].to_numpy(),
+        fingerprints=np.array([metric.endswith("True>") for _, metric, _ in rows], np.int64),
+        points=batch.select(["c3"]),
+        read_series=series.take,
+        series_schema=series.schema,
+    )
+    assert layout.series_key is not None
+    shards = shards_of([str(row[0]) for row in rows], cluster.definition)
+    ids = SeriesIds(given, layout.series_key)
+    writes = RowWrites(definition=cluster.definition, kind="insert", ids=ids, shards=shards, rows=given)
+    return await cluster.first.writes.blocks._router.write(writes)
+
+
+def _run(path: Path, check: Callable[[Cluster], Awaitable[None]], *, times: range) -> None:
+    """Run a check on two nodes, of which the second has all shards. It has to leave the rows of these times."""
+
+    async def main() -> None:
+        async with open_cluster(path, DEFINITION, nodes=2, owners=("n2",)) as cluster:
+            await check(cluster)
+            expected = [
+                (document_id([series, time], DEFINITION), series, metric) for series, metric, time in _list_rows(times)
+            ]
+            assert sorted(cluster.rows(("_id", "c1", "c2"))) == sorted(expected)
+
+    trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0.1))
+
+
+@pytest.mark.parametrize("inline_rows", [0, 250])
+def test_a_message_has_each_series_once_and_reports_the_repeated_rows(tmp_path, monkeypatch, inline_rows: int) -> None:
+    async def check(cluster: Cluster) -> None:
+        assert not (await _write(cluster, _list_rows(range(4)))).failed
+        ((_, action, request),) = cluster.first.transport.requests
+        assert (action, msgspec.msgpack.encode(request).count(b"metric <")) == (WRITE_BATCHES, 21)
+        report = await _write(cluster, _list_rows(range(3, 5)))
+        assert (report.refused, report.errors) == (dict.fromkeys(range(20), "duplicate"), {})
+
+    monkeypatch.setattr(limits, "WRITE_REMOTE_INLINE_ROWS", inline_rows)
+    _run(tmp_path, check, times=range(5))
+
+
+@pytest.mark.parametrize("fault", ["no_reply", "late", "lost"])
+def test_a_retry_has_the_same_form_and_finds_no_duplicates(tmp_path: Path, fault: str) -> None:
+    async def check(cluster: Cluster) -> None:
+        cluster.first.transport.faults = [fault]
+        assert not (await _write(cluster, _list_rows(range(4)))).failed
+        first, *retries = (request for _, _, request in cluster.first.transport.requests)
+        assert {(retry.op_id, retry.series) for retry in retries} == {
+            (write.op_id, write.series) for write in first.writes
+        }
+
+    _run(tmp_path, check, times=range(4))
+
+
+def test_a_node_of_an_earlier_version_gets_ordinary_rows(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def check(cluster: Cluster) -> None:
+        monkeypatch.setattr(cluster.first.transport, "message_version", lambda _: Capability.SERIES_ROWS - 1)
+        assert not (await _write(cluster, _list_rows(range(4)))).failed
+        sent = cluster.first.transport.requests
+        assert [(action, request.series) for _, action, request in sent] == [(WRITE, None)] * 4
+
+    _run(tmp_path, check, times=range(4))
