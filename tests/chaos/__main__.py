@@ -4,7 +4,8 @@ under client load. Three of them start with two processes.
 Meanwhile, columns are added and tables are resized, snapshotted and restored (:mod:`tests.chaos.operations`), and
 materialized views follow the tables (:mod:`tests.chaos.views`). Other tables are rewritten and expire, a policy saves
 tables in an object store that fails, and another cluster subscribes to them. Every snapshot is restored into a fresh
-cluster (:mod:`tests.chaos.drills`). Partitions move to that store and back (:mod:`tests.chaos.cold`).
+cluster (:mod:`tests.chaos.drills`). Partitions move to that store and back (:mod:`tests.chaos.cold`), and an agent
+sends samples (:mod:`tests.chaos.samples`).
 
 Every reply is recorded. Rows are checked two epochs after they were used and again at the end, and then all shard
 copies are compared. A failure prints the seed and the fault plan, and keeps the history and the logs. Requires root,
@@ -41,6 +42,7 @@ from tests.chaos.ledgers import Period
 from tests.chaos.operations import CHECKS, Operations
 from tests.chaos.retention import Events
 from tests.chaos.rewrites import Prices
+from tests.chaos.samples import Samples
 from tests.chaos.sessions import Activity, Session
 from tests.chaos.subscriber import Subscriber
 from tests.chaos.views import create_views, find_wrong_views
@@ -121,7 +123,7 @@ def _describe_round(one: Round) -> str:
     return faults + store + (", no pause" if one.is_followed_at_once else "")
 
 
-def _check_copy(ledger: Prices | Events, session: Session, period: Period) -> Iterator[str]:
+def _check_copy(ledger: Prices | Events | Samples, session: Session, period: Period) -> Iterator[str]:
     return ledger.find_wrong_rows(session.read(f"SELECT {ledger.columns} FROM {ledger.table}"), period)
 
 
@@ -150,14 +152,16 @@ class Run:
         self._bucket = Bucket(drills, seed=seed)
         self._prices, self._events = Prices(drills.counts), Events(drills.counts)
         self._archive = Archive(drills.counts)
+        self._samples = Samples(drills.counts)
         self._has_policy = "policy" not in without
         self._subscriber = None if "subscriber" in without else Subscriber(directory, [*REPLICAS], drills.failures)
         optional = (check for part, check in OPTIONAL.items() if part not in without)
-        self._checks = (*CHECKS, *COLD_CHECKS, "rewrites", *optional)
+        self._checks = (*CHECKS, *COLD_CHECKS, "rewrites", "scrapes", *optional)
         others = [
             Activity(self._prices.rewrite, REWRITE_PAUSE_S, creates_shards=True),
             Activity(self._prices.write, WRITE_PAUSE_S),
             Activity(self._events.write, WRITE_PAUSE_S, creates_shards=True),
+            Activity(self._samples.write, WRITE_PAUSE_S),
             Activity(self._archive.write, WRITE_PAUSE_S),
             Activity(self._archive.read, WATCH_PAUSE_S),
             Activity(self._archive.move, MOVE_PAUSE_S),
@@ -189,6 +193,7 @@ class Run:
             self._prices.create(self._session)
             self._events.create(self._session)
             self._archive.create(self._session)
+            self._samples.create(self._session)
             self._bucket.create_repository(self._session)
             wait_green(network)
             if self._subscriber is not None:
@@ -210,7 +215,8 @@ class Run:
         """Return the tables of the policy with their checks."""
         table = self._clients.tables[0]
         checks: dict[str, Check] = {f"doc.{table}": partial(self._operations.check_table, table)}
-        return checks | {ledger.table: partial(_check_copy, ledger) for ledger in (self._prices, self._events)}
+        ledgers = (self._prices, self._events, self._samples)
+        return checks | {ledger.table: partial(_check_copy, ledger) for ledger in ledgers}
 
     def _round(self, number: int, one: Round) -> None:
         began = time.monotonic()
@@ -247,7 +253,7 @@ class Run:
         self._raise_failures()
         with self._clients.paused(), self._operations.resting():
             self._check_views()
-            for ledger in (self._prices, self._events, self._archive):
+            for ledger in (self._prices, self._events, self._archive, self._samples):
                 begun = time.monotonic()
                 self._session.read(f"REFRESH TABLE {ledger.table}")
                 rows = self._session.read(f"SELECT {ledger.columns} FROM {ledger.table}")

@@ -3,10 +3,12 @@ network faults.
 
 Source: https://aphyr.com/posts/332-jepsen-crate-0-54-9-version-divergence. All tests share one run, during which
 columns are added and tables are resized, snapshotted and restored. Each snapshot is also restored into another cluster.
+An agent sends samples all the while.
 """
 
 from __future__ import annotations
 
+import random
 import time
 from dataclasses import dataclass
 from typing import Final
@@ -19,7 +21,10 @@ from tests.chaos.copies import differing_copies
 from tests.chaos.drills import Drills
 from tests.chaos.faults import Fault, Round, run_round, wait_green
 from tests.chaos.history import Finding, History
+from tests.chaos.ledgers import Period
 from tests.chaos.operations import Operations
+from tests.chaos.samples import Samples
+from tests.chaos.sessions import Activity
 from tests.chaos.views import create_views, find_wrong_views
 
 pytestmark = pytest.mark.processes
@@ -42,6 +47,7 @@ class Outcome:
     differing_copies: list[str]
     failed_operations: list[str]
     wrong_views: list[str]
+    wrong_samples: list[str]
     history: History
     #: When each round of faults began and ended, on the clock of the history.
     timeline: list[str]
@@ -63,8 +69,12 @@ def outcome(tmp_path_factory: pytest.TempPathFactory) -> Outcome:
         history = History()
         clients = Clients(cluster.nodes, TABLES, history, seed=1)
         clients.create_tables(shards=1, epochs=1)
-        operations = Operations(cluster.nodes, clients, drills, seed=1, pause_s=0.3)
+        samples = Samples(drills.counts)
+        agent = Activity(samples.write, pause_s=0.2)
+        operations = Operations(cluster.nodes, clients, drills, seed=1, pause_s=0.3, others=[agent])
         operations.create_tables()
+        session = operations.open_session(random.Random(1))
+        samples.create(session)
         create_views(cluster.nodes[0], clients)
         wait_green(cluster)
         timeline = []
@@ -80,8 +90,12 @@ def outcome(tmp_path_factory: pytest.TempPathFactory) -> Outcome:
         assert clients.unexpected == []
         findings = history.check_final_state(cluster.nodes[0], TABLES)
         wrong_views = find_wrong_views(cluster.nodes[1], clients)
+        now = time.monotonic()
+        session.read(f"REFRESH TABLE {samples.table}")
+        rows = session.read(f"SELECT {samples.columns} FROM {samples.table}")
+        wrong_samples = [*samples.find_wrong_rows(rows, Period(now, now))]
         differing = differing_copies(cluster, ["one"])
-        return Outcome(findings, differing, operations.failures, wrong_views, history, timeline)
+        return Outcome(findings, differing, operations.failures, wrong_views, wrong_samples, history, timeline)
 
 
 def test_updates_by_version_are_not_lost(outcome: Outcome) -> None:
@@ -107,6 +121,11 @@ def test_copies_do_not_diverge(outcome: Outcome) -> None:
 def test_new_columns_and_backups_keep_what_was_acknowledged(outcome: Outcome) -> None:
     """Values of added columns survive, and a successful snapshot restores every row acknowledged before it began."""
     assert outcome.failed_operations == []
+
+
+def test_acknowledged_samples_are_stored_once(outcome: Outcome) -> None:
+    """The samples in the heads of shards survive failovers and the death of all nodes, also if they are sent again."""
+    assert outcome.wrong_samples == []
 
 
 def test_materialized_views_equal_their_queries(outcome: Outcome) -> None:

@@ -13,6 +13,7 @@ from tests.chaos.ledgers import Period, find_wrong_rows
 from tests.chaos.linearizability import NEVER, Add, Call, CompareAndSet, Delete, Write
 from tests.chaos.retention import Event, Events
 from tests.chaos.rewrites import Batch, Prices
+from tests.chaos.samples import Samples, list_samples
 from tests.chaos.subscriber import find_setbacks
 
 PERIOD = Period(10, 20)
@@ -106,3 +107,19 @@ def test_a_reading_may_not_lose_or_lower_a_number() -> None:
     earlier = {"a": 0, "b": 2}
     assert find_setbacks(earlier, {"a": 0, "b": 3, "c": 0}) == []
     assert find_setbacks(earlier, {"b": 1}) == ["a from 0 to None", "b from 2 to 1"]
+
+
+def test_samples_that_are_missing_doubled_or_changed_are_found() -> None:
+    samples = Samples(Counter())
+    samples.acknowledged = {0: 1.0, 1: NEVER}
+    rows = [[0, pod, value] for pod, value in list_samples(0).items()]
+    partly_stored = [1, "pod-1-0", 1.5]
+
+    def count_faults(found: list[list]) -> int:
+        return len([*samples.find_wrong_rows(found, Period(2.0, 3.0))])
+
+    assert count_faults([*rows, partly_stored]) == 0
+    assert count_faults(rows[1:]) == 1
+    assert count_faults([*rows, rows[0]]) == 2
+    assert count_faults([*rows, [1, "pod-1-0", 2.5]]) == 1
+    assert count_faults([*rows, [2, "pod-1-0", 2.5]]) == 1
