@@ -17,7 +17,6 @@ lock, and any thread may read. A row is complete before ``row_count`` includes i
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from dataclasses import replace
 from typing import Final
 
 import msgspec
@@ -46,7 +45,7 @@ _FILTER_BITS_MAX: Final = 22
 _SEARCHED_PAGES_MAX: Final = 32
 _SEARCH_ROW_NS: Final = 8
 #: The memory of a head without rows, of a series beyond its columns, and of a break in the sequence numbers. A series
-#: has a number here and one in the translog, and a last time.
+#: has a number here, on a replica another in the translog, and a last time.
 _HEAD_BYTES: Final = 8_192
 _SERIES_BYTES: Final = 2 * SERIES_BYTES + 8
 _BREAK_BYTES: Final = 24
@@ -76,8 +75,10 @@ class SeriesHead:
         "_last_times",
         "_numbers",
         "_page_times",
+        "_point_keys",
         "_row_numbers",
         "_series_bytes",
+        "_series_keys",
         "_series_schema",
         "held_bytes",
         "identity",
@@ -111,6 +112,9 @@ class SeriesHead:
         self._breaks: np.ndarray = np.zeros((3, 0), np.int64)
         self._series_bytes = 0
         self._series_schema = find_series_schema(first_rows)
+        #: The columns of the key that are series columns, and the others.
+        self._series_keys = [part.source for part in key.recipe if part.source in self._series_schema.names]
+        self._point_keys = [part.source for part in key.recipe if part.source not in self._series_keys]
         self._filled_columns = _list_filled_columns(first_rows.points.schema)
         self._accepted_schema: pa.Schema | None = None
 
@@ -157,15 +161,21 @@ class SeriesHead:
             assert new_series.schema.equals(self._series_schema)
             assert (view_numbers(new_series.column(self.key.series)) == rows.series_ids[numbering.new_rows]).all()
             series_bytes_max = max(series_bytes_max, sum(map(_measure_longest, new_series.columns)))
-        for part in self.key.recipe:
-            holder = new_series if part.source in self._series_schema.names else rows.points
-            assert holder is None or not holder.column(part.source).null_count, "a key has no NULL"
+            assert not any(new_series.column(source).null_count for source in self._series_keys), "a key has no NULL"
+        keys = {source: rows.points.column(source) for source in self._point_keys}
+        assert not any(column.null_count for column in keys.values()), "a key has no NULL"
         reader = _SeriesReader(self.series, numbering, new_series)
         return PreparedRows(
-            rows=replace(rows, read_series=reader.read, series_schema=self._series_schema),
+            rows=SeriesRows(
+                series_ids=rows.series_ids,
+                fingerprints=rows.fingerprints,
+                points=rows.points,
+                read_series=reader.read,
+                series_schema=self._series_schema,
+            ),
             numbering=numbering,
             new_series=new_series,
-            times=view_numbers(rows.points.column(self.key.time)),
+            times=view_numbers(keys[self.key.time]),
             series_bytes_max=series_bytes_max,
         )
 

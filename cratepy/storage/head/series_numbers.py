@@ -8,8 +8,8 @@ changes, for example because a metric has a new description:
     42   0x9b…         1        1
     17   0x77…         2        0
 
-The head and the translog each have their own numbers, because they begin anew at different times. Numbering takes two
-steps, since nothing may change before a write is logged. One thread writes, and any thread may look up ids.
+Numbering takes two steps, since nothing may change before a write is logged. One thread writes, and any thread may look
+up ids.
 """
 
 from __future__ import annotations

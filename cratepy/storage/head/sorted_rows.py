@@ -7,7 +7,7 @@ series while keeping their order otherwise. Only the series whose times then tur
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 import numpy as np
 import pyarrow as pa
@@ -18,13 +18,20 @@ from cratepy.storage.segment.row_order import find_order
 from cratepy.types.fixed_width import from_numpy
 
 #: The rows whose times are compared at once, which bounds the memory for that.
-_COMPARED_ROWS: Final = 262_144
+_COMPARED_ROWS: Final = 32_768
+
+
+class SeriesOrder(NamedTuple):
+    """The positions of some rows in sorted order (uint32), and whether no two rows have the same rank and time."""
+
+    positions: np.ndarray
+    has_unique_times: bool
 
 
 def sort_by_series(
     ranks: np.ndarray, times: np.ndarray, read_later_keys: Callable[[np.ndarray], Sequence[pa.Array]] = lambda _rows: ()
-) -> np.ndarray:
-    """Return the positions of the rows (uint32) in the order of their ranks (int32), and then of their times.
+) -> SeriesOrder:
+    """Order rows by their ranks (int32), and then by their times.
 
     ``read_later_keys`` returns the columns that order rows with equal times, for the rows at some positions.
     """
@@ -42,13 +49,15 @@ def sort_by_series(
         does_not_ascend = (sorted_times[1:] <= sorted_times[:-1]) & (sorted_ranks[1:] == sorted_ranks[:-1])
         is_unordered[sorted_ranks[1:][does_not_ascend]] = True
     del words
-    if is_unordered.any():
-        places = is_unordered[ranks][order].nonzero()[0]
-        rows = order[places]
-        keys = [from_numpy(ranks[rows], pa.int32()), from_numpy(times[rows], pa.int64()), *read_later_keys(rows)]
-        if (again := find_order(keys)) is not None:
-            order[places] = rows[again]
-    return order
+    if not is_unordered.any():
+        return SeriesOrder(order, has_unique_times=True)
+    places = is_unordered[ranks][order].nonzero()[0]
+    rows = order[places]
+    keys = [from_numpy(ranks[rows], pa.int32()), from_numpy(times[rows], pa.int64()), *read_later_keys(rows)]
+    if (again := find_order(keys)) is not None:
+        rows = order[places] = rows[again]
+    is_repeated = (np.diff(ranks[rows]) == 0) & (np.diff(times[rows]) == 0)
+    return SeriesOrder(order, has_unique_times=not is_repeated.any())
 
 
 class SortedRows:
@@ -66,19 +75,20 @@ class SortedRows:
         numbers = head.row_numbers[first:end]
         times = head.times[first:end]
         order = sort_by_series(numbers, times)
-        sorted_numbers = numbers.take(order)
+        lowest = int(numbers.min())
+        counts = np.bincount(numbers - lowest)
+        present = counts.nonzero()[0]
         #: The row of the head at each position (uint32).
-        self.rows: np.ndarray = order + np.uint32(first)
-        #: The position of the first row of each series that has any, followed by the number of rows.
-        self.starts: np.ndarray = np.diff(sorted_numbers, prepend=-1, append=-1).nonzero()[0].astype(np.int32)
-        #: The ascending numbers of those series.
-        self.series: np.ndarray = sorted_numbers[self.starts[:-1]]
+        self.rows: np.ndarray = order.positions + np.uint32(first)
+        #: The ascending numbers of the series that have rows here.
+        self.series: np.ndarray = (present + lowest).astype(np.int32)
+        #: The position of the first row of each of those, followed by the number of rows.
+        self.starts: np.ndarray = np.zeros(len(present) + 1, np.int32)
+        self.starts[1:] = counts[present].cumsum()
         self.first_time = int(times.min())
         self.last_time = int(times.max())
-        sorted_times = times.take(order)
-        is_repeated = (sorted_times[1:] == sorted_times[:-1]) & (sorted_numbers[1:] == sorted_numbers[:-1])
         #: False if a series has a time twice, in rows that differ in another column of the key or of which one is dead.
-        self.has_unique_times = not is_repeated.any()
+        self.has_unique_times = order.has_unique_times
 
     @property
     def held_bytes(self) -> int:

@@ -151,7 +151,7 @@ class HeadContents:
             bases = self._read([self.schema.field(self._find_base(source)) for source in later], indexes)
             return list(map(self._extract, later, bases))
 
-        return sort_by_series(ranks, times, read_later_keys)
+        return sort_by_series(ranks, times, read_later_keys).positions
 
     def _find_base(self, source: str) -> str:
         """Return the column that has a part of the sort key, which may be a sub-column."""

@@ -11,7 +11,6 @@ The rows of a buffer's head are read in the order of their arrival, and are inte
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from functools import cache as cache_result
 from functools import partial
 from itertools import chain, groupby
 from typing import Final
@@ -117,12 +116,25 @@ def _interleave(first: Iterator[OrderedRows], second: Iterator[OrderedRows]) -> 
             rows = next(first, None)
             continue
         # The batch is decoded once for all its parts, and each part has only its own rows.
-        read = rows.read if hasattr(rows.read, "cache_info") else cache_result(rows.read)
+        read = rows.read if isinstance(rows.read, _ReadOnce) else _ReadOnce(rows.read)
         part = partial(_take_rows, read, rows.positions[:count])
         yield OrderedRows(read=part, positions=np.arange(count), seq_nos=rows.seq_nos[:count])
         rows = OrderedRows(read=read, positions=rows.positions[count:], seq_nos=rows.seq_nos[count:])
     yield other
     yield from second
+
+
+class _ReadOnce:
+    """Calls a function that decodes a batch when it is first needed, and keeps the result."""
+
+    def __init__(self, read: Callable[[], pa.RecordBatch]) -> None:
+        self._read = read
+        self._batch: pa.RecordBatch | None = None
+
+    def __call__(self) -> pa.RecordBatch:
+        if self._batch is None:
+            self._batch = self._read()
+        return self._batch
 
 
 def _take_rows(read: Callable[[], pa.RecordBatch], positions: np.ndarray) -> pa.RecordBatch:

@@ -63,15 +63,23 @@ class RecordLayout(msgspec.Struct, frozen=True):
         return RecordLayout(schema, key, pa.schema(fields[:count]), pa.schema(fields[:end]), pa.schema(fields[end:]))
 
 
+class HeadNumbering(msgspec.Struct, frozen=True):
+    """The numbers that the series of some rows have in a head, and the ``identity`` of that head."""
+
+    head: object
+    numbering: Numbering
+
+
 class EncodedSeries(msgspec.Struct, frozen=True):
     """The schema and the body of a record, and what the encoder has to remember once that is logged."""
 
     layout: RecordLayout
     body: bytes | pa.Buffer
     uncompressed_bytes: int
-    numbers: SeriesNumbers
-    numbering: Numbering
     definition_bytes: int
+    numbering: Numbering
+    #: Whose numbers those are: the encoder's own, or those of the head with this identity.
+    numbered_by: object
 
     @property
     def is_complete(self) -> bool:
@@ -80,45 +88,70 @@ class EncodedSeries(msgspec.Struct, frozen=True):
 
 
 class SeriesEncoder:
-    """Encodes the records of one translog file. A new encoder begins with a complete record."""
+    """Encodes the records of one translog file. A new encoder begins with a complete record.
 
-    __slots__ = ("_defined_bytes", "_layout", "_numbers")
+    On a primary, the file has usually defined exactly the series that the head has. The encoder then takes over the
+    head's numbers instead of looking up each series a second time. A replica logs rows long before its head gets them,
+    so there the encoder has numbers of its own.
+    """
+
+    __slots__ = ("_defined_bytes", "_defined_count", "_layout", "_numbered_by")
 
     def __init__(self) -> None:
-        self._numbers = SeriesNumbers()
         self._layout: RecordLayout | None = None
-        #: The size of the definitions that a reader of the file has to keep.
-        self._defined_bytes = 0
+        self._numbered_by: object = None
+        #: The number and the size of the definitions that a reader of the file has to keep.
+        self._defined_count = self._defined_bytes = 0
 
-    def encode(self, ids: SeriesIds, *, is_complete: bool = False) -> EncodedSeries:
+    def encode(self, ids: SeriesIds, in_head: HeadNumbering | None = None) -> EncodedSeries:
         """Encode rows whose series are plain arrays. This changes nothing until :meth:`remember` is called."""
         rows, layout = ids.rows, self._layout
         series_schema = find_series_schema(rows)
         has_same_series = layout is not None and layout.key == ids.key and layout.series.equals(series_schema)
         if layout is None or not has_same_series or not layout.points.equals(rows.points.schema):
             layout = RecordLayout.join(ids.key, series_schema, rows.points.schema)
-        numbers = self._numbers
-        if is_complete or not has_same_series or self._defined_bytes > limits.TRANSLOG_SERIES_BYTES_MAX:
-            numbers = SeriesNumbers()
-        numbering = numbers.assign(rows.series_ids, rows.fingerprints)
-        definitions: bytes | pa.Buffer = b""
-        if len(new_rows := numbering.new_rows):
-            identity = [from_numpy(column[new_rows], pa.int64()) for column in (rows.series_ids, rows.fingerprints)]
-            columns = [*rows.read_series(new_rows).columns, *identity]
-            definitions = pa.RecordBatch.from_arrays(columns, schema=layout.definitions).serialize()
-        points = rows.points.serialize()
-        sizes = _SIZES.pack(numbering.known_count, rows.num_rows, len(definitions), len(points))
-        body = b"".join((sizes, definitions, points, numbering.numbers.data))
-        return EncodedSeries(
-            layout, compress_body(body, rows.num_rows), len(body), numbers, numbering, len(definitions)
-        )
+        numbered_by = self._numbered_by
+        if not has_same_series or self._defined_bytes > limits.TRANSLOG_SERIES_BYTES_MAX:
+            numbered_by = None
+        if in_head is not None:
+            known_count = in_head.numbering.known_count
+            if known_count == 0 or (numbered_by is in_head.head and known_count == self._defined_count):
+                return _encode(rows, layout, in_head.numbering, in_head.head)
+        numbers = numbered_by if isinstance(numbered_by, SeriesNumbers) else SeriesNumbers()
+        return _encode(rows, layout, numbers.assign(rows.series_ids, rows.fingerprints), numbers)
 
     def remember(self, encoded: EncodedSeries, rows: SeriesRows) -> None:
         """Note that the file has the record of these rows, which was the last to be encoded."""
+        numbering = encoded.numbering
+        self._defined_count = numbering.known_count + len(numbering.new_rows)
         self._defined_bytes = encoded.definition_bytes + (0 if encoded.is_complete else self._defined_bytes)
         self._layout = encoded.layout
-        self._numbers = encoded.numbers
-        self._numbers.add(encoded.numbering, rows.series_ids, rows.fingerprints)
+        self._numbered_by = encoded.numbered_by
+        if isinstance(encoded.numbered_by, SeriesNumbers):
+            encoded.numbered_by.add(numbering, rows.series_ids, rows.fingerprints)
+
+
+def encode_for_replica(encoded: EncodedSeries, rows: SeriesRows) -> bytes | pa.Buffer:
+    """Return the body of a complete record with the same rows as an encoded one."""
+    if encoded.is_complete:
+        return encoded.body
+    _, first_rows, numbers = np.unique(encoded.numbering.numbers, return_index=True, return_inverse=True)
+    numbers = numbers.astype(np.int32)
+    return _encode(rows, encoded.layout, Numbering(numbers, numbers, first_rows, 0), None).body
+
+
+def _encode(rows: SeriesRows, layout: RecordLayout, numbering: Numbering, numbered_by: object) -> EncodedSeries:
+    definitions: bytes | pa.Buffer = b""
+    if len(new_rows := numbering.new_rows):
+        identity = [from_numpy(column[new_rows], pa.int64()) for column in (rows.series_ids, rows.fingerprints)]
+        columns = [*rows.read_series(new_rows).columns, *identity]
+        definitions = pa.RecordBatch.from_arrays(columns, schema=layout.definitions).serialize()
+    points = rows.points.serialize()
+    sizes = _SIZES.pack(numbering.known_count, rows.num_rows, len(definitions), len(points))
+    body = b"".join((sizes, definitions, points, numbering.numbers.data))
+    return EncodedSeries(
+        layout, compress_body(body, rows.num_rows), len(body), len(definitions), numbering, numbered_by
+    )
 
 
 class SeriesDecoder:

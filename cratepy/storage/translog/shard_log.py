@@ -41,7 +41,7 @@ from cratepy.storage.translog.records import (
     uncompressed_size,
 )
 from cratepy.storage.translog.replay import Replay
-from cratepy.storage.translog.series_records import SeriesDecoder, SeriesEncoder
+from cratepy.storage.translog.series_records import HeadNumbering, SeriesDecoder, SeriesEncoder, encode_for_replica
 from cratepy.storage.translog.translog_file import create_translog, translog_name
 
 
@@ -157,15 +157,15 @@ class ShardLog:
         self._after_append(end, first_seq_no, count, schema, payload)
         return len(body)
 
-    def append_series(self, header: RecordHeader, ids: SeriesIds, *, is_awaited: bool) -> None:
+    def append_series(
+        self, header: RecordHeader, ids: SeriesIds, in_head: HeadNumbering | None, *, is_awaited: bool
+    ) -> None:
         """Append a record of rows of series, with the columns of only those series that this file does not have yet.
 
         The header's schema ordinal is ignored. The caller has checked that the rows fit into a record.
         """
-        encoded = self._series.encode(ids)
-        for_replicas = None
-        if self.feed is not None and not encoded.is_complete:
-            for_replicas = self._series.encode(ids, is_complete=True).body
+        encoded = self._series.encode(ids, in_head)
+        for_replicas = None if self.feed is None else encode_for_replica(encoded, ids.rows)
         header = msgspec.structs.replace(header, schema=self._schema_ordinal(encoded.layout.schema))
         payload = encode_record(header, encoded.body)
         end = self._writer.append(payload, is_awaited=is_awaited)
@@ -179,7 +179,7 @@ class ShardLog:
         """Append a record that came from another copy's translog."""
         header, schema = operation.header, operation.schema
         if header.kind == "series":
-            self.append_series(header, SeriesDecoder().decode(operation.body, schema), is_awaited=is_awaited)
+            self.append_series(header, SeriesDecoder().decode(operation.body, schema), None, is_awaited=is_awaited)
             return
         ordinal = NO_SCHEMA if schema is None else self._schema_ordinal(schema)
         payload = encode_record(msgspec.structs.replace(header, schema=ordinal), operation.body)

@@ -34,12 +34,20 @@ def find_uncertain_rows(state: ShardState, layout: Layout, head: SeriesHead, pre
     is_uncertain = head.may_have(prepared)
     if (is_covered := _update_bounds(state, layout, head.key).find_covered(ids, times)) is not None:
         is_uncertain |= is_covered
-    hashes = hash_keys([ids, times])
-    ascending = np.sort(hashes)
-    if (is_repeated := ascending[1:] == ascending[:-1]).any():
-        is_uncertain |= np.isin(hashes, ascending[1:][is_repeated])
+    # Most requests have each series once, and then need no hashes.
+    if len(_list_repeated(prepared.numbering.first_numbers)):
+        hashes = hash_keys([ids, times])
+        if len(repeated := _list_repeated(hashes)):
+            is_uncertain |= np.isin(hashes, repeated)
     rows: np.ndarray = is_uncertain.nonzero()[0]
     return rows
+
+
+def _list_repeated(numbers: np.ndarray) -> np.ndarray:
+    ascending = numbers.copy()
+    ascending.sort()
+    repeated: np.ndarray = ascending[1:][ascending[1:] == ascending[:-1]]
+    return repeated
 
 
 def _update_bounds(state: ShardState, layout: Layout, key: SeriesKey) -> TimeBounds:

@@ -41,6 +41,7 @@ from cratepy.storage.segment.stored_blocks import SegmentDamaged
 from cratepy.storage.segment.wanted_keys import WantedIds
 from cratepy.storage.translog.log_batches import LoggedOperation
 from cratepy.storage.translog.records import NO_SCHEMA, LoggedRows, RecordHeader
+from cratepy.storage.translog.series_records import HeadNumbering
 from cratepy.storage.write.decisions import Decision, decide, decide_all_new, decide_distinct
 from cratepy.storage.write.sealed_times import check_sealed_times
 from cratepy.storage.write.series_writes import find_head, find_uncertain_rows
@@ -168,8 +169,9 @@ class ShardWriter:
             header = RecordHeader(
                 "series", NO_SCHEMA, first_seq_no, batch.primary_term, operation=batch.operation, refused=failures
             )
+            in_head = HeadNumbering(head.identity, prepared.numbering)
             try:
-                core.log.append_series(header, SeriesIds(prepared.rows, head.key), is_awaited=is_awaited)
+                core.log.append_series(header, SeriesIds(prepared.rows, head.key), in_head, is_awaited=is_awaited)
             except OSError as error:
                 raise self._on_append_error(error) from error
             self._record_request(header, prepared.rows.num_rows)

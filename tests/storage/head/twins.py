@@ -25,7 +25,7 @@ from cratepy.model.catalog.mirrors import HashRange
 from cratepy.model.catalog.schema import ColumnDefinition
 from cratepy.storage.buffer.buffered_segment import SearchableSegment
 from cratepy.storage.core.global_checkpoint import GlobalCheckpoint
-from cratepy.storage.head import series_head, series_numbers
+from cratepy.storage.head import series_head, series_numbers, sorted_rows
 from cratepy.storage.head.head_segment import HeadSegment
 from cratepy.storage.maintenance import segment_files
 from cratepy.storage.operations import ColumnRange, WriteBatch
@@ -95,6 +95,7 @@ def small_heads() -> Iterator[None]:
             MERGE_SEGMENTS=3,
         ),
         mock.patch.object(series_head, "_PAGE_ROWS", 4),
+        mock.patch.object(sorted_rows, "_COMPARED_ROWS", 5),
         mock.patch.object(series_numbers, "_RECENT_IDS_MIN", 3),
     ):
         yield
