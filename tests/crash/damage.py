@@ -1,9 +1,9 @@
 """Corrupts a small shard's files in one byte, block or length at a time, and checks how the shard responds.
 
 The shard contains every feature (two codecs, objects, deletes, text indexes, a directory of series, filters, a
-translog). Each corruption must be either *refused* (ShardFailed naming the file) or harmless (*right*: all answers are
-unchanged). The files are real, on a RAM disk, and are read in separate processes because a library may crash on bad
-bytes.
+translog), and a second one has a head of series. Each corruption must be either *refused* (ShardFailed naming the file)
+or harmless (*right*: all answers are unchanged). The files are real, on a RAM disk, and are read in separate processes
+because a library may crash on bad bytes.
 
 Only the newest translog may come back *shorter*, if its end is truncated or zeroed. That looks like a torn tail, so
 acknowledged records cannot be distinguished from unacknowledged ones. A changed byte in it is always detected after a
@@ -127,8 +127,31 @@ def make_specimen(root: Path) -> Specimen:
     session.store.close()
     assert len({row for state in ledger.states for row in state}) > 4
     ledger.acknowledge()
-    files = {str(path.relative_to(root)): path.read_bytes() for path in sorted(root.rglob("*")) if path.is_file()}
-    return Specimen(compressed, files, ledger, flushed)
+    return Specimen(compressed, _read_files(root), ledger, flushed)
+
+
+@mock.patch.object(segment_writing, "BALANCED", ALWAYS_PACK)
+@always_write_directories()
+def make_series_specimen(root: Path) -> Specimen:
+    """Write a shard with a segment that was a head, and with records of series in its translog."""
+    setup, ledger = Setup(is_sorted=True, id_form="series"), Ledger()
+    session = Session(setup, RealFileSystem(), ledger, FakeClock(seed=1), root=root)
+    session.open(create=True)
+    for step in (Write("insert", 1, 5, False), Write("insert", 2, 5, False), Write("index", 3, 1, False), "flush"):
+        session.perform(step)
+    assert session.shard.segments()[0].has_directory
+    flushed = ledger.count
+    for seed in range(4, 8):
+        session.perform(Write("delete" if seed == 5 else "insert", seed, 4, is_plain=False))
+        session.perform("sync")
+    assert session.shard.has_head
+    session.store.close()
+    ledger.acknowledge()
+    return Specimen(setup, _read_files(root), ledger, flushed)
+
+
+def _read_files(root: Path) -> dict[str, bytes]:
+    return {str(path.relative_to(root)): path.read_bytes() for path in sorted(root.rglob("*")) if path.is_file()}
 
 
 def examine(specimen: Specimen, damage: Damage | None, root: Path) -> Verdict:

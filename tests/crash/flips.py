@@ -17,13 +17,14 @@ import sys
 import tempfile
 import time
 from collections import Counter
+from collections.abc import Callable
 from ctypes import c_long
 from dataclasses import dataclass
 from multiprocessing.connection import Connection, wait
 from pathlib import Path
 from typing import Any, Final
 
-from tests.crash.damage import Damage, Specimen, examine, make_specimen
+from tests.crash.damage import Damage, Specimen, examine, make_series_specimen, make_specimen
 from tests.shares import parse_share
 
 _HANG_S: Final = 60.0
@@ -145,9 +146,17 @@ def main() -> int:
     parser.add_argument("--seed", type=int, default=0)
     parser.add_argument("--processes", type=int, default=len(os.sched_getaffinity(0)))
     arguments = parser.parse_args()
+    examinations = [_examine_specimen(make, arguments) for make in (make_specimen, make_series_specimen)]
+    failed = sum(len(examination.failures) for examination in examinations)
+    print(f"{sum(examination.verdicts.total() for examination in examinations) - failed} passed, {failed} failed")
+    return 1 if failed else 0
+
+
+def _examine_specimen(make: Callable[[Path], Specimen], arguments: argparse.Namespace) -> Examination:
+    """Examine the corruptions of one shard, and print a summary."""
     started = time.monotonic()
     with tempfile.TemporaryDirectory(prefix="bit-flips-", dir=_DISK) as directory:
-        specimen = make_specimen(Path(directory) / "made")
+        specimen = make(Path(directory) / "made")
         assert examine(specimen, None, Path(directory) / "whole") == "right"
     damages = list(specimen.damages(seed=arguments.seed, every=arguments.every))
     damages = damages[arguments.share.number - 1 :: arguments.share.total]
@@ -164,9 +173,7 @@ def main() -> int:
         f"{verdicts['right']:,} harmless, {verdicts['shorter']:,} logs shorter; "
         f"{verdicts.total() / duration:,.0f}/s in {arguments.processes} processes"
     )
-    failed = len(examination.failures)
-    print(f"{verdicts.total() - failed} passed, {failed} failed")
-    return 1 if failed else 0
+    return examination
 
 
 if __name__ == "__main__":

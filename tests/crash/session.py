@@ -32,11 +32,12 @@ from cratepy.storage.segment.blocks import Layout
 from cratepy.storage.shard import Shard
 from cratepy.storage.store import ShardStore
 from cratepy.types.arrow import stored_type
-from cratepy.types.data_types import BIGINT, INTEGER, TEXT, DataType, Field, object_of
+from cratepy.types.data_types import BIGINT, INTEGER, TEXT, TIMESTAMPTZ_MICROS, DataType, Field, object_of
 from tests.crash import ledger as ledgers
 from tests.crash.disk import SECTOR, SimulatedDisk
 from tests.crash.ledger import Ledger, Row, RowPlan
 from tests.fake_clock import FakeClock
+from tests.storage.series import series_batch
 from tests.storage.shards import ALWAYS_PACK
 
 ROOT: Final = Path("/d")
@@ -45,11 +46,15 @@ _LEAST_TEXT: Final = 300
 #: The columns of a primary key, which follow all others, and their values by id.
 _KEY_COLUMNS: Final = (("host", TEXT), ("time", BIGINT))
 _KEYS: Final = {composite_id([f"h{i % 2}", str(i)], None): (f"h{i % 2}", i) for i in range(7)}
+#: The same for a table of series, whose inserts go into a head. Its host is a series column outside the key.
+_SERIES_COLUMNS: Final = (("host", TEXT), ("series_id", BIGINT), ("time", TIMESTAMPTZ_MICROS))
+_SERIES_KEYS: Final = {composite_id([str(i % 3), str(i)], None): (f"h{i % 3 % 2}", i % 3, i) for i in range(15)}
 #: The ids of a workload, by the way in which segments hold them.
 _IDS: Final = {
     "stored": tuple(f"k{i}" for i in range(7)),
     "generated": tuple(f"{i % 2:012}{i * i:08}" for i in range(7)),
     "derived": tuple(_KEYS),
+    "series": tuple(_SERIES_KEYS),
 }
 _OBJECT: Final = object_of((Field("a", INTEGER), Field("b", TEXT)))
 
@@ -87,7 +92,11 @@ class Setup:
 
     @property
     def key_columns(self) -> tuple[tuple[str, DataType], ...]:
-        return _KEY_COLUMNS if self.id_form == "derived" else ()
+        return {"derived": _KEY_COLUMNS, "series": _SERIES_COLUMNS}.get(self.id_form, ())
+
+    @property
+    def has_head(self) -> bool:
+        return self.id_form == "series"
 
     def definition(self) -> TableDefinition:
         return TableDefinition(
@@ -105,7 +114,7 @@ class Setup:
                 )
                 for oid, (name, data_type) in enumerate(self.columns + self.key_columns, 1)
             ),
-            primary_key=tuple(name for name, _ in self.key_columns),
+            primary_key=tuple(name for name, _ in self.key_columns[-2:]),
             sort_key=self._sort_key(),
             settings={} if self.codec == "default" else {"codec": self.codec},
         )
@@ -113,6 +122,8 @@ class Setup:
     def _sort_key(self) -> tuple[str, ...] | None:
         if not self.is_sorted:
             return ()
+        if self.has_head:
+            return ("host", "series_id", "time")
         if self.has_object:
             return ("o['b']", "n")
         return ("w",) if self.has_text_index else None if self.key_columns else ("t",)
@@ -163,6 +174,9 @@ _MAINTENANCE: Final[tuple[Maintenance, ...]] = (
 def draw_setup(seed: int, *, text_share: float) -> Setup:
     chance = random.Random(f"setup {seed}")
     goes_idle = seed % 7 in (0, 6)  # This leaves the histories that tests replay as they were found.
+    if seed % 5 == 2:
+        has_object, is_sorted = chance.random() < 0.3, chance.random() < 0.8
+        return Setup(has_object=has_object, goes_idle=goes_idle, is_sorted=is_sorted, id_form="series")
     if chance.random() < 0.2:
         return Setup(is_aligned=True, goes_idle=goes_idle)
     return Setup(
@@ -171,7 +185,7 @@ def draw_setup(seed: int, *, text_share: float) -> Setup:
         codec=chance.choice(("default", "best_compression")),
         goes_idle=goes_idle,
         is_sorted=chance.random() < 0.5,
-        id_form=chance.choice(list(_IDS)),
+        id_form=chance.choice(("stored", "generated", "derived")),
     )
 
 
@@ -184,7 +198,9 @@ def draw_steps(chance: random.Random, count: int, setup: Setup) -> list[Step]:
         if setup.is_aligned:
             steps.append(chance.choice(("flush", "flush", "sync", "build", "reopen")))
             continue
-        if chance.random() < 0.52:
+        if setup.has_head and chance.random() < 0.35:
+            steps.append(Write("insert", chance.getrandbits(30), chance.randint(1, 5), is_plain=False))
+        elif chance.random() < 0.52:
             kind = chance.choices(("index", "insert", "delete"), (6, 3, 3))[0]
             rows = 1 if chance.random() < 0.5 else chance.randint(2, 4)
             steps.append(Write(kind, chance.getrandbits(30), rows, chance.random() < 0.6))  # type: ignore[arg-type]
@@ -276,7 +292,7 @@ class Session:
         rows: pa.RecordBatch | TupleRow | None = None
         if step.kind != "delete":
             numbers = [plan.number for plan in plans if plan.number is not None]
-            keys = [_KEYS.get(plan.id, ()) for plan in plans]
+            keys = [_KEYS.get(plan.id) or _SERIES_KEYS.get(plan.id, ()) for plan in plans]
             if step.is_plain and len(plans) == 1 and not self.setup.has_object:
                 rows = TupleRow(self.setup.schema(), self.setup.values(numbers[0]) + keys[0])
             else:
@@ -293,6 +309,8 @@ class Session:
             primary_term=ledger.primary_term,
             expected=wanted if any(wanted) else None,
         )
+        if self.setup.has_head and step.kind == "insert" and isinstance(rows, pa.RecordBatch):
+            batch = series_batch(self.setup.definition(), rows, ("host", "series_id"), primary_term=ledger.primary_term)
         # An awaited record may stay buffered until the next sync.
         is_awaited = random.Random(step.seed).random() < 0.6
         try:
@@ -390,9 +408,12 @@ class Session:
         return True
 
     def check_scan(self, state: dict[str, Row]) -> None:
-        """Check that a full scan returns exactly the state, in seq_no order unless merges sort the rows."""
+        """Check that a full scan returns exactly the state, in seq_no order unless merges or a head sort the rows."""
         columns = [f"c{i}" for i in range(1, len(self.setup.columns) + 1)]
         sources = ["_id", "_seq_no", "_primary_term", "_version", *columns]
+        if self.setup.has_head:
+            hosts = [row for batch in self.shard.scan(["_id", f"c{len(columns) + 1}"]) for row in _tuples(batch)]
+            assert all(host == _SERIES_KEYS[row_id][0] for row_id, host in hosts), hosts
         if self.setup.has_object:
             sources += ["c3['a']", "c3['b']"]
         found = [row for batch in self.shard.scan(sources) for row in _tuples(batch)]
@@ -410,7 +431,7 @@ class Session:
         ]
         if self.setup.has_object:
             found = [(*row[:6], None if row[6] is None else json.loads(row[6]), *row[7:]) for row in found]
-        if self.setup.is_sorted:
+        if self.setup.is_sorted or self.setup.has_head:
             found.sort(key=lambda row: row[1])
         assert found == expected, difference("scan", found, expected)
         assert self.shard.row_count() == len(expected), (self.shard.row_count(), len(expected))

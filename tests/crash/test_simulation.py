@@ -1,4 +1,7 @@
-"""The quick version of ``make crash-sim``: the histories of two seeds, or in the long form 20,000 and every mutant."""
+"""The quick version of ``make crash-sim``: the histories of two seeds, or in the long form 20,000 and every mutant.
+
+Of the two, one has a head of series and becomes idle, and the other has neither.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +18,7 @@ from tests.crash.threads import ThreadedRun
 
 @pytest.mark.timeout(900)
 def test_no_history_loses_or_invents_a_row() -> None:
-    count = effort.choose(short=("--workloads", "2", "--without-mutants"), long=("--histories", "20000"))
+    count = effort.choose(short=("--seed", "7", "--workloads", "2", "--without-mutants"), long=("--histories", "20000"))
     done = subprocess.run(
         [sys.executable, "-m", "tests.crash.simulate", *count, "--processes", "2", "--seconds", "300"],
         cwd=Path(__file__).parents[2],

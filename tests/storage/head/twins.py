@@ -6,6 +6,7 @@ segments, merge, restart and are promoted at their own times.
 
 from __future__ import annotations
 
+import errno
 import json
 import random
 from collections import Counter
@@ -21,6 +22,7 @@ import pyarrow as pa
 from msgspec.structs import replace as replace_fields
 
 from cratepy import limits
+from cratepy.errors import DiskFull
 from cratepy.model.catalog.mirrors import HashRange
 from cratepy.model.catalog.schema import ColumnDefinition
 from cratepy.storage.buffer.buffered_segment import SearchableSegment
@@ -38,6 +40,7 @@ from cratepy.storage.shard import Shard
 from cratepy.storage.term_history import TermHistory
 from cratepy.storage.translog.log_batches import HistoryTrimmed
 from cratepy.storage.translog.records import decode_record
+from cratepy.storage.translog.translog_file import TranslogWriter
 from cratepy.types.data_types import BIGINT, BOOLEAN, DOUBLE, SMALLINT, TEXT, TIMESTAMPTZ, array_of
 from tests.storage.series import SAMPLE_COLUMNS, SERIES_COLUMNS, series_batch, stored_rows, to_ordinary
 from tests.storage.shards import open_shard, table
@@ -68,6 +71,7 @@ _STEPS: Final = {
     "samples": 30,
     "change": 9,
     "retry": 2,
+    "full_disk": 2,
     "get": 5,
     "scan": 10,
     "replicate": 8,
@@ -76,6 +80,7 @@ _STEPS: Final = {
     "pin": 3,
     "feed": 3,
     "restart": 1,
+    "restart_replica": 2,
     "fail_over": 1,
 }
 
@@ -151,6 +156,7 @@ class Twins:
             for step in self.chance.choices(list(_STEPS), list(_STEPS.values()), k=steps):
                 getattr(self, step)()
             self._catch_up()
+            self.restart_replica()
             for shard in (self.primary, self.replica, self.old_replica):
                 self._compare_scans(shard)
             self.restart()
@@ -215,6 +221,17 @@ class Twins:
     def retry(self) -> None:
         if self._requests and self._requests[-1].primary_term == self._term:
             self._write(self._requests[-1], to_ordinary(self._requests[-1]))
+
+    def full_disk(self) -> None:
+        """Have a write refused, which must leave no trace of its rows or its series."""
+        batch = series_batch(self.definition, self._draw_rows(5, 0), self._series_columns, primary_term=self._term)
+        is_new = self.twin.get(batch.ids, ()).count(None) > 0
+        with mock.patch.object(TranslogWriter, "append", side_effect=OSError(errno.ENOSPC, "No space left on device")):
+            try:
+                self.primary.write(batch)
+            except DiskFull:
+                is_new = False
+        assert not is_new, "rows were written to a full disk"
 
     def change(self) -> None:
         """Insert, replace or delete rows in their ordinary form."""
@@ -308,8 +325,9 @@ class Twins:
 
         def write(*arguments: Any, **options: Any) -> Any:
             if self.primary._core.is_writing_head and not self.primary.is_closed:
-                for _ in range(self.chance.randrange(4)):
-                    self.chance.choice((self.samples, self.samples, self.change, self.get, self._refresh_beside))()
+                for _ in range(self.chance.randrange(3)):
+                    self.chance.choice((self.samples, self.change, self.get))()
+                    self._refresh_beside()
             return write_head(*arguments, **options)
 
         return write
@@ -390,6 +408,14 @@ class Twins:
         self.primary.close()
         self.primary = self._open(self.primary.allocation_id)
         self._lead()
+
+    def restart_replica(self) -> None:
+        """Reopen the replica, which finds the operations that it has not applied in its own log."""
+        logged, applied = self.replica.replication.logged_seq_no, self.replica.last_seq_no
+        self.replica.close()
+        history = PrimaryHistory(self.primary.replication.term_history(), applied)
+        self.replica = self._open(self.replica.allocation_id, history)
+        assert self.replica.replication.logged_seq_no == logged
 
     def fail_over(self) -> None:
         """Promote the replica, and bring the primary back as a replica."""
