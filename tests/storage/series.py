@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
+from contextlib import AbstractContextManager
 from dataclasses import replace
 from typing import Any, Final
+from unittest import mock
 
 import numpy as np
 import pyarrow as pa
@@ -13,8 +15,9 @@ import xxhash
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.series_rows import SeriesRows
 from cratepy.storage.head.series_keys import SeriesIds, find_series_key
-from cratepy.storage.operations import WriteBatch
+from cratepy.storage.operations import WriteBatch, WriteResult
 from cratepy.storage.rows.missing_values import stored_field
+from cratepy.storage.write.writer import ShardWriter
 from cratepy.types.data_types import BIGINT, DOUBLE, TEXT, TIMESTAMPTZ_MICROS, Field, object_of
 from cratepy.types.fixed_width import view_numbers
 from tests.storage.shards import table
@@ -89,3 +92,20 @@ def scrape(series: Sequence[int], time: int, definition: TableDefinition | None 
         for number in series
     ]
     return series_batch(definition, stored_rows(definition, rows))
+
+
+def inserting_into_heads() -> AbstractContextManager[Any]:
+    """Return a patch under which every batch that is inserted into a table of series goes into the head."""
+    write = ShardWriter.write
+
+    def divide_and_write(writer: ShardWriter, batch: WriteBatch, *, is_awaited: bool = False) -> WriteResult:
+        definition = writer._core.layout.definition
+        is_plain_insert = batch.kind == "insert" and batch.expected is None and not batch.is_mirrored
+        if is_plain_insert and isinstance(batch.rows, pa.RecordBatch) and find_series_key(definition) is not None:
+            names = (*SERIES_COLUMNS, "tags", "attributes", "time_partition")
+            batch = series_batch(
+                definition, batch.rows, names, primary_term=batch.primary_term, operation=batch.operation
+            )
+        return write(writer, batch, is_awaited=is_awaited)
+
+    return mock.patch.object(ShardWriter, "write", divide_and_write)

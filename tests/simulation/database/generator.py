@@ -49,11 +49,14 @@ class Setup:
     nodes: int = 1
     #: Whether each refresh writes a segment and two segments are merged, as happens with many rows.
     has_small_buffers: bool = False
+    #: Whether all inserts into tables of series go into heads, as only the large requests of agents do otherwise.
+    fills_heads: bool = False
 
 
 def draw_setup(seed: int, nodes: int | None = None) -> Setup:
     nodes = nodes or (3 if seed % _THREE_NODES_EVERY == _THREE_NODES_EVERY - 1 else 1)
-    return Setup(seed, nodes, has_small_buffers=Random(f"setup {seed}").random() < 0.3)
+    chance = Random(f"setup {seed}")
+    return Setup(seed, nodes, has_small_buffers=chance.random() < 0.3, fills_heads=chance.random() < 0.5)
 
 
 class Generator:

@@ -33,6 +33,7 @@ from tests.simulation.nodes.ledger import Violation
 from tests.simulation.nodes.node import IS_ALIVE, PROCESS
 from tests.simulation.nodes.protocol_clients import Refused
 from tests.simulation.nodes.world import World
+from tests.storage.series import inserting_into_heads
 
 #: In simulated seconds.
 _STEP_S_MAX: Final = 600.0
@@ -40,7 +41,7 @@ _STEP_S_MAX: Final = 600.0
 _NETWORK_DELAY_S: Final = (0.0002, 0.005)
 #: The nodes watch their disks more often than real ones, so that shards are not idle by the time that one is full.
 _DISK_WATCH_S: Final = 0.5
-_SMALL_BUFFERS: Final = {"REFRESHED_BUFFER_ROWS_MAX": 0, "MERGE_SEGMENTS": 2}
+_SMALL_BUFFERS: Final = {"REFRESHED_BUFFER_ROWS_MAX": 0, "HEAD_ROWS_MAX": 8, "MERGE_SEGMENTS": 2}
 #: The packages whose modules nodes import on first use, and that have threads or locks.
 _LAZY_PACKAGES: Final = ("execution", "storage", "shards", "protocols")
 
@@ -99,6 +100,9 @@ class _Run:
             stack.enter_context(_watch_logs(self._world, is_recorded=logs))
             if history.setup.has_small_buffers:
                 stack.enter_context(mock.patch.multiple(limits, **_SMALL_BUFFERS))
+            if history.setup.fills_heads:
+                stack.enter_context(mock.patch.object(limits, "FEW_ROWS_MAX", 0))
+                stack.enter_context(inserting_into_heads())
             try:
                 self._world.run(lambda _world: self._run_steps(steps))
             except Exception as failure:

@@ -29,6 +29,7 @@ def shrink(history: History) -> History:
 
     attempt(replace(history.setup, nodes=1), history.steps)
     attempt(replace(history.setup, has_small_buffers=False), history.steps)
+    attempt(replace(history.setup, fills_heads=False), history.steps)
     size = max(1, len(history.steps) // 4)
     while True:
         count = end = len(history.steps)

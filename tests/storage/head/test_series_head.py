@@ -21,7 +21,7 @@ import pytest
 
 from cratepy import limits
 from cratepy.errors import DependentObjects, DiskFull, NotUtf8, ShardFailed
-from cratepy.model.catalog.expiry import Boundary, Seal
+from cratepy.model.catalog.expiry import Boundary, Seal, TableExpiry
 from cratepy.model.catalog.schema import OLDEST_SEGMENT_FORMAT
 from cratepy.shards.lifecycle.refresh import Schedule
 from cratepy.storage.head import series_keys
@@ -300,7 +300,8 @@ def test_a_rollup_learns_the_times_of_added_and_deleted_samples() -> None:
 
 
 def test_a_sample_before_a_seal_is_refused() -> None:
-    shard = open_samples(definition=samples_table(seal=Seal(id="s", boundary=Boundary("time", 100), is_lasting=True)))
+    seal = Seal(id="s", boundary=Boundary("time", 100), is_lasting=True)
+    shard = open_samples(definition=samples_table(expiry=TableExpiry(seal=seal)))
     with pytest.raises(DependentObjects):
         shard.write(scrape([1], 99))
     assert not shard.write(scrape([1], 100)).failures
