@@ -37,6 +37,7 @@ from benchmarks import (
     watching,
 )
 from benchmarks.common import Claim, print_claims
+from benchmarks.live import report as live
 from benchmarks.logs import report as logs
 from benchmarks.machine_data import report as machine_data
 from benchmarks.promql import report as promql
@@ -52,6 +53,7 @@ BENCHMARKS = {
     "nodes": scale.run_small_requests,
     "promql": promql.run,
     "size": size.run,
+    "live": live.run,
     "agents": agents.run,
     "point_read": point_read.run,
     "single_insert": single_insert.run,
