@@ -115,7 +115,7 @@ def is_noticed(mutant: Mutant) -> bool:
     command = (sys.executable, "-m", __spec__.name, _RUN_ONE, mutant.name)
     ran = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     assert ran.returncode in (pytest.ExitCode.OK, pytest.ExitCode.TESTS_FAILED), ran.stdout + ran.stderr
-    assert ran.returncode == pytest.ExitCode.OK or "1 failed" in ran.stdout, ran.stdout + ran.stderr
+    assert ran.returncode == pytest.ExitCode.OK or "\nFAILED " in ran.stdout, ran.stdout + ran.stderr
     return ran.returncode == pytest.ExitCode.TESTS_FAILED
 
 
