@@ -53,7 +53,7 @@ _SELECTION_TESTS: Final = "tests/storage/read/test_series_selection.py"
 _FILTER_TESTS: Final = "tests/storage/segment/test_block_filters.py"
 _COLUMN_INDEX_TESTS: Final = "tests/storage/read/test_column_index.py"
 _INDEX_TESTS: Final = "tests/execution/scan/test_indexes.py"
-_SERIES_TESTS: Final = "tests/execution/scan/test_series_filters.py"
+_SELECTOR_TESTS: Final = "tests/execution/promql/test_matcher_bounds.py"
 _MEMBER_TESTS: Final = "tests/execution/scan/test_block_filters.py"
 
 # fmt: off
@@ -81,7 +81,7 @@ MUTANTS: Final = (
     Mutant("a list of times is decided by its ends", _DIRECTORIES,
            "if exact is None or exact.range.values:", "if exact is None:", _INDEX_TESTS),
     Mutant("a reducer gets segments with undecided conditions", _DIRECTORIES,
-           "series) == all_conditions", "series) <= all_conditions", _SERIES_TESTS),
+           "series) == all_conditions", "series) <= all_conditions", _INDEX_TESTS),
     Mutant("the options of a dictionary's condition all have to hold", _DICTIONARIES,
            "reduce(np.logical_or, option_masks)", "reduce(np.logical_and, option_masks)", _INDEX_TESTS),
     Mutant("an interval of codes has one code too many", _DICTIONARIES,
@@ -105,7 +105,7 @@ MUTANTS: Final = (
     Mutant("a number is looked up as a string of an object", "execution/scan/member_ranges.py",
            " and not _MAY_BE_NO_STRING(value)", "", _MEMBER_TESTS),
     Mutant("a pattern's prefix includes an optional character", "execution/promql/selector_scans.py",
-           r"(?![*?{(\\])", r"(?![*{(\\])", _SERIES_TESTS),
+           r"(?![*?{(\\])", r"(?![*{(\\])", _SELECTOR_TESTS),
 )
 # fmt: on
 

@@ -58,6 +58,7 @@ _CONDITIONS: Final[dict[str, Callable[[Row], object]]] = {
     "host LIKE '%1' OR site = 2": lambda row: row.host.endswith("1") or row.site == 2,
     "site = 1 AND ts IN (0, 590)": lambda row: row.site == 1 and row.ts in (0, 590),
     "site = 1 AND ts BETWEEN 0 AND 590": lambda row: row.site == 1 and row.ts <= 590,
+    "site = 1 AND ts <= 610": lambda row: row.site == 1 and row.ts <= 610,
     "site BETWEEN 2 AND 3": lambda row: row.site in (2, 3),
     "ts >= 500": lambda row: row.ts >= 500,
     "event_id IN (7919, 15838, 5)": lambda row: row.event_id in (7919, 15838, 5),
@@ -126,6 +127,16 @@ async def list_notes(run: Run, sql: str) -> list[str]:
 def test_the_kinds_are_listed_in_the_order_in_which_they_are_asked() -> None:
     kinds = [(SegmentIndex, ShardIndex, ScanIndex, EngineIndex).index(type(index)) for index in order.INDEXES]
     assert kinds == sorted(kinds)
+
+
+def test_one_row_stands_for_its_series_only_if_the_whole_filter_is_decided(tmp_path: Path) -> None:
+    """These rows lie in the middle of their series, and no directory knows ``n``."""
+
+    async def script(node: LocalNode) -> None:
+        run = await load(node)
+        assert await run("SELECT DISTINCT site FROM t WHERE n BETWEEN 400 AND 403 ORDER BY 1") == [(0,), (1,)]
+
+    run_local_script(script, tmp_path)
 
 
 def test_no_index_changes_a_result(tmp_path: Path) -> None:
