@@ -194,3 +194,48 @@ def test_the_path_changes_no_reply_and_no_row(twins: Cluster, name: str) -> None
                 both.sql(chance.choice(CHANGES))
         both.compare_rows()
         both.sql("DROP TABLE {table}")
+
+
+_USUAL: Final = {
+    "time": "TIMESTAMPTZ(6)",
+    "metric": "TEXT",
+    "labels": "OBJECT",
+    "series_id": "BIGINT",
+    "value": "DOUBLE",
+    "key": "series_id, time",
+    "clauses": "CLUSTERED BY (series_id) INTO 2 SHARDS",
+}
+#: How a user's own table of samples differs from the usual one, and whether it can take the path.
+LAYOUTS: Final = (
+    ({}, True),
+    ({"time": "TIMESTAMPTZ", "value": "REAL NOT NULL, twice DOUBLE GENERATED ALWAYS AS value * 2"}, True),
+    ({"value": "SMALLINT, site TEXT DEFAULT 'here'"}, True),
+    ({"labels": "OBJECT(STRICT) AS (host VARCHAR(2), job TEXT)"}, True),
+    ({"labels": "OBJECT AS (new0 INTEGER, new1 INTEGER)"}, True),
+    ({"labels": "OBJECT(IGNORED)"}, True),
+    ({"labels": "OBJECT AS (site TEXT DEFAULT 'here')"}, False),
+    ({"labels": "OBJECT AS (host TEXT), host TEXT GENERATED ALWAYS AS labels['host']"}, False),
+    ({"labels": "OBJECT AS (new0 TEXT NOT NULL)"}, False),
+    ({"metric": "TEXT NOT NULL"}, False),
+    ({"metric": "VARCHAR(1)"}, False),
+    ({"metric": "TEXT CONSTRAINT not_two CHECK (metric <> 'm2')"}, False),
+    ({"key": "metric, series_id, time"}, False),
+    ({"clauses": "CLUSTERED BY (time) INTO 2 SHARDS"}, False),
+)
+
+
+@pytest.mark.parametrize("twins", [1], ids=["one node"], indirect=True)
+@pytest.mark.parametrize("number", range(len(LAYOUTS)))
+def test_the_rules_of_a_declared_table_apply_to_every_row(twins: Cluster, number: int) -> None:
+    differences, is_taken = LAYOUTS[number]
+    parts, chance = _USUAL | differences, random.Random(effort.seed(number))
+    both = Twins(twins, PROTOCOLS["remote_write"], f"declared_{number}", chance)
+    columns = ", ".join(f'"{name}" {parts[name]}' for name in ("time", "metric", "labels", "series_id", "value"))
+    columns += ", is_stale BOOLEAN"
+    created = both.sql(f"CREATE TABLE {{table}} ({columns}, PRIMARY KEY ({parts['key']})) {parts['clauses']}")
+    assert isinstance(created, list), created
+    for step in range(2):
+        both.send(encode_remote_write(make_points(chance, step), chance))
+    both.compare_rows()
+    assert [count_notes(twins, schema) > 0 for schema in both.schemas] == [is_taken, False]
+    both.sql("DROP TABLE {table}")
