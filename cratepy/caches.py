@@ -46,12 +46,13 @@ class CacheName(StrEnum):
     SERIES = auto()
     PROMQL_QUERIES = auto()
     PROMQL_LABELS = auto()
+    PROMQL_SELECTIONS = auto()
 
     @property
     def unit(self) -> str:
         """What the size of such a cache counts."""
         of_columns = CacheName.COLUMNS, CacheName.COLUMN_INDEXES, CacheName.UNPACKED_CHUNKS
-        of_promql = CacheName.PROMQL_QUERIES, CacheName.PROMQL_LABELS
+        of_promql = CacheName.PROMQL_QUERIES, CacheName.PROMQL_LABELS, CacheName.PROMQL_SELECTIONS
         others = CacheName.OBJECTS, CacheName.PATTERNS, CacheName.SERIES
         return "bytes" if self in (*of_columns, *of_promql, *others) else "entries"
 

@@ -1794,6 +1794,8 @@ PROMQL_LARGE_MEMORY_FRACTION: Final = 64
 PROMQL_FULL_MEMORY_SHARE: Final = 0.5
 #: The label sets that a process keeps, so that it need not read them again.
 PROMQL_LABEL_CACHE_BYTES: Final = 64 * MIB
+#: The labels of the series that recent selectors have found, as columns.
+PROMQL_SELECTION_BYTES: Final = 32 * MIB
 #: The values in a matcher such as ``=~"a|b"`` that become a list in the filter of a scan.
 PROMQL_LISTED_VALUES_MAX: Final = 1_000
 #: A query refreshes a shard first if that has rows which were written this long ago and which scans do not see yet.

@@ -79,6 +79,16 @@ def run_if_warm(work: Callable[_P, _T], *args: _P.args, **kwargs: _P.kwargs) -> 
         return None
 
 
+def run_to_fill_cache(work: Callable[_P, _T], *args: _P.args, **kwargs: _P.kwargs) -> _T:
+    """Return the result of work that the caller caches, so that none of it counts as work of a repetition."""
+    budget = _BUDGET.get()
+    repeated_ns = 0 if budget is None else budget.repeated_ns
+    result = work(*args, **kwargs)
+    if budget is not None:
+        budget.repeated_ns = repeated_ns
+    return result
+
+
 def spend_work(nanoseconds: int) -> None:
     """Announce work that no cache saves, with a rough estimate of its time. Raises NeedsWorkerThread."""
     if (budget := _BUDGET.get()) is not None:

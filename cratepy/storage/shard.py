@@ -560,6 +560,15 @@ class Shard:
         snapshot = self._core.change_tracker.find_snapshot(seq_no)
         return None if snapshot is None else self._fix_to(snapshot)
 
+    def with_segments(self, segments: Sequence[SearchableSegment]) -> Shard:
+        """Return this copy with :meth:`blocks` fixed to some of the segments that an earlier call has shown."""
+        return self._fix_to(Snapshot(seq_no=-1, rows=0, segments=tuple(segments)))
+
+    @property
+    def cache(self) -> ColumnCache:
+        """The node's cache of columns and indexes."""
+        return self._core.cache
+
     def is_same_copy(self, other: Shard | None) -> bool:
         """Return True if the other object is this open copy, or one of its snapshots."""
         return other is not None and other._core is self._core

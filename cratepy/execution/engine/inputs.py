@@ -60,6 +60,7 @@ SET_ROWS_MAX: Final = 5_000_000
 FIRST_ROWS: Final = "_first_rows"
 
 if TYPE_CHECKING:
+    from cratepy.execution.promql.sample_rows import KnownRuns
     from cratepy.functions.promql.labels import Labels
 
 
@@ -124,11 +125,15 @@ class FragmentInput:
     remaining_scan: Scan | None = None
     #: What a scan for a list of PromQL has found in place of rows.
     label_sets: Sequence[Labels] = ()
+    #: The further rows that a selector of PromQL has found series by series.
+    known_runs: Sequence[KnownRuns] = ()
 
     @property
     def row_count(self) -> int:
         """Return the total number of rows: in memory, not yet read, and in external files."""
         here = sum(batch.num_rows for partition in self.partitions for batch in partition)
+        if self.known_runs:
+            here += sum([part.row_count for part in self.known_runs])
         return here + sum(part.row_count for part in self.unread) + (self.files.row_count if self.files else 0)
 
 

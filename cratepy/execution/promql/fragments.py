@@ -12,6 +12,7 @@ computed first, by the usual executors::
 from __future__ import annotations
 
 import contextlib
+import dataclasses
 import itertools
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
@@ -276,7 +277,7 @@ def _is_second_stage(operator: SeriesEvaluation) -> bool:
 
 
 def _omit_metrics(rows: InputRows, omission: Omission | None) -> InputRows:
-    return rows if omission is None else InputRows(rows.given, rows.parts, rows.sources, omission.metrics)
+    return rows if omission is None else dataclasses.replace(rows, omitted=omission.metrics)
 
 
 def _pick_columns(relation: Relation, batches: Sequence[pa.RecordBatch]) -> OperatorResult:
@@ -300,7 +301,8 @@ def _find_stored_rows(child: Relation, inputs: Sequence[FragmentInput], given: S
         return None
     sources = {column.id: column.source for column in child.columns}
     parts = [SelectedRows(StoredRows(rows.block, sources), rows.positions, rows.row_count) for rows in blocks]
-    return InputRows(given, [part for part in parts if part.row_count], sources, listed=inputs[0].label_sets)
+    parts = [part for part in parts if part.row_count]
+    return InputRows(given, parts, sources, listed=inputs[0].label_sets, known_runs=inputs[0].known_runs)
 
 
 def _compute_row_expressions(child: Relation, given: SeriesInput) -> tuple[Relation, SeriesInput]:

@@ -7,7 +7,7 @@ For example, rows with the keys ``7 7 7 9 9`` are two *runs*, and only the label
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Mapping, Sequence
-from typing import Any, Final, NamedTuple, Protocol
+from typing import Any, Final, Generic, NamedTuple, Protocol, TypeVar
 
 import numpy as np
 import pyarrow as pa
@@ -20,7 +20,7 @@ from cratepy.records import dataclass
 from cratepy.storage.chunks.column_cache import take_rows
 from cratepy.storage.read.scanning import LiveBlock
 from cratepy.types.arrow import from_arrow
-from cratepy.types.data_types import BIGINT
+from cratepy.types.data_types import BIGINT, DataType
 from cratepy.types.fixed_width import is_fixed_width, to_numpy
 
 #: Rows whose series changes more often than once in this many are sorted by series.
@@ -30,18 +30,25 @@ _RUN_ROWS_MIN: Final = 8
 Positions = np.ndarray | None
 
 
-class SampleRows(Protocol):
+class RunRows(Protocol):
     """Rows whose columns are read only when they are needed."""
-
-    @property
-    def origin(self) -> Hashable | None:
-        """Identifies immutable data in which equal keys have equal labels, or is None if that is not known."""
 
     def array(self, column: Column, positions: Positions) -> pa.Array:
         """Return a column's values for the rows at these positions, which must be in ascending order."""
 
     def numbers(self, column: Column, positions: Positions) -> tuple[np.ndarray, np.ndarray | None]:
         """Return the values of a fixed-width column, and which of them are not NULL (None if all)."""
+
+    def flags(self, column: Column, positions: Positions) -> np.ndarray | None:
+        """Return in which rows a boolean column is true, or None if it is in none. The positions have any order."""
+
+
+class SampleRows(RunRows, Protocol):
+    """Rows in which the series have yet to be found."""
+
+    @property
+    def origin(self) -> Hashable | None:
+        """Identifies immutable data in which equal keys have equal labels, or is None if that is not known."""
 
     def codes(self, column: Column, positions: Positions) -> np.ndarray:
         """Return numbers that are equal for the rows whose values are."""
@@ -54,6 +61,9 @@ class SampleRows(Protocol):
 
     def texts(self, column: Column, positions: Positions) -> tuple[np.ndarray, Mapping[str | None, int]]:
         """Return a code for each row's text, and the code of each text. Codes count from 0, and some may be unused."""
+
+
+_Rows = TypeVar("_Rows", bound=RunRows, covariant=True)
 
 
 @dataclass(slots=True)
@@ -76,6 +86,9 @@ class StoredRows:
         table = self.block.value_table(self.sources[column.id])
         assert table is not None, "the column has a fixed width"
         return table.pick(slice(None))
+
+    def flags(self, column: Column, positions: Positions) -> np.ndarray | None:
+        return _read_flags(self, column, positions) if self.may_be_true(column) else None
 
     def codes(self, column: Column, positions: Positions) -> np.ndarray:
         if column.type == BIGINT and not self.may_be_null(column):
@@ -115,6 +128,9 @@ class ComputedRows:
     def numbers(self, column: Column, positions: Positions) -> tuple[np.ndarray, np.ndarray | None]:
         return to_numpy(self.array(column, positions))
 
+    def flags(self, column: Column, positions: Positions) -> np.ndarray | None:
+        return _read_flags(self, column, positions)
+
     def codes(self, column: Column, positions: Positions) -> np.ndarray:
         return encode_values(self.array(column, positions))
 
@@ -151,6 +167,9 @@ class DerivedRows:
     def numbers(self, column: Column, positions: Positions) -> tuple[np.ndarray, np.ndarray | None]:
         is_computed = column.id in self.computed
         return to_numpy(self.array(column, positions)) if is_computed else self.rows.numbers(column, positions)
+
+    def flags(self, column: Column, positions: Positions) -> np.ndarray | None:
+        return _read_flags(self, column, positions)
 
     def codes(self, column: Column, positions: Positions) -> np.ndarray:
         return encode_values(self.array(column, positions))
@@ -195,12 +214,19 @@ class InputRows:
     omitted: frozenset[str] = frozenset()
     #: What the scan for a list has found in place of rows.
     listed: Sequence[Labels] = ()
+    #: The further rows, whose series are known to satisfy the selector.
+    known_runs: Sequence[KnownRuns] = ()
 
 
 def as_column(expression: Expression) -> Column:
     """Return an expression of an input that is known to be a column."""
     assert isinstance(expression, Column)
     return expression
+
+
+def _read_flags(rows: RunRows, column: Column, positions: Positions) -> np.ndarray | None:
+    flags = read_array(rows, column, positions)
+    return flags.fill_null(False).to_numpy(zero_copy_only=False) if flags.true_count else None
 
 
 def _encode_texts(texts: pa.Array) -> tuple[np.ndarray, Mapping[str | None, int]]:
@@ -218,10 +244,10 @@ def encode_values(values: pa.Array) -> np.ndarray:
 
 
 @dataclass(slots=True)
-class Runs:
+class Runs(Generic[_Rows]):
     """Selected rows, arranged in runs that each belong to one series. The rows of a series keep their order."""
 
-    rows: SampleRows
+    rows: _Rows
     positions: Positions
     #: Where each run starts in ``positions``, and how long it is.
     starts: np.ndarray
@@ -237,7 +263,7 @@ class Runs:
         """The positions of all rows, even if none is left out."""
         return np.arange(self.lengths.sum()) if self.positions is None else self.positions
 
-    def take(self, indexes: np.ndarray) -> Runs:
+    def take(self, indexes: np.ndarray) -> Runs[_Rows]:
         """Return the runs with these ascending indexes."""
         if len(indexes) == len(self.starts):
             return self
@@ -246,17 +272,37 @@ class Runs:
         return Runs(self.rows, positions, to_offsets(lengths)[:-1], lengths)
 
 
+#: Runs that were found by reading the keys of rows.
+ScannedRuns = Runs[SampleRows]
+
+
+class KnownRuns(NamedTuple):
+    """Runs whose series a head or a directory has named."""
+
+    runs: Runs[RunRows]
+    #: Stands for the head or the segment, without keeping it in memory. A number in it always has the same labels.
+    origin: Hashable
+    #: The number of each run's series there.
+    series: np.ndarray
+    #: The types of the table's columns, by which the labels are read.
+    types: Mapping[str, DataType]
+
+    @property
+    def row_count(self) -> int:
+        return int(self.runs.lengths.sum())
+
+
 @dataclass(frozen=True, slots=True)
 class NumberedRuns:
     """The runs of one input with their series. Each part has runs, and says how their samples are read."""
 
-    parts: Sequence[tuple[Runs, SeriesInput]]
+    parts: Sequence[tuple[Runs[RunRows], SeriesInput]]
     #: For the runs of all parts, the row of ``labels``.
     series: np.ndarray
     labels: Labels
 
 
-def keep_runs_with_values(runs: Runs, column: Column) -> tuple[Runs, np.ndarray]:
+def keep_runs_with_values(runs: ScannedRuns, column: Column) -> tuple[ScannedRuns, np.ndarray]:
     """Return the runs in which a column of numbers is not always NULL, and their indexes."""
     is_valid = runs.rows.numbers(column, runs.positions)[1] if runs.rows.may_be_null(column) else None
     if is_valid is None:
@@ -265,7 +311,7 @@ def keep_runs_with_values(runs: Runs, column: Column) -> tuple[Runs, np.ndarray]
     return runs.take(indexes), indexes
 
 
-def find_runs(rows: SampleRows, positions: Positions, count: int, keys: Sequence[Column]) -> Runs:
+def find_runs(rows: SampleRows, positions: Positions, count: int, keys: Sequence[Column]) -> ScannedRuns:
     """Arrange ``count`` rows by their keys. Rows that are sorted by series, as after a merge, stay as they are."""
     codes = [rows.codes(key, positions) for key in keys]
     bounds = _find_bounds(codes, count)
@@ -287,7 +333,7 @@ def _find_bounds(codes: Sequence[np.ndarray], count: int) -> np.ndarray:
     return changes.nonzero()[0]
 
 
-def read_values(rows: SampleRows, column: Column, positions: np.ndarray) -> list[Any]:
+def read_values(rows: RunRows, column: Column, positions: np.ndarray) -> list[Any]:
     """Return the SQL values of a column at positions in any order."""
     if column.type == BIGINT and (found := rows.numbers(column, positions))[1] is None:
         values: list[Any] = found[0].tolist()
@@ -295,7 +341,7 @@ def read_values(rows: SampleRows, column: Column, positions: np.ndarray) -> list
     return from_arrow(read_array(rows, column, positions), column.type)
 
 
-def read_array(rows: SampleRows, column: Column, positions: Positions) -> pa.Array:
+def read_array(rows: RunRows, column: Column, positions: Positions) -> pa.Array:
     """Return a column at positions in any order."""
     if positions is None or (positions[1:] > positions[:-1]).all():
         return rows.array(column, positions)

@@ -21,12 +21,12 @@ from cratepy.execution.promql.sample_rows import (
     InputRows,
     NumberedRuns,
     Positions,
-    SampleRows,
+    RunRows,
     as_column,
     find_runs,
     read_array,
 )
-from cratepy.execution.promql.series_labels import number_series
+from cratepy.execution.promql.series_labels import number_known_series, number_series
 from cratepy.functions.promql import labels as label_sets
 from cratepy.functions.promql.arrays import expand_runs, to_offsets
 from cratepy.functions.promql.labels import Labels
@@ -60,44 +60,32 @@ class SelectedSeries:
     ) -> None:
         """With ``needs_only_names``, a series may be left out if another has its name."""
         self._context = context
-        numbered = [
-            (input_rows, _number_points(input_rows, selector, context, needs_only_names=needs_only_names))
-            if input_rows.given.layout == OTLP_POINTS
-            else (input_rows, _number_runs(input_rows, statement, context))
-            for input_rows in inputs
-            if input_rows.parts
-        ]
+        numbered: list[tuple[InputRows, NumberedRuns]] = []
+        for rows in inputs:
+            if rows.known_runs:
+                known = number_known_series(rows.given, rows.sources, rows.known_runs, statement, context)
+                numbered.append((rows, known))
+            if rows.parts and rows.given.layout == OTLP_POINTS:
+                numbered.append((rows, _number_points(rows, selector, context, needs_only_names=needs_only_names)))
+            elif rows.parts:
+                numbered.append((rows, _number_runs(rows, statement, context)))
         self._parts = [part for _, runs in numbered for part in runs.parts]
-        labels = label_sets.concat([runs.labels for _, runs in numbered] or [Labels(0, {})])
-        is_kept, first = match_labels(labels, selector.matchers), 0
-        numbers: list[np.ndarray] = [np.zeros(0, np.int64)]
-        for input_rows, runs in numbered:
-            if input_rows.omitted:
-                is_omitted = pc.is_in(runs.labels.column(NAME_LABEL), pa.array(input_rows.omitted, pa.string()))
-                is_kept[first : first + runs.labels.count] &= ~unpack_booleans(is_omitted)
-            numbers.append(runs.series + first)
-            first += runs.labels.count
-        kept = is_kept.nonzero()[0]
-        labels = labels if len(kept) == labels.count else label_sets.take(labels, kept)
-        ids, firsts = label_sets.group(labels)
-        self.labels: Labels = labels if len(firsts) == labels.count else label_sets.take(labels, firsts)
-        renumbered = np.full(len(is_kept), -1)
-        renumbered[kept] = ids
-        #: For the runs of all parts: the row of ``labels`` or -1, the length, and where each part's runs start.
-        self._series = renumbered[np.concatenate(numbers)]
+        # These are for the runs of all parts: the row of ``labels`` or -1, and the length.
+        self._series, self.labels = _unite_series(numbered, selector)
         self._lengths = np.concatenate([runs.lengths for runs, _ in self._parts] or [np.zeros(0, np.int64)])
-        self._offsets = to_offsets(np.array([len(runs.starts) for runs, _ in self._parts], np.int64))
+        #: The index of each part's first run, followed by the number of runs.
+        self._offsets = [0, *itertools.accumulate([len(runs.starts) for runs, _ in self._parts])]
 
     def read_chunks(self, step_count: int) -> Iterator[Samples]:
         """Yield the samples of all series, for as many series at a time as can be computed at so many steps."""
         if not self.labels.count:
             return
         wanted = (self._series >= 0).nonzero()[0]
-        series = self._series[wanted]
-        sizes = np.maximum(np.bincount(series, self._lengths[wanted]), step_count).cumsum()
-        if sizes[-1] <= limits.PROMQL_CHUNK_VALUES:
+        if max(self._lengths.sum(), self.labels.count * step_count) <= limits.PROMQL_CHUNK_VALUES:
             yield self._read_chunk(self.labels, wanted, 0)
             return
+        series = self._series[wanted]
+        sizes = np.maximum(np.bincount(series, self._lengths[wanted]), step_count).cumsum()
         chunks = sizes // limits.PROMQL_CHUNK_VALUES
         bounds = [0, *((chunks[1:] != chunks[:-1]).nonzero()[0] + 1).tolist(), self.labels.count]
         order = np.argsort(series, kind="stable")
@@ -111,9 +99,9 @@ class SelectedSeries:
         """Read the runs with these ascending indexes, which are all those of some series."""
         series, lengths = self._series[wanted] - first_series, self._lengths[wanted]
         self._context.reserve(_SAMPLE_BYTES * int(lengths.sum()))
-        cuts = np.asarray(wanted.searchsorted(self._offsets))
         floats, others = [], []
         is_float: np.ndarray = np.ones(len(wanted), np.bool_)
+        cuts = np.asarray(wanted.searchsorted(self._offsets))
         used, ends = (cuts[1:] > cuts[:-1]).nonzero()[0].tolist(), cuts.tolist()
         for part in used:
             runs, given = self._parts[part]
@@ -134,6 +122,31 @@ class SelectedSeries:
         return merge_samples(
             [*([_arrange(labels, series[is_float], lengths[is_float], floats)] if floats else []), *others]
         )
+
+
+def _unite_series(numbered: Sequence[tuple[InputRows, NumberedRuns]], selector: Selector) -> tuple[np.ndarray, Labels]:
+    """Return the distinct label sets that match a selector, preceded by the row among them of each run, or -1."""
+    if len(numbered) == 1:
+        input_rows, runs = numbered[0]
+        if input_rows.known_runs and not input_rows.omitted:
+            # Heads and directories have decided all matchers, and have all the rows.
+            return runs.series, runs.labels
+    labels = label_sets.concat([runs.labels for _, runs in numbered] or [Labels(0, {})])
+    is_kept = match_labels(labels, selector.matchers)
+    numbers: list[np.ndarray] = [np.zeros(0, np.int64)]
+    first = 0
+    for input_rows, runs in numbered:
+        if input_rows.omitted:
+            is_omitted = pc.is_in(runs.labels.column(NAME_LABEL), pa.array(input_rows.omitted, pa.string()))
+            is_kept[first : first + runs.labels.count] &= ~unpack_booleans(is_omitted)
+        numbers.append(runs.series + first)
+        first += runs.labels.count
+    kept = is_kept.nonzero()[0]
+    labels = label_sets.take(labels, kept)
+    ids, firsts = label_sets.group(labels)
+    renumbered = np.full(len(is_kept), -1)
+    renumbered[kept] = ids
+    return renumbered[np.concatenate(numbers)], label_sets.take(labels, firsts)
 
 
 def _number_runs(input_rows: InputRows, statement: StatementContext, context: Context) -> NumberedRuns:
@@ -168,22 +181,19 @@ def _number_points(
     return NumberedRuns(parts, np.array(numbers, np.int64), labels)
 
 
-def _read_times(rows: SampleRows, positions: Positions, given: SeriesInput) -> np.ndarray:
+def _read_times(rows: RunRows, positions: Positions, given: SeriesInput) -> np.ndarray:
     """Return the times of rows in milliseconds. The scan's filter has left none that is NULL."""
     times = rows.numbers(as_column(given.time), positions)[0]
     return times // 1000 if given.time.type.has_micros else times
 
 
-def _read_staleness(rows: SampleRows, positions: Positions, given: SeriesInput) -> np.ndarray | None:
+def _read_staleness(rows: RunRows, positions: Positions, given: SeriesInput) -> np.ndarray | None:
     """Return which rows are staleness markers, or None if none is."""
-    if given.is_stale is None or not rows.may_be_true(column := as_column(given.is_stale)):
-        return None
-    flags = read_array(rows, column, positions)
-    return flags.fill_null(False).to_numpy(zero_copy_only=False) if flags.true_count else None
+    return None if given.is_stale is None else rows.flags(as_column(given.is_stale), positions)
 
 
 def _read_floats(
-    rows: SampleRows, positions: Positions, given: SeriesInput
+    rows: RunRows, positions: Positions, given: SeriesInput
 ) -> tuple[np.ndarray, np.ndarray, np.ndarray | None]:
     """Return the times and the values of rows, and which of them are samples (None if all)."""
     values, is_valid = rows.numbers(as_column(given.fields[0].expression), positions)
@@ -195,7 +205,7 @@ def _read_floats(
 
 
 def _read_histograms(
-    labels: Labels, series: np.ndarray, rows: SampleRows, positions: Positions, given: SeriesInput
+    labels: Labels, series: np.ndarray, rows: RunRows, positions: Positions, given: SeriesInput
 ) -> Samples:
     from cratepy.functions.promql import native
 
@@ -212,7 +222,9 @@ def _arrange(
     parts: Sequence[tuple[np.ndarray, np.ndarray, np.ndarray | None]],
 ) -> Samples:
     """Put runs of samples into the order of their series and times. Whole runs are moved if that is enough."""
-    times, values = (np.concatenate([part[index] for part in parts]) for index in (0, 1))
+    times, values, _ = parts[0]
+    if len(parts) > 1:
+        times, values = (np.concatenate([part[index] for part in parts]) for index in (0, 1))
     if any(part[2] is not None for part in parts):
         is_valid = np.concatenate(
             [np.ones(len(part_times), np.bool_) if mask is None else mask for part_times, _, mask in parts]
@@ -220,14 +232,15 @@ def _arrange(
         return samples_from_rows(labels, np.repeat(series, lengths)[is_valid], times[is_valid], values[is_valid])
     bounds = to_offsets(lengths)
     order = np.lexsort((times[bounds[:-1]], series))
-    if (order[1:] < order[:-1]).any():
+    if np.count_nonzero(order[1:] < order[:-1]):
         series, lengths = series[order], lengths[order]
         times, values = _move_runs((times, values), bounds[order], lengths)
         bounds = to_offsets(lengths)
     offsets = bounds[series.searchsorted(np.arange(labels.count + 1))]
     is_late = times[1:] <= times[:-1]
-    is_late[offsets[(offsets > 0) & (offsets < len(times))] - 1] = False
-    if is_late.any():
+    if labels.count > 1:
+        is_late[offsets[(offsets > 0) & (offsets < len(times))] - 1] = False
+    if np.count_nonzero(is_late):
         return samples_from_rows(labels, np.repeat(series, lengths), times, values)
     return Samples(labels, offsets, times, values)
 

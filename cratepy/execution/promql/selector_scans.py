@@ -21,6 +21,8 @@ from cratepy.execution.engine.inputs import FragmentInput
 from cratepy.execution.promql import otlp_selection
 from cratepy.execution.promql.label_lists import LabelLister
 from cratepy.execution.promql.list_keys import describe_field_list, describe_otlp_list
+from cratepy.execution.promql.sample_rows import KnownRuns, as_column
+from cratepy.execution.promql.series_reader import SeriesReader
 from cratepy.execution.scan.block_scan import BlockScan
 from cratepy.execution.scan.indexes.interface import Matcher, Reducer, ScanRequest
 from cratepy.execution.scan.programs import ScanProgram, bind_fragment
@@ -29,11 +31,12 @@ from cratepy.execution.scan.series_groups import GroupReducer, RowPerGroup
 from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
 from cratepy.functions.promql.labels import EMPTY
 from cratepy.functions.promql.matchers import list_accepted, match_values
+from cratepy.model.catalog.full_text import subcolumn_path
 from cratepy.model.plan.expressions import Column, Expression
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.promql import NAME_LABEL, LabelMatcher, list_selectors
-from cratepy.model.plan.relations import LABEL_SETS, METRIC_FIELDS, OTLP_POINTS, Scan, SeriesEvaluation
-from cratepy.model.settings.access_paths import AccessPath, is_closed
+from cratepy.model.plan.relations import LABEL_SETS, METRIC_FIELDS, OTLP_POINTS, Scan, SeriesEvaluation, SeriesInput
+from cratepy.model.settings.access_paths import AccessPath, is_closed, note_path
 from cratepy.storage.read.series_selection import ValueTest
 from cratepy.types.data_types import TEXT, TypeKind
 from cratepy.types.memory_checks import reserve
@@ -94,18 +97,65 @@ def read_selected_rows(
         reducer=reducer,
         account_for_block=account_for_block,
     )
+    unfiltered = program.analyze(_remove_filter)
+    known_runs: Sequence[KnownRuns] = ()
+    if operator.output != LABEL_SETS and (reader := _make_reader(operator.inputs[number], selector, request)):
+        shards = [rest for shard in shards if (rest := reader.read_shard(shard)) is not None]
+        known_runs = reader.parts
+        _note_reader(known_runs, context)
+        if not shards:
+            return FragmentInput(program.whole.columns, [], remaining_scan=unfiltered, known_runs=known_runs)
     scan = BlockScan(request, shards)
     blocks = choose_blocks(scan)
     if blocks and not scan.is_filtered:
         return None
     position_bytes = sum([rows.positions.nbytes for rows in blocks if rows.positions is not None])
     reserve("a PromQL query", 0, work_bytes=position_bytes)
-    unfiltered = program.analyze(_remove_filter)
     if lister is None:
-        return FragmentInput(program.whole.columns, [], blocks, remaining_scan=unfiltered)
+        return FragmentInput(program.whole.columns, [], blocks, remaining_scan=unfiltered, known_runs=known_runs)
     # The labels of a block in which all matchers are decided can be listed without finding its series.
     unlisted = [rows for rows in blocks if request.matcher_conditions & ~rows.decided or not lister.list_block(rows)]
     return FragmentInput(program.whole.columns, [], unlisted, remaining_scan=unfiltered, label_sets=(lister.finish(),))
+
+
+def _make_reader(given: SeriesInput, selector: _Selector, request: ScanRequest) -> SeriesReader | None:
+    """Return the reader of an input's series, or None unless it has floats whose labels and times decide the filter."""
+    if given.layout or len(given.fields) != 1 or not (selector.name and selector.labels):
+        return None
+    if is_closed(AccessPath.SERIES_DIRECTORIES, request.context):
+        return None
+    tests = [test for test in selector.matchers if isinstance(test, ValueTest)]
+    sources = request.program.analyze(_list_sources)
+    exact = request.bounds.exact
+    period = exact.get(sources[as_column(given.time).id])
+    if period is None or period.range.values:
+        return None
+    first_time = period.range.minimum
+    last_time = period.range.maximum
+    if not isinstance(first_time, int) or not isinstance(last_time, int):
+        return None
+    decided = period.conditions
+    for test in tests:
+        listed = exact.get(test.source if test.label is None else subcolumn_path(test.source, test.label))
+        if listed is not None and test.values is not None and test.values <= listed.range.values:
+            # The planner has made labels['job'] = 'api' of job="api".
+            decided |= listed.conditions
+    if not request.is_filter_decided(decided):
+        return None  # For example, the table is a view with a condition of its own.
+    assert request.account_for_block is not None
+    times = range(first_time, last_time + 1)
+    return SeriesReader(given, sources, tests, times=times, account_for_part=request.account_for_block)
+
+
+def _note_reader(parts: Sequence[KnownRuns], context: StatementContext) -> None:
+    if parts:
+        rows = sum([part.row_count for part in parts]) if context.is_profiled else None
+        for path in (AccessPath.SERIES_DIRECTORIES, AccessPath.ROW_SELECTION):
+            note_path(path, context, rows=rows, blocks=len(parts))
+
+
+def _list_sources(program: ScanProgram) -> dict[int, str]:
+    return {column.id: column.source for column in program.plan.columns}
 
 
 def _remove_filter(program: ScanProgram) -> Scan:

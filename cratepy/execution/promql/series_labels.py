@@ -5,15 +5,26 @@ For example, runs with the keys ``7 9 7`` get the numbers ``0 1 0``, and only th
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import Any, Final
+from collections.abc import Hashable, Mapping, Sequence
+from typing import Any, Final, NamedTuple
 
 import msgspec
 import numpy as np
 import pyarrow as pa
+import xxhash
 
+from cratepy import limits
+from cratepy.caches import Cache, CacheName
 from cratepy.errors import PromqlEvaluationError
-from cratepy.execution.promql.sample_rows import Runs, SampleRows, as_column, read_array, read_values
+from cratepy.execution.promql.sample_rows import (
+    KnownRuns,
+    NumberedRuns,
+    RunRows,
+    Runs,
+    as_column,
+    read_array,
+    read_values,
+)
 from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
 from cratepy.functions.promql import labels as label_sets
 from cratepy.functions.promql.labels import NAME, Labels
@@ -27,7 +38,7 @@ from cratepy.types.arrow import arrow_type
 from cratepy.types.data_types import TEXT, TypeKind
 from cratepy.types.fixed_width import from_numpy, is_fixed_width, view_numbers
 from cratepy.types.string_arrays import take_strings
-from cratepy.work_budget import spend_work
+from cratepy.work_budget import run_to_fill_cache, spend_work
 
 #: Python parses this many label sets as fast as the kernels start.
 _FEW_SERIES: Final = 16
@@ -40,11 +51,62 @@ _BYTE_NS: Final = 10
 _EXPRESSION_NS: Final = 20_000
 
 #: Rows, and the positions among them of one row of each of some series.
-_FirstRows = tuple[SampleRows, np.ndarray]
+_FirstRows = tuple[RunRows, np.ndarray]
+
+
+#: The memory of a cache entry, and of a part or a column of labels in it, beyond their arrays.
+_ENTRY_BYTES: Final = 1_024
+_ARRAY_BYTES: Final = 512
+
+
+class _Numbering(NamedTuple):
+    """The row of ``labels`` for each run of some parts."""
+
+    series: np.ndarray
+    labels: Labels
+
+
+_NUMBERINGS: Final[Cache[Hashable, _Numbering]] = Cache(CacheName.PROMQL_SELECTIONS, limits.PROMQL_SELECTION_BYTES)
+
+
+def number_known_series(
+    given: SeriesInput,
+    sources: Mapping[int, str],
+    parts: Sequence[KnownRuns],
+    statement: StatementContext,
+    context: Context,
+) -> NumberedRuns:
+    """Return runs with their series, whose labels are distinct.
+
+    The result is cached by the series that were found, and not by the selector. Each query finds its series itself, so
+    an entry cannot hide a new series or a deleted one: those give another key.
+    """
+    # If the samples are one chunk, the series are sorted here and need not be in each execution. Otherwise they keep
+    # the order in which they are stored, so that each chunk reads few blocks.
+    is_one_chunk = sum([part.row_count for part in parts]) <= limits.PROMQL_CHUNK_VALUES
+    if is_one_chunk:
+        parts = parts[::-1]  # The labels of a series are read from its first part, which is cheapest for a head.
+    columns = tuple([sources[as_column(part).id] for part in (given.name, given.labels, *given.keys)])
+    key = (columns, is_one_chunk, *[(part.origin, xxhash.xxh3_128_digest(part.series.tobytes())) for part in parts])
+    version = [part.types for part in parts]
+    numbering = _NUMBERINGS.get(key, version)
+    if numbering is None:
+        # Finding the labels is work that the next execution is spared.
+        series, labels = run_to_fill_cache(number_series, given, [part.runs for part in parts], statement, context)
+        if is_one_chunk:
+            rows, labels = label_sets.sort_distinct(labels)
+        else:
+            rows, firsts = label_sets.group(labels)
+            labels = label_sets.take(labels, firsts)
+        numbering = _Numbering(rows[series], labels)
+        size = numbering.series.nbytes + sum([column.get_total_buffer_size() for column in labels.columns.values()])
+        size += _ENTRY_BYTES + _ARRAY_BYTES * (len(parts) + len(labels.columns))
+        _NUMBERINGS.put(key, numbering, version, size=size)
+    return NumberedRuns([(part.runs, given) for part in parts], numbering.series, numbering.labels)
 
 
 def number_series(
-    given: SeriesInput, parts: Sequence[Runs], statement: StatementContext, context: Context
+    given: SeriesInput, parts: Sequence[Runs[RunRows]], statement: StatementContext, context: Context
 ) -> tuple[np.ndarray, Labels]:
     """Return the number of the series of each run of the parts, and the labels of each number.
 

@@ -187,8 +187,8 @@ class _ScannedSamples:
         self._context = context
 
     def read_chunks(self, part: Part, steps: Steps) -> Iterator[tuple[Samples, None]]:
-        inputs = [rows for rows in self._inputs if rows.given.selector == part.selector.number and rows.parts]
-        if inputs:
+        inputs = [rows for rows in self._inputs if rows.given.selector == part.selector.number]
+        if any(rows.parts or rows.known_runs for rows in inputs):
             selected = SelectedSeries(part.selector, inputs, self._statement, self._context)
             for samples in selected.read_chunks(steps.count):
                 yield samples, None

@@ -15,6 +15,7 @@ import pyarrow as pa
 from cratepy.functions.promql.arrays import Indexes
 from cratepy.records import dataclass
 from cratepy.types import lazy_compute as pc
+from cratepy.types.fixed_width import from_numpy
 
 NAME: Final = "__name__"
 #: The labels that describe a metric. An operation that changes the meaning of the values drops them.
@@ -35,6 +36,8 @@ class Labels:
 
     count: int
     columns: Mapping[str, pa.Array]
+    #: True if the label sets are known to be distinct and in Prometheus' order.
+    is_sorted: bool = False
 
     def column(self, name: str) -> pa.Array:
         """Return the values of a label, which are all empty if no series has it."""
@@ -105,8 +108,12 @@ def quote(text: str) -> str:
 
 def take(labels: Labels, rows: Indexes) -> Labels:
     """Return the label sets of the given rows."""
-    indexes = pa.array(rows, pa.int64())
-    return Labels(len(rows), {name: column.take(indexes) for name, column in labels.columns.items()})
+    is_ascending = len(rows) <= 1 or not np.count_nonzero(rows[1:] <= rows[:-1])
+    if is_ascending and len(rows) == labels.count:
+        return labels
+    indexes = from_numpy(np.ascontiguousarray(rows, np.int64), pa.int64())
+    columns = {name: column.take(indexes) for name, column in labels.columns.items()}
+    return Labels(len(rows), columns, labels.is_sorted and is_ascending)
 
 
 def concat(parts: Sequence[Labels]) -> Labels:
@@ -140,6 +147,8 @@ def group(labels: Labels) -> tuple[Indexes, Indexes]:
     """
     if labels.count <= 1 or not labels.columns:
         return np.zeros(labels.count, np.int64), np.zeros(min(labels.count, 1), np.int64)
+    if labels.is_sorted:
+        return np.arange(labels.count), np.arange(labels.count)
     columns = [column.view(pa.binary()) for column in labels.columns.values()]
     keys = columns[0] if len(columns) == 1 else pc.binary_join_element_wise(*columns, _SEPARATOR)
     ids = keys.dictionary_encode().indices.to_numpy().astype(np.int64)
@@ -148,9 +157,17 @@ def group(labels: Labels) -> tuple[Indexes, Indexes]:
     return ids, is_first.nonzero()[0]
 
 
+def sort_distinct(labels: Labels) -> tuple[Indexes, Labels]:
+    """Return the distinct label sets in Prometheus' order, preceded by the row that each given one has among them."""
+    ids, firsts = group(labels)
+    distinct = take(labels, firsts)
+    rows = order(distinct)
+    return rows.argsort()[ids], Labels(distinct.count, take(distinct, rows).columns, is_sorted=True)
+
+
 def order(labels: Labels) -> Indexes:
     """Return the rows in Prometheus' order, which compares the sorted names and values of the labels in turn."""
-    if labels.count <= 1 or not labels.columns:
+    if labels.count <= 1 or not labels.columns or labels.is_sorted:
         return np.arange(labels.count)
     names = sorted(labels.columns)
     # The names do not matter if all series have the same. A missing label shows as a separator without a value.

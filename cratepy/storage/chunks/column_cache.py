@@ -42,6 +42,7 @@ class ColumnCache:
         self._entries: Cache[Any, Any] = Cache(name, bytes_max)
         self.get = self._entries.get_or_build
         self.find: Callable[[Any], Any] = self._entries.get
+        self.put = self._entries.put
         self.peek: Callable[[Any], Any] = self._entries.peek
         self.remove: Callable[[Any], None] = self._entries.remove
         #: The keys of entries that hold the memory of an evicted unpacked chunk, until the next chunk is unpacked.

@@ -28,7 +28,7 @@ from tests.promql.queries import Generator, Request
 pytestmark = pytest.mark.processes
 
 SCHEMA = "promql_comparison"
-#: The samples are written in this many parts. All but the last are merged into segments.
+#: The samples are written in this many parts. All but the last are merged into segments, or all stay in the head.
 _PARTS = 3
 
 
@@ -66,25 +66,38 @@ def datasets(prometheus: str) -> dict[int, samples.Dataset]:
 
 @pytest.mark.sampled(2)
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("size", ["_one_node", "_three_nodes"])
+@pytest.mark.parametrize(("size", "has_segments"), [("_one_node", True), ("_three_nodes", True), ("_one_node", False)])
 def test_random_queries_get_the_answers_of_prometheus(
-    size: str, prometheus: str, datasets: dict[int, samples.Dataset], request: pytest.FixtureRequest
+    size: str, has_segments: bool, prometheus: str, datasets: dict[int, samples.Dataset], request: pytest.FixtureRequest
 ) -> None:
     nodes = request.getfixturevalue(size).nodes
     tables = f"{SCHEMA}.samples, {SCHEMA}.histograms"
+    count = effort.choose(short=40, long=250)
+    requests = {}
+    for seed, dataset in datasets.items():
+        generator = Generator(dataset, seed * 10 + len(nodes))
+        requests[seed] = [generator.request() for _ in range(count)]
+
+    def ask_node(number: int, asked: Request) -> dict[str, Any]:
+        return _ask(f"{nodes[number % len(nodes)].url}/api/v1/{asked.path}?schema={SCHEMA}", asked)
+
     for number, message in enumerate(_encode_parts(datasets)):
         if number:
             nodes[0].sql(f"REFRESH TABLE {tables}")
+        if number and has_segments:
             nodes[0].sql(f"OPTIMIZE TABLE {tables}")
+        if number == _PARTS - 1:
+            # Some queries fill the caches before the last samples and series arrive, which those must not hide.
+            for of_seed in requests.values():
+                for index in range(0, count, 4):
+                    ask_node(index, of_seed[index])
         _write(f"{nodes[number % len(nodes)].url}/api/v1/write?schema={SCHEMA}", message)
     nodes[0].sql(f"REFRESH TABLE {tables}")
-    failures, filled, count = [], 0, effort.choose(short=40, long=250)
-    for seed, dataset in datasets.items():
-        generator = Generator(dataset, seed * 10 + len(nodes))
-        for number in range(count):
-            asked = generator.request()
+    failures, filled = [], 0
+    for seed, of_seed in requests.items():
+        for number, asked in enumerate(of_seed):
             wanted = _ask(f"{prometheus}/api/v1/{asked.path}", asked)
-            found = _ask(f"{nodes[number % len(nodes)].url}/api/v1/{asked.path}?schema={SCHEMA}", asked)
+            found = ask_node(number, asked)
             filled += bool(wanted.get("data", {}).get("result"))
             if problem := find_difference(found, wanted, is_ordered=asked.is_ordered):
                 failures.append(f"seed {seed}: {asked.form}: {problem}")
