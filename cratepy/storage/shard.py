@@ -831,13 +831,17 @@ class Shard:
             self._maintainer.refresh_if_possible()
         core.visibility.record_search()
 
+    def is_older_than(self, age_s: float) -> bool:
+        """Return True if scans may lack a row that was written this long ago."""
+        core = self._core
+        return core.has_unrefreshed_changes and core.clock.monotonic() - core.visibility.refreshed_at > age_s
+
     def refresh_if_older(self, age_s: float) -> None:
         """Refresh if scans may lack a row that was written this long ago. That ends an attempt on the event loop.
 
         A full disk is no error.
         """
-        core = self._core
-        if core.has_unrefreshed_changes and core.clock.monotonic() - core.visibility.refreshed_at > age_s:
+        if self.is_older_than(age_s):
             spend_bytes(TOO_SLOW)
             self._maintainer.refresh_if_possible()
 

@@ -15,6 +15,7 @@ from cratepy.execution.distributed.partition_rounds import plan_rounds
 from cratepy.execution.distributed.phases import NodeServices, read_local_inputs
 from cratepy.execution.engine.inputs import FragmentInput
 from cratepy.execution.local_operators import OperatorResult
+from cratepy.execution.promql.fragments import list_stale_shards
 from cratepy.execution.scan.programs import FragmentProgram, Pace, find_program
 from cratepy.execution.scan.sources import Shards, resolve_shards
 from cratepy.execution.short_fragments import count_reply_rows
@@ -84,6 +85,8 @@ class InlinePhases:
             return None
         if program.reply_rows > rows_max or not all(map(is_replicated, shards.values())):
             return None
+        if program.has_series and list_stale_shards(phase.relation, shards.values()):
+            return None  # The task has them refreshed, and then comes back to the event loop.
 
         def read() -> Sequence[FragmentInput]:
             if received:

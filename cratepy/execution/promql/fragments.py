@@ -14,7 +14,7 @@ from __future__ import annotations
 import contextlib
 import dataclasses
 import itertools
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -57,6 +57,7 @@ from cratepy.work_budget import is_on_event_loop, spend_work
 
 if TYPE_CHECKING:
     from cratepy.functions.promql.series import Context
+    from cratepy.storage.shard import Shard
 
 #: The time in nanoseconds that the calls of NumPy and Arrow between two checks take, however few their values are.
 _STEP_NS: Final = 30_000
@@ -87,14 +88,29 @@ def read_series_leaf(
             if not _has_leaf(child, leaf):
                 continue
             shards = list(local_shards(leaf, phase, sources))
-            for shard in shards:
-                shard.refresh_if_older(limits.PROMQL_STALENESS_S)
+            refresh_stale_shards(shards)
             # The matchers can choose the rows of a table of samples, but not those below a view's expressions.
             if child is leaf and _reads_columns(given) and not leaf.matches:
                 selected = read_selected_rows(operator, number, shards, context, _check_progress)
                 if selected is not None:
                     return selected
     return read_leaf(leaf, phase, context, sources)
+
+
+def list_stale_shards(relation: Relation, shards: Iterable[Shard]) -> list[Shard]:
+    """Return the shards that a fragment would refresh before it reads them, if it is just a PromQL query.
+
+    Only a thread may refresh. If that is done first, the query itself can still run on the event loop.
+    """
+    if _find_evaluation(relation) is None:
+        return []
+    return [shard for shard in shards if shard.is_older_than(limits.PROMQL_STALENESS_S)]
+
+
+def refresh_stale_shards(shards: Iterable[Shard]) -> None:
+    """Refresh those of some shards that no other query has refreshed meanwhile."""
+    for shard in shards:
+        shard.refresh_if_older(limits.PROMQL_STALENESS_S)
 
 
 def _has_leaf(relation: Relation, leaf: Scan) -> bool:
