@@ -19,6 +19,7 @@ from tests.execution.promql.reference import MINUTE, Data, Series, draw_boundari
 from tests.simulation.nodes.node import Process
 from tests.simulation.nodes.scenarios import find_master, run_scenario, wait_all_started
 from tests.simulation.nodes.world import World
+from tests.storage.series import SERIES_COLUMNS, insert_into_heads
 
 _HOUR = 60 * MINUTE
 _COLUMNS = '"time" TIMESTAMPTZ(6), metric TEXT, labels OBJECT, series_id BIGINT, value DOUBLE, is_stale BOOLEAN'
@@ -43,7 +44,9 @@ def _draw_data(chance: random.Random) -> Data:
 
 
 async def _load(node: Process, data: Data, chance: random.Random) -> None:
-    """Write the samples in random order, so that some are in sorted segments and some in the write buffer."""
+    """Write the samples in random order, so that some are in sorted segments, some in the head and some are
+    ordinary rows of the write buffer.
+    """
     rows = [
         f"({at}, '{metric}', {{host = '{host}', zone = {repr(zone) if zone else 'NULL'}}}, "
         f"{number}, {value or 0}, {value is None})"
@@ -52,9 +55,10 @@ async def _load(node: Process, data: Data, chance: random.Random) -> None:
     ]
     chance.shuffle(rows)
     insert = 'INSERT INTO prometheus.samples ("time", metric, labels, series_id, value, is_stale) VALUES '
-    await node.sql(insert + ", ".join(rows[50:]))
+    await node.sql(insert + ", ".join(rows[120:]))
     await node.sql("OPTIMIZE TABLE prometheus.samples")
-    await node.sql(insert + ", ".join(rows[:50]))
+    await node.sql(insert + ", ".join(rows[30:120]))
+    await node.sql(insert + ", ".join(rows[:30]))
     await node.sql("REFRESH TABLE prometheus.samples")
 
 
@@ -113,6 +117,7 @@ async def _compare_raw_samples(node: Process, data: Data) -> None:
 def test_queries_agree_with_the_reference(layout: str, nodes: int, seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "PROMQL_CHUNK_VALUES", (20, 500_000, 70)[seed % 3])
     monkeypatch.setattr(limits, "PROMQL_STATES_MAX", 2)
+    insert_into_heads(monkeypatch.setattr, (*SERIES_COLUMNS, "part"))
     run_scenario(partial(_compare_queries, layout=layout, seed=seed), seed=seed, nodes=nodes)
 
 

@@ -22,6 +22,7 @@ from cratepy.storage.segment.segment import Segment
 from cratepy.storage.segment.stored_blocks import StoredBlock
 from tests import effort
 from tests.simulation.nodes.scripts import LocalNode, run_local_script
+from tests.storage.series import SERIES_COLUMNS, insert_into_heads
 
 Run = Callable[[str], Awaitable[Any]]
 
@@ -103,6 +104,13 @@ def small_blocks_and_pages(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "DIRECTORY_PAGE_STRINGS", 8)
 
 
+@pytest.fixture(params=["ordinary", "head"])
+def fresh_rows(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Runs a test twice, with inserted rows in the ordinary write buffer and in the head."""
+    if request.param == "head":
+        insert_into_heads(monkeypatch.setattr, (*SERIES_COLUMNS, "site"))
+
+
 def connect(node: LocalNode) -> Run:
     session = Session(node.statements.for_sessions, user="crate", aborts_transactions=False)
 
@@ -138,6 +146,7 @@ def draw_period(chance: random.Random) -> tuple[int, int]:
 
 
 @pytest.mark.parametrize("seed", effort.seeds(short=2, long=40))
+@pytest.mark.usefixtures("fresh_rows")
 def test_directories_keep_the_results_of_sql(tmp_path: Path, seed: int) -> None:
     chance = random.Random(seed)
 
@@ -164,6 +173,7 @@ def _matches(labels: dict[str, str], name: str, operator: str, value: str) -> bo
 
 
 @pytest.mark.parametrize("seed", effort.seeds(short=2, long=40))
+@pytest.mark.usefixtures("fresh_rows")
 def test_selectors_and_lists_have_the_series_with_a_live_row_in_their_period(tmp_path: Path, seed: int) -> None:
     chance = random.Random(seed)
 
