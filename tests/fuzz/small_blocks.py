@@ -1,5 +1,6 @@
 """Starts a node for which a thousand rows are as many as a million usually are: its blocks have 64 rows, and the sizes
-at which it changes its plans and access paths are as small.
+at which it changes its plans and access paths are as small. A table whose key is ``id`` and ``ts`` counts as one
+of series there, so that its fresh rows are in a head.
 
 Use it as the ``prefix`` of a node: ``python -m tests.fuzz.small_blocks python -m cratepy start …``.
 """
@@ -40,5 +41,10 @@ if __name__ == "__main__":
     from cratepy.execution.engine import layout
 
     vars(layout).update(ONE_PARTITION_ROWS_MAX=256)
+    from cratepy.storage.head import series_keys
+    from tests.storage.series import insert_into_heads
+
+    vars(series_keys).update(_SERIES_COLUMN="id", _TIME_COLUMN="ts")
+    insert_into_heads(setattr, ("id", "host", "region", "tags"))
     sys.argv = sys.argv[sys.argv.index("cratepy") :]
     runpy.run_module("cratepy", run_name="__main__")

@@ -25,6 +25,7 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.model.series_rows import SeriesRows
+from cratepy.storage.chunks.column_cache import SegmentKey
 from cratepy.storage.head.growing_columns import GrowingTable, NumberColumn, invert, to_indexes, with_room
 from cratepy.storage.head.label_index import LabelIndex
 from cratepy.storage.head.series_keys import SeriesKey, find_series_schema, to_plain_arrays
@@ -94,7 +95,7 @@ class SeriesHead:
         """Create an empty head, which divides the columns as these rows do."""
         self.key = key
         #: Stands for this head in the keys of caches, which must not keep it in memory.
-        self.identity = object()
+        self.identity = SegmentKey()
         self.row_count = 0
         self.held_bytes = 0
         self.series_bytes_max = 0

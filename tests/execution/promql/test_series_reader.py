@@ -66,7 +66,7 @@ class _Table:
     async def create(self) -> None:
         await self.node.sql(_CREATE.format(shards=self.chance.choice((1, 2))))
 
-    async def _insert(self, pods: range, times: list[int]) -> None:
+    async def insert(self, pods: range, times: list[int]) -> None:
         rows = []
         for time_ms in times:
             for series_id in range(2 * pods.start, 2 * pods.stop):
@@ -84,13 +84,13 @@ class _Table:
         self.pod_count += self.chance.choice((0, 1, 3))
         times = [self.now_ms + 1000 * step for step in range(1, self.chance.choice((2, 3, 9)))]
         self.now_ms = times[-1]
-        await self._insert(range(max(self.pod_count - 14, 0), self.pod_count), times)
+        await self.insert(range(max(self.pod_count - 14, 0), self.pod_count), times)
 
     async def write_late(self) -> None:
         first_pod = self.chance.randrange(self.pod_count)
         pods = range(first_pod, min(first_pod + self.chance.choice((1, 4)), self.pod_count))
         self.late_count += 1
-        await self._insert(pods, [self.chance.randrange(self.now_ms // 1000 + 1) * 1000 + self.late_count])
+        await self.insert(pods, [self.chance.randrange(self.now_ms // 1000 + 1) * 1000 + self.late_count])
 
     async def delete_pod(self) -> None:
         pod = f"p{self.chance.randrange(self.pod_count)}"
@@ -130,13 +130,13 @@ class _Table:
 def test_repeated_selectors_follow_every_change(tmp_path: Path, seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "PROMQL_CHUNK_VALUES", (500_000, 40)[seed % 2])
     read_rows: Counter[str] = Counter()
-    read_floats = samples._read_floats
+    describe_runs = series_reader._describe_runs
 
     def count_rows(rows: Any, *arguments: Any) -> Any:
         read_rows[type(rows).__name__] += 1
-        return read_floats(rows, *arguments)
+        return describe_runs(rows, *arguments)
 
-    monkeypatch.setattr(samples, "_read_floats", count_rows)
+    monkeypatch.setattr(series_reader, "_describe_runs", count_rows)
 
     async def script(node: LocalNode) -> None:
         table = _Table(node, random.Random(seed))
@@ -175,10 +175,10 @@ def test_a_repeated_query_scans_no_block_reads_no_label_and_keeps_no_head(
     async def script(node: LocalNode) -> None:
         table = _Table(node, random.Random(1))
         await table.create()
-        for change in (table.scrape, table.merge, table.scrape):
-            await change()
-        for time_ms in (table.now_ms + 1000, table.now_ms + 2000, table.now_ms + 3000):
-            await table._insert(range(table.pod_count), [time_ms])
+        await table.insert(range(table.pod_count), list(range(0, 40_000, 1000)))
+        await table.merge()
+        for time_ms in (40_000, 41_000, 42_000):
+            await table.insert(range(table.pod_count), [time_ms])
             await node.sql(_REFRESH)
             assert await node.sql(f"SELECT * FROM promql('a[1h]', {time_ms})")
         assert calls == {"number_series": 1}
@@ -214,7 +214,7 @@ def test_the_condition_of_a_view_still_applies(tmp_path: Path) -> None:
     async def script(node: LocalNode) -> None:
         table = _Table(node, random.Random(1))
         await table.create()
-        await table._insert(range(4), [1000, 2000, 3000])
+        await table.insert(range(4), [1000, 2000, 3000])
         await node.sql(_REFRESH)
         for number, condition in enumerate(
             ("labels['pod'] = 'p1'", "value > 50", "time > 1000", "time IN (1000, 3000)")

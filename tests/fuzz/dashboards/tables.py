@@ -104,6 +104,8 @@ class Tables:
         self.hosts = chance.sample(HOSTS, chance.choice((4, 6, 8)))
         self.is_partitioned = chance.random() < 0.5
         self.key = chance.choice(((), ("host", "ts"), () if self.is_partitioned else ("id",)))
+        if "host" not in self.key and number % 2:
+            self.key = ("id", "ts")  # With small blocks, such a table has a head.
         self.views = ["hourly", *chance.sample(list(VIEWS)[1:], 2)] if chance.random() < 0.75 else []
         self._null_share = chance.choice((0, 0.03, 0.03, 0.3))
         self._special_floats = chance.choice(((), (), (), (float("nan"), float("inf"), float("-inf"), -0.0)))
@@ -142,7 +144,7 @@ class Tables:
             return
         shards = chance.choice((1, 2, 2, 3, 3, 3))
         key = f", PRIMARY KEY ({', '.join(self.key)}{', day' * self.is_partitioned})" if self.key else ""
-        routing = "BY (host) " if self.key != ("id",) and chance.random() < 0.7 else ""
+        routing = "BY (host) " if "id" not in self.key and chance.random() < 0.7 else ""
         settings = TABLE_SETTINGS.format(chance.choice(("0", "'0-1'")))
         yield (
             f"CREATE TABLE metrics ({columns}, price NUMERIC(8, 2), tags OBJECT AS (rack TEXT, slot INTEGER), "
