@@ -112,6 +112,8 @@ class BufferPublisher:
         kept = {live.segment.key for live in after}
         read = (live.segment.key for live in before if _measure(live) or live.deletes)
         self._replaced_keys.update(key for key in read if key not in kept)
+        earlier_heads = {live.segment.head for live in before if isinstance(live.segment, HeadSegment)}
+        self._replaced_keys.update(head.identity for head in earlier_heads - heads)
         if after and len(self._replaced_keys) < _EVICTED_TOGETHER:
             return set()
         evicted, self._replaced_keys = self._replaced_keys, set()
