@@ -29,8 +29,8 @@ from cratepy.storage.chunks.column_cache import ColumnCache
 from cratepy.storage.head.growing_columns import NumberColumn
 from cratepy.storage.head.head_segment import HeadSegment
 from cratepy.storage.head.series_head import SeriesHead
-from cratepy.storage.head.series_search import find_series
 from cratepy.storage.head.sorted_rows import SortedRows
+from cratepy.storage.read.head_selection import find_series
 from cratepy.storage.read.scanning import LiveBlock
 from cratepy.storage.read.series_selection import SegmentSeries, SeriesCondition, ValueTest
 from cratepy.storage.rows.cells import cast_stored_column
@@ -317,7 +317,7 @@ def _list_stretches(
     spend_bytes(_STRETCH_NS * len(stretches))
     table = stretches.table.take(stretches.first_rows.argsort(), axis=1)
     # These are the indexes at which the stretches of each block begin.
-    bounds = Stretches(table).first_rows.searchsorted(np.array(live.segment.starts)).tolist()
+    bounds: list[int] = np.asarray(Stretches(table).first_rows.searchsorted(live.segment.starts)).tolist()
     blocks = []
     for index, (first, end) in enumerate(pairwise(bounds)):
         if first < end:
