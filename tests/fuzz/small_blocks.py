@@ -42,9 +42,9 @@ if __name__ == "__main__":
 
     vars(layout).update(ONE_PARTITION_ROWS_MAX=256)
     from cratepy.storage.head import series_keys
-    from tests.storage.series import insert_into_heads
+    from tests.storage.series import inserting_into_heads
 
     vars(series_keys).update(_SERIES_COLUMN="id", _TIME_COLUMN="ts")
-    insert_into_heads(setattr, ("id", "host", "region", "tags"))
     sys.argv = sys.argv[sys.argv.index("cratepy") :]
-    runpy.run_module("cratepy", run_name="__main__")
+    with inserting_into_heads("id", "host", "region"):
+        runpy.run_module("cratepy", run_name="__main__")

@@ -94,7 +94,7 @@ def scrape(series: Sequence[int], time: int, definition: TableDefinition | None 
     return series_batch(definition, stored_rows(definition, rows))
 
 
-def inserting_into_heads() -> AbstractContextManager[Any]:
+def inserting_into_heads(*further_series_columns: str) -> AbstractContextManager[Any]:
     """Return a patch under which every batch that is inserted into a table of series goes into the head."""
     write = ShardWriter.write
 
@@ -102,7 +102,7 @@ def inserting_into_heads() -> AbstractContextManager[Any]:
         definition = writer._core.layout.definition
         is_plain_insert = batch.kind == "insert" and batch.expected is None and not batch.is_mirrored
         if is_plain_insert and isinstance(batch.rows, pa.RecordBatch) and find_series_key(definition) is not None:
-            names = (*SERIES_COLUMNS, "tags", "attributes", "time_partition")
+            names = (*SERIES_COLUMNS, "tags", "attributes", "time_partition", *further_series_columns)
             batch = series_batch(
                 definition, batch.rows, names, primary_term=batch.primary_term, operation=batch.operation
             )

@@ -10,6 +10,7 @@ import random
 import re
 import weakref
 from collections import Counter
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Final
 
@@ -24,7 +25,7 @@ from cratepy.server.session.session import Session
 from cratepy.storage.head.series_head import SeriesHead
 from tests import effort
 from tests.simulation.nodes.scripts import LocalNode, run_local_script
-from tests.storage.series import insert_into_heads
+from tests.storage.series import inserting_into_heads
 
 _CREATE: Final = """CREATE TABLE prometheus.samples (
     time timestamptz(6), metric text, labels object AS (pod text, team text), series_id bigint, value double,
@@ -43,12 +44,13 @@ _SELECTORS: Final = {
 
 
 @pytest.fixture(autouse=True)
-def small_heads_and_blocks(monkeypatch: pytest.MonkeyPatch) -> None:
+def small_heads_and_blocks(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     monkeypatch.setattr(limits, "SEGMENT_BLOCK_ROWS", 64)
     monkeypatch.setattr(limits, "HEAD_RANGE_ROWS_MAX", 48)
     monkeypatch.setattr(limits, "DIRECTORY_ROWS_MIN", 2)
     monkeypatch.setattr(limits, "FEW_ROWS_MAX", 4)
-    insert_into_heads(monkeypatch.setattr)
+    with inserting_into_heads():
+        yield
 
 
 class _Table:

@@ -19,7 +19,7 @@ from tests.execution.promql.reference import MINUTE, Data, Series, draw_boundari
 from tests.simulation.nodes.node import Process
 from tests.simulation.nodes.scenarios import find_master, run_scenario, wait_all_started
 from tests.simulation.nodes.world import World
-from tests.storage.series import SERIES_COLUMNS, insert_into_heads
+from tests.storage.series import inserting_into_heads
 
 _HOUR = 60 * MINUTE
 _COLUMNS = '"time" TIMESTAMPTZ(6), metric TEXT, labels OBJECT, series_id BIGINT, value DOUBLE, is_stale BOOLEAN'
@@ -117,8 +117,8 @@ async def _compare_raw_samples(node: Process, data: Data) -> None:
 def test_queries_agree_with_the_reference(layout: str, nodes: int, seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "PROMQL_CHUNK_VALUES", (20, 500_000, 70)[seed % 3])
     monkeypatch.setattr(limits, "PROMQL_STATES_MAX", 2)
-    insert_into_heads(monkeypatch.setattr, (*SERIES_COLUMNS, "part"))
-    run_scenario(partial(_compare_queries, layout=layout, seed=seed), seed=seed, nodes=nodes)
+    with inserting_into_heads("part"):
+        run_scenario(partial(_compare_queries, layout=layout, seed=seed), seed=seed, nodes=nodes)
 
 
 async def _write_and_query(world: World, *, setting: str) -> None:

@@ -7,7 +7,8 @@ from __future__ import annotations
 
 import random
 import re
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import nullcontext
 from pathlib import Path
 from typing import Any, Final
 
@@ -22,7 +23,7 @@ from cratepy.storage.segment.segment import Segment
 from cratepy.storage.segment.stored_blocks import StoredBlock
 from tests import effort
 from tests.simulation.nodes.scripts import LocalNode, run_local_script
-from tests.storage.series import SERIES_COLUMNS, insert_into_heads
+from tests.storage.series import inserting_into_heads
 
 Run = Callable[[str], Awaitable[Any]]
 
@@ -105,10 +106,10 @@ def small_blocks_and_pages(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.fixture(params=["ordinary", "head"])
-def fresh_rows(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+def fresh_rows(request: pytest.FixtureRequest) -> Iterator[None]:
     """Runs a test twice, with inserted rows in the ordinary write buffer and in the head."""
-    if request.param == "head":
-        insert_into_heads(monkeypatch.setattr, (*SERIES_COLUMNS, "site"))
+    with inserting_into_heads("site") if request.param == "head" else nullcontext():
+        yield
 
 
 def connect(node: LocalNode) -> Run:
