@@ -58,6 +58,8 @@ _TICK_S_MIN: Final = 0.05
 _TICK_S_MAX: Final = 1.0
 #: The check interval for a replica that is being searched and written to, which is refreshed when its primary was.
 _REPLICA_TICK_S: Final = 0.2
+#: A replica counts as being written to for this long after a write, and until all its rows are visible.
+_REPLICA_WRITTEN_S: Final = 2.0
 #: The shares of the node's memory for write buffers above which the largest become segments, and down to which.
 _PRESSURE_SHARE: Final = 0.7
 _RELIEVED_SHARE: Final = 0.6
@@ -211,7 +213,8 @@ class Schedule:
             elif is_awaited:
                 due.refresh.append(shard)
         if shard.is_replica:
-            return _REPLICA_TICK_S if shard.was_searched_recently else _TICK_S_MAX
+            is_written = shard.has_unrefreshed_changes or now - seen.written_at < _REPLICA_WRITTEN_S
+            return _REPLICA_TICK_S if is_written and shard.was_searched_recently else _TICK_S_MAX
         interval_s = refresh_interval_ms(settings) / 1000
         if interval_s <= 0 or shard.is_search_idle or shard.is_maintenance_deferred:
             seen.refreshed_at = now
@@ -222,6 +225,10 @@ class Schedule:
                 shard.leave_refresh_to_first_search()
                 if not shard.is_search_idle:
                     due.refresh.append(shard)
+        if not shard.has_unrefreshed_changes:
+            # Any check within the interval is early enough for the next write. If each such shard asked for the end
+            # of its own interval, twenty tables that were created at different times would cause twenty checks.
+            return interval_s
         return seen.refreshed_at + interval_s - now
 
 

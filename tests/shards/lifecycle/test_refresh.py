@@ -99,6 +99,28 @@ def test_a_written_shard_is_refreshed_every_interval() -> None:
     assert rounds("refresh", Shard(is_refreshed=True), [0.0, 1.0, 2.0]) == []
 
 
+def test_refreshed_shards_share_one_check_for_each_interval() -> None:
+    schedule, shards = Schedule(), list[Any]()
+    for opened_at in (0.0, 0.25, 0.5, 0.75):
+        shards.append(Shard(is_refreshed=True))
+        _, wait_s = schedule.find_due_work(shards, opened_at)
+        assert wait_s == 1.0
+    # A row that is written just after a check is still visible after one interval.
+    shards[0].is_refreshed = False
+    assert schedule.find_due_work(shards, 1.75)[0].refresh == [shards[0]]
+    # A check that finds new rows before their interval has ended asks for its end.
+    shards[0].is_refreshed, shards[1].is_refreshed = True, False
+    assert schedule.find_due_work(shards, 2.0) == (DueWork(), 0.75)
+
+
+def test_a_replica_is_checked_often_only_while_it_is_written_to() -> None:
+    schedule, replica = Schedule(), Shard(is_replica=True, is_refreshed=True)
+    shards: list[Any] = [replica]
+    assert [schedule.find_due_work(shards, now)[1] for now in (0.0, 1.0, 3.0)] == [0.2, 0.2, 1.0]
+    replica.position, replica.is_refreshed = 11, False
+    assert [schedule.find_due_work(shards, now)[1] for now in (4.0, 9.0)] == [0.2, 0.2]
+
+
 def test_the_largest_buffers_become_segments_before_writers_have_to_wait() -> None:
     shards: list[Any] = [Shard(buffered_bytes=size) for size in (60, 90, 50, 80, 70, 0)]
     assert not Schedule(520).find_due_work(shards, 0.0)[0].build
