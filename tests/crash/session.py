@@ -40,6 +40,8 @@ from tests.fake_clock import FakeClock
 from tests.storage.series import series_batch
 from tests.storage.shards import ALWAYS_PACK
 
+#: So much memory limits no buffer or cache. Without a figure, each of the many openings would ask the kernel for one.
+_MEMORY_BYTES: Final = 64 << 30
 ROOT: Final = Path("/d")
 #: The minimum text length in aligned records, long enough that its length prefix always has the same size.
 _LEAST_TEXT: Final = 300
@@ -238,7 +240,7 @@ class Session:
 
     def open(self, *, create: bool) -> None:
         """Create a store and open the shard in it."""
-        self.store = ShardStore(self.root, clock=self.clock, files=self.files)
+        self.store = ShardStore(self.root, clock=self.clock, files=self.files, memory_bytes=_MEMORY_BYTES)
         self.shard = self.store.open_shard(
             self.setup.definition(), 0, "a", primary_term=self.ledger.primary_term, create=create
         )
