@@ -83,6 +83,11 @@ def pytest_collection() -> Iterator[None]:
         gc.enable()
 
 
+def pytest_sessionfinish() -> None:
+    """Keep the collections at the end of pytest and of Python from scanning all that the tests have left in memory."""
+    gc.freeze()
+
+
 @pytest.hookimpl(wrapper=True)
 def pytest_make_collect_report(collector: pytest.Collector) -> Iterator[None]:
     """Let one worker at a time import a file of tests, so that the others find it compiled."""
