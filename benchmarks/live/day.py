@@ -30,6 +30,7 @@ from benchmarks.series.servers import Cratepy, Prometheus, Server, WrongData
 DASHBOARD, RULES, SEARCH = "a dashboard", "ten rules", "a search with its histogram"
 SAMPLES, OTLP, TELEGRAF = f"a request of {REQUEST_SAMPLES:,} samples", "an export of OTLP", "a flush of Telegraf"
 LINES, _OTHER = f"a request of {log_lines.LINES_PER_FLUSH} log lines", "a shorter request of samples"
+HEAD: Final = "writing a head on request"
 _REFRESH_S: Final = 5
 _BROWSER_CONNECTIONS, _LOADING_CONNECTIONS, _SHIPPING_THREADS = 6, 3, 4
 #: The past has this many seconds of log lines, in requests of this many seconds.
@@ -52,6 +53,8 @@ class Outcome:
     client_cores: float
     resident_mib: float
     refused_requests: int
+    #: The samples of remote write that were in heads at the end of the past.
+    head_samples: int | None
     heads_in_all: int | None
     heads_while_measured: int | None
     restart_s: float | None = None
@@ -126,7 +129,7 @@ class _Day:
             OTLP: Services(plan.agents, is_native=self._is_ours),
             TELEGRAF: Telegrafs(plan.agents, is_native=not isinstance(server, Prometheus)),
         }
-        self._past_flushes = 0
+        self._past_flushes = self._past_samples = 0
         self._shippers = Shippers(is_ours=self._is_ours)
         self._heads = WrittenHeads(server.node, shards=len(server.urls)) if isinstance(server, Cratepy) else None
 
@@ -157,20 +160,24 @@ class _Day:
                 flushed += self._flush_past_agents(time_s, is_due=scrapes % _PAST_FLUSH_SCRAPES == 0)
                 replies = pool.map(self._client.send, requests)
                 scraped += sum(request.count for request in requests)
-            list(replies)
+                if self._is_past_complete(scrapes=scrapes, samples=scraped):
+                    # If the head turns out to have been full already, the loop goes on to fill the next one.
+                    list(replies)
+                    ingest.wait_until_quiet(self._server, self._pids, self._quiet_s)
+                    self._count_heads()
         self._plan = replace(self._plan, past_scrapes=scrapes, heads=0)
-        ingest.wait_until_quiet(self._server, self._pids, self._quiet_s)
+        self._past_samples = scraped
         return (ingest.cpu_seconds(self._pids) - cpu_began_s) / (scraped + flushed) * 1e6
 
     def _is_past_complete(self, *, scrapes: int, samples: int) -> bool:
-        """Return True at the planned end, or if the last heads will be full in the middle of the measurement."""
+        """Return True at the planned end, or if the last heads are nearly full."""
         plan = self._plan
         if scrapes == plan.past_scrapes:
             return True
         if not plan.heads or self._heads is None or scrapes < PAST_SCRAPES_MIN:
             return False
         rows = self._heads.predict_rows(plan.heads)
-        return rows is not None and samples / scrapes * (scrapes + 1 + plan.measured_scrapes / 2) >= rows
+        return rows is not None and samples >= rows
 
     def _flush_past_agents(self, time_s: int, *, is_due: bool) -> int:
         """Send the agents' samples of this time if they are due, and return their number."""
@@ -207,7 +214,12 @@ class _Day:
         """Write and read at the planned pace. All requests are encoded before the clock starts."""
         with ThreadPoolExecutor(_BROWSER_CONNECTIONS) as browser:
             schedules = [*self._schedule_samples(), *self._schedule_promql(browser), *self._schedule_logs(browser)]
-            heads_before = self._count_heads()
+            heads_before, head_samples = self._count_heads(), None
+            if self._heads is not None:
+                head_samples = self._past_samples - self._heads.written_rows
+                write = functools.partial(self._heads.write_unless_written, since_count=self._heads.count())
+                # A dashboard is due just after this, and the rules two seconds later.
+                schedules.append([Action(self._plan.measured_scrapes // 2 * SCRAPE_S + 0.9, HEAD, write)])
             cpu_began_s, client_began_s = ingest.cpu_seconds(self._pids), time.process_time()
             began = time.perf_counter()
             times_ms = run_schedules(schedules, pace=self._plan.pace)
@@ -226,6 +238,7 @@ class _Day:
             client_cores=client_cores,
             resident_mib=resident_bytes / 2**20,
             refused_requests=sum(len(client.refusals) for client in clients),
+            head_samples=head_samples,
             heads_in_all=heads,
             heads_while_measured=None if heads is None or heads_before is None else heads - heads_before,
             answers=self._collect_answers(),

@@ -1,16 +1,20 @@
-"""Counts the heads that cratepy writes, and predicts when the next ones will be full."""
+"""Counts the heads that cratepy writes, predicts when the next ones are nearly full, and has those written."""
 
 from __future__ import annotations
 
 from collections import defaultdict
 from typing import Final
 
+from benchmarks.series.servers import TIMEOUT_S
 from harness.processes import Node
 
 _SEGMENT_ROWS: Final = (
     "SELECT shard_id, sum(num_docs) FROM sys.segments WHERE table_schema = 'prometheus' AND table_name = 'samples' "
     """AND "primary" AND segment_name <> '_buffer' GROUP BY 1"""
 )
+#: The moment at which a head is full cannot be predicted to one scrape, because queries add to its memory. So the past
+#: ends when a head has this share of the rows of the smallest one before it.
+_NEARLY_FULL: Final = 0.9
 
 
 class WrittenHeads:
@@ -28,12 +32,23 @@ class WrittenHeads:
                 self._rows[shard].append(added)
         return sum(map(len, self._rows.values()))
 
-    def predict_rows(self, heads: int) -> int | None:
-        """Return the rows of the table when each shard has filled this many heads, or None if that is not known yet.
+    @property
+    def written_rows(self) -> int:
+        """Return the rows of all heads, as of the last :meth:`count`."""
+        return sum(map(sum, self._rows.values()))
 
-        A head's size also depends on the memory that is left for it, so the last head is the best guide to the next.
+    def predict_rows(self, heads: int) -> int | None:
+        """Return the rows of the table when each shard has nearly filled this many heads, or None if unknown.
+
+        A head's size also depends on the memory that is left for it, so the earlier heads are the best guide.
         """
         shards = [rows for rows in self._rows.values() if len(rows) >= heads - 1]
         if len(shards) < self._shards:
             return None
-        return sum(sum(rows) + rows[-1] for rows in shards)
+        return sum(sum(rows) + round(_NEARLY_FULL * min(rows)) for rows in shards)
+
+    def write_unless_written(self, *, since_count: int) -> None:
+        """Have the heads written by the flush that follows when they are full, unless one has been written by now."""
+        if self.count() == since_count:
+            statement = "OPTIMIZE TABLE prometheus.samples WITH (only_expunge_deletes = true, flush = true)"
+            self._node.sql(statement, timeout_s=TIMEOUT_S)

@@ -202,6 +202,8 @@ def list_day_rows(outcomes: Mapping[str, Outcome], *, has_log_server: bool) -> I
     yield Row("the benchmark's client", "cores", collect("client_cores"))
     yield Row("resident memory at the end", "MiB", collect("resident_mib"))
     yield Row("refused requests", "", collect("refused_requests"))
+    yield Row("samples in heads at the end of the past", "", collect("head_samples"))
+    yield Row(day.HEAD, "ms", summarize(day.HEAD, max))
     yield Row("heads written in all", "", collect("heads_in_all"))
     yield Row("heads written while measured", "", collect("heads_while_measured"), Aim(bound=1, is_upper_bound=False))
     yield Row("a restart after a crash at the end of the past", "s", collect("restart_s"), Aim(bound=_RESTART_AIM_S))

@@ -29,7 +29,9 @@ def test_a_short_day_is_measured_and_read_back(tmp_path: Path) -> None:
     assert {name: counts[name] for name in wanted} == wanted
     assert len(outcome.answers) == 30
     assert all(outcome.answers.values())
-    assert (outcome.refused_requests, outcome.heads_in_all) == (0, 0)
+    assert (outcome.refused_requests, outcome.heads_in_all, outcome.heads_while_measured) == (0, 1, 1)
+    # There are 20 scrapes of a host and two pods, and the stale markers of nine pods.
+    assert outcome.head_samples == 20 * 600 + 9 * 50
 
     outcomes = {"cratepy": outcome, "Prometheus": outcome}
     assert not list(report.find_differences(outcomes))
@@ -66,9 +68,9 @@ def test_the_next_heads_are_predicted_once_every_shard_has_written_the_others() 
     heads = WrittenHeads(node := Segments(), shards=2)
     assert (heads.count(), heads.predict_rows(2)) == (1, None)
     node.rows = (0, 100), (1, 110)
-    assert (heads.count(), heads.predict_rows(2), heads.predict_rows(3)) == (2, 420, None)
+    assert (heads.count(), heads.predict_rows(2), heads.predict_rows(3)) == (2, 399, None)
     node.rows = (0, 180), (1, 200)
-    assert (heads.count(), heads.predict_rows(3)) == (4, 550)
+    assert (heads.count(), heads.predict_rows(3)) == (4, 533)
 
 
 @pytest.mark.parametrize("minutes", [-3, 0, 2, 30, 200])
