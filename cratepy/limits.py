@@ -855,8 +855,6 @@ INGEST_COLUMNAR_LOGS_BYTES_MIN: Final = 64 * KIB
 #: The smallest remote write whose series are decoded as arrays, and the bytes of it that are decoded at once.
 INGEST_SERIES_ARRAYS_BYTES_MIN: Final = 8 * KIB
 INGEST_SERIES_CHUNK_BYTES: Final = 2 * MIB
-#: The largest remote write that the protobuf library splits into its series in one call, at about 0.3 ms for each MiB.
-INGEST_SPLIT_AT_ONCE_BYTES_MAX: Final = 8 * MIB
 #: The rows and the messages of one Arrow stream.
 INGEST_STREAM_ROWS_MAX: Final = 10_000_000
 INGEST_STREAM_MESSAGES_MAX: Final = 10_000

@@ -65,8 +65,6 @@ _MESSAGES: Final = {
         4: "bytes* symbols",
         5: "TimeSeriesV2* timeseries",
     },
-    # A request of either version whose parts stay encoded.
-    "EncodedParts": {1: "bytes* series", 3: "bytes* metadata", 4: "bytes* symbols", 5: "bytes* series_of_version_2"},
     "LabelMatcher": {1: "int32 type", 2: "string name", 3: "string value"},
     "Query": {1: "int64 start_timestamp_ms", 2: "int64 end_timestamp_ms", 3: "LabelMatcher* matchers"},
     "ReadRequest": {1: "Query* queries", 2: "int32* accepted_response_types"},
@@ -77,7 +75,6 @@ _MESSAGES: Final = {
 _CLASSES: Final = declare_messages("prometheus.proto", _MESSAGES)
 WriteRequest: Final = _CLASSES["WriteRequest"]
 WriteRequestV2: Final = _CLASSES["WriteRequestV2"]
-EncodedParts: Final = _CLASSES["EncodedParts"]
 ReadRequest: Final = _CLASSES["ReadRequest"]
 ReadResponse: Final = _CLASSES["ReadResponse"]
 

@@ -24,20 +24,18 @@ from typing import Final, NamedTuple
 
 import numpy as np
 import pyarrow as pa
-from google.protobuf.message import DecodeError
 
 from cratepy import limits
 from cratepy.protocols.ingest.allowances import Allowance
-from cratepy.protocols.ingest.prometheus.messages import TIME_MS_MAX, EncodedParts, WriteRequest, WriteRequestV2
+from cratepy.protocols.ingest.prometheus.messages import TIME_MS_MAX, WriteRequest, WriteRequestV2
 from cratepy.protocols.ingest.prometheus.samples import Samples
 from cratepy.protocols.ingest.prometheus.series_identities import LABELS_TAG, identify_labels, identify_symbols
-from cratepy.protocols.ingest.protobuf.arrays import FIELD_BYTES, Fields, WireBytes, decode_varint_words
+from cratepy.protocols.ingest.protobuf.arrays import Fields, WireBytes, decode_varint_words
 from cratepy.protocols.ingest.protobuf.message_reader import Unparsed
 from cratepy.protocols.ingest.series import IdentifiedKeys, SeriesBatch, concatenate_series, take_items
 from cratepy.protocols.ingest.series_cache import KnownSeries
 from cratepy.records import dataclass
 
-_REQUESTS: Final = {1: WriteRequest, 2: WriteRequestV2}
 #: The tags of the fields of a request, of a series, of a sample and of the metadata of version 2.0.
 _SERIES_1, _METADATA_1, _SYMBOL, _SERIES_2 = 0x0A, 0x1A, 0x22, 0x2A
 _SAMPLE, _METADATA_2, _CREATED = 0x12, 0x2A, 0x30
@@ -173,7 +171,7 @@ class SeriesReader:
         usual = np.flatnonzero((has_value | is_zero) & (last_words & _TIME_MASK == _TIME_PATTERN))
         key_starts = starts[parts[usual]]
         key_ends = (ends - np.where(has_value, _TAIL_BYTES, _ZERO_TAIL_BYTES))[usual]
-        found = self._cache.find(wire.slice(key_starts, key_ends).to_pylist(), identify_labels)
+        found = self._cache.find(wire.list_bytes(key_starts, key_ends), identify_labels)
         known = usual[found.is_identified]
         bits = wire.read_words(ends[known] - _TAIL_BYTES + 3).view(np.int64) * has_value[known]
         return SeriesGroup(
@@ -245,7 +243,7 @@ class SeriesReader:
         np.maximum.at(key_ends, fields.owners[later], fields.ends[later])
         sizes = key_ends - key_starts
         is_usual &= (sizes > 0) & (sizes <= limits.INGEST_SERIES_KEY_BYTES_MAX)
-        keys = self._wire.slice(key_starts[is_usual], key_ends[is_usual]).to_pylist()
+        keys = self._wire.list_bytes(key_starts[is_usual], key_ends[is_usual])
         return _Keys(self._cache.identify(keys, identify_labels), int(sizes[is_usual].sum()))
 
     def _identify_references(
@@ -310,13 +308,16 @@ class SeriesReader:
         return created
 
 
+_REQUESTS: Final = {1: WriteRequest, 2: WriteRequestV2}
+
+
 def open_series_reader(body: bytes, *, version: int, allowance: Allowance, cache: KnownSeries) -> SeriesReader | None:
     """Return a reader for a request, or None if it is too small to gain from one or is unusual as a whole."""
     if len(body) < limits.INGEST_SERIES_ARRAYS_BYTES_MIN:
         return None
     allowance.take(2 * len(body))
     wire = WireBytes(body)
-    fields = _guess_fields(body, wire, allowance) or wire.list_fields(allowance)
+    fields = wire.list_fields(allowance)
     if fields is None:
         return None
     declared = _REQUESTS[version].DESCRIPTOR.fields_by_number
@@ -326,23 +327,3 @@ def open_series_reader(body: bytes, *, version: int, allowance: Allowance, cache
         if tag not in expected and (tag >> 3 in declared or tag >> 3 == 0):
             return None
     return SeriesReader(wire, fields, version=version, allowance=allowance, cache=cache)
-
-
-def _guess_fields(body: bytes, wire: WireBytes, allowance: Allowance) -> Fields | None:
-    """Return the fields of a request that has them in the order of their numbers, as senders do, and otherwise None.
-
-    The library finds their sizes three times as fast as a loop in Python, but does not tell their order.
-    """
-    most_bytes = _CHUNK_FACTOR * len(body)
-    if len(body) > limits.INGEST_SPLIT_AT_ONCE_BYTES_MAX or most_bytes > allowance.bytes_max // _CHUNK_MEMORY_FRACTION:
-        return None
-    with allowance.borrow(most_bytes):
-        try:
-            message = EncodedParts.FromString(body)
-        except DecodeError:
-            return None
-        parts = message.series[:] + message.metadata[:] + message.symbols[:] + message.series_of_version_2[:]
-        fields = wire.check_fields(np.fromiter(map(len, parts), np.int64, len(parts)))
-    if fields is not None:
-        allowance.take(FIELD_BYTES * len(parts))
-    return fields

@@ -29,7 +29,7 @@ _HIGH_BITS: Final = np.uint64(0x8080808080808080)
 _STEP_MESSAGES_MIN: Final = 64
 _SKIPPED_FIELDS_MAX: Final = 64
 #: The memory for a field of the body, in all arrays that describe it.
-FIELD_BYTES: Final = 64
+_FIELD_BYTES: Final = 64
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -82,7 +82,7 @@ class WireBytes:
         while at < self._size and count <= limits.INGEST_MESSAGE_FIELDS_MAX:
             found: list[int] = []
             at = self._follow(at, min(at + limits.INGEST_PARSE_CHUNK_BYTES, self._size), found)
-            allowance.take(FIELD_BYTES * len(found))
+            allowance.take(_FIELD_BYTES * len(found))
             pieces.append(np.array(found, np.int64))
             count += len(found)
         if at != self._size or not 0 < count <= limits.INGEST_MESSAGE_FIELDS_MAX:
@@ -90,20 +90,6 @@ class WireBytes:
         bounds = np.concatenate([*pieces, [at]])
         starts = bounds[:-1]
         return Fields(tags=self._bytes[starts], starts=starts, ends=bounds[1:], owners=np.zeros(count, np.int64))
-
-    def check_fields(self, content_sizes: np.ndarray) -> Fields | None:
-        """Return what :meth:`list_fields` would, if the body's fields are length-delimited and have these sizes.
-
-        Return None if they do not. This follows every length at once, so the sizes may be a guess.
-        """
-        sizes = content_sizes + 2 + (content_sizes >= 2**7) + (content_sizes >= 2**14)
-        ends = sizes.cumsum()
-        starts = ends - sizes
-        if not 0 < len(ends) <= limits.INGEST_MESSAGE_FIELDS_MAX or ends[-1] != self._size:
-            return None
-        if not np.array_equal(self._skip_fields(starts), ends):
-            return None
-        return Fields(tags=self._bytes[starts], starts=starts, ends=ends, owners=np.zeros(len(ends), np.int64))
 
     def split_messages(
         self, starts: np.ndarray, ends: np.ndarray, allowance: Allowance | None = None
@@ -124,7 +110,7 @@ class WireBytes:
         found = array("q")
         last[active] = [self._follow(*bounds, found) for bounds in zip(at.tolist(), end.tolist(), strict=True)]
         if allowance is not None:
-            allowance.take(FIELD_BYTES * (len(found) + sum(map(len, pieces))))
+            allowance.take(_FIELD_BYTES * (len(found) + sum(map(len, pieces))))
         positions = np.sort(np.concatenate([*pieces, np.array(found, np.int64)]).astype(np.int32)).astype(np.int64)
         counts, is_regular = np.diff(np.searchsorted(positions, starts), append=len(positions)), last == ends
         if not is_regular.all():
@@ -249,6 +235,11 @@ class WireBytes:
     def slice(self, starts: np.ndarray, ends: np.ndarray) -> pa.BinaryArray:
         """Return the bytes of the ranges."""
         return cut_ranges(pa.py_buffer(self.body), starts, ends)
+
+    def list_bytes(self, starts: np.ndarray, ends: np.ndarray) -> list[bytes]:
+        """Return the bytes of the ranges as Python objects."""
+        body = self.body
+        return [body[start:end] for start, end in zip(starts.tolist(), ends.tolist(), strict=True)]
 
     def _read_lengths(self, starts: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
         """Return the range of the contents of length-delimited fields. It ends beyond the body from 16 KiB on."""

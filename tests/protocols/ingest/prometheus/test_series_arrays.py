@@ -171,8 +171,6 @@ def test_arrays_and_the_cache_change_no_result(version: int, monkeypatch: pytest
             cold
         ] * 4
         with monkeypatch.context() as patch:
-            patch.setattr(limits, "INGEST_SPLIT_AT_ONCE_BYTES_MAX", 0)
-            assert decode(body, **options) == cold
             patch.setattr(limits, "INGEST_SERIES_ARRAYS_BYTES_MIN", len(body) + 1)
             assert decode(body, **options)[0] == cold[0]
     assert 0 < small.size <= small.size_limit
@@ -222,7 +220,6 @@ def test_known_series_are_read_from_their_ends_and_an_unusual_one_does_not_chang
         return parse(reader, parts, *arguments)
 
     monkeypatch.setattr(series_arrays.SeriesReader, "_parse_series", record)
-    monkeypatch.delattr(series_arrays.WireBytes, "list_fields")
     assert decode(b"".join(series), cache=cache) == expected
     assert parsed == [50, 99]
 
