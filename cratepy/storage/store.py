@@ -72,9 +72,9 @@ class ShardStore:
         self._closed, self._closed_earlier = weakref.WeakSet[Shard](), weakref.WeakSet[Shard]()
         #: The cached result of :meth:`shards`, reset when a copy is opened or closed.
         self._sorted: list[Shard] | None = None
-        #: The active copies that have had a head of series, and the quotas of the others and of these.
+        #: The active copies that have had a head of series, and the quota of each of the others.
         self._with_heads: set[tuple[str, int]] = set()
-        self._buffer_quotas = 0, 0
+        self._buffer_quota = 0
         #: The tables whose parent directories are known to be durable, except for directories created since.
         self._synced_tables: set[str] = set()
         #: True if the directory of all tables, and the entries it had at startup, are known to be durable.
@@ -444,16 +444,33 @@ class ShardStore:
         # Distribute only half of the memory, to leave room for frozen buffers that are being written.
         share = self.buffered_bytes_max // 2 // max(1, len(self._active))
         share = max(limits.SHARD_BUFFER_BYTES_MIN, min(limits.SHARD_BUFFER_BYTES_MAX, share))
-        # A head needs many rows of each series, so the few copies that have one share that half only with each other.
-        # The largest buffers are written early if all of them together come near the limit.
-        head_share = self.buffered_bytes_max // 2 // max(1, len(self._with_heads))
-        head_share = max(share, min(limits.HEAD_BYTES_MAX, head_share))
-        changed = [] if opened is None else [opened]
-        if (share, head_share) != self._buffer_quotas:
-            self._buffer_quotas = share, head_share
-            changed += self._active.values()
-        for shard in changed:
-            shard.buffer_bytes_max = head_share if shard.has_had_head else share
+        if share != self._buffer_quota:
+            self._buffer_quota = share
+            for shard in self._active.values():
+                if not shard.has_had_head:
+                    shard.buffer_bytes_max = share
+        elif opened is not None and not opened.has_had_head:
+            opened.buffer_bytes_max = share
+        self._update_head_quotas()
+
+    def share_head_memory(self) -> None:
+        """Recompute the quotas of the copies with heads from what they use now. Call this about once a second."""
+        with self._lock:
+            self._update_head_quotas()
+
+    def _update_head_quotas(self) -> None:
+        """Let each copy with a head use what the other such copies leave of half the memory, or else an equal share.
+
+        A head needs many rows of each series, and one table often has most of a node's series. With 192 MB, a head
+        beside five others of 2 MB each may grow to 182 MB, where an equal share would be 32 MB.
+        """
+        shards = [self._active[key] for key in self._with_heads]
+        sizes = [shard.growing_bytes for shard in shards]
+        total = self.buffered_bytes_max // 2
+        unused = total - sum(sizes)
+        for shard, size in zip(shards, sizes, strict=True):
+            wanted = min(max(size + unused, total // len(shards)), limits.HEAD_BYTES_MAX)
+            shard.buffer_bytes_max = max(wanted, self._buffer_quota)
 
     def close(self) -> None:
         """Close every shard durably, then notify the remaining durability waiters."""

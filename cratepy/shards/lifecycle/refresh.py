@@ -268,6 +268,7 @@ class Refresher:
             await self._tasks.repeat(Task.SHARD_SCHEDULE, partial(self._start_due_work, schedule, nursery))
 
     async def _start_due_work(self, schedule: Schedule, nursery: trio.Nursery) -> Pause:
+        self._store.share_head_memory()
         shards = self._store.active_shards()
         for shard in shards:
             if shard.failure is not None:

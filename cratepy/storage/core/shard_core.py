@@ -1,8 +1,9 @@
 """Joins the parts of a shard copy's state that its writer, maintainer, merger and readers share, and holds the locks.
 
-Locks are always taken in this order: the *maintenance* lock (to change the list of segments: refresh, flush, and the
-start and end of a merge), the *write* lock (to change rows), the translog's own locks, and last the maintainer's lock
-on file pins (to remove files that readers may hold). Readers take no lock, because ``state`` is replaced as a whole.
+Locks are always taken in this order: the maintainer's *turn* (for a refresh or a flush), the *maintenance* lock (to
+change the list of segments: refresh, flush, and the start and end of a merge), the *write* lock (to change rows), the
+translog's own locks, and last the maintainer's lock on file pins (to remove files that readers may hold). Readers take
+no lock, because ``state`` is replaced as a whole.
 
 A copy that is flushed and unused can be made *idle*: it drops its segments and closes its translog file. The next read
 of ``state`` wakes it, under a lock that may be taken while holding any other. What replication knows about the copy
@@ -279,7 +280,9 @@ class ShardCore:
     @property
     def growing_bytes(self) -> int:
         """Return :attr:`buffered_bytes` without a head that is being written, for which the quotas leave room."""
-        return self.state.active.buffered_bytes if self.is_writing_head else self.buffered_bytes
+        if self.is_writing_head and isinstance(state := self.held, ShardState):
+            return state.active.buffered_bytes
+        return self.buffered_bytes
 
     @property
     def is_head_full(self) -> bool:

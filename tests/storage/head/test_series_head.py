@@ -156,16 +156,23 @@ def test_a_head_counts_at_least_the_memory_of_its_values_and_a_small_one_takes_l
     assert 20 * 76_000 + pa.total_allocated_bytes() - before < shard.buffered_bytes < 30 * 76_000
 
 
-def test_copies_with_a_head_share_their_memory_only_with_each_other(tmp_path: Path) -> None:
+def test_a_head_gets_the_memory_that_the_other_heads_leave_and_at_least_an_equal_share(tmp_path: Path) -> None:
     store = ShardStore(tmp_path, clock=FakeClock(), memory_bytes=1024 * limits.MIB)
     ordinary = msgspec.structs.replace(table(), uuid="other")
     others = [store.open_shard(ordinary, number, "a", primary_term=1, create=True) for number in range(6)]
     shards = [store.open_shard(samples_table(), number, "a", primary_term=1, create=True) for number in range(2)]
-    quotas = []
-    for shard in shards:
-        shard.write(scrape([1], 1))
-        quotas.append([copy.buffer_bytes_max // limits.MIB for copy in (others[0], *shards)])
-    assert quotas == [[8, 64, 8], [8, 32, 32]]
+
+    def list_quotas(*used_mib: int) -> list[int]:
+        for shard, size in zip(shards, used_mib, strict=False):
+            shard._core.state.active.buffered_bytes = size * limits.MIB
+        store.share_head_memory()
+        return [round(copy.buffer_bytes_max / limits.MIB) for copy in (others[0], *shards)]
+
+    shards[0].write(scrape([1], 1))
+    assert list_quotas() == [8, 64, 8]
+    shards[1].write(scrape([1], 1))
+    assert list_quotas(50, 2) == [8, 62, 32]
+    assert list_quotas(50, 30) == [8, 34, 32]
     store.close()
 
 
