@@ -35,6 +35,8 @@ All fixtures were made by killing the nodes.
   lowest bits were flipped; a pending deletion in a dropped repository; and retention by size, with its log.
 - ``nodes_23``: a rollup with variances. Release 0.3.0 wrote an expired day and a live one, and a third day has refined
   means.
+- ``nodes_24``: samples of remote write, line protocol and OTLP in segments that were heads, and in translogs of
+  format 3 with late samples, a changed description, a delete and an update.
 - ``red_tables``: three nodes of release 0.2.0, on which every copy of three tables has used up its allocation retries,
   because a column was widened and dropped before a flush.
 """
@@ -613,6 +615,26 @@ def test_variances_of_a_rollup_merge_with_and_without_refined_means(tmp_path: Pa
         assert node.sql("SELECT count(spread), count(fit) FROM hourly")["rows"] == [[18, 18]]
         assert "Rollup[doc.hourly" in node.sql(f"EXPLAIN {query}")["rows"][0][0]
         assert node.sql(query)["rows"] == [[pytest.approx(exact, rel=1e-4)], [pytest.approx(exact, rel=1e-13)]]
+
+
+def test_the_samples_of_heads_that_were_not_flushed_are_replayed(tmp_path: Path) -> None:
+    cluster, _ = _cluster_of(FIXTURES / "nodes_24.tar.gz", tmp_path)
+    del cluster.nodes[1:]
+    (node,) = cluster.nodes
+    sent = [(host, step) for step in range(6) for host in range(70 + step)]
+
+    def read(table: str, labels: str, columns: str) -> list[list[object]]:
+        host, step = f"substr({labels}['host'], 2)::int", "(time::bigint - 1767225600000) / 15000"
+        rows: list[list[object]] = node.sql(f"SELECT {host}, {step}, {columns} FROM {table} ORDER BY 2, 1")["rows"]
+        return rows
+
+    with cluster:
+        wait_until_green(node)
+        samples = [[host, step, -1 if host == 2 else host + step] for host, step in sent if host != 1]
+        assert read("prometheus.samples", "labels", "value") == samples
+        assert read("telegraf.cpu", "tags", "idle, state") == [[h, step, h + step, f"s{step}"] for h, step in sent]
+        histograms = [[host, step, [host, step], f"version {step // 5}"] for host, step in sent]
+        assert read("otel.metrics", "attributes", "bucket_counts, description") == histograms
 
 
 def test_tables_that_a_dropped_column_turned_red_open_with_all_rows(tmp_path: Path) -> None:
