@@ -51,7 +51,7 @@ from cratepy.storage.segment.blocks import (
     Block,
     conform_to_schema,
 )
-from cratepy.storage.segment.wanted_keys import WantedIds, parse_key, shape_of
+from cratepy.storage.segment.wanted_keys import WantedIds, parse_key
 from cratepy.types.data_types import TEXT
 from cratepy.types.fixed_width import from_numpy
 
@@ -395,6 +395,9 @@ class WriteBuffer:
         """
         if self.head is not None and (in_head := self._find_in_head(self.head, id)) is not None:
             return in_head
+        return self._find_ordinary(id)
+
+    def _find_ordinary(self, id: str) -> int | None:
         row = self.rows_by_id.get(id)
         if row is not None or not self._index.row_count:
             return row
@@ -415,7 +418,7 @@ class WriteBuffer:
 
     def _find_in_head(self, head: SeriesHead, id: str) -> int | None:
         """Return the number of the head's live row with this id, or None."""
-        if (key := parse_key(id, shape_of(head.key.recipe))) is None:
+        if (key := parse_key(id, head.key_shape)) is None or not head.may_have_key(key):
             return None
         rows = head.find_keys(list(np.array(key, np.int64)[:, None]))[1]
         if not len(rows) or (row := FIRST_HEAD_ROW + int(rows[0])) in self.dead:
@@ -425,7 +428,7 @@ class WriteBuffer:
     def find_many_in_head(self, wanted: WantedIds) -> tuple[np.ndarray, np.ndarray]:
         """Return the positions of the wanted ids that have a live row in the head, and the numbers of those rows."""
         head = self.head
-        if head is None or not (keys := wanted.keys(shape_of(head.key.recipe))).count:
+        if head is None or not (keys := wanted.keys(head.key_shape)).count:
             return np.empty(0, np.int64), np.empty(0, np.int64)
         found, rows = head.find_keys(keys.columns)
         rows = rows + FIRST_HEAD_ROW
@@ -524,8 +527,8 @@ class WriteBuffer:
         self.rows_by_id[id] = _TOMBSTONES - seq_no
 
     def last_seq_no_of(self, id: str) -> int | None:
-        """Return the seq_no of the last operation on an id, or None if the buffer does not know the id."""
-        row = self.find(id)
+        """Return the seq_no of the last operation on an id outside the head, or None if there is none."""
+        row = self._find_ordinary(id)
         if row is None:
             return None
         return self.version_info(row)[0] if row >= 0 else _TOMBSTONES - row

@@ -31,7 +31,7 @@ from cratepy.storage.head.label_index import LabelIndex
 from cratepy.storage.head.series_keys import SeriesKey, find_series_schema, to_plain_arrays
 from cratepy.storage.head.series_numbers import SERIES_BYTES, Numbering, SeriesNumbers
 from cratepy.storage.rows.missing_values import has_missing_value
-from cratepy.storage.segment.wanted_keys import hash_keys
+from cratepy.storage.segment.wanted_keys import Key, hash_keys, shape_of
 from cratepy.types.fixed_width import view_numbers
 from cratepy.types.string_arrays import string_offsets
 from cratepy.work_budget import spend_work
@@ -80,11 +80,15 @@ class SeriesHead:
         "_row_numbers",
         "_series_bytes",
         "_series_keys",
+        "_series_position",
         "_series_schema",
+        "_time_position",
         "held_bytes",
         "identity",
         "key",
+        "key_shape",
         "labels",
+        "last_seq_no",
         "points",
         "row_count",
         "series",
@@ -94,6 +98,10 @@ class SeriesHead:
     def __init__(self, key: SeriesKey, first_rows: SeriesRows) -> None:
         """Create an empty head, which divides the columns as these rows do."""
         self.key = key
+        self.key_shape = shape_of(key.recipe)
+        self._series_position = key.position_of(key.series)
+        self._time_position = key.position_of(key.time)
+        self.last_seq_no = -1
         #: Stands for this head in the keys of caches, which must not keep it in memory.
         self.identity = SegmentKey()
         self.row_count = 0
@@ -201,6 +209,7 @@ class SeriesHead:
         for page in range(len(self._page_times), end // _PAGE_ROWS):
             times = self.times[page * _PAGE_ROWS : (page + 1) * _PAGE_ROWS]
             self._page_times.append((int(times.min()), int(times.max())))
+        self.last_seq_no = first_seq_no + rows.num_rows - 1
         self.row_count = end
         row_bytes = self.points.held_bytes + self._row_numbers.itemsize * end + _BREAK_BYTES * self._breaks.shape[1]
         self.held_bytes = _HEAD_BYTES + self._series_bytes + row_bytes
@@ -269,14 +278,19 @@ class SeriesHead:
 
     # --- lookup by key -----------------------------------------------------------------------------------------------
 
+    def may_have_key(self, key: Key) -> bool:
+        """Return False if one key is later than all rows of its series. That takes a tenth of :meth:`find_keys`."""
+        number = self._numbers.find_first_number(key[self._series_position])
+        return number >= 0 and bool(key[self._time_position] <= self._last_times.item(number))
+
     def find_keys(self, keys: Sequence[np.ndarray]) -> tuple[np.ndarray, np.ndarray]:
         """Return the indexes of the keys that the head has, and the newest row of each, which may be dead.
 
         ``keys`` has an int64 array for each column of the recipe.
         """
         row_count = self.row_count
-        ids = keys[self.key.position_of(self.key.series)]
-        times = keys[self.key.position_of(self.key.time)]
+        ids = keys[self._series_position]
+        times = keys[self._time_position]
         first_numbers = self._numbers.find_first_numbers(ids)
         wanted = ((first_numbers >= 0) & (times <= self._last_times[first_numbers])).nonzero()[0]
         if not len(wanted):

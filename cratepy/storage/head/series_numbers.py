@@ -14,6 +14,7 @@ up ids.
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from typing import Final
 
 import msgspec
@@ -88,6 +89,14 @@ class SeriesNumbers:
         if len(recent.ids) and len(missing := (numbers < 0).nonzero()[0]):
             numbers[missing] = recent.find(ids[missing])
         return numbers
+
+    def find_first_number(self, series_id: int) -> int:
+        """Return the first number of one id, or -1 if it has none."""
+        for listed in self._lists:
+            place = bisect_left(listed.ids.data, series_id)
+            if place < len(listed.ids) and listed.ids.item(place) == series_id:
+                return int(listed.numbers.item(place))
+        return -1
 
     def list_ids(self) -> tuple[np.ndarray, np.ndarray]:
         """Return all ids in ascending order, and the first number of each."""

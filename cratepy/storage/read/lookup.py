@@ -100,8 +100,14 @@ def find_row(state: ShardState, id: str) -> RowLocation | None:
 
 
 def last_buffered_seq_no(state: ShardState, ids: Sequence[str]) -> int:
-    """Return the highest seq_no of any operation on these ids that is still buffered, or -1 if there is none."""
+    """Return the highest seq_no of any operation on these ids that is still buffered, or -1 if there is none.
+
+    A head is not searched, because the event loop calls this. Its last row counts for every id instead.
+    """
     newest = -1
+    for buffer in (state.active, state.frozen):
+        if buffer is not None and buffer.head is not None:
+            newest = max(newest, buffer.head.last_seq_no)
     for row_id in ids:
         change = state.active.last_seq_no_of(row_id)
         if change is None and state.frozen is not None:

@@ -283,6 +283,15 @@ def test_a_head_that_finds_the_disk_full_stays_readable_and_is_written_later() -
     assert list_samples(open_samples(disk, create=False, seed=1)) == list_samples(shard)
 
 
+def test_a_read_by_key_waits_for_the_sync_of_its_sample() -> None:
+    shard = open_samples()
+    batch = scrape([1], 1)
+    position = shard.write(batch).position
+    assert shard.position_to_await(batch.ids) == position
+    shard.sync()
+    assert shard.position_to_await(batch.ids) is None
+
+
 def test_a_retry_after_a_restart_gets_the_original_result() -> None:
     disk = SimulatedDisk()
     shard = open_samples(disk)
