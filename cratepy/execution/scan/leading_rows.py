@@ -13,8 +13,8 @@ a shard, block or row that ranks behind it is left out. For groups there is a cu
 says which groups it holds. Directories of series narrow that search first, and also serve DISTINCT
 (:mod:`series_groups`).
 
-The operators above the scan give the same result as for all rows. If only the engine can
-apply the filter or the order, :mod:`late_materialization` does the search instead.
+The operators above the scan stay in the plan, and give the same result for the rows that are left as for all rows. If
+only the engine can apply the filter or the order, :mod:`late_materialization` does the search instead.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ import heapq
 import math
 from collections.abc import Sequence
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 import numpy as np
@@ -33,7 +33,14 @@ from cratepy import limits
 from cratepy.execution.engine.direct_kernels import evaluate_with_kernels
 from cratepy.execution.scan.block_rows import BlockRows, UnsearchedRows, row_count
 from cratepy.execution.scan.block_scan import BlockScan
-from cratepy.execution.scan.cutoffs import SAMPLE_BLOCKS_MAX, Cutoff, GroupCutoffs, can_rank_blocks, has_bounds
+from cratepy.execution.scan.cutoffs import (
+    SAMPLE_BLOCKS_MAX,
+    Cutoff,
+    GroupCutoffs,
+    RankedRows,
+    can_rank_blocks,
+    has_bounds,
+)
 from cratepy.execution.scan.group_keys import ColumnValue
 from cratepy.execution.scan.indexes.comparisons import Comparisons, plan_comparisons
 from cratepy.execution.scan.indexes.text_index import find_match_conditions
@@ -58,58 +65,95 @@ from cratepy.work_budget import spend_work
 #: ruled out the other blocks by then, the column does not follow the order of writing, and the engine's threads are
 #: faster.
 _SPARE_BLOCKS: Final = 4
+#: The memory of a cache entry beyond its data.
 _ENTRY_BYTES: Final = 512
 
-#: The rows that a search keeps, by the index of their shard and the number of their block.
-_Found = dict[tuple[int, int], BlockRows]
+#: The index of a block's shard in the scan, and the block's number in that shard. They sort in scan order.
+_BlockKey = tuple[int, int]
+_RowsByBlock = dict[_BlockKey, BlockRows]
 
 
-class _Demand(msgspec.Struct, frozen=True):
-    """The rows that the operators above a scan need: the first few by ``key``, or the first of each group."""
+class _FirstRows(msgspec.Struct, frozen=True):
+    """Says that the operators above a scan need only the first rows by ``key``, overall or in each group."""
 
     key: SortKey
-    #: The operator that says how many rows are needed, or None for one.
+    #: The operator that says how many rows are needed, or None if one is.
     limit: Limit | None = None
+    #: If set, the first row of each group with equal values of these is needed.
     groups: tuple[Expression, ...] = ()
     #: If set, the limit is a number of different values of this expression, which grows with the key.
     bucket: Expression | None = None
+    #: False if any of the rows with the first value will do, as for ``min(ts)``.
     keeps_ties: bool = True
 
 
 def select_leading_rows(scan: BlockScan) -> list[BlockRows] | Declined | None:
     """Return, in scan order, a subset of the scan's rows that has all those that the operators above it need."""
-    demands = scan.program.analyze(_find_demands)
-    of_groups = scan.program.analyze(_find_row_per_group)
-    if of_groups is not None and (blocks := _list_rows_of_groups(scan, of_groups)) is not None:
-        if not demands:
-            return _keep_distinct(scan, blocks, of_groups) if blocks else None
-        if row_count(blocks) <= limits.LEADING_ROWS_MAX:
-            return list(blocks)  # Ranking so few rows would cost more than it saves.
-    if not demands or scan.has_peers:
-        return None
-    if not (count := 1 if (limit := demands[0].limit) is None else limit_end(limit, scan.context)):
-        return None
+    orders = scan.program.analyze(_find_first_rows)
+    row_per_group = scan.program.analyze(_find_row_per_group)
+    if row_per_group is not None:
+        blocks = _list_rows_of_groups(scan, row_per_group)
+        if blocks is not None and not orders:
+            # `SELECT DISTINCT host` has no order to search in.
+            return _keep_distinct(scan, blocks, row_per_group) if blocks else None
+        if blocks is not None and row_count(blocks) <= limits.LEADING_ROWS_MAX:
+            # The directories have left so few rows of `DISTINCT ON (host)` that ranking them would not pay.
+            return list(blocks)
+    if not orders or scan.has_peers:
+        return None  # With peers, the nodes first compare their sort keys (:mod:`top_k`).
+    return _search_first_rows(scan, orders)
+
+
+def _search_first_rows(scan: BlockScan, orders: Sequence[_FirstRows]) -> list[BlockRows] | Declined | None:
+    """Return the rows that come first in any of the orders. If all were tested, mark the scan's filter as decided."""
+    # Only `SELECT min(ts), max(ts)` and the like have several orders, and those have neither a limit nor buckets.
+    limit = orders[0].limit
+    count = 1 if limit is None else limit_end(limit, scan.context)
+    if not count:
+        return None  # LIMIT 0 needs no search, and LIMIT NULL needs all rows.
     if scan.context.calls_user_functions:
         return Declined("the statement calls a user-defined function")
     if not 0 < count <= limits.LEADING_ROWS_MAX:
         return Declined("the limit is too large for a search by the bounds of blocks")
     sources = scan.program.analyze(_find_ranked_sources)
-    cutoffs = [cutoff for demand in demands if (cutoff := _create_cutoff(demand, count, sources))]
-    if len(cutoffs) < len(demands):
-        return Declined("blocks can be ranked only by a column of numbers or times")
-    if demands[0].bucket is not None:
+    cutoffs = []
+    for order in orders:
+        cutoff = _create_cutoff(order, count, sources)
+        if cutoff is None:
+            return Declined("blocks can be ranked only by a column of numbers or times")
+        cutoffs.append(cutoff)
+    spare_blocks = _SPARE_BLOCKS
+    if orders[0].bucket is not None:
+        # The first five minutes may fill many blocks. Time slices can stand in for those of a sorted run.
+        spare_blocks = SAMPLE_BLOCKS_MAX
         scan.request.searched_source = cutoffs[0].source
-    search, kept = _Search(scan), _Found()
+
+    search = _Search(scan)
+    kept: _RowsByBlock = {}
     for cutoff in cutoffs:
-        found = search.run(cutoff, _SPARE_BLOCKS if demands[0].bucket is None else SAMPLE_BLOCKS_MAX)
+        found = search.run(cutoff, spare_blocks)
         if isinstance(found, Declined):
             return found
-        kept |= {place: _unite(block, kept.get(place)) for place, block in found.items()}
+        for block_key, rows in found.items():
+            kept[block_key] = _unite(rows, kept.get(block_key))
     if search.has_applied_filter and not scan.is_filtered:
         scan.decided = scan.program.all_conditions
-        for path in AccessPath.COMPARISONS.with_group if search.comparisons else ():
-            note_path(path, scan.context)
-    return [kept[place] for place in sorted(kept) if kept[place].row_count]
+        if search.comparisons is not None:
+            for path in AccessPath.COMPARISONS.with_group:
+                note_path(path, scan.context)
+    return [kept[block_key] for block_key in sorted(kept) if kept[block_key].row_count]
+
+
+def _unite(rows: BlockRows, others: BlockRows | None) -> BlockRows:
+    """Return the rows that are in either of two selections of one block."""
+    if others is None or rows.positions is None:
+        return rows
+    if others.positions is None:
+        return others
+    return rows.with_positions(np.union1d(rows.positions, others.positions))
+
+
+# --- one row for each group ------------------------------------------------------------------------------------------
 
 
 def _list_rows_of_groups(scan: BlockScan, wanted: RowPerGroup) -> Sequence[BlockRows] | None:
@@ -130,105 +174,123 @@ def _list_rows_of_groups(scan: BlockScan, wanted: RowPerGroup) -> Sequence[Block
 
 
 def _keep_distinct(scan: BlockScan, blocks: Sequence[BlockRows], wanted: RowPerGroup) -> list[BlockRows]:
-    """Return the rows that directories have left, with one row for each value of a block that passes as a whole."""
+    """Keep one row for each value in the blocks that no directory has narrowed, such as the newest."""
     comparisons = plan_comparisons(scan.request, blocks) or Comparisons(scan.context)
-    groups = [part.source for part in wanted.key if isinstance(part, ColumnValue)]
+    sources = [part.source for part in wanted.key if isinstance(part, ColumnValue)]
+    if len(sources) > 1:
+        return list(blocks)  # For `DISTINCT metric, site`, no dictionary says which pairs occur.
 
-    def reduce(block: BlockRows) -> BlockRows:
-        is_tested = (comparisons.conditions | block.decided) == scan.program.all_conditions
-        if block.positions is not None or len(groups) > 1 or not is_tested or comparisons.list_undecided(block):
-            return block
-        if (codes := block.codes(groups[0])) is None:
-            return block
-        return block.with_positions(
-            block.block.compute_cached(groups[0], "row of each", partial(_pick_row_of_each, codes))
-        )
+    def reduce(rows: BlockRows) -> BlockRows:
+        if rows.positions is not None:
+            return rows
+        # One row can stand for the others only if all pass the filter, as in a block that lies inside `ts >= 100`.
+        has_only_comparisons = (comparisons.conditions | rows.decided) == scan.program.all_conditions
+        if not has_only_comparisons or comparisons.list_undecided(rows):
+            return rows
+        codes = rows.codes(sources[0])
+        if codes is None:
+            return rows
+        positions = rows.block.compute_cached(sources[0], "row of each", partial(_pick_row_of_each, codes))
+        return rows.with_positions(positions)
 
     return list(map(reduce, blocks))
 
 
 def _pick_row_of_each(codes: Codes) -> tuple[np.ndarray, int]:
     """Return the ascending positions of one row for each code that occurs, and their size in bytes."""
-    rows: np.ndarray = np.full(codes.count, -1)
-    rows[codes.numbers] = np.arange(len(codes.numbers))
-    return np.sort(rows[rows >= 0]), rows.nbytes + _ENTRY_BYTES
+    row_of_code: np.ndarray = np.full(codes.count, -1)
+    row_of_code[codes.numbers] = np.arange(len(codes.numbers))
+    return np.sort(row_of_code[row_of_code >= 0]), row_of_code.nbytes + _ENTRY_BYTES
 
 
-def _unite(block: BlockRows, other: BlockRows | None) -> BlockRows:
-    """Return the rows that are in either of two selections of one block."""
-    if other is None or block.positions is None:
-        return block
-    return other if other.positions is None else block.with_positions(np.union1d(block.positions, other.positions))
+# --- what a plan needs -----------------------------------------------------------------------------------------------
 
 
-# --- plans -----------------------------------------------------------------------------------------------------------
-
-
-def _find_ranked_sources(program: ScanProgram) -> dict[int, str]:
-    """Return the sources of the scan's columns that have bounds, by column id."""
-    return {column.id: column.source for column in program.plan.columns if has_bounds(column.source)}
-
-
-def _find_demands(program: ScanProgram) -> list[_Demand]:
-    """Return which leading rows the operators above a scan need, or nothing if they may need any row."""
+def _find_first_rows(program: ScanProgram) -> list[_FirstRows]:
+    """Return each order whose first rows the operators above a scan need, or nothing if they may need any row."""
     match program.parents:
-        case [Sort(_, (key, *others)), Limit() as limit, *_] if all(_can_skip(other.expression) for other in others):
-            return [_Demand(key, limit)]
-        case [Aggregation() as step, *_] if demands := _find_demands_of_extremes(step):
-            return demands
-        case [Aggregation(keys=keys), Sort(_, (SortKey(Column(id=first)) as order, *_)), Limit() as limit, *_]:
-            for value in (item.expression for item in keys if item.id == first):
-                column = value if (bucket := as_time_bucket(value)) is None or bucket.has_zone else bucket.column
-                if column.type.is_timestamp or column.type.is_integer:
-                    return [_Demand(SortKey(column, order.is_descending, order.nulls_first), limit, bucket=value)]
+        case [Sort(_, (key, *later_keys)), Limit() as limit, *_] if _can_skip_keys(later_keys):
+            # `ORDER BY ts DESC, host LIMIT 10`. The later keys only decide among ties, which are all kept.
+            return [_FirstRows(key, limit)]
+        case [Aggregation() as aggregation, *_] if extremes := _find_extremes(aggregation):
+            # `SELECT host, max(ts) … GROUP BY host`
+            return extremes
+        case [Aggregation() as aggregation, Sort(_, (key, *_)), Limit() as limit, *_]:
+            # `SELECT date_trunc('minute', ts), count(*) … GROUP BY 1 ORDER BY 1 LIMIT 5`
+            return _find_first_buckets(aggregation, key, limit)
         case [WindowCalculation(_, (item,)), Filter(_, predicate), *_]:
-            return _find_demands_of_window(item, predicate)
+            # `DISTINCT ON (host) … ORDER BY host, ts DESC` is planned as a filter on `row_number()`.
+            return _find_first_of_partitions(item, predicate)
     return []
 
 
-def _find_row_per_group(program: ScanProgram) -> RowPerGroup | None:
-    """Return the rows that are enough of each group, if the operators above a scan need only any one or the first."""
-    sources = {column.id: column.source for column in program.plan.columns if not column.source.startswith("_")}
-    match program.parents, program.analyze(_find_demands):
-        case [Aggregation(keys=keys, aggregates=()), *_], _ if not any(is_volatile(group.expression) for group in keys):
-            ids, key = sorted(column_ids(*(item.expression for item in keys))), None
-        case _, [_Demand(SortKey(Column(id=first)) as order, groups=groups)] if first in sources:
-            ids, key = sorted(column_ids(*groups)), TimeOrder(sources[first], is_last=order.is_descending)
-        case _:
-            return None
-    if not ids or not sources.keys() >= {*ids}:
-        return None
-    return RowPerGroup(tuple(ColumnValue(sources[column_id]) for column_id in ids), key)
-
-
-def _find_demands_of_extremes(step: Aggregation) -> list[_Demand]:
-    """Return a demand for each order whose first row decides an aggregate, or nothing if other rows count too."""
-    groups = tuple(item.expression for item in step.keys)
+def _find_extremes(aggregation: Aggregation) -> list[_FirstRows]:
+    """Return each order whose first row decides an aggregate, or nothing if other rows count too, as for ``sum``."""
+    groups = tuple(item.expression for item in aggregation.keys)
     if not all(map(_can_group_by, groups)):
         return []
     keeps_ties: dict[SortKey, bool] = {}
-    for item in step.aggregates:
+    for item in aggregation.aggregates:
         match item.expression:
             case Aggregate("min" | "max" | "min_by" | "max_by" as name, (*values, Column() as column), filter=None) if (
                 not item.expression.order_by and all(map(_can_skip, values))
             ):
+                # Any of the last rows gives `max(ts)`, but `max_by(x, ts)` has to choose among all of them.
                 key = SortKey(column, is_descending=name.startswith("max"))
                 keeps_ties[key] = bool(values) or keeps_ties.get(key, False)
             case _:
                 return []
-    demands = [_Demand(key, groups=groups, keeps_ties=ties) for key, ties in keeps_ties.items()]
-    return [] if groups and len(demands) > 1 else demands
+    if groups and len(keeps_ties) > 1:
+        return []  # `SELECT host, min(ts), max(ts) … GROUP BY host` is left to the aggregation.
+    return [_FirstRows(key, groups=groups, keeps_ties=has_ties) for key, has_ties in keeps_ties.items()]
 
 
-def _find_demands_of_window(item: Item, predicate: Expression) -> list[_Demand]:
-    """Return the demand of a filter that keeps the rows that a window function numbers 1, as DISTINCT ON does."""
+def _find_first_buckets(aggregation: Aggregation, key: SortKey, limit: Limit) -> list[_FirstRows]:
+    """Return the order of the column whose first values make up the first groups, or nothing if there is none."""
+    if not isinstance(key.expression, Column):
+        return []
+    for item in aggregation.keys:
+        if item.id != key.expression.id:
+            continue
+        # In `GROUP BY day`, each value of the column is a bucket of its own.
+        column = item.expression
+        bucket = as_time_bucket(item.expression)
+        if bucket is not None and not bucket.has_zone:
+            # `date_trunc('minute', ts)` grows with ts. In a time zone it need not, because clocks are turned back.
+            column = bucket.column
+        if column.type.is_timestamp or column.type.is_integer:
+            return [_FirstRows(SortKey(column, key.is_descending, key.nulls_first), limit, bucket=item.expression)]
+    return []
+
+
+def _find_first_of_partitions(item: Item, predicate: Expression) -> list[_FirstRows]:
+    """Return the order of a window function if a filter keeps only the rows that it numbers 1, and else nothing."""
     match item.expression, conjuncts(predicate)[0]:
         case (
-            Window("row_number" | "rank" | "dense_rank", partition_by=groups, order_by=(key, *others), filter=None),
+            Window("row_number" | "rank" | "dense_rank", partition_by=groups, order_by=(key, *later_keys), filter=None),
             Call("op_=" | "op_<=", (Column(id=item.id), Literal(value=1))),
-        ) if all(_can_skip(other.expression) for other in others) and all(map(_can_group_by, groups)):
-            return [_Demand(key, groups=groups)]
+        ) if _can_skip_keys(later_keys) and all(map(_can_group_by, groups)):
+            return [_FirstRows(key, groups=groups)]
     return []
+
+
+def _find_row_per_group(program: ScanProgram) -> RowPerGroup | None:
+    """Return what to ask of the directories of series, if the operators above a scan need one row of each group."""
+    sources = {column.id: column.source for column in program.plan.columns if not column.source.startswith("_")}
+    order = None
+    match program.parents, program.analyze(_find_first_rows):
+        case [Aggregation(keys=keys, aggregates=()), *_], _ if not any(is_volatile(item.expression) for item in keys):
+            # `SELECT DISTINCT upper(host)` needs any row for each host.
+            group_ids = column_ids(*(item.expression for item in keys))
+        case _, [_FirstRows(SortKey(Column(id=sorted_id)) as key, groups=groups)] if sorted_id in sources:
+            # `SELECT host, max(ts) … GROUP BY host` needs the last row for each host.
+            group_ids = column_ids(*groups)
+            order = TimeOrder(sources[sorted_id], is_last=key.is_descending)
+        case _:
+            return None
+    if not group_ids or not all(column_id in sources for column_id in group_ids):
+        return None  # There are no groups, or they depend on a system column.
+    return RowPerGroup(tuple(ColumnValue(sources[column_id]) for column_id in sorted(group_ids)), order)
 
 
 def _can_skip(expression: Expression) -> bool:
@@ -236,23 +298,34 @@ def _can_skip(expression: Expression) -> bool:
     return not may_fail(expression) and not is_volatile(expression)
 
 
+def _can_skip_keys(keys: Sequence[SortKey]) -> bool:
+    return all(_can_skip(key.expression) for key in keys)
+
+
 def _can_group_by(key: Expression) -> bool:
     """Return True if the key is a plain column of an integer, text or UUID type."""
     return isinstance(key, Column) and (key.type.is_integer or key.type.kind in (TypeKind.TEXT, TypeKind.UUID))
 
 
-def _create_cutoff(demand: _Demand, count: int, sources: dict[int, str]) -> Cutoff | GroupCutoffs | None:
-    """Return the cutoff for a demand, or None unless its columns are among ``sources`` and its key has bounds."""
-    columns = [
-        value for value in (demand.key.expression, *demand.groups) if isinstance(value, Column) and value.id in sources
-    ]
-    if len(columns) <= len(demand.groups) or not can_rank_blocks(demand.key):
+def _find_ranked_sources(program: ScanProgram) -> dict[int, str]:
+    """Return the sources of the scan's columns that have bounds, by column id."""
+    return {column.id: column.source for column in program.plan.columns if has_bounds(column.source)}
+
+
+def _create_cutoff(order: _FirstRows, count: int, sources: dict[int, str]) -> Cutoff | GroupCutoffs | None:
+    """Return the cutoff for an order, or None unless its columns are among ``sources`` and can rank blocks."""
+    columns = []
+    for expression in (order.key.expression, *order.groups):
+        if not isinstance(expression, Column) or expression.id not in sources:
+            return None
+        columns.append(expression)
+    if not can_rank_blocks(order.key):
         return None
-    source, *groups = (sources[column.id] for column in columns)
-    if groups:
-        return GroupCutoffs(source, demand.key, groups)
-    find_buckets = None if demand.bucket is None else partial(_compute_buckets, demand.bucket, columns[0])
-    return Cutoff(source, demand.key, count, keeps_ties=demand.keeps_ties, find_buckets=find_buckets)
+    source, *group_sources = (sources[column.id] for column in columns)
+    if group_sources:
+        return GroupCutoffs(source, order.key, group_sources)
+    find_buckets = None if order.bucket is None else partial(_compute_buckets, order.bucket, columns[0])
+    return Cutoff(source, order.key, count, keeps_ties=order.keeps_ties, find_buckets=find_buckets)
 
 
 def _compute_buckets(bucket: Expression, column: Column, values: np.ndarray) -> np.ndarray | None:
@@ -260,11 +333,30 @@ def _compute_buckets(bucket: Expression, column: Column, values: np.ndarray) -> 
     if bucket is column:
         return values
     batch = pa.record_batch([from_numpy(values.astype(np.int64), arrow_type(column.type))], [f"c{column.id}"])
-    found = evaluate_with_kernels(bucket, batch)
-    return None if found is None or found.null_count else view_numbers(found)
+    buckets = evaluate_with_kernels(bucket, batch)
+    return None if buckets is None or buckets.null_count else view_numbers(buckets)
 
 
 # --- the search ------------------------------------------------------------------------------------------------------
+
+
+class _Unvisited(NamedTuple):
+    """A shard or block that the search has not looked at yet. As tuples, those with the best rank sort first."""
+
+    #: No row of it has a lower rank than this.
+    best_rank: float
+    shard_index: int
+    #: For a shard whose blocks are not listed yet, these are -1 and None.
+    block_number: int
+    rows: BlockRows | None
+
+
+class _TestedRows(msgspec.Struct, frozen=True):
+    """The rows of a block that pass the filter and have to be ranked."""
+
+    rows: BlockRows
+    #: The cost of finding and ranking them, as a number of rows.
+    cost_rows: int
 
 
 class _Search:
@@ -277,69 +369,89 @@ class _Search:
         #: False once rows were kept that have not been tested against the scan's filter.
         self.has_applied_filter = True
 
-    def run(self, cutoff: Cutoff | GroupCutoffs, spare_blocks: int) -> _Found | Declined:
+    def run(self, cutoff: Cutoff | GroupCutoffs, spare_blocks: int) -> _RowsByBlock | Declined:
         """Return the rows that pass the filter and do not rank behind the cutoff, which tightens as they are read.
 
-        Blocks that are reached after the budget of work is spent are returned whole and unfiltered. A text index is
-        asked only about the blocks that are visited.
+        Take ``ORDER BY ts DESC LIMIT 1``, and blocks whose times end at 300, 200 and 100. The first is read. If its
+        last row that passes the filter has the time 150, the second is read too, but not the third.
+
+        The search may read ``spare_blocks``, and one more for each shard that it lists. Later blocks are returned whole
+        and unfiltered. A text index is asked only about the blocks that are visited.
         """
-        scan, rows_left = self._scan, spare_blocks * limits.SEGMENT_BLOCK_ROWS
+        scan = self._scan
         matches = scan.request.text_matches
-        found: dict[tuple[int, int], tuple[BlockRows, np.ndarray | None]] = {}
-        # A heap of (best rank, shard index, block number, block). A shard whose blocks are not listed yet has no block.
-        waiting: list[tuple[float, int, int, BlockRows | None]]
-        # Matches are those of earlier segments, for which the bounds of a shard may no longer hold.
-        ranks = [-math.inf] * len(scan.shards) if matches else map(cutoff.rank_shard, scan.shards)
-        waiting = sorted((rank, index, -1, None) for index, rank in enumerate(ranks))
-        while waiting and not cutoff.excludes_all(waiting[0][0]):
-            bound, index, number, block = heapq.heappop(waiting)
-            if block is None:
-                rows_left += limits.SEGMENT_BLOCK_ROWS
-                for listed in scan.list_shard(index):
-                    heapq.heappush(waiting, (cutoff.rank_block(listed), index, listed.number, listed))
-            elif not found and (declined := self._prepare(cutoff, [block, *(later for *_, later in waiting if later)])):
-                return declined
-            elif isinstance(cutoff, GroupCutoffs) and cutoff.excludes_groups(block.block, bound):
+        budget_rows = spare_blocks * limits.SEGMENT_BLOCK_ROWS
+        visited: dict[_BlockKey, RankedRows] = {}
+        heap = self._rank_shards(cutoff)
+        while heap and not cutoff.excludes_all(heap[0].best_rank):
+            best_rank, shard_index, block_number, rows = heapq.heappop(heap)
+            if rows is None:
+                # A shard comes next, so its blocks take its place in the heap.
+                budget_rows += limits.SEGMENT_BLOCK_ROWS
+                for listed in scan.list_shard(shard_index):
+                    heapq.heappush(heap, _Unvisited(cutoff.rank_block(listed), shard_index, listed.number, listed))
                 continue
-            elif rows_left <= 0:
+            if not visited:
+                declined = self._prepare(cutoff, [rows, *(later.rows for later in heap if later.rows is not None)])
+                if declined is not None:
+                    return declined
+            if isinstance(cutoff, GroupCutoffs) and cutoff.excludes_groups(rows.block, best_rank):
+                continue  # Each host of this block has a later row in a block that was visited.
+            if budget_rows <= 0:
                 if matches:
+                    # The engine cannot test a MATCH, so this block cannot be left to it.
                     return Declined("the first rows that match lie in too many blocks")
-                found[index, number], self.has_applied_filter = (block, None), False
-            else:
-                if matches:
-                    # Asking the index about a block costs as much as testing all its rows.
-                    rows_left -= block.row_count
-                    block = UnsearchedRows(block, matches[index]).search()
-                block, cost = self._select(block, cutoff) if block.row_count else (block, 0)
-                rows_left -= cost
-                found[index, number] = cutoff.add(block) if block.row_count else (block, None)
-        return {place: block if ranks is None else cutoff.trim(block, ranks) for place, (block, ranks) in found.items()}
+                visited[shard_index, block_number] = rows, None
+                self.has_applied_filter = False
+                continue
+            if matches:
+                # Asking the index about a block costs as much as testing all its rows.
+                budget_rows -= rows.row_count
+                rows = UnsearchedRows(rows, matches[shard_index]).search()
+            if rows.row_count:
+                tested = self._test_block(rows, cutoff)
+                rows = tested.rows
+                budget_rows -= tested.cost_rows
+            visited[shard_index, block_number] = cutoff.add(rows) if rows.row_count else (rows, None)
+        # The rows of the earlier blocks were chosen by a cutoff that may have tightened since.
+        return {key: rows if ranks is None else cutoff.trim(rows, ranks) for key, (rows, ranks) in visited.items()}
 
-    def _select(self, block: BlockRows, cutoff: Cutoff | GroupCutoffs) -> tuple[BlockRows, int]:
-        """Return the rows of a block that have to be ranked, and the cost of finding and ranking them, in rows.
-
-        The blocks of a sorted run all have to be visited, so together they count as one.
-        """
-        comparisons = self.comparisons
-        overlapping = cutoff.count_overlapping(block)
-        if isinstance(cutoff, Cutoff) and overlapping > 1 and (bounds := cutoff.find_bounds(block)):
-            comparisons = (comparisons or Comparisons(self._scan.context)).restrict(bounds)
-        cost = 0
-        if comparisons is not None:
-            cost = comparisons.cost_rows(block) // overlapping
-            block = comparisons.select(block)
-        is_cached = isinstance(cutoff, GroupCutoffs) and block.positions is None
-        spend_work(cutoff.estimate_work(block))
-        return block, cost + block.row_count // (overlapping if is_cached else 1)
+    def _rank_shards(self, cutoff: Cutoff | GroupCutoffs) -> list[_Unvisited]:
+        """Return the scan's shards, best first. A sorted list is also a heap."""
+        shards = self._scan.shards
+        if self._scan.request.text_matches:
+            # The matches may be those of an earlier refresh, for which the bounds of a shard no longer hold.
+            return [_Unvisited(-math.inf, index, -1, None) for index in range(len(shards))]
+        return sorted([_Unvisited(cutoff.rank_shard(shard), index, -1, None) for index, shard in enumerate(shards)])
 
     def _prepare(self, cutoff: Cutoff | GroupCutoffs, blocks: Sequence[BlockRows]) -> Declined | None:
         """Plan the filter before the first of the blocks is read. Return a reason if the search should be given up."""
-        scan = self._scan
-        matched = find_match_conditions(scan.request)
-        if self.comparisons is None and not scan.request.is_filter_decided(matched):
-            self.comparisons = plan_comparisons(scan.request, blocks)
-            if self.comparisons is None or not scan.request.is_filter_decided(matched | self.comparisons.conditions):
+        request = self._scan.request
+        matched = find_match_conditions(request)
+        if self.comparisons is None and not request.is_filter_decided(matched):
+            # A row may tighten the cutoff only if it is known to pass. That works for `host = 'a'`, but not `x > y`.
+            self.comparisons = plan_comparisons(request, blocks)
+            if self.comparisons is None or not request.is_filter_decided(matched | self.comparisons.conditions):
                 return Declined("a search by the bounds of blocks would need the engine for the filter")
-        if isinstance(cutoff, GroupCutoffs) and not pays(scan.context, cutoff.is_promising(blocks)):
+        if isinstance(cutoff, GroupCutoffs) and not pays(request.context, cutoff.is_promising(blocks)):
             return Declined("the blocks overlap in the sorted column, or have too many groups")
         return None
+
+    def _test_block(self, rows: BlockRows, cutoff: Cutoff | GroupCutoffs) -> _TestedRows:
+        """Apply the filter to a block. The blocks of a sorted run all have to be visited, so together they cost one."""
+        comparisons = self.comparisons
+        overlapping_blocks = cutoff.count_overlapping(rows)
+        if isinstance(cutoff, Cutoff) and overlapping_blocks > 1:
+            # With a cutoff at the time 150, testing `ts >= 150` along with the filter leaves few rows to rank.
+            bounds = cutoff.find_bounds(rows)
+            if bounds is not None:
+                comparisons = (comparisons or Comparisons(self._scan.context)).restrict(bounds)
+        cost_rows = 0
+        if comparisons is not None:
+            cost_rows = comparisons.cost_rows(rows) // overlapping_blocks
+            rows = comparisons.select(rows)
+        spend_work(cutoff.estimate_work(rows))
+        if isinstance(cutoff, GroupCutoffs) and rows.positions is None:
+            # The first rows of the groups of a whole block are cached.
+            return _TestedRows(rows, cost_rows + rows.row_count // overlapping_blocks)
+        return _TestedRows(rows, cost_rows + rows.row_count)

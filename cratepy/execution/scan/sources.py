@@ -3,13 +3,20 @@
 Each leaf of a phase's relation becomes one :class:`FragmentInput`, in the engine's order. Everything here is
 synchronous. All leaves of a fragment are read in one call on a worker thread, because switching threads costs more than
 most small scans. Columns are named ``c<id>``, and a column that a shard does not have is NULL.
+
+A table is read in one of these ways::
+
+    WHERE host = 'a'                        the indexes choose rows of blocks (:mod:`block_scan`)
+    WHERE MATCH (msg, 'full')               the shards are searched first, and their matches are one of those indexes
+    SELECT count(*) … WHERE MATCH (…)       the number of matches is enough
+    SELECT _score …, or knn_match(…)        each shard returns whole rows (:mod:`index_scans`, :mod:`nearest`)
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import field, replace
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import numpy as np
 import pyarrow as pa
@@ -63,7 +70,7 @@ if TYPE_CHECKING:
 
 #: The time in nanoseconds that a scan spends on a shard without any block to read.
 _SHARD_NS: Final = 15_000
-#: So few rows are read at once without the cost of measuring them.
+#: Up to this many rows are read immediately, without the cost of estimating their size.
 _NEVER_WIDE_ROWS: Final = 64
 #: The open shards that a query execution reads, by (table uuid, shard number).
 Shards = Mapping[tuple[str, int], "Shard"]
@@ -81,13 +88,21 @@ class LocalSources:
     materialized: Mapping[int, MaterializedRows] = field(default_factory=dict)
 
 
+class ResolvedShards(NamedTuple):
+    """The shards that some phases read on this node."""
+
+    #: The open shards, by (table uuid, shard number).
+    found: dict[tuple[str, int], Shard]
+    #: The names, as ``uuid/number``, of those that this node cannot read.
+    missing: list[str]
+
+
 def resolve_shards(
     copies: SearchableCopies, phases: Sequence[Phase], node_id: str, snapshots: Mapping[str, int]
-) -> tuple[dict[tuple[str, int], Shard], list[str]]:
-    """Return the open shards that the phases read on this node, and those that are missing here.
+) -> ResolvedShards:
+    """Look up the shards that the phases read on this node.
 
-    The open shards are keyed by (table uuid, shard number), and the missing ones are named ``uuid/number``. A shard
-    that is in ``snapshots`` is read as it was at that sequence number.
+    A shard that is in ``snapshots`` is read as it was at that sequence number.
     """
     found: dict[tuple[str, int], Shard] = {}
     missing: list[str] = []
@@ -99,12 +114,13 @@ def resolve_shards(
                 shard = copies.get(source.table_uuid, number)
                 if snapshots and shard is not None:
                     seq_no = snapshots.get(shard_key(source.table_uuid, number))
-                    shard = shard if seq_no is None else shard.as_of(seq_no)
+                    if seq_no is not None:
+                        shard = shard.as_of(seq_no)
                 if shard is None:
                     missing.append(shard_key(source.table_uuid, number))
                 else:
                     found[source.table_uuid, number] = shard
-    return found, missing
+    return ResolvedShards(found, missing)
 
 
 def read_leaf(leaf: Scan | SystemScan, phase: Phase, context: StatementContext, sources: LocalSources) -> FragmentInput:
@@ -118,13 +134,14 @@ def read_leaf(leaf: Scan | SystemScan, phase: Phase, context: StatementContext, 
         view = replace(sources.view(), is_only_node_queried=len(phase.nodes) == 1)
         batch = sources.system_tables.read_table(leaf.table, leaf.columns, context, view)
         return FragmentInput(output_columns(leaf), [[batch]])
-    scan = bind_fragment(phase.relation).scans[id(leaf)]
-    shards, has_peers = local_shards(leaf, phase, sources), _has_peers(phase, context)
-    if scan.may_use_text_index:
-        found = _read_by_index(scan, shards, context, sources.engine, has_peers=has_peers)
-        if found is not None:
-            return found
-    return _read_scan(scan, shards, context, has_peers=has_peers)
+    program = bind_fragment(phase.relation).scans[id(leaf)]
+    shards = local_shards(leaf, phase, sources)
+    has_peers = _has_peers(phase, context)
+    if program.may_use_text_index:
+        searched = _read_by_index(program, shards, context, sources.engine, has_peers=has_peers)
+        if searched is not None:
+            return searched
+    return _read_scan(program, shards, context, has_peers=has_peers)
 
 
 def _read_scan(
@@ -139,7 +156,7 @@ def _read_scan(
     scan = BlockScan(ScanRequest(program, context), shards, has_peers=has_peers)
     blocks = choose_blocks(scan)
     if program.costly_conditions & ~scan.decided:
-        leave_event_loop()
+        leave_event_loop()  # A condition such as `msg ~ 'a.*b'` is left, and may take long even for a few rows.
     return _read_kept(scan, blocks)
 
 
@@ -149,7 +166,7 @@ def _has_peers(phase: Phase, context: StatementContext) -> bool:
 
 
 def _read_kept(scan: BlockScan, blocks: Sequence[BlockRows]) -> FragmentInput:
-    """Return the input for the rows that a scan's steps have kept, with only the columns that are still needed."""
+    """Return the input for the rows that a scan has kept, with only the columns that are still needed."""
     rest = scan.program.narrow(scan.decided)
     blocks = narrow_blocks(rest.plan, rest.schema, blocks)
     remaining = rest.plan if scan.decided else None
@@ -169,46 +186,54 @@ def _read_by_index(
         reader = build_scan_reader(scan, context, ranges)
     # With a filter, only the engine can decide how many rows are enough.
     limit = scan.limit if scan.filter is None else None
-    if (request := reader.match_request) is not None:
-        shards = choose_shards_to_search(shards, ranges)
-        matches = [shard.matches(request) for shard in shards]
-        count = sum(found.count for found in matches)
-        if not request.sources:
-            # `SELECT count(*) … WHERE MATCH (…)` needs no column, and so no position of a row.
-            batches = _match_flag_batches(scan, count if limit is None else min(count, limit))
-            return FragmentInput(output_columns(scan), [batches])
-        if shards:
-            searched = BlockScan(ScanRequest(program, context, text_matches=matches), shards, has_peers=has_peers)
-            return _read_matches(searched, count)
-        return FragmentInput(output_columns(scan), [[]])
-    if not all(map(reader.bypasses_index, shards)):
+    request = reader.match_request
+    if request is None:
+        if all(map(reader.bypasses_index, shards)):
+            return None  # The index knows `level = 'info'`, but in every shard too many rows have that value.
+        # For `SELECT _score … WHERE MATCH (…)`, the shards return whole rows.
         return FragmentInput(output_columns(scan), [_read_shards(scan, reader, shards, limit)])
-    return None
+
+    # `SELECT msg … WHERE MATCH (…)` needs only to know which rows match.
+    shards = choose_shards_to_search(shards, ranges)
+    matches = [shard.matches(request) for shard in shards]
+    match_count = sum(of_shard.count for of_shard in matches)
+    if not request.sources:
+        # `SELECT count(*) … WHERE MATCH (…)` needs no column, and so no position of a row.
+        batches = _match_flag_batches(scan, match_count if limit is None else min(match_count, limit))
+        return FragmentInput(output_columns(scan), [batches])
+    if not shards:
+        return FragmentInput(output_columns(scan), [[]])
+    searched = BlockScan(ScanRequest(program, context, text_matches=matches), shards, has_peers=has_peers)
+    return _read_matches(searched, match_count)
 
 
 def count_late_values(phase: Phase, context: StatementContext) -> int | None:
     """Return the number of values, other than keys, in one node's top k rows of a scan that runs on several nodes.
 
-    Return None for any other phase. With many such values, the nodes compare their sort keys before they read them.
+    For ``SELECT * … ORDER BY ts LIMIT 100`` over 21 columns, that is 2,000. With many such values, the nodes compare
+    their sort keys before they read them. Return None for any other phase.
     """
     relation = phase.relation
     while isinstance(relation, Project):
         relation = relation.child
     match relation:
         case Limit(Sort(Scan() as scan)) if len(phase.nodes) > 1:
-            if 0 < (count := limit_end(relation, context) or 0) <= limits.TOP_ROWS_MAX:
-                return count * (len(scan.columns) - len(referenced_column_ids(relation)))
+            count = limit_end(relation, context) or 0
+            if 0 < count <= limits.TOP_ROWS_MAX:
+                late_columns = len(scan.columns) - len(referenced_column_ids(relation))
+                return count * late_columns
     return None
 
 
-def _read_matches(scan: BlockScan, count: int) -> FragmentInput:
-    """Return the input for a scan whose full-text search has found ``count`` rows."""
+def _read_matches(scan: BlockScan, match_count: int) -> FragmentInput:
+    """Return the input for a scan whose full-text search has found ``match_count`` rows."""
     leading = None if scan.has_peers else keep_leading_rows(scan)
     if leading is not None:
+        # `WHERE MATCH (…) ORDER BY ts DESC LIMIT 10` has listed the matches of only the newest blocks.
         scan.notes.publish()
         return _read_kept(scan, leading)
     is_limited = scan.request.find_limit(0) is not None
-    are_many = not is_limited and pays(scan.context, count > limits.EAGER_SCAN_ROWS_MAX)
+    are_many = not is_limited and pays(scan.context, match_count > limits.EAGER_SCAN_ROWS_MAX)
     if are_many or is_closed(AccessPath.TEXT_INDEX, scan.context):
         # The matches of a block are listed on the worker threads, and only if the statement gets to that block.
         unsearched = defer_search(scan.request, scan.list_blocks())
@@ -219,23 +244,24 @@ def _read_matches(scan: BlockScan, count: int) -> FragmentInput:
 
 def _as_input(
     columns: tuple[OutputColumn, ...],
-    found: Iterable[BlockRows],
+    selected: Iterable[BlockRows],
     limit: int | None,
     context: StatementContext,
-    rest: Scan | None = None,
+    remaining_scan: Scan | None = None,
     *,
     is_pipelined: bool = False,
 ) -> FragmentInput:
-    """Return the selected rows, up to ``limit``, as an input.
+    """Return the selected rows, up to ``limit``, as an input. Few rows are read immediately, and many lazily.
 
-    Small selections are read immediately and large ones lazily. ``rest`` is what is left of the scan. If it
-    ``is_pipelined``, its bytes count as well as its rows.
+    If the scan ``is_pipelined``, rows that are few but wide are read lazily too.
     """
-    blocks = list(found if limit is None else _limit_blocks(found, limit))
+    blocks = list(selected if limit is None else _limit_blocks(selected, limit))
     rows = row_count(blocks)
-    if columns and pays(context, rows > limits.EAGER_SCAN_ROWS_MAX or (is_pipelined and _is_wide(blocks, rows))):
-        return FragmentInput(columns, [], blocks, remaining_scan=rest)
-    return FragmentInput(columns, [read_all(blocks)], remaining_scan=rest)
+    if columns:
+        is_large = rows > limits.EAGER_SCAN_ROWS_MAX or (is_pipelined and _is_wide(blocks, rows))
+        if pays(context, is_large):
+            return FragmentInput(columns, [], blocks, remaining_scan=remaining_scan)
+    return FragmentInput(columns, [read_all(blocks)], remaining_scan=remaining_scan)
 
 
 def _is_wide(blocks: Sequence[BlockRows], rows: int) -> bool:
@@ -248,10 +274,12 @@ def _is_wide(blocks: Sequence[BlockRows], rows: int) -> bool:
 
 def _limit_blocks(blocks: Iterable[BlockRows], count: int) -> Iterator[BlockRows]:
     """Yield the blocks, truncated to the first ``count`` rows in total."""
-    for block in blocks if count > 0 else ():
-        yield block if block.row_count <= count else block.take(np.arange(count))
-        if (count := count - block.row_count) <= 0:
+    rows_left = count
+    for rows in blocks:
+        if rows_left <= 0:
             return
+        yield rows if rows.row_count <= rows_left else rows.take(np.arange(rows_left))
+        rows_left -= rows.row_count
 
 
 def _match_flag_batches(scan: Scan, count: int) -> list[pa.RecordBatch]:
@@ -278,9 +306,12 @@ def _read_shards(scan: Scan, reader: ScanReader, shards: Sequence[Shard], limit:
 
 def local_shards(scan: Scan, phase: Phase, sources: LocalSources) -> list[Shard]:
     """Return the shards of the scanned table that the phase reads on this node."""
-    opened, node_id = sources.shards, sources.node_id
-    local = (source for source in phase.shards if source.node_id == node_id and source.scanned_uuid == scan.table_uuid)
-    return [opened[source.table_uuid, number] for source in local for number in source.shards]
+    return [
+        sources.shards[source.table_uuid, number]
+        for source in phase.shards
+        if source.node_id == sources.node_id and source.scanned_uuid == scan.table_uuid
+        for number in source.shards
+    ]
 
 
 def to_scan_schema(
