@@ -108,9 +108,14 @@ class DependentJoinPushdown:
     """Pushes the distinct values of the ``wanted`` outer columns down into a subquery.
 
     ``read_values`` returns a relation with the values of these columns, in their order. It is called for each place in
-    the subquery that needs them. With ``is_exact`` the subquery is computed for no other values. Otherwise it may be
-    computed for all values that its own rows have, which saves reading them. ``has_positions`` is as in
-    ``OrderColumns``.
+    the subquery that needs them. ``ids`` yields unused column ids.
+
+    With ``is_exact`` the subquery is computed for no other values. That matters if it can fail, as ``100 / o.count``
+    can for a customer whom the outer query leaves out. Otherwise it may be computed for all values that its own rows
+    have, which saves reading the domain.
+
+    ``has_positions`` is False while a node of the cluster does not know ``POSITION``, which numbers the rows of a table
+    function for WITH ORDINALITY.
 
     In the examples of the methods, ``c.id`` is the outer column, and ``d.id`` is the column that holds it afterwards.
     """
@@ -270,6 +275,7 @@ class DependentJoinPushdown:
             expression = bind_outer_columns(item.expression, child.outer_values)
             if isinstance(expression, Window) and item.name != ARRIVAL:
                 # "rank() OVER (ORDER BY total)" becomes "rank() OVER (PARTITION BY d.id ORDER BY total)".
+                # The exception, ARRIVAL, numbers the rows of a recursion as they come, so it must not sort them.
                 expression = replace(expression, partition_by=(*expression.partition_by, *child.outer_values.values()))
             items.append(Item(item.id, item.name, expression))
         return Decorrelated(replace(relation, child=child.relation, items=tuple(items)), child.outer_values)
@@ -466,7 +472,7 @@ class DependentJoinPushdown:
             (column,) = columns
             calls.append(Item(column.id, column.name, Call(relation.function, arguments, column.type)))
         else:
-            # "FROM json_each(c.document)" has two columns. The call returns them as a record, which is taken apart.
+            # "FROM pg_options_to_table(c.options)" has two columns. The call returns a record, which is taken apart.
             record_type = DataType(TypeKind.RECORD, fields=tuple(Field(column.name, column.type) for column in columns))
             calls.append(Item(next(self._ids), relation.function, Call(relation.function, arguments, record_type)))
             record = item_reference(calls[0])

@@ -6,8 +6,9 @@
     once:             the blocks of all shards ◀─────────────────────────────────────────────────────────┘
                         └── ScanIndex … ──▶ the rows to read, and the conditions that are decided
 
-A shard is listed when it is first needed, because a search for the first rows (:mod:`leading_rows`) never looks at most
-shards. An EngineIndex is asked later, by :func:`ask_engine_indexes`.
+To *list* a shard is to do the first line for it. That happens when the shard is first needed, because a search for the
+first rows (:mod:`leading_rows`) never looks at most shards. An EngineIndex is asked later, by
+:func:`ask_engine_indexes`. :mod:`indexes.interface` explains the masks of decided conditions.
 """
 
 from __future__ import annotations
@@ -77,7 +78,9 @@ class BlockScan:
         """Ask the indexes that have not been asked yet, and return the rows that are left, in scan order."""
         blocks = self.list_blocks()
         if blocks and (not self.is_filtered or self.request.text_matches):
-            selection: Blocks = Selection(blocks, self.decided | find_decided(blocks) & self.program.all_conditions)
+            # A condition is decided for the scan only if it is in every block. The bits of matchers do not count.
+            decided_in_blocks = find_decided(blocks) & self.program.all_conditions
+            selection: Blocks = Selection(blocks, self.decided | decided_in_blocks)
             selection = self.notes.ask(self._indexes.of_scans, selection, enough=self.program.all_conditions)
             blocks = self._kept = selection.parts
             self.decided = selection.decided & self.program.all_conditions
@@ -116,7 +119,7 @@ class BlockScan:
             chosen: dict[object, Sequence[int]] = {}
             whole = []
             for live in segments:
-                chosen[live.segment.key] = ()
+                chosen[live.segment.key] = ()  # This stays if the indexes drop the segment.
                 whole.append(SegmentRows(live, layout, range(len(live.segment.blocks)), ranges))
             if whole:
                 left = self.notes.ask(self._indexes.of_segments, Selection(whole))
@@ -136,6 +139,7 @@ class BlockScan:
         opened: Blocks = Selection(self._describe_rows(blocks, left), left.decided)
         if not opened.parts or not (self._has_conditions or request.searched_source):
             return opened.parts
+        # Without conditions, time slices can still help a search for the first buckets.
         narrowed = self.notes.ask(self._indexes.of_shards, opened)
         return opened.parts if narrowed is opened and not opened.decided else _renumber(narrowed)
 
@@ -157,6 +161,7 @@ class BlockScan:
             positions = answer.positions.get(block.index)
             if positions is not None:
                 if block.selection is not None:
+                    # The block has deleted rows. If the stored row 0 is one, the stored row 5 is the live row 4.
                     positions = block.live_positions(positions)
                 if not len(positions):
                     continue  # All chosen rows are deleted.
@@ -258,7 +263,7 @@ def _list_cold_shards(shards: Sequence[Shard]) -> list[Shard]:
 
 
 def _reading_ahead(shards: Sequence[Shard], read: Callable[[Shard], object]) -> AbstractContextManager[None]:
-    """Call ``read`` for the later cold shards on other threads, as soon as the block has to wait for a repository."""
+    """Call ``read`` for the later cold shards on other threads, once the ``with`` body waits for a repository."""
     files = shards[0].cold
     if files is None:
         return nullcontext()  # It has just been downloaded.

@@ -109,6 +109,7 @@ def choose_stretches(
         # The time of a stretch's last row says nothing if that row is deleted, or lies after the period.
         is_certain = segment.have_selected_end(stretches, is_last=order.is_last)
         ranks = _rank_by_time(stretches, order)
+    # A stretch stays unless a certain one of its group has a better rank. In a group without one, all therefore stay.
     kept_for: np.ndarray = np.full(len(stretches), NO_GROUP)
     represented = [NO_NUMBERS]
     for batch in members:
@@ -261,6 +262,7 @@ def keep_group_rows(
         for segment, found, is_kept in zip(reduced, candidates, masks, strict=True):
             segment.reduce_to(_add_ungrouped(found.stretches.take(is_kept), found))
     else:
+        # There is nothing to compare with, so the segment keeps its candidates. The mask serves only ``supplied``.
         masks = [found.is_certain for found in candidates]
     if supplied is not None:
         for found, is_kept in zip(candidates, masks, strict=True):
@@ -343,6 +345,7 @@ def _compare_segments(
     is_certain = np.concatenate([found.is_certain for found in candidates])
     groups = all_groups[: len(is_certain)]
     if order is None:
+        # The first segment with a certain stretch represents the group.
         ranks = np.where(is_certain, np.arange(len(groups)), _WORST_RANK)
     else:
         ranks = np.concatenate([_rank_by_time(found.stretches, order) for found in candidates])

@@ -146,7 +146,11 @@ class _BlockStretches(msgspec.Struct, frozen=True):
 
 
 class SegmentSeries:
-    """The series that a scan selects from a segment with a directory. Its methods raise SegmentDamaged."""
+    """The series that a scan selects from a segment with a directory. Its methods raise SegmentDamaged.
+
+    A scan calls :meth:`select`, then perhaps :meth:`reduce_to`, and finally :meth:`locate_rows`. The *selected times*
+    are those from ``low`` to ``high``, which its filter allows.
+    """
 
     def __init__(
         self, live: SearchableSegment, directory: SeriesDirectory, layout: Layout, ranges: Sequence[ColumnRange]

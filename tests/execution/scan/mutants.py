@@ -99,7 +99,7 @@ MUTANTS: Final = (
     Mutant("a LIMIT stops a scan whose filter is undecided", "execution/scan/indexes/interface.py",
            " and self.is_filter_decided(decided):", ":", _INDEX_TESTS),
     Mutant("a condition that one block has decided leaves the filter", "execution/scan/block_scan.py",
-           "| find_decided(blocks) &", "| blocks[0].decided &", _INDEX_TESTS),
+           "= find_decided(blocks) &", "= blocks[0].decided &", _INDEX_TESTS),
     Mutant("the rows of a directory are not shifted for deleted ones", "execution/scan/block_scan.py",
            "if block.selection is not None:", "if False:", _INDEX_TESTS),
     Mutant("a number is looked up as a string of an object", "execution/scan/member_ranges.py",

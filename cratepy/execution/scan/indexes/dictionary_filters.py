@@ -87,7 +87,10 @@ class _ColumnConditions(msgspec.Struct):
 
 
 def choose_conditions(request: ScanRequest, given: Segments) -> Segments | None:
-    """Mark as pending the conditions that the segments without a directory will get."""
+    """Mark the conditions that :func:`decide_pending_conditions` will test in the segments without a directory.
+
+    That takes two steps because only this one sees what the directories have decided, and only the other has blocks.
+    """
     decided_elsewhere = 0
     for rows in given.parts:
         decided_elsewhere |= rows.decided
