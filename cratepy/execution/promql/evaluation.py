@@ -47,7 +47,7 @@ _CHOOSING: Final = frozenset({"topk", "bottomk", "limitk", "limit_ratio"})
 #: Rough times in nanoseconds that an operator takes: in any case, and for each float, native histogram and label.
 _OPERATOR_NS, _CELL_NS, _HISTOGRAM_NS, _LABEL_NS = 60_000, 30, 3_000, 150
 #: The time that finding and reading the series of a selector takes, even for one.
-_SELECTOR_NS: Final = 400_000
+_SELECTOR_NS: Final = 200_000
 
 
 class SampleSupply(Protocol):
@@ -289,7 +289,9 @@ def _count_bytes(value: Value) -> int:
 
 def _sort_series(vector: Vector) -> Vector:
     """Order series by their labels, so that a result does not depend on where they are stored."""
-    return vector if vector.labels.count <= 1 else series.take(vector, label_sets.order(vector.labels))
+    if vector.labels.count <= 1 or vector.labels.is_sorted:
+        return vector
+    return series.take(vector, label_sets.order(vector.labels))
 
 
 def _grouping_of(aggregate: SeriesAggregate) -> aggregations.Grouping:

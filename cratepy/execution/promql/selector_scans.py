@@ -1,5 +1,8 @@
 """Chooses the rows that a selector reads from a table, by asking the scan's indexes about its matchers.
 
+The reader of series (:mod:`cratepy.execution.promql.series_reader`) first takes the heads and the segments that it can
+read. The rest is scanned.
+
 The scan's filter has the times and the values that the selector lists. Its other matchers, such as ``pod=~"api-.*"``,
 become conditions of the :class:`ScanRequest` here. One that no index decides for some rows is left to the test of the
 label sets, which follows in any case.
@@ -26,6 +29,7 @@ from cratepy.execution.promql.series_reader import SeriesReader
 from cratepy.execution.scan.block_scan import BlockScan
 from cratepy.execution.scan.indexes.interface import Matcher, Reducer, ScanRequest
 from cratepy.execution.scan.programs import ScanProgram, bind_fragment
+from cratepy.execution.scan.pruning import FilterBounds
 from cratepy.execution.scan.reduction import choose_blocks
 from cratepy.execution.scan.series_groups import GroupReducer, RowPerGroup
 from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
@@ -89,6 +93,17 @@ def read_selected_rows(
         check()
         reserve("a PromQL query", 0, work_bytes=position_bytes)
 
+    unfiltered = program.analyze(_remove_filter)
+    known_runs: Sequence[KnownRuns] = ()
+    reader = None
+    if operator.output != LABEL_SETS:
+        reader = _make_reader(operator.inputs[number], selector, program, context, account_for_block)
+    if reader is not None:
+        shards = [rest for shard in shards if (rest := reader.read_shard(shard)) is not None]
+        known_runs = reader.parts
+        _note_reader(known_runs, context)
+        if not shards:
+            return FragmentInput(program.whole.columns, [], remaining_scan=unfiltered, known_runs=known_runs)
     request = ScanRequest(
         program,
         context,
@@ -97,14 +112,6 @@ def read_selected_rows(
         reducer=reducer,
         account_for_block=account_for_block,
     )
-    unfiltered = program.analyze(_remove_filter)
-    known_runs: Sequence[KnownRuns] = ()
-    if operator.output != LABEL_SETS and (reader := _make_reader(operator.inputs[number], selector, request)):
-        shards = [rest for shard in shards if (rest := reader.read_shard(shard)) is not None]
-        known_runs = reader.parts
-        _note_reader(known_runs, context)
-        if not shards:
-            return FragmentInput(program.whole.columns, [], remaining_scan=unfiltered, known_runs=known_runs)
     scan = BlockScan(request, shards)
     blocks = choose_blocks(scan)
     if blocks and not scan.is_filtered:
@@ -118,15 +125,21 @@ def read_selected_rows(
     return FragmentInput(program.whole.columns, [], unlisted, remaining_scan=unfiltered, label_sets=(lister.finish(),))
 
 
-def _make_reader(given: SeriesInput, selector: _Selector, request: ScanRequest) -> SeriesReader | None:
+def _make_reader(
+    given: SeriesInput,
+    selector: _Selector,
+    program: ScanProgram,
+    context: StatementContext,
+    account: Callable[[int], None],
+) -> SeriesReader | None:
     """Return the reader of an input's series, or None unless it has floats whose labels and times decide the filter."""
     if given.layout or len(given.fields) != 1 or not (selector.name and selector.labels):
         return None
-    if is_closed(AccessPath.SERIES_DIRECTORIES, request.context):
+    if is_closed(AccessPath.SERIES_DIRECTORIES, context):
         return None
     tests = [test for test in selector.matchers if isinstance(test, ValueTest)]
-    sources = request.program.analyze(_list_sources)
-    exact = request.bounds.exact
+    sources = program.analyze(_list_sources)
+    exact = FilterBounds(program, context).exact
     period = exact.get(sources[as_column(given.time).id])
     if period is None or period.range.values:
         return None
@@ -140,11 +153,10 @@ def _make_reader(given: SeriesInput, selector: _Selector, request: ScanRequest) 
         if listed is not None and test.values is not None and test.values <= listed.range.values:
             # The planner has made labels['job'] = 'api' of job="api".
             decided |= listed.conditions
-    if not request.is_filter_decided(decided):
+    if decided != program.all_conditions:
         return None  # For example, the table is a view with a condition of its own.
-    assert request.account_for_block is not None
     times = range(first_time, last_time + 1)
-    return SeriesReader(given, sources, tests, times=times, account_for_part=request.account_for_block)
+    return SeriesReader(given, sources, tests, times=times, account_for_part=account)
 
 
 def _note_reader(parts: Sequence[KnownRuns], context: StatementContext) -> None:

@@ -5,7 +5,7 @@ For example, runs with the keys ``7 9 7`` get the numbers ``0 1 0``, and only th
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -14,7 +14,6 @@ import pyarrow as pa
 import xxhash
 
 from cratepy import limits
-from cratepy.caches import Cache, CacheName
 from cratepy.errors import PromqlEvaluationError
 from cratepy.execution.promql.sample_rows import (
     KnownRuns,
@@ -54,9 +53,8 @@ _EXPRESSION_NS: Final = 20_000
 _FirstRows = tuple[RunRows, np.ndarray]
 
 
-#: The memory of a cache entry, and of a part or a column of labels in it, beyond their arrays.
-_ENTRY_BYTES: Final = 1_024
-_ARRAY_BYTES: Final = 512
+#: The memory of a part in the key of a cache entry.
+_PART_BYTES: Final = 512
 
 
 class _Numbering(NamedTuple):
@@ -64,9 +62,6 @@ class _Numbering(NamedTuple):
 
     series: np.ndarray
     labels: Labels
-
-
-_NUMBERINGS: Final[Cache[Hashable, _Numbering]] = Cache(CacheName.PROMQL_SELECTIONS, limits.PROMQL_SELECTION_BYTES)
 
 
 def number_known_series(
@@ -89,7 +84,7 @@ def number_known_series(
     columns = tuple([sources[as_column(part).id] for part in (given.name, given.labels, *given.keys)])
     key = (columns, is_one_chunk, *[(part.origin, xxhash.xxh3_128_digest(part.series.tobytes())) for part in parts])
     version = [part.types for part in parts]
-    numbering = _NUMBERINGS.get(key, version)
+    numbering: _Numbering | None = label_sets.SELECTIONS.get(key, version)
     if numbering is None:
         # Finding the labels is work that the next execution is spared.
         series, labels = run_to_fill_cache(number_series, given, [part.runs for part in parts], statement, context)
@@ -98,10 +93,9 @@ def number_known_series(
         else:
             rows, firsts = label_sets.group(labels)
             labels = label_sets.take(labels, firsts)
-        numbering = _Numbering(rows[series], labels)
-        size = numbering.series.nbytes + sum([column.get_total_buffer_size() for column in labels.columns.values()])
-        size += _ENTRY_BYTES + _ARRAY_BYTES * (len(parts) + len(labels.columns))
-        _NUMBERINGS.put(key, numbering, version, size=size)
+        numbering = _Numbering(rows[series], Labels(labels.count, labels.columns, labels.is_sorted, identity=object()))
+        size = numbering.series.nbytes + label_sets.count_bytes(labels) + _PART_BYTES * (len(parts) + 2)
+        label_sets.SELECTIONS.put(key, numbering, version, size=size)
     return NumberedRuns([(part.runs, given) for part in parts], numbering.series, numbering.labels)
 
 
@@ -129,7 +123,9 @@ def number_series(
     else:
         labels = _from_objects(_evaluate(given.labels, firsts, statement, context), context)
     if isinstance(given.name, Column) and given.name.type == TEXT:
-        names = _read_strings(given.name, firsts).cast(pa.string())
+        names = _read_strings(given.name, firsts)
+        if names.type != pa.string():
+            names = names.cast(pa.string())
     else:
         names = pa.array(_evaluate(given.name, firsts, statement, context), pa.string())
     return numbers, label_sets.with_column(
@@ -143,8 +139,9 @@ def _encode_key(key: Column, rows: Sequence[_FirstRows]) -> np.ndarray:
         found = [part_rows.numbers(key, positions) for part_rows, positions in rows]
         if all(is_valid is None for _, is_valid in found):
             return _encode(from_numpy(np.concatenate([values for values, _ in found]), kind))
-    values = pa.concat_arrays([read_array(part_rows, key, positions) for part_rows, positions in rows])
-    return _encode(values.cast(pa.large_string()) if kind == pa.string_view() else values)
+    if kind == pa.string_view():
+        return _encode(_read_strings(key, rows))
+    return _encode(pa.concat_arrays([read_array(part_rows, key, positions) for part_rows, positions in rows]))
 
 
 def _encode(values: pa.Array) -> np.ndarray:
@@ -152,9 +149,11 @@ def _encode(values: pa.Array) -> np.ndarray:
 
 
 def _read_strings(column: Column, rows: Sequence[_FirstRows]) -> pa.Array:
-    return pa.concat_arrays(
-        [read_array(part_rows, column, positions).cast(pa.large_string()) for part_rows, positions in rows]
-    )
+    parts = [read_array(part_rows, column, positions) for part_rows, positions in rows]
+    # The few strings of a small query are often plain already, and a cast costs more than reading them.
+    if len(parts) == 1 and parts[0].type == pa.string():
+        return parts[0]
+    return pa.concat_arrays([strings.cast(pa.large_string()) for strings in parts])
 
 
 def _evaluate(
@@ -183,8 +182,9 @@ def _from_objects(objects: Sequence[Any], context: Context) -> Labels:
 
 def _split_texts(texts: pa.Array, context: Context) -> Labels:
     """Return the label sets of JSON texts."""
-    context.reserve(2 * texts.nbytes)
-    spend_work(_BYTE_NS * texts.nbytes)
+    size = texts.get_total_buffer_size()
+    context.reserve(2 * size)
+    spend_work(_BYTE_NS * size)
     if len(texts) <= _FEW_SERIES:
         return _from_objects(texts.to_pylist(), context)
     parts = []

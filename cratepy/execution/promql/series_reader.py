@@ -52,7 +52,7 @@ _BLOCK_BYTES: Final = 400
 
 
 class HeadSamples:
-    """Some rows of a head, with those methods of ``SampleRows`` that read the series and the floats of runs."""
+    """Some rows of a head, as ``RunRows``. Strings are returned as they are stored, and not as views."""
 
     __slots__ = ("_head", "_rows", "_sources")
 
@@ -68,7 +68,7 @@ class HeadSamples:
             stored = head.points.take_column(source, rows)
         else:
             stored = head.read_series(source, head.row_numbers[rows])
-        return cast_stored_column(stored, arrow_type(column.type))
+        return stored if stored.type == pa.string() else cast_stored_column(stored, arrow_type(column.type))
 
     def numbers(self, column: Column, positions: Positions) -> tuple[np.ndarray, np.ndarray | None]:
         head, source = self._head, self._sources[column.id]

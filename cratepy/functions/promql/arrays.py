@@ -18,7 +18,7 @@ Mask: TypeAlias = NDArray[np.bool_]
 def to_offsets(lengths: Indexes) -> Indexes:
     """Return where each of consecutive runs with these lengths starts, followed by the end of the last."""
     offsets: np.ndarray = np.zeros(len(lengths) + 1, np.int64)
-    np.cumsum(lengths, out=offsets[1:])
+    np.add.accumulate(lengths, dtype=np.int64, out=offsets[1:])
     return offsets
 
 

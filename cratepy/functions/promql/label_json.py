@@ -14,7 +14,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from cratepy.functions.promql.labels import EMPTY, Labels, to_dicts
+from cratepy.functions.promql.labels import EMPTY, Labels, remember, to_dicts
 from cratepy.types.string_arrays import string_offsets
 
 _SPACE, _QUOTE, _BACKSLASH = b' "\\'
@@ -30,6 +30,10 @@ _PLACEHOLDERS: Final = (("\\\\", "\x01"), ('\\"', "\x02"))
 
 def print_label_sets(labels: Labels) -> pa.Array:
     """Return the JSON text of each label set, as string views."""
+    return remember(labels, "texts", lambda: _print_label_sets(labels), lambda texts: texts.get_total_buffer_size())
+
+
+def _print_label_sets(labels: Labels) -> pa.Array:
     if labels.count <= _FEW_SERIES or not 0 < len(labels.columns) <= _DENSE_NAMES_MAX:
         return pa.array([msgspec.json.encode(label_set).decode() for label_set in to_dicts(labels)], pa.string_view())
     parts = []

@@ -1,17 +1,24 @@
 """Holds the label sets of many series as columns, and groups and orders them.
 
 As in Prometheus, a label with an empty value is the same as a missing label.
+
+A dashboard asks about the same series again and again. Their label sets then have the same *identity*, and so has what
+is made of them here. Groups, orders and printed texts are cached by that identity.
 """
 
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Collection, Mapping, Sequence
-from typing import Final
+from collections.abc import Callable, Collection, Hashable, Mapping, Sequence
+from dataclasses import field
+from typing import Any, Final, TypeVar
 
 import numpy as np
 import pyarrow as pa
+import xxhash
 
+from cratepy import limits
+from cratepy.caches import Cache, CacheName
 from cratepy.functions.promql.arrays import Indexes
 from cratepy.records import dataclass
 from cratepy.types import lazy_compute as pc
@@ -28,6 +35,13 @@ _END: Final = pa.scalar("\0", pa.string())
 _DENSE_NAMES_MAX: Final = 40
 #: The memory that a series takes in a column and in its copies, even if it lacks that label.
 _CELL_BYTES: Final = 8
+#: The memory of a cache entry, and of an array beyond its data.
+_ENTRY_BYTES: Final = 1_024
+_ARRAY_BYTES: Final = 512
+#: The label sets that selectors have found, and what has been computed from them.
+SELECTIONS: Final[Cache[Hashable, Any]] = Cache(CacheName.PROMQL_SELECTIONS, limits.PROMQL_SELECTION_BYTES)
+
+_T = TypeVar("_T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,12 +51,35 @@ class Labels:
     count: int
     columns: Mapping[str, pa.Array]
     #: True if the label sets are known to be distinct and in Prometheus' order.
-    is_sorted: bool = False
+    is_sorted: bool = field(default=False, compare=False)
+    #: If this is set, all label sets with this identity are equal.
+    identity: Hashable = field(default=None, compare=False)
 
     def column(self, name: str) -> pa.Array:
         """Return the values of a label, which are all empty if no series has it."""
         found = self.columns.get(name)
         return pa.repeat(EMPTY, self.count) if found is None else found
+
+
+def remember(labels: Labels, name: Hashable, compute: Callable[[], _T], measure: Callable[[_T], int]) -> _T:
+    """Return what ``compute`` makes of some label sets, through the cache if they have an identity.
+
+    ``measure`` returns the bytes of the result, which nobody may change.
+    """
+    if labels.identity is None or labels.count <= 1:
+        return compute()
+
+    def build() -> tuple[_T, int]:
+        result = compute()
+        return result, measure(result) + _ENTRY_BYTES
+
+    found: _T = SELECTIONS.get_or_build((labels.identity, name), build)
+    return found
+
+
+def count_bytes(labels: Labels) -> int:
+    """Return the memory that label sets hold."""
+    return sum([_ARRAY_BYTES + column.get_total_buffer_size() for column in labels.columns.values()])
 
 
 def from_columns(count: int, columns: Mapping[str, pa.Array | pa.ChunkedArray]) -> Labels:
@@ -111,9 +148,16 @@ def take(labels: Labels, rows: Indexes) -> Labels:
     is_ascending = len(rows) <= 1 or not np.count_nonzero(rows[1:] <= rows[:-1])
     if is_ascending and len(rows) == labels.count:
         return labels
-    indexes = from_numpy(np.ascontiguousarray(rows, np.int64), pa.int64())
-    columns = {name: column.take(indexes) for name, column in labels.columns.items()}
-    return Labels(len(rows), columns, labels.is_sorted and is_ascending)
+    rows = np.ascontiguousarray(rows, np.int64)
+
+    def copy_rows() -> Labels:
+        indexes = from_numpy(rows, pa.int64())
+        columns = {name: column.take(indexes) for name, column in labels.columns.items()}
+        return Labels(len(rows), columns, labels.is_sorted and is_ascending, identity)
+
+    digest = None if labels.identity is None else xxhash.xxh3_128_digest(rows.tobytes())
+    identity = None if digest is None else (labels.identity, digest)
+    return remember(labels, digest, copy_rows, count_bytes)
 
 
 def concat(parts: Sequence[Labels]) -> Labels:
@@ -122,17 +166,26 @@ def concat(parts: Sequence[Labels]) -> Labels:
         return parts[0]
     names = sorted({name for part in parts for name in part.columns})
     columns = {name: pa.concat_arrays([part.column(name) for part in parts]) for name in names}
-    return Labels(sum(part.count for part in parts), columns)
+    identities = [part.identity for part in parts]
+    identity = None if None in identities else ("concat", *identities)
+    return Labels(sum(part.count for part in parts), columns, identity=identity)
 
 
 def keep(labels: Labels, names: Collection[str]) -> Labels:
     """Remove all labels but the named ones."""
-    return Labels(labels.count, {name: column for name, column in labels.columns.items() if name in names})
+    return _pick_columns(labels, [name for name in labels.columns if name in names])
 
 
 def drop(labels: Labels, names: Collection[str]) -> Labels:
     """Remove the named labels."""
-    return Labels(labels.count, {name: column for name, column in labels.columns.items() if name not in names})
+    return _pick_columns(labels, [name for name in labels.columns if name not in names])
+
+
+def _pick_columns(labels: Labels, names: Sequence[str]) -> Labels:
+    if len(names) == len(labels.columns):
+        return labels
+    identity = None if labels.identity is None else ("columns", labels.identity, *names)
+    return Labels(labels.count, {name: labels.columns[name] for name in names}, identity=identity)
 
 
 def with_column(labels: Labels, name: str, values: pa.Array) -> Labels:
@@ -149,16 +202,22 @@ def group(labels: Labels) -> tuple[Indexes, Indexes]:
         return np.zeros(labels.count, np.int64), np.zeros(min(labels.count, 1), np.int64)
     if labels.is_sorted:
         return np.arange(labels.count), np.arange(labels.count)
+    return remember(labels, "groups", lambda: _find_groups(labels), lambda found: 2 * found[0].nbytes)
+
+
+def _find_groups(labels: Labels) -> tuple[Indexes, Indexes]:
     columns = [column.view(pa.binary()) for column in labels.columns.values()]
     keys = columns[0] if len(columns) == 1 else pc.binary_join_element_wise(*columns, _SEPARATOR)
     ids = keys.dictionary_encode().indices.to_numpy().astype(np.int64)
     is_first: np.ndarray = np.ones(labels.count, np.bool_)
     np.greater(ids[1:], np.maximum.accumulate(ids)[:-1], out=is_first[1:])
-    return ids, is_first.nonzero()[0]
+    return _freeze(ids), _freeze(is_first.nonzero()[0])
 
 
 def sort_distinct(labels: Labels) -> tuple[Indexes, Labels]:
     """Return the distinct label sets in Prometheus' order, preceded by the row that each given one has among them."""
+    if labels.count == 1:
+        return np.zeros(1, np.int64), labels
     ids, firsts = group(labels)
     distinct = take(labels, firsts)
     rows = order(distinct)
@@ -169,6 +228,10 @@ def order(labels: Labels) -> Indexes:
     """Return the rows in Prometheus' order, which compares the sorted names and values of the labels in turn."""
     if labels.count <= 1 or not labels.columns or labels.is_sorted:
         return np.arange(labels.count)
+    return remember(labels, "order", lambda: _find_order(labels), lambda rows: rows.nbytes)
+
+
+def _find_order(labels: Labels) -> Indexes:
     names = sorted(labels.columns)
     # The names do not matter if all series have the same. A missing label shows as a separator without a value.
     keys = pc.binary_join_element_wise(*(labels.columns[name] for name in names), EMPTY, _END)
@@ -179,5 +242,10 @@ def order(labels: Labels) -> Indexes:
             pair = pc.binary_join_element_wise(pa.scalar(name, pa.string()), column, EMPTY, _END)
             pairs.append(pc.if_else(pc.equal(column, EMPTY), EMPTY, pair))
         keys = pc.binary_join_element_wise(*pairs, EMPTY)
-    rows: Indexes = pc.array_sort_indices(keys).to_numpy().astype(np.int64)
+    return _freeze(pc.array_sort_indices(keys).to_numpy().astype(np.int64))
+
+
+def _freeze(rows: Indexes) -> Indexes:
+    """Return an array that may be cached, after making it read-only."""
+    rows.setflags(write=False)
     return rows

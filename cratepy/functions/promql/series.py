@@ -15,7 +15,6 @@ from cratepy.functions.promql.arrays import Floats, Indexes, Mask, expand_runs, 
 from cratepy.functions.promql.histograms import HistogramCells
 from cratepy.functions.promql.labels import METRIC_LABELS, NAME, Labels
 from cratepy.records import dataclass
-from cratepy.types import lazy_compute as pc
 
 #: A number for each step.
 Scalar: TypeAlias = Floats
@@ -185,7 +184,7 @@ def without_markers(samples: Samples) -> Samples:
 def to_samples(vector: Vector, steps: Steps) -> Samples:
     """Turn the result of a subquery into samples at the times of its steps."""
     occupied = vector.occupied
-    times = np.broadcast_to(steps.times, occupied.shape)[occupied]
+    times = steps.times[np.newaxis].repeat(len(occupied), axis=0)[occupied]
     offsets = to_offsets(occupied.sum(axis=1))
     if vector.histograms is None:
         return Samples(vector.labels, offsets, times, vector.values[occupied])
@@ -240,11 +239,12 @@ def concat(vectors: Sequence[Vector], step_count: int) -> Vector:
 
 def drop_name(vector: Vector) -> Vector:
     """Remove the metric's name from a vector with distinct label sets. Raises PromqlEvaluationError if two collide."""
-    dropped = label_sets.keep(vector.labels, METRIC_LABELS).columns.values()
-    if not dropped:
+    dropped = label_sets.keep(vector.labels, METRIC_LABELS)
+    if not dropped.columns:
         return vector
     result = relabel(vector, label_sets.drop(vector.labels, METRIC_LABELS))
-    if vector.labels.count <= 1 or all(len(pc.unique(column)) == 1 for column in dropped):
+    if len(label_sets.group(dropped)[1]) <= 1:
+        # All series are of one metric.
         return result
     return merge_duplicates(result)
 

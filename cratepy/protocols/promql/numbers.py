@@ -18,7 +18,6 @@ import pyarrow.compute as pc
 #: Between these magnitudes, orjson prints a number without an exponent.
 _PLAIN_MIN, _PLAIN_MAX = 1e-5, 1e16
 _NOTHING: Final = pa.scalar(b"", pa.binary())
-_BEFORE_TIME, _AFTER_TIME = pa.scalar(b"],[", pa.binary()), pa.scalar(b'"', pa.binary())
 
 
 def print_value(value: float) -> str:
@@ -31,7 +30,10 @@ def print_value(value: float) -> str:
 
 def print_times(times_ms: np.ndarray) -> pa.Array:
     """Return for each time the text from the end of the previous point up to the value, such as ``],[15.5,"``."""
-    return pc.binary_join_element_wise(_BEFORE_TIME, print_plainly(times_ms / 1000, b","), _AFTER_TIME, _NOTHING)
+    text = orjson.dumps(times_ms / 1000, option=orjson.OPT_SERIALIZE_NUMPY)[1:-1] + b","
+    # "15.0,30.5," becomes '],[15,"],[30.5,"'.
+    data = b"],[" + text.replace(b".0,", b",").replace(b",", b',"],[')
+    return _split_after(np.frombuffer(data, np.uint8), ord('"'))
 
 
 def print_points(times: pa.Array, values: np.ndarray) -> tuple[memoryview, np.ndarray]:
@@ -60,8 +62,13 @@ def print_values(values: np.ndarray) -> pa.Array:
 def print_plainly(numbers: np.ndarray, ending: bytes) -> pa.Array:
     """Return orjson's text of each number, without a fraction of zero and followed by one character."""
     text = orjson.dumps(np.ascontiguousarray(numbers), option=orjson.OPT_SERIALIZE_NUMPY)
-    data = np.frombuffer(bytearray((text[1:-1] + b",").replace(b".0,", b",")), np.uint8)
-    ends = np.flatnonzero(data == ord(","))
-    data[ends] = ord(ending)
-    offsets = np.concatenate(([0], ends + 1), dtype=np.int32)
-    return pa.Array.from_buffers(pa.binary(), len(numbers), [None, pa.py_buffer(offsets), pa.py_buffer(data)])
+    data = np.frombuffer((text[1:-1] + b",").replace(b".0,", b",").replace(b",", ending), np.uint8)
+    return _split_after(data, ord(ending))
+
+
+def _split_after(data: np.ndarray, last_byte: int) -> pa.Array:
+    """Return the pieces of some bytes that each end with this byte."""
+    ends = (data == last_byte).nonzero()[0]
+    offsets: np.ndarray = np.zeros(len(ends) + 1, np.int32)
+    np.add(ends, 1, out=offsets[1:], casting="unsafe")
+    return pa.Array.from_buffers(pa.binary(), len(ends), [None, pa.py_buffer(offsets), pa.py_buffer(data)])

@@ -15,6 +15,7 @@ import pyarrow as pa
 from cratepy import limits
 from cratepy.protocols.promql.numbers import print_points, print_times
 from cratepy.protocols.promql.replies import print_seconds
+from cratepy.types.fixed_width import view_numbers
 
 
 def count_points(batch: pa.RecordBatch) -> np.ndarray:
@@ -35,7 +36,7 @@ def slice_series(batch: pa.RecordBatch) -> list[pa.RecordBatch]:
 def print_series(batch: pa.RecordBatch, *, is_instant: bool) -> list[bytes]:
     """Return the JSON text of each series. In an instant vector, each has one point."""
     floats, histograms = _print_floats(batch, is_instant=is_instant), _print_histograms(batch, is_instant=is_instant)
-    labels = batch.column(0).cast(pa.large_binary()).to_pylist()
+    labels = map(str.encode, batch.column(0).to_pylist())
     return [b'{"metric":%b%b%b}' % texts for texts in zip(labels, floats, histograms, strict=True)]
 
 
@@ -44,7 +45,7 @@ def _has_histograms(batch: pa.RecordBatch) -> bool:
 
 
 def _count_items(lists: pa.Array) -> np.ndarray:
-    offsets = lists.offsets.to_numpy()
+    offsets = view_numbers(lists.offsets)
     counts: np.ndarray = np.subtract(offsets[1:], offsets[:-1], dtype=np.int64)
     return counts * lists.is_valid().to_numpy(zero_copy_only=False) if lists.null_count else counts
 
@@ -55,11 +56,11 @@ def _print_floats(batch: pa.RecordBatch, *, is_instant: bool) -> list[bytes]:
     if not len(times):
         return [b""] * batch.num_rows
     if batch.num_rows == 1:
-        printed_times = print_times(times.to_numpy())
+        printed_times = print_times(view_numbers(times))
     else:
         shared = times.dictionary_encode()
-        printed_times = print_times(shared.dictionary.to_numpy()).take(shared.indices)
-    text, offsets = print_points(printed_times, batch.column(2).flatten().to_numpy())
+        printed_times = print_times(view_numbers(shared.dictionary)).take(shared.indices)
+    text, offsets = print_points(printed_times, view_numbers(batch.column(2).flatten()))
     ends = offsets[_count_items(batch.column(1)).cumsum()].tolist()
     form = b',"value":%b]' if is_instant else b',"values":[%b]]'
     return [form % text[start + 2 : end] if start < end else b"" for start, end in pairwise([0, *ends])]

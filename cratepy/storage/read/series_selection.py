@@ -297,6 +297,8 @@ class SegmentSeries:
                     series = NO_NUMBERS
             elif series is not None and not len(series):
                 break
+            elif series is not None and postings.series_count == all_count and not postings.is_negated:
+                continue  # job="node" removes no series if all have that job.
             elif series is not None and has_several_lists and postings.series_count * _CODED_SHARE > all_count:
                 # pod=~".+" lists most series. Looking up the pod of each remaining one is cheaper than reading that.
                 # The last flag is that of the series without a value, whose code is -1.
