@@ -1792,7 +1792,7 @@ PROMQL_LARGE_MEMORY_FRACTION: Final = 64
 PROMQL_FULL_MEMORY_SHARE: Final = 0.5
 #: The label sets that a process keeps, so that it need not read them again.
 PROMQL_LABEL_CACHE_BYTES: Final = 64 * MIB
-#: The labels of the series that recent selectors have found, as columns.
+#: The labels of the series that recent selectors have found, with their groups, orders and texts.
 PROMQL_SELECTION_BYTES: Final = 32 * MIB
 #: The values in a matcher such as ``=~"a|b"`` that become a list in the filter of a scan.
 PROMQL_LISTED_VALUES_MAX: Final = 1_000
