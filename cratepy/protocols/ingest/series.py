@@ -174,13 +174,21 @@ def fingerprint_column(column: str, values: pa.Array) -> np.ndarray:
     distinct = values.dictionary
     if isinstance(distinct, pa.ExtensionArray):
         distinct = distinct.storage
-    hashes = fingerprint_texts(column, distinct.cast(pa.string()).view(pa.binary()).to_pylist())
+    hashes = fingerprint_texts(column, distinct.cast(pa.string()).fill_null("").view(pa.binary()).to_pylist())
     # The code -1 chooses the zero at the end, so a NULL adds nothing.
     fingerprints: np.ndarray = np.append(hashes, 0)[values.indices.fill_null(-1).to_numpy()]
     return fingerprints
 
 
 # --- arrays ----------------------------------------------------------------------------------------------------------
+
+
+def number_distinct(indexes: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+    """Return the distinct indexes in ascending order, and the position of each given one among them (int32)."""
+    if (indexes[1:] > indexes[:-1]).all():
+        return indexes, np.arange(len(indexes), dtype=np.int32)
+    distinct, codes = np.unique(indexes, return_inverse=True)
+    return distinct, codes.astype(np.int32)
 
 
 def to_object_array(items: Sequence[object]) -> np.ndarray:

@@ -33,17 +33,27 @@ class EncodedSeries(NamedTuple):
 
 def encode_series_rows(rows: SeriesRows) -> EncodedSeries:
     """Encode rows. This reads the labels of all their series, so it belongs on a worker thread."""
+    firsts, codes = _number_series(rows)
+    series = rows.read_series(firsts)
+    series = series.append_column(_ID, from_numpy(rows.series_ids[firsts], _INT64))
+    series = series.append_column(_FINGERPRINT, from_numpy(rows.fingerprints[firsts], _INT64))
+    points = rows.points.append_column(_SERIES, from_numpy(codes, pa.int32()))
+    return EncodedSeries(encode_rows(series), encode_rows(points))
+
+
+def _number_series(rows: SeriesRows) -> tuple[np.ndarray, np.ndarray]:
+    """Return a row of each distinct series, and the index of each row's series among those (int32)."""
+    ascending = np.sort(rows.series_ids)
+    if (ascending[1:] != ascending[:-1]).all():
+        # A scrape has each series once. Its labels are cheapest to read in the order of the request.
+        return np.arange(rows.num_rows), np.arange(rows.num_rows, dtype=np.int32)
     order = np.lexsort((rows.fingerprints, rows.series_ids))
     ids, fingerprints = rows.series_ids[order], rows.fingerprints[order]
     is_first: np.ndarray = np.ones(len(order), bool)
     is_first[1:] = (ids[1:] != ids[:-1]) | (fingerprints[1:] != fingerprints[:-1])
     codes: np.ndarray = np.empty(len(order), np.int32)
     codes[order] = is_first.cumsum() - 1
-    series = rows.read_series(order[is_first])
-    series = series.append_column(_ID, from_numpy(ids[is_first], _INT64))
-    series = series.append_column(_FINGERPRINT, from_numpy(fingerprints[is_first], _INT64))
-    points = rows.points.append_column(_SERIES, from_numpy(codes, pa.int32()))
-    return EncodedSeries(encode_rows(series), encode_rows(points))
+    return order[is_first], codes
 
 
 def decode_series_rows(encoded: EncodedSeries) -> SeriesRows:

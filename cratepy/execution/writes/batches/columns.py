@@ -85,7 +85,7 @@ class ColumnReader:
         if STORED_AS_GIVEN.get(array.type) != column.type:
             return None
         if array.type == SHARED_TEXTS:
-            return _expand(array.dictionary, array.indices)
+            return expand_texts(array.dictionary, array.indices)
         return array.view(stored_type(column.type)) if column.type.is_timestamp else array
 
     def takes_objects_unchanged(self, name: str, flat: FlatRows | None) -> bool:
@@ -100,7 +100,7 @@ class ColumnReader:
         if undeclared:
             self.conflicts[name, (), "field limit"] = list_rows_of_labels(array, undeclared)
         encoded = _StoredObjects()
-        encoded.column, encoded.texts = self.known[name].column, _expand(array.dictionary.storage, array.indices)
+        encoded.column, encoded.texts = self.known[name].column, expand_texts(array.dictionary.storage, array.indices)
         return encoded
 
     def _check_objects(self, name: str, flat: FlatRows) -> frozenset[str] | None:
@@ -214,7 +214,7 @@ def is_json(arrow_type: pa.DataType) -> bool:
     return isinstance(arrow_type.value_type if pa.types.is_dictionary(arrow_type) else arrow_type, pa.JsonType)
 
 
-def _expand(texts: pa.Array, indices: pa.Array) -> pa.Array:
+def expand_texts(texts: pa.Array, indices: pa.Array) -> pa.Array:
     """Return the text of each row. A scrape has each series once and in order, so its texts need no copy."""
     if len(texts) == len(indices) and not indices.null_count and (view_numbers(indices) == np.arange(len(texts))).all():
         return texts

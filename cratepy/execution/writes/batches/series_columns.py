@@ -15,7 +15,7 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy.execution.writes.batches.batch_rows import STORED_AS_GIVEN
-from cratepy.execution.writes.batches.columns import is_json
+from cratepy.execution.writes.batches.columns import expand_texts, is_json
 from cratepy.execution.writes.rows.layout import TableLayout
 from cratepy.execution.writes.rows.row_block import BlockSeries
 from cratepy.model.catalog.schema import ColumnDefinition
@@ -120,7 +120,7 @@ def _read_stored(rows: DecodedSeries, oids: dict[str, int], indexes: np.ndarray)
             values, codes = values.dictionary, values.indices
         if is_json(values.type):
             values = values.storage
-        stored[oid] = values if codes is None else values.take(codes)
+        stored[oid] = values if codes is None else expand_texts(values, codes)
     return stored
 
 

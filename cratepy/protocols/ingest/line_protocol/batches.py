@@ -41,7 +41,7 @@ from cratepy.protocols.ingest.line_protocol.series_keys import (
     choose_key_reader,
     find_fault,
 )
-from cratepy.protocols.ingest.series import SeriesBatch
+from cratepy.protocols.ingest.series import SeriesBatch, number_distinct
 from cratepy.protocols.ingest.series_cache import NO_CACHE, KnownSeries
 from cratepy.types.fixed_width import from_numpy
 from cratepy.types.memory_checks import share_of_memory
@@ -133,8 +133,8 @@ def _build_rows(
     series_ids = series.ids[row_series]
 
     def read_series(rows: np.ndarray) -> pa.RecordBatch:
-        distinct, codes = np.unique(row_series[rows], return_inverse=True)
-        tags = json_column(series.read_labels(distinct), codes.astype(np.int32))
+        distinct, codes = number_distinct(row_series[rows])
+        tags = json_column(series.read_labels(distinct), codes)
         return pa.record_batch({_TAGS: tags, _SERIES: from_numpy(series_ids[rows], pa.int64())})
 
     micros, nanos = np.divmod(times_ns, 1000)

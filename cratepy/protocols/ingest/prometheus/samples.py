@@ -16,8 +16,14 @@ from cratepy.protocols.ingest.decoded_rows import DecodedSeries
 from cratepy.protocols.ingest.fixed_tables import TIME, ColumnRows, Row
 from cratepy.protocols.ingest.prometheus.messages import STALE_BITS
 from cratepy.protocols.ingest.prometheus.tables import SAMPLES
-from cratepy.protocols.ingest.series import SeriesBatch, SeriesIdentity, collect_series, concatenate_series
-from cratepy.types.fixed_width import from_numpy
+from cratepy.protocols.ingest.series import (
+    SeriesBatch,
+    SeriesIdentity,
+    collect_series,
+    concatenate_series,
+    number_distinct,
+)
+from cratepy.types.fixed_width import from_numpy, unpack_validity
 
 #: A sample that is added alone: its value, its time, its start or 0, the index of its series, and its position.
 _SINGLE_SAMPLE: Final = struct.Struct("=d4q")
@@ -167,11 +173,15 @@ def _build_rows(samples: _PlacedSamples, series: SeriesBatch, series_bytes: int)
 
 def _read_series(series: SeriesBatch, series_of_row: np.ndarray, has_metrics: bool, rows: np.ndarray) -> pa.RecordBatch:
     """Return the series columns of some rows. The labels of a series with several rows are read once."""
-    distinct, codes = np.unique(series_of_row[rows], return_inverse=True)
+    distinct, codes = number_distinct(series_of_row[rows])
     columns = {}
     if has_metrics:
-        columns["metric"] = pa.array(series.metrics[distinct], pa.string()).dictionary_encode().take(codes)
-    columns["labels"] = json_column(series.read_labels(distinct), codes.astype(np.int32))
+        metrics = pa.array(series.metrics[distinct], pa.string())
+        # A series without a metric has a NULL code, because a NULL in the dictionary would not count as one.
+        is_named = unpack_validity(metrics)
+        metric_codes = from_numpy(codes, pa.int32(), None if is_named is None else is_named[codes])
+        columns["metric"] = pa.DictionaryArray.from_arrays(metric_codes, metrics, safe=False)
+    columns["labels"] = json_column(series.read_labels(distinct), codes)
     columns["series_id"] = from_numpy(series.ids[distinct][codes], pa.int64())
     return pa.record_batch(columns)
 
