@@ -186,7 +186,8 @@ class SeriesReader:
         if len(numbers):
             rows, lengths = self._list_head_rows(overlapping, numbers)
             if any(not self._covers(part.first_time, part.last_time) for part in overlapping):
-                rows, lengths = self._keep_selected_times(rows, lengths, head.times.take(rows))
+                kept, lengths = self._find_selected_times(head.times.take(rows), lengths)
+                rows = rows[kept]
             if len(rows):
                 samples = HeadSamples(head, rows, self._sources)
                 self._head_parts.append(_describe_runs(samples, None, lengths, numbers, head.identity, layout))
@@ -256,14 +257,15 @@ class SeriesReader:
         row_count = int(lengths.sum())
         rows = StoredRows(block, self._sources)
         positions: Positions = None
-        if row_count < block.row_count or not has_all_times:
-            spend_work(_PART_NS + _ROW_NS * row_count)
+        spend_work(_PART_NS + _ROW_NS * row_count)
+        if row_count < block.row_count:
             positions = expand_ranges(stretches.first_rows - block.live.segment.starts[block.index], lengths)
-            if not has_all_times:
-                times, _ = rows.numbers(self._time, positions if row_count < block.row_count else None)
-                positions, lengths = self._keep_selected_times(positions, lengths, times)
-                if not len(positions):
-                    return
+        if not has_all_times:
+            kept, lengths = self._find_selected_times(rows.numbers(self._time, positions)[0], lengths)
+            if not len(kept):
+                return
+            positions = kept if positions is None else positions[kept]
+        if positions is not None:
             positions = positions.astype(np.uint16)
         self._account_for_part(2 * lengths.nbytes + (0 if positions is None else positions.nbytes))
         origin = block.live.segment.key
@@ -274,14 +276,13 @@ class SeriesReader:
     def _covers(self, first_time: int, last_time: int) -> bool:
         return self._first_time <= first_time and last_time <= self._last_time
 
-    def _keep_selected_times(
-        self, rows: np.ndarray, lengths: np.ndarray, times: np.ndarray
-    ) -> tuple[np.ndarray, np.ndarray]:
-        """Return those rows of some runs whose times are selected, and how many of them each run has."""
-        spend_work(_TIME_NS * len(rows))
+    def _find_selected_times(self, times: np.ndarray, lengths: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+        """Return the indexes of the selected ones among the times of some runs, and how many of them each run has."""
+        spend_work(_TIME_NS * len(times))
         kept = ((times >= self._first_time) & (times <= self._last_time)).nonzero()[0]
-        ends = lengths.cumsum()
-        return rows[kept], kept.searchsorted(ends) - kept.searchsorted(ends - lengths)
+        kept_lengths = np.asarray(kept.searchsorted(lengths.cumsum()))
+        kept_lengths[1:] -= kept_lengths[:-1].copy()
+        return kept, kept_lengths
 
 
 def _describe_runs(

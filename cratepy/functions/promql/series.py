@@ -184,7 +184,7 @@ def without_markers(samples: Samples) -> Samples:
 def to_samples(vector: Vector, steps: Steps) -> Samples:
     """Turn the result of a subquery into samples at the times of its steps."""
     occupied = vector.occupied
-    times = steps.times[np.newaxis].repeat(len(occupied), axis=0)[occupied]
+    times = np.broadcast_to(steps.times, occupied.shape)[occupied]
     offsets = to_offsets(occupied.sum(axis=1))
     if vector.histograms is None:
         return Samples(vector.labels, offsets, times, vector.values[occupied])

@@ -32,8 +32,8 @@ def print_times(times_ms: np.ndarray) -> pa.Array:
     """Return for each time the text from the end of the previous point up to the value, such as ``],[15.5,"``."""
     text = orjson.dumps(times_ms / 1000, option=orjson.OPT_SERIALIZE_NUMPY)[1:-1] + b","
     # "15.0,30.5," becomes '],[15,"],[30.5,"'.
-    data = b"],[" + text.replace(b".0,", b",").replace(b",", b',"],[')
-    return _split_after(np.frombuffer(data, np.uint8), ord('"'))
+    data = np.frombuffer(b"],[" + text.replace(b".0,", b",").replace(b",", b',"],['), np.uint8)
+    return _split_after(data, (data == ord('"')).nonzero()[0])
 
 
 def print_points(times: pa.Array, values: np.ndarray) -> tuple[memoryview, np.ndarray]:
@@ -62,13 +62,14 @@ def print_values(values: np.ndarray) -> pa.Array:
 def print_plainly(numbers: np.ndarray, ending: bytes) -> pa.Array:
     """Return orjson's text of each number, without a fraction of zero and followed by one character."""
     text = orjson.dumps(np.ascontiguousarray(numbers), option=orjson.OPT_SERIALIZE_NUMPY)
-    data = np.frombuffer((text[1:-1] + b",").replace(b".0,", b",").replace(b",", ending), np.uint8)
-    return _split_after(data, ord(ending))
+    data = np.frombuffer(bytearray((text[1:-1] + b",").replace(b".0,", b",")), np.uint8)
+    ends = (data == ord(",")).nonzero()[0]
+    data[ends] = ord(ending)
+    return _split_after(data, ends)
 
 
-def _split_after(data: np.ndarray, last_byte: int) -> pa.Array:
-    """Return the pieces of some bytes that each end with this byte."""
-    ends = (data == last_byte).nonzero()[0]
+def _split_after(data: np.ndarray, ends: np.ndarray) -> pa.Array:
+    """Return the pieces of some bytes, given the position of the last byte of each."""
     offsets: np.ndarray = np.zeros(len(ends) + 1, np.int32)
     np.add(ends, 1, out=offsets[1:], casting="unsafe")
     return pa.Array.from_buffers(pa.binary(), len(ends), [None, pa.py_buffer(offsets), pa.py_buffer(data)])

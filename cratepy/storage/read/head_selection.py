@@ -97,7 +97,8 @@ def find_series(head: SeriesHead, tests: Sequence[ValueTest], cache: ColumnCache
 def _find_codes(head: SeriesHead, test: ValueTest, series_count: int, cache: ColumnCache) -> _SeriesCodes | None:
     """Return the codes of what a test reads, for at least so many series, or None if the series lack it."""
     key = (head.identity, "codes", test.source, test.label)
-    column: _SeriesCodes = cache.find(key) or _SeriesCodes()
+    # The entry exists before it is filled, so that the panels of a dashboard do not each fill their own.
+    column: _SeriesCodes = cache.get(key, lambda: (_SeriesCodes(), _ENTRY_BYTES))
     while column.series_count < series_count:
         # The event loop must leave before it waits for a thread that is doing the same work.
         spend_bytes(_CODING_NS + _SERIES_NS * (series_count - column.series_count))
