@@ -1074,6 +1074,11 @@ HEAD_AGE_S: Final = 7_200.0
 #: it is written in the background before a writer has to wait for that.
 HEAD_BYTES_MAX: Final = 256 * MIB
 HEAD_FULL_SHARE: Final = 0.8
+#: The share of its quota that one batch may add to a head as NULLs, in columns that the rows before it lack. A batch
+#: that would add more is buffered as ordinary rows.
+HEAD_PADDING_SHARE: Final = 0.25
+#: The rows times the columns of a block that is written from a head. This shortens those with more than 128 columns.
+HEAD_BLOCK_CELLS_MAX: Final = 8_388_608
 #: The series whose last times a shard remembers from its earlier heads, at 16 bytes each.
 HEAD_INHERITED_SERIES_MAX: Final = 1_048_576
 #: The rows of a head that scans read as one sorted segment. A refresh sorts at most so many again.

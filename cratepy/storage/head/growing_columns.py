@@ -19,6 +19,8 @@ from cratepy.types.fixed_width import from_numpy, is_fixed_width, unpack_boolean
 _JOINED_BYTES_MAX: Final = 4 * limits.MIB
 #: A piece stays as it is if it has more than this many times the bytes that follow it.
 _OUTWEIGHS: Final = 2
+#: The most memory that a NULL takes between two values of a column.
+_NULL_BYTES: Final = 9
 
 
 def with_room(array: np.ndarray, size: int) -> np.ndarray:
@@ -108,6 +110,11 @@ class NumberColumn:
     def held_bytes(self) -> int:
         return self._end * (self.values.itemsize + (self._is_valid is not None))
 
+    @property
+    def end(self) -> int:
+        """Return the number of rows that take memory. All later ones are NULL."""
+        return self._end
+
     def append(self, first: int, array: pa.Array) -> None:
         """Store the rows from ``first`` on, which is not before the end of those that were appended."""
         if array.null_count < len(array):
@@ -152,12 +159,16 @@ class NumberColumn:
 
 
 class ArrowColumn:
-    """A column of any other type, such as strings or lists. Equal strings that are appended together are kept once."""
+    """A column of any other type, such as strings or lists.
 
-    __slots__ = ("_places", "_values", "type")
+    With ``shares_strings``, equal strings that are appended together are kept once.
+    """
 
-    def __init__(self, storage_type: pa.DataType) -> None:
+    __slots__ = ("_places", "_shares_strings", "_values", "type")
+
+    def __init__(self, storage_type: pa.DataType, *, shares_strings: bool) -> None:
         self.type = storage_type
+        self._shares_strings = shares_strings
         self._values = ArrowPieces(pa.concat_arrays)
         #: The index of each row's value.
         self._places = NumberColumn(pa.int32())
@@ -166,11 +177,16 @@ class ArrowColumn:
     def held_bytes(self) -> int:
         return self._values.held_bytes + self._places.held_bytes
 
+    @property
+    def end(self) -> int:
+        """Return the number of rows that take memory. All later ones are NULL."""
+        return self._places.end
+
     def append(self, first: int, array: pa.Array) -> None:
         """Store the rows from ``first`` on, which is not before the end of those that were appended."""
         if array.null_count == len(array):
             return
-        if self.type == pa.string():
+        if self._shares_strings and self.type == pa.string():
             encoded = array.dictionary_encode()
             values, places = encoded.dictionary, view_numbers(encoded.indices)
         else:
@@ -193,9 +209,10 @@ class ArrowColumn:
 class GrowingTable:
     """Rows with any columns. A column that some of the appended batches lack is NULL in their rows."""
 
-    __slots__ = ("_appended", "_appended_schema", "columns", "row_count", "schema")
+    __slots__ = ("_appended", "_appended_schema", "_shares_strings", "columns", "row_count", "schema")
 
-    def __init__(self) -> None:
+    def __init__(self, *, shares_strings: bool) -> None:
+        self._shares_strings = shares_strings
         self.row_count = 0
         self.schema = pa.schema([])
         self.columns: dict[str, NumberColumn | ArrowColumn] = {}
@@ -211,6 +228,15 @@ class GrowingTable:
         """Return True if those columns of the schema that the table has are of the same types here."""
         return all(field.type == self.columns[field.name].type for field in schema if field.name in self.columns)
 
+    def measure_padding(self, batch: pa.RecordBatch) -> int:
+        """Return the memory of the NULLs that would fill the batch's columns from their last values up to its rows."""
+        null_count = 0
+        for name, array in zip(batch.schema.names, batch.columns, strict=True):
+            if array.null_count < len(array):
+                column = self.columns.get(name)
+                null_count += self.row_count - (0 if column is None else column.end)
+        return _NULL_BYTES * null_count
+
     def append(self, batch: pa.RecordBatch) -> None:
         """Append a batch for which :meth:`has_types_of` is True."""
         schema = batch.schema
@@ -223,10 +249,15 @@ class GrowingTable:
     def _add_columns(self, schema: pa.Schema) -> None:
         added = [field for field in schema if field.name not in self.columns]
         # Readers may be iterating over the old dictionary. Whoever sees the new schema must find its columns.
-        self.columns = self.columns | {field.name: _make_column(field.type) for field in added}
+        self.columns = self.columns | {field.name: self._make_column(field.type) for field in added}
         self.schema = pa.schema([*self.schema, *added])
         self._appended_schema = schema
         self._appended = [self.columns[name] for name in schema.names]
+
+    def _make_column(self, storage_type: pa.DataType) -> NumberColumn | ArrowColumn:
+        if is_fixed_width(storage_type) or pa.types.is_boolean(storage_type):
+            return NumberColumn(storage_type)
+        return ArrowColumn(storage_type, shares_strings=self._shares_strings)
 
     def take_column(self, source: str, rows: np.ndarray) -> pa.Array:
         """Return some rows of a column that the table has."""
@@ -236,9 +267,3 @@ class GrowingTable:
         """Return some rows with all columns."""
         schema = self.schema
         return pa.RecordBatch.from_arrays([self.take_column(name, rows) for name in schema.names], schema=schema)
-
-
-def _make_column(storage_type: pa.DataType) -> NumberColumn | ArrowColumn:
-    if is_fixed_width(storage_type) or pa.types.is_boolean(storage_type):
-        return NumberColumn(storage_type)
-    return ArrowColumn(storage_type)

@@ -7,12 +7,13 @@ is first read, and is kept in the node's column cache. From then on it is read b
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from itertools import pairwise
+from itertools import accumulate
 from typing import Any, Final, TypeVar
 
 import numpy as np
 import pyarrow as pa
 
+from cratepy import limits
 from cratepy.storage.chunks.column_cache import ColumnCache, SegmentKey
 from cratepy.storage.chunks.dictionary_codes import Codes
 from cratepy.storage.chunks.encoding import ColumnChunk
@@ -20,7 +21,7 @@ from cratepy.storage.chunks.statistics import BlockStatistics, combine_bounds, m
 from cratepy.storage.chunks.string_ranges import ReadStrings
 from cratepy.storage.head.head_directory import open_directory
 from cratepy.storage.head.head_rows import HeadRows
-from cratepy.storage.head.series_head import SeriesHead
+from cratepy.storage.head.series_head import SeriesHead, halve_to_fit
 from cratepy.storage.head.sorted_rows import SortedRows
 from cratepy.storage.io.lazy import LazyAttribute
 from cratepy.storage.operations import Bounds, ColumnRange
@@ -182,10 +183,13 @@ class HeadSegment:
         self.rows = end - first
         self.rows_by_series = SortedRows(head, first, end)
         self.schema = pa.schema([*head.schema, *SYSTEM_FIELDS])
-        self.starts = (*range(0, self.rows, head.count_block_rows()), self.rows)
+        parts: list[np.ndarray] = []
+        for start in range(0, self.rows, limits.SEGMENT_BLOCK_ROWS):
+            rows = self.rows_by_series.rows[start : start + limits.SEGMENT_BLOCK_ROWS]
+            parts += halve_to_fit(rows, head.measure_rows)
+        self.starts = (0, *accumulate(map(len, parts)))
         self.blocks = tuple(
-            HeadBlock(head, self.rows_by_series.rows[start:stop], self.schema, cache, self.key, index)
-            for index, (start, stop) in enumerate(pairwise(self.starts))
+            HeadBlock(head, rows, self.schema, cache, self.key, index) for index, rows in enumerate(parts)
         )
         self.runs = locate_runs((), len(self.blocks))
         self._layout = layout

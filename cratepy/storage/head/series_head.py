@@ -16,7 +16,7 @@ lock, and any thread may read. A row is complete before ``row_count`` includes i
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
 import msgspec
@@ -46,9 +46,9 @@ _FILTER_BITS_MAX: Final = 22
 _SEARCHED_PAGES_MAX: Final = 32
 _SEARCH_ROW_NS: Final = 8
 #: The memory of a head without rows, of a series beyond its columns, and of a break in the sequence numbers. A series
-#: has a number here, on a replica another in the translog, and a last time.
+#: has a number here, on a replica another in the translog, a last time and a size.
 _HEAD_BYTES: Final = 8_192
-_SERIES_BYTES: Final = 2 * SERIES_BYTES + 8
+_SERIES_BYTES: Final = 2 * SERIES_BYTES + 12
 _BREAK_BYTES: Final = 24
 _NO_ROWS: Final[np.ndarray] = np.empty(0, np.int64)
 
@@ -61,9 +61,9 @@ class PreparedRows(msgspec.Struct, frozen=True):
     numbering: Numbering
     #: The columns of the series that the head does not have yet, or None if there are none.
     new_series: pa.RecordBatch | None
+    #: The bytes of each of those series.
+    new_sizes: np.ndarray
     times: np.ndarray
-    #: No series of the head or of these rows has more bytes.
-    series_bytes_max: int
 
 
 class SeriesHead:
@@ -82,6 +82,7 @@ class SeriesHead:
         "_series_keys",
         "_series_position",
         "_series_schema",
+        "_series_sizes",
         "_time_position",
         "held_bytes",
         "identity",
@@ -92,7 +93,6 @@ class SeriesHead:
         "points",
         "row_count",
         "series",
-        "series_bytes_max",
     )
 
     def __init__(self, key: SeriesKey, first_rows: SeriesRows) -> None:
@@ -106,15 +106,17 @@ class SeriesHead:
         self.identity = SegmentKey()
         self.row_count = 0
         self.held_bytes = 0
-        self.series_bytes_max = 0
         #: The series columns by the number of a series, and the other columns by row.
-        self.series = GrowingTable()
-        self.points = GrowingTable()
+        self.series = GrowingTable(shares_strings=True)
+        # Reading a block copies each string of its points, so the quota has to count every copy.
+        self.points = GrowingTable(shares_strings=False)
         self.labels = LabelIndex(self.series)
         self._numbers = SeriesNumbers()
         self._row_numbers: np.ndarray = np.zeros(0, np.int32)
         #: By the first number of an id, its latest time.
         self._last_times: np.ndarray = np.zeros(1, np.int64)
+        #: By the number of a series, the bytes of its columns.
+        self._series_sizes: np.ndarray = np.zeros(1, np.int32)
         #: The first and the last time of each full page.
         self._page_times: list[tuple[int, int]] = []
         #: A row, what has to be added to it to get its seq_no, and its primary term. They hold until the next entry.
@@ -164,12 +166,12 @@ class SeriesHead:
         """Find the series of rows that the head accepts, and read those that are new. This changes nothing."""
         numbering = self._numbers.assign(rows.series_ids, rows.fingerprints)
         new_series = None
-        series_bytes_max = self.series_bytes_max
+        new_sizes = _NO_ROWS
         if len(numbering.new_rows):
             new_series = to_plain_arrays(rows.read_series(numbering.new_rows))
             assert new_series.schema.equals(self._series_schema)
             assert (view_numbers(new_series.column(self.key.series)) == rows.series_ids[numbering.new_rows]).all()
-            series_bytes_max = max(series_bytes_max, sum(map(_measure_longest, new_series.columns)))
+            new_sizes = _measure_series(new_series)
             assert not any(new_series.column(source).null_count for source in self._series_keys), "a key has no NULL"
         keys = {source: rows.points.column(source) for source in self._point_keys}
         assert not any(column.null_count for column in keys.values()), "a key has no NULL"
@@ -184,9 +186,18 @@ class SeriesHead:
             ),
             numbering=numbering,
             new_series=new_series,
+            new_sizes=new_sizes,
             times=view_numbers(keys[self.key.time]),
-            series_bytes_max=series_bytes_max,
         )
+
+    def measure_prepared(self, prepared: PreparedRows) -> int:
+        """Return the bytes of the last result of :meth:`prepare` when each row has its own copy of its series."""
+        numbers = prepared.numbering.numbers
+        sizes = self._series_sizes.take(numbers, mode="clip")
+        if prepared.new_series is not None:
+            is_new = numbers >= self.series_count
+            sizes[is_new] = prepared.new_sizes[numbers[is_new] - self.series_count]
+        return int(sizes.sum() + prepared.rows.points.get_total_buffer_size())
 
     def append(self, prepared: PreparedRows, *, first_seq_no: int, primary_term: int) -> None:
         """Append the last result of :meth:`prepare`. No row may have the key of a live row."""
@@ -198,7 +209,8 @@ class SeriesHead:
             self._last_times = with_room(self._last_times, self.series_count)
             self._last_times[numbering.known_count : self.series_count] = EARLIEST_TIME
             self._numbers.add(numbering, rows.series_ids, rows.fingerprints)
-            self.series_bytes_max = prepared.series_bytes_max
+            self._series_sizes = with_room(self._series_sizes, self.series_count)
+            self._series_sizes[numbering.known_count : self.series_count] = prepared.new_sizes
             self._series_bytes = self.series.held_bytes + _SERIES_BYTES * self.series_count
         self.points.append(rows.points)
         self._accepted_schema = rows.points.schema
@@ -271,10 +283,10 @@ class SeriesHead:
         found: np.ndarray = terms[starts.searchsorted(rows, side="right") - 1]
         return found
 
-    def count_block_rows(self) -> int:
-        """Return how many rows fit into a block of a segment when each has its own copy of its series."""
-        row_bytes = self.series_bytes_max + self.points.held_bytes // max(self.row_count, 1)
-        return max(min(limits.SEGMENT_BLOCK_ROWS, limits.SEGMENT_BLOCK_BYTES // (row_bytes + 1)), 1)
+    def measure_rows(self, rows: np.ndarray) -> int:
+        """Estimate the bytes of some rows when each has its own copy of its series."""
+        series_bytes = int(self._series_sizes.take(self._row_numbers.take(rows)).sum())
+        return series_bytes + len(rows) * (self.points.held_bytes // self.row_count)
 
     # --- lookup by key -----------------------------------------------------------------------------------------------
 
@@ -369,13 +381,27 @@ def _list_filled_columns(schema: pa.Schema) -> set[str]:
     return {field.name for field in schema if has_missing_value(field)}
 
 
-def _measure_longest(array: pa.Array) -> int:
-    """Return a number of bytes that no value of the array exceeds."""
-    if array.type == pa.string():
-        return int(np.diff(string_offsets(array)).max())
-    if pa.types.is_list(array.type):
-        return int(array.nbytes)
-    return int(array.get_total_buffer_size() // len(array))
+def halve_to_fit(rows: np.ndarray, measure: Callable[[np.ndarray], int]) -> Iterator[np.ndarray]:
+    """Yield consecutive parts of some rows, each of which ``measure`` finds small enough for a block.
+
+    A series with very long labels therefore shortens only the blocks that have its rows.
+    """
+    if len(rows) == 1 or measure(rows) <= limits.SEGMENT_BLOCK_BYTES:
+        yield rows
+    else:
+        yield from halve_to_fit(rows[: len(rows) // 2], measure)
+        yield from halve_to_fit(rows[len(rows) // 2 :], measure)
+
+
+def _measure_series(series: pa.RecordBatch) -> np.ndarray:
+    """Return the bytes of each series (int32). A value that is not a string counts as its column's average."""
+    sizes: np.ndarray = np.zeros(series.num_rows, np.int32)
+    for array in series.columns:
+        if array.type == pa.string():
+            sizes += np.diff(string_offsets(array))
+        else:
+            sizes += array.get_total_buffer_size() // len(array)
+    return sizes
 
 
 def _hash_samples(series_ids: np.ndarray, times: np.ndarray, bits: int) -> np.ndarray:

@@ -22,7 +22,7 @@ from cratepy.storage.buffer.write_buffer import FIRST_HEAD_ROW, WriteBuffer
 from cratepy.storage.chunks.dictionary_arrays import concatenate
 from cratepy.storage.head.growing_columns import invert, to_indexes
 from cratepy.storage.head.head_rows import HeadRows
-from cratepy.storage.head.series_head import SeriesHead
+from cratepy.storage.head.series_head import SeriesHead, halve_to_fit
 from cratepy.storage.head.sorted_rows import sort_by_series
 from cratepy.storage.maintenance.run_planning import find_sort_key, is_full_run
 from cratepy.storage.rows.cells import cast_stored_column
@@ -66,10 +66,22 @@ class HeadContents:
             indexes = indexes[is_live[indexes]]
         self._indexes = indexes
         self._live_ordinary_rows = live
-        ordinary_bytes = 0 if self._ordinary is None else self._ordinary.nbytes
-        self._block_count = max(
-            -(-len(indexes) // head.count_block_rows()), -(-ordinary_bytes // limits.SEGMENT_BLOCK_BYTES)
-        )
+        self._ordinary_row_bytes = 0 if self._ordinary is None else self._ordinary.nbytes // len(live)
+        self._blocks = self._cut_blocks()
+
+    def _cut_blocks(self) -> list[np.ndarray]:
+        """Return the indexes of the rows of each block. They are equally many, unless long rows need shorter blocks."""
+        if not self.row_count:
+            return []
+        # A column that one row of a block has takes memory in all of them, although the head stores no such NULLs.
+        rows_max = min(limits.SEGMENT_BLOCK_ROWS, max(limits.HEAD_BLOCK_CELLS_MAX // len(self.schema), 1))
+        equal_parts = np.array_split(self._indexes, -(-self.row_count // rows_max))
+        return [block for part in equal_parts for block in halve_to_fit(part, self._measure)]
+
+    def _measure(self, indexes: np.ndarray) -> int:
+        """Estimate the bytes of the rows with these indexes."""
+        head_rows = indexes[indexes >= self._ordinary_count] - self._ordinary_count
+        return self._head.measure_rows(head_rows) + self._ordinary_row_bytes * (len(indexes) - len(head_rows))
 
     @property
     def row_count(self) -> int:
@@ -80,7 +92,7 @@ class HeadContents:
         if not self.is_sorted:
             return []
         is_full = is_full_run(self.row_count, self._series_count)
-        return [RunMeta(min(self._block_count, self.row_count), self._key, is_sorted=True, is_full=is_full)]
+        return [RunMeta(len(self._blocks), self._key, is_sorted=True, is_full=is_full)]
 
     def find_order(self) -> SegmentOrder:
         """Return the row of the buffer that each row of the segment was."""
@@ -91,9 +103,9 @@ class HeadContents:
         return SegmentOrder(rows, is_ascending=False)
 
     def read_blocks(self) -> Iterator[pa.RecordBatch]:
-        """Yield the rows as blocks of equal length. They lack ``_id`` if the segment can derive it."""
+        """Yield the rows as blocks. They lack ``_id`` if the segment can derive it."""
         fields = [field for field in self.schema if field.name != ID or not self._can_omit_ids()]
-        for indexes in np.array_split(self._indexes, min(self._block_count, self.row_count)):
+        for indexes in self._blocks:
             yield pa.RecordBatch.from_arrays(self._read(fields, indexes), names=[field.name for field in fields])
 
     def _can_omit_ids(self) -> bool:

@@ -27,6 +27,7 @@ from cratepy.storage.chunks.dictionary_arrays import expand, expanded_bytes
 from cratepy.storage.chunks.statistics import may_match
 from cratepy.storage.head.head_rows import HeadRows
 from cratepy.storage.head.head_segment import HeadBlock, HeadSegment
+from cratepy.storage.head.series_head import halve_to_fit
 from cratepy.storage.operations import ColumnRange
 from cratepy.storage.segment.blocks import SEQ_NO
 from cratepy.storage.segment.derived_chunks import DERIVATIONS
@@ -87,16 +88,18 @@ def _list_head_rows(
     head, sorted_rows = segment.head, segment.rows_by_series
     schema = pa.schema([segment.schema.field(source) for source in sources if source in segment.schema.names])
     dead = sorted_rows.rows[np.array(deletes or (), np.int64)]
-    step = min(head.count_block_rows(), limits.CHANGE_PAGE_ROWS)
+    step = min(limits.SEGMENT_BLOCK_ROWS, limits.CHANGE_PAGE_ROWS)
     for first in range(sorted_rows.first, sorted_rows.end, step):
         end = min(first + step, sorted_rows.end)
         if head.read_seq_nos(np.array([end - 1]))[0] <= after:
             continue
         rows = np.arange(first, end)
         rows = rows[(head.read_seq_nos(rows) > after) & ~np.isin(rows, dead)]
-        if len(rows):
-            read = partial(HeadRows(head, rows).batch_of, schema)
-            yield OrderedRows(read=read, positions=np.arange(len(rows)), seq_nos=head.read_seq_nos(rows))
+        if not len(rows):
+            continue
+        for part in halve_to_fit(rows, head.measure_rows):
+            read = partial(HeadRows(head, part).batch_of, schema)
+            yield OrderedRows(read=read, positions=np.arange(len(part)), seq_nos=head.read_seq_nos(part))
 
 
 def _interleave(first: Iterator[OrderedRows], second: Iterator[OrderedRows]) -> Iterator[OrderedRows]:

@@ -10,6 +10,7 @@ from __future__ import annotations
 import numpy as np
 import pyarrow as pa
 
+from cratepy import limits
 from cratepy.storage.buffer.write_buffer import WriteBuffer
 from cratepy.storage.head.series_head import EARLIEST_TIME, PreparedRows, SeriesHead
 from cratepy.storage.head.series_keys import SeriesIds, SeriesKey
@@ -22,10 +23,15 @@ from cratepy.types.arrow import stored_type
 from cratepy.types.fixed_width import view_numbers
 
 
-def find_head(buffer: WriteBuffer, ids: SeriesIds) -> SeriesHead | None:
+def find_head(buffer: WriteBuffer, ids: SeriesIds, *, quota_bytes: int) -> SeriesHead | None:
     """Return the buffer's head, or a new one if it has none. Return None if that head does not accept the rows."""
     head = buffer.head or SeriesHead(ids.key, ids.rows)
-    return head if head.accepts(ids.rows, ids.key) else None
+    if not head.accepts(ids.rows, ids.key):
+        return None
+    # After a million rows without them, a line with 500 fields would add 4.5 GB of NULLs at once.
+    if head.points.measure_padding(ids.rows.points) > limits.HEAD_PADDING_SHARE * quota_bytes:
+        return None
+    return head
 
 
 def find_uncertain_rows(state: ShardState, layout: Layout, head: SeriesHead, prepared: PreparedRows) -> np.ndarray:

@@ -140,14 +140,14 @@ class ShardWriter:
         """Insert rows of series into the head. Return None, having done nothing, if they need their ordinary form."""
         core, count = self._core, len(ids)
         _check_utf8(ids.rows.points)
-        point_bytes = ids.rows.points.get_total_buffer_size()
         with core.write_lock:
             if (done := self._admit(batch)) is not None:
                 return done
-            if ids.key.recipe != core.layout.key_recipe or (head := find_head(core.state.active, ids)) is None:
+            head = find_head(core.state.active, ids, quota_bytes=core.buffer_bytes_max)
+            if head is None or ids.key.recipe != core.layout.key_recipe:
                 return None
             prepared = head.prepare(ids.rows)
-            if point_bytes + count * (prepared.series_bytes_max + _SERIES_ROW_BYTES) > _SPLIT_BYTES:
+            if head.measure_prepared(prepared) + count * _SERIES_ROW_BYTES > _SPLIT_BYTES:
                 return None  # The record that an older replica gets has to fit too.
             if prepared.new_series is not None:
                 _check_utf8(prepared.new_series)
@@ -546,11 +546,11 @@ class ShardWriter:
         core.history.record_logged(header.first_seq_no, header.primary_term)
         if isinstance(rows, SeriesRows):
             assert isinstance(ids, SeriesIds)
-            if (head := find_head(core.state.active, ids)) is not None:
+            if (head := find_head(core.state.active, ids, quota_bytes=core.buffer_bytes_max)) is not None:
                 self._apply_series(header, head, head.prepare(rows))
                 self._record_request(header, len(ids))
                 return
-            # This copy's head began at another time than the writer's, and before the table was altered.
+            # This copy's head began at another time than the writer's, for example before the table was altered.
             ids, expanded = ids.expand()
             self.apply_logged(header, ids, expanded, expanded.nbytes + ids.array.nbytes)
             return

@@ -6,8 +6,10 @@
 from __future__ import annotations
 
 import gc
+import json
 import threading
 import weakref
+from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from pathlib import Path
@@ -22,18 +24,20 @@ import pytest
 from cratepy import limits
 from cratepy.errors import DependentObjects, DiskFull, NotUtf8, ShardFailed
 from cratepy.model.catalog.expiry import Boundary, Seal, TableExpiry
-from cratepy.model.catalog.schema import OLDEST_SEGMENT_FORMAT
+from cratepy.model.catalog.schema import OLDEST_SEGMENT_FORMAT, TableDefinition
 from cratepy.shards.lifecycle.refresh import Schedule
 from cratepy.storage.head import series_keys
 from cratepy.storage.head.series_keys import SeriesIds, find_series_key
 from cratepy.storage.maintenance import segment_files
+from cratepy.storage.maintenance.maintainer import ShardMaintainer
 from cratepy.storage.operations import WriteBatch
 from cratepy.storage.shard import Shard
 from cratepy.storage.store import ShardStore
 from cratepy.storage.translog import translog_file
 from cratepy.storage.write import writer
+from cratepy.types.data_types import DOUBLE, TEXT
 from tests.fake_clock import FakeClock
-from tests.storage.series import samples_table, scrape, series_batch, stored_rows, to_ordinary
+from tests.storage.series import SAMPLE_COLUMNS, samples_table, scrape, series_batch, stored_rows, to_ordinary
 from tests.storage.shards import delete, open_shard, scanned, table
 from tests.storage.simulated_disk import SimulatedDisk
 
@@ -154,6 +158,60 @@ def test_a_head_counts_at_least_the_memory_of_its_values_and_a_small_one_takes_l
     for time in range(2, 40):
         shard.write(scrape(range(2_000), time))
     assert 20 * 76_000 + pa.total_allocated_bytes() - before < shard.buffered_bytes < 30 * 76_000
+
+
+def make_points(definition: TableDefinition, time: int, *, count: int = 30, **values: Any) -> WriteBatch:
+    """Return the batch with a sample of each of some series, which all have the same further values."""
+    rows = [{"time": time, "metric": "m", "labels": "{}", "series_id": number, **values} for number in range(count)]
+    return series_batch(definition, stored_rows(definition, rows))
+
+
+@pytest.mark.parametrize("was_seen_before", [False, True])
+def test_rare_columns_fill_neither_a_head_nor_its_blocks_with_nulls(was_seen_before: bool) -> None:
+    fields = {f"f{number}": 1.0 for number in range(200)}
+    definition = table([*SAMPLE_COLUMNS, *((name, DOUBLE) for name in fields)], primary_key=("series_id", "time"))
+    shard = open_samples(definition=definition)
+    shard.buffer_bytes_max = 2 * limits.MIB
+    if was_seen_before:
+        shard.write(make_points(definition, 0, **fields))
+    shard.write(make_points(definition, 1, count=5_000, value=2.0))
+    # The writer would flush a buffer that is too large before the test could see it.
+    with mock.patch.object(ShardMaintainer, "enforce_limits"):
+        shard.write(make_points(definition, 2, **fields))
+    assert shard.has_head
+    assert shard.buffered_bytes < limits.MIB
+    with mock.patch.object(limits, "HEAD_BLOCK_CELLS_MAX", 200_000):
+        shard.flush()
+    assert max(block.row_count for block in shard.searchable_segments()[0].blocks) <= 1_000
+    wide_rows = 60 if was_seen_before else 30
+    assert Counter(scanned(shard, ("c5", "c205"))) == {(2.0, None): 5_000, (None, 1.0): wide_rows}
+
+
+def test_a_head_counts_each_copy_of_a_string_that_its_points_repeat() -> None:
+    definition = table([*SAMPLE_COLUMNS, ("message", TEXT)], primary_key=("series_id", "time"))
+    shard = open_samples(definition=definition)
+    shard.write(make_points(definition, 1, count=100, message="x" * 10_000))
+    assert shard.has_head
+    assert shard.buffered_bytes > 100 * 10_000
+
+
+def test_a_series_with_long_labels_shortens_only_its_own_blocks_and_keeps_no_other_out_of_the_head() -> None:
+    definition = samples_table()
+    labels = json.dumps({"host": "x" * 200_000})
+    shard = open_samples()
+    with mock.patch.object(limits, "SEGMENT_BLOCK_BYTES", 500_000), mock.patch.object(writer, "_SPLIT_BYTES", 10**6):
+        for time in range(1, 5):
+            shard.write(make_points(definition, time, count=1, labels=labels))
+            with counting_ids() as make_ids:
+                shard.write(scrape(range(1, 1_000), time))
+            assert not make_ids.called
+        for publish in (shard.refresh, shard.flush):
+            publish()
+            (segment,) = shard.searchable_segments()
+            assert len(segment.blocks) < 16
+            for block in segment.blocks:
+                assert block.values("c4", None).to_pylist().count(0) <= 2
+            assert len(list_samples(shard)) == 4_000
 
 
 def test_a_head_gets_the_memory_that_the_other_heads_leave_and_at_least_an_equal_share(tmp_path: Path) -> None:

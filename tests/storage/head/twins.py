@@ -92,6 +92,9 @@ def small_heads() -> Iterator[None]:
         mock.patch.multiple(
             limits,
             SEGMENT_BLOCK_ROWS=16,
+            SEGMENT_BLOCK_BYTES=1_200,
+            HEAD_BLOCK_CELLS_MAX=170,
+            HEAD_PADDING_SHARE=1e-5,
             HEAD_RANGE_ROWS_MAX=40,
             HEAD_INHERITED_SERIES_MAX=6,
             TRANSLOG_SERIES_BYTES_MAX=6_000,
