@@ -1079,6 +1079,9 @@ HEAD_FULL_SHARE: Final = 0.8
 HEAD_PADDING_SHARE: Final = 0.25
 #: The rows times the columns of a block that is written from a head. This shortens those with more than 128 columns.
 HEAD_BLOCK_CELLS_MAX: Final = 8_388_608
+#: The size of a block of a head when each row has its own copy of its series. The head itself stores a long value that
+#: many series share only once, so its quota does not cover such copies.
+HEAD_BLOCK_BYTES: Final = 64 * MIB
 #: The series whose last times a shard remembers from its earlier heads, at 16 bytes each.
 HEAD_INHERITED_SERIES_MAX: Final = 1_048_576
 #: The rows of a head that scans read as one sorted segment. A refresh sorts at most so many again.

@@ -386,7 +386,7 @@ def halve_to_fit(rows: np.ndarray, measure: Callable[[np.ndarray], int]) -> Iter
 
     A series with very long labels therefore shortens only the blocks that have its rows.
     """
-    if len(rows) == 1 or measure(rows) <= limits.SEGMENT_BLOCK_BYTES:
+    if len(rows) == 1 or measure(rows) <= limits.HEAD_BLOCK_BYTES:
         yield rows
     else:
         yield from halve_to_fit(rows[: len(rows) // 2], measure)

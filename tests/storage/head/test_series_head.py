@@ -199,7 +199,7 @@ def test_a_series_with_long_labels_shortens_only_its_own_blocks_and_keeps_no_oth
     definition = samples_table()
     labels = json.dumps({"host": "x" * 200_000})
     shard = open_samples()
-    with mock.patch.object(limits, "SEGMENT_BLOCK_BYTES", 500_000), mock.patch.object(writer, "_SPLIT_BYTES", 10**6):
+    with mock.patch.object(limits, "HEAD_BLOCK_BYTES", 500_000), mock.patch.object(writer, "_SPLIT_BYTES", 10**6):
         for time in range(1, 5):
             shard.write(make_points(definition, time, count=1, labels=labels))
             with counting_ids() as make_ids:

@@ -92,7 +92,7 @@ def small_heads() -> Iterator[None]:
         mock.patch.multiple(
             limits,
             SEGMENT_BLOCK_ROWS=16,
-            SEGMENT_BLOCK_BYTES=1_200,
+            HEAD_BLOCK_BYTES=1_200,
             HEAD_BLOCK_CELLS_MAX=170,
             HEAD_PADDING_SHARE=1e-5,
             HEAD_RANGE_ROWS_MAX=40,
