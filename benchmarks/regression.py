@@ -21,8 +21,8 @@ from benchmarks.common import Claim
 from harness.installs import InstalledCluster
 from harness.processes import Cluster, Node
 
-#: Release 0.2.0.
-EARLIER = os.environ.get("BENCH_COMMIT", "006f5d27")
+#: Release 0.3.0.
+EARLIER = os.environ.get("BENCH_COMMIT", "013ce313")
 ROUNDS = 7
 LOADED_ROWS = 300_000
 SLOWDOWN_MAX = 1.05

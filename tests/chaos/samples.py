@@ -21,7 +21,7 @@ from tests.chaos.sessions import Rows, Session
 
 SAMPLES: Final = "side.samples"
 #: All scrapes lie in one month, so that no partition is created while a disk is lost.
-_FIRST_SECOND: Final = 1_704_067_200
+FIRST_SECOND: Final = 1_704_067_200
 #: A request with fewer samples would be written as ordinary rows.
 _PODS: Final = 80
 #: This many of the pods get new names after every ten scrapes.
@@ -41,7 +41,7 @@ class Samples:
     """The table, its agent and their ledger."""
 
     table: Final = SAMPLES
-    columns: Final = f"extract(epoch FROM \"time\")::BIGINT - {_FIRST_SECOND}, labels['pod'], value"
+    columns: Final = f"extract(epoch FROM \"time\")::BIGINT - {FIRST_SECOND}, labels['pod'], value"
 
     def __init__(self, counts: Counter[str]) -> None:
         #: When each scrape that was sent was first acknowledged. A failed request may have stored some of its samples.
@@ -61,7 +61,7 @@ class Samples:
 
     def _send(self, node: Node, scrape: int) -> None:
         """Send a scrape once. Raises Unknown, or AssertionError for a reply after which an agent would drop it."""
-        time_ms = (_FIRST_SECOND + scrape) * 1000
+        time_ms = (FIRST_SECOND + scrape) * 1000
         series = [
             prometheus.encode_series({"__name__": "load", "pod": pod}, [(time_ms, value)])
             for pod, value in list_samples(scrape).items()

@@ -2,10 +2,13 @@
 
 import contextlib
 import itertools
+import random
 import re
 import subprocess
 import sys
 import threading
+import time
+from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -13,16 +16,25 @@ import psutil
 import psycopg
 import pytest
 
+from cratepy import __version__
 from harness.processes import Cluster, SqlError, checked_out, polls
 from harness.prometheus import encode_series
 from harness.shippers import encode_lines
+from tests.chaos.answers import Unknown
+from tests.chaos.ledgers import Period
+from tests.chaos.samples import FIRST_SECOND, Samples
+from tests.chaos.sessions import Session
 from tests.processes import cold_tables
 from tests.processes.agents.test_repeated_requests import FINE_NS, count_lines, send
 from tests.processes.promql_api import START, Api, write_samples
 from tests.processes.storage.test_cold_copies import BEFORE_IDENTITIES
 from tests.processes.web import request
 
-FIRST_FORMAT, WITH_REPLICAS, FIRST_RELEASE, LATEST_RELEASE = "790f2d3", "c5023aa", "d204bc2", "006f5d27"
+FIRST_FORMAT, WITH_REPLICAS = "790f2d3", "c5023aa"
+FIRST_RELEASE, SECOND_RELEASE, LATEST_RELEASE = "d204bc2", "006f5d27", "013ce313"
+LATEST_VERSION = "0.3.0"
+#: The format of the segments that the last two releases write.
+SEGMENT_FORMATS = {SECOND_RELEASE: 3, LATEST_RELEASE: 5}
 #: A version from before segments of format 3 and the limits of users.
 BEFORE_FORMAT_3 = "08eecb55"
 #: Queries that old and new nodes run together, with their answers. Each release alone answers them correctly.
@@ -39,7 +51,7 @@ MIXED_QUERIES = {
         "JOIN top t USING (id)"
     ): 5,
 }
-#: Statements that give a cluster of the latest release one object of each kind, with rows in compressed segments.
+#: Statements that give a cluster of an earlier release one object of each kind, with rows in compressed segments.
 OBJECTS = (
     "CREATE TYPE mood AS ENUM ('sad', 'fine')",
     "CREATE ANALYZER lowered (TOKENIZER whitespace, TOKEN_FILTERS (lowercase))",
@@ -202,9 +214,10 @@ def _read_answers(node):
     return answers
 
 
-@pytest.mark.parametrize("is_rolling", [True, False], ids=[f"{LATEST_RELEASE}-rolling", f"{LATEST_RELEASE}-crashed"])
-def test_the_data_snapshots_and_programs_of_the_latest_release_keep_working(tmp_path, is_rolling):
-    with written_cluster(LATEST_RELEASE, tmp_path, f"path.repo={tmp_path / 'repos'}") as (cluster, goes_on):
+@pytest.mark.parametrize("is_rolling", [True, False], ids=["rolling", "crashed"])
+@pytest.mark.parametrize("commit", SEGMENT_FORMATS)
+def test_the_data_snapshots_and_programs_of_a_release_keep_working(tmp_path, commit, is_rolling):
+    with written_cluster(commit, tmp_path, f"path.repo={tmp_path / 'repos'}") as (cluster, goes_on):
         first, _, last = cluster.nodes
         release = first.prefix
         for statement in OBJECTS:
@@ -220,7 +233,7 @@ def test_the_data_snapshots_and_programs_of_the_latest_release_keep_working(tmp_
 
         if is_rolling:
             for step, node in enumerate(cluster.nodes, 2):
-                assert _formats_on_disk(cluster) == {3}
+                assert _formats_on_disk(cluster) == {SEGMENT_FORMATS[commit]}
                 upgrade(cluster, [node])
                 assert all(_read_answers(asked) == answers for asked in cluster.nodes)
                 _send_as_agents(node, step)
@@ -251,6 +264,8 @@ def test_the_data_snapshots_and_programs_of_the_latest_release_keep_working(tmp_
         wait_for(first, "green")
         assert _read_answers(last) == saved
 
+        if commit == LATEST_RELEASE and __version__ == LATEST_VERSION:
+            return  # A node recognizes a downgrade by the version number, which changes only with the next release.
         assert "uses features of a later version" in _downgrade(last, release)
         last.prefix = ()
         last.start()
@@ -272,7 +287,7 @@ def test_a_rolling_upgrade_keeps_all_rows(tmp_path):
                 assert len(asked.sql("SELECT s, _id, _seq_no FROM wide ORDER BY s LIMIT 2000")["rows"]) == 2_000
 
 
-@pytest.mark.parametrize("release", [FIRST_RELEASE, BEFORE_FORMAT_3, LATEST_RELEASE])
+@pytest.mark.parametrize("release", [FIRST_RELEASE, BEFORE_FORMAT_3, SECOND_RELEASE, LATEST_RELEASE])
 def test_a_rolling_upgrade_from_a_release_keeps_queries_and_ddl_working(tmp_path, release):
     with written_cluster(release, tmp_path) as (cluster, goes_on):
         first = cluster.nodes[0]
@@ -289,7 +304,7 @@ def test_a_rolling_upgrade_from_a_release_keeps_queries_and_ddl_working(tmp_path
 
 
 def test_users_keep_their_sessions_views_and_tokens_through_a_rolling_upgrade(tmp_path):
-    with written_cluster(LATEST_RELEASE, tmp_path, f"path.repo={tmp_path / 'repos'}") as (cluster, _):
+    with written_cluster(SECOND_RELEASE, tmp_path, f"path.repo={tmp_path / 'repos'}") as (cluster, _):
         first = cluster.nodes[0]
         for text in ("CREATE USER ann PASSWORD 'pw'", "GRANT ALL TO ann", "CREATE VIEW v AS SELECT 1"):
             first.sql(text)
@@ -321,7 +336,7 @@ def test_users_keep_their_sessions_views_and_tokens_through_a_rolling_upgrade(tm
 
 
 def test_repeated_logs_are_stored_once_on_the_shards_of_older_nodes(tmp_path):
-    with written_cluster(LATEST_RELEASE, tmp_path) as (cluster, _):
+    with written_cluster(SECOND_RELEASE, tmp_path) as (cluster, _):
         first, sent = cluster.nodes[0], []
         assert send(first, "otlp", "otel", [(FINE_NS, "old")])[0] == 200
         wait_for(first, "green")
@@ -338,6 +353,47 @@ def test_repeated_logs_are_stored_once_on_the_shards_of_older_nodes(tmp_path):
             for asked in cluster.nodes:
                 assert asked.sql("SELECT settings FROM sys.cluster")["rows"]
                 assert list(count_lines(asked, "otel").values()) == [1] * (901 + sum(map(len, sent)))
+
+
+def test_samples_arrive_through_a_rolling_upgrade_and_go_into_heads_after_it(tmp_path):
+    counts = Counter()
+    samples = Samples(counts)
+    is_over = threading.Event()
+
+    def keep_sending(session):
+        for number in itertools.takewhile(lambda _: not is_over.wait(0.1), itertools.count()):
+            with contextlib.suppress(Unknown):  # Its node may be down.
+                samples.write(session, number)
+
+    def check_after_more_scrapes(nodes):
+        wanted = counts["scrapes"] + 10
+        assert any(counts["scrapes"] > wanted for _ in polls(60))
+        for node in nodes:
+            begun = time.monotonic()
+            node.sql(f"REFRESH TABLE {samples.table}")
+            rows = node.sql(f"SELECT {samples.columns} FROM {samples.table}")["rows"]
+            assert [*samples.find_wrong_rows(rows, Period(begun, time.monotonic()))] == []
+            assert Api(node, "side").query('load{pod="pod-40-0"}', time=FIRST_SECOND) == {"load{pod=pod-40-0}": 20}
+
+    with written_cluster(LATEST_RELEASE, tmp_path) as (cluster, _), ThreadPoolExecutor() as threads:
+        session = Session(cluster.nodes, random.Random(0), failures=[])
+        samples.create(session)
+        wait_for(cluster.nodes[0], "green")
+        agent = threads.submit(keep_sending, session)
+        try:
+            for node in cluster.nodes:
+                upgrade(cluster, [node])
+                check_after_more_scrapes(cluster.nodes)
+            paths = cluster.nodes[0].sql("SELECT DISTINCT unnest(access_paths) FROM sys.jobs_log")["rows"]
+            assert ["series_rows"] in paths
+            cluster.nodes[1].kill()
+            cluster.nodes[1].start()
+            cluster.wait_ready()
+            wait_for(cluster.nodes[1], "green")
+            check_after_more_scrapes(cluster.nodes)
+        finally:
+            is_over.set()
+        agent.result()
 
 
 def _formats_on_disk(cluster):

@@ -11,7 +11,7 @@ import pytest
 
 from harness.grpc_client import METHODS, GrpcClient, frame_message
 from harness.processes import Cluster, SqlError, checked_out, polls
-from tests.packages.upgrades import LATEST_RELEASE
+from tests.packages.upgrades import SECOND_RELEASE
 from tests.processes.administration.test_secrets import STATEMENTS
 from tests.processes.guides import sql_blocks
 from tests.processes.storage.test_full_disk import fill_last_pages, small  # noqa: F401
@@ -195,7 +195,7 @@ def test_the_log_works_with_several_processes_dumps_snapshots_cold_partitions_an
 
 @pytest.mark.long
 def test_an_upgrade_keeps_any_stored_filter_and_the_log_waits_for_all_nodes(tmp_path):
-    cluster, prefix = Cluster(tmp_path), checked_out(LATEST_RELEASE, tmp_path / "old")
+    cluster, prefix = Cluster(tmp_path), checked_out(SECOND_RELEASE, tmp_path / "old")
     for node in cluster.nodes:
         node.prefix = prefix
     with cluster:
