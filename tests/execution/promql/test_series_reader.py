@@ -41,6 +41,17 @@ _SELECTORS: Final = {
     '{team="t1", pod!~".*4"}': r". p\d*[^4] t1",
     'a{team=""}': r"a p\d+ ",
 }
+_VIEW_CONDITIONS: Final = (
+    "labels['pod'] = 'p1'",
+    "labels['pod'] IN ('p1', 'p2')",
+    "value > 50",
+    "time > 1000",
+    "time <> 2000",
+    "time IN (1000, 3000)",
+    "time NOT BETWEEN 1500 AND 2500",
+    "time BETWEEN 500 AND 1500 OR time BETWEEN 2500 AND 3500",
+    "time = 1000 OR time > 2500",
+)
 
 
 @pytest.fixture(autouse=True)
@@ -218,9 +229,7 @@ def test_the_condition_of_a_view_still_applies(tmp_path: Path) -> None:
         await table.create()
         await table.insert(range(4), [1000, 2000, 3000])
         await node.sql(_REFRESH)
-        for number, condition in enumerate(
-            ("labels['pod'] = 'p1'", "value > 50", "time > 1000", "time IN (1000, 3000)")
-        ):
+        for number, condition in enumerate(_VIEW_CONDITIONS):
             await node.sql(f"CREATE VIEW s{number}.samples AS SELECT * FROM prometheus.samples WHERE {condition}")
             columns = "SELECT labels['pod'], time::bigint, value"
             found = await node.sql(f"{columns} FROM promql('a[1h]', 3000, schema => 's{number}')")
