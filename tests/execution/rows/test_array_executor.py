@@ -34,6 +34,7 @@ from cratepy.types.arrow import to_arrow
 from cratepy.types.data_types import TEXT, DataType, TypeKind, array_of
 from cratepy.types.registry import DEFINITIONS
 from cratepy.work_budget import NeedsWorkerThread, WorkBudget
+from harness.prometheus import STALE
 from tests import effort
 from tests.sql.analyze.helpers import analysis, with_tables
 
@@ -66,7 +67,11 @@ EDGES = PLAIN | {
     "r": [-0.0, 1.0, math.nan, 3e38],
     "ts": [-(2**50), -1, 0, 2**50],
 }
-NOT_FINITE = PLAIN | {"x": [math.inf, -math.inf, math.nan, -math.nan, 1.5, 0.0], "r": [math.nan, 1.0, -math.inf]}
+#: Prometheus' stale marker is a signalling NaN, which some functions of the C library treat differently.
+NOT_FINITE = PLAIN | {
+    "x": [math.inf, -math.inf, math.nan, -math.nan, STALE, 1.5, 0.0],
+    "r": [math.nan, 1.0, -math.inf],
+}
 
 EXPRESSIONS = [
     "i + i, i - 1, i * s, -i, abs(i), b + i, b * 2, -b, abs(s)",

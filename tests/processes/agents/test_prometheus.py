@@ -165,6 +165,31 @@ def test_values_keep_their_bits_and_both_ends_of_a_range_count(cluster):
     first.sql("DROP TABLE prom_bits.samples")
 
 
+@pytest.mark.parametrize("series_count", [4, 400])
+def test_the_minimum_in_sql_is_the_same_wherever_a_stale_marker_is(cluster, series_count):
+    node = cluster.nodes[0]
+    schema = f"stale_{series_count}"
+    series = []
+    for number in range(series_count):
+        values = [3.0, 1.0, 5.0]
+        values.insert(number % 4, STALE)
+        series.append(encode_series({"__name__": "m", "host": f"h{number}"}, enumerate(values, 1_700_000_000_000)))
+    write(node, schema, b"".join(series))
+    node.sql("REFRESH TABLE samples", schema=schema)
+    frame = "PARTITION BY series_id ORDER BY time ROWS BETWEEN 3 PRECEDING AND 3 FOLLOWING"
+    for query in (
+        "SELECT min(value) FROM samples",
+        "SELECT min(value) FROM samples GROUP BY series_id",
+        "SELECT min(abs(value)) FROM samples GROUP BY labels['host']",
+        "SELECT min(value) OVER (PARTITION BY series_id) FROM samples",
+        f"SELECT min(value) OVER ({frame}) FROM samples",
+        "SELECT array_min(array_agg(value ORDER BY time)) FROM samples GROUP BY series_id",
+        "SELECT value FROM samples ORDER BY value LIMIT 1",
+        "SELECT DISTINCT ON (series_id) value FROM samples ORDER BY series_id, value",
+    ):
+        assert {row[0] for row in node.sql(query, schema=schema)["rows"]} == {1.0}, query
+
+
 def test_histograms_exemplars_and_metadata_are_stored_and_invalid_samples_named(cluster):
     node, labels = cluster.nodes[1], {"__name__": "latency"}
     spans = [(11, encode_fields((1, zigzag(offset)), (2, length))) for offset, length in ((-1, 2), (3, 1))]

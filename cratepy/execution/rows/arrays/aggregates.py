@@ -187,7 +187,10 @@ def _find_extremes(groups: Groups, vector: Vector, *, is_greatest: bool) -> Vect
     (np.maximum if is_greatest else np.minimum).at(found, groups.numbers, numbers)
     if numbers.dtype.kind == "f":
         if not is_greatest and np.isnan(found).any():
-            np.fmin.at(found, groups.numbers, numbers)
+            # ``np.fmin`` would not do. A signalling NaN, such as Prometheus' stale marker, makes it start again.
+            is_number = ~np.isnan(numbers)
+            found[groups.numbers[is_number]] = numbers[is_number]
+            np.minimum.at(found, groups.numbers[is_number], numbers[is_number])
         _check_zeros(found, groups, numbers)
     return Vector(found, _mask_filled(groups), vector.dictionary, vector.is_ranked)
 
