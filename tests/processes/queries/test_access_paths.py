@@ -26,9 +26,11 @@ from benchmarks import time_series  # noqa: TID251 - its queries are the subject
 from benchmarks.machine_data import workload  # noqa: TID251
 from cratepy import limits
 from cratepy.model.settings.access_paths import AccessPath
+from harness import prometheus
 from harness.processes import Cluster, Node, polls
 from tests import effort
 from tests.processes import steady_node
+from tests.processes.promql_api import write_samples
 
 pytestmark = pytest.mark.processes
 
@@ -380,6 +382,14 @@ def _aggregate_a_short_period(client: Client, _directory: Path) -> str:
     return sql
 
 
+def _write_a_scrape(client: Client, _directory: Path) -> str:
+    pods = range(limits.FEW_ROWS_MAX + 1)
+    series = [prometheus.encode_series({"__name__": "up", "pod": f"p{pod}"}, [(1_000, 1)]) for pod in pods]
+    write_samples(client.node, "scraped", *series)
+    assert client.run("SELECT count(*) FROM scraped.samples") == [(len(pods),)]
+    return client.run("SELECT stmt FROM sys.jobs_log WHERE stmt LIKE 'INSERT%scraped%' ORDER BY ended DESC")[0][0]
+
+
 #: Each function runs a statement that should take the path, checks its effect, and returns its text.
 SCENARIOS: dict[AccessPath, Callable[[Client, Path], str]] = {
     AccessPath.VECTOR_INDEX: _search_vectors,
@@ -388,6 +398,7 @@ SCENARIOS: dict[AccessPath, Callable[[Client, Path], str]] = {
     AccessPath.BLOCK_FILTERS: _find_an_id,
     AccessPath.TIME_SLICES: _aggregate_a_short_period,
     AccessPath.COMBINED_INSERTS: _insert_together,
+    AccessPath.SERIES_ROWS: _write_a_scrape,
 }
 
 
