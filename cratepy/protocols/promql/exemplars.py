@@ -96,8 +96,10 @@ class ExemplarList:
         rows = rows.set_column(0, "0", pa.array(ranked)).take(pa.array(ranked.argsort(kind="stable")))
         for part in slice_rows(rows, np.flatnonzero(find_changes(rows.column(0)))):
             numbers, times, values, exemplar_labels = part.columns
-            seconds = print_plainly(times.to_numpy() / 1000, b"}").view(pa.string())
-            exemplars = join_strings('{"labels":', exemplar_labels, ',"value":"', values, ',"timestamp":', seconds)
+            seconds = pa.array(print_plainly(times.to_numpy() / 1000).split(b","), pa.string())
+            exemplars = join_strings(
+                '{"labels":', exemplar_labels, ',"value":"', values, '","timestamp":', seconds, "}"
+            )
             firsts = np.flatnonzero(find_changes(numbers))
             series = pa.array([texts[rank] for rank in numbers.take(firsts).to_pylist()], pa.string())
             lists = join_groups(exemplars, firsts)
@@ -105,7 +107,7 @@ class ExemplarList:
 
     def _add(self, numbers: np.ndarray, times: pa.Array, values: np.ndarray, exemplar_labels: pa.Array) -> None:
         self.offered += len(numbers)
-        columns = (pa.array(numbers), times, print_values(values).view(pa.string()), exemplar_labels)
+        columns = (pa.array(numbers), times, pa.array(print_values(values), pa.string()), exemplar_labels)
         is_kept = pa.array(numbers != _REJECTED)
         self._rows.add(*(column.filter(is_kept) for column in columns))
 

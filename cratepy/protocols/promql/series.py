@@ -1,7 +1,7 @@
 """Prints the series of a query's result as the items of Prometheus' instant and range vectors.
 
 A batch has a row for each series: its labels as JSON text, the times and the values of its floats, and the times and
-the JSON texts of its native histograms. Python works once for each series, and arrays do the work for each float.
+the JSON texts of its native histograms. Python's loops run once for each series, and never for a float.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ import orjson
 import pyarrow as pa
 
 from cratepy import limits
-from cratepy.protocols.promql.numbers import print_points, print_times
+from cratepy.protocols.promql.numbers import make_points_format, print_values
 from cratepy.protocols.promql.replies import print_seconds
 from cratepy.types.fixed_width import view_numbers
 
@@ -52,18 +52,22 @@ def _count_items(lists: pa.Array) -> np.ndarray:
 
 def _print_floats(batch: pa.RecordBatch, *, is_instant: bool) -> list[bytes]:
     """Return for each series the key with its floats, or nothing if it has none."""
-    times = batch.column(1).flatten()
+    times = view_numbers(batch.column(1).flatten())
     if not len(times):
         return [b""] * batch.num_rows
-    if batch.num_rows == 1:
-        printed_times = print_times(view_numbers(times))
-    else:
-        shared = times.dictionary_encode()
-        printed_times = print_times(view_numbers(shared.dictionary)).take(shared.indices)
-    text, offsets = print_points(printed_times, view_numbers(batch.column(2).flatten()))
-    ends = offsets[_count_items(batch.column(1)).cumsum()].tolist()
-    form = b',"value":%b]' if is_instant else b',"values":[%b]]'
-    return [form % text[start + 2 : end] if start < end else b"" for start, end in pairwise([0, *ends])]
+    values = tuple(print_values(view_numbers(batch.column(2).flatten())))
+    member = b',"value":%b' if is_instant else b',"values":[%b]'
+    # Most series of a result have the same times, which are then printed once. The key is the bytes of those times.
+    formats = {b"": b""}
+    time_bytes = times.tobytes()
+    width = times.itemsize
+    printed = []
+    for start, end in pairwise([0, *_count_items(batch.column(1)).cumsum().tolist()]):
+        key = time_bytes[start * width : end * width]
+        if key not in formats:
+            formats[key] = member % make_points_format(times[start:end])
+        printed.append(formats[key] % values[start:end])
+    return printed
 
 
 def _print_histograms(batch: pa.RecordBatch, *, is_instant: bool) -> list[bytes]:

@@ -51,6 +51,19 @@ def test_series_are_printed_as_prometheus_prints_them(seed, monkeypatch):
     assert [json.loads(text) for part in parts for text in print_series(part, is_instant=False)] == expected
 
 
+def test_series_share_the_text_of_their_times_only_if_all_are_equal():
+    times = [[1000, 2500], [1000, 2500], [1000, 3000], [1000], [1000, 2500]]
+    batch = to_batch(
+        [("{}", series_times, [10.0 * row] * len(series_times), None, None) for row, series_times in enumerate(times)]
+    )
+    assert print_series(batch.slice(1), is_instant=False) == [
+        b'{"metric":{},"values":[[1,"10"],[2.5,"10"]]}',
+        b'{"metric":{},"values":[[1,"20"],[3,"20"]]}',
+        b'{"metric":{},"values":[[1,"30"]]}',
+        b'{"metric":{},"values":[[1,"40"],[2.5,"40"]]}',
+    ]
+
+
 def test_an_instant_vector_has_one_float_or_histogram_for_each_series():
     batch = to_batch([("{}", [2000], [1.0], [], []), ("{}", [], [], [2000], ['{"sum":"0"}'])])
     assert print_series(batch, is_instant=True) == [
