@@ -135,12 +135,22 @@ def samples_from_rows(
         # Runs of samples usually arrive in the order of time, and a stable sort is quick on runs.
         rows = np.argsort(series, kind="stable")
         if not _are_ordered(series[rows], times[rows]):
-            rows = np.lexsort((times, series))
+            rows = _order_by_series_and_time(series, times)
             rows = rows[np.append(True, (np.diff(series[rows]) != 0) | (np.diff(times[rows]) != 0))]
         series, times, values = series[rows], times[rows], values[rows]
         cells = cells and HistogramCells(cells.slots[rows], cells.table)
     offsets = np.searchsorted(series, np.arange(labels.count + 1, dtype=series.dtype))
     return Samples(labels, offsets, times, values, cells)
+
+
+def _order_by_series_and_time(series: Indexes, times: Indexes) -> Indexes:
+    """Return the stable order of some samples, of which there is at least one."""
+    first_time = int(times.min())
+    span = int(times.max()) - first_time + 1
+    if span * (int(series.max()) + 1) >= 2**63:
+        return np.lexsort((times, series))
+    # One key with the series laid end to end is nearly sorted already if, for example, a few samples have come late.
+    return np.argsort(series.astype(np.int64) * span + (times - first_time), kind="stable")
 
 
 def _are_ordered(series: Indexes, times: Indexes) -> bool:
