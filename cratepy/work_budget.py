@@ -106,6 +106,12 @@ def spend_bytes(size: int) -> None:
         budget.left_ns -= size
 
 
+def expect_work(nanoseconds: int) -> None:
+    """Raise NeedsWorkerThread now if the pieces that will be announced later are unlikely to fit. Nothing is spent."""
+    if (budget := _BUDGET.get()) is not None and nanoseconds > budget.left_ns:
+        raise NeedsWorkerThread
+
+
 def leave_event_loop() -> None:
     """Announce work that is long, or whose duration is unknown. Raises NeedsWorkerThread on the event loop."""
     spend_work(TOO_SLOW)

@@ -13,6 +13,7 @@ from cratepy.types.memory_checks import reserve
 from cratepy.work_budget import (
     NeedsWorkerThread,
     WorkBudget,
+    expect_work,
     leave_event_loop,
     run_if_warm,
     spend_bytes,
@@ -56,3 +57,11 @@ def test_an_inner_budget_cannot_extend_the_outer_one() -> None:
         outer.run(lambda: WorkBudget().run(spend_work, THIRD))
     assert outer.repeated_ns == 3 * THIRD
     assert outer.run(run_if_warm, lambda: (spend_bytes(100), "found")) is None
+
+
+def test_expected_work_has_to_fit_but_is_not_spent() -> None:
+    budget = WorkBudget()
+    budget.run(expect_work, 3 * THIRD)
+    budget.run(spend_work, 2 * THIRD)
+    with pytest.raises(NeedsWorkerThread):
+        budget.run(expect_work, 2 * THIRD)

@@ -58,13 +58,19 @@ from cratepy.model.plan.promql import (
 from cratepy.model.plan.relations import LABEL_SETS, PartitionColumn, SeriesEvaluation, SeriesSpread
 from cratepy.model.plan.walk import subexpressions
 from cratepy.types.fixed_width import to_numpy
-from cratepy.work_budget import spend_work
+from cratepy.work_budget import expect_work, is_on_event_loop, spend_work
 
 _ANNOTATIONS: Final = -1
 #: The times of a query are at most this far from 1970, so that no sum of times and durations overflows.
 _DISTANCE_MS_MAX: Final = 2**60
 #: The time in nanoseconds that reading a received label takes.
 _LABEL_NS: Final = 150
+#: About the least nanoseconds that an evaluation announces in all: for a part, for a sample, for a series at a step,
+#: and for a value that is returned.
+_PART_NS: Final = 350_000
+_SAMPLE_NS: Final = 48
+_CELL_NS: Final = 95
+_RESULT_NS: Final = 110
 
 
 class _Windows(NamedTuple):
@@ -94,10 +100,31 @@ def run_on_samples(
         if operator.is_partial:
             return [_tag(_encode_label_sets(labels), 0, operator)]
         return build_label_batches(labels, operator.columns, context)
+    if is_on_event_loop():
+        expect_work(_estimate_work(operator, inputs, times))
     if operator.is_partial:
         return list(_run_first_stage(operator, inputs, times, statement, context))
     supply = _ScannedSamples(inputs, statement, context)
     return _evaluate(operator, Evaluator(times, supply, context), times, context)
+
+
+def _estimate_work(operator: SeriesEvaluation, inputs: Sequence[InputRows], times: QueryTimes) -> int:
+    """Return about how many nanoseconds the runs of heads and directories will cost, before any of them is read.
+
+    A query that is too large for the event loop then leaves it at once, and not when its result is nearly complete.
+    The estimate is rather too low than too high. Scanned rows do not count, because the matchers may still reject them.
+    """
+    work_ns = 0
+    for part, steps in list_parts(operator.expression, times.steps, times):
+        found = [known for rows in inputs if rows.given.selector == part.selector.number for known in rows.known_runs]
+        # A series can have a run in each block and in the head, so only the largest of those counts.
+        series_count = max([len(known.series) for known in found], default=0)
+        # Each value of rate(a[5m]) is returned, but not each value below sum(rate(a[5m])).
+        is_returned = part.top is operator.expression
+        cell_ns = _CELL_NS + _RESULT_NS if is_returned else _CELL_NS
+        sample_count = sum([known.row_count for known in found])
+        work_ns += _PART_NS + _SAMPLE_NS * sample_count + cell_ns * series_count * steps.count
+    return work_ns
 
 
 def _list_label_sets(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -11,13 +12,16 @@ import trio
 from cratepy import limits
 from cratepy.execution.multi_step import collect_rows
 from cratepy.execution.pending_jobs import Unanswered
-from cratepy.execution.promql import stages
+from cratepy.execution.promql import samples, stages
+from cratepy.server.session.session import Session
 from cratepy.shards.lifecycle.workers import Workers
 from cratepy.types.data_types import TEXT
 from cratepy.work_budget import spend_bytes
 from tests.privileges.node import start_node
 from tests.simulation.nodes.scenarios import find_master, run_scenario, wait_all_started
+from tests.simulation.nodes.scripts import LocalNode, run_local_script
 from tests.simulation.nodes.world import World
+from tests.storage.series import inserting_into_heads
 
 _CREATE = """CREATE TABLE prometheus.samples ("time" TIMESTAMPTZ, metric TEXT, labels OBJECT, series_id BIGINT,
     value DOUBLE, PRIMARY KEY (series_id, "time")) CLUSTERED BY (series_id) INTO 3 SHARDS"""
@@ -118,3 +122,41 @@ def test_a_plan_whose_attempts_keep_failing_is_seldom_attempted(monkeypatch: pyt
             assert on_loop[-1]
 
     trio.run(run)
+
+
+@pytest.mark.parametrize("query", ["a{host=~$1}", "sum(a{host=~$1})", "max(a{host=~$1}) / min(a{host=~$1})"])
+def test_a_query_that_has_grown_leaves_the_event_loop_before_it_reads_a_sample(
+    query: str, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    reads_on_loop: list[bool] = []
+    read_chunk = samples.SelectedSeries._read_chunk
+
+    def watch(*arguments: Any) -> Any:
+        reads_on_loop.append(trio.lowlevel.in_trio_run())
+        return read_chunk(*arguments)
+
+    monkeypatch.setattr(samples.SelectedSeries, "_read_chunk", watch)
+    selector_count = query.count("$1")
+
+    async def script(node: LocalNode) -> None:
+        await node.sql(f"{_CREATE.replace('3 SHARDS', '1 SHARDS')} WITH (sort_key = 'metric, series_id, time')")
+        rows = [f"({at}000, 'a', {{host = 'h{host}'}}, {host}, 1)" for at in range(4) for host in range(30)]
+        await node.sql(f"INSERT INTO prometheus.samples VALUES {', '.join(rows)}")
+        await node.sql(_REFRESH)
+        session = Session(node.statements.for_sessions, user="crate", aborts_transactions=False)
+        text = f"SELECT * FROM promql_arrays('{query}', 0, 40000, $1::double, label_values => [$2])"
+        compiled = await session.compile(text)
+
+        async def ask(pattern: str, step_s: float) -> list[bool]:
+            reads_on_loop.clear()
+            assert await collect_rows(await session.execute(compiled, (step_s, pattern)))
+            session.finish()
+            return reads_on_loop
+
+        await ask("h1.*", 10.0)
+        assert await ask("h1.*", 10.0) == [True] * selector_count
+        # Each selector now has 30 series at 1,601 steps. Its few samples would fit, but are read only on the thread.
+        assert await ask("h.*", 0.025) == [False] * selector_count
+
+    with inserting_into_heads():
+        run_local_script(script, tmp_path)
