@@ -309,7 +309,7 @@ def test_the_values_of_a_large_statement_wait_for_memory(monkeypatch: pytest.Mon
     def client(port: int, _: int, memory: ClientMemory) -> None:
         assert ask(port, http.request(_ECHO))[0] == 200
         assert ask(port, http.request(_ECHO[:-1]))[0] == 400
-        assert memory.decoded.try_reserve(memory.decoded.capacity_bytes, own_bytes=0)
+        assert memory.decoded.try_reserve(memory.decoded.capacity_bytes, held_bytes=0)
         assert ask(port, http.request(_ECHO))[0] == 429
         assert ask(port, http.request(_SELECT))[0] == 200
 
