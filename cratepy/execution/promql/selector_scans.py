@@ -95,9 +95,10 @@ def read_selected_rows(
 
     unfiltered = program.analyze(_remove_filter)
     known_runs: Sequence[KnownRuns] = ()
+    bounds = FilterBounds(program, context)
     reader = None
     if operator.output != LABEL_SETS:
-        reader = _make_reader(operator.inputs[number], selector, program, context, account_for_block)
+        reader = _make_reader(operator.inputs[number], selector, program, bounds, context, account_for_block)
     if reader is not None:
         shards = [rest for shard in shards if (rest := reader.read_shard(shard)) is not None]
         known_runs = reader.parts
@@ -107,6 +108,7 @@ def read_selected_rows(
     request = ScanRequest(
         program,
         context,
+        bounds=bounds,
         matchers=selector.matchers,
         series_sources=frozenset(filter(None, (selector.name, selector.labels))),
         reducer=reducer,
@@ -129,6 +131,7 @@ def _make_reader(
     given: SeriesInput,
     selector: _Selector,
     program: ScanProgram,
+    bounds: FilterBounds,
     context: StatementContext,
     account: Callable[[int], None],
 ) -> SeriesReader | None:
@@ -139,7 +142,7 @@ def _make_reader(
         return None
     tests = [test for test in selector.matchers if isinstance(test, ValueTest)]
     sources = program.analyze(_list_sources)
-    exact = FilterBounds(program, context).exact
+    exact = bounds.exact
     period = exact.get(sources[as_column(given.time).id])
     if period is None or period.range.values:
         return None

@@ -71,6 +71,7 @@ class ScanRequest:
         program: ScanProgram,
         context: StatementContext,
         *,
+        bounds: FilterBounds | None = None,
         matchers: Sequence[Matcher] = (),
         series_sources: frozenset[str] = frozenset(),
         reducer: Reducer | None = None,
@@ -80,8 +81,9 @@ class ScanRequest:
         #: The scan's plan. Bit ``1 << i`` of a mask stands for ``program.conditions[i]``.
         self.program = program
         self.context = context
-        #: The ranges of values that the filter allows, with the parameters of this execution.
-        self.bounds = FilterBounds(program, context)
+        #: The ranges of values that the filter allows, with the parameters of this execution. A caller that has
+        #: computed them already passes them.
+        self.bounds = bounds or FilterBounds(program, context)
         #: Conditions beyond the filter, whose bits follow those of the filter. The caller tests those that stay
         #: undecided, so an index may ignore them.
         self.matchers = self._number_matchers(matchers) if matchers else ()
