@@ -60,8 +60,14 @@ SET_ROWS_MAX: Final = 5_000_000
 FIRST_ROWS: Final = "_first_rows"
 
 if TYPE_CHECKING:
-    from cratepy.execution.promql.sample_rows import KnownRuns
     from cratepy.functions.promql.labels import Labels
+
+
+class FoundRows(Protocol):
+    """Rows that only the operator that has found them can read. Everything else may just count them."""
+
+    @property
+    def row_count(self) -> int: ...
 
 
 class LazyRows(Protocol):
@@ -126,7 +132,7 @@ class FragmentInput:
     #: What a scan for a list of PromQL has found in place of rows.
     label_sets: Sequence[Labels] = ()
     #: The further rows that a selector of PromQL has found series by series.
-    known_runs: Sequence[KnownRuns] = ()
+    known_runs: Sequence[FoundRows] = ()
 
     @property
     def row_count(self) -> int:

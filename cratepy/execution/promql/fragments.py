@@ -16,7 +16,7 @@ import dataclasses
 import itertools
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple, cast
 
 import numpy as np
 import pyarrow as pa
@@ -28,7 +28,15 @@ from cratepy.errors import CircuitBreaking
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.engine.inputs import FragmentInput
 from cratepy.execution.local_operators import OperatorResult, run_operators
-from cratepy.execution.promql.sample_rows import ComputedRows, InputRows, Omission, SelectedRows, StoredRows, as_column
+from cratepy.execution.promql.sample_rows import (
+    ComputedRows,
+    InputRows,
+    KnownRuns,
+    Omission,
+    SelectedRows,
+    StoredRows,
+    as_column,
+)
 from cratepy.execution.promql.turns import EvaluationTurn, TurnTaken
 from cratepy.execution.scan.block_rows import BlockRows
 from cratepy.execution.scan.programs import leaves
@@ -318,7 +326,8 @@ def _find_stored_rows(child: Relation, inputs: Sequence[FragmentInput], given: S
     sources = {column.id: column.source for column in child.columns}
     parts = [SelectedRows(StoredRows(rows.block, sources), rows.positions, rows.row_count) for rows in blocks]
     parts = [part for part in parts if part.row_count]
-    return InputRows(given, parts, sources, listed=inputs[0].label_sets, known_runs=inputs[0].known_runs)
+    known_runs = cast("Sequence[KnownRuns]", inputs[0].known_runs)  # Only `read_selected_rows` fills this field.
+    return InputRows(given, parts, sources, listed=inputs[0].label_sets, known_runs=known_runs)
 
 
 def _compute_row_expressions(child: Relation, given: SeriesInput) -> tuple[Relation, SeriesInput]:
