@@ -150,7 +150,10 @@ class RepositoryIdentities:
 
 
 def _has_expected_files(state: ClusterState, repository: Repository, library: SnapshotLibrary) -> bool:
-    """Return True if a location can be that of a repository without a mark, by what the cluster has stored in it."""
+    """Return False if a location lacks the files that the cluster has stored in the repository.
+
+    This recognizes a wrong location, such as an empty mount point, while the repository has no identity yet.
+    """
     name, store = repository.name, library.store
     if repository.is_read_only:
         return True

@@ -161,9 +161,9 @@ def _map_keys(definition: Definition, scan: MaterializedScan) -> dict[int, Expre
 
 
 def _find_early_subqueries(subqueries: Mapping[int, SubPlan], numbers: Set[int]) -> dict[int, set[int]]:
-    """Return the slots of the subqueries that need no materialized relations but ``numbers``.
+    """Return the subqueries that can run as soon as the materialized relations with these ``numbers`` are computed.
 
-    Each maps to the slots that have to be evaluated for it, including itself.
+    The slot of each maps to the slots that have to be evaluated for it, including itself.
     """
     early: dict[int, set[int]] = {}
     for slot, subquery in subqueries.items():

@@ -215,7 +215,7 @@ def is_json(arrow_type: pa.DataType) -> bool:
 
 
 def expand_texts(texts: pa.Array, indices: pa.Array) -> pa.Array:
-    """Return the text of each row. A scrape has each series once and in order, so its texts need no copy."""
+    """Return ``texts[i]`` for each of the indices. If those are 0, 1, 2, …, as in a scrape, nothing is copied."""
     if len(texts) == len(indices) and not indices.null_count and (view_numbers(indices) == np.arange(len(texts))).all():
         return texts
     return texts.take(indices)

@@ -295,7 +295,7 @@ def _keeps_groups(series: Aggregation, join: RollupJoin, find_table: Callable[[S
 
 
 def _list_equal_columns(condition: Expression | None) -> Iterator[tuple[int, ...]]:
-    """Yield the ids of each two columns that a condition makes equal, in both orders."""
+    """Yield the pairs of column ids that a condition equates: for ``a = b AND x > 1``, (a, b) and (b, a)."""
     for term in conjuncts(condition):
         if isinstance(term, Call) and term.function == "op_=":
             sides = [
