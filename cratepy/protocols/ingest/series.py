@@ -199,8 +199,3 @@ def to_object_array(items: Sequence[object]) -> np.ndarray:
 def take_items(items: pa.Array, indexes: np.ndarray) -> pa.Array:
     """Return the items at the indexes (int64), which must exist."""
     return pc.take(items, from_numpy(np.ascontiguousarray(indexes), pa.int64()), boundscheck=False)
-
-
-def view_offsets(strings: pa.Array) -> np.ndarray:
-    """Return where each of the strings starts in their buffer, and where the last one ends."""
-    return np.frombuffer(strings.buffers()[1], np.int32, len(strings) + 1, 4 * strings.offset)

@@ -38,9 +38,9 @@ from cratepy.protocols.ingest.series import (
     collect_series,
     concatenate_series,
     take_items,
-    view_offsets,
 )
 from cratepy.records import dataclass
+from cratepy.types.string_arrays import string_offsets
 
 #: Decodes keys. It must be the same object in every call, because it is part of the scope.
 Identify = Callable[[Sequence[bytes]], IdentifiedKeys]
@@ -125,7 +125,7 @@ class KnownSeries:
 
         def read_labels(indexes: np.ndarray) -> pa.StringArray:
             labels = stored.read_labels(indexes)
-            lacking = np.flatnonzero(np.diff(view_offsets(labels)) == 0)
+            lacking = np.flatnonzero(np.diff(string_offsets(labels)) == 0)
             if not len(lacking):
                 return labels
             self.cache.count(misses_for_room=len(lacking))
@@ -330,7 +330,7 @@ class _Table:
             ends[:] = start
             return
         labels = series.read_labels(np.arange(len(series)))
-        offsets = view_offsets(labels)
+        offsets = string_offsets(labels)
         self._characters[start : start + offsets[-1]] = np.frombuffer(labels.buffers()[2], np.uint8, offsets[-1])
         ends[:] = start + offsets[1:]
 

@@ -13,6 +13,7 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy import limits
+from cratepy.storage.segment.row_order import invert_order
 from cratepy.types.fixed_width import from_numpy, is_fixed_width, unpack_booleans, unpack_validity, view_numbers
 
 #: Pieces are joined up to this size, which bounds the time for which an append copies.
@@ -38,13 +39,6 @@ def with_room(array: np.ndarray, size: int) -> np.ndarray:
 def to_indexes(numbers: np.ndarray) -> pa.Array:
     """Return NumPy integers as the argument of Arrow's ``take``."""
     return from_numpy(np.ascontiguousarray(numbers, np.int64), pa.int64())
-
-
-def invert(order: np.ndarray) -> np.ndarray:
-    """Return the permutation that undoes ``order``."""
-    places: np.ndarray = np.empty(len(order), np.int64)
-    places[order] = np.arange(len(order))
-    return places
 
 
 class ArrowPieces:
@@ -89,7 +83,7 @@ class ArrowPieces:
         ]
         if len(parts) == 1:
             return parts[0]
-        return self._concatenate(parts).take(to_indexes(invert(order)))
+        return self._concatenate(parts).take(to_indexes(invert_order(order)))
 
 
 class NumberColumn:

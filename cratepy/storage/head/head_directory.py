@@ -19,12 +19,13 @@ from cratepy import limits
 from cratepy.model.catalog.subcolumns import Subcolumn
 from cratepy.records import dataclass
 from cratepy.storage.chunks.column_cache import ColumnCache
-from cratepy.storage.head.growing_columns import invert, to_indexes
+from cratepy.storage.head.growing_columns import to_indexes
 from cratepy.storage.head.label_index import LabelPairs, ObjectLabels
 from cratepy.storage.head.sorted_rows import SortedRows
 from cratepy.storage.segment.blocks import Layout
 from cratepy.storage.segment.directory_pages import NumberList, Page, PagedList
 from cratepy.storage.segment.directory_writing import is_listed, needs_own_column
+from cratepy.storage.segment.row_order import invert_order
 from cratepy.storage.segment.series_directory import (
     JSON_TEXT,
     STRING,
@@ -193,7 +194,7 @@ def _build_column(
     order: np.ndarray = view_numbers(pc.array_sort_indices(encoded.dictionary)).astype(np.int64)
     ascending = encoded.dictionary.take(to_indexes(order))
     # NumPy sorts narrow integers by their digits, which is much faster.
-    codes = invert(order).astype(np.min_scalar_type(len(order)))[view_numbers(encoded.indices)]
+    codes = invert_order(order).astype(np.min_scalar_type(len(order)))[view_numbers(encoded.indices)]
     pages = _HeldPages(_CacheEntries(entries.cache, entries.key, entry.page.offset))
     lists = [
         pages.add_strings(ascending) if values.type == pa.string() else pages.add_numbers(view_numbers(ascending)),

@@ -26,11 +26,12 @@ import pyarrow as pa
 from cratepy import limits
 from cratepy.model.series_rows import SeriesRows
 from cratepy.storage.chunks.column_cache import SegmentKey
-from cratepy.storage.head.growing_columns import GrowingTable, NumberColumn, invert, to_indexes, with_room
+from cratepy.storage.head.growing_columns import GrowingTable, NumberColumn, to_indexes, with_room
 from cratepy.storage.head.label_index import LabelIndex
 from cratepy.storage.head.series_keys import SeriesKey, find_series_schema, to_plain_arrays
 from cratepy.storage.head.series_numbers import SERIES_BYTES, Numbering, SeriesNumbers
 from cratepy.storage.rows.missing_values import has_missing_value
+from cratepy.storage.segment.row_order import invert_order
 from cratepy.storage.segment.wanted_keys import Key, hash_keys, shape_of
 from cratepy.types.fixed_width import view_numbers
 from cratepy.types.string_arrays import string_offsets
@@ -373,7 +374,7 @@ class _SeriesReader(msgspec.Struct, frozen=True):
         if new.num_rows == len(rows):
             return new
         joined = pa.concat_batches([self.known.take(numbers[~is_new]), new])
-        return joined.take(to_indexes(invert(is_new.argsort(kind="stable"))))
+        return joined.take(to_indexes(invert_order(is_new.argsort(kind="stable"))))
 
 
 def _list_filled_columns(schema: pa.Schema) -> set[str]:

@@ -20,7 +20,7 @@ from cratepy import limits
 from cratepy.storage.buffer.segment_order import SegmentOrder
 from cratepy.storage.buffer.write_buffer import FIRST_HEAD_ROW, WriteBuffer
 from cratepy.storage.chunks.dictionary_arrays import concatenate
-from cratepy.storage.head.growing_columns import invert, to_indexes
+from cratepy.storage.head.growing_columns import to_indexes
 from cratepy.storage.head.head_rows import HeadRows
 from cratepy.storage.head.series_head import SeriesHead, halve_to_fit
 from cratepy.storage.head.sorted_rows import sort_by_series
@@ -31,7 +31,7 @@ from cratepy.storage.segment.blocks import ID, SEQ_NO, Layout
 from cratepy.storage.segment.derived_ids import can_derive_ids
 from cratepy.storage.segment.key_recipes import make_ids
 from cratepy.storage.segment.object_storage import find_changes
-from cratepy.storage.segment.row_order import find_order
+from cratepy.storage.segment.row_order import find_order, invert_order
 from cratepy.storage.segment.runs import RunMeta
 from cratepy.storage.segment.shredding import shred
 from cratepy.types.fixed_width import view_numbers
@@ -126,7 +126,7 @@ class HeadContents:
         if ordinary.num_rows == len(indexes):
             return list(ordinary.columns)
         of_head = HeadRows(self._head, indexes[~is_ordinary] - self._ordinary_count).read_fields(fields)
-        places = to_indexes(invert(is_ordinary.argsort(kind="stable")))
+        places = to_indexes(invert_order(is_ordinary.argsort(kind="stable")))
         return [concatenate(pair).take(places) for pair in zip(of_head, ordinary.columns, strict=True)]
 
     # --- the order of rows -------------------------------------------------------------------------------------------

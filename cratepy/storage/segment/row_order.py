@@ -96,3 +96,10 @@ def _spread(ranks: np.ndarray, count: int, indices: pa.Array) -> _Ranks:
         return ranks[view_numbers(indices)], count
     with_null: np.ndarray = np.append(ranks, np.uint64(count))
     return with_null[view_numbers(indices.cast(pa.int32()).fill_null(pa.scalar(len(ranks), pa.int32())))], count + 1
+
+
+def invert_order(order: np.ndarray) -> np.ndarray:
+    """Return the position of each row in a permutation of the rows."""
+    positions: np.ndarray = np.empty(len(order), np.intp)
+    positions[order] = np.arange(len(order))
+    return positions

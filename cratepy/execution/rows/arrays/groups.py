@@ -18,7 +18,6 @@ from cratepy.execution.batches import distinct_values
 from cratepy.execution.rows.arrays.ordering import (
     RUN_ROWS_MIN,
     find_run_starts,
-    invert_order,
     measure_runs,
     rank_values,
     to_ordinals,
@@ -28,6 +27,7 @@ from cratepy.functions.evaluate import evaluate_expression
 from cratepy.functions.scalar.time.datetime_kernels import TICKS_MAX
 from cratepy.model.plan.plans import NO_STATEMENT
 from cratepy.plan_analysis.time_buckets import TimeBucket
+from cratepy.storage.segment.row_order import invert_order
 from cratepy.types.fixed_width import from_numpy, view_numbers
 
 #: An array with this many counters is cheaper than a hash table, however few rows there are.

@@ -16,6 +16,7 @@ from cratepy.execution.rows.executor import NeedsEngine
 from cratepy.functions.aggregate.aggregates import NATIVE_ORDER
 from cratepy.model.plan.expressions import Expression, SortKey
 from cratepy.storage.chunks.column_cache import take_rows
+from cratepy.storage.segment.row_order import invert_order
 from cratepy.types import lazy_compute as pc
 from cratepy.types.fixed_width import view_numbers
 
@@ -113,13 +114,6 @@ def measure_runs(starts: np.ndarray, count: int) -> np.ndarray:
     lengths[:-1], lengths[-1] = starts[1:], count
     lengths -= starts
     return lengths
-
-
-def invert_order(order: np.ndarray) -> np.ndarray:
-    """Return the position of each row in a permutation of the rows."""
-    positions: np.ndarray = np.empty(len(order), np.intp)
-    positions[order] = np.arange(len(order))
-    return positions
 
 
 def to_sort_columns(vector: Vector, key: SortKey) -> list[np.ndarray]:

@@ -30,9 +30,9 @@ from cratepy.protocols.ingest.series import (
     hash_series,
     take_items,
     to_object_array,
-    view_offsets,
 )
 from cratepy.types.fixed_width import view_numbers
+from cratepy.types.string_arrays import string_offsets
 from cratepy.types.utf8 import is_utf8
 
 #: The tag of a series' labels in version 1.0, and of their references in version 2.0.
@@ -95,7 +95,7 @@ def _build_series(
     firsts = counts.cumsum() - counts
     has_metric, metric_at = ranks[firsts] == 0, order[firsts]
     texts = _join_pieces(spellings, spelled_at, distinct, ranks, counts)
-    bounds = view_offsets(texts)
+    bounds = string_offsets(texts)
     starts = bounds[:-1] + np.where(has_metric, sizes[metric_at] + len('""'), len("null"))
     labels = cut_ranges(texts.buffers()[2], starts, bounds[1:])
     metrics = take_items(values, metric_at)
@@ -110,7 +110,7 @@ def _build_series(
         fingerprints=fingerprint_texts("labels", labels.to_pylist()) ^ metric_fingerprints,
         metrics=metric_names,
         label_names=_collect_names(distinct, ranks, counts),
-        text_bytes=bounds[1:] - starts + np.diff(view_offsets(metrics)) * has_metric,
+        text_bytes=bounds[1:] - starts + np.diff(string_offsets(metrics)) * has_metric,
         read_labels=partial(take_items, labels.view(pa.string())),
     )
     return IdentifiedKeys(is_valid, series)
@@ -144,7 +144,7 @@ def _spell_values(values: pa.BinaryArray) -> tuple[list[pa.BinaryArray], np.ndar
 
     The size is -1 for invalid UTF-8.
     """
-    offsets = view_offsets(values)
+    offsets = string_offsets(values)
     spelled_at, sizes = np.arange(len(values)), np.diff(offsets)
     if not offsets[-1]:
         return [values], spelled_at, sizes
@@ -160,7 +160,7 @@ def _spell_values(values: pa.BinaryArray) -> tuple[list[pa.BinaryArray], np.ndar
     special = filled[np.logical_or.reduceat(is_special, offsets[filled])]
     distinct = take_items(values, special).dictionary_encode()
     escaped = pa.array([encode_json(_decode(text))[1:-1] for text in distinct.dictionary.to_pylist()], pa.binary())
-    codes, escaped_sizes = view_numbers(distinct.indices), np.diff(view_offsets(escaped))
+    codes, escaped_sizes = view_numbers(distinct.indices), np.diff(string_offsets(escaped))
     spelled_at[special], sizes[special] = codes + len(values), np.where(escaped_sizes, escaped_sizes, -1)[codes]
     return [values, escaped], spelled_at, sizes
 
@@ -188,7 +188,7 @@ def _join_pieces(
     pieces[places], pieces[places + 1] = before, spelled_at
     pieces[closings] = (has_metric & (counts == 1)) + (first_separator + len(separators))
     joined = take_items(pa.concat_arrays([*spellings, pa.array([*separators, *_CLOSINGS], pa.binary())]), pieces)
-    bounds = view_offsets(joined)[np.append(0, closings + 1)]
+    bounds = string_offsets(joined)[np.append(0, closings + 1)]
     return pa.Array.from_buffers(pa.binary(), len(counts), [None, pa.py_buffer(bounds), joined.buffers()[2]])
 
 
