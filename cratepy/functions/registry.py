@@ -19,7 +19,7 @@ from cratepy import limits
 from cratepy.errors import FunctionUnknown
 from cratepy.functions import table_functions
 from cratepy.functions.aggregate import aggregates, windows
-from cratepy.functions.analysis import search_terms, snippets
+from cratepy.functions.analysis import search_terms, snippets, term_tests
 from cratepy.functions.catalog import function_descriptions, pg_functions, privileges, system_info
 from cratepy.functions.promql import durations
 from cratepy.functions.scalar import (
@@ -176,6 +176,7 @@ SCALARS: Final[tuple[Declaration, ...]] = (
     # Full-text search
     *search_terms.DECLARATIONS,
     *snippets.DECLARATIONS,
+    *term_tests.DECLARATIONS,
     # The catalog
     *system_info.DECLARATIONS,
     *pg_functions.DECLARATIONS,

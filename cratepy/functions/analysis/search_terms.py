@@ -26,6 +26,8 @@ from cratepy.functions.signatures import Declaration, signatures
 from cratepy.records import dataclass
 
 SEARCH: Final = "search"
+#: The function that tests a row for a term (:mod:`cratepy.functions.analysis.term_tests`).
+HAS_TERM: Final = "_has_term"
 #: The number of words of a term that are looked up by pattern. Each may have to be compared with all indexed words.
 _PATTERNS_MAX: Final = 2
 #: tantivy refuses a regular expression with more than 1,000 states.
