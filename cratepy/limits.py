@@ -873,6 +873,13 @@ LOG_RECORD_DEPTH_MAX: Final = 64
 LOG_FLAT_PREFIX_CHARS_MAX: Final = 128
 #: The bytes of such records that are parsed and converted together, if the node has the memory.
 LOG_PARSE_CHUNK_BYTES: Final = 256 * KIB
+#: The beginning of a plain line in which its time and its level are looked for.
+LOG_HEAD_CHARS_MAX: Final = 256
+#: The length and the nesting of a body of JSON or logfmt whose fields become attributes.
+LOG_BODY_CHARS_MAX: Final = 128 * KIB
+LOG_BODY_DEPTH_MAX: Final = 16
+#: How far the time in the body of a shipper's record may be ahead of its arrival, and still become the record's time.
+LOG_BODY_TIME_AHEAD_S: Final = 5
 #: Elasticsearch's ``_bulk``: the line of an action, and the items of a reply that is encoded on the event loop.
 BULK_ACTION_BYTES_MAX: Final = 64 * KIB
 BULK_INLINE_ITEMS_MAX: Final = 10_000

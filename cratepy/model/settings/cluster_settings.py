@@ -28,6 +28,7 @@ INGEST_MAX_SIZE: Final = "ingest.retention_max_size"
 INGEST_MAX_LOCAL_SIZE: Final = "ingest.max_local_size"
 TIME_AHEAD: Final = "ingest.max_time_ahead"
 RECOGNIZE_RETRIES: Final = "ingest.recognize_retries"
+READ_LOG_BODIES: Final = "ingest.read_log_bodies"
 SCHEMA_ORDER: Final = "promql.schema_order"
 PROMOTED_ATTRIBUTES: Final = "promql.promote_resource_attributes"
 AUDIT_ENABLED: Final = "audit.enabled"
@@ -258,6 +259,10 @@ _DECLARATIONS: Final = (
     _declare(
         "ingest.partition_interval", ("hour", "day", "week", "month", "quarter", "year"), "month",
         "The time that one partition covers in the tables that data from agents creates.",
+    ),
+    _declare(
+        READ_LOG_BODIES, "boolean", "true",
+        "Whether the body of an agent's log record gives it attributes, and the time and severity that it lacks.",
     ),
     _declare(
         RECOGNIZE_RETRIES, "boolean", "true",

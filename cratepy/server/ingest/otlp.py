@@ -11,11 +11,15 @@ from typing import Final
 
 from cratepy import limits
 from cratepy.errors import CrateError
+from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.settings.cluster_settings import READ_LOG_BODIES
 from cratepy.protocols.http.requests import BodyRefused, Refusal, Request
-from cratepy.protocols.ingest.batches import Batch, Outcome, TableBatch
+from cratepy.protocols.ingest.batches import Batch, Outcome, TableBatch, table_name
+from cratepy.protocols.ingest.log_reader.context import is_log_table
 from cratepy.protocols.ingest.otlp.replies import encode_export_response, encode_status
 from cratepy.server.ingest.calls import Call
 from cratepy.server.ingest.endpoint import Endpoint, Reply
+from cratepy.server.ingest.tables import session_catalog
 
 _DEFAULT_SCHEMA: Final = "otel"
 _PROTOBUF: Final = "application/x-protobuf"
@@ -26,6 +30,15 @@ def choose_schema(call: Call) -> str:
     """Return the schema that a request names for OTLP's tables, or the default."""
     # An exporter may drop the query string of its URL, but every exporter can send a header.
     return call.query.get("schema") or call.read_header("default-schema") or _DEFAULT_SCHEMA
+
+
+def reads_log_bodies(call: Call, schema: str) -> bool:
+    """Return True unless the setting forbids it, or the user's own table of logs could refuse what a body gives."""
+    catalog, name = session_catalog(call.session), table_name(schema, "logs")
+    if catalog.state.setting(READ_LOG_BODIES) is False:
+        return False
+    table = catalog.find((name.schema, name.name))
+    return not isinstance(table, TableDefinition) or is_log_table(table)
 
 
 async def _export(call: Call, *, signal: str, table: str, noun: str, rejected_field: str) -> Reply:

@@ -18,7 +18,7 @@ from cratepy.protocols.ingest.compression import decompress
 from cratepy.protocols.ingest.shippers.parameters import Target, read_field_names
 from cratepy.server.ingest.calls import Call
 from cratepy.server.ingest.endpoint import Endpoint, Reply
-from cratepy.server.ingest.otlp import choose_schema
+from cratepy.server.ingest.otlp import choose_schema, reads_log_bodies
 
 #: The optional beginning of every path of a shipper.
 SCHEMA_PREFIX: Final = r"(?:/schemas/(?P<schema>[^/,]+))?"
@@ -52,6 +52,8 @@ def find_target(call: Call) -> Target:
         tuples_max=limits.FEW_ROWS_MAX,
         context=(request.path, request.query, request.headers.get("x-scope-orgid", "")),
         shares_times=is_rsyslog(request) or "syslog-ng" in request.headers.get("user-agent", ""),
+        reads_bodies=reads_log_bodies(call, schema),
+        is_fluent_bit="fluent-bit" in request.headers.get("user-agent", "").lower(),
     )
 
 

@@ -1,32 +1,20 @@
-"""Turns JSON documents into log records: their time, message and origin are taken out, and the rest are attributes.
-
-Nested objects are flattened, so ``{"log": {"level": 1}}`` and ``{"log.level": 1}`` are the same, as in Elasticsearch,
-and the keys are those that OTLP would have.
-"""
+"""Adds JSON documents to the records of a request, and gives those from one origin the same resource."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from functools import partial
 from itertools import chain, repeat
 from typing import Any, Final
 
 import msgspec
 
-from cratepy import limits
 from cratepy.protocols.ingest.fixed_tables import encode_json
-from cratepy.protocols.ingest.shippers import usual_fields as usual
+from cratepy.protocols.ingest.log_reader import usual_fields as usual
+from cratepy.protocols.ingest.log_reader.context import FieldNames
+from cratepy.protocols.ingest.log_reader.fields import Fields, put_field
+from cratepy.protocols.ingest.log_reader.records import read_documents
 from cratepy.protocols.ingest.shippers.json_texts import NOT_JSON, parse_chunks
-from cratepy.protocols.ingest.shippers.parameters import FieldNames
-from cratepy.protocols.ingest.shippers.records import (
-    ERROR_ATTRIBUTE,
-    ID_ATTRIBUTE,
-    Fields,
-    LogRecords,
-    put_field,
-    take_field,
-)
-from cratepy.protocols.ingest.shippers.times import read_times_ns
+from cratepy.protocols.ingest.shippers.records import ERROR_ATTRIBUTE, ID_ATTRIBUTE, LogRecords
 
 INDEX_FIELD: Final = "elasticsearch.index"
 #: Stands for a field that a document lacks. It has a text that no value of JSON has.
@@ -64,34 +52,20 @@ class DocumentReader:
         self, values: list[Any], texts: Sequence[bytes], indexes: Sequence[str | None], ids: Sequence[str | None] | None
     ) -> None:
         names = self._names
-        documents = flatten_all([value if type(value) is dict else {} for value in values])
-        present = set[str]().union(*documents)
-        times_ns = take_field(
-            documents, present, names.time or usual.TIME_FIELDS, partial(read_times_ns, names.time_unit_ns)
-        )
-        if None in times_ns:
-            if names.time:
-                take_field(documents, present, usual.TIME_FIELDS, partial(read_times_ns, None), found=times_ns)
-            if None in times_ns:
-                self._records.warn(_TIME_WARNING)
-        bodies = take_field(documents, present, (*names.message, *usual.MESSAGE_FIELDS), usual.read_texts)
-        is_body_json = [False] * len(values)
-        for index in [index for index, body in enumerate(bodies) if body is None] if None in bodies else ():
-            bodies[index], is_body_json[index] = (
-                texts[index].removesuffix(b"\r").decode(),
-                values[index] is not NOT_JSON,
-            )
-            if type(values[index]) is not dict:
-                documents[index][ERROR_ATTRIBUTE] = "not a JSON object"
+        read = read_documents(values, lambda at: texts[at].removesuffix(b"\r").decode(), names, self._records.context)
+        documents = read.attributes
+        if None in read.times_ns:
+            self._records.warn(_TIME_WARNING)
+        for index, value in enumerate(values) if None in read.sent_ns else ():
+            if type(value) is not dict:
+                documents[index][ERROR_ATTRIBUTE], read.is_body_json[index] = "not a JSON object", value is not NOT_JSON
                 self._records.warn(_TEXT_WARNING)
-        shared = {name for name in present if name in names.resource or usual.is_resource_field(name)}
+        shared = {name for name in read.names if name in names.resource or usual.is_resource_field(name)}
         origins = self._take_resources(documents, sorted(shared), indexes)
         for document, given_id in zip(documents, ids or (), strict=False):
             if given_id is not None:
                 put_field(document, ID_ATTRIBUTE, given_id)
-        self._records.add(
-            documents, times_ns=times_ns, bodies=bodies, origins=origins, is_body_json=is_body_json, ids=ids
-        )
+        self._records.add(read, origins=origins, ids=ids)
 
     def _take_resources(self, documents: list[Fields], names: list[str], indexes: Sequence[str | None]) -> list[int]:
         """Take the named fields out of the documents, and return the number of each one's resource."""
@@ -113,30 +87,3 @@ class DocumentReader:
                     put_field(fields, INDEX_FIELD, row[0])
                 known[text] = self._records.add_resource(fields)
         return list(map(known.__getitem__, texts))
-
-
-def flatten_all(documents: list[Fields]) -> list[Fields]:
-    """Return the documents with dotted names in place of nested objects."""
-    if dict not in set(map(type, chain.from_iterable(map(dict.values, documents)))):
-        return documents
-    return list(map(_flatten, documents))
-
-
-def _flatten(document: Fields) -> Fields:
-    """Return a document with dotted names, or unchanged if two names would be equal.
-
-    An object stays one if it is empty, or if its name is so long that repeating it would multiply the record's size.
-    """
-    flat: Fields = {}
-    return flat if _copy_flat(document, "", flat) == len(flat) else document
-
-
-def _copy_flat(source: Fields, prefix: str, flat: Fields) -> int:
-    """Copy the values of an object and of those within it, and return their number."""
-    count = len(source)
-    for key, value in source.items():
-        if type(value) is dict and value and len(prefix) + len(key) < limits.LOG_FLAT_PREFIX_CHARS_MAX:
-            count += _copy_flat(value, f"{prefix}{key}.", flat) - 1
-        else:
-            flat[prefix + key] = value
-    return count

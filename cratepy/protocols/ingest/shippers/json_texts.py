@@ -14,6 +14,7 @@ from cratepy.errors import BadRequest, BodyTooLarge
 from cratepy.protocols.ingest.allowances import too_large_for_memory
 from cratepy.protocols.ingest.fixed_tables import InvalidRecord, OversizedRecord
 from cratepy.protocols.ingest.invalid_text import REPAIR_WARNING, repair_json
+from cratepy.protocols.ingest.log_reader.fields import is_deeper
 from cratepy.protocols.ingest.shippers.records import LogRecords
 
 #: Stands for a text that is not JSON.
@@ -107,13 +108,4 @@ def _parse_chunk(
 def _is_too_deep(text: bytes, value: Any) -> bool:
     if text.count(b"{") + text.count(b"[") <= limits.LOG_RECORD_DEPTH_MAX:
         return False
-    level = [value]
-    for _ in range(limits.LOG_RECORD_DEPTH_MAX):
-        containers = (
-            container.values() if type(container) is dict else container
-            for container in level
-            if type(container) in (dict, list)
-        )
-        if not (level := [child for children in containers for child in children if type(child) in (dict, list)]):
-            return False
-    return True
+    return is_deeper(value, limits.LOG_RECORD_DEPTH_MAX)

@@ -18,13 +18,14 @@ from cratepy.protocols.ingest.allowances import Allowance
 from cratepy.protocols.ingest.batches import Batch, Outcome, shorten
 from cratepy.protocols.ingest.fixed_tables import InvalidRecord, MalformedRecord
 from cratepy.protocols.ingest.invalid_text import REPAIR_WARNING, repair_utf8
+from cratepy.protocols.ingest.log_reader.fields import Fields, flatten_all, put_field
+from cratepy.protocols.ingest.log_reader.records import read_records
+from cratepy.protocols.ingest.log_reader.times import read_times_ns
 from cratepy.protocols.ingest.protobuf.message_classes import declare_messages
 from cratepy.protocols.ingest.protobuf.message_reader import MessageReader, check_kind
-from cratepy.protocols.ingest.shippers.documents import flatten_all
 from cratepy.protocols.ingest.shippers.json_texts import PIECE_BYTES, parse_chunks, prepare_text
 from cratepy.protocols.ingest.shippers.parameters import Target
-from cratepy.protocols.ingest.shippers.records import ERROR_ATTRIBUTE, Fields, LogRecords, put_field
-from cratepy.protocols.ingest.shippers.times import read_times_ns
+from cratepy.protocols.ingest.shippers.records import ERROR_ATTRIBUTE, LogRecords
 
 TENANT_FIELD: Final = "loki.tenant"
 #: The fields that keep labels and a time that cannot be read.
@@ -222,8 +223,9 @@ def _add_entries(
     *,
     unit_ns: int | None = None,
 ) -> None:
-    times_ns = read_times_ns(unit_ns, times)
+    times_ns = read_times_ns(records.context, unit_ns, times)
     for time, time_ns, fields in zip(times, times_ns, attributes, strict=True) if None in times_ns else ():
         if time and time_ns is None:
             put_field(fields, TIME_ATTRIBUTE, str(time))
-    records.add(attributes, times_ns=times_ns, bodies=lines, origins=origins)
+    read = read_records(attributes, lines, times_ns, records.context, severities=records.list_severities(origins))
+    records.add(read, origins=origins)

@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from cratepy.errors import BadRequest
 from cratepy.protocols.ingest.allowances import Allowance
 from cratepy.protocols.ingest.batches import shorten
+from cratepy.protocols.ingest.log_reader.context import FieldNames
 from cratepy.records import dataclass
 from cratepy.types.epoch_units import NANOS_PER_UNIT
 
@@ -27,18 +28,9 @@ class Target:
     context: tuple[str, ...] = ()
     #: True if the sender may give one time to all lines that it reads at once, and send them in parts of any size.
     shares_times: bool = False
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class FieldNames:
-    """The fields that a sender has named. They are tried before the usual ones."""
-
-    time: tuple[str, ...] = ()
-    #: The nanoseconds in a unit of a time that is a number, or None if its size has to tell.
-    time_unit_ns: int | None = None
-    message: tuple[str, ...] = ()
-    #: Further fields that belong to the resource.
-    resource: frozenset[str] = frozenset()
+    #: False if nothing is to be taken from the bodies of the records.
+    reads_bodies: bool = True
+    is_fluent_bit: bool = False
 
 
 def read_field_names(parameters: Mapping[str, str]) -> FieldNames:

@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
-from functools import partial
 from itertools import repeat
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import numpy as np
 import pyarrow as pa
@@ -30,13 +28,13 @@ from cratepy.protocols.ingest.fixed_tables import (
     RecordCollector,
     encode_json,
 )
+from cratepy.protocols.ingest.log_reader import usual_fields as usual
+from cratepy.protocols.ingest.log_reader.context import ReadContext
+from cratepy.protocols.ingest.log_reader.fields import Fields, spell_long_integers
+from cratepy.protocols.ingest.log_reader.records import ReadRecords
 from cratepy.protocols.ingest.otlp.tables import LOGS
-from cratepy.protocols.ingest.shippers import usual_fields as usual
 from cratepy.protocols.ingest.shippers.object_examples import ObjectExamples
 from cratepy.protocols.ingest.shippers.parameters import Target
-
-#: The fields of a record or of a resource by name.
-Fields = dict[str, Any]
 
 #: The attribute that says why a line is stored as text, and the one for the sender's id of a record.
 ERROR_ATTRIBUTE: Final = "log.parse_error"
@@ -48,28 +46,29 @@ _DIGITS_TO_ZERO: Final = bytes.maketrans(b"123456789", b"0" * 9)
 _LONG_NUMBER: Final = b"0" * len(str(2**63))
 _COLUMNS: Final = ("severity_number", "severity_text", "body", "is_body_json", "attributes", "trace_id", "span_id")
 
-_read_severities: Final = partial(usual.read_repeated, usual.read_severity)
-_read_known_severities: Final = partial(usual.read_repeated, usual.read_known_severity)
-_name_levels: Final = partial(usual.read_repeated, usual.name_level)
-_read_severity_numbers: Final = partial(usual.read_repeated, usual.read_severity_number)
-
-_Value = TypeVar("_Value")
-
 
 class LogRecords:
     """The records of one request. Its methods raise like those of `RecordCollector`."""
 
     def __init__(self, target: Target) -> None:
         self.allowance = target.allowance
+        self.context = ReadContext(
+            now_us=target.now_us,
+            allowance=target.allowance,
+            reads_bodies=target.reads_bodies,
+            is_fluent_bit=target.is_fluent_bit,
+        )
         self._target = target
         self._collector = RecordCollector(target.schema, LOGS, target.allowance)
         self.outcome = self._collector.outcome
         self._columns: dict[str, list[Any]] = {name: [] for name in _COLUMNS}
         self._positions: list[int] = []
-        #: The sender's time of each record or 0, the sender's id of each, and the number of each one's resource.
+        #: The time of each record or 0, the sender's id of each, and the number of each one's resource.
         self._times_ns: list[int] = []
         self._ids: list[str | None] = []
         self._origins: list[int] = []
+        #: The indexes of the records whose times cannot prove a retry.
+        self._unproven: list[int] = []
         #: The JSON text, the service and the severity of each resource.
         self._resources: list[bytes] = []
         self._services: list[str | None] = []
@@ -90,40 +89,30 @@ class LogRecords:
         )
         return len(self._resources) - 1
 
-    def add(
-        self,
-        attributes: list[Fields],
-        *,
-        times_ns: Sequence[int | None],
-        bodies: Sequence[str | None],
-        origins: Sequence[int],
-        is_body_json: Sequence[bool] | None = None,
-        ids: Sequence[str | None] | None = None,
-    ) -> None:
-        """Add the next records. Their severities, trace ids and span ids are taken out of their attributes."""
-        count, present = len(attributes), set[str]().union(*attributes)
+    def list_severities(self, origins: Sequence[int]) -> list[str | None]:
+        """Return the severities that the resources with these numbers name."""
+        return list(map(self._severities.__getitem__, origins))
+
+    def add(self, read: ReadRecords, *, origins: Sequence[int], ids: Sequence[str | None] | None = None) -> None:
+        """Add the next records. ``origins`` has the numbers of their resources."""
+        attributes, count = read.merge_body_fields(), len(origins)
         last = self._collector.advance(count)
-        texts = take_field(attributes, present, usual.SEVERITY_FIELDS, _read_severities)
-        if None in texts:
-            take_field(attributes, present, usual.DOUBTFUL_SEVERITY_FIELDS, _read_known_severities, found=texts)
-            take_field(attributes, present, usual.SEVERITY_FIELDS, _name_levels, found=texts, is_kept=True)
-            texts = [text or self._severities[origin] for text, origin in zip(texts, origins, strict=True)]
-        numbers = usual.read_repeated(usual.number_severity, texts)
-        if "severity_number" in present:
-            given = take_field(attributes, present, ("severity_number",), _read_severity_numbers)
-            numbers = [explicit or named for explicit, named in zip(given, numbers, strict=True)]
         columns = self._columns
-        columns["severity_text"] += texts
-        columns["severity_number"] += numbers
-        columns["trace_id"] += take_field(attributes, present, usual.TRACE_FIELDS, partial(usual.read_ids, 32))
-        columns["span_id"] += take_field(attributes, present, usual.SPAN_FIELDS, partial(usual.read_ids, 16))
+        columns["severity_text"] += read.severity_texts
+        columns["severity_number"] += read.severity_numbers
+        columns["trace_id"] += read.trace_ids
+        columns["span_id"] += read.span_ids
         encoded = _encode_objects(attributes)
         self.allowance.take(_RECORD_BYTES * count + JSON_FACTOR * sum(map(len, encoded)))
         self._attribute_examples.add(attributes)
         columns["attributes"] += encoded
-        columns["body"] += bodies
-        columns["is_body_json"] += is_body_json or repeat(False, count)
-        self._times_ns += [time_ns or 0 for time_ns in times_ns]
+        columns["body"] += read.bodies
+        columns["is_body_json"] += read.is_body_json
+        self._times_ns += [time_ns or 0 for time_ns in read.times_ns]
+        if read.sent_ns != read.times_ns:
+            # Any time tells apart the records that have one id.
+            proofs = enumerate(zip(read.sent_ns, ids or repeat(None), strict=False), len(self._ids))
+            self._unproven += [index for index, proof in proofs if not any(proof)]
         self._ids += ids or repeat(None, count)
         self._origins += origins
         self._positions += range(last - count + 1, last + 1)
@@ -146,6 +135,8 @@ class LogRecords:
         target, collector = self._target, self._collector
         times_ns, positions = np.array(self._times_ns, np.int64), np.array(self._positions)
         times_us = np.where(times_ns > 0, times_ns // 1000, target.now_us)
+        if self._unproven:
+            times_ns[self._unproven] = 0
         # A retry of records with ids is recognized by their columns.
         tuples_max = 0 if any(self._ids) else target.tuples_max
         if self._positions and (len(positions) <= tuples_max or LOGS.find_key(target.keys)):
@@ -214,53 +205,6 @@ def _encode_objects(objects: list[Fields]) -> list[bytes]:
     if _LONG_NUMBER in b"".join(texts).translate(_DIGITS_TO_ZERO):
         for index, text in enumerate(texts):
             if _LONG_NUMBER in text.translate(_DIGITS_TO_ZERO):
-                objects[index] = _spell_long_integers(objects[index])
+                objects[index] = spell_long_integers(objects[index])
                 texts[index] = encode_json(objects[index])
     return texts
-
-
-def _spell_long_integers(value: Any) -> Any:
-    """Return a value with strings for its integers beyond 64 bits. The decoder has limited its depth."""
-    if type(value) is dict:
-        return {key: _spell_long_integers(child) for key, child in value.items()}
-    if type(value) is list:
-        return list(map(_spell_long_integers, value))
-    return str(value) if type(value) is int and not -(2**63) <= value < 2**63 else value
-
-
-def take_field(
-    records: list[Fields],
-    present: set[str],
-    names: Sequence[str],
-    read: Callable[[list[Any]], list[_Value | None]],
-    *,
-    found: list[_Value | None] | None = None,
-    is_kept: bool = False,
-) -> list[_Value | None]:
-    """Return for each record the first of the named fields that ``read`` accepts, and remove that field from it.
-
-    ``read`` converts the values of one field, and gives None for those that do not fit. ``present`` has at least the
-    names that occur. With ``found``, only its gaps are filled, in place.
-    """
-    found = [None] * len(records) if found is None else found
-    for name in filter(present.__contains__, names):
-        if not (gaps := found.count(None)):
-            break
-        values = read(list(map(dict.get, records, repeat(name))))
-        if gaps == len(found) and None not in values and not is_kept:
-            deque(map(dict.pop, records, repeat(name)), maxlen=0)
-            found[:] = values
-            break
-        for index, value in enumerate(values):
-            if value is not None and found[index] is None:
-                found[index] = value
-                if not is_kept:
-                    del records[index][name]
-    return found
-
-
-def put_field(fields: Fields, name: str, value: Any) -> None:
-    """Add a field without replacing another value. If the name is in use, a number is appended to it."""
-    while fields.get(name, value) != value:
-        name = f"{name}_{len(fields)}"
-    fields[name] = value

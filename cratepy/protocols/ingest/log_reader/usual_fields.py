@@ -9,15 +9,25 @@ import re
 from collections.abc import Callable, Mapping
 from typing import Any, Final, TypeVar
 
-TIME_FIELDS: Final = (
+#: The fields in which a logger or a shipper says when it has made a record.
+SENT_TIME_FIELDS: Final = (
     *("@timestamp", "timestamp", "time", "ts", "_time", "@t", "timereported", "ISODATE", "__REALTIME_TIMESTAMP"),
-    *("datetime", "asctime", "date"),
+    *("asctime", "Timestamp", "timeMillis", "t.$date", "record.time.timestamp", "time_iso8601", "time_local"),
 )
-MESSAGE_FIELDS: Final = ("message", "msg", "log", "body", "_msg", "MESSAGE", "short_message", "@m", "@message", "event")
+#: These may be any date that an application logs, such as that of an order.
+DOUBTFUL_TIME_FIELDS: Final = ("datetime", "date", "t")
+TIME_FIELDS: Final = (*SENT_TIME_FIELDS, *DOUBTFUL_TIME_FIELDS)
+MESSAGE_FIELDS: Final = (
+    *("message", "msg", "log", "body", "_msg", "MESSAGE", "short_message", "@m", "@message", "event"),
+    *("Message", "RenderedMessage", "record.message"),
+)
 SEVERITY_FIELDS: Final = (
     *("severity_text", "log.level", "level", "severity", "levelname", "loglevel", "log_level", "lvl", "@l", "LEVEL"),
-    *("detected_level", "syslogseverity-text", "PRIORITY"),
+    *("detected_level", "syslogseverity-text", "PRIORITY", "level_name", "LogLevel", "logLevel", "Level", "@level"),
+    *("error_severity", "record.level.name"),
 )
+#: In a record with all of these, ``s`` is the severity.
+MONGODB_FIELDS: Final = frozenset({"s", "c", "ctx"})
 #: These fields often mean something else, so they count only if they name a severity.
 DOUBTFUL_SEVERITY_FIELDS: Final = ("priority",)
 TRACE_FIELDS: Final = ("trace_id", "trace.id", "traceId", "traceID", "traceid", "TraceId", "otelTraceID", "@tr")
@@ -38,17 +48,21 @@ _RESOURCE_PREFIXES: Final = (
 _SEVERITY_NUMBERS: Final = {
     name: number
     for number, names in {
-        1: "trace trc finest verbose",
-        5: "debug dbg fine d",
-        9: "info inf information informational i",
+        1: "trace trc trce trac finest finer verbose vrb silly",
+        5: "debug dbg dbug debu fine config d",
+        9: "info inf information informational log note system success i",
         10: "notice",
-        13: "warn warning wrn w",
-        17: "error err eror severe e",
-        18: "crit critical",
+        13: "warn warning wrn deprecated w",
+        17: "error err eror erro fail severe e",
+        18: "crit critical dpanic",
         19: "alert",
-        21: "fatal ftl panic emerg emergency f",
+        21: "fatal ftl fata panic pani emerg emergency f",
     }.items()
     for name in names.split()
+} | {"recoverable fatal error": 17, "fatal error": 21, "parse error": 21}
+#: The names that mean a level in the head of a line. The others are too common as words, and need more evidence.
+LEVEL_WORDS: Final = frozenset(name for name in _SEVERITY_NUMBERS if len(name) > 1 and name.isalpha()) - {
+    *("config", "log", "note", "system", "success", "deprecated")
 }
 #: The levels of syslog, the journal and GELF, and those of Pino and Bunyan.
 _NUMBERED_LEVELS: Final = {

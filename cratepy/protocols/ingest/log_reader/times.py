@@ -1,0 +1,178 @@
+"""Reads the time of a log record, which is a text or a number of some unit since 1970."""
+
+from __future__ import annotations
+
+import re
+from datetime import UTC, datetime, timedelta
+from decimal import Decimal
+from functools import partial
+from itertools import compress, count, repeat
+from typing import Any, Final
+
+import numpy as np
+import pyarrow as pa
+
+from cratepy.errors import CrateError
+from cratepy.protocols.ingest.log_reader import usual_fields as usual
+from cratepy.protocols.ingest.log_reader.context import FieldNames, ReadContext
+from cratepy.protocols.ingest.log_reader.fields import Fields, take_field
+from cratepy.protocols.ingest.log_reader.time_notations import parse_notation
+from cratepy.types.epoch_units import NANOS_PER_UNIT, guess_unit
+from cratepy.types.parsing import parse_timestamp
+from cratepy.types.temporal import MICROS
+
+_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
+_LOCAL_EPOCH: Final = _EPOCH.replace(tzinfo=None)
+_MICROSECOND: Final = timedelta(microseconds=1)
+_NUMBER: Final = re.compile(r"[0-9]{1,20}(?:\.[0-9]{1,20})?")
+_ISO_TIME: Final = re.compile(
+    r"\d{4}-\d\d-\d\d[T ]\d\d:\d\d:\d\d(?:[.,]\d{1,6}(\d{0,3})\d*)?(?:Z|[+-][\d:]+)?", re.ASCII
+)
+#: Go writes the name of a zone after its offset.
+_ZONE_NAME: Final = re.compile(r"(?<=[+-]\d{4}) [A-Z]{3,5}\Z")
+_SHORTEST_CHARS, _TEXT_CHARS_MAX = len("2026-01-01T00:00:00Z"), 64
+#: With fewer values, setting up an array costs more than it saves.
+_ARRAY_VALUES_MIN: Final = 16
+#: A duration of a few seconds in nanoseconds is as large as a time in seconds. So a whole number of that size counts as
+#: a time only from the year 2020 on, and any other number from 2001 on.
+_FIRST_WHOLE_SECOND_NS, _FIRST_NUMBER_NS = 1_577_836_800 * 10**9, 10**18
+_AT_TIME: Final = usual.SENT_TIME_FIELDS.index("time")
+_BEFORE_TIME, _AFTER_TIME = usual.SENT_TIME_FIELDS[:_AT_TIME], usual.SENT_TIME_FIELDS[_AT_TIME + 1 :]
+_SECONDS, _NANOS = "instant.epochSecond", "instant.nanoOfSecond"
+
+Times = list[int | None]
+
+
+def take_times(
+    records: list[Fields], present: set[str], names: FieldNames, context: ReadContext, *, found: Times | None = None
+) -> tuple[Times, Times]:
+    """Take the time out of each record. Return all times, and those that tell when a record was logged or shipped.
+
+    With ``found``, only its gaps are filled, in place.
+    """
+    found = take_field(records, present, names.time, partial(read_times_ns, context, names.time_unit_ns), found=found)
+    unit_ns = None if names.time else names.time_unit_ns
+    take, read = partial(take_field, records, present, found=found), partial(read_times_ns, context, unit_ns)
+    read_time = read if unit_ns else partial(_read_unless_durations, context)
+    take(_BEFORE_TIME, read)
+    if not present.isdisjoint(_AFTER_TIME):  # Any of these is more certain than a number that is called time.
+        take(("time",), lambda values: read_time(usual.read_texts(values)))
+        take(_AFTER_TIME, read)
+    take(("time",), read_time)
+    if None not in found:
+        return found, found
+    if _SECONDS in present:
+        _take_instants(records, found, context)
+    # Fluent Bit calls its own time "date", and writes it as seconds with a fraction.
+    is_stamped = [
+        type(record.get("date")) is float and (context.is_fluent_bit or "log" in record) for record in records
+    ]
+    sent_ns = found.copy()
+    take(usual.DOUBTFUL_TIME_FIELDS, read)
+    for index in compress(count(), is_stamped):
+        if "date" not in records[index]:
+            sent_ns[index] = found[index]
+    return found, sent_ns
+
+
+def _take_instants(records: list[Fields], found: Times, context: ReadContext) -> None:
+    """Take the times that Log4j's JSON layout writes as two numbers."""
+    for index, record in enumerate(records):
+        if found[index] is None and type(record.get(_SECONDS)) is type(record.get(_NANOS)) is int:
+            found[index] = read_time_ns(context, 1, record[_SECONDS] * 10**9 + record[_NANOS])
+            if found[index] is not None:
+                del record[_SECONDS], record[_NANOS]
+
+
+def _read_unless_durations(context: ReadContext, values: list[Any]) -> Times:
+    """Return the times of a field that may be a duration. A number counts only if it is a time of recent years."""
+    times_ns = read_times_ns(context, None, values)
+    known, last_ns = list(filter(None, times_ns)), (context.now_us + MICROS.per_day) * 1000
+    if known and (min(known) < _FIRST_WHOLE_SECOND_NS or max(known) > last_ns):
+        for index, (value, time_ns) in enumerate(zip(values, times_ns, strict=True)):
+            if time_ns is not None and ":" not in str(value):
+                first_ns = _FIRST_WHOLE_SECOND_NS if str(value) == str(time_ns // 10**9) else _FIRST_NUMBER_NS
+                times_ns[index] = time_ns if first_ns <= time_ns <= last_ns else None
+    return times_ns
+
+
+def read_head_time_ns(text: str, context: ReadContext) -> int | None:
+    """Return the time at the head of a line. Only in a file does a time of day count without its date."""
+    if ":" not in text:
+        return read_time_ns(context, None, float(text))
+    time_ns = _parse_iso(text, context) or parse_notation(text, context, needs_day=not context.is_file)
+    return time_ns if time_ns is not None and 0 < time_ns < 2**63 else None
+
+
+def read_times_ns(context: ReadContext, unit_ns: int | None, values: list[Any]) -> list[int | None]:
+    """Return the result of :func:`read_time_ns` for each value. Times of one usual form are converted together."""
+    if len(values) >= _ARRAY_VALUES_MIN and (times_ns := _convert_together(context, unit_ns, values)) is not None:
+        return times_ns
+    return list(map(read_time_ns, repeat(context), repeat(unit_ns), values))
+
+
+def _convert_together(context: ReadContext, unit_ns: int | None, values: list[Any]) -> list[Any] | None:
+    """Return the times of texts with a zone, or of integers of one unit. Return None unless all are valid."""
+    kinds = set(map(type, values))
+    try:
+        if kinds == {str} and not "".join(values).isdecimal():
+            times = pa.array(values, pa.string()).cast(pa.timestamp("ns", "UTC")).to_numpy().view(np.int64)
+            return times.tolist() if times.min() > 0 and min(map(len, values)) >= _SHORTEST_CHARS else None
+        numbers = np.array(list(map(int, values)), np.int64) if kinds in ({str}, {int}) else None
+    except (ValueError, OverflowError):
+        return None
+    if numbers is None:
+        return None
+    least, most = int(numbers.min()), int(numbers.max())
+    first_ns, last_ns = read_time_ns(context, unit_ns, least), read_time_ns(context, unit_ns, most)
+    if first_ns is None or last_ns != most * (first_ns // least):
+        return None
+    return list((numbers * (first_ns // least)).tolist())
+
+
+def read_time_ns(context: ReadContext, unit_ns: int | None, value: Any) -> int | None:
+    """Return a time in nanoseconds since 1970, or None if the value is no time between then and the year 2262.
+
+    A text without a zone is in that of the context. Without ``unit_ns``, the size of a number tells its unit.
+    """
+    time_ns = None
+    if type(value) is int:
+        time_ns = _scale(value, unit_ns)
+    elif type(value) is float:
+        time_ns = _scale(Decimal(repr(value)), unit_ns)
+    elif type(value) is str and len(value) <= _TEXT_CHARS_MAX:
+        if value.isdecimal():
+            time_ns = _scale(int(value), unit_ns)
+        else:
+            time_ns = _scale(Decimal(value), unit_ns) if _NUMBER.fullmatch(value) else _parse_text(value, context)
+    return time_ns if time_ns is not None and 0 < time_ns < 2**63 else None
+
+
+def _scale(number: int | Decimal, unit_ns: int | None) -> int | None:
+    if unit_ns is not None:
+        return int(number * unit_ns)
+    return None if (unit := guess_unit(number)) is None else int(number * NANOS_PER_UNIT[unit])
+
+
+def _parse_text(text: str, context: ReadContext) -> int | None:
+    if ":" not in text:
+        return None  # A date alone would put all records of a day at midnight.
+    if time_ns := _parse_iso(text, context) or parse_notation(text, context, needs_day=True):
+        return time_ns
+    try:
+        return parse_timestamp(_ZONE_NAME.sub("", text), keeps_zone=True, unit=MICROS) * 1000
+    except (ValueError, OverflowError, CrateError):
+        return None
+
+
+def _parse_iso(text: str, context: ReadContext) -> int | None:
+    if (found := _ISO_TIME.fullmatch(text)) is None:
+        return None
+    try:
+        moment = datetime.fromisoformat(text)
+    except ValueError:
+        return None
+    time_us = (moment - (_EPOCH if moment.tzinfo else _LOCAL_EPOCH)) // _MICROSECOND
+    if moment.tzinfo is None and context.zone is not None:
+        time_us = int(context.zone.from_local(time_us, MICROS))
+    return time_us * 1000 + (int(found[1].ljust(3, "0")) if found[1] else 0)
