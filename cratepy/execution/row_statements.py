@@ -8,8 +8,6 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
-import pyarrow as pa
-
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import CLIENT_DISCONNECTED, CrateError, JobKilled
 from cratepy.execution.commands.statements import classify_plan
@@ -29,7 +27,7 @@ class RowStatement(NamedTuple):
     context: StatementContext
     rows: Sequence[Sequence[Any]]
     #: The ids of the rows, in place of generated ones.
-    ids: pa.StringArray | None = None
+    ids: list[str] | None = None
 
 
 class RowStatements:

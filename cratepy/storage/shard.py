@@ -59,7 +59,7 @@ from cratepy.storage.read.scanning import ChooseBlocks, LiveBlock, live_blocks, 
 from cratepy.storage.replica.change_feed import ChangeFeed
 from cratepy.storage.replica.follower import PrimaryHistory
 from cratepy.storage.replica.replication import ShardReplication
-from cratepy.storage.rows.tuple_rows import TupleRow
+from cratepy.storage.rows.tuple_rows import TupleRow, TupleRows
 from cratepy.storage.segment.blocks import Layout
 from cratepy.storage.segment.cold_segments import ColdSegments
 from cratepy.storage.segment.segment import LiveSegment, Segment, verify_segment
@@ -274,14 +274,12 @@ class Shard:
         """
         return self._writer.write_row(id, row, primary_term=primary_term, is_awaited=is_awaited, operation=operation)
 
-    def write_rows(
-        self, rows: Sequence[tuple[str, TupleRow]], are_new: list[bool], *, primary_term: int, is_awaited: bool
-    ) -> None:
-        """Insert a few rows like :meth:`write_row`, and append to ``are_new`` for each whether it was written.
+    def write_rows(self, rows: TupleRows, *, primary_term: int, is_awaited: bool) -> list[bool]:
+        """Insert a few rows like :meth:`write_row`, and return for each whether it was written.
 
-        If this raises, ``are_new`` tells how far it has got.
+        If this raises, none was.
         """
-        self._writer.write_rows(rows, are_new, primary_term=primary_term, is_awaited=is_awaited)
+        return self._writer.write_rows(rows, primary_term=primary_term, is_awaited=is_awaited)
 
     # --- replication ---
 

@@ -13,7 +13,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import field, replace
-from functools import partial
 from typing import Any
 
 import pyarrow as pa
@@ -24,7 +23,7 @@ from cratepy.errors import CrateError, DuplicateKey, OutcomeUnknown, StaleRoutin
 from cratepy.execution.writes.block_writer import DUPLICATE_KEY_MESSAGE, BlockOutcome, BlockWriter, first_error
 from cratepy.execution.writes.routing.pending import PendingWrite, resolve_outcome
 from cratepy.execution.writes.routing.router import WriteRouter
-from cratepy.execution.writes.rows.identity import TakeIds, set_ids
+from cratepy.execution.writes.rows.identity import TakeIds, set_ids, share_partition
 from cratepy.execution.writes.rows.layout import LayoutCache
 from cratepy.execution.writes.rows.program import RowInsert, RowProgramCache, compile_row_insert, insert_program
 from cratepy.execution.writes.rows.row_block import RowBlock
@@ -37,7 +36,7 @@ from cratepy.model.plan.plans import InsertPlan, StatementContext
 from cratepy.model.settings.access_paths import Declined
 from cratepy.records import dataclass
 from cratepy.shards.primary.writer import PrimaryWriter
-from cratepy.storage.rows.tuple_rows import TupleRow, tuples_to_batch
+from cratepy.storage.rows.tuple_rows import TupleRows, tuples_to_batch
 from cratepy.storage.shard import Shard
 
 
@@ -48,9 +47,9 @@ class StartedRows:
     plan: InsertPlan
     context: StatementContext
     insert: RowInsert
-    rows: list[tuple[str, TupleRow]]
-    #: The ids that the caller has given in place of generated ones.
-    ids: pa.StringArray | None
+    rows: TupleRows
+    #: True if the caller has given the ids, in place of generated ones.
+    has_given_ids: bool
     #: The local primaries without replicas that have decided some rows, each with the translog position to wait for.
     positions: list[tuple[Shard, int]] = field(default_factory=list)
     #: The rows that they have decided, and those of them whose key exists.
@@ -94,7 +93,7 @@ class FewRowsWriter:
         plan: InsertPlan,
         context: StatementContext,
         parameter_rows: Sequence[Sequence[Any]],
-        ids: pa.StringArray | None = None,
+        ids: list[str] | None = None,
     ) -> StartedRows | Declined | None:
         """Complete the plan's rows for each row of parameters, and hand them to their shards without waiting.
 
@@ -106,11 +105,11 @@ class FewRowsWriter:
             return None
         if (insert := self.find_program(plan)) is None:
             return NEEDS_COLUMNS
-        take_ids: TakeIds = self._blocks.row_ids(insert.layout, context) if ids is None else lambda _: ids.to_pylist()
+        take_ids: TakeIds = self._blocks.row_ids(insert.layout, context) if ids is None else lambda _: ids
         rows = insert.build_rows(context, parameter_rows, take_ids)
         if rows is None or (shards := self._group_by_shard(insert, rows)) is None:
             return NEEDS_COLUMNS
-        started, state, others = StartedRows(plan, context, insert, rows, ids), self._cluster.state, []
+        started, state, others = StartedRows(plan, context, insert, rows, ids is not None), self._cluster.state, []
         for shard_key, definition, shard, indexes in shards:
             copy, term = self._router.local_primary(state, definition, shard)
             if copy is None or copy.global_checkpoint is not None:
@@ -124,41 +123,46 @@ class FewRowsWriter:
         return started
 
     def _group_by_shard(
-        self, insert: RowInsert, rows: Sequence[tuple[str, TupleRow]]
+        self, insert: RowInsert, rows: TupleRows
     ) -> list[tuple[int, TableDefinition, int, list[int]]] | None:
         """Return each shard's key, definition, number and rows, or None if a partition is missing or blocked."""
-        state, by_key = self._cluster.state, dict[int, list[int]]()
-        for index, (row_id, row) in enumerate(rows):
-            by_key.setdefault(insert.shard_key_of(state, row_id, row), []).append(index)
-        shards = []
+        state, table = self._cluster.state, insert.layout.definition
+        shards: dict[int, tuple[int, TableDefinition, int, list[int]]] = {}
         try:
-            for shard_key, indexes in by_key.items():
-                definition, shard = resolve_shard_key(state, insert.layout.definition, shard_key)
-                check_blocks(definition, "INSERT")
-                shards.append((shard_key, definition, shard, indexes))
+            for index in range(len(rows)):
+                if (shard_key := insert.shard_key_of(state, *rows.at(index))) not in shards:
+                    definition, shard = resolve_shard_key(state, table, shard_key)
+                    check_blocks(definition, "INSERT")
+                    if not index and definition.shards == 1 and share_partition(insert.layout, rows):
+                        return [(shard_key, definition, shard, list(range(len(rows))))]
+                    shards[shard_key] = shard_key, definition, shard, []
+                shards[shard_key][-1].append(index)
         except CrateError:
             return None
-        return shards
+        return list(shards.values())
 
     def _write_locally(self, started: StartedRows, copy: Shard, primary_term: int, indexes: list[int]) -> None:
         """Write some rows to a primary on this node that has no replicas."""
-        rows = started.rows if len(indexes) == len(started.rows) else [started.rows[index] for index in indexes]
+        rows = started.rows if len(indexes) == len(started.rows) else started.rows.take(indexes)
         are_new = self._primary.insert_rows_nowait(copy, rows, primary_term=primary_term)
-        if are_new:
-            started.positions.append((copy, copy.position))
-            started.decided += indexes[: len(are_new)]
+        if are_new is None:
+            started.unwritten += indexes
+            return
+        started.positions.append((copy, copy.position))
+        started.decided += indexes
         if not all(are_new):
-            started.duplicates += [index for index, is_new in zip(indexes, are_new, strict=False) if not is_new]
-        started.unwritten += indexes[len(are_new) :]
+            started.duplicates += [index for index, is_new in zip(indexes, are_new, strict=True) if not is_new]
 
     def _send_singly(self, started: StartedRows, shard_key: int, indexes: list[int]) -> int:
         """Start single-row writes of a shard's rows, up to the first that has to wait. Return their number."""
-        if len({started.rows[index][0] for index in indexes}) < len(indexes):
+        if len({started.rows.ids[index] for index in indexes}) < len(indexes):
             return 0  # One request can overtake another, and only a block keeps the order of the rows of one key.
         definition = started.insert.layout.definition
         for sent, index in enumerate(indexes):
             try:
-                pending = self._router.write_row_nowait(definition, shard_key, "insert", *started.rows[index], _count)
+                pending = self._router.write_row_nowait(
+                    definition, shard_key, "insert", *started.rows.at(index), _count
+                )
             except (CrateError, StaleRouting):
                 return sent
             if pending is None:
@@ -200,7 +204,7 @@ class FewRowsWriter:
                     (unwritten if count is None else duplicates).append(index)
         if started.insert.change is not None:
             unwritten += duplicates
-        elif started.insert.skips_duplicates or started.ids is not None:
+        elif started.insert.skips_duplicates or started.has_given_ids:
             outcome.skipped.update(duplicates)
         else:
             outcome.errors.update({index: DuplicateKey(DUPLICATE_KEY_MESSAGE) for index in duplicates})
@@ -210,12 +214,13 @@ class FewRowsWriter:
 
     async def _write_as_block(self, started: StartedRows, indexes: list[int], outcome: BlockOutcome) -> None:
         """Write some of the complete rows on the columnar path, which waits and retries, and add to the outcome."""
-        layout = started.insert.layout
-        batch = tuples_to_batch(layout.schema, [started.rows[index][1].values for index in indexes])
+        layout, rows = started.insert.layout, started.rows.take(indexes)
+        batch = tuples_to_batch(layout.schema, rows.values)
         block = RowBlock(layout, len(indexes), dict(zip(layout.by_oid, batch.columns, strict=True)))
         block.paths = started.context
-        set_ids(block, partial(_list_ids, started.rows, indexes))
-        program = replace(insert_program(started.plan), ids=None if started.ids is None else started.ids.take(indexes))
+        set_ids(block, lambda _: list(rows.ids))
+        ids = pa.array(rows.ids, pa.string()) if started.has_given_ids else None
+        program = replace(insert_program(started.plan), ids=ids)
         try:
             rest = await self._blocks.write(program, block, started.context)
         except CrateError as error:  # The caller has to learn that the other rows were written.
@@ -229,7 +234,3 @@ class FewRowsWriter:
 
 def _count(is_refused: bool) -> int:
     return 0 if is_refused else 1
-
-
-def _list_ids(rows: Sequence[tuple[str, TupleRow]], indexes: Sequence[int], _count: int) -> list[str]:
-    return [rows[index][0] for index in indexes]

@@ -116,7 +116,7 @@ class InsertExecutor:
         layout = insert.layout
         if (rows := insert.build_rows(context, (context.parameters,), self._blocks.row_ids(layout, context))) is None:
             return NEEDS_COLUMNS
-        (row,) = rows
+        row = rows.at(0)
         if insert.change is not None:
             return self._changes.begin_change(insert.change, *row, context)
         outcome_of = count_unless_refused if insert.skips_duplicates else _duplicate_is_error

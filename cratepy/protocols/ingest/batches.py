@@ -139,7 +139,7 @@ class TupleBatch:
     shape: tuple[Any, ...]
     #: Returns the name and the Arrow type of each column. Objects have the type None, and are JSON texts.
     list_columns: Callable[[], Mapping[str, pa.DataType | None]]
-    rows: list[list[Any]]
+    rows: Sequence[Sequence[Any]]
     #: Returns the rows at some ascending indexes as a batch. Its ``on_duplicate`` is not FAIL.
     to_batch: Callable[[Sequence[int]], TableBatch]
     #: If the rows of one point are merged: the first columns, which say what point a row belongs to.

@@ -80,7 +80,7 @@ async def execute_insert(
         compiled = await target.compile(insert)
         result: BatchResult | None = None
         if flat is not None and (parameters := list_rows(compiled.plan, rows, flat)) is not None:
-            (result,) = await session.insert_rows([(compiled, parameters, ids)])
+            (result,) = await session.insert_rows([(compiled, parameters, None if ids is None else ids.to_pylist())])
         if result is None:
             result = await session.insert_batch(compiled, rows, flat, ids=ids)
     except CrateError as error:

@@ -7,7 +7,7 @@ that have an error or whose key exists, are handed back as batches for ``writer`
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 import orjson
@@ -64,7 +64,7 @@ class TupleWriter:
                 rest.append(batch.to_batch(range(len(batch.rows))))
                 continue
             rows, sources = _join_rows(batch) if batch.has_gaps and prepared.may_join_rows else (batch.rows, None)
-            ids = None if batch.ids is None else batch.ids.ids
+            ids = None if batch.ids is None else batch.ids.ids.to_pylist()
             statements.append((prepared.compiled, _decode_objects(rows, prepared.objects), ids))
             sent.append((batch, sources))
         for (batch, sources), result in zip(sent, await session.insert_rows(statements), strict=True):
@@ -108,14 +108,14 @@ def _may_join_rows(table: TableDefinition, columns: Mapping[str, pa.DataType | N
     return list_fixed_columns(table) - {PARTITION_COLUMN} == {name for name in point if columns[name] is not None}
 
 
-def _join_rows(batch: TupleBatch) -> tuple[Sequence[list[Any]], list[list[int]] | None]:
+def _join_rows(batch: TupleBatch) -> tuple[Sequence[Sequence[Any]], list[list[int]] | None]:
     """Return one row for each point with the indexes of its sources, or all rows and None if a field is given twice.
 
     Telegraf sends the fields of ``system`` and ``swap`` in several lines.
     """
     width, points = len(batch.point_columns), dict[tuple[Any, ...], tuple[list[Any], list[int]]]()
     for index, row in enumerate(batch.rows):
-        joined, sources = points.setdefault(tuple(row[:width]), (row.copy(), []))
+        joined, sources = points.setdefault(tuple(row[:width]), (list(row), []))
         for place in range(width, len(row)) if sources else ():
             if row[place] is not None:
                 if joined[place] is not None:
@@ -125,14 +125,13 @@ def _join_rows(batch: TupleBatch) -> tuple[Sequence[list[Any]], list[list[int]] 
     return [joined for joined, _ in points.values()], [sources for _, sources in points.values()]
 
 
-def _decode_objects(rows: Sequence[list[Any]], places: Sequence[int]) -> list[list[Any]]:
-    """Return copies of the rows with objects in place of their JSON texts."""
-    copies = list(map(list.copy, rows))
+def _decode_objects(rows: Sequence[Sequence[Any]], places: Sequence[int]) -> list[tuple[Any, ...]]:
+    """Return the rows with objects in place of their JSON texts. Rows with equal texts share their object."""
+    columns: list[Iterable[Any]] = list(zip(*rows, strict=True))
     for place in places:
-        for row in copies:
-            if row[place] is not None:
-                row[place] = orjson.loads(row[place])
-    return copies
+        texts = set(columns[place]) - {None}
+        columns[place] = map(dict(zip(texts, map(orjson.loads, texts), strict=True)).get, columns[place])
+    return list(zip(*columns, strict=True))
 
 
 def _list_unwritten(

@@ -889,7 +889,7 @@ class Session:
             self._record_write(compiled.plan)
 
     async def insert_rows(
-        self, statements: Sequence[tuple[CompiledStatement, Sequence[Sequence[Any]], pa.StringArray | None]]
+        self, statements: Sequence[tuple[CompiledStatement, Sequence[Sequence[Any]], list[str] | None]]
     ) -> list[BatchResult | None]:
         """Run INSERTs for a few rows of parameters each. One whose result is None has to be run as a batch instead."""
         if self.settings.is_read_only:

@@ -31,7 +31,7 @@ from cratepy.model.catalog.table_blocks import check_blocks
 from cratepy.model.series_rows import SeriesRows
 from cratepy.shards.primary.durability import Durability
 from cratepy.storage.operations import WriteBatch, WriteResult
-from cratepy.storage.rows.tuple_rows import TupleRow
+from cratepy.storage.rows.tuple_rows import TupleRow, TupleRows
 from cratepy.storage.shard import Shard
 from cratepy.storage.store import ShardStore
 from cratepy.tasks import run_in_thread
@@ -104,19 +104,17 @@ class PrimaryWriter:
         self._unchecked_bytes += written[0] - before
         return written[0], False
 
-    def insert_rows_nowait(self, copy: Shard, rows: Sequence[tuple[str, TupleRow]], *, primary_term: int) -> list[bool]:
+    def insert_rows_nowait(self, copy: Shard, rows: TupleRows, *, primary_term: int) -> list[bool] | None:
         """Insert a few rows inline into a primary without replicas. Return for each whether its id was new.
 
-        The list ends before the first row that would have to wait or that has an error. That row and the later ones are
-        not written. This does not wait for durability.
+        Return None, writing nothing, if a row would have to wait or has an error. This does not wait for durability.
         """
-        are_new: list[bool] = []
         if copy.is_over_quota or copy.is_idle or self._looks_full(is_small=True):
-            return are_new
-        before = copy.position
+            return None
+        before, are_new = copy.position, None
         with contextlib.suppress(CrateError, StaleRouting):  # The caller's next attempt gets the error again.
             self._check_blocks(copy.definition, "insert")
-            run_if_warm(copy.write_rows, rows, are_new, primary_term=primary_term, is_awaited=copy.is_synchronous)
+            are_new = run_if_warm(copy.write_rows, rows, primary_term=primary_term, is_awaited=copy.is_synchronous)
         self._unchecked_bytes += copy.position - before
         return are_new
 

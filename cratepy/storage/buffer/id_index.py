@@ -15,7 +15,7 @@ One thread adds and any thread may read: the runs are replaced as a whole, and a
 from __future__ import annotations
 
 import bisect
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Final
 
 import numpy as np
@@ -108,6 +108,14 @@ class IdIndex:
                 while at >= 0 and run[at] | _ROW_MASK == last:
                     yield run[at] & _ROW_MASK
                     at -= 1
+
+    def may_have_any(self, hashes: Iterable[int]) -> bool:
+        """Return True if :meth:`find` yields a row for one of a few hashes."""
+        if (known := self._filter) is None:
+            return False
+        view, shift = known.view, known.shift
+        passed = [id_hash for id_hash in hashes if view[id_hash >> shift + 3] >> (id_hash >> shift & 7) & 1]
+        return any(True for id_hash in passed for _ in self.find(id_hash))
 
     def find_many(self, hashes: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
         """Return the indexes of the ``hashes`` that may be present, and the newest row for each (both int64, in no

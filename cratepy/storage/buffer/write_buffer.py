@@ -40,7 +40,7 @@ from cratepy.storage.io.hashing import hash_id, hash_ids
 from cratepy.storage.rows.cells import CellReader, cast_stored_column, cell_reader
 from cratepy.storage.rows.ids import IdArray
 from cratepy.storage.rows.missing_values import fill_missing
-from cratepy.storage.rows.tuple_rows import CONVERSION_ERRORS, VALUE_BYTES, TupleBlock, TupleRow
+from cratepy.storage.rows.tuple_rows import CONVERSION_ERRORS, VALUE_BYTES, TupleBlock, TupleRow, TupleRows
 from cratepy.storage.segment.blocks import (
     ID,
     PRIMARY_TERM,
@@ -144,6 +144,13 @@ class RowVersions:
         seq_nos.append(version_info[0])
         primary_terms.append(version_info[1])
         versions.append(version_info[2])
+
+    def append_new(self, seq_nos: range, primary_term: int) -> None:
+        """Do what :meth:`append` does for several rows of version 1."""
+        added = list(seq_nos), [primary_term] * len(seq_nos), [1] * len(seq_nos)
+        for numbers, more in zip((self.seq_nos, self.primary_terms, self.versions), added, strict=True):
+            assert type(numbers) is array
+            numbers.fromlist(more)
 
     def numbers_of(self, source: str) -> Numbers:
         """Return the values of ``_seq_no``, ``_primary_term`` or ``_version``."""
@@ -379,6 +386,21 @@ class WriteBuffer:
         self.rows_by_id[id] = number
         self.buffered_bytes += payload_bytes + _ROW_BYTES + len(values) * VALUE_BYTES
 
+    def add_new_rows(self, rows: TupleRows, *, first_seq_no: int, primary_term: int, payload_bytes: int) -> None:
+        """Append consecutive tuple rows of version 1."""
+        self.add_row(*rows.at(0), (first_seq_no, primary_term, 1), payload_bytes)
+        chunks, first, ids = self._chunks, self.row_count, rows.ids[1:]
+        block, block_ids = chunks.blocks[-1], chunks.ids[-1]
+        assert type(block) is TupleBlock
+        assert type(block_ids) is list
+        # Store the rows before their ids become visible to readers.
+        block.rows += rows.values[1:]
+        block_ids += ids
+        chunks.row_versions[-1].append_new(range(first_seq_no + 1, first_seq_no + len(rows)), primary_term)
+        self.row_count += len(ids)
+        self.rows_by_id.update(zip(ids, itertools.count(first)))
+        self.buffered_bytes += len(ids) * (_ROW_BYTES + len(rows.values[0]) * VALUE_BYTES)
+
     def record_refresh(self, deletes: Mapping[int, Sequence[int]], dead: BitMap, *, now: float) -> None:
         """Record that scans see these earlier copies of ``segment_deletes`` and ``dead``. Call under the write lock."""
         later = ((number, rows[len(deletes.get(number, ())) :]) for number, rows in self.segment_deletes.items())
@@ -396,6 +418,12 @@ class WriteBuffer:
         if self.head is not None and (in_head := self._find_in_head(self.head, id)) is not None:
             return in_head
         return self._find_ordinary(id)
+
+    def may_know_any(self, ids: Sequence[str]) -> bool:
+        """Return False if :meth:`find` returns None for each of a few ids."""
+        if self.head is not None:
+            return any(self.find(row_id) is not None for row_id in ids)
+        return not self.rows_by_id.keys().isdisjoint(ids) or self._index.may_have_any(map(hash_id, ids))
 
     def _find_ordinary(self, id: str) -> int | None:
         row = self.rows_by_id.get(id)

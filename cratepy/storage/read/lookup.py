@@ -33,6 +33,7 @@ from cratepy.storage.segment.blocks import (
     read_document,
     to_raw_json,
 )
+from cratepy.storage.segment.generated_ids import find_shared_prefix
 from cratepy.storage.segment.key_recipes import KeyRecipe
 from cratepy.storage.segment.object_shapes import SHAPES_SUFFIX
 from cratepy.storage.segment.segment import TAKE_ROWS_MIN, LiveSegment, Segment
@@ -81,9 +82,13 @@ def find_row(state: ShardState, id: str) -> RowLocation | None:
         row = state.frozen.find(id)
         if row is not None:
             return (state.frozen, row) if row >= 0 else None
+    return _find_in_segments(state.segments, id)
+
+
+def _find_in_segments(segments: Sequence[LiveSegment], id: str) -> RowLocation | None:
     id_hash, shape, key = -1, "", None
     # A match counts only if the row is alive, because replaced versions stay in their segments.
-    for live in reversed(state.segments):
+    for live in reversed(segments):
         segment = live.segment
         if segment.id_file is not None:
             if id_hash < 0:
@@ -97,6 +102,28 @@ def find_row(state: ShardState, id: str) -> RowLocation | None:
             if key is not None and (found := search.find(key)) >= 0 and not live.is_dead(found):
                 return live, found
     return None
+
+
+def mark_new_ids(state: ShardState, ids: Sequence[str]) -> list[bool]:
+    """Return for each of a few ids whether it has no row, and does not repeat an earlier one of them.
+
+    The log records of a request share the prefix of their ids, so a segment is asked only once for all of them.
+    """
+    buffers = [state.active] if state.frozen is None else [state.active, state.frozen]
+    if len(set(ids)) < len(ids) or any(buffer.may_know_any(ids) for buffer in buffers):
+        firsts: dict[str, int] = {}
+        return [
+            firsts.setdefault(row_id, index) == index and find_row(state, row_id) is None
+            for index, row_id in enumerate(ids)
+        ]
+    segments: Sequence[LiveSegment] = state.segments
+    if segments and (prefix := find_shared_prefix(ids)) is not None:
+        segments = [live for live in segments if _may_have_prefix(live.segment, prefix)]
+    return [_find_in_segments(segments, row_id) is None for row_id in ids] if segments else [True] * len(ids)
+
+
+def _may_have_prefix(segment: Segment, prefix: str) -> bool:
+    return segment.id_file is not None or (search := segment.key_search) is None or search.may_have_prefix(prefix)
 
 
 def last_buffered_seq_no(state: ShardState, ids: Sequence[str]) -> int:

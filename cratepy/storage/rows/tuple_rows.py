@@ -60,6 +60,29 @@ class TupleRow(msgspec.Struct, frozen=True):
         return _encode(self.values)
 
 
+class TupleRows(msgspec.Struct, frozen=True):
+    """A few rows with their ids. The values of each are those of a `TupleRow`."""
+
+    schema: pa.Schema
+    ids: Sequence[str]
+    values: Sequence[Sequence[Any]]
+
+    def __len__(self) -> int:
+        return len(self.ids)
+
+    def at(self, index: int) -> tuple[str, TupleRow]:
+        """Return one row and its id."""
+        return self.ids[index], TupleRow(self.schema, self.values[index])
+
+    def take(self, indexes: Sequence[int]) -> TupleRows:
+        """Return the rows at the indexes."""
+        return TupleRows(self.schema, [self.ids[index] for index in indexes], [self.values[index] for index in indexes])
+
+    def serialize(self) -> list[bytes]:
+        """Encode each row as a `TupleRow` does."""
+        return list(map(_encode, self.values))
+
+
 def decode_tuple_row(body: bytes | memoryview, schema: pa.Schema) -> TupleRow:
     """Decode the body of a "row" translog record. Raises msgspec.MsgspecError or IndexError if it is malformed."""
     values = _decode(body)

@@ -77,6 +77,12 @@ def split_id(row_id: str) -> tuple[str, int] | None:
     return row_id[:_PREFIX_CHARS], int.from_bytes(a2b_base64(data[_PREFIX_CHARS:].translate(_TO_STANDARD)))
 
 
+def find_shared_prefix(ids: Sequence[str]) -> str | None:
+    """Return the characters that would be the prefix of a generated id, if they are the same in all ids."""
+    prefix = min(ids)[:_PREFIX_CHARS]
+    return prefix if max(ids)[:_PREFIX_CHARS] == prefix else None
+
+
 def split_ids(ids: pa.StringArray) -> Counters | None:
     """Apply :func:`split_id` to a non-empty array without NULLs. Return None if any id has another form."""
     count = len(ids)

@@ -111,10 +111,8 @@ class _BlockKeys:
 
     def find(self, key: Key, key_hash: int) -> int:
         """Return the position of the row with this key, or -1."""
-        if self._has_digests:
-            known, hashed = self._prefix_hashes(), hash_id(key[0])
-            if (at := bisect_left(known, hashed)) == len(known) or known[at] != hashed:
-                return -1
+        if self._has_digests and not self.may_have_prefix(key[0]):
+            return -1
         if self._is_sorted and self._bisections < _BISECTIONS_MAX and not self._cache.peek(self._entry):
             self._bisections += 1
             return self._bisect(key)
@@ -126,6 +124,13 @@ class _BlockKeys:
                 return position
             at += 1
         return -1
+
+    def may_have_prefix(self, prefix: str) -> bool:
+        """Return False if the block has digest ids, and none with this prefix."""
+        if not self._has_digests:
+            return True
+        known, hashed = self._prefix_hashes(), hash_id(prefix)
+        return (at := bisect_left(known, hashed)) < len(known) and known[at] == hashed
 
     def may_have_any(self, keys: KeyBatch) -> bool:
         """Return False if the block has digest ids but none of the keys' prefixes, which saves building its index."""
@@ -396,6 +401,20 @@ class KeySearch:
                     return holder.start + position
                 mask ^= 1 << bit
         return -1
+
+    def may_have_prefix(self, prefix: str) -> bool:
+        """Return False if the segment has generated ids, and none with this prefix."""
+        if self.recipe:
+            return True
+        for group in self._groups:
+            _, lows, before, highs, after = group.parts[self._parts.index(0)]
+            mask = after[bisect_left(highs, prefix)] & before[bisect_right(lows, prefix)]
+            while mask:
+                bit = mask.bit_length() - 1
+                if type(holder := group.holders[bit]) is not _BlockKeys or holder.may_have_prefix(prefix):
+                    return True
+                mask ^= 1 << bit
+        return False
 
     def find_many(self, keys: KeyBatch) -> tuple[np.ndarray, np.ndarray]:
         """Return the indexes of the keys that the segment has, and their rows (both int64)."""

@@ -138,6 +138,16 @@ def encode_row(
     return b"".join((_LENGTH.pack(len(header)), header, body))
 
 
+def encode_new_rows(
+    ids: Sequence[str], bodies: Sequence[bytes], *, schema: int, first_seq_no: int, primary_term: int
+) -> list[bytes]:
+    """Return what :func:`encode_row` gives for each of some consecutive rows of version 1."""
+    headers = [
+        _encode(("row", schema, seq_no, primary_term, (row_id,), 1)) for seq_no, row_id in enumerate(ids, first_seq_no)
+    ]
+    return list(map(b"".join, zip(map(_LENGTH.pack, map(len, headers)), headers, bodies, strict=True)))
+
+
 def decode_record(payload: bytes | memoryview) -> tuple[RecordHeader, bytes | memoryview]:
     """Split a record into its header and body. Raises msgspec.MsgspecError or struct.error if it is malformed."""
     (length,) = _LENGTH.unpack_from(payload)

@@ -25,7 +25,7 @@ from cratepy.storage.head.series_keys import SeriesIds
 from cratepy.storage.io.filesystem import AppendFile, FileSystem, is_disk_full
 from cratepy.storage.operations import Refusal
 from cratepy.storage.rows.ids import IdArray
-from cratepy.storage.rows.tuple_rows import TupleRow
+from cratepy.storage.rows.tuple_rows import TupleRow, TupleRows
 from cratepy.storage.translog.log_batches import LogFeed, LoggedOperation
 from cratepy.storage.translog.records import (
     MARK,
@@ -33,6 +33,7 @@ from cratepy.storage.translog.records import (
     RecordHeader,
     batch_with_ids,
     compress_body,
+    encode_new_rows,
     encode_operation,
     encode_record,
     encode_row,
@@ -222,6 +223,22 @@ class ShardLog:
             raise _record_too_large_error(len(payload))
         self._after_append(self._writer.append(payload, is_awaited=is_awaited), seq_no, 1, ordinal, payload)
         return len(body)
+
+    def append_new_rows(self, rows: TupleRows, *, first_seq_no: int, primary_term: int, is_awaited: bool) -> int:
+        """Append a record for each of a few rows with new ids, all or none, and return their serialized size."""
+        bodies, ordinal = rows.serialize(), self._schema_ordinal(rows.schema)
+        payloads = encode_new_rows(
+            rows.ids, bodies, schema=ordinal, first_seq_no=first_seq_no, primary_term=primary_term
+        )
+        if (longest := max(map(len, payloads))) > limits.TRANSLOG_RECORD_BYTES_MAX:
+            raise _record_too_large_error(longest)
+        end = self._writer.append_all(payloads, is_awaited=is_awaited)
+        self.tail = (self._base + end, first_seq_no + len(payloads) - 1)
+        self.operations += len(payloads)
+        if self.feed is not None:
+            for seq_no, payload in enumerate(payloads, first_seq_no):
+                self.feed.add(seq_no, ordinal, self._schemas[ordinal], payload)
+        return sum(map(len, bodies))
 
     def _schema_with_ids(self, schema: pa.Schema) -> pa.Schema:
         """Return the schema with an added id column. The result is cached, so that it can be matched by identity."""

@@ -24,7 +24,7 @@ from __future__ import annotations
 import errno
 import struct
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Final
 
@@ -48,6 +48,7 @@ _RECORD_MAGIC_BYTES: Final = struct.pack("<I", _RECORD_MAGIC)
 _RECORD: Final = struct.Struct("<IIIQ")
 _SEED: Final = struct.Struct("<QIQ")
 _COPIED_BYTES_MAX: Final = 16 * limits.KIB
+_extend_checksum: Final = google_crc32c.extend
 
 
 def translog_name(generation: int) -> str:
@@ -97,21 +98,22 @@ class TranslogWriter:
         With ``is_awaited`` the record is not acknowledged before a :meth:`sync`, so it may stay buffered until then.
         After an OSError the log is unusable, unless the disk is full, in which case nothing was appended.
         """
-        length = len(payload)
-        assert length <= limits.TRANSLOG_RECORD_BYTES_MAX, "callers split bigger batches"
-        end = self.end + _RECORD.size + length
+        return self.append_all((payload,), is_awaited=is_awaited)
+
+    def append_all(self, payloads: Sequence[bytes], *, is_awaited: bool) -> int:
+        """Do what :meth:`append` does for several records, with one write. A full disk takes none of them."""
+        end, synced, seed, pieces = self.end, self.synced, self._seed, list[bytes]()
+        for payload in payloads:
+            length = len(payload)
+            assert length <= limits.TRANSLOG_RECORD_BYTES_MAX, "callers split bigger batches"
+            checksum = _extend_checksum(_extend_checksum(seed, _SEED.pack(end, length, synced)), payload)
+            pieces += _RECORD.pack(_RECORD_MAGIC, length, checksum, synced), payload
+            end += _RECORD.size + length
         if end > self._reserved:
             self._reserve(end)
-        synced = self.synced
-        head = _SEED.pack(self.end, length, synced)
-        if length < _COPIED_BYTES_MAX:
-            checksum = google_crc32c.extend(self._seed, head + payload)
-            is_buffered = is_awaited and end <= self._allocated and len(self._buffered) < limits.TRANSLOG_GATHERED_MAX
-        else:
-            checksum = google_crc32c.extend(google_crc32c.extend(self._seed, head), payload)
-            is_buffered = False
-        record = _RECORD.pack(_RECORD_MAGIC, length, checksum, synced) + payload
-        if is_buffered:
+        record = b"".join(pieces)
+        has_room = len(record) < _COPIED_BYTES_MAX and len(self._buffered) < limits.TRANSLOG_GATHERED_MAX
+        if is_awaited and has_room and end <= self._allocated:
             # Buffer it before advancing ``end``, so that a sync that sees the new end also finds the record.
             self._buffered.append(record)
         else:

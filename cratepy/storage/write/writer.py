@@ -33,9 +33,9 @@ from cratepy.storage.head.series_head import PreparedRows, SeriesHead
 from cratepy.storage.head.series_keys import SeriesIds
 from cratepy.storage.io.filesystem import is_disk_full
 from cratepy.storage.operations import Refusal, WriteBatch, WriteResult
-from cratepy.storage.read.lookup import RowHolder, are_all_new, find_row, find_rows, row_version_info
+from cratepy.storage.read.lookup import RowHolder, are_all_new, find_row, find_rows, mark_new_ids, row_version_info
 from cratepy.storage.rows.ids import IdArray
-from cratepy.storage.rows.tuple_rows import TupleRow
+from cratepy.storage.rows.tuple_rows import TupleRow, TupleRows
 from cratepy.storage.segment.segment import LiveSegment
 from cratepy.storage.segment.stored_blocks import SegmentDamaged
 from cratepy.storage.segment.wanted_keys import WantedIds
@@ -229,17 +229,38 @@ class ShardWriter:
             raise _lone_surrogate_error(error) from error
         return None if written is None else written[:2]
 
-    def write_rows(
-        self, rows: Sequence[tuple[str, TupleRow]], are_new: list[bool], *, primary_term: int, is_awaited: bool
-    ) -> None:
-        """Log and buffer those of a few rows whose ids are new, and append to ``are_new`` for each whether it was."""
+    def write_rows(self, rows: TupleRows, *, primary_term: int, is_awaited: bool) -> list[bool]:
+        """Log and buffer those of a few rows whose ids are new, and return for each whether it was."""
+        core = self._core
+        with core.write_lock:
+            self._check_may_write(primary_term)
+            if core.builds.problem is not None or core.is_other_copy_full:
+                self._check_buffer_space(is_delete=False)
+            try:
+                for values in rows.values if core.layout.has_sealed_times else ():
+                    check_sealed_times(core, TupleRow(rows.schema, values), ())
+                are_new = mark_new_ids(core.state, rows.ids)
+                if not all(are_new):
+                    rows = rows.take([index for index, is_new in enumerate(are_new) if is_new])
+                if rows:
+                    self._put_new_rows(rows, primary_term, is_awaited=is_awaited)
+            except SegmentDamaged as error:
+                raise core.health.fail_with(error) from error
+            except UnicodeEncodeError as error:
+                raise _lone_surrogate_error(error) from error
+        return are_new
+
+    def _put_new_rows(self, rows: TupleRows, primary_term: int, *, is_awaited: bool) -> None:
+        core = self._core
+        first = core.history.max_seq_no + 1
         try:
-            with self._core.write_lock:
-                self._check_may_write(primary_term)
-                for row_id, row in rows:
-                    are_new.append(self._put_row(row_id, row, primary_term, is_awaited, "", None) is not None)
-        except UnicodeEncodeError as error:
-            raise _lone_surrogate_error(error) from error
+            size = core.log.append_new_rows(rows, first_seq_no=first, primary_term=primary_term, is_awaited=is_awaited)
+        except OSError as error:
+            raise self._on_append_error(error) from error
+        if core.tombstones.by_id:
+            core.tombstones.forget(rows.ids)
+        core.state.active.add_new_rows(rows, first_seq_no=first, primary_term=primary_term, payload_bytes=size)
+        core.history.max_seq_no = first + len(rows) - 1
 
     def _write_row(
         self,

@@ -34,7 +34,7 @@ from cratepy.model.cluster.routing import (
 from cratepy.model.cluster.state import ClusterState
 from cratepy.storage.head.series_keys import SeriesIds
 from cratepy.storage.rows.ids import IdArray
-from cratepy.storage.rows.tuple_rows import TupleRow
+from cratepy.storage.rows.tuple_rows import TupleRow, TupleRows
 from cratepy.storage.segment.shredding import shred
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import from_arrow
@@ -103,6 +103,14 @@ def make_row_router(layout: TableLayout) -> Callable[[ClusterState, str, TupleRo
         return first_key + route(row_id if routing is None or given[routing] is None else write_routing(given[routing]))
 
     return place
+
+
+def share_partition(layout: TableLayout, rows: TupleRows) -> bool:
+    """Return True if all rows certainly belong to one partition, or if the table has none."""
+    places = (layout.position_by_name[layout.by_oid[part.oid].name] for part in layout.partitioned_by)
+    columns = (set(map(operator.itemgetter(place), rows.values)) for place in places)
+    # Equal values of other types may have different texts, as 0.0 and -0.0 do.
+    return all(len(values) == 1 and type(values.pop()) in (int, str) for values in columns)
 
 
 def set_ids(block: RowBlock, take_ids: TakeIds) -> None:

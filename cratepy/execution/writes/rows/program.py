@@ -48,6 +48,7 @@ from cratepy.execution.writes.rows.steps import (
     required_positions,
     run_checks,
 )
+from cratepy.execution.writes.rows.value_lists import convert_integers, convert_objects, convert_texts, convert_values
 from cratepy.functions.evaluate import evaluate_expression
 from cratepy.functions.exact_values import has_raw_form, raw_value
 from cratepy.model.catalog.names import RelationName
@@ -62,9 +63,9 @@ from cratepy.model.plan.walk import column_ids
 from cratepy.model.settings.access_paths import AccessPath, may_try, note_path
 from cratepy.records import dataclass
 from cratepy.storage.rows.missing_values import fill_missing, stored_field
-from cratepy.storage.rows.tuple_rows import TupleRow
+from cratepy.storage.rows.tuple_rows import TupleRow, TupleRows
 from cratepy.types.casts import convert
-from cratepy.types.data_types import BOOLEAN, DOUBLE, UNDEFINED, DataType, Field, TypeKind
+from cratepy.types.data_types import BOOLEAN, DOUBLE, TEXT, UNDEFINED, DataType, Field, TypeKind
 from cratepy.types.input_casts import convert_parameter
 from cratepy.types.registry import definition_of
 from cratepy.work_budget import NeedsWorkerThread, WorkBudget
@@ -74,6 +75,8 @@ _RAW_TYPES: Final = frozenset[type]({bool, int, float, decimal.Decimal, str, lis
 #: The types whose columns store every value of a Python type as it is.
 _UNCHECKED_TYPES: Final[Mapping[DataType, type]] = {DOUBLE: float, BOOLEAN: bool}
 _INTEGER_BOUNDS: Final = tuple(2**bits - 1 for bits in (63, 53, 44, 31, 15, 7))
+#: From this many rows of parameters on, checking a column at once is faster than checking each value.
+_BY_COLUMN_ROWS_MIN: Final = 8
 #: The exceptions by which a single-row step signals that the row must take the columnar path.
 _FALLBACK_ERRORS: Final = (
     NeedsWorkerThread,
@@ -307,6 +310,8 @@ class _RowValues(NamedTuple):
     integers: tuple[tuple[int, int, int, ValueConverter], ...]
     #: For each other expression: its position, the expression, and its converter.
     computed: tuple[tuple[int, Expression, ValueConverter], ...]
+    #: The positions of the parameters whose strings are stored as they are.
+    texts: frozenset[int]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -330,7 +335,7 @@ class RowInsert:
 
     def build_rows(
         self, context: StatementContext, parameter_rows: Sequence[Sequence[Any]], take_ids: TakeIds
-    ) -> list[tuple[str, TupleRow]] | None:
+    ) -> TupleRows | None:
         """Build the complete rows of the VALUES list for each row of parameters, and return them with their ids.
 
         Return None if they must take the columnar path: the general path for batches of rows, which also reports the
@@ -338,38 +343,78 @@ class RowInsert:
         """
         if self.objects and not may_try(AccessPath.KNOWN_OBJECTS, context):
             return None
-        rows, object_bytes = [], 0
+        is_alike = len(parameter_rows) >= _BY_COLUMN_ROWS_MIN and len(self.values) == 1 and not self.values[0].computed
         try:
-            for given in parameter_rows:
-                for literals, parameters, integers, computed in self.values:
-                    row = list(literals)
-                    for position, number, unchanged, fit in parameters:
-                        value = given[number]
-                        row[position] = value if type(value) is unchanged or value is None else fit(value)
-                    for position, number, bound, fit in integers:
-                        value = given[number]
-                        is_unchanged = (type(value) is int and -bound <= value <= bound) or value is None
-                        row[position] = value if is_unchanged else fit(value)
-                    if computed:
-                        _compute_values(row, computed, context.with_parameters(given))
-                    for step in self.steps:
-                        step(row, context)
-                    for position in self.objects:
-                        if row[position] is not None:
-                            row[position] = encode_json(row[position])
-                            object_bytes += len(row[position])
-                    for position in self.required:
-                        if row[position] is None:
-                            return None
-                    if object_bytes > limits.WRITE_INLINE_BYTES:
-                        return None
-                    rows.append(tuple(row))  # The garbage collector stops visiting a tuple of plain values.
+            rows = (self._complete_by_column if is_alike else self._complete_by_row)(context, parameter_rows)
         except _FALLBACK_ERRORS:
+            return None
+        if rows is None:
             return None
         if self.objects:
             note_path(AccessPath.KNOWN_OBJECTS, context)
-        ids, schema = take_ids(len(rows)) if self.id_of is None else map(self.id_of, rows), self.layout.schema
-        return [(row_id, TupleRow(schema, row)) for row_id, row in zip(ids, rows, strict=True)]
+        ids = take_ids(len(rows)) if self.id_of is None else list(map(self.id_of, rows))
+        assert len(ids) == len(rows)
+        return TupleRows(self.layout.schema, ids, rows)
+
+    def _complete_by_row(
+        self, context: StatementContext, parameter_rows: Sequence[Sequence[Any]]
+    ) -> list[tuple[Any, ...]] | None:
+        rows, object_bytes = [], 0
+        for given in parameter_rows:
+            for literals, parameters, integers, computed, _ in self.values:
+                row = list(literals)
+                for position, number, unchanged, fit in parameters:
+                    value = given[number]
+                    row[position] = value if type(value) is unchanged or value is None else fit(value)
+                for position, number, bound, fit in integers:
+                    value = given[number]
+                    is_unchanged = (type(value) is int and -bound <= value <= bound) or value is None
+                    row[position] = value if is_unchanged else fit(value)
+                if computed:
+                    _compute_values(row, computed, context.with_parameters(given))
+                for step in self.steps:
+                    step(row, context)
+                for position in self.objects:
+                    if row[position] is not None:
+                        row[position] = encode_json(row[position])
+                        object_bytes += len(row[position])
+                for position in self.required:
+                    if row[position] is None:
+                        return None
+                if object_bytes > limits.WRITE_INLINE_BYTES:
+                    return None
+                rows.append(tuple(row))  # The garbage collector stops visiting a tuple of plain values.
+        return rows
+
+    def _complete_by_column(
+        self, context: StatementContext, parameter_rows: Sequence[Sequence[Any]]
+    ) -> list[tuple[Any, ...]] | None:
+        """Do what :meth:`_complete_by_row` does for one row of literals and parameters, one column at a time."""
+        (values,), given = self.values, list(zip(*parameter_rows, strict=True))
+        columns: list[Sequence[Any]] = [(literal,) * len(parameter_rows) for literal in values.literals]
+        encoded: dict[int, Sequence[Any]] = {}
+        for position, number, unchanged, fit in values.parameters:
+            if position in self.objects:
+                columns[position], encoded[position] = convert_objects(given[number], fit)
+            elif position in values.texts:
+                columns[position] = convert_texts(given[number], fit)
+            else:
+                columns[position] = convert_values(given[number], fit, unchanged)
+        for position, number, bound, fit in values.integers:
+            columns[position] = convert_integers(given[number], fit, bound)
+        if self.steps:
+            rows = list(map(list, zip(*columns, strict=True)))
+            for step in self.steps:
+                for row in rows:
+                    step(row, context)
+            columns = list(zip(*rows, strict=True))
+        object_bytes = 0
+        for position in self.objects:
+            columns[position] = encoded.get(position) or convert_values(columns[position], encode_json)
+            object_bytes += sum(map(len, filter(None, columns[position])))
+        if object_bytes > limits.WRITE_INLINE_BYTES or any(None in columns[position] for position in self.required):
+            return None
+        return list(zip(*columns, strict=True))
 
 
 def _compute_values(
@@ -450,6 +495,7 @@ def _compile_values(
     literals: list[Any] = [None] * len(layout.columns)
     parameters = []
     computed = []
+    texts = set()
     for name, expression in expressions.items():
         position, fit = layout.position_by_name[name], fits[name]
         column = layout.columns[position]
@@ -470,6 +516,8 @@ def _compile_values(
                 exact = _RAW_TYPES if is_raw else definition_of(data_type).value_types
                 unchanged = _UNCHECKED_TYPES.get(data_type) if data_type == column.type else None
                 parameters.append((position, index, unchanged, partial(_fit_parameter, data_type, exact, fit)))
+                if data_type == column.type == TEXT:
+                    texts.add(position)
             case Cast(argument=Parameter(index, source), is_try=False) if _is_quick_cast(source, expression.type):
                 parameters.append((position, index, None, partial(_fit_cast, source, expression, fit)))
             case _:
@@ -484,6 +532,7 @@ def _compile_values(
             if bound
         ),
         tuple(computed),
+        frozenset(texts),
     )
 
 
