@@ -1072,6 +1072,8 @@ SHARD_BUFFER_BYTES_MIN: Final = 1 * MIB
 #: A refresh builds a segment if the buffer has more rows than this, or if it was first refreshed this long ago.
 REFRESHED_BUFFER_ROWS_MAX: Final = 262_144
 REFRESHED_BUFFER_AGE_S: Final = 300.0
+#: Buffered lines of logs that are enough for a segment wait this long for more, which gives a bulk load large segments.
+UNINDEXED_LINES_S: Final = 5.0
 #: A head of series is full when it has ``RUN_ROWS_PER_SERIES`` rows for each series, within these bounds. The upper one
 #: determines how long a restart takes. It is also full this long after its first refresh.
 HEAD_ROWS_MIN: Final = 524_288

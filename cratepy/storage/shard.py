@@ -26,11 +26,11 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.clock import Clock
-from cratepy.errors import SegmentBuildFailed, ShardFailed
+from cratepy.errors import SegmentBuildFailed, ShardFailed, StaleRouting
 from cratepy.model.catalog.full_text import TextQuery
 from cratepy.model.catalog.rollups import ShardMark
 from cratepy.model.catalog.schema import TableDefinition
-from cratepy.storage.buffer.buffered_segment import BufferedSegment, SearchableSegment
+from cratepy.storage.buffer.buffered_segment import BufferedSegment, LiveRange, SearchableSegment
 from cratepy.storage.chunks.column_cache import ColumnCache
 from cratepy.storage.chunks.statistics import combine_bounds
 from cratepy.storage.cold.reader import ColdReader
@@ -44,6 +44,7 @@ from cratepy.storage.io.filesystem import FileSystem
 from cratepy.storage.maintenance.downloading import ReadFile, download_segments
 from cratepy.storage.maintenance.maintainer import ShardMaintainer
 from cratepy.storage.maintenance.merger import Pause, ShardMerger, no_pause
+from cratepy.storage.maintenance.run_planning import fills_half_a_block
 from cratepy.storage.maintenance.scrub import scrub
 from cratepy.storage.opening import open_copy
 from cratepy.storage.operations import (
@@ -65,6 +66,7 @@ from cratepy.storage.segment.cold_segments import ColdSegments
 from cratepy.storage.segment.segment import LiveSegment, Segment, verify_segment
 from cratepy.storage.segment.stored_blocks import SegmentDamaged
 from cratepy.storage.shard_stats import measure_segments, shard_metrics, shard_stats
+from cratepy.storage.text.buffered_words import find_rows, has_only_log_indexes, plan_word_test
 from cratepy.storage.text.fields import text_fields
 from cratepy.storage.text.matches import Matches
 from cratepy.storage.text.shard_text import ShardText
@@ -409,16 +411,24 @@ class Shard:
 
         Raises StaleRouting for an index that this node does not know, and BadRequest for an invalid query.
         """
-        self._prepare_for_text_search()
-        return self._search_with_retry(ShardText.search, request)
+        self.prepare_for_search()
+        return self._search_indexed(ShardText.search, request)
 
     def matches(self, request: SearchRequest) -> Matches:
         """Return which rows match a full-text search, without reading them.
 
         Ignores ``ranges``, and raises the errors of :meth:`search`.
         """
-        self._prepare_for_text_search()
-        return self._search_with_retry(ShardText.matches, request)
+        self.prepare_for_search()
+        test = plan_word_test(request.queries[: request.required], self.definition)
+        if test is not None:
+            matches, ranges = self._search_with_retry(ShardText.matches, request)
+            blocks = [live.segment.block for live in ranges if isinstance(live.segment, BufferedSegment)]
+            if len(blocks) == len(ranges):
+                for live, block in zip(ranges, blocks, strict=True):
+                    matches.add_range(live, find_rows(block, test))
+                return matches
+        return self._search_indexed(ShardText.matches, request)
 
     def blocks_of(self, matches: Matches, choose: ChooseBlocks | None = None) -> list[LiveBlock]:
         """Return the live blocks of the segments that ``matches`` was computed on: all, or those that are chosen."""
@@ -435,8 +445,8 @@ class Shard:
         """Run a full-text search with a limit, and return the top rows as tuples of SQL values (``_doc`` and ``_raw``
         as JSON strings).
         """
-        self._prepare_for_text_search()
-        return self._search_with_retry(ShardText.search_top_k, request)
+        self.prepare_for_search()
+        return self._search_indexed(ShardText.search_top_k, request)
 
     def short_search(self, request: SearchRequest) -> ShortSearch | None:
         """Prepare a top-k search if its cost is known and nothing has to be built or refreshed first.
@@ -446,17 +456,18 @@ class Shard:
         core = self._core
         if not core.health.is_usable or core.is_idle or core.cold is not None or self.in_doubt_seq_no is not None:
             return None
-        if core.state.ranges or (core.has_unrefreshed_changes and self.is_search_idle):
+        if (state := core.state).ranges or (core.has_unrefreshed_changes and self.is_search_idle):
             return None
         self.record_search()
-        return core.text.short_search(core.state.segments, request, core.layout, core.health.fail_with)
+        core.visibility.record_index_use()
+        return core.text.short_search(state.segments, request, core.layout, core.health.fail_with)
 
     def estimate_hits(self, query: TextQuery) -> int:
         """Estimate the number of matching rows from document frequencies, in a few µs.
 
-        Deleted rows count, so it may be slightly high.
+        Deleted rows count, and those in the write buffer do not.
         """
-        return self._search_with_retry(ShardText.estimate_hits, query)
+        return self._search_with_retry(ShardText.estimate_hits, query)[0]
 
     @property
     def text_view_failure(self) -> str | None:
@@ -465,27 +476,36 @@ class Shard:
         """
         return self._core.text.view_failure
 
-    def _prepare_for_text_search(self) -> None:
-        """Prepare a search, and build a segment of any refreshed rows that have none, and so no text index.
+    def _search_indexed(self, ask: Callable[[ShardText, tuple[LiveSegment, ...], Q, Layout], T], question: Q) -> T:
+        """Call ``ask`` on text indexes that have all refreshed rows. Raises SegmentBuildFailed and DiskFull.
 
-        They were refreshed before the table had a text index, or after a failed build. Raises SegmentBuildFailed.
+        Refreshed rows of the write buffer become a segment first, and so do those of the next refreshes.
         """
-        self.prepare_for_search()
-        if self._core.state.ranges:
-            self._core.builds.raise_if_backing_off()
-            self._maintainer.build_segment()
+        core = self._core
+        for _ in range(_STATE_ATTEMPTS):
+            core.visibility.record_index_use()
+            if core.state.ranges:
+                core.builds.raise_if_backing_off()
+                self.build_segment()
+            answer, ranges = self._search_with_retry(ask, question)
+            if not ranges:
+                return answer
+        raise StaleRouting(f"the refreshed rows of {core} are not indexed yet")
 
-    def _search_with_retry(self, ask: Callable[[ShardText, tuple[LiveSegment, ...], Q, Layout], T], question: Q) -> T:
-        """Call ``ask`` on the text indexes of the current segments, retrying if a merge removes segments before they
-        are opened.
+    def _search_with_retry(
+        self, ask: Callable[[ShardText, tuple[LiveSegment, ...], Q, Layout], T], question: Q
+    ) -> tuple[T, tuple[LiveRange, ...]]:
+        """Call ``ask`` on the text indexes of the current segments, and also return the ranges of the same refresh.
+
+        The call is repeated if a merge removes segments before they are opened.
         """
         core = self._core
         for attempt in range(_STATE_ATTEMPTS):
             core.raise_if_unusable()
             core.check_sizes()
-            segments = core.state.segments
+            segments = (state := core.state).segments
             try:
-                return ask(core.text, segments, question, core.layout)
+                return ask(core.text, segments, question, core.layout), state.ranges
             except SegmentDamaged as error:
                 raise core.health.fail_with(error) from error
             except FileNotFoundError as error:
@@ -802,8 +822,8 @@ class Shard:
     def leave_refresh_to_first_search(self) -> None:
         """Make a copy with a text index search-idle now if it has never been searched.
 
-        Each of its refreshes builds a segment, whose rows every merge then indexes again. Loading old logs creates many
-        partitions that are written for less than ``limits.SEARCH_IDLE_S``.
+        Its refreshes may each build a segment. Loading old data creates many partitions that are written for less than
+        ``limits.SEARCH_IDLE_S``.
         """
         visibility = self._core.visibility
         if visibility.is_unsearched and text_fields(self.definition):
@@ -878,6 +898,13 @@ class Shard:
         if core.is_head_full:
             return True
         return size > core.buffer_bytes_max or self.is_buffer_stuck or (size > 0 and core.layout.is_compacted)
+
+    @property
+    def has_lines_to_index(self) -> bool:
+        """Return True if the write buffer has enough lines of logs for a segment whose block merges can copy."""
+        state = self._core.held
+        is_enough = isinstance(state, ShardState) and fills_half_a_block(state.active.row_count, 0)
+        return is_enough and has_only_log_indexes(self.definition)
 
     @property
     def wants_merge(self) -> bool:

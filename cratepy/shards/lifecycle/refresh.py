@@ -12,6 +12,7 @@ general/refresh, sql/statements/create-table "WITH"):
   so this also happens to shards that are no longer written. With so many shards that their least quotas add up to too
   much, the largest buffers are built.
 - A shard whose head of series is full is flushed.
+- Lines of logs become a segment ``limits.UNINDEXED_LINES_S`` after there are enough of them.
 - ``translog.flush_threshold_size`` (512 MB): flush above this size, even if refreshing is off. A shard without writes
   for ``limits.SHARD_INACTIVE_S`` is flushed so that a restart has little to replay. A shard whose write found the disk
   full is flushed to free its translog's space.
@@ -107,6 +108,8 @@ class _ShardTimes:
     #: True if there is nothing to do until the next write or the next version of the table definition.
     is_settled: bool = False
     version: int = 0
+    #: Since when the write buffer has had enough lines of logs for a segment.
+    has_lines_since: float = math.inf
 
 
 class Schedule:
@@ -206,9 +209,12 @@ class Schedule:
         elif now - seen.synced_at >= sync_s:
             seen.synced_at = now
             due.sync.append(shard)
+        seen.has_lines_since = min(seen.has_lines_since, now) if shard.has_lines_to_index else math.inf
+        are_lines_due = now - seen.has_lines_since >= limits.UNINDEXED_LINES_S
         is_awaited = shard.needs_refresh and shard.was_searched_recently
         if not shard.is_maintenance_deferred:
-            if shard.wants_segment and not shard.is_build_deferred:
+            if (shard.wants_segment or are_lines_due) and not shard.is_build_deferred:
+                seen.has_lines_since = math.inf
                 due.build.append(shard)
             elif is_awaited:
                 due.refresh.append(shard)

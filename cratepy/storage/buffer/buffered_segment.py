@@ -8,9 +8,10 @@ column indexes work on buffered rows too. Lookups by id and merges never see the
 from __future__ import annotations
 
 import functools
+import itertools
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import field
-from typing import Final, TypeVar
+from typing import Any, Final, TypeVar
 
 import numpy as np
 import pyarrow as pa
@@ -48,6 +49,8 @@ _ENCODING_BYTE_NS: Final = 4
 _COLUMN_BYTES: Final = 2_048
 #: The rows from which the size of a column's values is estimated.
 _SAMPLED_ROWS: Final = 16
+#: The rows of a column that :meth:`BufferedBlock.derive_pieces` converts at once.
+_PIECE_ROWS: Final = 4_096
 
 _T = TypeVar("_T")
 
@@ -83,6 +86,8 @@ class BufferedBlock:
         self._reads = reads
         #: A block of one column for each source that is encoded.
         self._encoded: dict[str, StoredBlock] = {}
+        #: What :meth:`derive_pieces` has made, with its size, by the function, the source, the first row and the end.
+        self._pieces: dict[tuple[object, str, int, int], tuple[Any, int]] = {}
 
     @functools.cached_property
     def schema(self) -> pa.Schema:
@@ -162,6 +167,31 @@ class BufferedBlock:
         """Return what ``make`` builds from this block, through the node's cache. ``make`` also returns its size."""
         found: _T = self._cache.get((self.key, name[0], 0, name[1]), make)
         return found
+
+    def derive_pieces(self, source: str, derive: Callable[[pa.Array], tuple[_T, int]]) -> list[_T]:
+        """Return what ``derive`` makes of each few thousand values of a column, or nothing if the rows lack it.
+
+        ``derive`` also returns the size. The pieces are kept, also by the blocks that replace this one.
+        """
+        if (column := self._find_field(source)) is None:
+            return []
+        pieces = []
+        for first, end in self._list_pieces():
+            if (key := (derive, source, first, end)) not in self._pieces:
+                _, size = self._pieces[key] = derive(self.buffer.column(column, first, end))
+                self.encoded_bytes += size
+            pieces.append(self._pieces[key][0])
+        return pieces
+
+    def inherit_pieces(self, replaced: Sequence[BufferedBlock]) -> None:
+        """Take over what was derived from the blocks whose rows this one has."""
+        wanted = set(self._list_pieces())
+        self._pieces = {key: made for old in replaced for key, made in old._pieces.copy().items() if key[2:] in wanted}
+        self.encoded_bytes += sum(size for _, size in self._pieces.values())
+
+    def _list_pieces(self) -> Iterable[tuple[int, int]]:
+        cuts = range(self.first - self.first % _PIECE_ROWS + _PIECE_ROWS, self.end, _PIECE_ROWS)
+        return itertools.pairwise((self.first, *cuts, self.end))
 
     def encode_columns(self, sources: Iterable[str], *, replaced: Sequence[BufferedBlock] = ()) -> None:
         """Encode those of the columns that the rows have, parsing each object once.

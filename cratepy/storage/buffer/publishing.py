@@ -91,6 +91,7 @@ class BufferPublisher:
                 replaced.insert(0, segments.pop().block)
                 first = replaced[0].first
             block = BufferedBlock(buffer, first=first, end=stop, layout=layout, cache=self._cache, reads=self.reads)
+            block.inherit_pieces(replaced)
             # A column that cannot be encoded must not hide the others. The scan that reads it gets the error.
             with suppress(Exception):
                 block.encode_columns(self._list_recent_reads(), replaced=replaced)

@@ -90,7 +90,7 @@ class ShardCore:
         "history",
         "is_other_copy_full",
         "is_wake_due",
-        "is_writing_head",
+        "is_writing_buffer",
         "layout",
         "log",
         "maintenance_lock",
@@ -152,8 +152,8 @@ class ShardCore:
         self.buffer_bytes_max = limits.SHARD_BUFFER_BYTES_MAX
         #: True once a buffer of this copy has had a head, for which the store grants a larger quota.
         self.has_had_head = False
-        #: True while the segment of a frozen buffer with a head is being written, which takes seconds.
-        self.is_writing_head = False
+        #: True while the segment of a frozen head or of lines of logs is being written, which takes seconds.
+        self.is_writing_buffer = False
         #: True while another copy of the shard reports that :attr:`is_buffer_full`.
         self.is_other_copy_full = False
         self.role = ReplicationRole()
@@ -279,8 +279,8 @@ class ShardCore:
 
     @property
     def growing_bytes(self) -> int:
-        """Return :attr:`buffered_bytes` without a head that is being written, for which the quotas leave room."""
-        if self.is_writing_head and isinstance(state := self.held, ShardState):
+        """Return :attr:`buffered_bytes` without a head or lines that are being written already."""
+        if self.is_writing_buffer and isinstance(state := self.held, ShardState):
             return state.active.buffered_bytes
         return self.buffered_bytes
 

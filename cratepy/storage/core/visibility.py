@@ -11,7 +11,15 @@ from cratepy.clock import Clock
 class SearchVisibility:
     """What searches see on one shard copy. A search must not see less than an earlier one saw on any copy."""
 
-    __slots__ = ("_clock", "_searched_at", "is_unsearched", "refreshed_at", "required_seq_no", "seq_no")
+    __slots__ = (
+        "_clock",
+        "_index_used_at",
+        "_searched_at",
+        "is_unsearched",
+        "refreshed_at",
+        "required_seq_no",
+        "seq_no",
+    )
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
@@ -20,6 +28,7 @@ class SearchVisibility:
         #: The last seq_no that searches on other copies, or before a restart, may have seen.
         self.required_seq_no = -1
         self._searched_at = clock.monotonic()
+        self._index_used_at = -math.inf
         #: True until the first search, while the time of opening stands for that of the last one.
         self.is_unsearched = True
         #: Searches see all operations that were applied before this time.
@@ -34,6 +43,15 @@ class SearchVisibility:
     def was_searched_recently(self) -> bool:
         """Return True if the copy was searched or opened within ``limits.SEARCH_IDLE_S``."""
         return self._clock.monotonic() - self._searched_at <= limits.SEARCH_IDLE_S
+
+    @property
+    def needs_text_index(self) -> bool:
+        """Return True if a search within ``limits.SEARCH_IDLE_S`` could not have read the write buffer."""
+        return self._clock.monotonic() - self._index_used_at <= limits.SEARCH_IDLE_S
+
+    def record_index_use(self) -> None:
+        """Record a search that only text indexes can answer, such as one with scores."""
+        self._index_used_at = self._clock.monotonic()
 
     def record_search(self) -> None:
         """Record the current time as that of the last search."""

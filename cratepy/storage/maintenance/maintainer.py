@@ -14,9 +14,9 @@ waits ``limits.MAINTENANCE_RETRY_S`` between attempts.
 After any error that is not the disk's, the frozen buffer stays too, and builds back off
 (:mod:`cratepy.storage.core.build_attempts`). Refreshes then publish the rows of both buffers from memory.
 
-A buffer with a head has millions of rows, and its segment takes seconds to write. The builder keeps the maintenance
-lock, but lets refreshes run meanwhile if they only add rows. They must not delete any: the segment's rows are chosen
-already, and a flush must not commit a delete that its manifest's last operation does not cover.
+The segment of a head, or of lines of logs, takes seconds to write. The builder keeps the maintenance lock, but lets
+refreshes run meanwhile if they only add rows. They must not delete any: the segment's rows are chosen already, and a
+flush must not commit a delete that its manifest's last operation does not cover.
 """
 
 from __future__ import annotations
@@ -46,6 +46,7 @@ from cratepy.storage.maintenance.head_contents import HeadContents
 from cratepy.storage.manifest import Manifest
 from cratepy.storage.read.lookup import ShardState
 from cratepy.storage.segment.segment import LiveSegment, Segment
+from cratepy.storage.text.buffered_words import has_only_log_indexes
 from cratepy.storage.text.fields import text_fields
 from cratepy.storage.tombstones import Tombstones
 from cratepy.types.time_spans import Spans
@@ -84,7 +85,7 @@ class ShardMaintainer:
         #: lock because such a reader must not wait for a refresh, which may itself be waiting for the reader.
         self._file_pins = 0
         self._pins_lock = threading.Lock()
-        #: Each refresh, build and flush takes this before the maintenance lock. It guards ``core.is_writing_head``.
+        #: Each refresh, build and flush takes this before the maintenance lock. It guards ``core.is_writing_buffer``.
         #: While that is True, the builder has only the maintenance lock, and nobody waits for that with this one.
         self._turn_lock = threading.Lock()
 
@@ -122,7 +123,7 @@ class ShardMaintainer:
         core = self._core
         started = core.clock.monotonic()
         with self._turn_lock:
-            if not core.is_writing_head:
+            if not core.is_writing_buffer:
                 with core.maintenance_lock:
                     return bool(self._run_refresh(self._refresh_locked, started))
             is_changed = self._run_refresh(partial(self._publish_buffers, may_delete=False), started)
@@ -133,27 +134,27 @@ class ShardMaintainer:
 
     @contextmanager
     def _take_turn(self) -> Iterator[None]:
-        """Hold the turn and the maintenance lock. While a head is being written, wait without holding up refreshes."""
+        """Hold the turn and the maintenance lock. During a slow build, wait without holding up refreshes."""
         core = self._core
         while True:
             with self._turn_lock:
-                if not core.is_writing_head:
+                if not core.is_writing_buffer:
                     with core.maintenance_lock:
                         yield
                     return
             with core.maintenance_lock:
-                pass  # The builder has this lock until its head is written.
+                pass  # The builder has this lock until its segment is written.
 
     @contextmanager
     def _allow_refreshes(self) -> Iterator[None]:
         """Give up the turn during the block, in which the caller only reads the rows of the frozen buffer."""
-        self._core.is_writing_head = True
+        self._core.is_writing_buffer = True
         self._turn_lock.release()
         try:
             yield
         finally:
             self._turn_lock.acquire()
-            self._core.is_writing_head = False
+            self._core.is_writing_buffer = False
 
     def build_segment(self, *, on_frozen: Callable[[], None] = lambda: None) -> bool:
         """Refresh, and write the buffer as a segment. Return False if it was empty.
@@ -253,11 +254,14 @@ class ShardMaintainer:
         return True
 
     def _is_segment_due(self, state: ShardState) -> bool:
-        """Return True if the buffer is large or old, or if the table has a text index, which only a segment has."""
+        """Return True if the buffer is large or old, or if searches need a text index, which only a segment has."""
         core, buffer = self._core, state.active
         if buffer.head is not None:
             # A query may be waiting for this refresh, so a full head is left to the background.
             return bool(text_fields(core.layout.definition))
+        if self._has_searchable_lines:
+            # The same holds for indexing many lines.
+            return buffer.row_count > limits.REFRESHED_BUFFER_ROWS_MAX
         new_rows = buffer.row_count - sum(live.segment.rows for live in state.ranges)
         since = buffer.refreshed_since
         return (
@@ -267,6 +271,11 @@ class ShardMaintainer:
             or (since is not None and core.clock.monotonic() - since > limits.REFRESHED_BUFFER_AGE_S)
             or bool(text_fields(core.layout.definition))
         )
+
+    @property
+    def _has_searchable_lines(self) -> bool:
+        """Return True for a table of logs whose recent searches could all read the write buffer."""
+        return not self._core.visibility.needs_text_index and has_only_log_indexes(self._core.layout.definition)
 
     def _build_locked(
         self, *, before_freeze: Callable[[], None] = lambda: None, on_frozen: Callable[[], None] = lambda: None
@@ -306,7 +315,8 @@ class ShardMaintainer:
             removals = core.change_tracker.collect_removals(
                 state.segments, frozen.segment_deletes, frozen, frozen.dead - frozen.refreshed_dead
             )
-            with nullcontext() if frozen.head is None else self._allow_refreshes():
+            is_slow = frozen.head is not None or self._has_searchable_lines
+            with self._allow_refreshes() if is_slow else nullcontext():
                 segment, order = self._write_live_rows(frozen)
         self._sync_up_to(frozen.last_seq_no)
         with core.write_lock:

@@ -72,6 +72,11 @@ class MergePlan:
         """Return the number of rows that the merged segment will have."""
         return sum(source.live_count for source in self.sources)
 
+    @property
+    def keeps_rows(self) -> bool:
+        """Return True if the finished merge has dropped no row and moved none."""
+        return self.places is None and not any(source.deleted for source in self.sources)
+
 
 def plan_merge(sources: Sequence[LiveSegment], joined: Collection[tuple[int, int]] = ()) -> MergePlan:
     """Return the merge plan with each source's live row positions, or None for a source without deletes."""

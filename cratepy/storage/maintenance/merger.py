@@ -413,7 +413,8 @@ class ShardMerger:
                     paced=paced,
                     check=check,
                 )
-            core.text.add_index(segment, core.layout, core.state.segments, check=check)
+            sources = plan.sources if plan.keeps_rows else ()
+            core.text.add_index(segment, core.layout, core.state.segments, sources=sources, check=check)
             if indexes_vectors:
                 add_vector_indexes(core.files, core.directory, segment, core.layout, between_vectors)
             return segment

@@ -27,6 +27,7 @@ from cratepy.storage.maintenance.merged_rows import (
     merged_schema,
     split_into_blocks,
 )
+from cratepy.storage.maintenance.run_planning import fills_half_a_block
 from cratepy.storage.manifest import FileEntry, Manifest, SegmentEntry, write_manifest
 from cratepy.storage.recovery import deletes_generation
 from cratepy.storage.segment.blocks import ID, Layout
@@ -36,6 +37,7 @@ from cratepy.storage.segment.segment import LiveSegment, Segment, open_segment, 
 from cratepy.storage.segment.segment_writing import sync_segment, write_deletes, write_segment
 from cratepy.storage.segment.shredding import shred_batches, with_subcolumn_fields
 from cratepy.storage.term_history import Terms
+from cratepy.storage.text.fields import text_fields
 from cratepy.storage.tombstones import Tombstones, write_tombstones
 
 
@@ -49,7 +51,11 @@ def write_buffer(
     layout: Layout,
     cache: ColumnCache,
 ) -> Segment:
-    """Write the live rows of a frozen buffer as a segment and open it. The segment is not durable yet."""
+    """Write the live rows of a frozen buffer as a segment and open it. The segment is not durable yet.
+
+    Many rows of an indexed table without a sort key are packed, so that merges only have to copy their blocks.
+    """
+    is_final = fills_half_a_block(len(live), 0) and not layout.sort_sources and text_fields(layout.definition)
     schema = layout.stored_schema(buffer.schemas())
     rows = buffer.table(live, schema)
     if buffer.has_only_ids_of(layout.key_recipe) and can_derive_ids(schema, layout):
@@ -61,7 +67,16 @@ def write_buffer(
     def hashes() -> np.ndarray:
         return stored_hashes(buffer.hashes()[live])
 
-    entry = write_segment(files, directory, number=number, schema=schema, batches=batches, hashes=hashes, layout=layout)
+    entry = write_segment(
+        files,
+        directory,
+        number=number,
+        schema=schema,
+        batches=batches,
+        hashes=hashes,
+        layout=layout,
+        codec=layout.merge_codec if is_final else None,
+    )
     return open_segment(MappedSegments(files, directory), entry, cache)
 
 
@@ -118,8 +133,10 @@ def remove_segment(files: FileSystem, directory: Path, number: int) -> None:
     files.remove_tree(directory / segment_name(number))
 
 
-def with_deletes(segments: Sequence[LiveSegment], deletes: Mapping[int, Sequence[int]]) -> tuple[LiveSegment, ...]:
+def with_deletes(segments: tuple[LiveSegment, ...], deletes: Mapping[int, Sequence[int]]) -> tuple[LiveSegment, ...]:
     """Return the segments with additional rows marked deleted. ``deletes`` is keyed by segment number."""
+    if not deletes:
+        return segments  # The view of the text indexes stays valid for the same tuple.
     result = []
     for live in segments:
         rows = deletes.get(live.segment.number)

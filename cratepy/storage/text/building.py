@@ -4,6 +4,8 @@ files.
 One writer thread and one commit ensure that document numbers equal row numbers. A tantivy writer is used for one build
 only, because after a failure its later commits succeed without writing rows.
 
+A merge that keeps all rows in their order joins the indexes of its sources (:mod:`cratepy.storage.text.joining`).
+
 Fields have the same numbers in all segments of a shard, so that one searcher can read them all. The fields of existing
 segments come first, followed by new ones in oid order.
 """
@@ -11,11 +13,13 @@ segments come first, followed by new ones in oid order.
 from __future__ import annotations
 
 import json
+import logging
 import mmap
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any, Final
 
+import msgspec
 import tantivy
 
 from cratepy import limits
@@ -23,7 +27,7 @@ from cratepy.functions.analysis.index_analyzers import Value, get_analyzer
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.storage.io.filesystem import FileSystem
 from cratepy.storage.manifest import FileEntry
-from cratepy.storage.segment.segment import Segment, segment_name
+from cratepy.storage.segment.segment import LiveSegment, Segment, segment_name
 from cratepy.storage.segment.segment_writing import write_file
 from cratepy.storage.text.failures import TextIndexFailed, translating_errors
 from cratepy.storage.text.fields import TextField, field_values, text_fields
@@ -38,8 +42,12 @@ from cratepy.storage.text.formats import (
     encode_unused_store,
     has_valid_footer,
 )
+from cratepy.storage.text.joining import join_indexes
 from cratepy.storage.text.memory import build_memory
 from cratepy.storage.text.scratch import build_directory
+from cratepy.storage.text.view import has_text_index, read_text_meta
+
+logger = logging.getLogger(__name__)
 
 #: tantivy requires less than 4,293,967,295. This is a limit, not a reservation; the ``memory`` module bounds actual
 #: use.
@@ -53,12 +61,14 @@ def build_text_index(
     definition: TableDefinition,
     *,
     known: Sequence[FieldMeta],
+    sources: Sequence[LiveSegment],
     check: Callable[[], None],
 ) -> tuple[FileEntry, ...]:
     """Build a segment's text index, write its files into the segment's directory, and return their entries.
 
     The result is empty if the table has no text index. ``known`` are the fields of the shard's other segments.
-    ``check`` is called between blocks and may raise to abort. Raises TextIndexFailed and OSError.
+    ``sources`` are segments whose rows are exactly those of this one, or none. ``check`` is called between blocks and
+    may raise to abort. Raises TextIndexFailed, SegmentDamaged and OSError.
     """
     fields = text_fields(definition)
     if not fields:
@@ -68,17 +78,46 @@ def build_text_index(
     seen = {old.source for old in known}
     ordered.extend(field for field in fields if field.source not in seen)
     size = _text_bytes(segment, ordered)
-    with build_memory(size, check), build_directory(files, directory, bytes_expected=size) as scratch:
-        with translating_errors(f"the text index of {directory / segment_name(segment.number)} cannot be built"):
-            meta = _build(scratch, segment, ordered, check)
-        target = directory / segment_name(segment.number)
-        entry = write_file(files, target, META, [encode_meta(meta)])
-        (stem,) = {path.stem for path in scratch.glob(f"*.{EXTENSIONS[0]}")}
-        store = scratch / f"{stem}.store"
-        store.unlink()  # Overwriting it would end the process with SIGBUS if a thread of tantivy has it mapped.
-        store.write_bytes(encode_unused_store())
-        copied = [_copy(files, scratch / f"{stem}.{kind}", target / f"{PREFIX}{kind}") for kind in EXTENSIONS]
-    return (entry, *copied)
+    target = directory / segment_name(segment.number)
+    with build_memory(size, check):
+        if (meta := _find_common_meta(sources, segment, ordered)) is not None:
+            try:
+                with build_directory(files, directory, bytes_expected=size) as scratch:
+                    with translating_errors("the indexes cannot be joined"):
+                        join_indexes(scratch, [live.segment for live in sources], meta, number=segment.number)
+                    return _store(files, scratch, target, meta)
+            except TextIndexFailed as error:
+                logger.warning("the texts of %s are indexed again: %s", target, error)
+        with build_directory(files, directory, bytes_expected=size) as scratch:
+            with translating_errors(f"the text index of {target} cannot be built"):
+                meta = _build(scratch, segment, ordered, check)
+            return _store(files, scratch, target, meta)
+
+
+def _find_common_meta(sources: Sequence[LiveSegment], segment: Segment, fields: Sequence[TextField]) -> TextMeta | None:
+    """Return the metadata of the segment's index if those of the sources have all its texts, and no others."""
+    if not sources or not all(map(has_text_index, sources)):
+        return None
+    for field in fields:
+        # A merge fills in a column that was added, and leaves out one that was dropped.
+        for name in [column.source for column in field.columns] or [field.source]:
+            if any((name in live.segment.schema.names) != (name in segment.schema.names) for live in sources):
+                return None
+    wanted = tuple(FieldMeta(field.source, field.analyzer) for field in fields)
+    metas = [read_text_meta(live.segment) for live in sources]
+    if any(meta.fields != wanted or meta.schema != metas[0].schema for meta in metas):
+        return None
+    return msgspec.structs.replace(metas[0], rows=segment.rows, tie_base=-1)
+
+
+def _store(files: FileSystem, scratch: Path, target: Path, meta: TextMeta) -> tuple[FileEntry, ...]:
+    """Copy the index in ``scratch`` into the segment's directory, and return the entries of its files."""
+    entry = write_file(files, target, META, [encode_meta(meta)])
+    (stem,) = {path.stem for path in scratch.glob(f"*.{EXTENSIONS[0]}")}
+    store = scratch / f"{stem}.store"
+    store.unlink()  # Overwriting it would end the process with SIGBUS if a thread of tantivy has it mapped.
+    store.write_bytes(encode_unused_store())
+    return (entry, *(_copy(files, scratch / f"{stem}.{kind}", target / f"{PREFIX}{kind}") for kind in EXTENSIONS))
 
 
 def _text_bytes(segment: Segment, fields: Sequence[TextField]) -> int:

@@ -4,10 +4,13 @@
              and settings as JSON
   meta.json  in a view: tantivy's metadata, listing the segments that we choose
   .del       in a view: max_doc (u32) | one bit per row (1 = alive), padded to 8 bytes | footer
+  .idx       a section for each field, which starts with its number of tokens (u64) | their list | its length (u32)
+  .fast      one column, ``TIE_FIELD``, whose values lie on a line
   footer     JSON {"version": …, "crc": crc32 of all preceding bytes} | its length (u32) | 1337 (u32)
 
-Source: tantivy 0.27 (index format 7), ``directory/footer.rs``, ``fastfield/alive_bitset.rs`` and
-``index/index_meta.rs``. These formats are internal to tantivy, so a test pins their bytes.
+Source: tantivy 0.27 (index format 7), ``directory/footer.rs``, ``directory/composite_file.rs``,
+``fastfield/alive_bitset.rs``, ``index/index_meta.rs`` and the crate ``columnar``. These formats are internal to
+tantivy, so a test pins their bytes.
 """
 
 from __future__ import annotations
@@ -15,6 +18,7 @@ from __future__ import annotations
 import json
 import struct
 import zlib
+from collections.abc import Mapping
 from typing import Any, Final
 
 import msgspec
@@ -42,6 +46,12 @@ _VERSION: Final = {"major": 0, "minor": 27, "patch": 0, "index_format_version": 
 _STORE_OF_ONE_DOCUMENT: Final = bytes.fromhex(
     "09000000908000000000010000008185818080818e020000000e0000000000000001"
 ) + bytes(15)
+#: The dictionary of the columns of a ``.fast`` file, before and after the length of its only column.
+_BEFORE_TIE_LENGTH: Final = bytes.fromhex("0a000000 00 0200")
+_AFTER_TIE_LENGTH: Final = b"\x50tie" + bytes(14) + struct.pack("<QQIQ", 18, 1, 3, 46)
+_COLUMNAR_END: Final = bytes.fromhex("02000000 02717742")
+_U32: Final = struct.Struct("<I")
+_U64: Final = struct.Struct("<Q")
 
 
 class FieldMeta(msgspec.Struct, frozen=True, array_like=True):
@@ -103,7 +113,7 @@ def encode_deletes_file(rows: int, deletes: BitMap) -> bytes:
     """Encode a segment's deleted rows as the contents of a tantivy ``.del`` file."""
     alive: np.ndarray = np.zeros(-rows % 64 + rows, dtype=bool)
     alive[:rows] = True
-    alive[np.array(deletes, dtype=np.int64)] = False
+    alive[np.asarray(deletes.to_array())] = False
     return _add_footer(struct.pack("<I", rows) + np.packbits(alive, bitorder="little").tobytes())
 
 
@@ -116,9 +126,70 @@ def encode_unused_store() -> bytes:
     return _add_footer(_STORE_OF_ONE_DOCUMENT)
 
 
+def encode_file_without_fields() -> bytes:
+    """Return the ``.idx``, ``.pos`` or ``.term`` file of a segment that has no terms."""
+    return _add_footer(_encode_number(0) + _U32.pack(1))
+
+
+def encode_tie_file(*, first: int, rows: int) -> bytes:
+    """Return the ``.fast`` file of a segment whose ``TIE_FIELD`` counts up from ``first``."""
+    start = first + (1 << 63)
+    # The minimum, the common divisor, the range and the rows are followed by the line's slope and its intercept.
+    numbers = b"".join(map(_encode_number, (start, 1, rows - 1, rows, 1 << 32, start)))
+    column = b"\x00\x01" + numbers + b"\x00" + _U32.pack(1)
+    dictionary = _BEFORE_TIE_LENGTH + bytes([len(column)]) + _AFTER_TIE_LENGTH
+    return _add_footer(column + dictionary + _U32.pack(rows) + _COLUMNAR_END)
+
+
+def read_token_counts(data: memoryview) -> dict[int, int]:
+    """Return the number of tokens of each field in an ``.idx`` file, by the field's number."""
+    return {field: _U64.unpack_from(data, start)[0] for field, start in _locate_fields(data).items()}
+
+
+def replace_token_counts(data: memoryview, tokens: Mapping[int, int]) -> tuple[int, bytes]:
+    """Change the numbers of tokens in an ``.idx`` file. Return where its footer starts, and the new footer."""
+    for field, start in _locate_fields(data).items():
+        _U64.pack_into(data, start, tokens.get(field, 0))
+    end = _find_footer(data)
+    return end, _encode_footer(data[:end])
+
+
+def _locate_fields(data: memoryview) -> dict[int, int]:
+    """Return the start of each field's section in a verified ``.idx`` file."""
+    end = _find_footer(data) - _U32.size
+    count, at = _decode_number(data, end - _U32.unpack_from(data, end)[0])
+    starts, start = {}, 0
+    for _ in range(count):
+        distance, at = _decode_number(data, at)
+        starts[_U32.unpack_from(data, at)[0]] = start = start + distance
+        _, at = _decode_number(data, at + _U32.size)
+    return starts
+
+
+def _encode_number(number: int) -> bytes:
+    """Encode a number with seven bits in each byte, lowest first. The last byte has its high bit set."""
+    *leading, last = (number >> shift & 127 for shift in range(0, number.bit_length() or 1, 7))
+    return bytes([*leading, last | 128])
+
+
+def _decode_number(data: memoryview, start: int) -> tuple[int, int]:
+    """Return the number at a position, and the position after it."""
+    end = next(at for at in range(start, len(data)) if data[at] & 128) + 1
+    return sum((data[at] & 127) << 7 * (at - start) for at in range(start, end)), end
+
+
+def _find_footer(data: memoryview) -> int:
+    end = len(data) - _FOOTER_END.size
+    return end - int(_FOOTER_END.unpack_from(data, end)[0])
+
+
 def _add_footer(body: bytes) -> bytes:
+    return body + _encode_footer(body)
+
+
+def _encode_footer(body: bytes | memoryview) -> bytes:
     footer = json.dumps({"version": _VERSION, "crc": zlib.crc32(body)}, separators=(",", ":")).encode()
-    return body + footer + _FOOTER_END.pack(len(footer), _FOOTER_MAGIC)
+    return footer + _FOOTER_END.pack(len(footer), _FOOTER_MAGIC)
 
 
 class ViewSegment(msgspec.Struct, frozen=True):

@@ -15,6 +15,7 @@ import msgspec
 import numpy as np
 
 from cratepy.model.catalog.full_text import TextQuery
+from cratepy.storage.buffer.buffered_segment import LiveRange, SearchableSegment
 from cratepy.storage.segment.segment import LiveSegment
 from cratepy.storage.text.failures import translating_errors
 from cratepy.storage.text.hits import hit_count, matching_rows, rows_within
@@ -41,7 +42,10 @@ class Matches:
 
     def __init__(self, segments: Sequence[LiveSegment], queries: tuple[TextQuery, ...] | None) -> None:
         """``queries`` identify the search in the cache. They are None if a row's match depends on other rows."""
-        self.segments = segments
+        self._stored = segments
+        self.segments: Sequence[SearchableSegment] = segments
+        #: The mask of the matches among the live rows of each range of the buffer, by the id of the range.
+        self._masks: dict[int, np.ndarray] = {}
         #: The number of matching live rows.
         self.count = 0
         self._key = None if queries is None else msgspec.msgpack.encode(queries)
@@ -67,12 +71,18 @@ class Matches:
         if group.honours_deletes and group.tie_bases and count >= _BLOCK_HITS_MIN * blocks and not self._has_pattern:
             lister: _ListRows = partial(rows_within, group, query, is_common=2 * count > group.documents)
         else:
-            list_all = cache(partial(matching_rows, group, self.segments, query, count))
+            list_all = cache(partial(matching_rows, group, self._stored, query, count))
             lister = partial(_pick_rows, list_all)
             if not group.honours_deletes or count < _CACHED_HITS_MIN:
                 ordinals, count = list(list_all()), sum(map(len, list_all().values()))
         self._listers |= dict.fromkeys(ordinals, lister)
         self.count += count
+
+    def add_range(self, live: LiveRange, mask: np.ndarray) -> None:
+        """Add the next range of the write buffer, with a mask of its matching rows that may include deleted ones."""
+        self.segments = (*self.segments, live)
+        self._masks[id(live)] = mask = np.delete(mask, np.asarray(live.deletes.to_array())) if live.deletes else mask
+        self.count += int(np.count_nonzero(mask))
 
     def _count_hits(self, group: SearchableGroup, query: BuiltQuery) -> int:
         """Return the number of hits. Counting those of a common word takes longer than finding its newest rows."""
@@ -85,6 +95,8 @@ class Matches:
 
         None is returned only if the query matches the whole segment without a search. Raises TextIndexFailed.
         """
+        if (mask := self._masks.get(id(block.live))) is not None:
+            return mask.nonzero()[0].astype(np.uint16)
         ordinal, key = self._ordinals[id(block.live)], self._key
         if ordinal not in self._listers:
             return np.empty(0, np.uint16)

@@ -60,7 +60,7 @@ _PHRASES_MAX: Final = 32
 _CUT_WORD_CHARS_MAX: Final = 64
 #: Queries are cached per view. A changed shard gets a new view.
 _new_cache: Final = partial(Cache[TextQuery, Any], CacheName.TEXT_QUERIES, limits.TEXT_QUERIES_CACHED_MAX)
-_decode_formula: Final = make_json_decoder(Formula).decode
+decode_formula: Final = make_json_decoder(Formula).decode
 #: A cost higher than that of any short search.
 UNKNOWN_COST: Final = 1 << 62
 #: The cost of a MATCH with a longer text is not estimated.
@@ -242,7 +242,7 @@ class QueryBuilder:
     def _one_field(self, source: str, text: str, options: MatchOptions) -> BuiltQuery:
         """Build the query that matches a MATCH text against a single field."""
         if options.kind == FORMULA:
-            return self._formula(source, _decode_formula(text))
+            return self._formula(source, decode_formula(text))
         tokens = self._tokens(source, text, options)
         if not tokens:
             return EVERYTHING if options.matches_all_without_terms else NOTHING
@@ -410,7 +410,7 @@ def is_self_contained(query: TextQuery) -> bool:
 
 def has_pattern(query: TextQuery) -> bool:
     """Return True if every execution of the query walks the index's dictionary, however few rows it is limited to."""
-    return isinstance(query, MatchQuery) and query.kind == FORMULA and _decode_formula(query.text).has_pattern
+    return isinstance(query, MatchQuery) and query.kind == FORMULA and decode_formula(query.text).has_pattern
 
 
 def _list_other_cuts(parts: Sequence[str], options: MatchOptions) -> list[list[str]]:

@@ -91,12 +91,18 @@ class ShardText:
         self._maker.close()
 
     def add_index(
-        self, segment: Segment, layout: Layout, other_segments: Sequence[LiveSegment], *, check: Callable[[], None]
+        self,
+        segment: Segment,
+        layout: Layout,
+        other_segments: Sequence[LiveSegment],
+        *,
+        sources: Sequence[LiveSegment] = (),
+        check: Callable[[], None],
     ) -> None:
         """Build the text index of an unpublished segment, and add its files to the segment's manifest entry.
 
-        Does nothing if the table has no text index. ``other_segments`` are the shard's current segments. ``check`` may
-        raise to abort. Raises TextIndexFailed and OSError, in which case the caller removes the segment.
+        Does nothing if the table has no text index. ``other_segments`` are the shard's current segments. ``sources``
+        and ``check`` are as in :func:`build_text_index`. After an error, the caller removes the segment.
         """
         if not text_fields(layout.definition):
             return
@@ -106,6 +112,7 @@ class ShardText:
             segment,
             layout.definition,
             known=self._widest_fields(other_segments),
+            sources=sources,
             check=check,
         )
         segment.entry = msgspec.structs.replace(segment.entry, files=(*segment.entry.files, *entries))

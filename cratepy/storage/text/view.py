@@ -193,14 +193,14 @@ def has_text_index(live: LiveSegment) -> bool:
 
 def read_text_meta(segment: Segment) -> TextMeta:
     """Read and verify the metadata of a segment's text index. Raises FileNotFoundError if it was merged away."""
-    file = segment.source.open(segment.number, _find_entry(segment, META))
+    file = segment.source.open(segment.number, find_entry(segment, META))
     meta = decode_meta(file.read().to_pybytes(), file.path)
     if meta.rows != segment.rows:
         raise SegmentDamaged(f"{file.path} is damaged: {meta.rows} rows are not {segment.rows}")
     return meta
 
 
-def _find_entry(segment: Segment, name: str) -> FileEntry:
+def find_entry(segment: Segment, name: str) -> FileEntry:
     return next(entry for entry in segment.entry.files if entry.name == name)
 
 
@@ -324,7 +324,7 @@ class _ViewDirectory:
         assert on_evicted is not None, "its object is making this view"
         links = self._links[segment.number] = []
         for extension in EXTENSIONS:
-            file, target = _find_entry(segment, f"{PREFIX}{extension}"), self._path / f"{stem}.{extension}"
+            file, target = find_entry(segment, f"{PREFIX}{extension}"), self._path / f"{stem}.{extension}"
             links.append(link := segment.source.link(segment.number, file, target, on_evicted))
             self.touches += () if link.touch is None else (link.touch,)
 

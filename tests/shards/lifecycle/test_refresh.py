@@ -52,6 +52,7 @@ class Shard:
     position: int = 10
     synced_position: int = 10
     is_buffer_stuck: bool = False
+    has_lines_to_index: bool = False
     newest_ms: int | None = None
 
     def leave_refresh_to_first_search(self) -> None:
@@ -97,6 +98,11 @@ def test_a_written_shard_is_refreshed_every_interval() -> None:
     assert rounds("refresh", Shard(), [0.0, 0.5, 1.0, 1.5, 2.1, 3.0]) == [1.0, 2.1]
     assert rounds("refresh", Shard({"refresh_interval": 200}), [0.0, 0.1, 0.2, 0.3, 0.4]) == [0.2, 0.4]
     assert rounds("refresh", Shard(is_refreshed=True), [0.0, 1.0, 2.0]) == []
+
+
+def test_enough_lines_of_logs_wait_for_more_and_then_become_a_segment() -> None:
+    assert rounds("build", Shard(has_lines_to_index=True), [0.0, 4.0, 5.0, 6.0, 10.0, 11.0]) == [5.0, 11.0]
+    assert rounds("build", Shard(), [0.0, 60.0]) == []
 
 
 def test_refreshed_shards_share_one_check_for_each_interval() -> None:

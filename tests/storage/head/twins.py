@@ -327,7 +327,7 @@ class Twins:
         """Return a function that writes a head after the primary has taken more rows, and perhaps a refresh."""
 
         def write(*arguments: Any, **options: Any) -> Any:
-            if self.primary._core.is_writing_head and not self.primary.is_closed:
+            if self.primary._core.is_writing_buffer and not self.primary.is_closed:
                 for _ in range(self.chance.randrange(3)):
                     self.chance.choice((self.samples, self.change, self.get))()
                     self._refresh_beside()

@@ -16,7 +16,7 @@ from cratepy.errors import DiskFull, SegmentBuildFailed, ShardFailed
 from cratepy.storage.segment.mapped_segments import MappedSegments
 from cratepy.storage.segment.segment import segment_name
 from cratepy.storage.shard import Shard
-from cratepy.storage.text import building, formats, scratch, view
+from cratepy.storage.text import building, formats, joining, scratch, view
 from cratepy.storage.text.failures import TextIndexFailed, translating_errors
 from cratepy.storage.text.formats import EXTENSIONS
 from cratepy.storage.text.shard_text import ShardText
@@ -110,6 +110,7 @@ def test_a_merge_whose_index_cannot_be_built_changes_nothing(tmp_path: Path) -> 
         shard.refresh()
     with pytest.MonkeyPatch.context() as patch:
         failing(patch, panic)
+        patch.setattr(joining, "_merge", lambda _work: panic())
         with pytest.raises(SegmentBuildFailed, match="cannot merge its segments: TextIndexFailed"):
             shard.optimize(max_num_segments=1)
     assert shard.failure is None
