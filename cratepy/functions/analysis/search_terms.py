@@ -26,6 +26,7 @@ from cratepy.functions.signatures import Declaration, signatures
 from cratepy.records import dataclass
 
 SEARCH: Final = "search"
+SEARCH_RECORD: Final = "search_record"
 #: The function that tests a row for a term (:mod:`cratepy.functions.analysis.term_tests`).
 HAS_TERM: Final = "_has_term"
 #: The number of words of a term that are looked up by pattern. Each may have to be compared with all indexed words.
@@ -143,4 +144,10 @@ def _refuse_unbound(column: str, text: str) -> bool:
 
 DECLARATIONS: Final = (
     Declaration(name=SEARCH, signatures=signatures("text,text -> boolean"), row=_refuse_unbound, is_costly=True),
+    Declaration(
+        name=SEARCH_RECORD,
+        signatures=signatures("text,text -> boolean", protocol_level=18),
+        row=_refuse_unbound,
+        is_costly=True,
+    ),
 )

@@ -8,7 +8,8 @@ array of objects it is the array of the field's values, like the subscript expre
 unknown has no sub-column.
 
 A label that a table has kept beyond its limit on columns is not declared, but is scanned like a sub-column of the type
-text. Its name, such as ``c5['a']::text``, says so, and no segment has a column of that name.
+text. Its name, such as ``c5['a']::text``, says so, and no segment has a column of that name. The result of
+``field_text(o, 'a.b')`` is scanned in the same way, as ``c5['a.b']::field``.
 """
 
 from __future__ import annotations
@@ -32,6 +33,8 @@ _KINDS: Final = frozenset(
     }
 )  # fmt: skip
 _UNDECLARED_SUFFIX: Final = "::text"
+_FIELD_SUFFIX: Final = "::field"
+_SUFFIXES: Final = (_UNDECLARED_SUFFIX, _FIELD_SUFFIX)
 
 
 class Subcolumn(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -47,27 +50,30 @@ class Subcolumn(msgspec.Struct, frozen=True, omit_defaults=True):
     type: DataType
     array_at: int | None = None
     is_declared: bool = True
+    #: True for the result of ``field_text``, whose path has only the name. It is never declared.
+    is_field: bool = False
 
     @property
     def source(self) -> str:
         """Return the name by which scans read this sub-column: its base column and subscript path."""
-        return subcolumn_path(self.base, *self.path) + ("" if self.is_declared else _UNDECLARED_SUFFIX)
+        suffix = "" if self.is_declared else _FIELD_SUFFIX if self.is_field else _UNDECLARED_SUFFIX
+        return subcolumn_path(self.base, *self.path) + suffix
 
 
 class SubcolumnsBySource(dict[str, Subcolumn]):
     """Sub-columns by source. A lookup also finds any undeclared key, and iteration yields only the declared ones."""
 
     def __missing__(self, source: str) -> Subcolumn:
-        if not source.endswith(_UNDECLARED_SUFFIX):
+        if not source.endswith(_SUFFIXES):
             raise KeyError(source)
-        return Subcolumn(*split_path(source), TEXT, is_declared=False)
+        return Subcolumn(*split_path(source), TEXT, is_declared=False, is_field=source.endswith(_FIELD_SUFFIX))
 
     def __contains__(self, source: Any) -> bool:
-        return super().__contains__(source) or source.endswith(_UNDECLARED_SUFFIX)
+        return super().__contains__(source) or source.endswith(_SUFFIXES)
 
     def get(self, source: str, default: Any = None, /) -> Any:
         """Return the sub-column with this source, or ``default``."""
-        return self[source] if source.endswith(_UNDECLARED_SUFFIX) else super().get(source, default)
+        return self[source] if source.endswith(_SUFFIXES) else super().get(source, default)
 
 
 def subcolumns_of(column: ColumnDefinition) -> Iterator[Subcolumn]:

@@ -125,7 +125,7 @@ class BlockFilters:
         for value_filter in self.by_source.get(source, ()):
             if value_filter.kind == filter_kind:
                 yield _UsableFilter(value_filter, set(value_filter.blocks))
-        if subcolumn is not None and (kind == TEXT or kind.is_integer):
+        if subcolumn is not None and not subcolumn.is_field and (kind == TEXT or kind.is_integer):
             # The filter of the whole object has the key's values too, unless the key has a chunk of its own.
             chunk = subcolumn_path(subcolumn.base, *subcolumn.path)
             for value_filter in self.by_source.get(subcolumn.base, ()):

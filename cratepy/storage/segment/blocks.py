@@ -33,7 +33,7 @@ from cratepy.storage.segment.key_recipes import find_key_recipe
 from cratepy.storage.segment.shredding import shred, subcolumn_reader
 from cratepy.types.arrow import arrow_type
 from cratepy.types.casts import to_document_value
-from cratepy.types.data_types import BIGINT, DOUBLE, TEXT, DataType, innermost
+from cratepy.types.data_types import BIGINT, DOUBLE, TEXT, DataType, TypeKind, innermost
 
 ID: Final = "_id"
 SEQ_NO: Final = "_seq_no"
@@ -77,7 +77,23 @@ def _find_missing_values(definition: TableDefinition) -> dict[str, pa.Array]:
             value = found[f"c{column.oid}"] = fill_missing(stored_field(column), 1)
             leaves = list(subcolumns_of(column))
             found.update(zip((leaf.source for leaf in leaves), shred(value, leaves), strict=True))
-    return found
+    return _MissingValues(found) if found else found
+
+
+class _MissingValues(dict[str, pa.Array]):
+    """Missing values by source. A lookup also finds those of the undeclared keys of an object that has one."""
+
+    def __missing__(self, source: str) -> pa.Array:
+        leaf = SubcolumnsBySource()[source]
+        return shred(self[leaf.base], [leaf])[0]
+
+    def __contains__(self, source: Any) -> bool:
+        leaf = SubcolumnsBySource().get(source)
+        return super().__contains__(source if leaf is None else leaf.base)
+
+    def get(self, source: str, default: Any = None, /) -> Any:
+        """Return the missing value of a source, or ``default``."""
+        return self[source] if source in self else default  # noqa: SIM401 - this is that method
 
 
 class _ColumnLayout:
@@ -87,7 +103,8 @@ class _ColumnLayout:
         self._definitions = definition.columns  # Keeps their id from being reused.
         #: The sub-columns of object columns, by source.
         leaves = {leaf.source: leaf for column in definition.columns for leaf in subcolumns_of(column)}
-        self.subcolumns: Mapping[str, Subcolumn] = SubcolumnsBySource(leaves) if leaves else leaves
+        has_objects = any(innermost(column.type).kind == TypeKind.OBJECT for column in definition.columns)
+        self.subcolumns: Mapping[str, Subcolumn] = SubcolumnsBySource(leaves) if has_objects else leaves
         #: The sub-columns of each column of objects that has any, by its source. Arrays of objects are left out.
         self.object_subcolumns: dict[str, list[Subcolumn]] = {}
         for leaf in self.subcolumns.values():

@@ -2,24 +2,28 @@
 
 That is how all keys of a repeated object are read, and the rare or later declared keys of other objects. The key is
 extracted once for each distinct text of the block, and kept in the node's cache. A row only looks up its text's code.
+The result of ``field_text`` is put together from the key's chunk and the values of other types, which the shapes have.
 """
 
 from __future__ import annotations
 
+import functools
 from collections.abc import Callable, Sequence
+from itertools import accumulate
 from typing import Any, Final, Protocol, TypeVar
 
 import numpy as np
 import pyarrow as pa
 
 from cratepy.model.catalog.full_text import subcolumn_path
-from cratepy.model.catalog.subcolumns import Subcolumn
+from cratepy.model.catalog.subcolumns import Subcolumn, split_path
 from cratepy.records import dataclass
 from cratepy.storage.chunks.column_cache import take_rows
 from cratepy.storage.chunks.dictionary_codes import Codes
 from cratepy.storage.chunks.encoding import ColumnChunk, Encoding
 from cratepy.storage.chunks.statistics import BlockStatistics, value_bounds
-from cratepy.storage.segment.object_shapes import SHAPES_SUFFIX
+from cratepy.storage.segment.json_members import format_json
+from cratepy.storage.segment.object_shapes import SHAPES_SUFFIX, rebuild_objects
 from cratepy.storage.segment.shredding import shred
 from cratepy.storage.segment.stored_blocks import SegmentDamaged
 from cratepy.types import lazy_compute as pc
@@ -33,6 +37,9 @@ _ENTRY_BYTES: Final = 512
 #: The time that extracting a key takes at least, and for each byte of the texts.
 _EXTRACTION_NS: Final = 300_000
 _EXTRACTION_BYTE_NS: Final = 8
+#: The time for the text of a row's field if a chunk has its one value, and otherwise.
+_FORMATTING_ROW_NS: Final = 100
+_REBUILDING_ROW_NS: Final = 4_000
 #: Statistics that rule out no range and give no bounds.
 _UNKNOWN: Final = BlockStatistics(None, None, 1, 2)
 
@@ -45,6 +52,8 @@ class ObjectBlock(Protocol):
 
     @property
     def row_count(self) -> int: ...
+    @property
+    def schema(self) -> pa.Schema: ...
     def has(self, source: str) -> bool: ...
     def chunk_metadata(self, source: str) -> ColumnChunk | None: ...
     def values(self, source: str, positions: np.ndarray | None) -> pa.Array: ...
@@ -61,6 +70,7 @@ class _ResolvedKey:
     #: The values in execution representation, and the index among them for each distinct text or else for each row.
     values: pa.Array
     by_text: np.ndarray
+    is_by_row: bool
 
 
 def key_metadata(block: ObjectBlock, subcolumn: Subcolumn) -> ColumnChunk | None:
@@ -114,7 +124,7 @@ class KeyStatistics(Sequence[BlockStatistics]):
 
 def _row_codes(block: ObjectBlock, subcolumn: Subcolumn, resolved: _ResolvedKey, live: np.ndarray | None) -> np.ndarray:
     """Return the index among the resolved values for each of the rows ``live``."""
-    texts = _text_codes(block, subcolumn)
+    texts = None if resolved.is_by_row else _text_codes(block, subcolumn)
     if texts is None:
         return resolved.by_text if live is None else resolved.by_text[live]
     return resolved.by_text.take(texts.numbers if live is None else texts.numbers[live])
@@ -125,7 +135,7 @@ def _text_source(block: ObjectBlock, subcolumn: Subcolumn) -> str:
     shapes = subcolumn.base + SHAPES_SUFFIX
     # A key that was undeclared when the query was planned may have a chunk by now, and then the shapes lack its values.
     is_in_shapes = subcolumn.is_declared or not block.has(subcolumn_path(subcolumn.base, *subcolumn.path))
-    return shapes if is_in_shapes and block.has(shapes) else subcolumn.base
+    return shapes if (is_in_shapes or subcolumn.is_field) and block.has(shapes) else subcolumn.base
 
 
 def _text_codes(block: ObjectBlock, subcolumn: Subcolumn) -> Codes | None:
@@ -156,10 +166,15 @@ def _extract(block: ObjectBlock, subcolumn: Subcolumn) -> _ResolvedKey:
         if distinct.null_count:  # The dictionary may also have an empty string for NULL, which is not JSON.
             distinct = pc.if_else(pc.binary_length(distinct).cast(pa.bool_()), distinct, pa.scalar(None, pa.string()))
         (values,) = shred(distinct, [subcolumn], are_distinct=True)
+    if subcolumn.is_field and (sources := _list_field_chunks(block, subcolumn)):
+        in_shapes = values if texts is None or texts.dictionary is None else values.take(texts.numbers)
+        values, texts = _add_chunk_values(block, subcolumn, in_shapes, sources), None
     kind, nulls = values.type, values.null_count
     if nulls == len(values):
         chunk = ColumnChunk(Encoding.NULL, block.row_count, None, None)
-        return _ResolvedKey(chunk, pa.nulls(1, arrow_type(subcolumn.type)), np.zeros(len(values), np.uint8))
+        return _ResolvedKey(
+            chunk, pa.nulls(1, arrow_type(subcolumn.type)), np.zeros(len(values), np.uint8), texts is None
+        )
     if nulls and texts is not None:
         nulls = int(np.count_nonzero(values.is_null().to_numpy(zero_copy_only=False).take(texts.numbers)))
     encoding, by_text = Encoding.ARROW, np.arange(len(values))
@@ -171,4 +186,34 @@ def _extract(block: ObjectBlock, subcolumn: Subcolumn) -> _ResolvedKey:
     count = len(values) - values.null_count
     chunk = ColumnChunk(encoding, nulls, *value_bounds(values), count=count, size=values.nbytes)
     by_text = by_text.astype(np.min_scalar_type(len(values) - 1))
-    return _ResolvedKey(chunk, values.cast(arrow_type(subcolumn.type)), by_text)
+    return _ResolvedKey(chunk, values.cast(arrow_type(subcolumn.type)), by_text, texts is None)
+
+
+def _list_field_chunks(block: ObjectBlock, field: Subcolumn) -> list[str]:
+    """Return the sources of the chunks whose values were cut out of the shapes at or below a field's name."""
+    if not block.has(field.base + SHAPES_SUFFIX):
+        return []
+    sources = (source for source in block.schema.names if source.startswith(f"{field.base}["))
+    return [source for source in sources if field.path[0] in accumulate(split_path(source)[1], "{}.{}".format)]
+
+
+def _add_chunk_values(block: ObjectBlock, field: Subcolumn, in_shapes: pa.Array, sources: Sequence[str]) -> pa.Array:
+    """Return the text of a field for each row, given the text that the row's shape has."""
+    spend_bytes(_FORMATTING_ROW_NS * block.row_count * len(sources))
+    chunks = {source: block.values(source, None) for source in sources}
+    typed, texts = chunks[sources[0]], in_shapes
+    is_mixed = functools.reduce(pc.or_, [chunk.is_valid() for chunk in chunks.values()])
+    if len(sources) == 1 and typed.type in (pa.string(), pa.int64(), pa.float64(), pa.bool_()):
+        is_mixed = pc.and_(is_mixed, in_shapes.is_valid())
+        if typed.type != pa.string():
+            distinct = typed.dictionary_encode()
+            typed = format_json(distinct.dictionary).take(distinct.indices)
+        texts = pc.coalesce(in_shapes, typed)
+    # Arrays, objects and names with several values are put back into their shapes, without the other keys.
+    rows = np.flatnonzero(is_mixed.to_numpy(zero_copy_only=False))
+    if not len(rows):
+        return texts
+    spend_bytes(_REBUILDING_ROW_NS * len(rows))
+    shapes = block.values(field.base + SHAPES_SUFFIX, rows)
+    objects = rebuild_objects(shapes, {source: chunk.take(rows) for source, chunk in chunks.items()})
+    return pc.replace_with_mask(texts, is_mixed, shred(objects, [field])[0])

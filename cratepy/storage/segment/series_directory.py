@@ -268,6 +268,8 @@ class SeriesDirectory:
         leaf = layout.subcolumns.get(source)
         if leaf is None or leaf.type != TEXT or len(leaf.path) > 1 or leaf.base not in self._series.labels:
             return False
+        if leaf.is_field:
+            return False  # Its name may also lead into a nested object.
         entry = self._series.labels[leaf.base].get(leaf.path[0])
         return entry is None or entry.type == STRING
 

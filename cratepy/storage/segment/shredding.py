@@ -17,6 +17,7 @@ import msgspec
 import numpy as np
 import pyarrow as pa
 
+from cratepy.functions.analysis.field_texts import extract_field_texts, read_field_text
 from cratepy.functions.exact_values import EXACT_INTEGER_MAX
 from cratepy.functions.stored_keys import find_stored_value, read_stored_value
 from cratepy.model.catalog.subcolumns import Subcolumn, is_subcolumn_source
@@ -168,6 +169,9 @@ def _shred_each(objects: pa.Array, subcolumns: Sequence[Subcolumn]) -> list[pa.A
     """Extract the sub-columns from every object, with the fastest implementation that is exact for them."""
     if objects.null_count == len(objects):
         return [pa.nulls(len(objects), stored_type(subcolumn.type)) for subcolumn in subcolumns]
+    if any(subcolumn.is_field for subcolumn in subcolumns):
+        typed = iter(shred(objects, [leaf for leaf in subcolumns if not leaf.is_field], are_distinct=True))
+        return [extract_field_texts(objects, leaf.path[0]) if leaf.is_field else next(typed) for leaf in subcolumns]
     first = subcolumns[0]
     if len(subcolumns) == 1 and first.type == TEXT and len(first.path) == 1:
         return [_search_strings(objects, first)]
@@ -386,4 +390,6 @@ def _scatter(values: list[Any], rows: list[int], count: int, data_type: DataType
 
 def _extract_value(value: Any, subcolumn: Subcolumn) -> Any:
     """Return a sub-column's value from a decoded object, or NULL if the object has a value of another type there."""
+    if subcolumn.is_field:
+        return read_field_text(value, subcolumn.path[0])
     return read_stored_value(find_stored_value(value, subcolumn.path, subcolumn.array_at), subcolumn.type)

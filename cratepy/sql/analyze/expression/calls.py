@@ -21,7 +21,7 @@ from cratepy.errors import (
 )
 from cratepy.functions import left_out, registry
 from cratepy.functions.aggregate.aggregates import NATIVE_ORDER, ORDERED_SETS, REGRESSIONS
-from cratepy.functions.analysis.search_terms import SEARCH
+from cratepy.functions.analysis.search_terms import SEARCH, SEARCH_RECORD
 from cratepy.functions.analysis.snippets import HIGHLIGHT
 from cratepy.functions.scalar.comparison_keys import SORTED_BY
 from cratepy.functions.scalar.json.json_records import TO_RECORD
@@ -177,7 +177,7 @@ def _analyze_scalar(a: ExpressionAnalyzer, name: str, node: tree.Function) -> Ex
         return analyze_bucket_call(a, plain, node)
     if name.removeprefix("pg_catalog.") == HIGHLIGHT:
         return analyze_highlight(a, node)
-    if name.removeprefix("pg_catalog.") == SEARCH:
+    if name.removeprefix("pg_catalog.") in (SEARCH, SEARCH_RECORD):
         return analyze_search(a, node)
     if name.removeprefix("pg_catalog.") in SUMMARY_CALLS:
         return analyze_summary_call(a, plain, node)

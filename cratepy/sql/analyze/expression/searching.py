@@ -17,7 +17,7 @@ from cratepy import limits
 from cratepy.errors import CrateError, InvalidSearch, SQLParseError, UnsupportedFeature
 from cratepy.functions.analysis.analyzers import BUILTIN_ANALYZERS, LOGS_ANALYZER
 from cratepy.functions.analysis.match_options import FORMULA
-from cratepy.functions.analysis.search_terms import SEARCH, analyze_term
+from cratepy.functions.analysis.search_terms import HAS_TERM, SEARCH_RECORD, analyze_term
 from cratepy.functions.analysis.tokenizers import COLORS, ESCAPE
 from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
 from cratepy.model.catalog.full_text import AnalyzerDefinition, Formula, subcolumn_path
@@ -69,7 +69,7 @@ def analyze_search(a: ExpressionAnalyzer, node: tree.Function) -> Expression:
     if a.clause in ("DEFAULT", "CHECK", "a generated column"):
         # A table's stored expressions have to show which columns they read.
         raise UnsupportedFeature(f"search cannot be used in {a.clause}")
-    placeholder = a.call(SEARCH, [a.analyze(argument) for argument in node.arguments], node)
+    placeholder = a.call(node.name[-1], [a.analyze(argument) for argument in node.arguments], node)
     assert isinstance(placeholder, Call)
     column, text = node.arguments[0], placeholder.arguments[1]
     if has_columns(text):
@@ -95,7 +95,7 @@ def analyze_search(a: ExpressionAnalyzer, node: tree.Function) -> Expression:
     fields = _Fields(a, _find_sources(a.scope, column))
     is_stored = bool(a.context.open_views) or (a.context.is_ddl and not a.context.stores_rows)
     condition = parse_search(text.value, fields, is_stored=is_stored)
-    return _Translator(a, column, fields).translate(condition)
+    return _Translator(a, column, fields, node.name[-1] == SEARCH_RECORD).translate(condition)
 
 
 def _record_for_highlight(a: ExpressionAnalyzer, column: tree.Node, regex: str | None) -> None:
@@ -186,7 +186,8 @@ def _list_columns(source: Source) -> list[tuple[str, DataType]]:
 class _Translator:
     """Translates the parsed text of one search into an expression."""
 
-    def __init__(self, a: ExpressionAnalyzer, column: tree.Node, fields: _Fields) -> None:
+    def __init__(self, a: ExpressionAnalyzer, column: tree.Node, fields: _Fields, is_record: bool) -> None:
+        self._is_record = is_record
         self._a, self._column, self._fields = a, column, fields
 
     def translate(self, search: Condition) -> Expression:
@@ -198,7 +199,7 @@ class _Translator:
         parts: list[Expression] = []
         for conjunct in _list_conjuncts(search):
             test = self._test(conjunct, is_wanted=True)
-            lookup, is_exact = self._look_up(conjunct)
+            lookup, is_exact = (None, False) if self._is_record else self._look_up(conjunct)
             parts += [test] if lookup is None else [lookup] if is_exact else [lookup, test]
         return build_balanced_tree("op_and", parts or [_TRUE])
 
@@ -263,7 +264,17 @@ class _Translator:
                 if name is not None:
                     notice = f"There is no field {name}, so {condition.value} is searched as text"
                     self._a.context.notices.append(notice)
-                return self._find_words(self._column, condition, is_wanted=is_wanted)
+                found = self._find_words(self._column, condition, is_wanted=is_wanted)
+                if not self._is_record or _is_blank(condition):
+                    return found
+                term = Literal(condition.value, TEXT), Literal(condition.has_wildcards, BOOLEAN)
+                tests = [
+                    self._a.call(HAS_TERM, [self._a.analyze(field.node), *term], field.node)
+                    for fields in self._fields.values()
+                    for field in fields
+                    if not field.keys and innermost(field.type).kind in (TypeKind.TEXT, TypeKind.OBJECT)
+                ]
+                return build_balanced_tree("op_or", tests)
             case Term():
                 return self._test_fields(condition, is_wanted=is_wanted)
             case _:

@@ -92,8 +92,8 @@ class WithReaders:
 
 
 def _is_match(node: msgspec.Struct) -> bool:
-    """Return True if the syntax node is a MATCH predicate or a call of ``knn_match`` or ``search``."""
-    is_call = isinstance(node, tree.Function) and node.name[-1] in ("knn_match", "search")
+    """Return True if the syntax node is a MATCH predicate or a call of ``knn_match`` or of a search."""
+    is_call = isinstance(node, tree.Function) and node.name[-1] in ("knn_match", "search", "search_record")
     return is_call or isinstance(node, tree.MatchNode)
 
 

@@ -4,13 +4,14 @@
 on object fields then never decode JSON, and block statistics apply to them. The whole object is still read where it is
 needed. A subscript is pushed down as far as its object is passed through unchanged; elsewhere (above a GROUP BY of the
 object, or a set operation) it stays a subscript. ``model.catalog.subcolumns`` decides which subscripts have a
-sub-column.
+sub-column. ``field_text`` of a stored object and a constant name always has one.
 """
 
 from __future__ import annotations
 
 import msgspec
 
+from cratepy.functions.analysis.field_texts import FIELD_TEXT
 from cratepy.model.catalog.full_text import subcolumn_path
 from cratepy.model.catalog.subcolumns import Subcolumn, subcolumn_at, undeclared_text_at
 from cratepy.model.plan.expressions import Call, Column, Expression, Literal
@@ -53,10 +54,10 @@ from cratepy.model.plan.walk import (
     unused_ids,
     with_output,
 )
-from cratepy.types.data_types import TypeKind
+from cratepy.types.data_types import TEXT, TypeKind
 
-#: The object column's id and the keys below it.
-Key = tuple[int, tuple[str, ...]]
+#: The object column's id, the keys below it, and whether ``field_text`` reads them.
+Key = tuple[int, tuple[str, ...], bool]
 _NOTHING: frozenset[Key] = frozenset()
 
 
@@ -183,6 +184,8 @@ class _SubcolumnRewriter:
 
     def _converts_undeclared_key(self, node: Expression, key: Key) -> bool:
         """Return True if a subscript converts any value of an undeclared key, where a sub-column would give NULL."""
+        if key[2]:
+            return False
         _, base = self._objects[key[0]]
         return isinstance(node, Call) and len(node.arguments) < 3 and not subcolumn_at(base.source, base.type, key[1])
 
@@ -193,8 +196,11 @@ class _SubcolumnRewriter:
         """
         if key not in self._columns:
             scan, base = self._objects[key[0]]
-            subcolumn = subcolumn_at(base.source, base.type, key[1]) or undeclared_text_at(
-                base.source, base.type, key[1]
+            _, path, is_field = key
+            subcolumn = (
+                Subcolumn(base.source, path, TEXT, is_declared=False, is_field=True)
+                if is_field
+                else subcolumn_at(base.source, base.type, path) or undeclared_text_at(base.source, base.type, path)
             )
             self._columns[key] = None if subcolumn is None else self._column_for_subcolumn(scan, base, subcolumn)
         return self._columns[key]
@@ -238,11 +244,17 @@ class _SubcolumnRewriter:
 
 
 def _has_subscript(expression: Expression) -> bool:
-    return any(isinstance(node, Call) and node.function == "subscript" for node in subexpressions(expression))
+    return any(
+        isinstance(node, Call) and node.function in ("subscript", FIELD_TEXT) for node in subexpressions(expression)
+    )
 
 
 def _subscript_key(expression: Expression) -> Key | None:
-    """Return (column id, keys) if the expression is a column subscripted only by string literals, otherwise None."""
+    """Return the key that an expression reads from a column by string literals alone, or None."""
+    if isinstance(expression, Call) and expression.function == FIELD_TEXT:
+        match expression.arguments:
+            case Column(id=column_id), Literal(value=str(field)):
+                return column_id, (field,), True
     path: list[str] = []
     while isinstance(expression, Call) and expression.function == "subscript":
         name = expression.arguments[1]
@@ -252,4 +264,4 @@ def _subscript_key(expression: Expression) -> Key | None:
         expression = expression.arguments[0]
     if not path or not isinstance(expression, Column):
         return None
-    return expression.id, tuple(reversed(path))
+    return expression.id, tuple(reversed(path)), False
