@@ -1140,6 +1140,14 @@ FILTER_BLOCKS_MAX: Final = 64
 #: For a longer list, comparing the rows is faster.
 FILTER_PROBES_MIN: Final = 32
 FILTER_ROWS_PER_PROBE: Final = 256
+#: The rows that a filter of words keeps or rules out together.
+WORD_FILTER_SLICE_ROWS: Final = 8_192
+#: A filter of words takes no further block once it has this many entries. Building it takes 20 bytes for each.
+WORD_FILTER_ENTRIES_MAX: Final = 4_000_000
+#: The words of one term that are looked up in such a filter. In a cold partition, each may cost a request.
+WORD_FILTER_PROBES_MAX: Final = 4
+#: The rows that a scan tests for the terms of a search before it lets the statement be cancelled.
+TERM_TEST_ROWS_MAX: Final = 2_000_000
 #: The merge policy counts a row as at least this many bytes, however well it is compressed.
 MERGE_ROW_BYTES_MIN: Final = 64
 #: Neighbouring segments of like size that are merged into one.

@@ -33,6 +33,10 @@ HAS_TERM: Final = "_has_term"
 _PATTERNS_MAX: Final = 2
 #: tantivy refuses a regular expression with more than 1,000 states.
 _PATTERN_CHARS_MAX: Final = 48
+#: The longest anchor. Each of its letters costs a pass over the places at which it may begin.
+_ANCHOR_CHARS_MAX: Final = 64
+#: The letters beyond ASCII that are another case of an ASCII letter.
+ASCII_CASES: Final = {"\u0130": "i", "\u0131": "i", "\u017f": "s", "\u212a": "k"}
 _NO_WORD: Final = rf"[\W_{IDEOGRAPHS}{UNSPACED_LETTERS}]"
 _GAPS: Final = re.compile(r"(\s+)")
 _GAPS_AND_WILDCARDS: Final = re.compile(r"(\s+|\*+)")
@@ -62,6 +66,17 @@ class SearchTerm:
     has_only_words: bool
     #: True if a text with the term has these whole words next to each other. A wildcard may stand for further words.
     is_phrase: bool
+    #: The whole runs of ASCII letters and digits that a text with the term has, in lower case, the longest first.
+    ascii_words: tuple[str, ...]
+    #: Some ASCII letters and digits in lower case that such a text contains in any case. There may be none.
+    anchor: bytes
+    #: True if the term is nothing but its anchor.
+    is_anchor: bool
+
+    @property
+    def may_be_in_number(self) -> bool:
+        """Return False if the anchor shows that the text of no number has the term."""
+        return not self.anchor.strip(b"0123456789e")
 
     def make_patterns(self, *, are_words_joined: bool) -> tuple[list[str], bool]:
         """Return expressions that each match an indexed word of a text with the term, and whether they suffice.
@@ -103,7 +118,13 @@ def analyze_term(text: str, *, has_wildcards: bool) -> SearchTerm:
     start = rf"(?:\A|{_NO_WORD})" if _needs_boundary(parts[0][:1]) else ""
     end = rf"(?:\Z|{_NO_WORD})" if _needs_boundary(parts[-1][-1:]) else ""
     has_inner_wildcard = not all(gap.isspace() for gap in inner[1::2])
+    folded = blank_colors(text).translate(str.maketrans(ASCII_CASES))
+    runs = [run.lower() for run in re.findall("[A-Za-z0-9*]+" if has_wildcards else "[A-Za-z0-9]+", folded)]
+    anchor = max("*".join(runs).split("*"), key=len)[:_ANCHOR_CHARS_MAX]
     return SearchTerm(
+        ascii_words=tuple(sorted(dict.fromkeys(run for run in runs if "*" not in run), key=len, reverse=True)),
+        anchor=anchor.encode(),
+        is_anchor=text.isascii() and text.lower() == anchor,
         regex=f"(?i){start}({_spell(inner, ESCAPE)}){end}",
         repeatable_regex=f"(?i){start and f'(?:{COLORS}|{start})'}({_spell(inner, COLORS)})(?={end})",
         words=tuple(words),

@@ -137,6 +137,16 @@ class AccessPath(StrEnum):
         "Skipping blocks whose stored filter has none of the values of `=` or IN",
         "Those blocks are read.",
     )
+    WORD_FILTERS = (
+        "word_filters", _READS, "execution.scan.indexes.word_filters, storage.segment.word_filters",
+        "Skipping the rows and columns of logs whose stored filter lacks a word of a search",
+        "Those rows and columns are read.",
+    )
+    TERM_TESTS = (
+        "term_tests", _READS, "execution.scan.indexes.term_tests, storage.read.term_search",
+        "Testing the terms of a search in dictionaries and in the stored parts of objects",
+        "The engine tests them in whole values.",
+    )
     TIME_SLICES = (
         "time_slices", _READS, "execution.scan.indexes.time_slices, storage.read.time_slices",
         "Aggregations of all series over a part of the time of a sorted run",
@@ -291,11 +301,17 @@ class AccessPath(StrEnum):
 _BY_NAME: Final = {path.value: path for path in AccessPath}
 #: Closing a group closes its members. A statement that takes a member is also noted to have taken the group.
 GROUPS: Final[Mapping[AccessPath, tuple[AccessPath, ...]]] = {
-    AccessPath.BLOCK_STATISTICS: (AccessPath.BLOCK_BOUNDS, AccessPath.BLOCK_FILTERS, AccessPath.TIME_SLICES),
+    AccessPath.BLOCK_STATISTICS: (
+        AccessPath.BLOCK_BOUNDS,
+        AccessPath.BLOCK_FILTERS,
+        AccessPath.WORD_FILTERS,
+        AccessPath.TIME_SLICES,
+    ),
     AccessPath.ROW_SELECTION: (
         AccessPath.SERIES_DIRECTORIES,
         AccessPath.ADAPTIVE_INDEXES,
         AccessPath.COMPARISONS,
+        AccessPath.TERM_TESTS,
         AccessPath.DICTIONARY_FILTERS,
     ),
 }

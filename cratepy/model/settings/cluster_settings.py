@@ -235,6 +235,11 @@ _DECLARATIONS: Final = (
         "The retention.cold_repository of the tables that data from agents creates.",
     ),
     _declare(
+        "ingest.logs_text_index", "boolean", "true",
+        "Whether the tables of logs that data from agents creates get a full-text index on body. Without it they are "
+        "smaller and cheaper to write, and can be searched, but have no MATCH by words and no scores.",
+    ),
+    _declare(
         INGEST_MAX_LOCAL_SIZE, "size with unit", None,
         "The retention.max_local_size, such as '10gb', of each table that data from agents creates. It needs "
         "ingest.cold_repository.",

@@ -34,7 +34,7 @@ from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.plans import CompiledStatement
 from cratepy.model.settings.cluster_settings import CLUSTER_SETTINGS
 from cratepy.protocols.ingest.batches import PARTITION_COLUMN, TableBatch, TableTemplate
-from cratepy.protocols.ingest.fixed_tables import LOG_WORDS
+from cratepy.protocols.ingest.fixed_tables import LOG_TEXT, LOG_WORDS, TEXT
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.server.ingest.inserts import Insert, InsertPlans
 from cratepy.server.session.session import Session
@@ -96,6 +96,8 @@ async def create_table(session: Session, name: RelationName, template: TableTemp
     check_relation_name(name)
     if session.services.compiler.protocol_level() < Capability.SEGMENT_FORMAT_3:
         template = replace(template, sort_key=())
+    if not _setting(session.services.cluster.state, "logs_text_index"):
+        template = replace(template, columns=template.columns.replace(LOG_TEXT.sql, TEXT.sql))
     is_name_taken = LOGS_ANALYZER in session.services.cluster.state.analyzers
     if is_name_taken or session.services.compiler.protocol_level() < Capability.LOG_WORDS:
         template = replace(template, columns=template.columns.replace(LOG_WORDS, ""))

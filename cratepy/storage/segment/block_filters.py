@@ -28,6 +28,7 @@ from cratepy.storage.operations import ColumnRange
 from cratepy.storage.segment.blocks import Layout
 from cratepy.storage.segment.directory_pages import NumberList, Page, PagedList, PageFile
 from cratepy.storage.segment.stored_blocks import StoredBlock
+from cratepy.storage.segment.word_filters import WordFilter, WordPlaces, hash_listed_words
 from cratepy.types.data_types import TEXT, TypeKind
 from cratepy.work_budget import spend_work
 
@@ -60,11 +61,15 @@ class Filter(msgspec.Struct, frozen=True, array_like=True, gc=False):
     page: Page
 
 
-class FilterContents(msgspec.Struct, frozen=True):
+class FilterContents(msgspec.Struct, frozen=True, omit_defaults=True):
     """The contents of a ``filters`` file. Readers ignore other keys, and filters of other kinds."""
 
     #: The filters of each column, sub-column and object column, by source. A block is in at most one of a source's.
     filters: dict[str, list[Filter]]
+    #: The filters of words, in the order of their blocks.
+    words: list[WordFilter] = []
+    #: By source, the blocks that need no filter of values, because each of their strings is one of those words.
+    single_words: dict[str, list[int]] = {}
 
 
 class _UsableFilter(NamedTuple):
@@ -86,10 +91,23 @@ class BlockFilters:
         self._file, self._blocks = file, blocks
 
     @LazyAttribute
+    def _contents(self) -> FilterContents:
+        contents: FilterContents = _decode_contents(self._file.read_contents())
+        return contents
+
+    @property
     def by_source(self) -> dict[str, list[Filter]]:
-        """The filters in the contents of the file."""
-        filters: dict[str, list[Filter]] = _decode_contents(self._file.read_contents()).filters
-        return filters
+        """The filters of values."""
+        return self._contents.filters
+
+    @LazyAttribute
+    def word_filters(self) -> dict[int, WordFilter]:
+        """The filter of words of each block that has one, by the index of the block."""
+        return {index: word_filter for word_filter in self._contents.words for index in word_filter.blocks}
+
+    def find_words(self, word_filter: WordFilter, hashes: Sequence[int]) -> WordPlaces:
+        """Return where the blocks of a filter may have all the words with these hashes."""
+        return WordPlaces(word_filter, self._file.read(word_filter.page, self._unpack_list), hashes)
 
     def narrow(self, among: Sequence[int], wanted: ColumnRange, layout: Layout) -> Sequence[int]:
         """Return the indexes in ``among`` without those of the blocks that have none of a range's listed values."""
@@ -100,19 +118,36 @@ class BlockFilters:
         else:
             values = wanted.values
             usable = self._find_filters(wanted.source, layout)
-        absent: set[int] = set()
+        absent = self._find_absent_words(among, wanted)
         for value_filter, covered in usable:
             asked = covered.intersection(among)
-            rows = sum([self._blocks[index].row_count for index in asked])
-            # For a very long IN list, comparing the rows is faster than probing for each value.
-            probes_max = limits.FILTER_PROBES_MIN + rows // limits.FILTER_ROWS_PER_PROBE
-            if asked and len(values) <= probes_max and (hashes := _hash_values(values, value_filter.kind)):
+            if self._pays_to_probe(asked, len(values)) and (hashes := _hash_values(values, value_filter.kind)):
                 absent |= self._find_absent(value_filter, asked, hashes)
         return [index for index in among if index not in absent] if absent else among
 
     def covers(self, index: int, source: str, layout: Layout) -> bool:
         """Return True if a filter can rule out values of a column in a block."""
+        if index in self._contents.single_words.get(source, ()):
+            return True
         return any(index in usable.blocks for usable in self._find_filters(source, layout))
+
+    def _pays_to_probe(self, asked: set[int], values: int) -> bool:
+        """Return False without blocks, and for an IN list so long that comparing their rows is faster."""
+        rows = sum([self._blocks[index].row_count for index in asked])
+        return bool(asked) and values <= limits.FILTER_PROBES_MIN + rows // limits.FILTER_ROWS_PER_PROBE
+
+    def _find_absent_words(self, among: Sequence[int], wanted: ColumnRange) -> set[int]:
+        """Return the blocks whose strings are single words, none of which is a listed value."""
+        values: Collection[Any] = wanted.values
+        absent = set(self._contents.single_words.get(wanted.source, ())).intersection(among)
+        if not self._pays_to_probe(absent, len(values)) or set(map(type, values)) != {str}:
+            return set()
+        for word_hash in hash_listed_words([value for value in values if value.isascii() and value.isalnum()]):
+            for word_filter in self._contents.words:
+                if asked := absent.intersection(word_filter.blocks):
+                    places = self.find_words(word_filter, [word_hash])
+                    absent -= {index for index in asked if places.get_slices(index, wanted.source)}
+        return absent
 
     def _find_filters(self, source: str, layout: Layout) -> Iterator[_UsableFilter]:
         """Yield the filters that hold a column's values as a scan reads them now."""

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import struct
 from bisect import bisect_left, bisect_right
-from collections.abc import Callable, Hashable, Iterable, Sequence
+from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from functools import partial
 from itertools import pairwise
 from typing import Any, Final, Protocol, TypeVar
@@ -229,6 +229,13 @@ class NumberList:
             start = bisect_left(items, low)
             found += items[start : bisect_left(items, high, start)]
         return found
+
+    def read_between(self, low: int, high: int) -> Iterator[np.ndarray]:
+        """Yield, page by page, the items whose ascending first column is from ``low`` to below ``high``."""
+        firsts: Sequence[Any] = self._list.firsts
+        for number in range(max(bisect_left(firsts, low) - 1, 0), bisect_left(firsts, high)):
+            page = self._page(number)
+            yield page[:, bisect_left(page[0].data, low) : bisect_left(page[0].data, high)]
 
     def narrow(self, start: int, end: int, wanted: np.ndarray) -> np.ndarray:
         """Return the items of the ascending range ``start`` to ``end`` that are in pages with a wanted number."""

@@ -39,6 +39,8 @@ from cratepy.storage.segment.json_members import find_members, string_buffers
 from cratepy.storage.segment.object_shapes import SHAPES_SUFFIX
 from cratepy.storage.segment.segment import Segment
 from cratepy.storage.segment.stored_blocks import StoredBlock
+from cratepy.storage.segment.word_filter_writing import WORD_PRECISION, build_word_filters, holds_logs, sort_distinct
+from cratepy.storage.segment.word_filters import mask_word_bytes
 from cratepy.types import lazy_compute as pc
 from cratepy.types.data_types import TypeKind
 from cratepy.types.fixed_width import view_numbers
@@ -89,17 +91,40 @@ def build_filters(segment: Segment, layout: Layout, *, is_merged: bool) -> list[
     if segment.rows < limits.FILTER_ROWS_MIN:
         return None
     writer, filters = PageWriter(), dict[str, list[Filter]]()
-    budget = sum(map(_count_string_bytes, segment.blocks)) // _STRING_BYTES_PER_FILTER_BYTE
+    words = list(build_word_filters(writer, segment.blocks, layout)) if holds_logs(layout.definition) else []
+    single_words: dict[str, list[int]] = {}
+    budget = writer.size + sum(map(_count_string_bytes, segment.blocks)) // _STRING_BYTES_PER_FILTER_BYTE
     candidates = _list_candidates(segment, layout, is_merged=is_merged)
     for candidate in sorted(candidates, key=lambda candidate: (candidate.is_optional, candidate.estimated_bytes)):
         if candidate.is_optional and writer.size + candidate.estimated_bytes > budget:
             break
+        if words and _is_served_by_words(candidate):
+            single_words[candidate.source] = [found.block.index for found in candidate.chunks]
+            continue
         for first in range(0, len(candidate.chunks), limits.FILTER_BLOCKS_MAX):
             if built := _build_filter(
                 writer, candidate.kind, candidate.chunks[first : first + limits.FILTER_BLOCKS_MAX]
             ):
                 filters.setdefault(candidate.source, []).append(built)
-    return writer.finish(FilterContents(filters)) if filters else None
+    return writer.finish(FilterContents(filters, words, single_words)) if filters or words else None
+
+
+def _is_served_by_words(candidate: _Candidate) -> bool:
+    """Return True if each of a column's values is one word, and a filter of them would be hardly more precise."""
+    count = sum(_estimate_distinct(block, chunk) for block, _, chunk in candidate.chunks)
+    if candidate.kind != STRINGS or sum(found.chunk.size for found in candidate.chunks) // count > WORD_PRECISION:
+        return False
+    for block, name, _ in candidate.chunks:
+        data, offsets = string_buffers(_read_listed_values(block, name))
+        if not np.diff(offsets).all() or not mask_word_bytes(np.frombuffer(data, np.uint8)).all():
+            return False
+    return True
+
+
+def _read_listed_values(block: StoredBlock, name: str) -> pa.Array:
+    """Return the entries of a chunk's dictionary, or else its values, without NULLs."""
+    values = block.batch_with_dictionaries([name]).column(0)
+    return (values.dictionary if is_dictionary(values) else values).drop_null()
 
 
 def _count_string_bytes(block: StoredBlock) -> int:
@@ -111,6 +136,8 @@ def _list_candidates(segment: Segment, layout: Layout, *, is_merged: bool) -> It
     definition, directory = layout.definition, segment.directory
     names = {f"c{column.oid}": column.name for column in definition.columns}
     skipped = {f"c{column.oid}" for column in definition.columns if column.index == "fulltext"}
+    if holds_logs(definition):
+        skipped.update(source for source, name in names.items() if name == "body")  # It is searched by its words.
     if len(definition.primary_key) == 1:
         skipped.add(get_key_column(definition, definition.primary_key[0]).source)
     if not is_merged:
@@ -191,8 +218,7 @@ def _build_filter(writer: PageWriter, kind: str, chunks: Sequence[_BlockChunk]) 
 
 def _hash_chunk(block: StoredBlock, name: str, kind: str) -> np.ndarray | None:
     """Return the upper halves of the hashes of a chunk's values, ascending and distinct, or None for no filter."""
-    values = block.batch_with_dictionaries([name]).column(0)
-    values = (values.dictionary if is_dictionary(values) else values).drop_null()
+    values = _read_listed_values(block, name)
     if kind == INTEGERS:
         numbers = view_numbers(values)
         if (numbers[1:] >= numbers[:-1]).all():
@@ -207,9 +233,7 @@ def _hash_chunk(block: StoredBlock, name: str, kind: str) -> np.ndarray | None:
 
 
 def _list_distinct(hashes: np.ndarray) -> np.ndarray:
-    halves: np.ndarray = np.sort((hashes >> np.uint64(HASH_BITS)).astype(np.uint32))
-    distinct: np.ndarray = halves[np.append(True, halves[1:] != halves[:-1])] if len(halves) else halves
-    return distinct
+    return sort_distinct((hashes >> np.uint64(HASH_BITS)).astype(np.uint32))
 
 
 def _list_scalars(texts: pa.Array, kind: str) -> pa.Array:

@@ -26,7 +26,7 @@ from tests.simulation.nodes.scripts import LocalNode, run_local_script
 _PAGE: Final = Path(__file__).parents[3] / "docs/architecture/indexes.md"
 _CREATE: Final = """CREATE TABLE t (
     n int, site int, host text, team text, ts timestamp, event_id bigint, x double, level int, color text, state text,
-    is_error boolean, body text INDEX USING fulltext
+    is_error boolean, body text INDEX USING fulltext WITH (analyzer = 'logs')
 ) CLUSTERED INTO 1 SHARDS WITH (sort_key = 'site, host, ts', refresh_interval = 0)"""
 _INSERT: Final = """INSERT INTO t SELECT n, n % 16 / 2, 'host ' || n % 16, nullif('t' || n % 16 % 3, 't2'), n / 16 * 10,
     n * 7919 % 100003, CASE WHEN n % 97 = 0 THEN 'NaN'::double ELSE n % 13 END, CASE WHEN n % 5 > 0 THEN n % 7 END,
@@ -69,6 +69,8 @@ _CONDITIONS: Final[dict[str, Callable[[Row], object]]] = {
     "level * 2 BETWEEN 3 AND 8": lambda row: row.level in (2, 3, 4),
     "match(body, 'w7') AND level = 1": lambda row: row.body == "word w7" and row.level == 1,
     "site = 6 AND n % 7 = level + 0": lambda row: row.site == 6 and row.level is not None,
+    "site < 3 AND _has_term(body, 'W7', false)": lambda row: row.site < 3 and row.body == "word w7",
+    "match(body, 'w7') AND _has_term(host, '3', false)": lambda row: (row.body, row.host) == ("word w7", "host 3"),
     "is_error": lambda row: row.is_error,
     "is_error AND site = 3": lambda row: row.is_error and row.site == 3,
     "is_error AND match(body, 'w9')": lambda row: row.is_error and row.body == "word w9",
@@ -79,6 +81,8 @@ _TAKERS: Final = {
     AccessPath.DICTIONARY_FILTERS: "SELECT n FROM t WHERE color LIKE '%3'",
     AccessPath.BLOCK_BOUNDS: "SELECT n FROM t WHERE n > 970",
     AccessPath.BLOCK_FILTERS: "SELECT n FROM t WHERE event_id = 47514",
+    AccessPath.WORD_FILTERS: "SELECT n FROM t WHERE _has_term(host, '3', false)",
+    AccessPath.TERM_TESTS: "SELECT n FROM t WHERE _has_term(color, '3', false)",
     AccessPath.TIME_SLICES: "SELECT sum(n) FROM t WHERE ts < 20",
     AccessPath.TEXT_INDEX: "SELECT n FROM t WHERE match(body, 'w7')",
     AccessPath.ADAPTIVE_INDEXES: "SELECT n FROM t WHERE level = 1 AND x > 0 OR level = 2 AND x < 9",
@@ -89,6 +93,7 @@ _TAKERS: Final = {
 @pytest.fixture(autouse=True)
 def small_blocks(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "SEGMENT_BLOCK_ROWS", 128)
+    monkeypatch.setattr(limits, "WORD_FILTER_SLICE_ROWS", 16)
     monkeypatch.setattr(limits, "RUN_ROWS_PER_SERIES", 16)
 
 

@@ -14,8 +14,10 @@ from cratepy.execution.scan.indexes import (
     comparisons,
     dictionary_filters,
     series_directories,
+    term_tests,
     text_index,
     time_slices,
+    word_filters,
 )
 from cratepy.execution.scan.indexes.interface import EngineIndex, Index, ScanIndex, SegmentIndex, ShardIndex
 from cratepy.model.plan.plans import StatementContext
@@ -29,6 +31,7 @@ INDEXES: Final[Sequence[Index]] = (
     # The bounds of a column are in memory, a filter costs a page, and the bounds of a key may cost its extraction.
     SegmentIndex(AccessPath.BLOCK_BOUNDS, block_bounds.skip_by_columns),
     SegmentIndex(AccessPath.BLOCK_FILTERS, block_filters.skip_by_values),
+    SegmentIndex(AccessPath.WORD_FILTERS, word_filters.skip_by_words),
     SegmentIndex(AccessPath.BLOCK_BOUNDS, block_bounds.skip_by_keys),
     ShardIndex(AccessPath.DICTIONARY_FILTERS, dictionary_filters.decide_pending_conditions),
     # Slices replace whole blocks, so they come after all that may choose rows within the blocks of a shard.
@@ -37,6 +40,8 @@ INDEXES: Final[Sequence[Index]] = (
     ScanIndex(AccessPath.TEXT_INDEX, text_index.choose_matches),
     ScanIndex(AccessPath.ADAPTIVE_INDEXES, adaptive_indexes.look_up_ranges),
     ScanIndex(AccessPath.COMPARISONS, comparisons.compare_values),
+    ScanIndex(AccessPath.TERM_TESTS, term_tests.decide_terms),
+    EngineIndex(AccessPath.TERM_TESTS, term_tests.decide_many_terms),
     EngineIndex(AccessPath.DICTIONARY_FILTERS, dictionary_filters.decide_in_engine),
 )
 

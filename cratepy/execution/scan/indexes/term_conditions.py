@@ -1,0 +1,82 @@
+"""Recognizes the conditions that search columns for terms, for :mod:`word_filters` and :mod:`term_tests`.
+
+Such a condition combines calls of ``_has_term`` with AND, OR and IS DISTINCT FROM TRUE, which is how a search says NOT.
+Each of these depends only on whether its operands are true, so NULL can be treated like false.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+import msgspec
+
+from cratepy.execution.scan.indexes.interface import ScanRequest
+from cratepy.execution.scan.programs import ScanProgram
+from cratepy.functions.analysis.search_terms import HAS_TERM
+from cratepy.functions.analysis.term_tests import can_match_values, get_term
+from cratepy.model.plan.expressions import Call, Column, Expression, Literal
+from cratepy.model.plan.walk import subexpressions
+from cratepy.storage.read.term_search import TermFinder
+from cratepy.work_budget import leave_event_loop
+
+
+class TermTest(msgspec.Struct, frozen=True):
+    """Says that the column with this source has a term."""
+
+    source: str
+    finder: TermFinder
+
+
+class Combination(msgspec.Struct, frozen=True):
+    """Combines conditions. The operator is ``and``, ``or`` or ``not``."""
+
+    operator: str
+    operands: tuple[TermCondition, ...]
+
+
+#: None stands for any other expression.
+TermCondition = TermTest | Combination | None
+
+
+def has_terms(request: ScanRequest) -> bool:
+    """Return True if any condition of a scan has a term in it."""
+    return bool(request.program.analyze(_find_conditions))
+
+
+def list_term_conditions(request: ScanRequest) -> Mapping[int, TermCondition]:
+    """Return the conditions of a scan that have a term in them, by their bits."""
+    return request.remember(_translate_conditions) if has_terms(request) else {}
+
+
+def _find_conditions(program: ScanProgram) -> dict[int, Expression]:
+    return {
+        1 << index: condition
+        for index, condition in enumerate(program.conditions)
+        if any(type(part) is Call and part.function == HAS_TERM for part in subexpressions(condition))
+    }
+
+
+def _translate_conditions(request: ScanRequest) -> dict[int, TermCondition]:
+    leave_event_loop()
+    sources = {
+        column.id: column.source
+        for column in request.program.plan.columns
+        if not column.source.startswith("_") and can_match_values(column.type)
+    }
+    finders: dict[tuple[str, bool], TermFinder] = {}
+
+    def translate(expression: Expression) -> TermCondition:
+        match expression:
+            case Call("op_and" | "op_or" as name, operands):
+                return Combination("and" if name == "op_and" else "or", tuple(map(translate, operands)))
+            case Call("op_is_distinct_from", (operand, Literal(value=True))):
+                return Combination("not", (translate(operand),))
+            case Call(name, (Column() as column, Literal(value=str(text)), Literal(value=bool(has_wildcards)))) if (
+                name == HAS_TERM and column.id in sources
+            ):
+                if (text, has_wildcards) not in finders:
+                    finders[text, has_wildcards] = TermFinder(get_term(text, has_wildcards))
+                return TermTest(sources[column.id], finders[text, has_wildcards])
+        return None
+
+    return {bit: translate(condition) for bit, condition in request.program.analyze(_find_conditions).items()}

@@ -1,0 +1,129 @@
+"""Reads the filters that say in which *slices* of some thousand rows, and in which chunks, a word may be.
+
+A word is here a run of ASCII letters and digits in any case, so the format depends on no version of Unicode. The list
+has the form of the filters of values (:mod:`cratepy.storage.segment.block_filters`), but serves all columns at once.
+One page therefore answers a search of the whole record. See decision 0129.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+import msgspec
+import numpy as np
+import pyarrow as pa
+
+from cratepy.functions.analysis.scalar_texts import Texts, find_runs, make_texts
+from cratepy.functions.analysis.search_terms import ASCII_CASES
+from cratepy.storage.io.hashing import splitmix64
+from cratepy.storage.segment.directory_pages import NumberList, Page
+from cratepy.storage.segment.object_shapes import stored_subcolumns
+from cratepy.storage.segment.stored_blocks import StoredBlock
+from cratepy.types import lazy_compute as pc
+from cratepy.work_budget import spend_work
+
+WORD_HASH_BITS: Final = 32
+#: The slices of a block in which a word may be if no filter knows better.
+ALL_SLICES: Final = -1
+_LOWER_CASE: Final = np.uint64(0x2020202020202020)
+_MULTIPLIER: Final = np.uint64(0x9E3779B97F4A7C15)
+#: A word is hashed in steps: its first bytes, and then others from its end backwards.
+_STEP_BYTES: Final = 8
+_HASHED_BYTES_MAX: Final = 64
+_DIGITS, _LETTERS = 10, 26
+#: The rough time in nanoseconds for looking up one word in a cached page, and for each entry that it has.
+_PROBE_NS: Final = 20_000
+_ENTRY_NS: Final = 500
+
+
+class WordFilter(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The filter of the words of some adjacent blocks. ``page`` has its list."""
+
+    first_block: int
+    block_count: int
+    slice_rows: int
+    #: Each block has this many numbers of slices, even if it is shorter.
+    block_slices: int
+    #: The number of each chunk whose words are listed, by its name.
+    chunks: dict[str, int]
+    #: Fingerprints are below this number, which is at most 2³².
+    fingerprints: int
+    page: Page
+
+    @property
+    def blocks(self) -> range:
+        return range(self.first_block, self.first_block + self.block_count)
+
+
+class WordPlaces:
+    """The slices in which one chunk may have all of some words, for the blocks of one filter."""
+
+    def __init__(self, word_filter: WordFilter, entries: NumberList, hashes: Sequence[int]) -> None:
+        """Look the words up. There is at least one."""
+        self._filter = word_filter
+        count = word_filter.block_count * word_filter.block_slices
+        found: set[tuple[int, ...]] | None = None
+        for word_hash in hashes:
+            first = (word_hash * word_filter.fingerprints >> WORD_HASH_BITS) * count
+            places = set()
+            for numbers, chunks in entries.read_between(first, first + count):
+                spend_work(_PROBE_NS + _ENTRY_NS * len(numbers))
+                places.update(zip((numbers - first).tolist(), chunks.tolist(), strict=True))
+            if not (found := places if found is None else found & places):
+                break
+        self._slices: dict[tuple[int, int], int] = {}
+        for number, chunk in found or ():
+            block, in_block = divmod(number, word_filter.block_slices)
+            key = word_filter.first_block + block, chunk
+            self._slices[key] = self._slices.get(key, 0) | 1 << in_block
+
+    def get_slices(self, block: int, chunk: str) -> int:
+        """Return a bit for each slice of a block in which a chunk may have the words."""
+        number = self._filter.chunks.get(chunk)
+        return ALL_SLICES if number is None else self._slices.get((block, number), 0)
+
+
+def list_searched_subcolumns(block: StoredBlock, source: str) -> list[str]:
+    """Return the stored sub-columns of an object column, without those whose values are always in its shapes too."""
+    return [name for name in stored_subcolumns(block, source) if _is_plain(block.schema.field(name).type)]
+
+
+def _is_plain(kind: pa.DataType) -> bool:
+    kind = kind.value_type if pa.types.is_list(kind) else kind
+    is_number = pa.types.is_integer(kind) or pa.types.is_floating(kind) or pa.types.is_timestamp(kind)
+    return bool(is_number or kind in (pa.string(), pa.bool_()))
+
+
+def mask_word_bytes(characters: np.ndarray) -> np.ndarray:
+    """Return a mask of the bytes that are ASCII letters or digits."""
+    mask: np.ndarray = ((characters | 0x20) - ord("a") < _LETTERS) | (characters - ord("0") < _DIGITS)
+    return mask
+
+
+def hash_words(texts: Texts) -> np.ndarray:
+    """Return the hash of each word of some texts (uint32)."""
+    texts = texts.shorten_colors()
+    for letter, plain in () if texts.data.isascii() else ASCII_CASES.items():
+        if letter.encode() in texts.data:
+            texts = make_texts(pc.replace_substring(texts.strings, letter, plain), texts.rows)
+    starts, ends = find_runs(mask_word_bytes(texts.characters), texts.offsets)
+    padded = texts.data + bytes(_STEP_BYTES)
+    at_each_byte: np.ndarray = np.ndarray((len(texts.data),), "<u8", padded, strides=(1,))
+    lengths: np.ndarray = ends - starts
+    beyond_word = (8 * np.maximum(_STEP_BYTES - lengths, 0)).view(np.uint64)
+    mixed = ((at_each_byte[starts] | _LOWER_CASE) << beyond_word) + lengths.view(np.uint64) * _MULTIPLIER
+    long = np.flatnonzero(lengths > _STEP_BYTES)
+    for taken in range(_STEP_BYTES, _HASHED_BYTES_MAX, _STEP_BYTES):
+        if not len(long):
+            break
+        mixed[long] = splitmix64(mixed[long]) ^ (at_each_byte[ends[long] - taken] | _LOWER_CASE)
+        long = long[lengths[long] > taken + _STEP_BYTES]
+    return (splitmix64(mixed) >> np.uint64(WORD_HASH_BITS)).astype(np.uint32)
+
+
+def hash_listed_words(words: Sequence[str]) -> list[int]:
+    """Return the hash of each of some words."""
+    data = " ".join(words).encode()
+    hashes: list[int] = hash_words(Texts(data, np.array([0, len(data)]), np.arange(1))).tolist()
+    return hashes
