@@ -375,6 +375,17 @@ def _find_an_id(client: Client, _directory: Path) -> str:
     return sql
 
 
+def _find_a_word(client: Client, _directory: Path) -> str:
+    client.run("DROP TABLE IF EXISTS worded")
+    line = "line TEXT INDEX USING FULLTEXT WITH (analyzer = 'logs')"
+    client.run(f"CREATE TABLE worded ({line}, note TEXT) CLUSTERED INTO 1 SHARDS")
+    client.run("INSERT INTO worded SELECT 'sent', 'order o' || n FROM generate_series(1, 10000) AS numbers (n)")
+    client.run("OPTIMIZE TABLE worded WITH (max_num_segments = 1)")
+    sql = "SELECT note FROM worded WHERE _has_term(note, 'O24', false)"
+    assert client.run(sql) == [("order o24",)]
+    return sql
+
+
 def _aggregate_a_short_period(client: Client, _directory: Path) -> str:
     _create_sorted_readings(client)
     sql = "SELECT count(event_id) FROM sorted_readings WHERE at < 5000"
@@ -396,6 +407,8 @@ SCENARIOS: dict[AccessPath, Callable[[Client, Path], str]] = {
     AccessPath.FILES_IN_ENGINE: _read_a_file,
     AccessPath.SERIES_DIRECTORIES: _select_a_series,
     AccessPath.BLOCK_FILTERS: _find_an_id,
+    AccessPath.WORD_FILTERS: _find_a_word,
+    AccessPath.TERM_TESTS: _find_a_word,
     AccessPath.TIME_SLICES: _aggregate_a_short_period,
     AccessPath.COMBINED_INSERTS: _insert_together,
     AccessPath.SERIES_ROWS: _write_a_scrape,
