@@ -12,6 +12,7 @@ so a change of this layout would make a retry during an upgrade store its rows a
 from __future__ import annotations
 
 import base64
+from collections.abc import Iterable
 from typing import Final
 
 import numpy as np
@@ -28,6 +29,7 @@ _ID_CHARS: Final = 20
 _DIGITS: Final = np.frombuffer(b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_", np.uint8)
 #: The two base64url characters of each number of 12 bits.
 _PAIRS: Final = np.stack([_DIGITS.repeat(64), np.tile(_DIGITS, 64)], axis=1).view(np.uint16).ravel()
+_PAIR_TEXTS: Final[list[str]] = _PAIRS.view("S2").astype(str).tolist()
 
 
 def make_digest_ids(digests: bytes, times_s: np.ndarray, numbers: np.ndarray | None = None) -> pa.StringArray:
@@ -49,10 +51,19 @@ def make_digest_ids(digests: bytes, times_s: np.ndarray, numbers: np.ndarray | N
     return pa.StringArray.from_buffers(len(counters), pa.py_buffer(offsets), pa.py_buffer(characters))
 
 
-def hash_digest_ids(digest: bytes, time_s: np.ndarray, count: int) -> np.ndarray:
+def list_digest_ids(digest: bytes, time_s: int, numbers: Iterable[int]) -> list[str]:
+    """Return what :func:`make_digest_ids` does for a few numbers of up to 21 bits, without the cost of arrays."""
+    counter = (int.from_bytes(digest[6:]) | DIGEST_COUNTER_MIN) >> _ROW_BITS << _ROW_BITS
+    time_digits = bytes([_TIME_DIGITS.data[time_s >> shift & 63] for shift in (18, 12, 6, 0)])
+    head = (time_digits + base64.urlsafe_b64encode(digest[:6] + counter.to_bytes(6))[:-4]).decode()
+    high = counter >> 12 & 4095
+    return [f"{head}{_PAIR_TEXTS[high + (number >> 12)]}{_PAIR_TEXTS[number & 4095]}" for number in numbers]
+
+
+def hash_digest_ids(digest: bytes, time_s: int, count: int) -> np.ndarray:
     """Return the routing hashes of the ids with the numbers below ``count``, in a tenth of the time of making them."""
     assert count <= 1 << _ROW_BITS
-    first: str = make_digest_ids(digest, time_s, np.zeros(1, np.int64))[0].as_py()
+    (first,) = list_digest_ids(digest, time_s, [0])
     # Only the last four characters differ, and each half of them stands for 12 bits.
     counters: np.ndarray = int.from_bytes(base64.urlsafe_b64decode(first[-4:])) + np.arange(count)
     tails = np.stack([_PAIRS.take(counters >> 12), _PAIRS.take(counters & 4095)], axis=1)

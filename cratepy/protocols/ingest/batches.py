@@ -149,7 +149,7 @@ class TupleBatch:
     #: See `TableBatch`. Rows with ``sent`` need their positions.
     positions: Sequence[int] | None = None
     sent: SentRecords | None = None
-    ids: RecordIds | None = None
+    ids: list[str] | None = None
 
 
 #: What a decoder returns for a table. It may return a `TupleBatch` only if it has no other batch for the table.

@@ -199,6 +199,10 @@ class RecordCollector:
         name = self._main_name if table is None else table_name(self._schema, table.name)
         self.outcome.refuse(range(self.count + 1, self.advance(count) + 1), BadRequest(str(error)), table=name)
 
+    def is_small(self, tuples_max: int) -> bool:
+        """Return True if the records are few and small enough for tuples."""
+        return self.count <= tuples_max and self.allowance.used_bytes <= limits.INGEST_TUPLES_BYTES_MAX
+
     def build_batches(self, keys: TableKeys, *, tuples_max: int = 0) -> list[Batch]:
         """Return a batch for each table that has rows. Up to ``tuples_max`` small rows may be a `TupleBatch`.
 
@@ -206,13 +210,13 @@ class RecordCollector:
         """
         if not self._tables and not self._columns and self._first_damage is not None:
             raise self._first_damage
-        is_small = self.count <= tuples_max and self.allowance.used_bytes <= limits.INGEST_TUPLES_BYTES_MAX
+        is_small = self.is_small(tuples_max)
         built: list[tuple[int, Batch]] = []
         for table, columns in self._columns:
             built.append((int(columns.positions[0]), self._make_batch(table, columns, keys)))
         for rows in self._tables.values():
             conflicts = np.array(sorted(_find_conflicts(rows, rows.table.find_key(keys))), np.int64)
-            batch: Batch | None = self._make_tuples(rows) if is_small and not len(conflicts) else None
+            batch: Batch | None = self._try_tuples(rows) if is_small and not len(conflicts) else None
             built.append(
                 (rows.positions[0], batch or self._make_batch(rows.table, _build_columns(rows, conflicts), keys))
             )
@@ -242,28 +246,31 @@ class RecordCollector:
             is_repeated=table.is_repeated,
         )
 
-    def _make_tuples(self, rows: _TableRows) -> TupleBatch | None:
+    def _try_tuples(self, rows: _TableRows) -> TupleBatch | None:
         """Return a table's rows as tuples, or None if they are merged or hold a NaN, whose bits may have a meaning."""
         table = rows.table
         if table.on_duplicate is not OnDuplicate.SKIP:
             return None
-        merged = list(map(operator.or_, rows.shared, rows.unshared))
-        given = {name for row in merged for name, value in row.items() if value is not None}
-        names = tuple([name for name in table.columns if name in given])
-        tuples = [list(map(row.get, names)) for row in merged]
-        for place, name in enumerate(names):
-            if table.columns[name] is DOUBLE and any(row[place] != row[place] for row in tuples):
+        parts = rows.shared, rows.unshared
+        columns = {name: _list_values(part, name) for part in parts for name in set[str]().union(*part)}
+        for name, values in columns.items():
+            if table.columns[name] is DOUBLE and any(map(operator.ne, values, values)):
                 return None
-            for row in tuples if table.columns[name].arrow is TEXT.arrow else ():
-                if type(row[place]) is bytes:
-                    row[place] = row[place].decode()
+            if table.columns[name].arrow is TEXT.arrow and bytes in map(type, values):
+                columns[name] = [value.decode() if type(value) is bytes else value for value in values]
+        return self.make_tuples(table, columns, rows.positions)
+
+    def make_tuples(self, table: FixedTable, columns: Mapping[str, list[Any]], positions: list[int]) -> TupleBatch:
+        """Return a few records as tuples, given the values of each column. No key of theirs may conflict."""
+        names = tuple(
+            [name for name in table.columns if name in columns and columns[name].count(None) < len(positions)]
+        )
+        tuples = list(zip(*map(columns.__getitem__, names), strict=True))
 
         def to_batch(indexes: Sequence[int]) -> TableBatch:
-            record_values, shared = ([part[index] for index in indexes] for part in (rows.unshared, rows.shared))
-            positions = [rows.positions[index] for index in indexes]
-            return self._make_batch(
-                table, _build_columns(_TableRows(table, record_values, shared, positions), np.arange(0)), {}
-            )
+            values = [dict(zip(names, tuples[index], strict=True)) for index in indexes]
+            rows = _TableRows(table, values, [_NOTHING_SHARED] * len(values), [positions[index] for index in indexes])
+            return self._make_batch(table, _build_columns(rows, np.arange(0)), {})
 
         return TupleBatch(
             table=table_name(self._schema, table.name),
@@ -271,7 +278,7 @@ class RecordCollector:
             list_columns=lambda: {name: table.columns[name].arrow for name in names},
             rows=tuples,
             to_batch=to_batch,
-            positions=rows.positions,
+            positions=positions,
         )
 
     def advance(self, count: int) -> int:

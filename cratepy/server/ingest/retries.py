@@ -9,10 +9,11 @@ from __future__ import annotations
 
 import math
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from functools import partial
 from hashlib import blake2b
+from itertools import groupby
 from typing import Final
 
 import numpy as np
@@ -22,10 +23,10 @@ import xxhash
 
 from cratepy import limits
 from cratepy.model.catalog.schema import TableDefinition
-from cratepy.model.cluster.digest_ids import DIGEST_BYTES, hash_digest_ids, make_digest_ids
+from cratepy.model.cluster.digest_ids import DIGEST_BYTES, hash_digest_ids, list_digest_ids, make_digest_ids
 from cratepy.model.cluster.routing import routing_shards_of
 from cratepy.model.settings.cluster_settings import RECOGNIZE_RETRIES
-from cratepy.protocols.ingest.batches import Batch, RecordIds, SentRecords, TableBatch
+from cratepy.protocols.ingest.batches import Batch, RecordIds, SentRecords, TableBatch, TupleBatch
 from cratepy.protocols.ingest.decoded_rows import expand_rows
 from cratepy.records import dataclass
 from cratepy.server.ingest.tables import count_new_shards, session_catalog
@@ -58,18 +59,24 @@ async def identify_records(session: Session, batches: Sequence[Batch]) -> Sequen
     for batch in batches:
         if batch.sent is not None and (layout := _find_layout(session, batch)) is not None:
             scope = IdScope(user=session.user, layout=layout, unique=session.services.clock.new_id())
-            make = partial(make_record_ids, batch, scope)
+            add = partial(_add_ids, batch, scope)
             is_quick = len(batches) == 1 and _count_steps(batch, scope) <= limits.INGEST_INLINE_IDS_MAX
-            batch = _add_ids(batch, make() if is_quick else await trio.to_thread.run_sync(make))
+            batch = add() if is_quick else await trio.to_thread.run_sync(add)
         identified.append(batch)
     return identified
 
 
-def _add_ids(batch: Batch, ids: RecordIds | None) -> Batch:
+def _add_ids(batch: Batch, scope: IdScope) -> Batch:
     if isinstance(batch, TableBatch):
-        return replace(batch, ids=ids)
-    to_batch = batch.to_batch
-    return replace(batch, ids=ids, to_batch=lambda indexes: replace(to_batch(indexes), ids=ids))
+        return replace(batch, ids=make_record_ids(batch, scope))
+    if (ids := list_record_ids(batch, scope)) is None:
+        return batch
+
+    def to_batch(indexes: Sequence[int]) -> TableBatch:
+        all_ids = RecordIds(positions=np.array(batch.positions, np.int64), ids=pa.array(ids, pa.string()))
+        return replace(batch.to_batch(indexes), ids=all_ids)
+
+    return replace(batch, ids=ids, to_batch=to_batch)
 
 
 def _find_layout(session: Session, batch: Batch) -> tuple[int, int] | None:
@@ -92,23 +99,43 @@ def _count_steps(batch: Batch, scope: IdScope) -> float:
     return math.inf if hashes_values else len(batch.rows) * scope.layout[0]
 
 
-def make_record_ids(batch: Batch, scope: IdScope) -> RecordIds | None:
+def list_record_ids(batch: TupleBatch, scope: IdScope) -> list[str] | None:
+    """Return the ids that :func:`make_record_ids` would give a few rows, which have no ids of their sender."""
+    sent, positions = batch.sent, batch.positions
+    assert sent is not None
+    assert positions is not None
+    assert sent.ids is None
+    assert not _may_be_flood(sent), "tuples are fewer"
+    times_ns = sent.times_ns.tolist() + ([] if sent.observed_ns is None else sent.observed_ns.tolist())
+    if not cannot_recur(times_ns):
+        return None
+    source, time_s = _make_key(batch, scope) + sent.digest, max(times_ns) // _NS_PER_S
+    digest, numbers = _choose_numbers(source, time_s, len(positions), max(positions), scope.layout)
+    return list_digest_ids(digest, time_s, positions if numbers is None else numbers.take(positions).tolist())
+
+
+def _make_key(batch: Batch, scope: IdScope) -> bytes:
+    return blake2b(ascii((scope.user, batch.table.schema, batch.table.name)).encode(), digest_size=32).digest()
+
+
+def make_record_ids(batch: TableBatch, scope: IdScope) -> RecordIds | None:
     """Return the ids for the rows of a decoder's batch, or None if an equal request could hold new records."""
     sent, count = batch.sent, len(batch.rows)
     assert sent is not None
     assert len(sent.times_ns) == count
     times = np.stack([given.astype(np.uint64) for given in (sent.times_ns, sent.observed_ns) if given is not None])
     with_ids = np.flatnonzero(list(map(bool, sent.ids or ())))
-    is_unique = len(with_ids) < count and cannot_recur(times) and not _is_flood(batch)
+    is_unique = len(with_ids) < count and cannot_recur(times.ravel().data) and not _is_flood(batch)
     if not is_unique and not len(with_ids):
         return None
     positions = np.arange(1, count + 1) if batch.positions is None else np.array(batch.positions, np.int64)
-    key = blake2b(ascii((scope.user, batch.table.schema, batch.table.name)).encode(), digest_size=32).digest()
+    key = _make_key(batch, scope)
     times_s = (times.max(axis=0) // np.uint64(_NS_PER_S)).astype(np.int64)
     source = key + (sent.digest if is_unique else scope.unique.encode())
-    ids = _number_rows(source, times_s.max(keepdims=True), positions, (1, 1) if len(with_ids) else scope.layout)
+    time_s, layout = times_s.max(keepdims=True), (1, 1) if len(with_ids) else scope.layout
+    digest, numbers = _choose_numbers(source, time_s.item(), count, int(positions.max()), layout)
+    ids = make_digest_ids(digest, time_s, positions if numbers is None else numbers[positions])
     if len(with_ids):
-        assert isinstance(batch, TableBatch)
         order = np.arange(count)
         order[with_ids] = count + np.arange(len(with_ids))
         digests = _digest_records(key, sent, expand_rows(batch.rows), with_ids)
@@ -116,13 +143,17 @@ def make_record_ids(batch: Batch, scope: IdScope) -> RecordIds | None:
     return RecordIds(positions=positions, ids=ids)
 
 
-def cannot_recur(times_ns: np.ndarray) -> bool:
-    """Return True if a sender's times (uint64) are so fine that another request with all of them is a retry."""
-    # A time in milliseconds that has been a float is off by less than a microsecond.
-    fractions = times_ns % np.uint64(_NS_PER_MS)
-    if ((fractions >= _NS_PER_US) & (fractions <= _NS_PER_MS - _NS_PER_US)).any():
-        return True
-    return len(np.unique(times_ns[times_ns % np.uint64(_NS_PER_S) != 0])) >= _MILLISECOND_TIMES_MIN
+def cannot_recur(times_ns: Iterable[int]) -> bool:
+    """Return True if a sender's times are so fine that another request with all of them is a retry."""
+    with_milliseconds = set()
+    for time_ns, _ in groupby(times_ns):
+        if time_ns % _NS_PER_S:
+            with_milliseconds.add(time_ns)
+            # A time in milliseconds that has been a float is off by less than a microsecond.
+            has_microseconds = _NS_PER_US <= time_ns % _NS_PER_MS <= _NS_PER_MS - _NS_PER_US
+            if has_microseconds or len(with_milliseconds) >= _MILLISECOND_TIMES_MIN:
+                return True
+    return False
 
 
 def _may_be_flood(sent: SentRecords) -> bool:
@@ -132,12 +163,11 @@ def _may_be_flood(sent: SentRecords) -> bool:
     return all((times == times[0]).all() for times in (sent.times_ns, sent.observed_ns) if times is not None)
 
 
-def _is_flood(batch: Batch) -> bool:
+def _is_flood(batch: TableBatch) -> bool:
     """Return True if many records of one time only repeat a line or a group of lines, such as a stack trace."""
     assert batch.sent is not None
     if not _may_be_flood(batch.sent):
         return False
-    assert isinstance(batch, TableBatch), "tuples are fewer"
     hashes = _hash_rows(expand_rows(batch.rows))
     # If a sequence repeats a group at least twice, its first half occurs next where the second group begins.
     whole, half = hashes.tobytes(), hashes[: len(hashes) // 2].tobytes()
@@ -145,13 +175,18 @@ def _is_flood(batch: Batch) -> bool:
     return period > 0 and whole.startswith(whole[period:])
 
 
-def _number_rows(source: bytes, time_s: np.ndarray, positions: np.ndarray, layout: tuple[int, int]) -> pa.StringArray:
-    """Return the ids of a request's rows at some positions, which route to one shard or a few if that pays."""
-    (shards, routing_shards), last = layout, int(positions.max())
+def _choose_numbers(
+    source: bytes, time_s: int, count: int, last: int, layout: tuple[int, int]
+) -> tuple[bytes, np.ndarray | None]:
+    """Return the digest for ``count`` rows, and a number for each position up to ``last``, or None for the position.
+
+    The ids with those numbers route to one shard or a few, if that pays.
+    """
+    shards, routing_shards = layout
     parts = math.ceil(last * shards / limits.ID_POOL_IDS_MAX)
-    is_dense = len(positions) > max(limits.WRITE_INLINE_ROWS, last // limits.ID_POOL_PARTS_MAX)
+    is_dense = count > max(limits.WRITE_INLINE_ROWS, last // limits.ID_POOL_PARTS_MAX)
     if not is_dense or parts >= min(shards, limits.ID_POOL_PARTS_MAX):
-        return make_digest_ids(_digest(source), time_s, positions)
+        return _digest(source), None
     # The number of a row depends on these values. With other values, it must not get the id of another row.
     digest = _digest(source + b" %d %d %d" % (shards, routing_shards, parts))
     first_shard, slots = int.from_bytes(digest) % shards, routing_shards // shards
@@ -159,7 +194,7 @@ def _number_rows(source: bytes, time_s: np.ndarray, positions: np.ndarray, layou
     tried = (last + 4 * math.isqrt(last)) * shards // parts
     while len(numbers := np.flatnonzero(is_chosen[hash_digest_ids(digest, time_s, tried) % routing_shards])) <= last:
         tried *= 2
-    return make_digest_ids(digest, time_s, numbers[positions])
+    return digest, numbers
 
 
 def _digest_records(key: bytes, sent: SentRecords, rows: pa.RecordBatch, with_ids: np.ndarray) -> bytes:

@@ -64,8 +64,7 @@ class TupleWriter:
                 rest.append(batch.to_batch(range(len(batch.rows))))
                 continue
             rows, sources = _join_rows(batch) if batch.has_gaps and prepared.may_join_rows else (batch.rows, None)
-            ids = None if batch.ids is None else batch.ids.ids.to_pylist()
-            statements.append((prepared.compiled, _decode_objects(rows, prepared.objects), ids))
+            statements.append((prepared.compiled, _decode_objects(rows, prepared.objects), batch.ids))
             sent.append((batch, sources))
         for (batch, sources), result in zip(sent, await session.insert_rows(statements), strict=True):
             count = len(batch.rows)

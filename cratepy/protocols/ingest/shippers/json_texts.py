@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from array import array
+from bisect import bisect_right
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
+from itertools import accumulate
 from typing import Any, Final
 
 import msgspec
-import numpy as np
 
 from cratepy import limits
 from cratepy.errors import BadRequest, BodyTooLarge
@@ -57,14 +59,14 @@ def parse_chunks(texts: Sequence[bytes], records: LogRecords) -> Iterator[tuple[
     The caller has to add a chunk's records before it asks for the next one. A text that is too large or too deeply
     nested is in no chunk, and is counted as refused.
     """
-    ends = np.cumsum(np.fromiter(map(len, texts), np.int64, len(texts)) + 1)
+    ends = array("q", accumulate(len(text) + 1 for text in texts))
     start, allowance, chunk_bytes = 0, records.allowance, limits.LOG_PARSE_CHUNK_BYTES
     while start < len(texts):
         before = ends[start - 1] if start else 0
-        end = max(int(np.searchsorted(ends, before + chunk_bytes, side="right")), start + 1)
+        end = max(bisect_right(ends, before + chunk_bytes), start + 1)
         chunk = texts[start:end]
         separators = b"\0".join(chunk).translate(None, _NO_SEPARATORS)
-        size_bytes = _SCRATCH_FACTOR * int(ends[end - 1] - before) + _VALUE_BYTES * len(separators)
+        size_bytes = _SCRATCH_FACTOR * (ends[end - 1] - before) + _VALUE_BYTES * len(separators)
         if len(chunk) > 1 and size_bytes > allowance.bytes_max // limits.INGEST_LARGE_REQUEST_FRACTION:
             chunk_bytes //= 2
             continue

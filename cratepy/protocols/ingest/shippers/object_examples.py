@@ -8,6 +8,7 @@ from itertools import chain, compress, repeat
 from operator import is_, not_
 from typing import Any
 
+from cratepy import limits
 from cratepy.protocols.ingest.allowances import Allowance
 from cratepy.protocols.ingest.batches import ANY_STRING, count_nested_values
 from cratepy.protocols.ingest.fixed_tables import encode_json
@@ -17,7 +18,7 @@ _EXAMPLE_BYTES, _NESTED_BYTES = 500, 100
 
 
 class ObjectExamples:
-    """What ``FlatRows`` says about a column of objects."""
+    """What ``FlatRows`` says about a column of objects. Call :meth:`sum_up` before reading it."""
 
     def __init__(self, allowance: Allowance) -> None:
         self.keys: set[str] = set()
@@ -27,9 +28,20 @@ class ObjectExamples:
         #: The least and the greatest integer of each key, and each other value by its key and its text.
         self._extremes: dict[str, tuple[int, int]] = {}
         self._others: dict[tuple[str, bytes], Any] = {}
+        #: The objects that are not summed up yet. Those of a request that is written as tuples never are.
+        self._waiting: list[dict[str, Any]] = []
+        self._waiting_bytes = 0
 
-    def add(self, objects: Sequence[dict[str, Any]]) -> None:
-        """Add objects, which must not change afterwards. Raises like ``Allowance.take``."""
+    def add(self, objects: Sequence[dict[str, Any]], text_bytes: int) -> None:
+        """Add objects, which must not change afterwards, given the size of their JSON. Raises like :meth:`sum_up`."""
+        self._waiting += objects
+        self._waiting_bytes += text_bytes
+        if self._waiting_bytes > limits.INGEST_INLINE_BODY_BYTES:
+            self.sum_up()
+
+    def sum_up(self) -> None:
+        """Take all added objects into account. Raises like ``Allowance.take``."""
+        objects, self._waiting, self._waiting_bytes = self._waiting, [], 0
         names, values = list(chain.from_iterable(objects)), list(chain.from_iterable(map(dict.values, objects)))
         new = set(names).difference(self.keys)
         size_bytes = _EXAMPLE_BYTES * len(new) + sum(map(len, new))

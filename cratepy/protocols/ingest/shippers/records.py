@@ -80,7 +80,7 @@ class LogRecords:
         if (service := usual.find_service(fields)) is not None:
             fields.setdefault("service.name", service)
         (text,) = _encode_objects(objects := [fields])
-        self._resource_examples.add(objects)
+        self._resource_examples.add(objects, len(text))
         self.allowance.take(_RESOURCE_BYTES + (JSON_FACTOR + 1) * len(text))
         self._resources.append(text)
         self._services.append(service)
@@ -103,8 +103,8 @@ class LogRecords:
         columns["trace_id"] += read.trace_ids
         columns["span_id"] += read.span_ids
         encoded = _encode_objects(attributes)
-        self.allowance.take(_RECORD_BYTES * count + JSON_FACTOR * sum(map(len, encoded)))
-        self._attribute_examples.add(attributes)
+        self.allowance.take(_RECORD_BYTES * count + JSON_FACTOR * (text_bytes := sum(map(len, encoded))))
+        self._attribute_examples.add(attributes, text_bytes)
         columns["attributes"] += encoded
         columns["body"] += read.bodies
         columns["is_body_json"] += read.is_body_json
@@ -132,44 +132,49 @@ class LogRecords:
 
     def build_batches(self, body: bytes) -> tuple[list[Batch], Outcome]:
         """Return the batch of the records that came from this body, and the outcome that counts the refused ones."""
+        target, times_ns = self._target, self._times_ns.copy()
+        built = self._build_batches([time_ns // 1000 if time_ns else target.now_us for time_ns in times_ns])
+        for index in self._unproven:
+            times_ns[index] = 0
+        ids = self._ids if any(self._ids) else None
+        if not built or (target.shares_times and ids is None and len(set(times_ns)) == 1):
+            return built, self.outcome  # An equal request can have the next lines.
+        (batch,) = built
+        assert batch.positions is not None
+        if len(batch.positions) < len(times_ns):
+            kept = np.array(self._positions).searchsorted(batch.positions).tolist()
+            times_ns, ids = [times_ns[index] for index in kept], ids and [ids[index] for index in kept]
+        sent = SentRecords(digest=digest_request(body, *target.context), times_ns=np.array(times_ns, np.int64), ids=ids)
+        return [replace(batch, sent=sent)], self.outcome
+
+    def _build_batches(self, times_us: list[int]) -> list[Batch]:
         target, collector = self._target, self._collector
-        times_ns, positions = np.array(self._times_ns, np.int64), np.array(self._positions)
-        times_us = np.where(times_ns > 0, times_ns // 1000, target.now_us)
-        if self._unproven:
-            times_ns[self._unproven] = 0
         # A retry of records with ids is recognized by their columns.
         tuples_max = 0 if any(self._ids) else target.tuples_max
-        if self._positions and (len(positions) <= tuples_max or LOGS.find_key(target.keys)):
-            # Only rows can be written as tuples, or be compared by the key that a user has given the table.
-            collector.add_rows(LOGS, self._list_rows(times_us), self._positions)
-        elif self._positions:
-            rows = self._build_columns(times_us)
+        if times_us and LOGS.find_key(target.keys):
+            # Only rows can be compared by the key that a user has given the table.
+            self.allowance.take(_RECORD_BYTES * len(times_us))
+            columns = self._list_columns(times_us)
+            rows = [dict(zip(columns, values, strict=True)) for values in zip(*columns.values(), strict=True)]
+            collector.add_rows(LOGS, rows, self._positions)
+        elif times_us and collector.is_small(tuples_max):
+            return [collector.make_tuples(LOGS, self._list_columns(times_us), self._positions)]
+        elif times_us:
+            batch, positions = self._build_columns(times_us), np.array(self._positions)
             collector.add_columns(
-                LOGS, ColumnRows(rows=rows, positions=positions, conflicts=np.arange(0), flat=self._describe(rows))
+                LOGS, ColumnRows(rows=batch, positions=positions, conflicts=np.arange(0), flat=self._describe(batch))
             )
-        built = collector.build_batches(target.keys, tuples_max=tuples_max)
-        if target.shares_times and not any(self._ids) and (times_ns == times_ns[:1]).all():
-            return built, self.outcome  # An equal request can have the next lines.
-        batches: list[Batch] = []
-        for batch in built:
-            assert batch.positions is not None
-            kept = np.asarray(np.searchsorted(positions, batch.positions))
-            ids = list(map(self._ids.__getitem__, kept.tolist())) if any(self._ids) else None
-            sent = SentRecords(digest=digest_request(body, *target.context), times_ns=times_ns[kept], ids=ids)
-            batches.append(replace(batch, sent=sent))
-        return batches, self.outcome
+        return collector.build_batches(target.keys, tuples_max=tuples_max)
 
-    def _list_rows(self, times_us: np.ndarray) -> list[Fields]:
-        self.allowance.take(_RECORD_BYTES * len(times_us))
-        columns = self._columns | {
-            "time": times_us.tolist(),
-            "service": [self._services[origin] for origin in self._origins],
-            "resource": [self._resources[origin] for origin in self._origins],
+    def _list_columns(self, times_us: list[int]) -> dict[str, list[Any]]:
+        return self._columns | {
+            "time": times_us,
+            "service": list(map(self._services.__getitem__, self._origins)),
+            "resource": list(map(self._resources.__getitem__, self._origins)),
             "scope": [b"{}"] * len(times_us),
         }
-        return [dict(zip(columns, values, strict=True)) for values in zip(*columns.values(), strict=True)]
 
-    def _build_columns(self, times_us: np.ndarray) -> pa.RecordBatch:
+    def _build_columns(self, times_us: list[int]) -> pa.RecordBatch:
         origins = np.array(self._origins, np.int32)
         services = pa.array(self._services, pa.string()).dictionary_encode()
         arrays = {
@@ -191,6 +196,8 @@ class LogRecords:
         shared_bytes = 2 * int(counts @ list(map(len, self._resources)))
         shared_values = int(counts @ list(map(count_nested_values, self._resources)))
         objects = {"attributes": self._attribute_examples, "resource": self._resource_examples}
+        for examples in objects.values():
+            examples.sum_up()
         return FlatRows(
             text_bytes=rows.nbytes + shared_bytes,
             keys={name: frozenset(examples.keys) for name, examples in objects.items()} | {"scope": frozenset[str]()},
