@@ -848,6 +848,10 @@ INGEST_FEW_LINES_MAX: Final = 100
 INGEST_FEW_VALUES_MAX: Final = 1_000
 INGEST_FEW_TABLES_MAX: Final = 16
 INGEST_FEW_COLUMNS_MAX: Final = 300
+#: The largest body of log records whose decoder is tried on the event loop, and the work that it announces for each
+#: byte of memory that it takes.
+INGEST_INLINE_LOGS_BYTES: Final = 24 * KIB
+INGEST_BUILT_BYTE_NS: Final = 4
 #: The memory of a decoded request of remote write or OTLP whose few records may be written as tuples.
 INGEST_TUPLES_BYTES_MAX: Final = 512 * KIB
 #: The smallest OTLP request whose log records are decoded as arrays.

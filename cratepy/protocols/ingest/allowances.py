@@ -9,6 +9,7 @@ from contextlib import contextmanager
 
 from cratepy import limits
 from cratepy.errors import BodyTooLarge, TooManyRequests
+from cratepy.work_budget import spend_work
 
 
 class MemoryPool:
@@ -49,6 +50,8 @@ class Allowance:
         self.bytes_max = self._pool.capacity_bytes
         #: The bytes that the request has asked for, and those that it holds in the pool.
         self.used_bytes = self._reserved_bytes = 0
+        #: True while a decoder runs on the event loop. What it builds then also stands for the work that it does.
+        self.announces_work = False
 
     @property
     def is_short(self) -> bool:
@@ -60,6 +63,12 @@ class Allowance:
 
         Raises BodyTooLarge if the request could never have them, and TooManyRequests if other requests have them now.
         """
+        if self.announces_work:
+            spend_work(limits.INGEST_BUILT_BYTE_NS * size_bytes)
+        self.set_aside(size_bytes)
+
+    def set_aside(self, size_bytes: int) -> None:
+        """Do the same as :meth:`take` for bytes that only the worst case needs, and that say nothing about work."""
         self.used_bytes += size_bytes
         if self.used_bytes > self._reserved_bytes:
             if self.used_bytes > self.bytes_max:

@@ -34,6 +34,7 @@ from cratepy.protocols.ingest.batches import (
 )
 from cratepy.protocols.ingest.decoded_rows import DecodedSeries, Rows, divide_columns, expand_rows
 from cratepy.records import dataclass
+from cratepy.work_budget import is_on_event_loop, spend_work
 
 #: The values of one record by column name. A column that is missing is NULL.
 Row = dict[str, Any]
@@ -44,6 +45,8 @@ TableKeys = Mapping[str, Sequence[str]]
 _NOTHING_SHARED: Final[Row] = {}
 #: The memory of a row apart from its texts and lists, for each of its columns.
 _CELL_BYTES: Final = 64
+#: The work for a record, beyond what its memory stands for.
+_RECORD_NS: Final = 8_000
 #: The memory of an element of a list, and of a byte of JSON, in Python and in Arrow together.
 ELEMENT_BYTES, JSON_FACTOR = 48, 2
 #: Encodes a value as JSON with sorted keys, so that equal objects have equal texts.
@@ -201,7 +204,9 @@ class RecordCollector:
 
     def is_small(self, tuples_max: int) -> bool:
         """Return True if the records are few and small enough for tuples."""
-        return self.count <= tuples_max and self.allowance.used_bytes <= limits.INGEST_TUPLES_BYTES_MAX
+        # The memory includes what is set aside for parsing protobuf, which exceeds the limit for a few kilobytes.
+        is_light = is_on_event_loop() or self.allowance.used_bytes <= limits.INGEST_TUPLES_BYTES_MAX
+        return is_light and self.count <= tuples_max
 
     def build_batches(self, keys: TableKeys, *, tuples_max: int = 0) -> list[Batch]:
         """Return a batch for each table that has rows. Up to ``tuples_max`` small rows may be a `TupleBatch`.
@@ -283,6 +288,7 @@ class RecordCollector:
 
     def advance(self, count: int) -> int:
         """Count more records, and return the position of the last one."""
+        spend_work(_RECORD_NS * count)
         self.count += count
         if self.count > limits.INGEST_RECORDS_MAX:
             raise BodyTooLarge(f"A request may have {limits.INGEST_RECORDS_MAX:,} records. Send smaller batches.")

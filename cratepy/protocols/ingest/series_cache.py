@@ -41,6 +41,7 @@ from cratepy.protocols.ingest.series import (
 )
 from cratepy.records import dataclass
 from cratepy.types.string_arrays import string_offsets
+from cratepy.work_budget import leave_event_loop
 
 #: Decodes keys. It must be the same object in every call, because it is part of the scope.
 Identify = Callable[[Sequence[bytes]], IdentifiedKeys]
@@ -174,6 +175,7 @@ class KnownSeries:
                 identities[index] = identify.identify_key(key)
         self.cache.count(hits=len(keys) - len(new), misses=len(new))
         if new and self.cache.size_limit:
+            leave_event_loop()
             valid = {key: identity for key, identity in new.items() if identity is not None}
             self.cache.offer(scope, list(valid), collect_series(list(valid.values())))
         return identities

@@ -16,6 +16,7 @@ import traceback
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager, nullcontext
 from functools import cached_property, partial
+from types import CodeType
 from typing import Final, TypeVar
 from urllib.parse import parse_qsl
 
@@ -41,7 +42,9 @@ from cratepy.server.ingest.trials import try_batches
 from cratepy.server.ingest.tuples import TupleWriter
 from cratepy.server.ingest.writer import write_batches
 from cratepy.server.session.session import Session
+from cratepy.types import lazy_compute
 from cratepy.types.memory_checks import share_of_memory
+from cratepy.work_budget import NeedsWorkerThread, WorkBudget
 
 #: The memory for decoding a byte of text, a blank or control character, and each separator, as line protocol takes it.
 _TEXT_FACTOR, _BLANK_BYTES = 5, 35
@@ -74,6 +77,8 @@ class IngestLoad:
         self.work_queue = trio.StrictFIFOLock()
         #: Whether the decoders of line protocol have been imported, which takes too long for the event loop.
         self.has_line_decoders = False
+        #: The decoders of logs that have run once, and so have imported their modules.
+        self.loaded_decoders: set[CodeType] = set()
         self._bodies = memory.requests
         #: The number of admitted requests.
         self.request_count = 0
@@ -189,6 +194,28 @@ class Call:
             decoded = decoder(body)
         if decoded is None:
             self.load.release(self.allowance)
+        return decoded
+
+    async def decode_logs(self, decoder: Callable[[bytes], _T]) -> _T:
+        """Do what :meth:`decode` does, but first try a small body on the event loop, within a work budget.
+
+        The decoder has to take all its memory from ``allowance``, and to announce any work that takes none.
+        """
+        load, bytes_max = self.load, min(self.body_bytes_max, limits.INGEST_INLINE_LOGS_BYTES)
+        is_loaded = decoder.__code__ in load.loaded_decoders
+        if is_loaded and len(self.request.body) <= bytes_max and self._try_turn():
+            self.allowance.announces_work = True
+            try:
+                encoding = self.request.headers.get("content-encoding", "")
+                return WorkBudget().run(decoder, decompress(self.request.body, encoding, bytes_max=bytes_max))
+            except (NeedsWorkerThread, CrateError):
+                load.release(self.allowance)
+            finally:
+                self.allowance.announces_work = False
+        decoded = await self.decode(decoder, predict=None)
+        if not is_loaded:
+            await trio.to_thread.run_sync(lazy_compute.load)
+            load.loaded_decoders.add(decoder.__code__)
         return decoded
 
     def _try_turn(self) -> bool:

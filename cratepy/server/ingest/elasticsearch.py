@@ -60,7 +60,7 @@ async def _write_bulk(call: Call) -> Reply:
 
         return decode_bulk(body, target, names, index=path["index"])
 
-    batches, outcome, items = await call.decode(decode, predict=None)
+    batches, outcome, items = await call.decode_logs(decode)
     await call.write(batches, outcome)
     encode = partial(items.encode_reply, outcome, took_ms=int(1000 * (clock.monotonic() - started)))
     is_quick = outcome.total <= (limits.FEW_ROWS_MAX if outcome.refused else limits.BULK_INLINE_ITEMS_MAX)
@@ -78,7 +78,7 @@ async def _write_document(call: Call) -> Reply:
 
         return decode_document(body, target, names, index=path["index"], id=path["id"])
 
-    outcome = await call.write(*await call.decode(decode, predict=None))
+    outcome = await call.write(*await call.decode_logs(decode))
     if outcome.refused:
         return _describe_error(call.request, 400, outcome.errors[0][1])
     return _json_reply(201, {"_index": path["index"], "_id": path["id"] or "", "_version": 1, "result": "created"})

@@ -66,7 +66,7 @@ async def _export(call: Call, *, signal: str, table: str, noun: str, rejected_fi
             tuples_max=0 if may_lose_deltas else limits.FEW_ROWS_MAX,
         )
 
-    batches, outcome = await call.decode(decode, predict=None)
+    batches, outcome = await (call.decode_logs(decode) if signal == "logs" else call.decode(decode, predict=None))
     await call.write(batches, outcome)
     if outcome.skipped and may_lose_deltas and isinstance(batches[0], TableBatch):
         from cratepy.server.ingest.lost_deltas import report_lost_deltas

@@ -81,7 +81,7 @@ async def _push(call: Call) -> Reply:
             body = decompress(body, "snappy", bytes_max=call.body_bytes_max, allowance=call.allowance)
         return decode_protobuf_push(body, target, tenant=tenant)
 
-    outcome = await call.write(*await call.decode(decode, predict=None))
+    outcome = await call.write(*await call.decode_logs(decode))
     if not outcome.refused:
         return Reply(204)
     # Telegraf sends a batch again after any error, and would repeat the written lines without end.
@@ -107,7 +107,7 @@ async def _write_lines(call: Call) -> Reply:
 
         return decode_json_lines(body, target, names)
 
-    outcome = await call.write(*await call.decode(decode, predict=None))
+    outcome = await call.write(*await call.decode_logs(decode))
     reply: dict[str, object] = {"rowcount": outcome.written}
     if outcome.refused:
         reply["error"] = outcome.describe("record")

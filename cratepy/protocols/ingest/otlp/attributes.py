@@ -17,14 +17,17 @@ from cratepy.protocols.ingest.fixed_tables import encode_json
 from cratepy.protocols.ingest.series import KeyByKey, SeriesIdentity
 from cratepy.protocols.ingest.series_cache import KnownSeries
 from cratepy.types.canonical_strings import spell_non_finite
+from cratepy.work_budget import spend_work
 
 #: With fewer data points, finding the bytes of their attributes costs more than converting them.
 _CACHED_POINTS_MIN: Final = 3
+_VALUE_NS: Final = 1_500
 _NO_NAMES: Final = frozenset[str]()
 
 
 def convert_attributes(pairs: Any) -> dict[str, Any]:
     """Return attributes as a dict for JSON. If a key is repeated, which OTLP forbids, its last value counts."""
+    spend_work(_VALUE_NS * len(pairs))
     # A slice of a repeated field is a list, which is faster to iterate over.
     return {pair.key: (value := pair.value).string_value or convert_value(value) for pair in pairs[:]}
 
@@ -37,6 +40,7 @@ def convert_value(value: Any) -> Any:
         case "double_value":
             return spell_non_finite(value.double_value)
         case "array_value":
+            spend_work(_VALUE_NS * len(value.array_value.values))
             return [convert_value(element) for element in value.array_value.values]
         case "kvlist_value":
             return convert_attributes(value.kvlist_value.values)

@@ -32,11 +32,14 @@ from cratepy.protocols.ingest.protobuf.wire import (
     walk_fields,
 )
 from cratepy.records import dataclass
+from cratepy.work_budget import leave_event_loop, spend_work
 
 #: The most memory that one byte of a chunk takes while it is parsed and converted.
 _CHUNK_FACTOR: Final = 192
 #: What remains of a byte of the body until the batches are built: its strings in Python and in Arrow.
 _KEPT_FACTOR: Final = 2
+#: The work of a decoder for a message that holds records, such as a resource.
+_OPENED_NS: Final = 15_000
 #: The memory of a value of JSON while its container is split, and while it is parsed and converted.
 _JSON_SPLIT_BYTES, _JSON_VALUE_BYTES = 100, 400
 #: What a decoder keeps of a message that it opens, such as a resource.
@@ -67,7 +70,8 @@ class MessageReader:
             allowance.take(_JSON_SPLIT_BYTES * body.count(b","))
         #: The memory for the record or the chunk that is being converted.
         self._scratch_bytes = _CHUNK_FACTOR * min(len(body), limits.INGEST_PARSE_CHUNK_BYTES)
-        allowance.take(self._scratch_bytes + _KEPT_FACTOR * len(body))
+        allowance.set_aside(self._scratch_bytes)
+        allowance.take(_KEPT_FACTOR * len(body))
         self.root = Unparsed(message_class.DESCRIPTOR, memoryview(body))
 
     def open(self, part: Any, *names: str) -> tuple[Any, Iterable[Any]]:
@@ -76,9 +80,11 @@ class MessageReader:
         The names are those of repeated fields, or the name of one ``oneof``. An element that is not a message comes as
         its bytes. If the message is damaged, it is returned empty, and parsing the records in it raises the reason.
         """
+        spend_work(_OPENED_NS)
         self._allowance.take(_OPENED_BYTES)
         if type(part) is Unparsed:
             if self._is_json or part.fault or (message := _try_parse(part.descriptor, part.data)) is None:
+                leave_event_loop()
                 return self._split(part, names)
             part = message
         return part, _list_children(part, names)
