@@ -152,7 +152,7 @@ class Call:
     @cached_property
     def query(self) -> dict[str, str]:
         """The parameters in the URL of a write. Those of a GET can be too long to parse on the event loop."""
-        return dict(parse_qsl(self.request.query, keep_blank_values=True))
+        return dict(parse_qsl(self.request.query, keep_blank_values=True)) if self.request.query else {}
 
     @property
     def known_series(self) -> KnownSeries:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import operator
 import re
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
@@ -32,7 +33,8 @@ _ISO_TIME: Final = re.compile(
 _ZONE_NAME: Final = re.compile(r"(?<=[+-]\d{4}) [A-Z]{3,5}\Z")
 _SHORTEST_CHARS, _TEXT_CHARS_MAX = len("2026-01-01T00:00:00Z"), 64
 #: With fewer values, setting up an array costs more than it saves.
-_ARRAY_VALUES_MIN: Final = 16
+_ARRAY_VALUES_MIN: Final = 256
+_DIGITS_TO_ZERO: Final = bytes.maketrans(b"123456789", b"0" * 9)
 #: A duration of a few seconds in nanoseconds is as large as a time in seconds. So a whole number of that size counts as
 #: a time only from the year 2020 on, and any other number from 2001 on.
 _FIRST_WHOLE_SECOND_NS, _FIRST_NUMBER_NS = 1_577_836_800 * 10**9, 10**18
@@ -106,7 +108,7 @@ def read_head_time_ns(text: str, context: ReadContext) -> int | None:
 
 def read_times_ns(context: ReadContext, unit_ns: int | None, values: list[Any]) -> list[int | None]:
     """Return the result of :func:`read_time_ns` for each value. Times of one usual form are converted together."""
-    if len(values) >= _ARRAY_VALUES_MIN and (times_ns := _convert_together(context, unit_ns, values)) is not None:
+    if len(values) > 1 and (times_ns := _convert_together(context, unit_ns, values)) is not None:
         return times_ns
     return list(map(read_time_ns, repeat(context), repeat(unit_ns), values))
 
@@ -116,18 +118,39 @@ def _convert_together(context: ReadContext, unit_ns: int | None, values: list[An
     kinds = set(map(type, values))
     try:
         if kinds == {str} and not "".join(values).isdecimal():
+            if len(values) < _ARRAY_VALUES_MIN:
+                return _parse_iso_together(values)
             times = pa.array(values, pa.string()).cast(pa.timestamp("ns", "UTC")).to_numpy().view(np.int64)
             return times.tolist() if times.min() > 0 and min(map(len, values)) >= _SHORTEST_CHARS else None
-        numbers = np.array(list(map(int, values)), np.int64) if kinds in ({str}, {int}) else None
+        numbers = list(map(int, values)) if kinds in ({str}, {int}) else None
     except (ValueError, OverflowError):
         return None
     if numbers is None:
         return None
-    least, most = int(numbers.min()), int(numbers.max())
+    least, most = min(numbers), max(numbers)
     first_ns, last_ns = read_time_ns(context, unit_ns, least), read_time_ns(context, unit_ns, most)
     if first_ns is None or last_ns != most * (first_ns // least):
         return None
-    return list((numbers * (first_ns // least)).tolist())
+    return list(map(operator.mul, numbers, repeat(first_ns // least)))
+
+
+def _parse_iso_together(texts: list[str]) -> list[int] | None:
+    """Return the times of ISO texts, or None unless all have a zone and are in range. Raises ValueError."""
+    forms = "\n".join(texts).encode().translate(_DIGITS_TO_ZERO).split(b"\n")
+    nanosecond_digits = {}
+    for form in set(forms):
+        if len(form) > _TEXT_CHARS_MAX or (found := _ISO_TIME.fullmatch(form.decode())) is None:
+            return None
+        if found[1]:
+            nanosecond_digits[form] = slice(*found.span(1))
+    moments = list(map(datetime.fromisoformat, texts))
+    if len(forms) > len(texts) or not all(map(operator.attrgetter("tzinfo"), moments)):
+        return None
+    times_ns = [(moment - _EPOCH) // _MICROSECOND * 1000 for moment in moments]
+    for index, digits in enumerate(map(nanosecond_digits.get, forms)) if nanosecond_digits else ():
+        if digits is not None:
+            times_ns[index] += int(texts[index][digits].ljust(3, "0"))
+    return times_ns if min(times_ns) > 0 and max(times_ns) < 2**63 else None
 
 
 def read_time_ns(context: ReadContext, unit_ns: int | None, value: Any) -> int | None:
