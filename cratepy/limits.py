@@ -1852,6 +1852,8 @@ REMOTE_STATISTICS_DELAY_S: Final = 1.0
 SPLIT_DISJUNCTION_PARTS_MAX: Final = 64
 #: A scan of more rows is deferred until it is known which rows are needed.
 EAGER_SCAN_ROWS_MAX: Final = 65_536
+#: The matches of a text index that are listed in one step for an aggregation, which takes up to a fifth of a second.
+AGGREGATED_MATCHES_EAGER_MAX: Final = 524_288
 #: A scan tests simple conditions itself, on one thread, if that means comparing at most this many numbers, or sixteen
 #: times as many dictionary codes.
 ROW_SELECTION_ROWS_MAX: Final = 4_194_304

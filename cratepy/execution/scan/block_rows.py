@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from itertools import pairwise
+from itertools import groupby, pairwise
 from typing import Any, Final
 
 import msgspec
@@ -16,11 +16,13 @@ from cratepy.execution.batches import batch_of
 from cratepy.model.catalog.inferred_types import find_widened
 from cratepy.model.plan.relations import MATCH_SOURCE_PREFIX, Scan, ScanColumn
 from cratepy.records import dataclass
+from cratepy.storage.buffer.buffered_segment import BufferedBlock
 from cratepy.storage.chunks.column_cache import VIEW_BYTES
 from cratepy.storage.chunks.dictionary_codes import Codes
 from cratepy.storage.chunks.encoding import ColumnChunk, Encoding
 from cratepy.storage.operations import ColumnRange
 from cratepy.storage.read.scanning import LiveBlock
+from cratepy.storage.rows.cells import cast_stored_column
 from cratepy.storage.segment.runs import find_run
 from cratepy.storage.text.matches import Matches
 from cratepy.types.arrow import arrow_type, from_arrow, to_arrow
@@ -37,6 +39,8 @@ CELL_ROWS_MAX: Final = 128
 #: Batches with fewer rows on average are concatenated: the engine's overhead per batch equals the work for a few
 #: thousand rows.
 _SHORT_BATCH_ROWS: Final = 8_192
+#: A scan of this many columns reads a few buffered rows as whole rows.
+_WHOLE_ROW_COLUMNS_MIN: Final = 8
 #: Rough times in nanoseconds for making an array, for picking rows from a column of a block, and for each of those.
 _ARRAY_NS: Final = 6_000
 _PICK_NS: Final = 4_000
@@ -242,8 +246,38 @@ def read_all(blocks: Sequence[BlockRows]) -> list[pa.RecordBatch]:
     if rows >= _SHORT_BATCH_ROWS * len(blocks) or (len(blocks) == 1 and first.positions is None):
         return [block.read() for block in blocks]
     spend_work(len(first.columns) * (_ARRAY_NS + _PICK_NS * len(blocks) + _VALUE_NS * rows))
-    arrays = [_read_column(blocks, column, rows) for column in first.columns]
-    return [batch_of(first.schema, arrays, rows)]
+    if not 0 < rows <= limits.LEADING_ROWS_MAX or len(first.columns) < _WHOLE_ROW_COLUMNS_MIN:
+        return [batch_of(first.schema, [_read_column(blocks, column, rows) for column in first.columns], rows)]
+    groups = groupby((block for block in blocks if block.row_count), _find_buffer)
+    batches = [_read_whole_rows(list(alike)) for _, alike in groups]
+    return batches if len(batches) == 1 else [pa.concat_batches(batches)]
+
+
+def _find_buffer(rows: BlockRows) -> tuple[object, pa.Schema] | None:
+    """Return the write buffer that has the rows and their schema there, or None if they are elsewhere."""
+    stored = rows.block.stored
+    return (stored.buffer, stored.schema) if isinstance(stored, BufferedBlock) and rows.positions is not None else None
+
+
+def _read_whole_rows(blocks: Sequence[BlockRows]) -> pa.RecordBatch:
+    """Read many columns of a few rows, for which :func:`_find_buffer` gives one result.
+
+    Buffered rows are taken as they were written. Otherwise the newest hundred lines of a log would have all columns of
+    all buffered rows encoded, and again by each refresh.
+    """
+    first, count, taken = blocks[0], row_count(blocks), {}
+    numbers = [
+        rows.block.stored_positions(rows.positions).astype(np.int64) + stored.first
+        for rows in blocks
+        if isinstance(stored := rows.block.stored, BufferedBlock) and rows.positions is not None
+    ]
+    if numbers and isinstance(stored := first.block.stored, BufferedBlock):
+        taken = stored.take((column.source for column in first.columns), np.concatenate(numbers))
+    arrays = []
+    for column, kind in zip(first.columns, first.schema.types, strict=True):
+        array = taken[column.source] if column.source in taken else _read_column(blocks, column, count)
+        arrays.append(array if array.type == kind else cast_stored_column(array, kind))
+    return batch_of(first.schema, arrays, count)
 
 
 def _read_column(blocks: Sequence[BlockRows], column: ScanColumn, rows: int) -> pa.Array:

@@ -233,7 +233,9 @@ def _read_matches(scan: BlockScan, match_count: int) -> FragmentInput:
         scan.notes.publish()
         return _read_kept(scan, leading)
     is_limited = scan.request.find_limit(0) is not None
-    are_many = not is_limited and pays(scan.context, match_count > limits.EAGER_SCAN_ROWS_MAX)
+    # An aggregation gets to every block, and the other indexes may then leave few of the matches.
+    eager_max = limits.AGGREGATED_MATCHES_EAGER_MAX if scan.program.is_aggregated else limits.EAGER_SCAN_ROWS_MAX
+    are_many = not is_limited and pays(scan.context, min(match_count, row_count(scan.list_blocks())) > eager_max)
     if are_many or is_closed(AccessPath.TEXT_INDEX, scan.context):
         # The matches of a block are listed on the worker threads, and only if the statement gets to that block.
         unsearched = defer_search(scan.request, scan.list_blocks())

@@ -8,10 +8,9 @@ column indexes work on buffered rows too. Lookups by id and merges never see the
 from __future__ import annotations
 
 import functools
-import itertools
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import field
-from typing import Any, Final, TypeVar
+from typing import Any, Final, NamedTuple, TypeVar
 
 import numpy as np
 import pyarrow as pa
@@ -29,7 +28,7 @@ from cratepy.storage.chunks.string_ranges import ReadStrings
 from cratepy.storage.head.head_segment import HeadSegment
 from cratepy.storage.operations import Bounds, ColumnRange
 from cratepy.storage.rows.cells import CellReader, read_null
-from cratepy.storage.segment.blocks import Layout
+from cratepy.storage.segment.blocks import SYSTEM_TYPES, Layout
 from cratepy.storage.segment.memory_blocks import encode_in_memory
 from cratepy.storage.segment.object_keys import KeyStatistics
 from cratepy.storage.segment.runs import locate_runs
@@ -51,8 +50,18 @@ _COLUMN_BYTES: Final = 2_048
 _SAMPLED_ROWS: Final = 16
 #: The rows of a column that :meth:`BufferedBlock.derive_pieces` converts at once.
 _PIECE_ROWS: Final = 4_096
+#: A piece of fewer rows is made again with the rows that follow it.
+_PIECE_ROWS_MIN: Final = 512
 
 _T = TypeVar("_T")
+#: A column, and a function that converts some of its values and also returns the size of the result.
+Derivation = tuple[str, Callable[[pa.Array], tuple[Any, int]]]
+
+
+class _Piece(NamedTuple):
+    rows: int
+    value: Any
+    size_bytes: int
 
 
 @dataclass(slots=True)
@@ -61,8 +70,8 @@ class ColumnReads:
 
     #: The number of refreshes so far.
     now: int = 0
-    #: The value of ``now`` when each column was last read, by source.
-    read_at: dict[str, int] = field(default_factory=dict)
+    #: The value of ``now`` when each column was last read, by source, and when each derivation was last used.
+    read_at: dict[str | Derivation, int] = field(default_factory=dict)
     #: The memory of the encoded columns, and of what makes a head searchable. Each refresh counts it again.
     encoded_bytes: int = 0
 
@@ -86,8 +95,8 @@ class BufferedBlock:
         self._reads = reads
         #: A block of one column for each source that is encoded.
         self._encoded: dict[str, StoredBlock] = {}
-        #: What :meth:`derive_pieces` has made, with its size, by the function, the source, the first row and the end.
-        self._pieces: dict[tuple[object, str, int, int], tuple[Any, int]] = {}
+        #: What each derivation has made, by the first row of each piece.
+        self._pieces: dict[Derivation, dict[int, _Piece]] = {}
 
     @functools.cached_property
     def schema(self) -> pa.Schema:
@@ -168,30 +177,43 @@ class BufferedBlock:
         found: _T = self._cache.get((self.key, name[0], 0, name[1]), make)
         return found
 
+    def take(self, sources: Iterable[str], rows: np.ndarray) -> dict[str, pa.Array]:
+        """Return those of the sources that are table columns, in storage representation, without encoding them.
+
+        ``rows`` are a few rows of the buffer, from this block or from others with its schema.
+        """
+        wanted = set(sources) - SYSTEM_TYPES.keys()
+        schema = pa.schema([column for column in self.schema if column.name in wanted])
+        batch = self.buffer.take(ordered := np.sort(rows), schema)
+        if not np.array_equal(ordered, rows) and batch.num_columns:
+            batch = batch.take(ordered.searchsorted(rows))
+        return dict(zip(schema.names, batch.columns, strict=True))
+
     def derive_pieces(self, source: str, derive: Callable[[pa.Array], tuple[_T, int]]) -> list[_T]:
         """Return what ``derive`` makes of each few thousand values of a column, or nothing if the rows lack it.
 
-        ``derive`` also returns the size. The pieces are kept, also by the blocks that replace this one.
+        The pieces are kept, and the next refreshes add those of their new rows.
         """
-        if (column := self._find_field(source)) is None:
-            return []
-        pieces = []
-        for first, end in self._list_pieces():
-            if (key := (derive, source, first, end)) not in self._pieces:
-                _, size = self._pieces[key] = derive(self.buffer.column(column, first, end))
+        self._reads.read_at[source, derive] = self._reads.now
+        return [piece.value for piece in self.complete_pieces((source, derive), replaced=())]
+
+    def complete_pieces(self, derivation: Derivation, *, replaced: Sequence[BufferedBlock]) -> Iterable[_Piece]:
+        """Return the pieces of all rows, making only those that the blocks ``replaced`` do not have."""
+        source, derive = derivation
+        if derivation not in self._pieces and (column := self._find_field(source)) is not None:
+            known = {first: piece for block in replaced for first, piece in block._pieces.get(derivation, {}).items()}
+            pieces, first = {}, self.first
+            while first < self.end:
+                if (piece := known.get(first)) is None or piece.rows < _PIECE_ROWS_MIN:
+                    later = (start for start in known if start >= first + _PIECE_ROWS_MIN)
+                    end = min(first + _PIECE_ROWS, next(later, self.end))
+                    piece = _Piece(end - first, *derive(self.buffer.column(column, first, end)))
+                pieces[first], first = piece, first + piece.rows
+            if self._pieces.setdefault(derivation, pieces) is pieces:
+                size = sum(piece.size_bytes for piece in pieces.values())
                 self.encoded_bytes += size
-            pieces.append(self._pieces[key][0])
-        return pieces
-
-    def inherit_pieces(self, replaced: Sequence[BufferedBlock]) -> None:
-        """Take over what was derived from the blocks whose rows this one has."""
-        wanted = set(self._list_pieces())
-        self._pieces = {key: made for old in replaced for key, made in old._pieces.copy().items() if key[2:] in wanted}
-        self.encoded_bytes += sum(size for _, size in self._pieces.values())
-
-    def _list_pieces(self) -> Iterable[tuple[int, int]]:
-        cuts = range(self.first - self.first % _PIECE_ROWS + _PIECE_ROWS, self.end, _PIECE_ROWS)
-        return itertools.pairwise((self.first, *cuts, self.end))
+                self._reads.encoded_bytes += size
+        return self._pieces.get(derivation, {}).values()
 
     def encode_columns(self, sources: Iterable[str], *, replaced: Sequence[BufferedBlock] = ()) -> None:
         """Encode those of the columns that the rows have, parsing each object once.

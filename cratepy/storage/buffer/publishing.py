@@ -17,7 +17,7 @@ import numpy as np
 from pyroaring import BitMap
 
 from cratepy import limits
-from cratepy.storage.buffer.buffered_segment import BufferedBlock, BufferedSegment, ColumnReads, LiveRange
+from cratepy.storage.buffer.buffered_segment import BufferedBlock, BufferedSegment, ColumnReads, Derivation, LiveRange
 from cratepy.storage.buffer.write_buffer import FIRST_HEAD_ROW, WriteBuffer
 from cratepy.storage.chunks.column_cache import ColumnCache
 from cratepy.storage.head.head_segment import HeadSegment
@@ -91,16 +91,18 @@ class BufferPublisher:
                 replaced.insert(0, segments.pop().block)
                 first = replaced[0].first
             block = BufferedBlock(buffer, first=first, end=stop, layout=layout, cache=self._cache, reads=self.reads)
-            block.inherit_pieces(replaced)
+            reads = self._list_recent_reads()
             # A column that cannot be encoded must not hide the others. The scan that reads it gets the error.
             with suppress(Exception):
-                block.encode_columns(self._list_recent_reads(), replaced=replaced)
+                block.encode_columns([read for read in reads if isinstance(read, str)], replaced=replaced)
+                for derivation in (read for read in reads if not isinstance(read, str)):
+                    block.complete_pieces(derivation, replaced=replaced)
             segments.append(BufferedSegment(block))
             first = stop
         return segments
 
-    def _list_recent_reads(self) -> list[str]:
-        """Return the columns that scans have read lately, and forget the others."""
+    def _list_recent_reads(self) -> list[str | Derivation]:
+        """Return the columns and derivations that scans have read lately, and forget the others."""
         reads = self.reads
         reads.read_at = {source: at for source, at in reads.read_at.copy().items() if reads.now - at < _READ_REFRESHES}
         reads.now += 1

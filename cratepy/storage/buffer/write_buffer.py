@@ -54,6 +54,7 @@ from cratepy.storage.segment.blocks import (
 from cratepy.storage.segment.wanted_keys import WantedIds, parse_key
 from cratepy.types.data_types import TEXT
 from cratepy.types.fixed_width import from_numpy
+from cratepy.work_budget import spend_work
 
 #: The row number that stands for an id that the buffer does not know.
 UNKNOWN: Final = -1
@@ -74,6 +75,9 @@ _ROW_BYTES: Final = 250
 _ARRAY_ROW_BYTES: Final = 24 + 8 + INDEXED_ROW_BYTES
 _BATCH_BYTES: Final = 600
 _COLUMN_BYTES: Final = 350
+#: The time in nanoseconds for taking any rows from a column of a chunk, and for each row.
+_TAKE_NS: Final = 10_000
+_TAKE_ROW_NS: Final = 100
 
 
 @dataclass(frozen=True, slots=True)
@@ -655,6 +659,15 @@ class WriteBuffer:
         if not is_all:
             system = [column.take(pa.array(live)) for column in system]
         return pa.table([*rows.columns, *system], schema=schema)
+
+    def take(self, rows: np.ndarray, schema: pa.Schema) -> pa.RecordBatch:
+        """Return some table columns of a few ordinary rows, which ascend."""
+        batches = []
+        for block, positions in self._group_ordinary_rows(rows):
+            spend_work(len(block.schema) * (_TAKE_NS + _TAKE_ROW_NS * len(positions)))
+            batches.append(block.take(positions))
+        alike = itertools.groupby(batches, lambda batch: batch.schema)
+        return pa.concat_batches([conform_to_schema(pa.concat_batches(list(same)), schema) for _, same in alike])
 
     def has_only_ids_of(self, recipe: object) -> bool:
         """Return True if all ids are known to be what this key recipe makes of their rows."""

@@ -84,6 +84,7 @@ def indexed(monkeypatch: pytest.MonkeyPatch) -> list[int]:
 @pytest.mark.parametrize("seed", [*range(4), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(4, 24))])
 def test_the_buffer_and_all_segments_find_the_same(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
     monkeypatch.setattr(buffered_segment, "_PIECE_ROWS", 16)
+    monkeypatch.setattr(buffered_segment, "_PIECE_ROWS_MIN", 4)
     chance = random.Random(seed)
     buffered, stored, mixed = shards = [open_shard(tmp_path / name, definition=LOGS) for name in "abc"]
     for step in range(12):
